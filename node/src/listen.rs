@@ -104,7 +104,7 @@ impl Drop for Guest<'_> {
     }
 }
 
-/// Accepts connections of one listener until the node stops.
+/// Accepts connections of one listener until the core has halted.
 pub(crate) async fn accept<F: Fs<File: Sendable>>(
     listener: Listener,
     id: ListenerId,
