@@ -34,6 +34,8 @@ pub(crate) struct State<F: Fs> {
     /// Small files of this log and segments to unlink, in order.
     pub(crate) chores: VecDeque<Chore>,
     pub(crate) chores_running: bool,
+    /// The last save of its epochs failed.
+    pub(crate) epochs_unsaved: bool,
     /// Whether the folder is there.
     pub(crate) exists: bool,
     /// Whether its deletion has given the folder's name free.
@@ -113,6 +115,7 @@ impl<F: Fs> Log<F> {
             writing: false,
             chores: VecDeque::new(),
             chores_running: false,
+            epochs_unsaved: false,
             exists: body.is_some() || fault.is_some(),
             gone: false,
             predecessor: None,

@@ -283,7 +283,8 @@ async fn reshape<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, work: impl F
     };
     let mut state = lock(&log.state);
     state.cuts += 1;
-    state.reshaping = false;
+    // Recovery has seen to the epochs, or tells that it could not.
+    (state.reshaping, state.epochs_unsaved) = (false, false);
     if let Err(fault) = &outcome {
         state.fault = Some(fault.clone());
     }

@@ -5,7 +5,7 @@ use super::files::Kind;
 use super::inventory::Inventory;
 use super::log::Log;
 use super::meta::{parent, remove_if_there, replace, sync_dir};
-use super::recover::snapshot_path;
+use super::recover::{EPOCHS_FILE, snapshot_path};
 use super::tasks::lock;
 use super::{Outcome, Shared, Slip};
 use crate::fs::{File, Fs, Open};
@@ -67,7 +67,7 @@ fn spawn<F: Fs>(shared: &Arc<Shared<F>>, owner: Owner<F>) {
     let spawner = shared.spawner.clone();
     spawner.spawn(async move {
         while let Some(chore) = owner.take() {
-            run(&shared, owner.dir(), chore).await;
+            run(&shared, &owner, chore).await;
         }
         if let Owner::Log(log) = &owner {
             log.idle.ring();
@@ -81,6 +81,21 @@ impl<F: Fs> Owner<F> {
             Self::Dir(dir) => dir,
             Self::Log(log) => &log.dir,
         }
+    }
+
+    /// Recovery believes the file of the epochs as far as a snapshot reaches: one that was issued before a failure to save them was heard of fails, too.
+    async fn save(&self, path: &str, bytes: Bytes) -> Outcome {
+        if matches!(self, Self::Log(log) if path.ends_with(".snapshot") && lock(&log.state).epochs_unsaved) {
+            probe!("a snapshot shares the fate of the epochs before it");
+            return Err(StoreFault::Full);
+        }
+        let saved = outcome(self.dir(), "replacing", path, replace(&*self.dir().fs, path, bytes).await);
+        if let Self::Log(log) = self
+            && path.ends_with(EPOCHS_FILE)
+        {
+            lock(&log.state).epochs_unsaved = saved.is_err();
+        }
+        saved
     }
 
     fn take(&self) -> Option<Chore> {
@@ -102,12 +117,13 @@ impl<F: Fs> Owner<F> {
     }
 }
 
-async fn run<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, chore: Chore) {
+async fn run<F: Fs>(shared: &Arc<Shared<F>>, owner: &Owner<F>, chore: Chore) {
+    let dir = owner.dir();
     let online = dir.offline().map_or(Ok(()), Err);
     match chore {
         Chore::Save { slip, path, bytes } => {
             let outcome = match online {
-                Ok(()) => outcome(dir, "replacing", &path, replace(&*dir.fs, &path, bytes).await),
+                Ok(()) => owner.save(&path, bytes).await,
                 Err(fault) => Err(fault),
             };
             shared.finish(slip, dir, outcome);
