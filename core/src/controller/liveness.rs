@@ -111,8 +111,11 @@ impl Liveness {
         let known = planner.image.brokers().get(&broker);
         let succeeds = known.is_some_and(|b| b.epoch == request.previous_broker_epoch || has_directories(b));
         let is_live = !succeeds && broker != planner.config.id && self.has_session(now, planner.image, broker);
+        let is_new = known.is_none_or(|b| b.incarnation != request.incarnation_id);
         let plan = planner.register_broker(request, at, is_live);
         if plan.response.error_code.is_none() {
+            // The process before it is gone, so that was no false alarm: one that is started after each crash is not kept out for longer and longer.
+            self.suspicions.retain(|suspect, _| *suspect != broker || !is_new);
             self.heard.insert(request.broker_id, Heard { at: now, metadata: Offset::UNKNOWN, handed_over: None });
         }
         plan

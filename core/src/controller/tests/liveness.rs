@@ -157,6 +157,17 @@ fn a_suspected_broker_is_back_with_its_next_heartbeat_unless_it_flaps() {
     assert!(!c.beat(2).is_fenced, "what is long ago is forgotten");
 }
 
+/// Seed 304262.
+#[test]
+fn a_broker_that_really_died_is_back_at_once_however_often() {
+    let mut c = Cluster::of(2);
+    for life in 10..16 {
+        assert!(c.suspect(2));
+        c.start(2, life, c.broker(2).epoch);
+        assert!(!c.beat(2).is_fenced, "life {life}");
+    }
+}
+
 #[test]
 fn a_controlled_shutdown_hands_over_first() {
     let mut c = Cluster::of(3);
