@@ -124,7 +124,21 @@ impl Planner<'_> {
                 "{name} could not be set to {wanted} because it depends on {METADATA_FEATURE} level {METADATA_VERSION_OF_ELR}"
             ));
         }
+        if let Some(partition) = self.waits_for_eligible().filter(|_| name == ELR_FEATURE && wanted == 0) {
+            return no(format!(
+                "{partition} has no leader, and nobody would know any more which replica may lead it. Start its brokers first."
+            ));
+        }
         Ok(self.switch(name, now, wanted))
+    }
+
+    /// A partition of which only the ELR, or its last leader, says who may lead it.
+    fn waits_for_eligible(&self) -> Option<String> {
+        self.image.topics().find_map(|topic| {
+            let (index, _) =
+                topic.partitions.iter().find(|(_, p)| p.isr.is_empty() && !(p.elr.is_empty() && p.last_known_elr.is_empty()))?;
+            Some(format!("{}-{index}", topic.name))
+        })
     }
 
     /// Why somebody could not work with the level.

@@ -141,6 +141,10 @@ fn features_are_changed_with_leave_of_all() {
     let elr = "eligible.leader.replicas.version";
     assert!(c.bench.controller.image().has_elr());
     assert_eq!(update(&mut c, elr, 0, 1).0, E::INVALID_UPDATE_VERSION);
+    c.topic("t", &[2], &[]);
+    c.fence(2);
+    assert!(update(&mut c, elr, 0, 2).1.contains("t-0 has no leader"), "it would never get one");
+    c.beat(2);
     assert_eq!(update(&mut c, elr, 0, 2).0, E::NONE);
     assert!(!c.bench.controller.image().has_elr());
     assert_eq!(update(&mut c, elr, 1, 1).0, E::NONE);
