@@ -9,6 +9,7 @@ mod append;
 mod assign;
 mod boot;
 mod calls;
+mod chase;
 mod checkpoints;
 mod clean;
 mod configs;

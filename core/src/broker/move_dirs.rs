@@ -8,6 +8,7 @@
 //! the log tells it in the end what it knows of them. Source: Kafka's `ReplicaAlterLogDirsThread`.
 
 use super::boot::Phase;
+use super::chase::Chase;
 use super::checkpoints::Which;
 use super::io::Level;
 use super::stored::Pending;
@@ -17,7 +18,7 @@ use crate::error::ErrorCode;
 use crate::id::{DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
 use crate::log::{Log, Ops, Recovered, SmallFile};
 use crate::partition::follower::Follower;
-use crate::partition::{Loss, Partition, PartitionId, Role};
+use crate::partition::{Loss, Owner, Partition, PartitionId, Role};
 use crate::probe;
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::time::Instant;
@@ -79,6 +80,7 @@ struct Copy {
     is_returning: bool,
     /// It waits for the store.
     is_busy: bool,
+    chase: Chase,
 }
 
 /// All moves of this broker.
@@ -180,6 +182,7 @@ impl Broker {
             is_switching: false,
             is_returning: false,
             is_busy: true,
+            chase: Chase::default(),
         };
         self.moves.copies.insert(id, copy);
         self.voids.insert(void);
@@ -278,6 +281,7 @@ impl Broker {
 
     /// Brings a copy on, as far as nothing has to be waited for.
     pub(super) fn copy_on(&mut self, id: PartitionId) {
+        self.end_pass(id);
         let Some(copy) = self.moves.copies.get(&id).filter(|copy| !copy.is_busy) else { return };
         let (Some(log), number) = (&copy.log, copy.number) else { return };
         // While the log is cut nothing can be said of it; the copy begins anew then.
@@ -286,8 +290,9 @@ impl Broker {
             return;
         }
         let pending = |step| Pending::Copy { partition: id, number, step };
-        if log.end() < current.written() {
-            if self.moves.reading.len() >= READING_MAX || self.holds_back_moves() || self.is_full(copy.to) {
+        if log.end() < copy.chase.goal.min(current.written()) {
+            let must_wait = self.moves.reading.len() >= READING_MAX || self.holds_back_moves();
+            if (must_wait && !copy.chase.holds) || self.is_full(copy.to) {
                 return self.rest_copies();
             }
             let (from, until) = (log.end(), current.written());
@@ -301,6 +306,25 @@ impl Broker {
         } else if log.end() == current.end() && current.durable() == current.end() {
             self.begin_switch(id);
         }
+    }
+
+    /// Begins the next pass of a copy that has done one, and is behind again.
+    fn end_pass(&mut self, id: PartitionId) {
+        let Some(to) = self.moves.copies.get(&id).map(|copy| copy.to) else { return };
+        // A copy without room may fall behind by any amount, and a coordinator cannot be made to wait.
+        let coordinates = self.partitions.get(&id).is_some_and(|p| p.owner == Owner::Groups && p.leader().is_some());
+        let may_hold = !self.is_full(to) && !coordinates;
+        let copy = self.moves.copies.get_mut(&id).expect("looked at above");
+        let (Some(log), Some(current)) = (&copy.log, self.partitions.get(&id).and_then(|p| p.open_log())) else { return };
+        if !copy.is_busy && log.synced() >= log.end() && (copy.chase.goal..current.written()).contains(&log.end()) {
+            copy.chase = copy.chase.next(self.now.at, current.written());
+        }
+        copy.chase.holds &= may_hold;
+    }
+
+    /// Whether a log takes no records for a moment, so that its copy gets the last ones.
+    pub(super) fn is_held(&self, id: PartitionId) -> bool {
+        self.moves.copies.get(&id).is_some_and(|copy| copy.chase.holds)
     }
 
     fn set_busy(&mut self, id: PartitionId, reads: bool) {

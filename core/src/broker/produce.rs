@@ -88,6 +88,11 @@ impl Broker {
         let id = partition.id;
         let batch = batch.map_err(of_bad_batch)?;
         let leader = partition.leader().ok_or_else(|| not_led(partition))?;
+        if self.is_held(id) {
+            probe!("a producer waits for the end of a move to another directory");
+            // As a moment later, while the copy takes the log's place.
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
+        }
         let start = leader.log.start();
         if acks == -1 && leader.isr().is_some_and(crate::partition::isr::Isr::is_under_min) {
             probe!("too few replicas are in sync for acks=all");

@@ -378,6 +378,10 @@ impl Broker {
             let EpochEndOffset { epoch, end_offset } = answer.diverging_epoch;
             return self.cut_diverged(id, epoch, end_offset, answer.log_start_offset);
         }
+        if !batches.is_empty() && self.is_held(id) {
+            probe!("a follower waits for the end of a move to another directory");
+            return self.rest(leader, id);
+        }
         let has_room = batches.is_empty() || !self.partitions.get(&id).is_some_and(|partition| self.spares_the_rest(partition));
         if !has_room {
             probe!("a follower leaves the rest of its disk to others");

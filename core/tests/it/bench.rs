@@ -188,6 +188,11 @@ impl Bench {
         true
     }
 
+    /// How much the store has to do.
+    pub(crate) fn outstanding(&self) -> usize {
+        self.ops.len()
+    }
+
     /// Lets the store do everything.
     pub(crate) fn settle(&mut self) {
         while self.step() {}
@@ -349,6 +354,11 @@ impl Bench {
     }
 
     fn produce_by(&mut self, identity: Identity, named: &[(&str, i32, i32)]) -> ProduceResponse {
+        let (request, batches) = self.records(identity, named);
+        self.carried(9, request, batches)
+    }
+
+    fn records(&self, identity: Identity, named: &[(&str, i32, i32)]) -> (ProduceRequest, Vec<Result<Batch, BadBatch>>) {
         let mut request = ProduceRequest { acks: -1, timeout_ms: 1000, ..Default::default() };
         let mut batches = Vec::new();
         for (topic, index, records) in named {
@@ -358,7 +368,7 @@ impl Bench {
             let partition = PartitionProduceData { index: PartitionIndex(*index), ..Default::default() };
             request.topic_data.push(TopicProduceData { name: (*topic).to_owned(), partition_data: vec![partition], ..Default::default() });
         }
-        self.carried(9, request, batches)
+        (request, batches)
     }
 
     /// Produces one record to a topic by its id, with acks=all; the error code.
@@ -371,11 +381,22 @@ impl Bench {
         self.carried(13, request, vec![Ok(builder.finish(Identity::NONE))]).responses[0].partition_responses[0].error_code
     }
 
-    fn carried(&mut self, version: i16, request: ProduceRequest, batches: Vec<Result<Batch, BadBatch>>) -> ProduceResponse {
+    /// Sends one record to a topic's first partition with acks=all, and leaves the store alone.
+    pub(crate) fn begin_produce(&mut self, topic: &str) -> CorrelationId {
+        let (request, batches) = self.records(Identity::NONE, &[(topic, 0, 1)]);
+        self.carry(9, request, batches)
+    }
+
+    fn carry(&mut self, version: i16, request: ProduceRequest, batches: Vec<Result<Batch, BadBatch>>) -> CorrelationId {
         self.next += 1;
         let (correlation, body) = (CorrelationId(self.next), Request::from(request));
         let header = RequestHeader { api: body.api(), version, correlation, client_id: None };
         self.input(Input::Request { conn: CLIENT, header, body, batches });
+        correlation
+    }
+
+    fn carried(&mut self, version: i16, request: ProduceRequest, batches: Vec<Result<Batch, BadBatch>>) -> ProduceResponse {
+        let correlation = self.carry(version, request, batches);
         self.settle();
         match self.answer(correlation) {
             Some(Response::Produce(body)) => body,

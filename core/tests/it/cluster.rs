@@ -498,6 +498,25 @@ fn a_replica_moves_to_another_directory_with_all_it_holds() {
 }
 
 #[test]
+fn a_log_that_never_rests_moves_all_the_same() {
+    let (mut pair, _) = moving(0);
+    let mut asked = Vec::new();
+    while !format!("{:?}", pair.bench.notes).contains("t-0 lies in") {
+        assert!(asked.len() < 2_000, "the copy never catches up");
+        asked.push(pair.bench.begin_produce("t"));
+        // The store keeps up, and the record is never synced before the next one comes.
+        for _ in 0..pair.bench.outstanding() {
+            pair.bench.step();
+        }
+    }
+    pair.bench.settle();
+    let code = |asked| answer!(Produce, pair.bench.answer(asked).expect("answered")).responses[0].partition_responses[0].error_code;
+    let (taken, refused): (Vec<E>, Vec<E>) = asked.into_iter().map(code).partition(|code| *code == E::NONE);
+    assert!(refused.iter().all(|code| *code == E::NOT_LEADER_OR_FOLLOWER), "{refused:?}");
+    assert_eq!(end_of_t(&pair.bench), 6 + taken.len() as i64);
+}
+
+#[test]
 fn a_copy_that_is_not_whole_is_shown_as_such() {
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[]);
