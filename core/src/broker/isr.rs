@@ -43,7 +43,9 @@ impl Broker {
         let Some(leader) = self.partitions.get(&id).and_then(|p| p.leader()) else { return };
         let Some(isr) = leader.isr() else { return };
         let reached = if mutant!(IsrJoinBelowEpochStart) { leader.high() } else { leader.high().max(leader.epoch_start) };
-        let Some(joined) = isr.joined(reached, |id, epoch| self.may_join(id, epoch)) else { return };
+        // Below the minimum the high watermark stands where the last ones left. Who is still silent has that much, and would hold it there again.
+        let may = |id, epoch| self.may_join(id, epoch) && !isr.is_silent(id, self.now.at, self.lag_max());
+        let Some(joined) = isr.joined(reached, may) else { return };
         probe!("a follower is ready to join the ISR");
         self.propose_isr(id, joined);
     }

@@ -201,6 +201,12 @@ impl Isr {
         self.replicas.get(&id).and_then(|replica| replica.end)
     }
 
+    /// Whether `id` has not fetched for longer than `lag_max`.
+    #[must_use]
+    pub fn is_silent(&self, id: BrokerId, now: Instant, lag_max: Duration) -> bool {
+        self.replicas.get(&id).is_none_or(|replica| now.since(replica.fetched.0) > lag_max)
+    }
+
     /// The ISR to propose when those join that may, of all replicas that have everything up to `reached`: the high watermark, and the start of this
     /// leader's epoch (KAFKA-7128: the high watermark may lag right after an election).
     #[must_use]

@@ -443,6 +443,21 @@ fn a_replica_in_a_directory_that_is_missing_at_the_start_leads_nothing_whatever_
 }
 
 #[test]
+fn a_follower_that_is_still_silent_does_not_join_with_one_that_is_back() {
+    let mut trio = with_records(&[("replica.lag.time.max.ms", "2000")], 4);
+    let (leader, followers) = (trio.leader("t"), trio.followers("t"));
+    followers.iter().for_each(|node| trio.starve(*node, true));
+    trio.pass(Duration::from_secs(1));
+    assert_eq!(trio.produce("t", 1, 1), E::NONE);
+    trio.pass(Duration::from_secs(5));
+    assert!(says(&trio, leader, "acks=all is refused"), "{:?}", trio.notes);
+    trio.starve(followers[0], false);
+    trio.pass(Duration::from_secs(1));
+    assert!(!says(&trio, leader, "to 1,2,3"), "{:?}", trio.notes);
+    assert_eq!(trio.ends(leader, "t"), [0, 5, 5, 5]);
+}
+
+#[test]
 fn a_log_that_there_was_no_room_to_make_is_made_when_there_is() {
     for node in [1, 2, 3] {
         let mut trio = Trio::new(&[]);

@@ -1,7 +1,7 @@
 //! Three brokers, each a voter, over stores in memory: what one asks of another arrives at once, and time passes from deadline to deadline.
 
 use bytes::Bytes;
-use klamm_core::broker::io::{Effect, Halt, Input, Unreachable, fetched_of};
+use klamm_core::broker::io::{Effect, Halt, Input, Lane, Unreachable, fetched_of};
 use klamm_core::broker::{Broker, Config, RecoveredNode};
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::error::ErrorCode;
@@ -88,6 +88,8 @@ pub(crate) struct Trio {
     pub(crate) notes: Vec<(i32, String)>,
     /// What a node asks of others by these APIs is lost.
     lost: BTreeSet<(i32, ApiKey)>,
+    /// Nodes whose fetches of records are lost.
+    starved: BTreeSet<i32>,
     /// How often the next dead node's door still opens, and closes without a word.
     ajar: usize,
     now: Now,
@@ -140,6 +142,7 @@ impl Trio {
             replies: BTreeMap::new(),
             notes: Vec::new(),
             lost: BTreeSet::new(),
+            starved: BTreeSet::new(),
             ajar: 0,
             now: Now { at: Instant(1), wall: Timestamp(1_000_000) },
             next: 0,
@@ -257,6 +260,12 @@ impl Trio {
         self.lost.insert((node, api));
     }
 
+    /// A node's fetches of records are lost from now on, or are no more.
+    pub(crate) fn starve(&mut self, node: i32, is_starved: bool) {
+        self.starved.remove(&node);
+        self.starved.extend(is_starved.then_some(node));
+    }
+
     /// Nothing is lost any more.
     pub(crate) fn lose_nothing(&mut self) {
         self.lost.clear();
@@ -292,7 +301,7 @@ impl Trio {
             }
             Effect::Call { call, to, version, body } => {
                 let target = if to.id.0 > 0 { to.id.0 } else { NODES[usize::from(to.address.host.as_bytes()[1] - b'1')] };
-                if self.lost.contains(&(node, body.api())) {
+                if self.lost.contains(&(node, body.api())) || (to.lane == Lane::Replica && self.starved.contains(&node)) {
                     return self.inputs.push_back((node, Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() }));
                 }
                 if self.members[&target].broker.is_none() {
