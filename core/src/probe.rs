@@ -246,6 +246,9 @@ mutants! {
     GrownWithFewer = "grown-with-fewer",
     /// Leaders go back to their preferred replicas once, and never again.
     BalancedOnce = "balanced-once",
+    /// A broker that is stopped before it is in its cluster takes the replicas that it then reads of for new ones: it makes empty logs in the place of those
+    /// in a directory that did not open.
+    StoppedEarly = "stopped-early",
     /// A small file gets its name before its bytes are durable.
     RenameNoSync = "rename-no-sync",
 }

@@ -182,11 +182,11 @@ impl Broker {
             return;
         }
         // What is created while this broker serves has no log anywhere yet.
-        if self.phase < Phase::Running && self.miss_partition(name, id, config).is_some() {
+        if !self.has_caught_up() && self.miss_partition(name, id, config).is_some() {
             return;
         }
         // Whether its log is lost is known when the metadata say where it lies.
-        if self.phase < Phase::Running && self.has_void(&folder, id.topic) {
+        if !self.has_caught_up() && self.has_void(&folder, id.topic) {
             self.admin.clashing.insert(folder, id);
             return;
         }
@@ -230,7 +230,7 @@ impl Broker {
             }
             match self.left_behind(&folder, id.topic) {
                 Some(dir) => self.lack_moved(&name, id, &config, dir),
-                None => self.make_partition(&name, id, &config),
+                None => self.miss_partition(&name, id, &config).unwrap_or_else(|| self.make_partition(&name, id, &config)),
             }
         }
     }
@@ -403,7 +403,7 @@ impl Broker {
                     }
                 }
                 Change::TopicDeleted { topic, name } => {
-                    if self.phase < Phase::Running {
+                    if !self.has_caught_up() {
                         self.admin.removed.insert(*topic);
                     }
                     self.forget_topic(*topic, name);

@@ -6,6 +6,7 @@
 //! ```
 //!
 //! The last copy is never given up: neither is it told here, nor granted by a controller who knows better. What is bad in it cannot be read; the rest can.
+//! (A topic that allows unclean elections prefers any replica to one that cannot be opened.)
 //! So a log that can be opened plays its role until that is granted: whoever was to lead instead may be gone by then.
 //! Nor is a copy given up that the minimum needs, while another replica is not in sync anyway: one after the other. It counts as a follower meanwhile.
 //! Of the others one must be there to lead: one that is away may come back without what it had (KIP-966), and then this copy was the last.
@@ -66,6 +67,8 @@ impl Broker {
         let decided = self.decided(id)?;
         let told = decided.directory(me)?;
         let lies = self.config.broker.dirs().find(|(dir, _)| *dir == partition.dir).map(|(_, dir)| dir.id)?;
+        // Where any replica may be elected, one that has no log to lead with must not stand in the way.
+        let is_spare = decided.is_held_by_others(me) || (partition.config.unclean_election && decided.leader == Some(me));
         match &partition.role {
             // Even where that is told already: what counts is that it was heard since.
             Role::Leader(_) | Role::Follower(_)
@@ -76,12 +79,15 @@ impl Broker {
                 Some(directory::LOST)
             }
             Role::Opening | Role::Offline { loss: Loss::Room, .. } => None,
-            Role::Offline { loss: Loss::Log, .. } => decided.is_held_by_others(me).then_some(directory::LOST),
+            Role::Offline { loss: Loss::Log, .. } => is_spare.then_some(directory::LOST),
             Role::Offline { loss: Loss::Given, .. } => None,
-            // The controller hears only of directories that have told their ids, and that fail as a whole: it would have this replica lead.
-            Role::Offline { loss: Loss::Directory, .. } if lies == Uuid::ZERO || self.dir_offline(partition.dir).is_none() => {
+            // The controller hears only of directories that fail as a whole: it would have this replica lead. Nor is it told that a log lies in a
+            // directory that did not open: if none does, it would count on the empty one that is made there.
+            Role::Offline { loss: Loss::Directory, .. }
+                if self.dirs[usize::from(partition.dir.0)].is_missing || self.dir_offline(partition.dir).is_none() =>
+            {
                 let counts = self.image().brokers().get(&me).is_some_and(|known| known.has_directory(told));
-                (counts && decided.is_held_by_others(me)).then_some(directory::LOST)
+                (counts && is_spare && !self.offline_dir_ids().contains(&told)).then_some(directory::LOST)
             }
             Role::Offline { loss: Loss::Directory, .. } | Role::Leader(_) | Role::Follower(_) => {
                 (lies != told && lies != Uuid::ZERO).then_some(lies)
@@ -223,7 +229,8 @@ impl Broker {
     /// A replica that was given up is emptied, and follows a leader that has everything.
     pub(super) fn fill_anew(&mut self, id: PartitionId, decided: &image::Partition) {
         let me = self.config.broker.id;
-        if decided.leader.is_none_or(|leader| leader == me) || decided.isr.contains(&me) {
+        // Who was elected uncleanly has yet to show that it has a log at all.
+        if decided.leader.is_none_or(|leader| leader == me) || decided.isr.contains(&me) || decided.is_recovering {
             return;
         }
         let Some(partition) = self.partitions.get(&id) else { return };

@@ -13,12 +13,12 @@ use crate::config::topic::{Cleanup, TimestampType};
 use crate::config::{BrokerConfig, Durability, TopicConfig};
 use crate::id::{ConnId, Offset, PartitionIndex, Uuid};
 use crate::partition::{METADATA_TOPIC, PartitionId};
-use crate::probe;
 use crate::quorum::{Election, Quorum, Voter, Voters};
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::wire::api::fetch::FetchRequest;
 use crate::wire::records::raft::VotersRecordVoter;
 use crate::wire::{ApiKey, Request};
+use crate::{mutant, probe};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(super) const METADATA: PartitionId =
 const STEP_BYTES: u32 = 1 << 20;
 
 /// How far a broker has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
     /// The metadata log is being made or read.
     Loading,
@@ -43,7 +43,7 @@ pub(super) enum Phase {
     Joining,
     /// Requests are decided.
     Running,
-    /// What is outstanding is finished.
+    /// What is outstanding is finished. It may follow any of the others.
     Stopping,
 }
 
@@ -140,8 +140,9 @@ impl Broker {
         self.timer(UNSERVED_MAX, Timer::Unserved);
         self.configure_throttles();
         self.withdraw_epoch();
-        self.expect_registration();
-        self.expect_controller();
+        self.keep_dir_ids();
+        // With nothing to read this is before the first input, and nobody has told the time: however long recovery took must not count as waiting.
+        self.timer(Duration::ZERO, Timer::Joining);
         self.beat_now();
     }
 
@@ -202,12 +203,18 @@ impl Broker {
         }
     }
 
+    /// Whether this process has read as much of the metadata as any before it. Until then a replica that it hears of may have a log already, in a
+    /// directory that did not open.
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.life.has_served || (self.phase == Phase::Stopping && mutant!(StoppedEarly))
+    }
+
     /// This broker's registration is committed and it is not fenced: decide the requests that waited.
     pub(super) fn serve(&mut self) {
         if self.phase != Phase::Joining {
             return;
         }
-        self.phase = Phase::Running;
+        (self.phase, self.life.has_served) = (Phase::Running, true);
         self.settle_clashes();
         self.forget_voids();
         for (folder, found) in std::mem::take(&mut self.found) {
@@ -224,6 +231,10 @@ impl Broker {
         let ids: Vec<PartitionId> = self.partitions.keys().copied().collect();
         ids.into_iter().for_each(|id| self.look_at_place(id));
         self.assign_replicas();
+        if self.offline_dirs().next().is_some() {
+            // Its registration may have named one of them (`dirs_to_give_up`).
+            self.beat_now();
+        }
         let waiting: Vec<_> = self.conns.keys().copied().collect();
         self.to_pump.extend(waiting);
     }
@@ -319,6 +330,17 @@ mod tests {
         broker.handle(Now::default(), Input::Stop);
         broker.load_from(Offset::ZERO);
         assert_eq!(broker.phase, Phase::Stopping);
+        assert!(!broker.has_caught_up(), "a replica that it has yet to read of is no new one (seed 200030)");
+    }
+
+    #[test]
+    fn a_long_recovery_does_not_count_as_waiting_for_a_controller() {
+        let state = Ok(crate::log::Recovered::empty());
+        let log = FoundLog { log: LogId(0), name: METADATA_FOLDER.to_owned(), topic: METADATA.topic, state };
+        let dir = FoundDir { dir: DirId(0), id: Uuid([7; 16]), clean: None, logs: vec![log], saved: BTreeMap::new() };
+        let mut broker = Broker::that_found(RecoveredNode { dirs: vec![dir], offline: Vec::new() });
+        broker.handle(Now { at: Instant::default().after(Duration::from_secs(600)), ..Now::default() }, Input::Tick);
+        assert_eq!((broker.phase, &broker.life.refusals.gave_up), (Phase::Joining, &None));
     }
 
     #[test]

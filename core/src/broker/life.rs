@@ -41,6 +41,8 @@ pub(super) struct Life {
     backoff: Duration,
     /// There is something to tell, and an answer is still awaited.
     is_due: bool,
+    /// It has been in its cluster, unfenced.
+    pub(super) has_served: bool,
     /// It wants to stop, and the controller has not let it yet.
     pub(super) is_leaving: bool,
     pub(super) refusals: Refusals,
@@ -106,7 +108,7 @@ impl Broker {
         }
     }
 
-    /// The directories that went offline. One that never opened has told nobody its id.
+    /// The directories that went offline. One that has never opened, in no life, has told nobody its id.
     pub(super) fn offline_dir_ids(&self) -> Vec<Uuid> {
         let id = |dir: DirId| self.config.broker.dirs[usize::from(dir.0)].id;
         self.offline_dirs().map(id).filter(|id| *id != Uuid::ZERO).collect()
@@ -140,11 +142,12 @@ impl Broker {
     }
 
     /// The directories that are offline. One from which a replica has moved away, and the controller does not know yet, is told of later: it would take the replica to be
-    /// lost, and its log in the other directory for a new one.
+    /// lost, and its log in the other directory for a new one. What it knows a process that starts has yet to read.
     fn dirs_to_give_up(&self) -> Vec<Uuid> {
         let mut dirs = self.offline_dir_ids();
         dirs.retain(|dir| {
-            let is_left_untold = self.partitions.keys().any(|id| self.has_left_untold(*id, *dir));
+            let may_be_untold = !self.has_caught_up() && self.has_moved_from(*dir);
+            let is_left_untold = may_be_untold || self.partitions.keys().any(|id| self.has_left_untold(*id, *dir));
             if is_left_untold {
                 probe!("a directory fails from which a replica has just moved away");
             }

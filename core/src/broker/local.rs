@@ -27,6 +27,8 @@ const LEAVE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Dir {
     /// Why it cannot be used any more.
     pub(super) offline: Option<String>,
+    /// It did not open: what lies there is a guess.
+    pub(super) is_missing: bool,
     /// Bytes of its file system, when it was last looked at.
     total: Option<u64>,
     free: Option<u64>,
@@ -52,7 +54,8 @@ impl Broker {
         let path = self.config.broker.dirs().find(|(id, _)| *id == dir).map_or_else(String::new, |(_, known)| known.path.clone());
         let text = format!("log directory {path} is offline, and so is every partition in it: {why}. Mend it, then start the node again");
         self.note(Level::Error, text);
-        self.dirs[usize::from(dir.0)].offline = Some(why);
+        let known = &mut self.dirs[usize::from(dir.0)];
+        (known.offline, known.is_missing) = (Some(why), true);
     }
 
     /// A partition that the metadata gives to this broker, and none of the directories that opened holds: it lies in one that did not, since a new

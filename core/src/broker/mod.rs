@@ -18,6 +18,7 @@ mod counts;
 mod delete_records;
 mod describe;
 mod describe_topics;
+mod dir_ids;
 mod doubts;
 mod elections;
 mod fetch;
@@ -89,7 +90,7 @@ pub const TAIL_BYTES_DEFAULT: u64 = 16 << 20;
 /// The room that a log directory keeps free of clients' records, unless it is told otherwise.
 pub const RESERVE_BYTES_DEFAULT: u64 = 64 << 20;
 /// Small files that a broker keeps in its log directories, beside those of the metadata log. What else lies there is somebody else's.
-pub const FILES: [&str; 4] = [voids::VOIDS_FILE, life::EPOCH_FILE, HIGHS_FILE, STARTS_FILE];
+pub const FILES: [&str; 5] = [dir_ids::DIR_IDS_FILE, voids::VOIDS_FILE, life::EPOCH_FILE, HIGHS_FILE, STARTS_FILE];
 
 /// What a broker is told at its start, and keeps.
 #[derive(Clone, Debug)]
@@ -174,6 +175,7 @@ enum Timer {
     Unclean,
     Introduction,
     Copies,
+    Joining,
     Registration,
     Silence,
     Unserved,
@@ -214,6 +216,7 @@ impl Timer {
             Self::Silence => "a look for a controller that is silent",
             Self::Unserved => "clients of a broker that is not in its cluster",
             Self::Groups(_) => "groups that could not be read",
+            Self::Joining => "the beginning of the wait for a controller",
             Self::Registration => "the last moment to register",
         }
     }
@@ -291,10 +294,11 @@ pub struct Broker {
 impl Broker {
     /// A broker over what the store found. `seed` feeds all of its chance.
     #[must_use]
-    pub fn new(config: Config, seed: u64, recovered: RecoveredNode) -> Self {
+    pub fn new(mut config: Config, seed: u64, recovered: RecoveredNode) -> Self {
         let next_log = recovered.dirs.iter().flat_map(|dir| &dir.logs).map(|found| found.log.0 + 1).max().unwrap_or(0);
         let mut rng = rng::stream(seed, "broker");
         let saved = recovered.dirs.iter().find(|dir| dir.dir == config.quorum.dir).map(|dir| dir.saved.clone()).unwrap_or_default();
+        dir_ids::recall(&mut config.broker.dirs, saved.get(dir_ids::DIR_IDS_FILE).map_or(&[], |file| file));
         let mut dirs: Vec<local::Dir> = config.broker.dirs.iter().map(|_| local::Dir::default()).collect();
         for found in &recovered.dirs {
             if let Some(dir) = dirs.get_mut(usize::from(found.dir.0)) {
@@ -633,6 +637,10 @@ impl Broker {
                 Timer::Introduction => self.introduce(),
                 Timer::Copies => self.copy_on_all(),
                 Timer::Silence => self.look_for_silence(),
+                Timer::Joining => {
+                    self.expect_registration();
+                    self.expect_controller();
+                }
                 Timer::Registration => self.give_up_registration(),
                 Timer::Unserved => self.turn_away_clients(),
                 Timer::Groups(id) => self.load_groups_again(id),

@@ -9,7 +9,6 @@
 //! else would tell the next start that a new log in its place is without the replica's records, and the controller would count on them.
 
 use super::Broker;
-use super::boot::Phase;
 use super::stored::Pending;
 use crate::id::{DirId, LogId, PartitionIndex, Uuid};
 use crate::log::{FoundDir, FoundLog};
@@ -107,7 +106,7 @@ impl Broker {
     }
 
     /// Directories that are offline may hold a log of a replica that had left this broker, and is about to get a new one: such a log is void. Whether
-    /// that is news. Where a directory has not told its id, since it never opened, two logs are found when it does, and the operator must choose.
+    /// that is news. Where the id of a directory is not known (`dir_ids.rs`), two logs are found when it does, and the operator must choose.
     pub(super) fn void_elsewhere(&mut self, folder: &str, topic: Uuid) -> bool {
         if mutant!(OfflineLogCounts) {
             return false;
@@ -202,7 +201,7 @@ impl Broker {
     pub(super) fn void_deleted(&mut self, void: &Void, is_gone: bool) {
         if self.is_copied_to(void) {
             probe!("a copy is made anew in the place of one that is gone");
-        } else if is_gone && (self.phase < Phase::Running || self.is_told_there(void)) && !mutant!(MoveUntold) {
+        } else if is_gone && (!self.has_caught_up() || self.is_told_there(void)) && !mutant!(MoveUntold) {
             self.voids.untold.insert(void.clone());
         } else if is_gone || mutant!(VoidForgotten) {
             self.voids.remove(void);
@@ -219,19 +218,26 @@ impl Broker {
         id.and_then(|id| self.decided(id)?.directory(self.config.broker.id)) == Some(void.dir)
     }
 
+    /// Whether a log in that directory is void, and this start has found the one that counts.
+    pub(super) fn has_moved_from(&self, dir: Uuid) -> bool {
+        self.voids.known.iter().filter(|void| void.dir == dir).any(|Void { folder, topic, .. }| {
+            let is_found = self.found.get(folder).is_some_and(|all| all.iter().any(|(_, found)| found.topic == *topic));
+            is_found || self.of_topic(*topic).any(|id| self.partitions[&id].open_log().is_some_and(|log| log.name() == folder))
+        })
+    }
+
     /// Whether a new log of that name has to wait until a log that is gone is forgotten.
     pub(super) fn is_untold(&self, folder: &str, topic: Uuid) -> bool {
         self.voids.untold.iter().any(|void| void.folder == folder && void.topic == topic)
     }
 
-    /// Whether that replica has a void log, there or gone, in a directory that is open.
+    /// Whether that replica has a void log, there or gone.
     pub(super) fn has_void(&self, folder: &str, topic: Uuid) -> bool {
         self.voids_of(folder, topic).next().is_some()
     }
 
     fn voids_of(&self, folder: &str, topic: Uuid) -> impl Iterator<Item = (DirId, Void)> {
-        let dirs = self.config.broker.dirs().filter(|(dir, _)| self.dir_offline(*dir).is_none());
-        let voids = dirs.map(move |(dir, known)| (dir, Void { folder: folder.to_owned(), topic, dir: known.id }));
+        let voids = self.config.broker.dirs().map(move |(dir, known)| (dir, Void { folder: folder.to_owned(), topic, dir: known.id }));
         voids.filter(|(_, void)| self.voids.contains(void))
     }
 
@@ -249,7 +255,7 @@ impl Broker {
 
     /// The committed metadata has moved: the controller may know by now where replicas lie.
     pub(super) fn forget_voids(&mut self) {
-        if self.phase < Phase::Running {
+        if !self.has_caught_up() {
             return;
         }
         // Topic ids never return: what a directory holds that is away belongs to nobody once its topic is gone.

@@ -51,7 +51,9 @@ fn assign(draft: &mut Draft<'_>, broker: BrokerId, dir: Uuid, id: PartitionId) -
     let is_online = draft.broker(broker).is_some_and(|b| b.has_directory(dir));
     if dir == directory::LOST {
         // The broker gives up what it holds there: whoever holds everything too must be left, and able to lead.
-        if !partition.can_spare(broker, draft.image().brokers()) {
+        let may_lead = |other: &BrokerId| *other != broker && draft.broker(*other).is_some_and(|b| b.may_lead(partition.directory(*other)));
+        let any_will_do = election == Election::Unclean && partition.leader == Some(broker) && partition.replicas.iter().any(may_lead);
+        if !partition.can_spare(broker, draft.image().brokers()) && !any_will_do {
             return Err(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE);
         }
         // As a follower it goes on counting for the minimum, and what is bad in it is read from another one. It decides so itself: a log that cannot

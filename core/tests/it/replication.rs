@@ -457,6 +457,52 @@ fn a_follower_that_is_still_silent_does_not_join_with_one_that_is_back() {
     assert_eq!(trio.ends(leader, "t"), [0, 5, 5, 5]);
 }
 
+/// Eight records on so many replicas, none of which is with the controller.
+fn beside_the_controller(replicas: usize, configs: &[(&str, &str)]) -> Trio {
+    let mut trio = Trio::new(&[]);
+    let controller = controller(&trio);
+    trio.create("t", replicas as i16, configs);
+    trio.ask(controller, 0, reassigned(&others(controller)[..replicas]));
+    trio.pass(Duration::from_secs(5));
+    assert_eq!(trio.produce("t", 8, -1), E::NONE);
+    trio
+}
+
+/// Seed 301755: the controller took the log for a new one, and nobody could lead.
+#[test]
+fn the_only_replica_leads_though_it_has_just_left_a_directory_that_is_missing_now() {
+    let mut trio = beside_the_controller(1, &[]);
+    let node = trio.leader("t");
+    trio.lose(node, ApiKey::AssignReplicasToDirs);
+    move_to(&mut trio, node, "/data-0");
+    trio.kill(node);
+    trio.lose_nothing();
+    trio.start_without_topics(node);
+    trio.pass(Duration::from_secs(20));
+    assert_eq!(trio.produce("t", 1, -1), E::NONE);
+    assert_eq!(trio.ends(node, "t"), [0, 9, 9, 9]);
+}
+
+/// Seed 302813.
+#[test]
+fn a_leader_without_a_log_makes_way_where_unclean_elections_are_allowed() {
+    for is_allowed in ["true", "false"] {
+        let mut trio = beside_the_controller(2, &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", is_allowed)]);
+        let leader = trio.leader("t");
+        let other = others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
+        trio.kill(other);
+        trio.pass(Duration::from_secs(20));
+        trio.kill(leader);
+        trio.rot(leader, "t", 3, true);
+        for node in [leader, other] {
+            trio.start(node);
+            trio.pass(Duration::from_secs(20));
+        }
+        assert_eq!(trio.state(other, "t").starts_with("leads"), is_allowed == "true", "{}", trio.state(other, "t"));
+        assert_eq!(says(&trio, leader, "t-0 is dropped here"), is_allowed == "true");
+    }
+}
+
 #[test]
 fn a_log_that_there_was_no_room_to_make_is_made_when_there_is() {
     for node in [1, 2, 3] {

@@ -73,7 +73,7 @@ fn profile_of(mutant: Mutant) -> Profile {
         M::SameEpochLeader | M::IsrJoinBelowEpochStart | M::EpochUnknownFallback | M::EpochCacheNotCut => Profile::Elections,
         M::RenounceNoSnapshot | M::SnapshotAboveHigh | M::CommitOldEpoch | M::VoteForgotten | M::FencedInIsr => Profile::Elections,
         M::IsrStaleBroker | M::ProposalNamesNewest | M::LossForgotten | M::FormerLifeLeads | M::CleanWhileLoading => Profile::Restarts,
-        M::OfflineLogCounts | M::EmptiedLeads | M::VoidForgotten | M::MoveUntold => Profile::Moves,
+        M::OfflineLogCounts | M::EmptiedLeads | M::VoidForgotten | M::MoveUntold | M::StoppedEarly => Profile::Moves,
         M::ElrClearedUntold | M::TwoChangesAtOnce | M::WipedVotesTwice | M::HwNotVoters => Profile::Moves,
         M::StaleGenerationCommit | M::StaticNotFenced | M::OwnedOfOldGeneration | M::OffsetsExpireLive | M::LoadNotFinished => {
             Profile::Groups
@@ -120,7 +120,7 @@ fn nodes_of(mutant: Mutant) -> u32 {
         M::EpochEndWrong | M::FollowersSleep | M::LargeBatchStuck | M::KeyByAvailable => 3,
         M::GrownWithFewer | M::BalancedOnce | M::MoveEndsEarly => 3,
         M::VoteForgotten | M::SameEpochLeader | M::CommitOldEpoch | M::HwNotVoters | M::ActBeforeCommit => 3,
-        M::WipedVotesTwice | M::TwoChangesAtOnce | M::OfflineLogCounts | M::EmptiedLeads | M::MoveUntold => 3,
+        M::WipedVotesTwice | M::TwoChangesAtOnce | M::OfflineLogCounts | M::EmptiedLeads | M::MoveUntold | M::StoppedEarly => 3,
         M::AlterpartNoEpoch
         | M::IsrStaleBroker
         | M::LastReplicaStanding
