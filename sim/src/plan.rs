@@ -5,9 +5,11 @@ mod ambush;
 mod compaction;
 mod fault;
 mod group;
+mod plain;
 mod profile;
 mod quorum;
 mod topics;
+mod traffic;
 mod words;
 
 use crate::workload::gone::Retention;
@@ -22,9 +24,11 @@ use std::time::Duration;
 pub use compaction::CompactionKnobs;
 pub use fault::{DRIFT_MAX, Fault};
 pub use group::{ConsumerKnobs, GroupKnobs};
+pub(crate) use plain::SIMPLER;
 pub use profile::Profile;
 pub use quorum::QuorumKnobs;
 pub use topics::TopicKnobs;
+pub use traffic::Traffic;
 
 const MS: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MS;
@@ -68,6 +72,9 @@ pub struct ProducerKnobs {
     /// In so many of a hundred cases what was written is answered as Apache Kafka may, and klamm never does: that too few had it then.
     #[serde(default)]
     pub doubts: u32,
+    /// It sends no more than so many.
+    #[serde(default)]
+    pub records: Option<u64>,
 }
 
 impl ProducerKnobs {
@@ -138,6 +145,9 @@ pub struct Plan {
     pub delay: (u64, u64),
     /// Producers.
     pub producers: Vec<ProducerKnobs>,
+    /// Clients send in bursts, and rest between them ([`Traffic`]).
+    #[serde(default)]
+    pub is_light: bool,
     /// How many readers read along.
     pub readers: u32,
     /// What deletes records of the topics under test, if anything.
@@ -173,7 +183,7 @@ impl Plan {
         // A clock that jumps by an hour lets offsets expire of groups that were empty for a moment.
         let jumps = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::ClockJump(by) if *by > 5_000));
         let idles = rng::stream(seed, "idle").random_ratio(1, 4) && !plan.groups.is_empty() && !jumps;
-        let plan = Self { idles, ..plan };
+        let plan = Self { idles, ..plan }.under(Traffic::Mixed);
         if rng::stream(seed, "disks").random_ratio(1, 4) { plan.with_two_disks() } else { plan }
     }
 
@@ -224,6 +234,7 @@ impl Plan {
             codec: rng.random_ratio(1, 4),
             delay: *pick(rng, &[(20_000, 100_000), (50_000, 500_000), (200_000, 5_000_000), (1_000, 40_000_000)]),
             producers,
+            is_light: false,
             readers: rng.random_range(1..=2),
             trim: trim(&mut rng::stream(seed, "trim")),
             operator: operator(&mut rng::stream(seed, "operator")),
@@ -279,10 +290,10 @@ impl Plan {
         self.durability == Durability::PageCache && wipes && (ends_others || is_deadly)
     }
 
-    /// What whole nodes on madsim carry of it: one disk each; of clusters, produce and reads on nodes that are all alike.
+    /// What whole nodes on madsim carry of it: one disk each, and each is a broker and a voter.
     #[must_use]
     pub fn of_whole_nodes(mut self) -> Self {
-        (self.disks, self.move_dirs, self.racks) = (1, None, 0);
+        (self.disks, self.move_dirs) = (1, None);
         let is_of_second_disks =
             |fault: &Fault| matches!(fault, Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } | Fault::LoseSecondDisk { .. });
         self.faults.retain(|(_, fault)| !is_of_second_disks(fault) && !matches!(fault, Fault::WipeVoter { .. }));
@@ -292,10 +303,7 @@ impl Plan {
                 *fault = Fault::PowerLoss { after: 0, down };
             }
         }
-        if self.nodes == 1 {
-            return self;
-        }
-        Self { controllers: 0, groups: Vec::new(), trim: None, operator: None, quorum: None, reassign: None, minimum: None, ..self }
+        Self { controllers: 0, quorum: None, ..self }
     }
 
     /// `group.consumer.session.timeout.ms`: the longest that a group of that protocol wants.
@@ -341,12 +349,12 @@ impl Plan {
     #[must_use]
     pub fn on(self, nodes: u32) -> Self {
         let mut rng = rng::stream(self.seed, "cluster");
-        let nodes = if nodes == 0 { *pick(&mut rng::stream(self.seed, "nodes"), &[1, 2, 3, 3, 3, 4, 5]) } else { nodes };
+        let nodes = if nodes == 0 { some_nodes(&mut rng::stream(self.seed, "nodes")) } else { nodes };
         if nodes == 1 {
             return self;
         }
         let mut roles = rng::stream(self.seed, "roles");
-        let controllers = if nodes >= 3 && roles.random_ratio(1, 3) { if nodes >= 5 { 3 } else { 1 } } else { 0 };
+        let controllers = controllers_of(nodes, &mut roles);
         let brokers = nodes - controllers;
         let mut topics = topics::topics(self.topics.len(), brokers, &mut rng::stream(self.seed, "topics"));
         let candidates: Vec<u32> = (controllers + 1..=nodes).collect();
@@ -393,6 +401,8 @@ impl Plan {
         }
         faults = fault::with_stalls(faults, &mut rng::stream(self.seed, "stalls"));
         faults = fault::with_late_metadata(faults, &mut rng::stream(self.seed, "late metadata"));
+        let (session_ms, lag_ms) = (*pick(&mut rng, &[1_000, 2_000, 9_000]), *pick(&mut rng, &[1_000, 5_000, 30_000]));
+        faults = fault::with_laggards(faults, lag_ms, &mut rng::stream(self.seed, "laggards"));
         faults.sort_unstable();
         let metadata = self.metadata.map(|knobs| MetadataKnobs { deadly: knobs.deadly && !loses_one, ..knobs });
         let mut producers = self.producers;
@@ -407,8 +417,8 @@ impl Plan {
             controllers,
             replication: i16::try_from(brokers.min(3)).expect("three at most"),
             min_isr: 2,
-            session_ms: *pick(&mut rng, &[1_000, 2_000, 9_000]),
-            lag_ms: *pick(&mut rng, &[1_000, 5_000, 30_000]),
+            session_ms,
+            lag_ms,
             topics,
             racks: *pick(&mut rng::stream(self.seed, "near"), &[2, 3, 0, 0]),
             metadata,
@@ -424,6 +434,22 @@ impl Plan {
             faults,
             ..self
         }
+    }
+}
+
+/// Mostly few: a bug seldom needs more, and shows sooner among them. One run in sixteen has up to nine brokers and five controllers.
+fn some_nodes(rng: &mut Rng) -> u32 {
+    let few = *pick(rng, &[1, 2, 3, 3, 3, 4, 5]);
+    if rng.random_ratio(1, 16) { rng.random_range(6..=14) } else { few }
+}
+
+/// How many of `nodes` are controllers only; 0: each is a broker too.
+fn controllers_of(nodes: u32, rng: &mut Rng) -> u32 {
+    match nodes {
+        3 | 4 if rng.random_ratio(1, 3) => 1,
+        5 if rng.random_ratio(1, 3) => 3,
+        ..=5 => 0,
+        6.. => rng.random_range(nodes.saturating_sub(9).clamp(1, 5)..=(nodes - 2).min(5)),
     }
 }
 
@@ -507,6 +533,7 @@ fn producer(first: bool, rng: &mut Rng) -> ProducerKnobs {
         time_spread_ms: 0,
         buffer_memory: 32 << 20,
         doubts: 0,
+        records: None,
     }
 }
 

@@ -28,7 +28,7 @@ use klamm_core::broker::{Broker, Config, View};
 use klamm_core::client::io::Address;
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::id::{BrokerId, Uuid};
-use klamm_core::partition::{Partition, PartitionId};
+use klamm_core::partition::{Loss, Partition, PartitionId, Role};
 use klamm_core::quorum::Replica as Voter;
 use klamm_core::rng;
 use reboot::Reboot;
@@ -235,7 +235,8 @@ impl Runner {
         // What is begun before all nodes are up need not end well.
         stage::calm([&self.book, &self.side], u64::MAX);
         let healed = self.mesh.now() + HEALED_AFTER;
-        while self.step(healed) {}
+        while self.step(healed - HEALED_AFTER / 2) {}
+        self.await_snapshots(healed);
         // Thousands of segments take their time to be closed, and to be looked at by the next life.
         let mut limit = healed + UP_LIMIT;
         while self.are_down() && self.step(limit) {}
@@ -268,6 +269,17 @@ impl Runner {
         while self.step(until) {}
     }
 
+    /// Goes on `until` then, and beyond that while somebody still fetches a snapshot: in pieces of 50 bytes over a slow network that takes seconds.
+    fn await_snapshots(&mut self, until: u64) {
+        for until in (until..until + stage::SNAPSHOTS_LIMIT).step_by(HEALED_AFTER as usize / 2) {
+            let pieces = self.mesh.counts().pieces;
+            while self.step(until) {}
+            if self.mesh.counts().pieces == pieces {
+                return;
+            }
+        }
+    }
+
     /// Whether some partition has nobody left who may lead it, and that by right. It may be known only when the last session of a former life has ended.
     fn has_stranded(&mut self) -> bool {
         let oracle = self.mesh.oracle();
@@ -296,11 +308,24 @@ impl Runner {
             until += stage::SECOND / 10;
             while self.step(until) {}
             reached = progress.look(self.mesh.oracle());
+            brokers.iter().for_each(|node| self.restore(*node));
             if until > full_speed_until {
                 stage::rest([&self.book, &self.side], Duration::from_secs(1));
             }
         }
         stage::rest([&self.book, &self.side], Duration::ZERO);
+    }
+
+    /// A copy that had rotted may have become the last one, with `min.insync.replicas=1`. Where it does not open, the partition waits for its operator,
+    /// who puts the segment back from a backup and starts the node again: then everything must be there.
+    fn restore(&mut self, node: u32) {
+        let Some(view) = self.mesh.node(node).broker().map(Broker::view) else { return };
+        let is_last = |id| view.image().partition(id).is_some_and(|decided| decided.isr == [view.id()] && decided.elr.is_empty());
+        let stuck = view.partitions().filter(|p| matches!(p.role, Role::Offline { loss: Loss::Log, .. }) && is_last(p.id));
+        if stuck.filter(|partition| self.mesh.node(node).disk().restore(&partition.folder())).count() > 0 {
+            self.mesh.befell(node, "what has rotted of its last copies is put back".to_owned());
+            self.start_anew(node);
+        }
     }
 
     fn is_damaged(&mut self, brokers: &[u32]) -> bool {
@@ -437,11 +462,12 @@ impl Runner {
     /// What a node has deleted, or should have, and still has on its disk.
     fn leftovers(&self, node: u32) -> Vec<String> {
         let Some(broker) = self.mesh.node(node).broker() else { return Vec::new() };
+        let files: Vec<_> = self.mesh.node(node).disks().iter().map(Disk::files).collect();
         let keeps_some = |partition: &&Partition| {
             let Some(log) = partition.open_log().filter(|_| partition.id != View::METADATA) else { return false };
             let (all, folder) = (log.segments().all(), format!("{}/", partition.folder()));
             let base = |path: &str| path.strip_prefix(&*folder)?.strip_suffix(".log")?.parse::<i64>().ok();
-            let files = self.mesh.node(node).disks()[usize::from(partition.dir.0)].files();
+            let files = &files[usize::from(partition.dir.0)];
             all.get(1).is_some_and(|next| next.base <= log.start())
                 || files.iter().filter_map(|(path, _)| base(path)).any(|base| base < all[0].base.0)
         };
@@ -488,6 +514,8 @@ impl Runner {
             return;
         }
         for node in self.plan.brokers().filter(|node| self.mesh.node(*node).broker().is_some()).collect::<Vec<_>>() {
+            let limit = self.mesh.now() + REPLICAS_LIMIT;
+            while self.mesh.oracle().is_cleaning(node) && self.step(limit) {}
             let wrong: Vec<String> = self.mesh.node(node).disks().iter().flat_map(crate::indexes::wrong).collect();
             self.violations.extend(wrong.into_iter().map(|what| format!("node {node}: {what}")));
             self.mesh.compare_files(node, None);
@@ -590,7 +618,8 @@ impl Runner {
 
     /// A node stopped itself: as it was asked to, or since a disk failed.
     fn halted(&mut self, node: u32, why: &str) {
-        if why == "stopped" {
+        // A stop leaves no mark of a clean end beside a log that has rotted, and says so.
+        if why == "stopped" || (why.starts_with("Damaged") && self.mesh.node(node).bites().rotten > 0) {
             return;
         }
         let bites = self.mesh.node(node).bites();

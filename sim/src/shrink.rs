@@ -5,7 +5,7 @@
 //! chance: the smaller plan is run with some more seeds.
 
 use crate::chance::Decisions;
-use crate::plan::{Fault, Plan};
+use crate::plan::{Fault, Plan, SIMPLER};
 use crate::tape::Tape;
 use std::collections::BTreeSet;
 
@@ -83,6 +83,7 @@ impl Shrinker<'_> {
         self.drop_faults();
         self.drop_knobs();
         self.drop_clients();
+        self.drop_records();
         self.make_usual();
         self.drop_nodes();
     }
@@ -156,33 +157,19 @@ impl Shrinker<'_> {
         });
     }
 
-    /// Each knob is set to what needs least explanation.
     fn drop_knobs(&mut self) {
-        const KNOBS: &[fn(&mut Plan)] = &[
-            |plan| plan.groups.clear(),
-            |plan| plan.idles = false,
-            |plan| (plan.disks, plan.move_dirs) = (1, None),
-            |plan| plan.quorum = None,
-            |plan| plan.reassign = None,
-            |plan| plan.minimum = None,
-            |plan| plan.racks = 0,
-            |plan| plan.relay = 0,
-            |plan| plan.recall = 0,
-            |plan| plan.producers.iter_mut().for_each(|knobs| knobs.doubts = 0),
-            |plan| plan.trim = None,
-            |plan| plan.operator = None,
-            |plan| plan.metadata = None,
-            |plan| plan.fetch_sessions = None,
-            |plan| plan.compaction = None,
-            |plan| plan.codec = false,
-            |plan| plan.segment_bytes = 1 << 20,
-            |plan| plan.tail_bytes = 16 << 20,
-            |plan| (plan.index_interval, plan.index_run, plan.open_files) = (4_096, 64, 512),
-            |plan| plan.producers.truncate(1),
-            |plan| plan.readers = 1,
-        ];
-        for change in KNOBS {
+        for change in SIMPLER {
             self.keeps_plan(change);
+        }
+    }
+
+    /// Producers send as little as will do.
+    fn drop_records(&mut self) {
+        for most in [1, 8, 64, 512] {
+            let is_less = self.best.plan.producers.iter().all(|knobs| knobs.records.is_some_and(|records| records <= most));
+            if is_less || self.keeps_plan(|plan| plan.producers.iter_mut().for_each(|knobs| knobs.records = Some(most))) {
+                return;
+            }
         }
     }
 

@@ -45,6 +45,10 @@ use std::time::Duration;
 
 /// The node's number.
 pub(crate) const NODE: u32 = 1;
+/// The number of the client that makes the topics.
+pub(crate) const ADMIN: u32 = 100;
+/// And of the first producer.
+pub(crate) const FIRST_PRODUCER: u32 = 200;
 /// The cluster's id.
 pub(crate) const CLUSTER: &str = "klamm-simulation-00000";
 /// Below so many free bytes a simulated broker takes no more records.
@@ -53,12 +57,16 @@ pub(crate) const RESERVE_BYTES: u64 = 8_000;
 const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 /// Members of groups that stand in a rack ask their leaders so often who is near.
 const NEAR_FOR: Duration = Duration::from_secs(5);
+/// Under light traffic a producer sends about so often.
+const LIGHT_RECORD_EVERY: Duration = Duration::from_millis(40);
 /// Nanoseconds.
 pub(crate) const SECOND: u64 = 1_000_000_000;
 /// So long after the last fault everything is taken to be healed: connections stand again, and cuts and pauses are over.
 pub(crate) const HEALED_AFTER: u64 = 6 * SECOND;
 /// All nodes must be up within this, once all is healed: a disk may hold more than a hundred thousand segments by then.
 pub(crate) const UP_LIMIT: u64 = DRAIN_LIMIT;
+/// Fetching snapshots of the metadata in tiny pieces excuses a healed cluster for so long at most.
+pub(crate) const SNAPSHOTS_LIMIT: u64 = 20 * SECOND;
 /// Then clients go on for so long; what they begin must end well.
 pub(crate) const CALM: u64 = 2 * SECOND;
 /// After the load everything must have settled within this.
@@ -72,6 +80,8 @@ pub(crate) const IDLE: u64 = 75 * SECOND;
 pub(crate) const REPLICAS_LIMIT: u64 = 60 * SECOND;
 /// A healed cluster must show something more within this, until it has shown everything: how much there is to read, nobody bounds.
 pub(crate) const READ_LIMIT: u64 = 60 * SECOND;
+/// So long all nodes are up between two of a rolling restart, at least.
+pub(crate) const ROLLING_PAUSE: u64 = SECOND / 2;
 /// So long a node is down that stopped itself.
 pub(crate) const HALTED_DOWN: u64 = SECOND / 5;
 
@@ -153,12 +163,14 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
     all
 }
 
-/// The id of a node's log directory.
 /// The log directories of a node, as far as it has so many.
 pub(crate) const LOG_DIRS: [&str; 2] = ["data", "more"];
 
-pub(crate) fn directory(node: u32) -> Uuid {
-    Uuid([6u8.wrapping_add(node as u8); 16])
+/// The id of the log directory of that number; a node's first one has the node's.
+pub(crate) fn directory(number: u32) -> Uuid {
+    let mut id = [6u8.wrapping_add(number as u8); 16];
+    id[15] ^= (number >> 8) as u8;
+    Uuid(id)
 }
 
 /// What feeds a node's own chance.
@@ -214,12 +226,12 @@ pub(crate) fn cast(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance
     }
     let at = at.to_vec();
     let mut cast: Vec<(ClientId, Player)> = Vec::new();
-    cast.push((ClientId(100), Box::new(AdminActor::new(at.clone(), new_topics(plan), book.clone()))));
+    cast.push((ClientId(ADMIN), Box::new(AdminActor::new(at.clone(), new_topics(plan), book.clone()))));
     for (number, knobs) in plan.producers.iter().enumerate() {
         let (keys, book) = if knobs.idempotent { (keys(plan), book) } else { (side_keys(plan), side) };
-        let options = producer_options(knobs, at.clone(), keys);
+        let options = producer_options(plan, knobs, at.clone(), keys);
         let actor = ProducerActor::new(options, book.clone(), plan.seed ^ (number as u64 + 1));
-        cast.push((ClientId(200 + number as u32), Box::new(actor)));
+        cast.push((ClientId(FIRST_PRODUCER + number as u32), Box::new(actor)));
     }
     for number in 0..plan.readers {
         let mut rng = chance.rng(Matter::Reader { number });
@@ -376,8 +388,9 @@ fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
 /// Who writes to the compacted topic, and who reads it all the time.
 fn of_compacted(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Player)> {
     let Some(knobs) = plan.compaction else { return Vec::new() };
+    let (knobs, slower) = if plan.is_light { (CompactionKnobs { think_ms: knobs.think_ms.max(300), ..knobs }, 8) } else { (knobs, 1) };
     let players = |partition: u32| -> [(ClientId, Player); 2] {
-        let (index, think) = (partition as i32, Duration::from_millis(if partition == 0 { 10 } else { 50 }));
+        let (index, think) = (partition as i32, slower * Duration::from_millis(if partition == 0 { 10 } else { 50 }));
         let writer = KeyWriter::new(index, knobs, book.clone(), plan.seed);
         let reader = KeyReader::new(index, think, kept(plan, &knobs), false, book.clone());
         [
@@ -465,7 +478,8 @@ fn member_options(plan: &Plan, knobs: &GroupKnobs, group: usize, member: u32, at
         protocol,
         instance: instance.map(|instance| format!("i{instance}")),
         session_timeout: knobs.session,
-        heartbeat_interval: knobs.session / 4,
+        // Who hears of a rebalance only when it is over is thrown out, and begins the next one: two such members take turns for ever, in Kafka too.
+        heartbeat_interval: (knobs.session / 4).min(knobs.max_poll_interval),
         max_poll_interval: knobs.max_poll_interval,
         assignors: knobs.assignors.clone(),
         auto_commit: knobs.auto_commit,
@@ -620,9 +634,18 @@ pub(crate) fn unsettled(book: &Book) -> Vec<String> {
     found
 }
 
+/// Which nodes do not reach each other in a ring that begins with `first`: all but neighbours, and of three the first and the last.
+pub(crate) fn apart_in_ring(plan: &Plan, first: u32) -> impl Iterator<Item = (u32, u32)> + use<> {
+    let count = plan.nodes;
+    let pairs = (0..count).flat_map(move |one| (one + 1..count).map(move |other| (one, other)));
+    let is_apart = move |between: u32| between.min(count - between) > 1 || (count < 4 && between == count - 1);
+    let at = move |place: u32| (first + place - 1) % count + 1;
+    pairs.filter(move |(one, other)| is_apart(other - one)).map(move |(one, other)| (at(one), at(other)))
+}
+
 /// A producer, reader or member, by chance.
 pub(crate) fn some_client(plan: &Plan, rng: &mut Rng) -> ClientId {
-    let producers = (0..plan.producers.len() as u32).map(|at| 200 + at);
+    let producers = (0..plan.producers.len() as u32).map(|at| FIRST_PRODUCER + at);
     let readers = (0..plan.readers).map(|at| 300 + at);
     let members = plan.groups.iter().enumerate().flat_map(|(group, knobs)| (0..knobs.members).map(move |at| 500 + 20 * group as u32 + at));
     let near = (0..plan.keys).filter(|_| plan.racks > 0).map(|at| 340 + at);
@@ -630,7 +653,7 @@ pub(crate) fn some_client(plan: &Plan, rng: &mut Rng) -> ClientId {
     ClientId(all[rng.random_range(0..all.len())])
 }
 
-fn producer_options(knobs: &ProducerKnobs, at: Vec<Address>, keys: Vec<Key>) -> ProducerOptions {
+fn producer_options(plan: &Plan, knobs: &ProducerKnobs, at: Vec<Address>, keys: Vec<Key>) -> ProducerOptions {
     let common = Common { request_timeout: knobs.request_timeout, auto_create_topics: false, ..Common::new(at) };
     let acks = match knobs.acks {
         0 => Acks::None,
@@ -652,9 +675,11 @@ fn producer_options(knobs: &ProducerKnobs, at: Vec<Address>, keys: Vec<Key>) -> 
         processes: knobs.processes,
         keys,
         think: knobs.think,
+        beat: plan.is_light.then(|| LIGHT_RECORD_EVERY * knobs.processes as u32),
         record_bytes: knobs.record_bytes,
         time_spread_ms: knobs.time_spread_ms,
         doubts: knobs.doubts,
+        records: knobs.records,
     }
 }
 

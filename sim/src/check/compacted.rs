@@ -92,6 +92,8 @@ pub(super) struct Tombstones {
     expired: BTreeSet<Offset>,
     /// Whole batches that were gone by right: so they are from then on.
     gone: BTreeSet<Offset>,
+    /// How far its cleaner has come.
+    pub(super) cleaned: Offset,
 }
 
 impl Tombstones {
@@ -101,6 +103,7 @@ impl Tombstones {
         self.waiting.split_off(&header.base_offset);
         self.expired.split_off(&header.base_offset);
         self.gone.split_off(&header.base_offset);
+        self.cleaned = self.cleaned.min(header.base_offset);
         let horizon = header.delete_horizon().map(|horizon| horizon.0);
         let tombstones = records_of(batch).into_iter().filter(|record| record.payload.value.is_none());
         self.waiting.extend(tombstones.map(|record| (record.offset, horizon)));
@@ -108,9 +111,12 @@ impl Tombstones {
 
     /// The log is to be cleaned below `until`. Returns those that may go.
     pub(super) fn clean(&mut self, until: Offset, terms: &Terms) -> BTreeSet<Offset> {
+        self.cleaned = self.cleaned.max(until);
         let mut gone = BTreeSet::new();
         for (offset, horizon) in self.waiting.range_mut(..until) {
-            if terms.wall.0 >= *horizon.get_or_insert(terms.wall.0.saturating_add(terms.delete_retention_ms)) {
+            // A cleaning that ends early dates nothing, and the next one may do so by a clock that has gone back.
+            let fresh = terms.wall.0.saturating_add(terms.delete_retention_ms);
+            if terms.wall.0 >= *horizon.insert(horizon.map_or(fresh, |known| known.min(fresh))) {
                 gone.insert(*offset);
             }
         }
@@ -158,6 +164,12 @@ impl Oracle {
             return Err(format!("{}: {what}", partition.folder()));
         }
         Ok(())
+    }
+
+    /// Whether a node is cleaning a log: its files may be in the midst of changing places.
+    #[must_use]
+    pub fn is_cleaning(&self, node: u32) -> bool {
+        self.nodes.get(&node).is_some_and(|seen| !seen.cleaning.is_empty())
     }
 
     /// The log that a node has cleaned, if that is what its store has done.

@@ -1,8 +1,10 @@
 //! Watches the nodes of a mesh from within: what they give to their stores, what they answer, and what they show after every event. The rules are
 //! those of `klamm_core::invariant`; here is what they need to know of the past and of the other nodes.
 
+mod claims;
 mod clients;
 mod compacted;
+mod epochs;
 mod quorum;
 mod replica;
 mod settled;
@@ -23,8 +25,8 @@ use klamm_core::partition::leader::Leader;
 use klamm_core::partition::{Partition, PartitionId};
 use klamm_core::quorum::{Election, Replica as Voter};
 use klamm_core::store::StoreOp;
-use klamm_core::wire::Response;
 use klamm_core::wire::api::fetch::{FetchResponse, PartitionData};
+use klamm_core::wire::{Request, Response};
 use replica::{Kind, Replica, Voters};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash as _, Hasher as _};
@@ -48,6 +50,8 @@ struct Seen {
     counted: BTreeMap<PartitionId, (LeaderEpoch, BTreeSet<BrokerId>)>,
     /// Elections on their way to the disk.
     saving: BTreeMap<Ticket, Election>,
+    /// Producer snapshots on their way there.
+    snapshots: BTreeMap<Ticket, epochs::Snapshot>,
     /// Logs that are on their way to begin anew.
     restarting: BTreeMap<Ticket, PartitionId>,
     /// Logs that are being cleaned.
@@ -63,6 +67,8 @@ struct Seen {
     incarnations: BTreeSet<Uuid>,
     /// Where its logs began when it was stopped cleanly.
     stopped: BTreeMap<PartitionId, Offset>,
+    /// The last registration under which it died, in page-cache mode.
+    died: Option<i64>,
     /// Its disk refused something in this life.
     has_failed: bool,
 }
@@ -132,6 +138,14 @@ impl Oracle {
         seen.incarnations.clear();
     }
 
+    /// A process dies that shows this.
+    pub fn dies(&mut self, node: u32, view: View<'_>) {
+        if self.durability == Durability::PageCache {
+            let seen = self.seen(node);
+            seen.died = seen.died.max(view.broker_epoch());
+        }
+    }
+
     /// A machine has lost its power, and with it what page-cache durability does not keep.
     pub fn without_power(&mut self, node: u32) {
         if self.durability == Durability::Fsync {
@@ -182,6 +196,11 @@ impl Oracle {
                 let verdicts: Vec<Verdict> = clients::fetched(view, fetch).collect();
                 verdicts.into_iter().for_each(|verdict| self.judge(node, verdict));
             }
+            Effect::Call { body: Request::BrokerRegistration(asked), .. } => {
+                let verdict = claims::registers(asked.previous_broker_epoch, self.seen(node).died);
+                self.judge(node, verdict);
+            }
+            Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => self.judge(node, claims::assigns(view, told)),
             Effect::Halt { why: Halt::Stopped } if !self.seen(node).has_failed => {
                 self.seen(node).stopped = view.partitions().filter_map(|p| Some((p.id, p.open_log()?.start()))).collect();
             }
@@ -248,6 +267,7 @@ impl Oracle {
                     seen.saving.insert(ticket, election);
                 }
             }
+            StoreOp::Save { dir, name, .. } => seen.snapshots.extend(epochs::Snapshot::of(view, *dir, name).map(|it| (ticket, it))),
             _ => {}
         }
     }
@@ -283,6 +303,7 @@ impl Oracle {
             seen.glances.clear();
             seen.counted.clear();
             seen.saving.clear();
+            seen.snapshots.clear();
             seen.restarting.clear();
             seen.cleaning.clear();
             seen.applied = Offset(-1);

@@ -113,6 +113,8 @@ impl Replica {
         // A batch that is cut into goes whole.
         let within = self.content.range(..to).next_back().filter(|(_, last)| last.next > to);
         let to = within.map_or(to, |(base, _)| *base);
+        // It ends with the last batch that a cleaner has left before that. Only who may not be elected is cut there: it is committed.
+        let to = if to < self.tombstones.cleaned { self.start } else { to };
         self.durable = self.durable.min(to);
         self.compared = self.compared.min(to);
         self.forgotten = self.forgotten.min(to);

@@ -51,10 +51,15 @@ impl Oracle {
         // Of a topic that allows unclean elections nothing is promised.
         let partitions = image.topics().flat_map(|topic| topic.partitions.iter().map(move |(index, p)| (of(topic, *index), p)));
         let partitions = partitions.filter(|(id, _)| !self.may_lose(image, *id)).map(|(_, p)| p);
-        let has_lost = |id, seen: &Seen| (seen.has_lost || !seen.lost.is_empty()) && self.is_yet_to_tell(id, seen);
-        let others_lost = self.nodes.iter().any(|(id, seen)| *id != node && has_lost(BrokerId(*id as i32), seen));
         let mut held = partitions.filter(|p| p.replicas.contains(&BrokerId(node as i32)));
-        !others_lost && held.all(|p| p.isr.iter().chain(&p.elr).any(|member| keeps(p, *member)))
+        !self.is_loss_untold(node) && held.all(|p| p.isr.iter().chain(&p.elr).any(|member| keeps(p, *member)))
+    }
+
+    /// Whether another node than this one has lost something, and the controller does not know yet.
+    #[must_use]
+    pub fn is_loss_untold(&self, node: u32) -> bool {
+        let has_lost = |id, seen: &Seen| (seen.has_lost || !seen.lost.is_empty()) && self.is_yet_to_tell(id, seen);
+        self.nodes.iter().any(|(id, seen)| *id != node && has_lost(BrokerId(*id as i32), seen))
     }
 
     /// Partitions that nobody may lead until an operator says who: whoever was in sync or eligible may have lost something, and the last leader has

@@ -254,3 +254,34 @@ fn replicas_get_on_until_they_have_what_there_was_once() {
         assert_eq!(progress.records(), records, "{node} ends at {end}");
     }
 }
+
+#[test]
+fn who_died_with_its_page_cache_presents_no_epoch_of_before() {
+    for (presented, died, is_right) in [(7, None, true), (-1, Some(7), true), (9, Some(7), true), (7, Some(7), false), (5, Some(7), false)]
+    {
+        assert_eq!(super::claims::registers(presented, died).is_ok(), is_right, "{presented} after {died:?}");
+    }
+}
+
+#[test]
+fn a_follower_keeps_a_copy_that_the_minimum_needs_until_the_others_are_back() {
+    let id = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
+    let mut image = Image::default();
+    image.replay(&Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: id.topic })).unwrap();
+    for (in_sync, min, is_right) in [(2, 2, false), (3, 2, true), (3, 3, true), (2, 1, true), (2, 3, true)] {
+        let (replicas, isr) = ((1..=3).map(BrokerId).collect(), (1..=in_sync).map(BrokerId).collect());
+        let record =
+            PartitionRecord { topic_id: id.topic, partition_id: id.index, replicas, isr, leader: BrokerId(1), ..Default::default() };
+        image.replay(&Record::Partition(record)).unwrap();
+        assert_eq!(super::claims::gives_up(BrokerId(2), image.partition(id).unwrap(), min).is_ok(), is_right, "{in_sync} of {min}");
+    }
+}
+
+#[test]
+fn the_file_of_epochs_reaches_as_far_as_a_snapshot() {
+    let mut epochs = klamm_core::log::epochs::Epochs::default();
+    epochs.assign(LeaderEpoch(0), Offset(0));
+    super::epochs::reach(&epochs, &replica(), Offset(5)).unwrap_err();
+    epochs.assign(LeaderEpoch(1), Offset(2));
+    super::epochs::reach(&epochs, &replica(), Offset(5)).unwrap();
+}

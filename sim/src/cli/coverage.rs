@@ -19,7 +19,7 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
             return ExitCode::from(2);
         }
     }
-    let summary = run_through(seeds, how, jobs, true);
+    let summary = run_through(seeds, how, jobs, true, None).expect("only a journal can fail");
     let excused: BTreeMap<&str, &str> =
         COLD.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(" | ")).collect();
     let mut cold = 0;
@@ -34,7 +34,12 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
         cold += u32::from(hits == 0 && !excused.contains_key(name.as_str()));
         println!("probe {hits:7} {name}{remark}");
     }
-    println!("{} seeds, {} failed, {} probes, {cold} of them cold without a reason", summary.seeds, summary.failed.len(), known.len());
+    println!(
+        "{} seeds, {} failed, {} probes, {cold} of them cold without a reason",
+        summary.seeds.len(),
+        summary.failed.len(),
+        known.len()
+    );
     ExitCode::from(u8::from(cold > 0 || !summary.failed.is_empty()))
 }
 

@@ -2,8 +2,11 @@
 
 mod coverage;
 mod explore;
+mod journal;
+mod meta;
 mod mutants;
 mod report;
+mod speed;
 mod sweep;
 mod tapes;
 
@@ -11,7 +14,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use klamm_core::probe::{self, Mutant};
 use klamm_sim::chance::Chance;
 use klamm_sim::outcome::{Outcome, rule_of};
-use klamm_sim::plan::{Plan, Profile};
+use klamm_sim::plan::{Plan, Profile, Traffic};
 use klamm_sim::report::Recorder;
 use klamm_sim::run;
 use klamm_sim::tape::Tape;
@@ -56,10 +59,13 @@ enum Command {
         /// Put no bug back, even if the tape names one.
         #[arg(long)]
         clean: bool,
+        /// Whole nodes take only the plan from a tape.
+        #[arg(long, default_value = "mesh")]
+        tier: Tier,
         #[command(flatten)]
         keep: Keep,
     },
-    /// Make a failing run smaller: fewer faults, clients and nodes, simpler knobs, nobody late – as long as the same rule is broken.
+    /// Make a failing run smaller: fewer faults, clients and nodes, simpler knobs, nobody late – as long as the same rule is broken. Of whole nodes only the plan is.
     Shrink {
         #[command(flatten)]
         what: tapes::What,
@@ -83,6 +89,9 @@ enum Command {
         /// Go on after a violation, and list all.
         #[arg(long)]
         all: bool,
+        /// Keep there how far it has come, and go on from there when it is started again. The file holds for one build.
+        #[arg(long, value_name = "FILE")]
+        resume: Option<PathBuf>,
     },
     /// Run many seeds, and list every probe of core and node with how many of them passed it. Exit 1 on a cold one, unless a reason is known.
     Coverage {
@@ -98,23 +107,21 @@ enum Command {
     /// Walk every way through a small world, to the end. Exit 1 on a violation, with the shortest way to it, and where a limit came first.
     Explore(explore::Explore),
     /// Put each historic bug back, and count the seeds until it is found. Exit 1 where one is missed.
-    Mutants {
-        /// Seeds to try for each, in each trial.
-        #[arg(long, default_value_t = 20_000)]
-        seeds: u64,
-        /// How often to try each, from other first seeds: for medians.
-        #[arg(long, default_value_t = 1)]
-        trials: u64,
-        /// Only this one.
-        #[arg(long, value_parser = mutant)]
-        only: Option<Mutant>,
-        /// Take the seeds as they come, not those that have most of what the bug is about.
-        #[arg(long)]
-        full: bool,
-        /// How many seeds at once; all cores without it.
-        #[arg(long)]
-        jobs: Option<usize>,
+    Mutants(mutants::Search),
+    /// Test the simulator itself: each seed has the same trace in another process, the same verdict on both tiers, and without faults the same logs.
+    Meta {
+        /// From the first up to, not including, the last.
+        #[arg(long, value_parser = seeds, default_value = "0..10")]
+        seeds: Range<u64>,
+        /// How many nodes; on 0, the seed says how many.
+        #[arg(long, default_value_t = 3)]
+        nodes: u32,
+        /// The other process is of this build of the simulator: one without optimisation, say.
+        #[arg(long, value_name = "PROGRAM")]
+        against: Option<PathBuf>,
     },
+    /// Measure how fast both tiers run three brokers with six partitions, busy and quiet.
+    Speed,
 }
 
 /// What is kept of a run.
@@ -149,6 +156,9 @@ struct How {
     /// Look into one matter: of each 32 seeds, run the one that has most of it.
     #[arg(long, default_value = "general")]
     profile: Profile,
+    /// How much clients send.
+    #[arg(long, default_value = "mixed")]
+    traffic: Traffic,
     #[arg(skip)]
     look_at: Option<u64>,
 }
@@ -203,13 +213,32 @@ struct Ran {
 fn replay_line(seed: u64, how: How) -> String {
     let mutant = how.mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
     let nodes = if how.nodes == 1 { String::new() } else { format!(" --nodes {}", how.nodes) };
-    format!("cargo sim run --seed {seed} --tier {}{nodes}{mutant}", how.tier.name())
+    let traffic = if how.traffic == Traffic::Mixed { String::new() } else { format!(" --traffic {}", word(&how.traffic)) };
+    format!("cargo sim run --seed {seed} --tier {}{nodes}{traffic}{mutant}", how.tier.name())
+}
+
+/// As it is written on the command line.
+fn word(value: &impl ValueEnum) -> String {
+    value.to_possible_value().expect("none is hidden").get_name().to_owned()
 }
 
 impl Ran {
     /// The rule that was broken first.
     fn broken_rule(&self) -> Option<String> {
         self.violations().first().map(|violation| rule_of(violation))
+    }
+
+    /// How fast it went.
+    fn speed(&self) -> Option<String> {
+        let (outcome, cpu) = (self.outcome.as_ref().ok()?, self.cpu.as_secs_f64().max(1e-3));
+        let (inputs, events, seconds) = (outcome.counts.inputs as f64, outcome.events as f64, outcome.virtual_ns as f64 / 1e9);
+        Some(format!(
+            "{:.0} inputs, {:.0} events and {:.0} virtual s per CPU-second, {:.0} virtual s per wall second",
+            inputs / cpu,
+            events / cpu,
+            seconds / cpu,
+            seconds / self.wall.as_secs_f64(),
+        ))
     }
 
     fn violations(&self) -> Vec<String> {
@@ -234,9 +263,27 @@ impl Job {
     /// The `number`th of its profile.
     fn of_seed(number: u64, how: How) -> Self {
         let seed = how.seed(number);
-        let plan = Plan { look_at: how.look_at, ..Plan::general(seed).on(how.nodes) };
+        let plan = Plan { look_at: how.look_at, ..Plan::general(seed).on(how.nodes).under(how.traffic) };
         let tape = Tape::of(plan, how.mutant.map(|mutant| mutant.name().to_owned()));
         Self { tier: how.tier, mutant: how.mutant, tape, chance: Chance::of_seed(seed), replay: replay_line(seed, how) }
+    }
+
+    /// A plan that no command line names.
+    fn of_plan(plan: Plan, tier: Tier) -> Self {
+        Self { tier, mutant: None, chance: Chance::of_seed(plan.seed), tape: Tape::of(plan, None), replay: String::new() }
+    }
+
+    /// What is the same each time that it is run.
+    fn line(&self, ran: &Ran) -> String {
+        let (trace, events, virtual_ns) =
+            ran.outcome.as_ref().map_or((0, 0, 0), |outcome| (outcome.trace, outcome.events, outcome.virtual_ns));
+        let (seed, tier, verdict) = (self.seed(), self.tier.name(), if ran.violations().is_empty() { "clean" } else { "violation" });
+        format!("seed {seed} tier {tier} verdict {verdict} trace {trace:016x} events {events} virtual {:.1}s", virtual_ns as f64 / 1e9)
+    }
+
+    /// Runs it in a thread of its own, so that no thread-local leaks from one run to the next.
+    fn run_apart(&self) -> Ran {
+        std::thread::scope(|scope| scope.spawn(|| self.run(&Recorder::default())).join()).expect("a run's panic is caught inside")
     }
 
     fn seed(&self) -> u64 {
@@ -258,11 +305,6 @@ impl Job {
             Tier::Madsim => madsim_tier(plan, recorder),
         }
     }
-}
-
-/// Runs one seed in this thread.
-fn run_one(seed: u64, how: How) -> Ran {
-    Job::of_seed(seed, how).run(&Recorder::default())
 }
 
 /// Does something, and says how long that took by the wall's clock.
@@ -323,16 +365,24 @@ pub(super) fn main() -> ExitCode {
             let job = Job::of_seed(seed, How { look_at: look_at.map(|seconds| (seconds * 1e9) as u64), ..how });
             run_and_tell(&if keep.tape.is_some() { Job { chance: job.tape.chance(), ..job } } else { job }, &keep)
         }
-        Command::Replay { file, clean, keep } => tapes::replay_and_tell(&file, clean, &keep),
+        Command::Replay { file, clean, tier, keep } => tapes::replay_and_tell(&file, tier, clean, &keep),
         Command::Shrink { what, out, tries } => tapes::shrink_and_write(what, &out, tries),
-        Command::Sweep { seeds, how, jobs, all } => sweep::sweep(seeds, how, jobs, all),
+        Command::Sweep { seeds, how, jobs, all, resume } => sweep::sweep(seeds, how, jobs, all, resume.as_deref()),
         // What only a cluster can pass is passed nowhere else.
         Command::Coverage { seeds, how, jobs } => {
             coverage::coverage(seeds, How { nodes: if how.tier == Tier::Mesh { 0 } else { how.nodes }, ..how }, jobs)
         }
         Command::Explore(how) => explore::explore(&how),
-        Command::Mutants { seeds, trials, only, full, jobs } => mutants::mutants(&mutants::Search { seeds, trials, full, jobs }, only),
+        Command::Mutants(search) => mutants::mutants(&search),
+        Command::Meta { seeds, nodes, against } => meta::meta(seeds, nodes, against),
+        Command::Speed => speed::speed(),
     }
+}
+
+/// Says why a command cannot do its work.
+fn failed(why: &str) -> ExitCode {
+    eprintln!("{why}");
+    ExitCode::from(2)
 }
 
 /// Runs, writes down what is to be kept, and tells what it came to; the last line is the verdict.
@@ -340,8 +390,7 @@ fn run_and_tell(job: &Job, keep: &Keep) -> ExitCode {
     let recorder = if keep.report.is_some() { Recorder::on() } else { Recorder::default() };
     let ran = job.run(&recorder);
     if let Err(why) = keep.write(job, &ran, &recorder) {
-        eprintln!("{why}");
-        return ExitCode::from(2);
+        return failed(&why);
     }
     tell(job, &ran)
 }
@@ -375,15 +424,9 @@ impl Keep {
 fn tell(job: &Job, ran: &Ran) -> ExitCode {
     let violations = ran.violations();
     violations.iter().for_each(|violation| println!("violation: {violation}"));
-    let (trace, events, virtual_ns) = ran.outcome.as_ref().map_or((0, 0, 0), |outcome| (outcome.trace, outcome.events, outcome.virtual_ns));
-    println!(
-        "seed {} tier {} verdict {} trace {trace:016x} events {events} virtual {:.1}s wall {:.1}s",
-        job.seed(),
-        job.tier.name(),
-        if violations.is_empty() { "clean" } else { "violation" },
-        virtual_ns as f64 / 1e9,
-        ran.wall.as_secs_f64(),
-    );
+    // Apart from what two runs must have in common.
+    ran.speed().iter().for_each(|speed| eprintln!("{speed}"));
+    println!("{} wall {:.1}s", job.line(ran), ran.wall.as_secs_f64());
     ExitCode::from(u8::from(!violations.is_empty()))
 }
 

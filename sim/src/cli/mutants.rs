@@ -1,66 +1,84 @@
 //! Each historic bug is put back, and must be found: how many seeds that takes, over several trials from different first seeds.
 
-use super::sweep::run_all;
-use super::{How, Tier};
-use clap::ValueEnum as _;
+use super::sweep::{run_all, run_through};
+use super::{How, Job, Tier, replay_line, word};
 use klamm_core::probe::Mutant;
-use klamm_sim::outcome::rule_of;
-use klamm_sim::plan::Profile;
+use klamm_sim::plan::{Profile, Traffic};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 /// Trials begin so many seeds apart.
 const APART: u64 = 1_000_000;
 
-/// What one trial came to: after how many seeds the bug was found, and as what.
-struct Trial {
-    found: Option<(u64, String)>,
-    virtual_ns: u64,
+/// Without a mutant, so many times as many seeds as the median one took must be clean: else it may not be the mutants that were found.
+const SILENT_FOR: u64 = 100;
+
+/// How a bug was found.
+struct Found {
+    /// With the so manieth seed.
+    seeds: u64,
+    /// After so many virtual seconds of those.
+    virtual_s: u64,
+    rule: String,
 }
 
 /// How the mutants are searched for.
+#[derive(clap::Args)]
 pub(super) struct Search {
     /// Seeds to try for each, in each trial.
-    pub(super) seeds: u64,
-    /// How often to try each.
-    pub(super) trials: u64,
-    /// By the general plan alone.
-    pub(super) full: bool,
-    /// How many seeds at once.
-    pub(super) jobs: Option<usize>,
+    #[arg(long, default_value_t = 20_000)]
+    seeds: u64,
+    /// How often to try each, from other first seeds: for medians.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    trials: u64,
+    /// Only these, with commas between them.
+    #[arg(long, value_parser = super::mutant, value_delimiter = ',')]
+    only: Vec<Mutant>,
+    /// Take the seeds as they come, not those that have most of what the bug is about.
+    #[arg(long)]
+    full: bool,
+    /// How many seeds at once; all cores without it.
+    #[arg(long)]
+    jobs: Option<usize>,
 }
 
-pub(super) fn mutants(search: &Search, only: Option<Mutant>) -> ExitCode {
+pub(super) fn mutants(search: &Search) -> ExitCode {
     let Search { seeds, trials, .. } = search;
-    let mut missed = 0;
-    println!("{:24} {:>5} {:9} {:>7} {:>7} {:>7} {:>10}  found as", "mutant", "nodes", "profile", "found", "median", "95th", "virtual s");
-    let chosen: Vec<Mutant> = Mutant::ALL.iter().copied().filter(|mutant| only.is_none_or(|only| only == *mutant)).collect();
-    for mutant in &chosen {
+    let chosen = if search.only.is_empty() { Mutant::ALL } else { &search.only };
+    let (mut missed, mut took) = (0, Vec::new());
+    println!("{:26} nodes {:11}   found  seeds: median   95th  virtual s: median   95th  found as", "mutant", "profile");
+    for mutant in chosen {
         let how = search.how(*mutant);
-        let all: Vec<Trial> = (0..*trials).map(|trial| try_once(how, trial * APART, *seeds, search.jobs)).collect();
-        let virtual_s = all.iter().map(|trial| trial.virtual_ns).sum::<u64>() as f64 / 1e9 / (*trials).max(1) as f64;
-        let mut counts: Vec<u64> = all.iter().filter_map(|trial| trial.found.as_ref().map(|(count, _)| *count)).collect();
-        counts.sort_unstable();
-        missed += u64::from(counts.len() < all.len());
-        println!(
-            "{:24} {:>5} {:9} {:>3} / {trials} {:>7} {:>7} {virtual_s:>10.0}  {}",
-            mutant.name(),
-            how.nodes,
-            how.profile.to_possible_value().expect("none is hidden").get_name(),
-            counts.len(),
-            quantile(&counts, 50),
-            quantile(&counts, 95),
-            causes(&all),
-        );
+        let found: Vec<Found> = (0..*trials).filter_map(|trial| try_once(how, trial * APART, *seeds, search.jobs)).collect();
+        missed += usize::from((found.len() as u64) < *trials);
+        took.extend(found.iter().map(|found| found.seeds));
+        let spread = |of: fn(&Found) -> u64| {
+            let [median, most] =
+                [50, 95].map(|percent| quantile(found.iter().map(of).collect(), percent).map_or("-".to_owned(), |at| at.to_string()));
+            format!("{median} {most:>6}")
+        };
+        let (name, profile, seeds, seconds) =
+            (mutant.name(), word(&how.profile), spread(|found| found.seeds), spread(|found| found.virtual_s));
+        println!("{name:26} {:>5} {profile:11} {:>3} / {trials} {seeds:>21} {seconds:>25}  {}", how.nodes, found.len(), causes(&found));
     }
-    println!("{} of {} mutants found in each of {trials} trials of {seeds} seeds", chosen.len() as u64 - missed, chosen.len());
-    ExitCode::from(u8::from(missed > 0))
+    let is_silent = !search.only.is_empty() || is_silent(SILENT_FOR * quantile(took, 50).unwrap_or(1), search.jobs);
+    println!("{} of {} mutants found in each of {trials} trials of {seeds} seeds", chosen.len() - missed, chosen.len());
+    ExitCode::from(u8::from(missed > 0 || !is_silent))
+}
+
+/// Whether so many seeds find nothing where every guard stands.
+fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
+    let how = How { tier: Tier::Mesh, mutant: None, nodes: 0, profile: Profile::General, traffic: Traffic::Mixed, look_at: None };
+    let summary = run_through(0..seeds, how, jobs, true, None).expect("only a journal can fail");
+    summary.failed.iter().for_each(|(seed, _)| println!("  replay: {}", replay_line(*seed, how)));
+    println!("without a mutant, {} of {seeds} seeds fail", summary.failed.len());
+    summary.failed.is_empty()
 }
 
 impl Search {
     fn how(&self, mutant: Mutant) -> How {
         let profile = if self.full { Profile::General } else { profile_of(mutant) };
-        How { tier: Tier::Mesh, mutant: Some(mutant), nodes: nodes_of(mutant), profile, look_at: None }
+        How { tier: Tier::Mesh, mutant: Some(mutant), nodes: nodes_of(mutant), profile, traffic: Traffic::Mixed, look_at: None }
     }
 }
 
@@ -68,18 +86,21 @@ impl Search {
 fn profile_of(mutant: Mutant) -> Profile {
     use Mutant as M;
     match mutant {
-        M::TornTailKept | M::FsyncErrorIgnored | M::RenameNoDirsync | M::RenameNoSync | M::EpochsTakenForSaved => Profile::Disks,
-        M::DiscardUnremembered | M::GivenUpInNeed | M::GivenUpFollows | M::RottenEpochTaken => Profile::Disks,
+        M::TornTailKept | M::FsyncErrorIgnored | M::RenameNoDirsync | M::RenameNoSync | M::DiscardUnremembered => Profile::Disks,
+        M::EpochsTakenForSaved => Profile::FullDisks,
+        M::OfflineLogCounts => Profile::Returns,
+        M::GivenUpInNeed | M::GivenUpFollows | M::RottenEpochTaken => Profile::Rot,
         M::SameEpochLeader | M::IsrJoinBelowEpochStart | M::EpochUnknownFallback | M::EpochCacheNotCut => Profile::Elections,
         M::RenounceNoSnapshot | M::SnapshotAboveHigh | M::CommitOldEpoch | M::VoteForgotten | M::FencedInIsr => Profile::Elections,
-        M::IsrStaleBroker | M::ProposalNamesNewest | M::LossForgotten | M::FormerLifeLeads | M::CleanWhileLoading => Profile::Restarts,
-        M::OfflineLogCounts | M::EmptiedLeads | M::VoidForgotten | M::MoveUntold | M::StoppedEarly => Profile::Moves,
+        M::IsrStaleBroker | M::ProposalNamesNewest => Profile::Rejoins,
+        M::LossForgotten | M::CleanWhileLoading => Profile::PageCache,
+        M::EmptiedLeads | M::VoidForgotten | M::MoveUntold | M::StoppedEarly => Profile::Directories,
         M::ElrClearedUntold | M::TwoChangesAtOnce | M::WipedVotesTwice | M::HwNotVoters => Profile::Moves,
         M::StaleGenerationCommit | M::StaticNotFenced | M::OwnedOfOldGeneration | M::OffsetsExpireLive | M::LoadNotFinished => {
             Profile::Groups
         }
-        M::StaleEpochCommit | M::RevokedUnheard | M::UnreleasedReplaced | M::HoldingUnwritten => Profile::Groups,
-        M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => Profile::Groups,
+        M::StaleEpochCommit | M::RevokedUnheard | M::UnreleasedReplaced | M::HoldingUnwritten => Profile::Consumers,
+        M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => Profile::Consumers,
         M::EpochBumpKeepsSeq | M::AlterpartNoEpoch | M::LedForgotten => Profile::Network,
         M::FlushAckNone | M::WindowOne | M::SnapshotLostNoReplay | M::DupWrongOffset | M::FetchMixedState | M::TimeIndexStale => {
             Profile::General
@@ -95,7 +116,7 @@ fn profile_of(mutant: Mutant) -> Profile {
         M::SnapshotForgetsIds | M::SnapshotKeepsLog | M::SpanUnbounded => Profile::General,
         M::EpochEndWrong | M::FollowersSleep | M::LargeBatchStuck | M::LaggardsStay | M::TailsGrow | M::KeyByAvailable => Profile::General,
         M::ProducersForgotten | M::SegmentsStay | M::SettingsOutlive | M::GrownWithFewer | M::BalancedOnce => Profile::General,
-        M::StartForgotten => Profile::Restarts,
+        M::StartForgotten | M::FormerLifeLeads => Profile::Restarts,
         M::MoveEndsEarly => Profile::Moves,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::DivergedForEver => Profile::Unclean,
@@ -148,33 +169,36 @@ fn nodes_of(mutant: Mutant) -> u32 {
     }
 }
 
-fn try_once(how: How, first: u64, seeds: u64, jobs: Option<usize>) -> Trial {
-    let mut trial = Trial { found: None, virtual_ns: 0 };
-    run_all(first..first + seeds, how, jobs, |seed, ran| {
-        trial.virtual_ns += ran.outcome.as_ref().map_or(0, |outcome| outcome.virtual_ns);
-        let count = seed - first + 1;
-        if let Some(what) = ran.violations().first()
-            && trial.found.as_ref().is_none_or(|(at, _)| count < *at)
-        {
-            trial.found = Some((count, rule_of(what)));
-        }
-        trial.found.is_none()
+fn try_once(how: How, first: u64, seeds: u64, jobs: Option<usize>) -> Option<Found> {
+    let (mut times, mut broken) = (BTreeMap::new(), BTreeMap::new());
+    run_all(first..first.saturating_add(seeds), how, jobs, |number, ran| {
+        times.insert(number, ran.outcome.as_ref().map_or(0, |outcome| outcome.virtual_ns));
+        broken.extend(ran.broken_rule().filter(|_| is_clean_without(number, how)).map(|rule| (number, rule)));
+        broken.is_empty()
     });
-    trial
+    // What ran beside the first one does not count: so the same comes out on any number of cores.
+    let (number, rule) = broken.pop_first()?;
+    Some(Found { seeds: number - first + 1, virtual_s: times.range(..=number).map(|(_, ns)| ns).sum::<u64>() / 1_000_000_000, rule })
 }
 
-/// The value below which so many of a hundred lie; `-` of none.
-fn quantile(sorted: &[u64], percent: usize) -> String {
-    let at = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
-    sorted.get(at).map_or_else(|| "-".to_owned(), u64::to_string)
+/// A seed that fails anyway has not found the mutant, but something else.
+fn is_clean_without(number: u64, how: How) -> bool {
+    let job = Job::of_seed(number, How { mutant: None, ..how });
+    let broken = job.run_apart().broken_rule();
+    broken.iter().for_each(|rule| eprintln!("`{}` fails without a mutant: {rule}", job.replay));
+    broken.is_none()
+}
+
+/// The value below which so many of a hundred lie.
+fn quantile(mut all: Vec<u64>, percent: usize) -> Option<u64> {
+    all.sort_unstable();
+    all.get((all.len() * percent).div_ceil(100).saturating_sub(1)).copied()
 }
 
 /// As what the bug was found, and how often.
-fn causes(trials: &[Trial]) -> String {
+fn causes(all: &[Found]) -> String {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for (_, what) in trials.iter().filter_map(|trial| trial.found.as_ref()) {
-        *counts.entry(what).or_default() += 1;
-    }
+    all.iter().for_each(|found| *counts.entry(&found.rule).or_default() += 1);
     let told = counts.into_iter().map(|(what, count)| format!("{count}x {what}"));
     told.collect::<Vec<_>>().join("; ")
 }

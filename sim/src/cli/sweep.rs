@@ -1,17 +1,24 @@
 //! Many seeds at once.
 
-use super::{How, Ran, replay_line, run_one};
+use super::journal::Journal;
+use super::{How, Job, Ran, failed, replay_line};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::path::Path;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, mpsc};
+
+/// A journal is written after so many seeds.
+const KEPT_EVERY: usize = 20;
 
 /// What many runs came to.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Summary {
-    pub(super) seeds: u64,
+    /// Those that were run, by their numbers within the profile.
+    pub(super) seeds: BTreeSet<u64>,
     pub(super) failed: Vec<(u64, Vec<String>)>,
     small: u64,
     inputs: u64,
@@ -20,18 +27,18 @@ pub(super) struct Summary {
     cpu_ns: u64,
     acknowledged: Vec<u64>,
     bites: Vec<u64>,
-    faults: BTreeMap<&'static str, (u64, u64)>,
+    faults: BTreeMap<String, (u64, u64)>,
     /// By probe, how many seeds passed it.
-    pub(super) probes: BTreeMap<&'static str, u64>,
+    pub(super) probes: BTreeMap<String, u64>,
 }
 
 impl Summary {
-    pub(super) fn add(&mut self, seed: u64, ran: &Ran) {
-        self.seeds += 1;
+    fn add(&mut self, number: u64, how: How, ran: &Ran) {
+        self.seeds.insert(number);
         self.cpu_ns += u64::try_from(ran.cpu.as_nanos()).unwrap_or(u64::MAX);
         let violations = ran.violations();
         if !violations.is_empty() {
-            self.failed.push((seed, violations));
+            self.failed.push((how.seed(number), violations));
         }
         let Ok(outcome) = &ran.outcome else { return };
         self.small += u64::from(!outcome.is_full_size());
@@ -41,10 +48,10 @@ impl Summary {
         self.acknowledged.push(outcome.acknowledged);
         self.bites.push(outcome.bites());
         for (name, (planned, bit)) in &outcome.faults {
-            let sum = self.faults.entry(name).or_default();
+            let sum = self.faults.entry((*name).to_owned()).or_default();
             (sum.0, sum.1) = (sum.0 + planned, sum.1 + bit);
         }
-        outcome.probes.keys().for_each(|name| *self.probes.entry(name).or_default() += 1);
+        outcome.probes.keys().for_each(|name| *self.probes.entry((*name).to_owned()).or_default() += 1);
     }
 }
 
@@ -54,17 +61,17 @@ fn median(of: &mut [u64]) -> u64 {
 }
 
 /// Runs the seeds on `jobs` threads, telling each outcome as it comes; `tell` answers whether to go on.
-pub(super) fn run_all(seeds: Range<u64>, how: How, jobs: Option<usize>, mut tell: impl FnMut(u64, &Ran) -> bool) {
+pub(super) fn run_all(seeds: impl Iterator<Item = u64> + Send, how: How, jobs: Option<usize>, mut tell: impl FnMut(u64, &Ran) -> bool) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let (next, stop) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
+    let (next, stop) = (Mutex::new(seeds), AtomicBool::new(false));
     let (tx, rx) = mpsc::sync_channel(64);
     std::thread::scope(|scope| {
         for _ in 0..jobs.unwrap_or(cores).max(1) {
-            let (tx, next, stop, end) = (tx.clone(), &next, &stop, seeds.end);
+            let (tx, next, stop) = (tx.clone(), &next, &stop);
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end || tx.send((seed, fresh_thread(seed, how))).is_err() {
+                    let Some(seed) = next.lock().expect("nothing panics holding it").next() else { return };
+                    if tx.send((seed, Job::of_seed(seed, how).run_apart())).is_err() {
                         return;
                     }
                 }
@@ -79,29 +86,36 @@ pub(super) fn run_all(seeds: Range<u64>, how: How, jobs: Option<usize>, mut tell
     });
 }
 
-/// Each run has a thread of its own, so that no thread-local leaks from one to the next.
-fn fresh_thread(seed: u64, how: How) -> Ran {
-    std::thread::spawn(move || run_one(seed, how)).join().expect("a run's panic is caught inside")
+pub(super) fn sweep(seeds: Range<u64>, how: How, jobs: Option<usize>, all: bool, resume: Option<&Path>) -> ExitCode {
+    run_through(seeds, how, jobs, all, resume).map_or_else(|why| failed(&why), |mut summary| summary.print(how))
 }
 
-pub(super) fn sweep(seeds: Range<u64>, how: How, jobs: Option<usize>, all: bool) -> ExitCode {
-    run_through(seeds, how, jobs, all).print(how)
-}
-
-/// Runs the seeds, showing how it goes.
-pub(super) fn run_through(seeds: Range<u64>, how: How, jobs: Option<usize>, all: bool) -> Summary {
-    let bar = ProgressBar::with_draw_target(Some(seeds.end - seeds.start), ProgressDrawTarget::stderr());
-    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds {per_sec} eta {eta} {msg}").expect("a template of ours");
-    bar.set_style(style);
-    let mut summary = Summary::default();
-    run_all(seeds, how, jobs, |number, ran| {
-        summary.add(how.seed(number), ran);
+/// Runs the seeds that the journal at `resume` does not know, showing how it goes.
+pub(super) fn run_through(seeds: Range<u64>, how: How, jobs: Option<usize>, all: bool, resume: Option<&Path>) -> Result<Summary, String> {
+    let (journal, summary) = resume.map(|path| Journal::open(path, how)).transpose()?.unzip();
+    let mut summary: Summary = summary.unwrap_or_default();
+    let keep = |summary: &Summary| journal.as_ref().map_or(Ok(()), |journal| journal.keep(summary));
+    let (done, virtual_before) = (summary.seeds.clone(), summary.virtual_ns);
+    let left = seeds.end - seeds.start - done.range(seeds.clone()).count() as u64;
+    let bar = ProgressBar::with_draw_target(Some(left), ProgressDrawTarget::stderr());
+    bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} seeds {per_sec} eta {eta} {msg}").expect("a template of ours"));
+    let mut kept = Ok(());
+    run_all(seeds.filter(|number| !done.contains(number)), how, jobs, |number, ran| {
+        summary.add(number, how, ran);
+        let broken = ran.broken_rule();
+        if let Some(rule) = broken.as_ref().filter(|_| all) {
+            bar.suspend(|| eprintln!("seed {} fails: {rule}", how.seed(number)));
+        }
+        if summary.seeds.len().is_multiple_of(KEPT_EVERY) && kept.is_ok() {
+            kept = keep(&summary);
+        }
         bar.inc(1);
-        bar.set_message(format!("{:.1} virtual h, {} failed", summary.virtual_ns as f64 / 3.6e12, summary.failed.len()));
-        all || summary.failed.is_empty()
+        let hours = (summary.virtual_ns - virtual_before) as f64 / 3.6e12;
+        bar.set_message(format!("{:.3} virtual h/s, {} failed", hours / bar.elapsed().as_secs_f64(), summary.failed.len()));
+        kept.is_ok() && (all || broken.is_none())
     });
     bar.finish_and_clear();
-    summary
+    kept.and_then(|()| keep(&summary)).map(|()| summary)
 }
 
 /// So many violations of a seed are told in words.
@@ -132,7 +146,7 @@ impl Summary {
         println!(
             "swept {} seeds tier {}: {} failed, {} below full size, median {acknowledged} acknowledged and {bites} faults that bit, \
              {:.1} virtual h, {} inputs, {:.0} inputs and {:.0} virtual s per CPU-second",
-            self.seeds,
+            self.seeds.len(),
             how.tier.name(),
             self.failed.len(),
             self.small,

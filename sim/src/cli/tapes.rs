@@ -1,8 +1,7 @@
 //! Tapes: written, replayed, and made smaller.
 
-use super::{How, Job, Keep, Ran, Tier, mutant, run_and_tell};
+use super::{How, Job, Keep, Ran, Tier, failed, mutant, run_and_tell};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use klamm_sim::report::Recorder;
 use klamm_sim::shrink::{Tried, shrink};
 use klamm_sim::tape::Tape;
 use std::path::{Path, PathBuf};
@@ -23,9 +22,6 @@ pub(super) struct What {
 
 impl What {
     fn tape(self) -> Result<Tape, String> {
-        if self.how.tier != Tier::Mesh {
-            return Err("only runs on the mesh have tapes; leave out --tier".to_owned());
-        }
         match (self.file, self.seed) {
             (Some(file), _) => read(&file),
             (None, seed) => Ok(Job::of_seed(seed.unwrap_or_default(), self.how).tape),
@@ -43,9 +39,10 @@ pub(super) fn write(tape: &Tape, file: &Path) -> Result<(), String> {
 }
 
 impl Job {
-    fn of_tape(tape: Tape, file: &Path) -> Result<Self, String> {
+    fn of_tape(tape: Tape, tier: Tier, file: &Path) -> Result<Self, String> {
         let mutant = tape.mutant.as_deref().map(mutant).transpose()?;
-        Ok(Self { tier: Tier::Mesh, mutant, chance: tape.chance(), replay: format!("cargo sim replay {}", file.display()), tape })
+        let replay = format!("cargo sim replay {} --tier {}", file.display(), tier.name());
+        Ok(Self { tier, mutant, chance: tape.chance(), replay, tape })
     }
 
     /// The tape with everything on it that was decided.
@@ -54,14 +51,9 @@ impl Job {
     }
 }
 
-fn failed(why: &str) -> ExitCode {
-    eprintln!("{why}");
-    ExitCode::from(2)
-}
-
 /// Replays a tape, and tells what a run tells.
-pub(super) fn replay_and_tell(file: &Path, clean: bool, keep: &Keep) -> ExitCode {
-    let job = match read(file).and_then(|tape| Job::of_tape(tape, file)) {
+pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep) -> ExitCode {
+    let job = match read(file).and_then(|tape| Job::of_tape(tape, tier, file)) {
         Ok(job) => Job { mutant: job.mutant.filter(|_| !clean), ..job },
         Err(why) => return failed(&why),
     };
@@ -71,28 +63,26 @@ pub(super) fn replay_and_tell(file: &Path, clean: bool, keep: &Keep) -> ExitCode
 }
 
 /// Runs a tape in a thread of its own.
-fn tried(tape: &Tape, mutant: Option<klamm_core::probe::Mutant>) -> Tried {
-    let job = Job { tier: Tier::Mesh, mutant, chance: tape.chance(), replay: String::new(), tape: tape.clone() };
-    let run = move || {
-        let ran = job.run(&Recorder::default());
-        let (virtual_ns, inputs) = ran.outcome.as_ref().map_or((u64::MAX, 0), |outcome| (outcome.virtual_ns, outcome.counts.inputs));
-        Tried { breaks: ran.broken_rule(), virtual_ns, inputs, decisions: job.chance.decisions() }
-    };
-    std::thread::spawn(run).join().expect("a run's panic is caught inside")
+fn tried(tape: &Tape, tier: Tier, mutant: Option<klamm_core::probe::Mutant>) -> Tried {
+    let job = Job { tier, mutant, chance: tape.chance(), replay: String::new(), tape: tape.clone() };
+    let ran = job.run_apart();
+    let (virtual_ns, inputs) = ran.outcome.as_ref().map_or((u64::MAX, 0), |outcome| (outcome.virtual_ns, outcome.counts.inputs));
+    Tried { breaks: ran.broken_rule(), virtual_ns, inputs, decisions: job.chance.decisions() }
 }
 
 /// Makes a failing run smaller, and writes down what is left.
 pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
-    let job = match what.tape().and_then(|tape| Job::of_tape(tape, out)) {
+    let tier = what.how.tier;
+    let job = match what.tape().and_then(|tape| Job::of_tape(tape, tier, out)) {
         Ok(job) => job,
         Err(why) => return failed(&why),
     };
-    let Job { tape, mutant, .. } = job;
+    let Job { tape, mutant, replay, .. } = job;
     let (seed, faults) = (tape.plan.seed, tape.plan.faults.len());
     let mut written = Ok(());
     let bar = ProgressBar::with_draw_target(Some(u64::from(tries)), ProgressDrawTarget::stderr());
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} runs {per_sec} {msg}").expect("a template of ours"));
-    let small = shrink(tape, tries, &|tape| tried(tape, mutant), &mut |progress, smallest| {
+    let small = shrink(tape, tries, &|tape| tried(tape, tier, mutant), &mut |progress, smallest| {
         // Whoever has waited long enough has the smallest one so far.
         if let Some(tape) = smallest {
             written = write(tape, out);
@@ -116,6 +106,6 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
     for (at, fault) in &small.plan.faults {
         println!("{:10.6}s {fault:?}", *at as f64 / 1e9);
     }
-    println!("replay: cargo sim replay {}", out.display());
+    println!("replay: {replay}");
     ExitCode::SUCCESS
 }

@@ -129,6 +129,8 @@ pub struct Counts {
     pub ambushes: u64,
     /// Deaths in the midst of a swap.
     pub swaps: u64,
+    /// Pieces of snapshots that were asked for.
+    pub pieces: u64,
 }
 
 /// A simulated cluster.
@@ -302,6 +304,9 @@ impl Mesh {
         host.node.pace().disarm();
         self.befell(id, format!("dies{}", if power { " with its power" } else { "" }));
         self.look_at_last(id);
+        if let Some(broker) = self.hosts[&id].node.broker() {
+            self.oracle.dies(id, broker.view());
+        }
         self.turns(id, State::Down, if power { "dies with its power" } else { "dies" });
         self.hosts.get_mut(&id).expect("a node of this mesh").node.crash(power);
         self.counts.crashes += 1;

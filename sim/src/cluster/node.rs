@@ -9,7 +9,7 @@ use klamm::fs::File as _;
 use klamm::store::{self, Identity, Opened, Options, Store};
 use klamm_core::broker::io::{Effect, Input};
 use klamm_core::broker::{Broker, Config, RecoveredNode, View};
-use klamm_core::id::{DirId, Ticket};
+use klamm_core::id::{DirId, Ticket, Uuid};
 use klamm_core::store::{Region, StoreOp};
 use klamm_core::time::Now;
 use std::collections::BTreeMap;
@@ -264,7 +264,10 @@ impl Node {
                             Err(error) => recovered.offline.push((dir, format!("{error:?}"))),
                         }
                     }
-                    let broker = Broker::new(self.spec.config.clone(), self.spec.seed.wrapping_add(self.lives), recovered);
+                    // As in the node: a directory that does not open tells no id.
+                    let mut config = self.spec.config.clone();
+                    recovered.offline.iter().for_each(|(dir, _)| config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO);
+                    let broker = Broker::new(config, self.spec.seed.wrapping_add(self.lives), recovered);
                     self.life = Life::Up(Box::new(Up { broker, store: opened.store, reads: BTreeMap::new() }));
                     Some(Done::Opened)
                 }

@@ -123,6 +123,12 @@ impl Disk {
         state.bites.rotten += 1;
     }
 
+    /// The files of a folder are as they were written; says whether any had rotted.
+    pub fn restore(&self, folder: &str) -> bool {
+        let State { names, inodes, .. } = &mut *self.lock_state();
+        below(names, folder).filter_map(|(_, ino)| *ino).filter(|ino| inodes.get_mut(ino).is_some_and(Inode::restore)).count() > 0
+    }
+
     /// Whether a file still holds a bit that flipped.
     #[must_use]
     pub fn is_rotten(&self) -> bool {

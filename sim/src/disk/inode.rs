@@ -24,8 +24,8 @@ pub(super) struct Inode {
     /// Numbered in the order in which they were made.
     unsynced: Vec<(u64, Change)>,
     changes: u64,
-    /// Where a bit flipped last.
-    rotten: Option<u64>,
+    /// Where bits flipped.
+    rotten: Vec<u64>,
 }
 
 /// What a crash took from a file.
@@ -62,6 +62,7 @@ impl Inode {
     }
 
     pub(super) fn set_len(&mut self, len: u64) {
+        self.rotten.retain(|at| *at < len);
         self.change(Change::SetLen(len));
     }
 
@@ -126,12 +127,25 @@ impl Inode {
 
     /// Whether it still holds a bit that flipped.
     pub(super) fn is_rotten(&self) -> bool {
-        self.rotten.is_some_and(|at| at < self.size())
+        self.rotten.iter().any(|at| *at < self.size())
     }
 
     /// One bit of the durable bytes flips.
     pub(super) fn rot(&mut self, at: u64) {
-        self.rotten = Some(at);
+        if !self.rotten.contains(&at) {
+            self.rotten.push(at);
+            self.flip(at);
+        }
+    }
+
+    /// All bits are as they were written; says whether any was not.
+    pub(super) fn restore(&mut self) -> bool {
+        let was_rotten = self.is_rotten();
+        std::mem::take(&mut self.rotten).into_iter().for_each(|at| self.flip(at));
+        was_rotten
+    }
+
+    fn flip(&mut self, at: u64) {
         for bytes in [&mut self.durable, &mut self.seen] {
             if let Some(byte) = bytes.get_mut(at as usize) {
                 *byte ^= 0x10;

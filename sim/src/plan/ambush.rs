@@ -70,6 +70,7 @@ impl Fault {
             | Self::SlowLink { .. }
             | Self::Stall(_)
             | Self::LateMetadata(_)
+            | Self::Laggards { .. }
             | Self::Refuse(_)
             | Self::Drift(_)
             | Self::Rolling { .. } => false,

@@ -6,6 +6,7 @@ use klamm_core::rng::Rng;
 use rand::Rng as _;
 use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// A clock is off by so many millionths at most.
 pub const DRIFT_MAX: i64 = 50_000;
@@ -110,6 +111,13 @@ pub enum Fault {
     Stall(u64),
     /// What a node fetches of the metadata log comes to it only after so long, in ns; whatever else it is sent comes as ever.
     LateMetadata(u64),
+    /// The followers of a node get no records from it, and are well otherwise: they leave its ISRs by lagging, and come back one after the other.
+    Laggards {
+        /// For how long, in ns.
+        lasts: u64,
+        /// For the last so many ns of that the node goes on by old metadata; within those they come back.
+        late: u64,
+    },
     /// The node lives, and whoever wants to connect to it is refused for so long, in ns.
     Refuse(u64),
     /// The node's clocks run faster, or slower, by so many millionths.
@@ -184,6 +192,7 @@ impl Fault {
             Self::SlowLink { .. } => "slow-link",
             Self::Stall(_) => "stall",
             Self::LateMetadata(_) => "late-metadata",
+            Self::Laggards { .. } => "laggards",
             Self::Refuse(_) => "refuse",
             Self::Drift(_) => "drift",
             Self::KillMany { .. } => "kill-many",
@@ -233,6 +242,7 @@ impl Fault {
             | Self::Ring(lasts)
             | Self::Stall(lasts)
             | Self::LateMetadata(lasts)
+            | Self::Laggards { lasts, .. }
             | Self::Refuse(lasts)
             | Self::SlowDisk { lasts, .. }
             | Self::FillDisk { lasts, .. }
@@ -257,6 +267,14 @@ impl Fault {
             | Self::Rolling { .. }
             | Self::RebootInProposal { .. } => None,
         }
+    }
+
+    /// When its node goes on by old metadata, in ns after it has struck.
+    pub(crate) fn old_metadata(self) -> Option<Range<u64>> {
+        if let Self::Laggards { lasts, late } = self {
+            return Some(lasts.saturating_sub(late)..lasts);
+        }
+        if let Self::LateMetadata(lasts) = self { Some(0..lasts) } else { None }
     }
 
     /// Whether copies go with it for good.
@@ -363,6 +381,18 @@ pub(super) fn with_late_metadata(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -
     for _ in 0..rng.random_range(1..=8) {
         let (at, lasts) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(50 * MS..3 * SECOND));
         faults.push((at, Fault::LateMetadata(lasts)));
+    }
+    faults
+}
+
+/// In half of the clusters in which a second is enough for that, followers lag.
+pub(super) fn with_laggards(mut faults: Vec<(u64, Fault)>, lag_ms: u64, rng: &mut Rng) -> Vec<(u64, Fault)> {
+    if lag_ms > 1_000 || rng.random_bool(0.5) {
+        return faults;
+    }
+    for _ in 0..rng.random_range(1..=6) {
+        let (at, late) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(200 * MS..1_800 * MS));
+        faults.push((at, Fault::Laggards { lasts: late + rng.random_range(500 * MS..2_200 * MS), late }));
     }
     faults
 }

@@ -5,6 +5,7 @@
 
 use super::{Fault, Plan};
 use clap::ValueEnum;
+use klamm_core::config::Durability;
 
 /// Of so many seeds one is taken.
 const OF: u64 = 32;
@@ -33,6 +34,20 @@ pub enum Profile {
     Metadata,
     /// Unclean elections: whoever comes back is alone for a moment, and others had deleted what it lacks.
     Unclean,
+    /// Second disks that break or are lost, while replicas move and nodes start.
+    Directories,
+    /// Replicas that leave a broker and come back while its second disk is offline.
+    Returns,
+    /// Disks that are full as nodes start.
+    FullDisks,
+    /// Groups of the newer protocol (KIP-848).
+    Consumers,
+    /// Bits that flip in old segments.
+    Rot,
+    /// Processes that die with records in the page cache, and are stopped when they are hardly back.
+    PageCache,
+    /// Machines that lose their power as their brokers are about to be in sync again.
+    Rejoins,
 }
 
 impl Profile {
@@ -49,10 +64,11 @@ impl Profile {
 
     /// How much of it there is in a plan.
     fn weight(self, plan: &Plan) -> usize {
-        let is_long = |fault: Fault| self != Self::Metadata || fault.lasts() > Some((plan.lag_ms + plan.lag_ms / 2) * 1_000_000);
-        let faults = plan.faults.iter().filter(|(_, fault)| self.has(*fault) && is_long(*fault)).count();
+        let faults = plan.faults.iter().filter(|(_, fault)| self.has(*fault)).count();
         let others = match self {
             Self::Groups => plan.groups.iter().map(|group| group.members as usize).sum(),
+            Self::Consumers => plan.groups.iter().filter(|group| group.consumer.is_some()).map(|group| group.members as usize - 1).sum(),
+            Self::FullDisks => faults * usize::from(plan.recall > 0),
             Self::Moves => {
                 let changes = [plan.reassign, plan.move_dirs, plan.minimum, plan.quorum.map(|quorum| quorum.every)];
                 changes.into_iter().flatten().map(|every| if every <= 2_000_000_000 { 4 } else { 2 }).sum()
@@ -67,7 +83,17 @@ impl Profile {
             // Without these there is nothing of it.
             Self::Metadata if plan.minimum.is_none() => return 0,
             Self::Unclean if !may_lead_with_less(plan) => return 0,
-            Self::General | Self::Elections | Self::Restarts | Self::Clocks | Self::Network | Self::Metadata | Self::Unclean => 0,
+            Self::Returns if plan.reassign.is_none() || plan.relay > 0 => return 0,
+            Self::Rot if plan.segment_bytes > 4_000 => return 0,
+            Self::PageCache if plan.durability != Durability::PageCache || plan.recall == 0 => return 0,
+            Self::Directories => {
+                let beside = [plan.reassign.is_some(), plan.move_dirs.is_some(), plan.relay > 0, plan.recall > 0];
+                faults * beside.into_iter().filter(|is_there| *is_there).count()
+            }
+            // What two replicas cannot show: one is missing, and two are left.
+            Self::Metadata | Self::Rot => faults * plan.topics.iter().filter(|topic| topic.replication > 2).count(),
+            Self::General | Self::Elections | Self::Restarts | Self::Clocks | Self::Network => 0,
+            Self::Unclean | Self::PageCache | Self::Rejoins | Self::Returns => 0,
         };
         faults + others
     }
@@ -97,7 +123,14 @@ impl Profile {
                 stops || fault.takes_a_disk()
             }
             Self::Clocks => matches!(fault, F::ClockJump(_) | F::Drift(_)),
-            Self::Metadata => matches!(fault, F::LateMetadata(_)),
+            Self::Metadata => matches!(fault, F::Laggards { .. }),
+            Self::Directories => matches!(fault, F::BreakDisk { .. } | F::LoseSecondDisk { .. }),
+            Self::Returns => matches!(fault, F::BreakDisk { .. }),
+            Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. }),
+            Self::Consumers => false,
+            Self::Rot => matches!(fault, F::Rot { .. }),
+            Self::PageCache => matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. }),
+            Self::Rejoins => matches!(fault, F::RebootInProposal { .. }),
             Self::Unclean => matches!(fault, F::Kill { .. } | F::PowerLoss { .. } | F::Restart { .. } | F::Ambush { .. } | F::Wipe { .. }),
             Self::Network => {
                 let cuts = matches!(fault, F::Cut(_) | F::OneWay(_) | F::Ring(_) | F::Refuse(_));
@@ -110,7 +143,8 @@ impl Profile {
 /// Whether a replica may be elected that lacks what others have deleted.
 fn may_lead_with_less(plan: &Plan) -> bool {
     let deletes = plan.trim.is_some_and(|trim| trim.every.is_some());
-    plan.relay > 0 && deletes && plan.topics.last().is_some_and(|topic| topic.unclean && topic.replication > 1)
+    let is_written = plan.producers.iter().any(|knobs| !knobs.idempotent);
+    plan.relay > 0 && deletes && is_written && plan.topics.last().is_some_and(|topic| topic.unclean && topic.replication > 1)
 }
 
 #[cfg(test)]

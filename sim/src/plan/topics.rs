@@ -36,7 +36,7 @@ impl TopicKnobs {
 
 /// `count` topics on `nodes` nodes. The last one is that of producers of which nothing is promised: an unclean election may take from it.
 pub(super) fn topics(count: usize, nodes: u32, rng: &mut Rng) -> Vec<TopicKnobs> {
-    let most = i16::try_from(nodes).expect("few nodes");
+    let most = i16::try_from(nodes.min(5)).expect("few nodes");
     let mut all: Vec<TopicKnobs> = (0..count).map(|_| topic(most, rng)).collect();
     let last = all.last_mut().expect("at least one topic");
     last.unclean = rng.random_bool(0.5);

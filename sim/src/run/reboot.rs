@@ -81,7 +81,7 @@ impl Runner {
         self.restart(others[number as usize % others.len()], away);
     }
 
-    fn active_controller(&self) -> Option<u32> {
+    pub(super) fn active_controller(&self) -> Option<u32> {
         let led = |node: u32| Some((self.mesh.node(node).broker()?.view().quorum_led()?, node));
         self.plan.voters().filter_map(led).max().map(|(_, node)| node)
     }

@@ -5,7 +5,7 @@ use crate::chance::Matter;
 use crate::cluster::mesh::Ambush;
 use crate::disk::Bites;
 use crate::plan::Fault;
-use crate::stage::{NODE, SECOND};
+use crate::stage::{self, NODE, ROLLING_PAUSE, SECOND};
 use crate::workload::compacted;
 use bytes::Bytes;
 use klamm_core::config::Durability;
@@ -16,8 +16,6 @@ use std::collections::BTreeMap;
 
 /// Where the checksum stands in a batch.
 const CRC_AT: u64 = 17;
-/// So long all nodes are up between two of a rolling restart, at least.
-const ROLLING_PAUSE: u64 = 500_000_000;
 
 impl Runner {
     pub(super) fn strike(&mut self, at: usize) {
@@ -25,6 +23,9 @@ impl Runner {
         self.rng = self.chance.rng(Matter::Strike { at: time });
         let now = self.mesh.now();
         let node = if let Fault::Rot { node, .. } = fault { node } else { self.some_node() };
+        // The metadata of the active controller is never old.
+        let is_exempt = matches!(fault, Fault::Laggards { .. }) && self.active_controller() == Some(node);
+        let node = if is_exempt { self.another(node) } else { node };
         self.station(node).ledger.planned(fault.name());
         if self.healed {
             return;
@@ -85,6 +86,8 @@ impl Runner {
                 self.station(node).ledger.wants_restart = true;
                 self.fail(node, false, |faults| faults.failing_reads = count);
             }
+            // The atlas, as in `can_spare`: it would give up what it cannot read for a copy that is no more.
+            Fault::BreakDisk { .. } if up && self.mesh.oracle().is_loss_untold(node) => {}
             Fault::BreakDisk { lasts } => {
                 let Some(disk) = self.mesh.node(node).disks().get(1) else { return };
                 disk.faults(|faults| faults.broken = true);
@@ -119,6 +122,7 @@ impl Runner {
             | Fault::SlowLink { .. }
             | Fault::Stall(_)
             | Fault::LateMetadata(_)
+            | Fault::Laggards { .. }
             | Fault::Refuse(_)
             | Fault::Drift(_)
             | Fault::KillMany { .. }
@@ -137,18 +141,25 @@ impl Runner {
         let other = self.another(node);
         match fault {
             Fault::OneWay(lasts) => self.mesh.cut_one_way(node, other, now + lasts),
-            Fault::Ring(lasts) => self.cut_ring(node, now + lasts),
+            Fault::Ring(lasts) => {
+                stage::apart_in_ring(&self.plan, node).for_each(|(one, other)| self.mesh.cut_nodes(one, other, now + lasts))
+            }
             Fault::Stall(lasts) => {
                 if !self.mesh.stall_one(now + lasts, &mut self.rng) {
                     return;
                 }
             }
             Fault::LateMetadata(lasts) => {
-                self.mesh.hold_metadata(node, now + lasts);
+                self.mesh.hold_metadata(node, now..now + lasts);
                 // So it may have followers that lag, and decide on them by what is no longer true.
                 if self.rng.random_bool(0.5) {
                     self.mesh.cut_nodes(node, other, now + lasts);
                 }
+            }
+            Fault::Laggards { lasts, late } => {
+                let (from, until) = (now + lasts.saturating_sub(late), now + lasts);
+                self.mesh.hold_metadata(node, from..until);
+                self.plan.brokers().for_each(|follower| self.mesh.hold_records(node, follower, self.rng.random_range(from..=until)));
             }
             Fault::SlowLink { by, lasts } => self.mesh.slow_link(node, other, now + lasts, by),
             Fault::Refuse(lasts) => self.mesh.refuse(node, now + lasts),
@@ -230,20 +241,6 @@ impl Runner {
         self.station(node).ledger.another_disk(left);
     }
 
-    /// Nobody reaches anybody but its neighbours in a ring; of three, two do not reach each other.
-    fn cut_ring(&mut self, first: u32, until: u64) {
-        let count = self.plan.nodes;
-        let at = |place: u32| (first + place - 1) % count + 1;
-        for one in 0..count {
-            for other in one + 1..count {
-                let apart = (other - one).min(count - (other - one));
-                if apart > 1 || (count < 4 && other - one == count - 1) {
-                    self.mesh.cut_nodes(at(one), at(other), until);
-                }
-            }
-        }
-    }
-
     /// Asks a node to stop, and to start again after `down`.
     pub(super) fn restart(&mut self, node: u32, down: u64) -> bool {
         let is_there = self.mesh.node(node).broker().is_some() && !self.healed;
@@ -291,7 +288,16 @@ impl Runner {
         }
         let (path, len) = &old[(pick % old.len() as u64) as usize];
         let at = (pick >> 16) % len;
-        disk.rot(path, if path.starts_with(compacted::TOPIC) { covered(&disk.content(path).unwrap_or_default(), at) } else { at });
+        let begins = batch_around(&disk.content(path).unwrap_or_default(), at);
+        let at = match begins {
+            // No checksum covers where a batch stands and in which epoch. Beside the gaps of a compacted log nobody can tell that it is wrong, in Kafka
+            // neither: there rots what follows.
+            Some(begins) if path.starts_with(compacted::TOPIC) => at.max(begins + CRC_AT),
+            // Elsewhere those few bytes are the hardest to find out, and chance alone would seldom hit them.
+            Some(begins) if pick >> 63 == 1 => begins + at % CRC_AT,
+            Some(_) | None => at,
+        };
+        disk.rot(path, at);
         true
     }
 
@@ -350,9 +356,9 @@ impl Runner {
         if nodes == 1 { NODE } else { self.rng.random_range(1..=nodes) }
     }
 
-    /// Another one than this.
+    /// Another one than this, unless a plan was shrunk to one node.
     fn another(&mut self, node: u32) -> u32 {
-        (node + self.rng.random_range(1..self.plan.nodes) - 1) % self.plan.nodes + 1
+        (node + self.rng.random_range(1..self.plan.nodes.max(2)) - 1) % self.plan.nodes + 1
     }
 
     /// In a cluster one cut in two is between nodes.
@@ -408,16 +414,15 @@ impl Runner {
     }
 }
 
-/// No checksum covers where a batch stands and in which epoch. Beside the gaps of a compacted log nobody can tell that it is wrong, in Kafka neither: there
-/// rots what follows.
-fn covered(log: &Bytes, at: u64) -> u64 {
+/// Where the batch begins that holds the byte `at`, if the segment can be read.
+fn batch_around(log: &Bytes, at: u64) -> Option<u64> {
     let mut begins = 0;
     for batch in Batch::all(log).unwrap_or_default() {
         let ends = begins + u64::from(batch.header().bytes);
         if at < ends {
-            return at.max(begins + CRC_AT);
+            return Some(begins);
         }
         begins = ends;
     }
-    at
+    None
 }

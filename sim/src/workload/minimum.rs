@@ -1,5 +1,6 @@
 //! An operator who changes how many replicas of a topic must be in sync, while clients produce: up, so that fewer acknowledgements are given, and down,
-//! so that what waited is let go and nobody is eligible any more beside the ISR (KIP-966). While a node goes on by old metadata, all minimums rise.
+//! so that what waited is let go and nobody is eligible any more beside the ISR (KIP-966). While a node goes on by old metadata, all minimums rise;
+//! where followers begin to lag, they leave room for that.
 
 use super::Book;
 use super::line::Line;
@@ -26,8 +27,8 @@ pub struct Minimum {
     book: Book,
     rng: Rng,
     next: Instant,
-    /// When all of them rise, the last time first.
-    rises: Vec<Instant>,
+    /// When all of them are set at once, and to how many less than all replicas; the last time first.
+    tides: Vec<(Instant, i16)>,
 }
 
 impl Minimum {
@@ -42,23 +43,26 @@ impl Minimum {
         let (topics, next) = (topics.collect(), Instant::default().after(every));
         let mut rng = rng::stream(plan.seed, "minimum in sync");
         let mut rise = |(at, fault): &(u64, Fault)| {
-            let Fault::LateMetadata(lasts) = fault else { return None };
-            Some(Instant(at + rng.random_range(0..*lasts)))
+            let late = fault.old_metadata().filter(|late| !late.is_empty())?;
+            // Before the first follower that lagged is back.
+            let after = if matches!(fault, Fault::Laggards { .. }) { late.start } else { rng.random_range(late) };
+            Some((Instant(at + after), 0))
         };
-        let mut rises: Vec<Instant> = plan.faults.iter().filter_map(&mut rise).collect();
-        rises.sort_unstable_by(|one, other| other.cmp(one));
-        Self { topics, every, book, rng, next, rises }
+        let fall = |(at, fault): &(u64, Fault)| matches!(fault, Fault::Laggards { .. }).then_some((Instant(*at), 1));
+        let mut tides: Vec<(Instant, i16)> = plan.faults.iter().filter_map(&mut rise).chain(plan.faults.iter().filter_map(fall)).collect();
+        tides.sort_unstable_by(|one, other| other.cmp(one));
+        Self { topics, every, book, rng, next, tides }
     }
 }
 
 impl Task for Minimum {
     fn next(&self) -> Option<Instant> {
-        Some(self.rises.last().map_or(self.next, |at| self.next.min(*at))).filter(|_| !self.book.borrow().draining)
+        Some(self.tides.last().map_or(self.next, |(at, _)| self.next.min(*at))).filter(|_| !self.book.borrow().draining)
     }
 
     fn ask(&mut self, now: Now, line: &mut Line) {
-        let all_rise = self.rises.pop_if(|at| *at <= now.at).is_some();
-        if !all_rise {
+        let tide = self.tides.pop_if(|(at, _)| *at <= now.at);
+        if tide.is_none() {
             self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
         }
         if !self.book.borrow().topics_made {
@@ -69,8 +73,8 @@ impl Task for Minimum {
                 vec![AlterableConfig { name: "min.insync.replicas".to_owned(), config_operation: 0, value: Some(value.to_string()) }];
             AlterConfigsResource { resource_type: TOPIC, resource_name: topic.clone(), configs }
         };
-        let resources = if all_rise {
-            self.topics.iter().map(|(topic, range)| set(topic, *range.end())).collect()
+        let resources = if let Some((_, less)) = tide {
+            self.topics.iter().map(|(topic, range)| set(topic, (range.end() - less).max(*range.start()))).collect()
         } else {
             let (topic, range) = &self.topics[self.rng.random_range(0..self.topics.len())];
             vec![set(topic, self.rng.random_range(range.clone()))]

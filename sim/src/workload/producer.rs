@@ -27,12 +27,16 @@ pub struct Options {
     pub keys: Vec<Key>,
     /// A process pauses up to so long between sends.
     pub think: Duration,
+    /// That pause begins with the next beat, if there are any: so all processes send at about the same time, and then none does.
+    pub beat: Option<Duration>,
     /// Records are padded up to this size.
     pub record_bytes: usize,
     /// Records are dated up to so many ms before or after now; 0: the machine dates them.
     pub time_spread_ms: i64,
     /// In so many of a hundred cases it is told of what was written that too few had it.
     pub doubts: u32,
+    /// It sends no more than so many.
+    pub records: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +87,9 @@ impl ProducerActor {
         self.idle = rest;
         let due: Vec<(Instant, Process)> = due;
         for (_, process) in due {
+            if self.options.records == Some(self.next_token) {
+                return;
+            }
             let key = self.options.keys[self.rng.random_range(0..self.options.keys.len())];
             let value = self.book.borrow_mut().value(key);
             {
@@ -202,7 +209,8 @@ impl ProducerActor {
         // After an unknown outcome that process number never returns.
         let process = if book.recorder.is_retired(sending.process) { book.process() } else { sending.process };
         let think = self.options.think.mul_f64(self.rng.random_range(0.0..1.0));
-        self.idle.push((now.at.after(think + book.rest), process));
+        let from = self.options.beat.map_or(now.at, |beat| Instant(now.at.0.next_multiple_of(beat.as_nanos() as u64)));
+        self.idle.push((from.after(think + book.rest), process));
     }
 }
 

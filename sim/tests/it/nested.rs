@@ -54,12 +54,11 @@ fn line(output: &str) -> &str {
 }
 
 /// Runs a seed in two processes; the line on which they agree.
-fn twice(binary: &Path, seed: u64, nodes: &str, why: &str) -> String {
-    let words = ["run", "--tier", "madsim", "--nodes", nodes, "--seed", &seed.to_string()];
-    let (one, clean) = sim(binary, &words);
-    assert!(clean, "seed {seed} ({why}):\n{one}");
-    let (other, _) = sim(binary, &words);
-    assert_eq!(line(&one), line(&other), "seed {seed} ({why})");
+fn twice(binary: &Path, words: &[&str], why: &str) -> String {
+    let (one, clean) = sim(binary, words);
+    assert!(clean, "{words:?} ({why}):\n{one}");
+    let (other, _) = sim(binary, words);
+    assert_eq!(line(&one), line(&other), "{words:?} ({why})");
     line(&one).to_owned()
 }
 
@@ -68,9 +67,7 @@ fn whole_nodes_are_clean_and_the_same_in_another_process() {
     let binary = build();
     let (output, clean) = sim(&binary, &["sweep", "--tier", "madsim", "--seeds", &format!("0..{SEEDS}"), "--all"]);
     assert!(clean, "{output}");
-    let mut seeds = kept("madsim", 1);
-    seeds.push((8, "a second one, that must differ"));
-    let mut lines: Vec<String> = seeds.into_iter().map(|(seed, why)| twice(&binary, seed, "1", why)).collect();
+    let mut lines: Vec<String> = kept("madsim").into_iter().map(|(words, why)| twice(&binary, &words, why)).collect();
     let all = lines.len();
     lines.sort();
     lines.dedup();
@@ -81,12 +78,29 @@ fn whole_nodes_are_clean_and_the_same_in_another_process() {
 #[test]
 fn kept_seeds_of_the_mesh_are_clean() {
     let binary = build();
-    for nodes in [1, 3] {
-        for (seed, why) in kept("mesh", nodes) {
-            let (output, clean) = sim(&binary, &["run", "--nodes", &nodes.to_string(), "--seed", &seed.to_string()]);
-            assert!(clean, "seed {seed} ({why}):\n{output}");
-        }
+    for (words, why) in kept("mesh") {
+        let (output, clean) = sim(&binary, &words);
+        assert!(clean, "{words:?} ({why}):\n{output}");
     }
+}
+
+#[test]
+fn a_sweep_goes_on_where_it_was_and_only_as_what_it_was() {
+    let (binary, file) = (build(), std::env::temp_dir().join(format!("klamm-sweep-{}.json", std::process::id())));
+    let sweep = |seeds, more: &[&str]| sim(&binary, &[&["sweep", "--traffic", "light", "--seeds", seeds], more].concat());
+    let counts = |(output, _): (String, bool)| output.split_once(" inputs, ").expect("a summary").0.to_owned();
+    let resume = ["--resume", file.to_str().expect("a path of ours")];
+    sweep("0..2", &resume);
+    assert_eq!(counts(sweep("1..4", &resume)), counts(sweep("0..4", &[])), "each seed counts once");
+    let (output, is_taken) = sweep("0..4", &[&resume[..], &["--nodes", "3"]].concat());
+    assert!(!is_taken && output.contains("name another file"), "{output}");
+    std::fs::remove_file(&file).expect("it was written");
+}
+
+#[test]
+fn another_process_that_says_something_else_is_found_out() {
+    let (output, is_same) = sim(&build(), &["meta", "--nodes", "1", "--seeds", "0..1", "--against", "echo"]);
+    assert!(!is_same && output.contains("in another process"), "{output}");
 }
 
 /// A tape is kept for a bug that was found once: it must still show it, and nothing where the guard is in its place.
@@ -141,5 +155,6 @@ fn clusters_of_whole_nodes_are_clean_and_the_same_in_another_process() {
     let binary = build();
     let (output, clean) = sim(&binary, &["sweep", "--tier", "madsim", "--nodes", "3", "--seeds", &format!("0..{CLUSTER_SEEDS}"), "--all"]);
     assert!(clean, "{output}");
-    twice(&binary, 7, "3", "a cluster");
+    let (output, is_same) = sim(&binary, &["meta", "--seeds", "7..8"]);
+    assert!(is_same, "{output}");
 }

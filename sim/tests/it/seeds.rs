@@ -11,20 +11,16 @@ const SEEDS: u64 = 4;
 /// And on a cluster of three.
 const CLUSTER_SEEDS: u64 = 2;
 
-/// The seeds that are kept for `tier` on so many nodes, with the reason.
-pub(crate) fn kept(tier: &str, nodes: u32) -> Vec<(u64, &'static str)> {
-    let mut seeds = Vec::new();
-    for line in include_str!("seeds.txt").lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
-        let mut words = line.splitn(4, ' ');
-        let seed = words.next().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| panic!("no seed in `{line}`"));
-        let of = words.next().filter(|tier| ["mesh", "madsim"].contains(tier)).unwrap_or_else(|| panic!("no tier in `{line}`"));
-        let on: u32 = words.next().and_then(|nodes| nodes.parse().ok()).unwrap_or_else(|| panic!("no number of nodes in `{line}`"));
-        let why = words.next().unwrap_or_else(|| panic!("no reason in `{line}`"));
-        if of == tier && on == nodes {
-            seeds.push((seed, why));
+/// The seeds that are kept for `tier`: the words that run each, and the reason.
+pub(crate) fn kept(tier: &str) -> Vec<([&'static str; 9], &'static str)> {
+    let lines = include_str!("seeds.txt").lines().filter(|line| !line.starts_with('#') && !line.is_empty());
+    let of_tier = |line: &'static str| match line.splitn(5, ' ').collect::<Vec<_>>()[..] {
+        [seed, of @ ("mesh" | "madsim"), nodes, traffic, why] => {
+            (of == tier).then_some((["run", "--seed", seed, "--tier", of, "--nodes", nodes, "--traffic", traffic], why))
         }
-    }
-    seeds
+        _ => panic!("`{line}` is not: seed, tier, nodes, traffic, reason"),
+    };
+    lines.filter_map(of_tier).collect()
 }
 
 /// Runs a seed in a thread of its own, as every run wants it.

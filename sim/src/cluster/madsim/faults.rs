@@ -2,7 +2,7 @@
 
 use super::{Alarm, Party, Runner, Station, host};
 use crate::plan::Fault;
-use crate::stage::{self, NODE};
+use crate::stage::{self, NODE, ROLLING_PAUSE};
 use klamm::net::weather::{self, Barrier};
 use madsim::net::NetSim;
 use madsim::task::NodeId;
@@ -20,7 +20,8 @@ impl Runner {
         self.station(node).ledger.planned(fault.name());
         let (from, until) = (self.now(), self.now() + fault.lasts().unwrap_or(0));
         self.recorder.keep(|recording| recording.band((from, until), (node, None), fault.name(), fault.words()));
-        let client = self.clients[&stage::some_client(&self.plan, &mut self.rng)];
+        // A plan that was shrunk may lack the one that chance picks.
+        let client = self.clients.get(&stage::some_client(&self.plan, &mut self.rng)).copied();
         if self.act(fault, node, client) {
             self.station(node).ledger.bit(fault.name());
         }
@@ -35,7 +36,7 @@ impl Runner {
             match alarm {
                 Alarm::Resume(_) | Alarm::Mend(..) => self.ring(alarm),
                 Alarm::Start(_) => drop(self.alarms.insert(at, alarm)),
-                Alarm::Strike(_) | Alarm::Unslow(_) | Alarm::Empty(_) => {}
+                Alarm::Strike(_) | Alarm::Restart(..) | Alarm::Unslow(_) | Alarm::Empty(_) => {}
             }
         }
         self.stations.values_mut().for_each(Station::heal);
@@ -48,7 +49,7 @@ impl Runner {
     }
 
     /// Lets a fault strike; says whether it is known by now to bite.
-    fn act(&mut self, fault: Fault, node: u32, client: Party) -> bool {
+    fn act(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
         let now = self.now();
         let station = self.station(node);
         let (machine, disk) = (station.machine, station.host.disk());
@@ -65,14 +66,10 @@ impl Runner {
                     matches!(fault, Fault::PowerLoss { .. } | Fault::Ambush { power: true, .. }),
                 );
             }
-            Fault::Restart { down } => {
-                let Some(life) = station.alive else { return false };
-                station.down = down;
-                station.host.stop(life);
-            }
+            Fault::Restart { down } => return station.restart(down),
             Fault::Pause(lasts) => self.pause(machine, now + lasts),
-            Fault::PauseClient(lasts) => self.pause(client.machine, now + lasts),
-            Fault::Cut(lasts) => self.cut(node, client, now + lasts),
+            Fault::PauseClient(lasts) => return client.map(|client| self.pause(client.machine, now + lasts)).is_some(),
+            Fault::Cut(lasts) => return self.cut(node, client, now + lasts),
             Fault::Reset(count) => {
                 (0..count).for_each(|_| weather::tear_after(self.rng.random_range(0..RESET_WITHIN)));
                 return false;
@@ -109,19 +106,42 @@ impl Runner {
             Fault::ClockJump(by) => station.host.jump_clock(by),
             // Who else holds a good copy cannot be seen from outside.
             Fault::Rot { .. } | Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } => return false,
+            Fault::OneWay(lasts) => {
+                let other = self.another(node);
+                self.hold(self.party(node), self.party(other), Barrier::Swallows, now + lasts);
+            }
+            Fault::Ring(lasts) => {
+                for (from, to) in stage::apart_in_ring(&self.plan, node).flat_map(|(one, other)| [(one, other), (other, one)]) {
+                    self.hold(self.party(from), self.party(to), Barrier::Swallows, now + lasts);
+                }
+            }
+            Fault::Refuse(lasts) => {
+                for other in self.plan.nodes().filter(|other| *other != node) {
+                    weather::bar(self.party(other).machine, host::ip(node), Some(Barrier::Refuses));
+                    self.alarm(now + lasts, Alarm::Mend(self.party(node), self.party(other)));
+                }
+            }
+            Fault::KillMany { all, power, down } => {
+                let other = self.another(node);
+                for victim in self.plan.nodes().filter(|victim| all || [node, other].contains(victim)) {
+                    self.station(victim).down = self.rng.random_range(0..=down);
+                    self.go_down(victim, power);
+                }
+            }
+            Fault::Rolling { down } => {
+                for (at, victim) in (0..).zip(self.plan.nodes()) {
+                    self.alarm(now + at * (down + ROLLING_PAUSE), Alarm::Restart(victim, down));
+                }
+            }
             // These are for the mesh so far.
-            Fault::OneWay(_)
-            | Fault::Ring(_)
-            | Fault::SlowLink { .. }
+            Fault::SlowLink { .. }
             | Fault::Stall(_)
             | Fault::LateMetadata(_)
-            | Fault::Refuse(_)
+            | Fault::Laggards { .. }
             | Fault::Drift(_)
-            | Fault::KillMany { .. }
             | Fault::Wipe { .. }
             | Fault::WipeVoter { .. }
             | Fault::LoseSecondDisk { .. }
-            | Fault::Rolling { .. }
             | Fault::RebootInProposal { .. } => return false,
         }
         true
@@ -134,20 +154,26 @@ impl Runner {
 
     /// Cuts a node from a client, or in a cluster one time in two from another node; what was sent comes when the cut heals. One cut in three is in
     /// one direction only: then no connection can be made either way, since each needs both.
-    fn cut(&mut self, node: u32, client: Party, until: u64) {
+    fn cut(&mut self, node: u32, client: Option<Party>, until: u64) -> bool {
         let is_among_nodes = self.plan.nodes > 1 && self.rng.random_bool(0.5);
-        let other = if is_among_nodes { self.another(node) } else { client };
-        let node = self.station(node).party(node);
+        let Some(other) = is_among_nodes.then(|| self.another(node)).map(|other| self.party(other)).or(client) else { return false };
+        let node = self.party(node);
         let (is_one_way, is_refusing) = (self.cuts.random_ratio(1, 3), self.cuts.random_bool(0.5));
         let barrier = if is_refusing && !is_one_way { Barrier::Refuses } else { Barrier::Swallows };
-        weather::bar(node.machine, other.ip, Some(barrier));
-        weather::bar(other.machine, node.ip, Some(barrier));
         let (from, to) = if self.cuts.random_bool(0.5) { (node, other) } else { (other, node) };
-        NetSim::current().clog_link(from.machine, to.machine);
+        self.hold(from, to, barrier, until);
         if !is_one_way {
-            NetSim::current().clog_link(to.machine, from.machine);
+            self.hold(to, from, barrier, until);
         }
-        self.alarm(until, Alarm::Mend(node, other));
+        true
+    }
+
+    /// Holds what one sends to the other, and lets neither connect.
+    fn hold(&mut self, from: Party, to: Party, barrier: Barrier, until: u64) {
+        weather::bar(from.machine, to.ip, Some(barrier));
+        weather::bar(to.machine, from.ip, Some(barrier));
+        NetSim::current().clog_link(from.machine, to.machine);
+        self.alarm(until, Alarm::Mend(from, to));
     }
 
     pub(super) fn mend(one: Party, other: Party) {
@@ -157,25 +183,31 @@ impl Runner {
         }
     }
 
-    fn another(&mut self, node: u32) -> Party {
+    fn another(&mut self, node: u32) -> u32 {
         let others: Vec<u32> = self.plan.nodes().filter(|other| *other != node).collect();
-        let other = others[self.rng.random_range(0..others.len())];
-        self.station(other).party(other)
+        others[self.rng.random_range(0..others.len())]
+    }
+
+    fn party(&self, node: u32) -> Party {
+        Party { machine: self.stations[&node].machine, ip: host::ip(node) }
     }
 }
 
 impl Station {
-    fn party(&self, node: u32) -> Party {
-        Party { machine: self.machine, ip: host::ip(node) }
+    /// Asks it to stop, and to start again after `down`; says whether it was there to be asked.
+    pub(super) fn restart(&mut self, down: u64) -> bool {
+        let Some(life) = self.alive else { return false };
+        self.down = down;
+        self.host.stop(life);
+        true
     }
 
     fn heal(&mut self) {
         self.host.pace().calm();
         self.host.disk().faults(|faults| *faults = Default::default());
         self.ledger.is_filled = false;
-        if let Some(life) = self.alive.filter(|_| self.ledger.wants_restart) {
-            self.down = stage::HALTED_DOWN;
-            self.host.stop(life);
+        if self.ledger.wants_restart {
+            self.restart(stage::HALTED_DOWN);
         }
     }
 }

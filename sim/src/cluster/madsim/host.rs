@@ -132,7 +132,8 @@ impl Host {
         let stopped = tokio::select! {
             biased;
             stopped = node.stopped() => stopped,
-            _ = stop.wait_for(|asked| *asked == life) => {
+            // What that gives holds a lock, for which a second request to stop would wait for ever.
+            () = async { drop(stop.wait_for(|asked| *asked == life).await) } => {
                 node.stop();
                 node.stopped().await
             }

@@ -88,6 +88,8 @@ pub fn record(plan: Plan, recorder: &Recorder) -> Outcome {
 enum Alarm {
     Strike(usize),
     Start(u32),
+    /// A node stops, and stays down for so long.
+    Restart(u32, u64),
     Resume(NodeId),
     /// What one machine sends reaches the other again.
     Mend(Party, Party),
@@ -309,6 +311,7 @@ impl Runner {
         match alarm {
             Alarm::Strike(at) => self.strike(at),
             Alarm::Start(node) => self.start(node),
+            Alarm::Restart(node, down) => drop(self.station(node).restart(down)),
             Alarm::Resume(machine) => self.madsim.resume(machine),
             Alarm::Mend(one, other) => Self::mend(one, other),
             Alarm::Unslow(node) => self.stations[&node].host.pace().slow_down(1.0),

@@ -13,6 +13,7 @@ use klamm_core::rng::Rng;
 use klamm_core::wire::{Request, RequestHeader};
 use rand::Rng as _;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 /// How the network behaves.
 #[derive(Clone, Copy, Debug)]
@@ -45,13 +46,23 @@ pub(super) struct Net {
     slow: BTreeMap<Way, (u64, u64)>,
     /// Until when a node refuses connections.
     refusing: BTreeMap<u32, u64>,
-    /// Until when what a node fetches of the metadata log does not come.
-    late: BTreeMap<u32, u64>,
+    /// When what a node fetches of the metadata log does not come.
+    late: BTreeMap<u32, Range<u64>>,
+    /// By leader and follower, until when the records that are fetched do not come.
+    starved: BTreeMap<(u32, u32), u64>,
 }
 
 impl Net {
     pub(super) fn new(chance: Chance, weather: Weather) -> Self {
-        Self { weather, chance, cuts: BTreeMap::new(), slow: BTreeMap::new(), refusing: BTreeMap::new(), late: BTreeMap::new() }
+        Self {
+            weather,
+            chance,
+            cuts: BTreeMap::new(),
+            slow: BTreeMap::new(),
+            refusing: BTreeMap::new(),
+            late: BTreeMap::new(),
+            starved: BTreeMap::new(),
+        }
     }
 
     fn delay(&self, (from, to): Way, what: Message, now: u64) -> u64 {
@@ -123,9 +134,14 @@ impl Mesh {
         }
     }
 
-    /// What the node fetches of the metadata log comes to it no sooner than then.
-    pub fn hold_metadata(&mut self, node: u32, until: u64) {
-        self.net.late.insert(node, until);
+    /// What the node fetches of the metadata log within that time comes to it at its end.
+    pub fn hold_metadata(&mut self, node: u32, during: Range<u64>) {
+        self.net.late.insert(node, during);
+    }
+
+    /// What a follower fetches from that leader comes to it no sooner than then.
+    pub fn hold_records(&mut self, leader: u32, follower: u32, until: u64) {
+        self.net.starved.insert((leader, follower), until);
     }
 
     /// A node that lives breaks with the others, and refuses who wants to connect until then.
@@ -233,8 +249,11 @@ impl Mesh {
 
     /// Until when what comes back on a link is old news.
     fn late_until(&self, link: &Link) -> u64 {
-        let node = peers::node_of(link.client).filter(|_| link.lane == Some(Lane::Metadata));
-        node.and_then(|node| self.net.late.get(&node)).copied().unwrap_or(0)
+        match peers::node_of(link.client).zip(link.lane) {
+            Some((node, Lane::Metadata)) => self.net.late.get(&node).filter(|late| late.start <= self.now()).map_or(0, |late| late.end),
+            Some((node, Lane::Replica)) => self.net.starved.get(&(link.node, node)).copied().unwrap_or(0),
+            Some((_, Lane::Quorum | Lane::Control | Lane::Forward)) | None => 0,
+        }
     }
 
     fn client_paused_until(&self, client: ClientId) -> u64 {

@@ -8,7 +8,7 @@ use crate::report::State;
 use klamm_core::broker::io::{Effect, Halt, Input, Unreachable};
 use klamm_core::id::{CallId, ConnId, CorrelationId, LogId};
 use klamm_core::probe;
-use klamm_core::wire::{Chunk, Records, Response};
+use klamm_core::wire::{ApiKey, Chunk, Records, Response};
 
 /// One look at a node in so many is at everything.
 const LOOKS: u64 = 256;
@@ -131,6 +131,7 @@ impl Mesh {
                 None => break,
                 Some(Done::Stored { ticket, is_ok }) => {
                     self.oracle.stored(id, ticket, is_ok);
+                    self.oracle.see_epochs(id, ticket, is_ok, self.hosts[&id].node.disks());
                     self.counts.inputs += 1;
                     if let Some(log) = self.oracle.cleaned(id, ticket) {
                         self.compare_files(id, Some(log));
@@ -283,6 +284,7 @@ impl Mesh {
             }
             Effect::Call { call, to, version, body } => {
                 self.trace.note(now, id, "call", &body);
+                self.counts.pieces += u64::from(body.api() == ApiKey::FetchSnapshot);
                 self.look_for_proposal(id, &to, &body);
                 self.call(id, call, to, version, body);
             }

@@ -49,6 +49,8 @@ struct Holder {
     left: u64,
     /// When a join of its came for a second time. It hears of no answer, and may have its place back.
     again: Option<u64>,
+    /// When a classic member of its instance asked to join: that one takes its place as soon as it is heard (KIP-345).
+    rival: Option<u64>,
 }
 
 /// So long after it was sent what comes a second time has arrived.
@@ -68,8 +70,8 @@ pub struct Holdings {
     /// How long a silent member stays in, in ns.
     session: u64,
     holders: BTreeMap<u64, Holder>,
-    /// Who was given a partition, which process that was, and when, by the epoch of that.
-    given: BTreeMap<Part, BTreeMap<i32, (String, u64, u64)>>,
+    /// Who was given a partition, which processes that may be, and when, by the epoch of that.
+    given: BTreeMap<Part, BTreeMap<i32, (String, Vec<u64>, u64)>>,
     ids: BTreeMap<String, Uuid>,
 }
 
@@ -89,6 +91,10 @@ impl Holdings {
 
     /// A member says what it has. What it does not name it has given up.
     pub fn sent(&mut self, beat: &Beat) {
+        let is_replaced = |process: u64, holder: &Holder| beat.is_classic && process != beat.process && holder.owner == beat.owner;
+        for (_, holder) in self.holders.iter_mut().filter(|(process, holder)| is_replaced(**process, holder)) {
+            (holder.rival, holder.lives.1) = (Some(beat.sent), 0);
+        }
         let holder = self.holders.entry(beat.process).or_default();
         holder.owner.clone_from(&beat.owner);
         holder.is_classic = beat.is_classic;
@@ -124,8 +130,10 @@ impl Holdings {
         // A classic member goes by other time-outs. And whoever joined anew may have been taken for one that does not give up what it had, while the answer waited
         // until it was safe (seed 676 of three nodes).
         let may_be_out = beat.is_classic || (beat.epoch == 0 && now.saturating_sub(beat.sent) >= holder.rebalance);
+        let may_be_out = may_be_out || holder.rival.is_some_and(|sent| beat.sent < sent + ARRIVES);
         holder.lives = (beat.node.clone(), if may_be_out { 0 } else { beat.sent + self.session });
         let unanswered = holder.unanswered.take().unwrap_or(beat.sent);
+        holder.unanswered = holder.again.filter(|again| *again >= beat.sent);
         let Some(assigned) = assigned else { return Ok(()) };
         if holder.holds.keys().all(|part| assigned.contains(part)) {
             holder.revokes = None;
@@ -148,12 +156,16 @@ impl Holdings {
                 return Err(format!("{part:?} was given to process {process}, {owner}, in epoch {epoch}, and {has}"));
             }
         }
-        let of_epoch = self.given.entry(part).or_default().entry(epoch).or_insert_with(|| (owner.clone(), *process, now));
+        let of_epoch = self.given.entry(part).or_default().entry(epoch).or_insert_with(|| (owner.clone(), Vec::new(), now));
         if of_epoch.0 != *owner {
             return Err(format!("{part:?} was given to {} and to {owner} in epoch {epoch}", of_epoch.0));
         }
-        // A static member's successor has what it had.
-        (of_epoch.1, of_epoch.2) = (*process, now);
+        // A static member's successor has what it had. Of two whose questions were open at the same time, either may be the successor.
+        if beat.sent >= of_epoch.2 {
+            of_epoch.1.clear();
+        }
+        of_epoch.1.push(*process);
+        of_epoch.2 = now;
         self.holders.entry(*process).or_default().holds.insert(part, epoch);
         Ok(())
     }
@@ -163,9 +175,11 @@ impl Holdings {
         named.into_iter().filter_map(|(topic, index)| Some((*self.ids.get(topic)?, index))).collect()
     }
 
-    /// A join of that process is sent for a second time.
+    /// A join of that process is sent for a second time. The answer, which reaches nobody, may begin the time in which it must give something up.
     pub fn sent_again(&mut self, now: u64, process: u64) {
-        self.holders.entry(process).or_default().again = Some(now);
+        let holder = self.holders.entry(process).or_default();
+        holder.again = Some(now);
+        holder.unanswered.get_or_insert(now);
     }
 
     /// It was fenced, or is no more: it reads nothing.
@@ -181,9 +195,9 @@ impl Holdings {
             return None;
         }
         let part = (*self.ids.get(topic)?, index);
-        let (epoch, (owner, holder, at)) = self.given.get(&part)?.last_key_value()?;
+        let (epoch, (owner, holders, at)) = self.given.get(&part)?.last_key_value()?;
         let is_back = known.and_then(|known| known.again).is_some_and(|again| *at < again + ARRIVES);
-        (*holder != process && !is_back).then(|| format!("{owner} had it since epoch {epoch}"))
+        (!holders.contains(&process) && !is_back).then(|| format!("{owner} had it since epoch {epoch}"))
     }
 
     /// The group was forgotten, and begins anew.
@@ -229,6 +243,26 @@ mod tests {
         second_joins(&mut one_has_both(), 2, &[]).unwrap();
         second_joins(&mut one_has_both(), 2, &[1]).unwrap_err();
         second_joins(&mut one_has_both(), 12, &[1]).unwrap();
+    }
+
+    /// Seed 200001 of five nodes.
+    #[test]
+    fn the_time_to_give_up_may_begin_with_a_join_that_comes_twice() {
+        let mut holdings = one_has_both();
+        second_joins(&mut holdings.clone(), 8, &[1]).unwrap_err();
+        holdings.sent_again(2 * SECOND, 1);
+        second_joins(&mut holdings.clone(), 6, &[1]).unwrap_err();
+        second_joins(&mut holdings, 8, &[1]).unwrap();
+    }
+
+    /// Seed 303301.
+    #[test]
+    fn a_classic_member_takes_the_place_of_its_instance_at_once() {
+        for (owner, is_free) in [("m1", true), ("m3", false)] {
+            let mut holdings = one_has_both();
+            holdings.sent(&Beat { owner: owner.to_owned(), is_classic: true, ..beat(3, 1, &[], 2) });
+            assert_eq!(second_joins(&mut holdings, 3, &[1]).is_ok(), is_free);
+        }
     }
 
     /// Seed 77 of three nodes.

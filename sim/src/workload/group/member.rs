@@ -513,6 +513,9 @@ impl MemberActor {
                 if call.0 >> 32 != self.lives || is_twin(call) {
                     return;
                 }
+                if let Some(twin) = here.twin.as_mut().filter(|_| !self.told.is_empty()) {
+                    twin.overhear(now.at, &response, &mut self.rng);
+                }
                 let listen = |ledger: &mut Ledger| self.tap.heard(now.at.0, call, &response, ledger);
                 self.book.borrow_mut().with_group(&self.options.group.id, listen);
                 if let Response::OffsetFetch(answer) = &*response {

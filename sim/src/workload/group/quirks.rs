@@ -4,15 +4,15 @@ use klamm_core::client::assign::Assignor;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::rng::Rng;
 use klamm_core::time::Instant;
-use klamm_core::wire::Request;
 use klamm_core::wire::records::consumer::ConsumerProtocolSubscription;
+use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::time::Duration;
 
 /// The version of a subscription that names its generation, and the rack.
 const NEWEST: i16 = 3;
 /// A join comes so late at most, where it comes twice.
-const LATE: Duration = Duration::from_secs(3);
+const LATE: Duration = Duration::from_secs(8);
 /// Marks the number of a call whose answer nobody waits for, on the wire too, where 31 bits of it are left.
 const TWIN: u64 = 1 << 30;
 
@@ -61,6 +61,13 @@ impl Twin {
         }
         let at = now.after(LATE.mul_f64(rng.random_range(0.0..1.0)));
         Some(Self { at, conn, call: CallId(call.0 | TWIN), version, request: request.clone() })
+    }
+
+    /// Its member, which reads something, hears this. Where that may be to give something up, it arrives now in half of the cases: at the worst moment.
+    pub fn overhear(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
+        if matches!(response, Response::ConsumerGroupHeartbeat(answer) if answer.assignment.is_some()) && rng.random_bool(0.5) {
+            self.at = now;
+        }
     }
 }
 

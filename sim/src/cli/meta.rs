@@ -1,0 +1,75 @@
+//! Tests of the simulator itself: a seed is the same run each time, and both tiers mean the same.
+
+use super::{Job, Tier, failed};
+use indicatif::{ProgressBar, ProgressDrawTarget};
+use klamm_jepsen::history::{History, Mop, Polled};
+use klamm_sim::plan::Plan;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+/// So many records are sent where logs are compared.
+const RECORDS: u64 = 200;
+
+pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> ExitCode {
+    let other = match against.map_or_else(std::env::current_exe, Ok) {
+        Ok(other) => other,
+        Err(error) => return failed(&format!("cannot find this program: {error}; name it by --against")),
+    };
+    let (count, mut differing) = (seeds.end - seeds.start, 0);
+    let bar = ProgressBar::with_draw_target(Some(count), ProgressDrawTarget::stderr());
+    for seed in bar.wrap_iter(seeds) {
+        if let Err(what) = same_runs(seed, nodes, &other).and_then(|()| same_logs(seed, nodes)) {
+            bar.suspend(|| println!("seed {seed}: {what}"));
+            differing += 1;
+        }
+    }
+    bar.finish_and_clear();
+    println!("compared {count} seeds in two processes and on two tiers: {differing} differ");
+    ExitCode::from(u8::from(differing > 0))
+}
+
+/// On each tier another process has the same trace, and both tiers come to the same verdict.
+fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
+    let broken_on = |tier: Tier| {
+        let mut command = Command::new(other);
+        command.args(["run", "--seed", &seed.to_string(), "--nodes", &nodes.to_string(), "--tier", tier.name()]);
+        let there = std::thread::spawn(move || command.output());
+        let job = Job::of_plan(Plan::general(seed).on(nodes), tier);
+        let ran = job.run_apart();
+        let there = there.join().expect("waiting does not panic").map_err(|error| format!("cannot run {}: {error}", other.display()))?;
+        let (here, there) = (job.line(&ran), String::from_utf8_lossy(&[there.stdout, there.stderr].concat()).into_owned());
+        if there.contains(&here) { Ok(ran.broken_rule()) } else { Err(format!("here `{here}`, and in another process `{}`", there.trim())) }
+    };
+    match (broken_on(Tier::Mesh)?, broken_on(Tier::Madsim)?) {
+        (Some(rule), None) => Err(format!("only the mesh finds: {rule}")),
+        (None, Some(rule)) => Err(format!("only whole nodes find: {rule}")),
+        (None, None) | (Some(_), Some(_)) => Ok(()),
+    }
+}
+
+/// Without faults and with one client, both tiers end with the same records at the same offsets.
+fn same_logs(seed: u64, nodes: u32) -> Result<(), String> {
+    let logs_on = |tier: Tier| {
+        let ran = Job::of_plan(Plan::plain(seed, nodes).with_one_sender(RECORDS), tier).run_apart();
+        match ran.broken_rule() {
+            Some(rule) => Err(format!("on {}, without any fault: {rule}", tier.name())),
+            None => ran.outcome.map(|outcome| read(&outcome.history)),
+        }
+    };
+    let (mesh, madsim) = (logs_on(Tier::Mesh)?, logs_on(Tier::Madsim)?);
+    if mesh == madsim && mesh.values().flatten().count() as u64 == RECORDS {
+        return Ok(());
+    }
+    Err(format!("of {RECORDS} records the mesh holds {mesh:?}, and whole nodes hold {madsim:?}"))
+}
+
+/// All that was read, by key.
+fn read(history: &History) -> Polled {
+    let mut all = Polled::new();
+    for mop in history.ops().iter().flat_map(|op| op.action.mops()) {
+        let Mop::Poll(Some(polled)) = mop else { continue };
+        polled.iter().for_each(|(key, records)| all.entry(*key).or_default().extend_from_slice(records));
+    }
+    all
+}

@@ -1,0 +1,20 @@
+//! How fast the simulator is, on plans that stay the same: three brokers and six partitions, with all checks and the trace hash.
+
+use super::{Job, Tier};
+use klamm_sim::plan::Plan;
+use std::process::ExitCode;
+
+pub(super) fn speed() -> ExitCode {
+    let plain = Plan::plain(0, 3);
+    for tier in [Tier::Mesh, Tier::Madsim] {
+        for (name, plan) in [("busy", plain.clone()), ("quiet", plain.clone().quiet())] {
+            let ran = Job::of_plan(plan, tier).run_apart();
+            if let Some(violation) = ran.violations().first() {
+                println!("violation: {violation}");
+                return ExitCode::FAILURE;
+            }
+            println!("{:6} {name:5} {}", tier.name(), ran.speed().unwrap_or_default());
+        }
+    }
+    ExitCode::SUCCESS
+}

@@ -1,0 +1,83 @@
+//! Plans with as little in them as can be: what a failing run is shrunk towards, and what speed is measured and the tiers are compared by.
+
+use super::{Plan, ProducerKnobs, SECOND, TopicKnobs};
+use crate::stage;
+use klamm_core::config::Durability;
+use klamm_core::wire::batch::Compression;
+use std::time::Duration;
+
+/// Each sets a knob to what needs least explanation.
+pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
+    |plan| plan.is_light = true,
+    |plan| plan.groups.clear(),
+    |plan| plan.idles = false,
+    |plan| (plan.disks, plan.move_dirs) = (1, None),
+    |plan| plan.quorum = None,
+    |plan| plan.reassign = None,
+    |plan| plan.minimum = None,
+    |plan| plan.racks = 0,
+    |plan| plan.relay = 0,
+    |plan| plan.recall = 0,
+    |plan| plan.producers.iter_mut().for_each(|knobs| knobs.doubts = 0),
+    |plan| plan.trim = None,
+    |plan| plan.operator = None,
+    |plan| plan.metadata = None,
+    |plan| plan.fetch_sessions = None,
+    |plan| plan.compaction = None,
+    |plan| plan.codec = false,
+    |plan| plan.segment_bytes = 1 << 20,
+    |plan| plan.tail_bytes = 16 << 20,
+    |plan| (plan.index_interval, plan.index_run, plan.open_files) = (4_096, 64, 512),
+    |plan| plan.producers.truncate(1),
+    |plan| plan.readers = 1,
+];
+
+impl Plan {
+    /// Nodes that are all alike and never fail, six partitions on up to three of them, one busy producer with acks=all, and the clients that every run has.
+    #[must_use]
+    pub fn plain(seed: u64, nodes: u32) -> Self {
+        let mut plan = Self::general(seed).on(nodes);
+        SIMPLER.iter().for_each(|simpler| simpler(&mut plan));
+        let replication = plan.nodes.min(3) as i16;
+        let producer = ProducerKnobs {
+            processes: 8,
+            linger: Duration::ZERO,
+            batch_size: 16_384,
+            compression: Compression::None,
+            request_timeout: Duration::from_secs(30),
+            delivery_timeout: Duration::from_secs(120),
+            think: Duration::from_millis(30),
+            record_bytes: 200,
+            ..plan.producers[0].clone()
+        };
+        Self {
+            controllers: 0,
+            replication,
+            keys: 6,
+            topics: vec![TopicKnobs { replication, min_isr: replication.min(2), unclean: false }; 3],
+            session_ms: 9_000,
+            lag_ms: 30_000,
+            imbalance_s: 300,
+            durability: Durability::Fsync,
+            delay: (50_000, 500_000),
+            producers: vec![producer],
+            is_light: false,
+            faults: Vec::new(),
+            ..plan
+        }
+    }
+
+    /// The same with one client, which sends so many records one after the other: what the logs hold then does not depend on any timing.
+    #[must_use]
+    pub fn with_one_sender(mut self, records: u64) -> Self {
+        self.producers = vec![ProducerKnobs { processes: 1, records: Some(records), ..self.producers[0].clone() }];
+        self.absent.extend(stage::players(&self).into_iter().filter(|client| ![stage::ADMIN, stage::FIRST_PRODUCER].contains(client)));
+        self
+    }
+
+    /// The same for half an hour in which nothing is sent but a few records at first.
+    #[must_use]
+    pub fn quiet(self) -> Self {
+        Self { load: 1_800 * SECOND, ..self.with_one_sender(10) }
+    }
+}
