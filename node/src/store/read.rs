@@ -352,12 +352,23 @@ async fn find_time_in<F: Fs>(
             let batches = load_region(shared, &Located { region, first: header.base_offset, next: header.next_offset() }).await?;
             let found = find_in_batch(batches.first().ok_or(StoreFault::Gone)?, time, from).map_err(|why| unreadable(&header, why))?;
             if let Some(found) = found {
+                check_place(&mut window, view, position, &header).await.map_err(|why| Failed::Unreadable { at: offset, why })?;
                 return Ok((found.offset < until).then_some(found));
             }
         }
         position += u64::from(header.bytes);
     }
     Ok(None)
+}
+
+/// No checksum covers where the batch at `position` says to stand; but in a log without gaps it ends where the next one begins.
+async fn check_place<F: File>(window: &mut Window<F>, view: &View, position: u64, header: &BatchHeader) -> Result<(), Unreadable> {
+    let behind = position + u64::from(header.bytes);
+    let end = if behind < view.segment.bytes { window.header(behind).await?.base_offset } else { view.end };
+    if view.has_gaps || header.next_offset() == end {
+        return Ok(());
+    }
+    Err(Unreadable::Astray { base: header.base_offset, least: view.segment.base, end })
 }
 
 /// An offset below which no record is as young as `time`.
