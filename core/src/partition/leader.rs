@@ -61,7 +61,9 @@ impl Leader {
     /// Leads `log`, of which everything below `high` is known to be committed.
     #[must_use]
     pub fn new(epoch: LeaderEpoch, log: Log, high: Offset, commit: Commit) -> Self {
-        let high = high.clamp(log.start(), log.durable().max(log.start()));
+        // A majority of the quorum may have what this disk has not yet.
+        let limit = if matches!(commit, Commit::Quorum) { log.end() } else { log.durable() };
+        let high = high.clamp(log.start(), limit.max(log.start()));
         Self {
             epoch,
             epoch_start: log.end(),
