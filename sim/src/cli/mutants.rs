@@ -170,15 +170,22 @@ fn nodes_of(mutant: Mutant) -> u32 {
 }
 
 fn try_once(how: How, first: u64, seeds: u64, jobs: Option<usize>) -> Option<Found> {
-    let (mut times, mut broken) = (BTreeMap::new(), BTreeMap::new());
-    run_all(first..first.saturating_add(seeds), how, jobs, |number, ran| {
-        times.insert(number, ran.outcome.as_ref().map_or(0, |outcome| outcome.virtual_ns));
-        broken.extend(ran.broken_rule().filter(|_| is_clean_without(number, how)).map(|rule| (number, rule)));
-        broken.is_empty()
-    });
-    // What ran beside the first one does not count: so the same comes out on any number of cores.
-    let (number, rule) = broken.pop_first()?;
-    Some(Found { seeds: number - first + 1, virtual_s: times.range(..=number).map(|(_, ns)| ns).sum::<u64>() / 1_000_000_000, rule })
+    let (mut times, mut from) = (BTreeMap::new(), first);
+    loop {
+        let mut broken = BTreeMap::new();
+        run_all(from..first.saturating_add(seeds), how, jobs, |number, ran| {
+            times.insert(number, ran.outcome.as_ref().map_or(0, |outcome| outcome.virtual_ns));
+            broken.extend(ran.broken_rule().map(|rule| (number, rule)));
+            broken.is_empty()
+        });
+        // What ran beside the first one does not count: so the same comes out on any number of cores.
+        let (number, rule) = broken.pop_first()?;
+        if is_clean_without(number, how) {
+            let virtual_s = times.range(..=number).map(|(_, ns)| ns).sum::<u64>() / 1_000_000_000;
+            return Some(Found { seeds: number - first + 1, virtual_s, rule });
+        }
+        from = number + 1;
+    }
 }
 
 /// A seed that fails anyway has not found the mutant, but something else.

@@ -64,14 +64,24 @@ impl Holder {
     }
 }
 
+/// Who was given a partition.
+#[derive(Clone, Debug, Default)]
+struct Gift {
+    owner: String,
+    /// Which processes that may be.
+    holders: Vec<u64>,
+    /// When the last of them heard of it.
+    at: u64,
+}
+
 /// What is known of one group.
 #[derive(Clone, Debug, Default)]
 pub struct Holdings {
     /// How long a silent member stays in, in ns.
     session: u64,
     holders: BTreeMap<u64, Holder>,
-    /// Who was given a partition, which processes that may be, and when, by the epoch of that.
-    given: BTreeMap<Part, BTreeMap<i32, (String, Vec<u64>, u64)>>,
+    /// By partition, and by the epoch in which it was given.
+    given: BTreeMap<Part, BTreeMap<i32, Gift>>,
     ids: BTreeMap<String, Uuid>,
 }
 
@@ -156,16 +166,16 @@ impl Holdings {
                 return Err(format!("{part:?} was given to process {process}, {owner}, in epoch {epoch}, and {has}"));
             }
         }
-        let of_epoch = self.given.entry(part).or_default().entry(epoch).or_insert_with(|| (owner.clone(), Vec::new(), now));
-        if of_epoch.0 != *owner {
-            return Err(format!("{part:?} was given to {} and to {owner} in epoch {epoch}", of_epoch.0));
+        let of_epoch = self.given.entry(part).or_default().entry(epoch).or_insert_with(|| Gift { owner: owner.clone(), ..Gift::default() });
+        if of_epoch.owner != *owner {
+            return Err(format!("{part:?} was given to {} and to {owner} in epoch {epoch}", of_epoch.owner));
         }
         // A static member's successor has what it had. Of two whose questions were open at the same time, either may be the successor.
-        if beat.sent >= of_epoch.2 {
-            of_epoch.1.clear();
+        if beat.sent >= of_epoch.at {
+            of_epoch.holders.clear();
         }
-        of_epoch.1.push(*process);
-        of_epoch.2 = now;
+        of_epoch.holders.push(*process);
+        of_epoch.at = now;
         self.holders.entry(*process).or_default().holds.insert(part, epoch);
         Ok(())
     }
@@ -195,7 +205,7 @@ impl Holdings {
             return None;
         }
         let part = (*self.ids.get(topic)?, index);
-        let (epoch, (owner, holders, at)) = self.given.get(&part)?.last_key_value()?;
+        let (epoch, Gift { owner, holders, at }) = self.given.get(&part)?.last_key_value()?;
         let is_back = known.and_then(|known| known.again).is_some_and(|again| *at < again + ARRIVES);
         (!holders.contains(&process) && !is_back).then(|| format!("{owner} had it since epoch {epoch}"))
     }
