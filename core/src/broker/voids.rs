@@ -132,13 +132,14 @@ impl Broker {
                 }
             }
         }
-        let all_opened = opened.len() == self.config.broker.dirs.len();
+        let missing: Vec<Uuid> = self.config.broker.dirs.iter().map(|dir| dir.id).filter(|id| !opened.contains(id)).collect();
         let gone = |void: &&Void| opened.contains(&void.dir) && !left.iter().any(|(found, _)| found == *void);
         self.voids.untold = self.voids.known.iter().filter(gone).cloned().collect();
         let holds = |found: &[(DirId, FoundLog)], topic| found.iter().any(|(_, found)| found.topic == topic);
         for (void, log) in left {
             // Where a directory is missing, it may hold what counts, and this be all that is left of the replica.
-            if all_opened || self.found.get(&void.folder).is_some_and(|found| holds(found, void.topic)) {
+            let is_nowhere_else = missing.iter().all(|dir| self.voids.contains(&Void { dir: *dir, ..void.clone() }));
+            if is_nowhere_else || self.found.get(&void.folder).is_some_and(|found| holds(found, void.topic)) {
                 probe!("a void log is deleted at the start");
                 self.delete_void(void, log);
             }
