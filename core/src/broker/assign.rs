@@ -141,7 +141,10 @@ impl Broker {
         }
         let mut dirs: BTreeMap<Uuid, BTreeMap<Uuid, Vec<PartitionData>>> = BTreeMap::new();
         for (id, dir) in &told {
-            dirs.entry(*dir).or_default().entry(id.topic).or_default().push(PartitionData { partition_index: id.index });
+            let yields_to_any = |p: &Partition| p.config.unclean_election && matches!(p.role, Role::Offline { .. });
+            let dir =
+                if *dir == directory::LOST && self.partitions.get(id).is_some_and(yields_to_any) { directory::UNOPENED } else { *dir };
+            dirs.entry(dir).or_default().entry(id.topic).or_default().push(PartitionData { partition_index: id.index });
         }
         let of_topic = |(topic_id, partitions)| TopicData { topic_id, partitions };
         let directories =

@@ -49,10 +49,11 @@ fn assign(draft: &mut Draft<'_>, broker: BrokerId, dir: Uuid, id: PartitionId) -
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
     let is_online = draft.broker(broker).is_some_and(|b| b.has_directory(dir));
-    if dir == directory::LOST {
+    if dir == directory::LOST || dir == directory::UNOPENED {
         // The broker gives up what it holds there: whoever holds everything too must be left, and able to lead.
         let may_lead = |other: &BrokerId| *other != broker && draft.broker(*other).is_some_and(|b| b.may_lead(partition.directory(*other)));
-        let any_will_do = election == Election::Unclean && partition.leader == Some(broker) && partition.replicas.iter().any(may_lead);
+        let leads_nothing = dir == directory::UNOPENED && partition.leader == Some(broker);
+        let any_will_do = election == Election::Unclean && leads_nothing && partition.replicas.iter().any(may_lead);
         if !partition.can_spare(broker, draft.image().brokers()) && !any_will_do {
             return Err(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE);
         }
@@ -60,7 +61,8 @@ fn assign(draft: &mut Draft<'_>, broker: BrokerId, dir: Uuid, id: PartitionId) -
         // even be opened is given up.
         let is_needed = partition.leader == Some(broker) && partition.needs(broker, min) && !mutant!(GivenUpInNeed);
         let led_by_another = Target { election: Election::Another, ..Target::of(partition) };
-        let given_up = Target { moved: Some((broker, dir)), lost: Some(broker), election, ..Target::of(partition) }.without(broker);
+        let given_up =
+            Target { moved: Some((broker, directory::LOST)), lost: Some(broker), election, ..Target::of(partition) }.without(broker);
         if is_needed && draft.change(id, led_by_another) {
             probe!("a damaged log that the minimum needs is led by another replica");
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);

@@ -19,6 +19,8 @@ pub mod directory {
     pub const UNASSIGNED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
     /// The replica lies in a directory that failed.
     pub const LOST: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
+    /// As [`LOST`], and nothing of the log can be read: an unclean election loses nothing by it. klamm's own, and only in requests.
+    pub const UNOPENED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 99]);
 
     /// Whether no directory may have this identity.
     #[must_use]

@@ -371,3 +371,16 @@ fn a_log_is_given_up_only_where_another_one_can_lead() {
     assert_eq!(told(&mut c, 1, t, directory::LOST), E::NONE);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
 }
+
+/// The leader found one bad batch while another one was in sync, who is gone when the controller hears of it.
+#[test]
+fn an_unclean_election_replaces_only_a_last_copy_that_does_not_open() {
+    let mut c = Cluster::of(2);
+    let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")]);
+    c.fence(2);
+    c.beat(2);
+    assert_eq!(told(&mut c, 1, t, directory::LOST), E::ELIGIBLE_LEADERS_NOT_AVAILABLE);
+    assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
+    assert_eq!(told(&mut c, 1, t, directory::UNOPENED), E::NONE);
+    assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
+}
