@@ -148,7 +148,8 @@ impl Node {
         let (news, from_peers) = mpsc::unbounded_channel();
         let inbox = Inbox { _events: events.clone(), events: from_conns, stored, news: from_peers, stop: stopping };
         // A node that hands over still votes, and may be elected: were it to refuse connections, several that stop at once would keep each other waiting.
-        let (shut_doors, doors_shut) = watch::channel(false);
+        // A channel for each listener: tokio wakes several receivers of one in an order that no seed decides.
+        let shut_doors: Vec<_> = listeners.iter().map(|_| watch::Sender::new(false)).collect();
         let (leave, all_left) = mpsc::channel(1);
         let (pool, cold) = (Pool::default(), Arc::new(Semaphore::new(COLD_READS_MAX)));
         let viewer = Viewer { events: events.clone(), meter: Arc::default() };
@@ -174,14 +175,16 @@ impl Node {
             let id = ListenerId(u16::try_from(index).expect("few listeners"));
             let is_client = index < config.listeners.clients.len();
             let (shared, doors) = if is_client { (&of_clients, &doors) } else { (&of_quorum, &side_doors) };
-            tokio::spawn(accept(listener, id, Arc::clone(shared), Arc::clone(doors), doors_shut.clone()));
+            tokio::spawn(accept(listener, id, Arc::clone(shared), Arc::clone(doors), shut_doors[index].subscribe()));
         }
         drop((of_clients, of_quorum, leave, events));
         let mut driver = Driver::new(broker, world.clock, Peers::new(config.node, news), to_store);
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;
-            shut_doors.send_replace(true);
+            for shut in &shut_doors {
+                shut.send_replace(true);
+            }
             if matches!(halt, Halt::Stopped | Halt::Unregistered { .. }) {
                 let _ = close_cleanly.send(());
             }
