@@ -3,6 +3,7 @@
 use super::calls::Asker;
 use super::io::{Lane, Unreachable};
 use super::{Broker, Timer, ms};
+use crate::controller::directory;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Uuid};
 use crate::partition::PartitionId;
@@ -43,8 +44,9 @@ impl Broker {
         let Some(leader) = self.partitions.get(&id).and_then(|p| p.leader()) else { return };
         let Some(isr) = leader.isr() else { return };
         let reached = if mutant!(IsrJoinBelowEpochStart) { leader.high() } else { leader.high().max(leader.epoch_start) };
+        let is_given_up = |member| self.decided(id).and_then(|decided| decided.directory(member)) == Some(directory::LOST);
         // Below the minimum the high watermark stands where the last ones left. Who is still silent has that much, and would hold it there again.
-        let may = |id, epoch| self.may_join(id, epoch) && !isr.is_silent(id, self.now.at, self.lag_max());
+        let may = |id, epoch| self.may_join(id, epoch) && !is_given_up(id) && !isr.is_silent(id, self.now.at, self.lag_max());
         let Some(joined) = isr.joined(reached, may) else { return };
         probe!("a follower is ready to join the ISR");
         self.propose_isr(id, joined);

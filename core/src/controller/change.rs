@@ -120,9 +120,11 @@ pub fn change(id: PartitionId, partition: &Partition, target: Target, rules: &Ru
     next.last_known_elr.retain(|id| Some(*id) != emptied);
     // KIP-455: who is no replica any more must learn that it is not, even if the leader stays. And whoever gives up its log may have asked for more
     // before: what it asked under the older epoch tells of records that it has no more, and is refused.
-    let is_given_up = |replica: &BrokerId| next.directory(*replica) == Some(LOST) && partition.directory(*replica) != Some(LOST);
+    // So it is when it is taken back. A broker empties a damaged log as soon as it reads that it is given up, which may be true no more: nothing that it
+    // fetched in such an epoch may bring it into the ISR.
+    let turns = |replica: &BrokerId| (next.directory(*replica) == Some(LOST)) != (partition.directory(*replica) == Some(LOST));
     let leaves = |replica: &BrokerId| !next.replicas.contains(replica);
-    let is_bumped = partition.replicas.iter().any(|replica| leaves(replica) || is_given_up(replica));
+    let is_bumped = partition.replicas.iter().any(|replica| leaves(replica) || turns(replica));
     let touch = PartitionChangeRecord { partition_id: id.index, topic_id: id.topic, isr: Some(next.isr.clone()), ..Default::default() };
     difference(id, partition, &next, is_bumped).or(is_touched.then_some(touch))
 }

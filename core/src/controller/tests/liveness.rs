@@ -312,9 +312,6 @@ fn whoever_gives_up_its_log_is_asked_anew_under_another_leader_epoch() {
     assert_eq!(told(&mut c, 3, t, directory::LOST), E::NONE);
     let after = c.partition(t).clone();
     assert_eq!((after.leader, after.leader_epoch), (before.leader, LeaderEpoch(before.leader_epoch.0 + 1)));
-    // It has begun anew.
-    assert_eq!(told(&mut c, 3, t, dir(3)), E::NONE);
-    assert_eq!(c.partition(t).leader_epoch, after.leader_epoch);
 }
 
 /// Seed 308 of three nodes: two brokers found damage one after the other, and nothing was acknowledged until one of them was filled.
@@ -383,4 +380,17 @@ fn an_unclean_election_replaces_only_a_last_copy_that_does_not_open() {
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
     assert_eq!(told(&mut c, 1, t, directory::UNOPENED), E::NONE);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
+}
+
+/// Seed 400837: a broker died before it had emptied what it gave up. Its next life fetched with that log, told where it lies, found the damage anew, and
+/// emptied it by metadata in which it was still given up.
+#[test]
+fn what_a_replica_fetched_while_it_was_given_up_counts_for_nothing() {
+    let mut c = Cluster::of(2);
+    let t = c.topic("t", &[1, 2], &[]);
+    assert_eq!(told(&mut c, 2, t, directory::LOST), E::NONE);
+    let given_up = c.partition(t).leader_epoch;
+    assert_eq!(c.isr(t, &[1, 2]), E::INELIGIBLE_REPLICA);
+    assert_eq!(told(&mut c, 2, t, dir(2)), E::NONE);
+    assert!(c.partition(t).leader_epoch > given_up, "its leader forgets how far it was");
 }
