@@ -42,11 +42,13 @@ pub(super) struct Pace {
     failed: u32,
     /// Whether the broker was told to wait, so that `deadline` must remind it.
     pub(super) asked: bool,
+    /// Whose turn it is to be asked who leads, once somebody was.
+    turn: Option<usize>,
 }
 
 impl Pace {
     pub(super) fn new(now: Instant) -> Self {
-        Self { next: now, failed: 0, asked: false }
+        Self { next: now, failed: 0, asked: false, turn: None }
     }
 }
 
@@ -151,7 +153,7 @@ impl Quorum {
         })
     }
 
-    /// Whom a node that does not lead should fetch from: the leader, or, while none is known, one of the voters and bootstrap servers by chance.
+    /// Whom a node that does not lead should fetch from: the leader, or, while none is known, the voters and bootstrap servers by turns.
     /// `None` while there is nobody, while it is too early (`deadline` says when to ask again), and while an election is not yet durable.
     pub fn fetch_target(&mut self, now: Instant) -> Option<Peer> {
         if matches!(self.role, Role::Leader(_)) || self.saved < self.last_save {
@@ -166,11 +168,18 @@ impl Quorum {
             return Some(Peer { id: known.id, address: known.address.clone(), lane: Lane::Metadata });
         }
         let target = self.somebody()?;
-        self.pace.next = now.after(self.retry(self.pace.failed));
+        self.pace.next = now.after(self.pause());
         Some(target)
     }
 
-    fn somebody(&mut self) -> Option<Peer> {
+    /// It grows when all have been asked in vain: that one is dead says nothing of the next.
+    fn pause(&mut self) -> Duration {
+        let round = if self.role.leader().is_some() { 1 } else { self.informants().len().max(1) };
+        self.retry(self.pace.failed / u32::try_from(round).unwrap_or(u32::MAX))
+    }
+
+    /// Who may know who leads.
+    fn informants(&self) -> Vec<(BrokerId, Address)> {
         let voters = self.voters().iter().filter(|voter| voter.id != self.config.me).map(|voter| (voter.id, voter.address.clone()));
         let mut peers: Vec<(BrokerId, Address)> = voters.collect();
         for address in &self.config.bootstrap {
@@ -179,16 +188,23 @@ impl Quorum {
                 peers.push((BrokerId(-1), address.clone()));
             }
         }
+        peers
+    }
+
+    fn somebody(&mut self) -> Option<Peer> {
+        let mut peers = self.informants();
         if peers.is_empty() {
             return None;
         }
-        let (id, address) = peers.swap_remove(self.rng.random_range(0..peers.len()));
+        let turn = self.pace.turn.unwrap_or_else(|| self.rng.random_range(0..peers.len())) % peers.len();
+        self.pace.turn = Some(turn + 1);
+        let (id, address) = peers.swap_remove(turn);
         Some(Peer { id, address, lane: Lane::Metadata })
     }
 
     /// A fetch from `fetch_target` came to nothing, or to an error: the next one waits a little.
     pub fn fetch_failed(&mut self, now: Instant) {
-        self.pace.next = self.pace.next.max(now.after(self.retry(self.pace.failed)));
+        self.pace.next = self.pace.next.max(now.after(self.pause()));
         self.pace.failed = self.pace.failed.saturating_add(1);
     }
 

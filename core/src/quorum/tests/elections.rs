@@ -289,3 +289,17 @@ fn an_observer_whose_leader_is_silent_asks_around() {
     assert_eq!((solo.q.role(), solo.q.leader()), (State::Unattached, None));
     assert!(solo.q.fetch_target(solo.now).is_some());
 }
+
+/// Seed 400830: a broker without a vote had not found the new controller a second after its election.
+#[test]
+fn who_looks_for_the_leader_asks_everybody_before_it_slows_down() {
+    let mut solo = Solo::start(9, &[1, 2, 3, 4, 5], election(0, None, None), tail(0, 0));
+    let mut asked = Vec::new();
+    for _ in 0..5 {
+        asked.extend(solo.q.fetch_target(solo.now).map(|peer| peer.id.0));
+        solo.q.fetch_failed(solo.now);
+        solo.wait(ms(50));
+    }
+    asked.sort_unstable();
+    assert_eq!(asked, [1, 2, 3, 4, 5]);
+}
