@@ -163,7 +163,7 @@ impl Broker {
         let (id, epoch, bytes) = (receiving.id, receiving.epoch, std::mem::take(&mut receiving.bytes).freeze());
         match snapshot::decode(&bytes) {
             Ok(contents) => {
-                let kept = Kept::new(&bytes, contents.time);
+                let kept = Kept::new(&bytes, contents.time, self.now.at);
                 let op = StoreOp::Save { dir: self.config.quorum.dir, name: id.file(), bytes };
                 self.store(op, Pending::Arrived { id, epoch, kept, contents: Box::new(contents) });
             }

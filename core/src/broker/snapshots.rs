@@ -35,11 +35,13 @@ pub(super) struct Kept {
     time: Timestamp,
     /// When a piece of it was last fetched.
     fetched: Option<Instant>,
+    /// Since when this process has it.
+    since: Instant,
 }
 
 impl Kept {
-    pub(super) fn new(bytes: &Bytes, time: Timestamp) -> Self {
-        Self { bytes: bytes.len() as u64, time, fetched: None }
+    pub(super) fn new(bytes: &Bytes, time: Timestamp, since: Instant) -> Self {
+        Self { bytes: bytes.len() as u64, time, fetched: None, since }
     }
 }
 
@@ -110,7 +112,7 @@ impl Broker {
                     self.snapshots.restoring.get_or_insert((id, Box::new(Contents { image: Default::default(), ..contents })));
                 }
                 Ok(contents) => {
-                    self.snapshots.keep(id, Kept::new(&bytes, contents.time));
+                    self.snapshots.keep(id, Kept::new(&bytes, contents.time, self.now.at));
                     self.snapshots.restoring.get_or_insert((id, Box::new(contents)));
                 }
                 Err(why) => {
@@ -206,7 +208,7 @@ impl Broker {
         let (id, time) = (SnapshotId { end, epoch }, self.admin.controller.applied_time());
         let bytes = snapshot::encode(image, &quorum, epoch, time);
         (self.snapshots.grown, self.snapshots.last, self.snapshots.is_writing) = (0, self.now.at, true);
-        let kept = Kept::new(&bytes, time);
+        let kept = Kept::new(&bytes, time, self.now.at);
         self.store(StoreOp::Save { dir: self.config.quorum.dir, name: id.file(), bytes }, Pending::Snapshot { id, kept });
     }
 
@@ -239,13 +241,15 @@ impl Broker {
         let MetadataLog { retention_bytes, retention_ms, .. } = self.config.quorum.log;
         loop {
             let mut oldest = self.snapshots.kept.iter();
-            let (Some((_, kept)), Some((next, _))) = (oldest.next(), oldest.next()) else { return };
+            let (Some((_, kept)), Some((next, newer))) = (oldest.next(), oldest.next()) else { return };
             let Some(partition) = self.partitions.get(&METADATA) else { return };
             let Some(log) = partition.open_log() else { return };
             let is_old = retention_ms.is_some_and(|keep| self.now.wall.0.saturating_sub(kept.time.0) > keep);
             let is_much = retention_bytes.is_some_and(|keep| log.segments().bytes() + self.snapshots.bytes() > keep);
             let is_leased = kept.fetched.is_some_and(|at| self.now.at.since(at) < LEASE);
-            if !(is_old || is_much) || is_leased || next.end > partition.high() {
+            // Who follows may be that much behind, and would have to fetch a snapshot for the sake of a few records, perhaps while nothing is committed without it.
+            let is_awaited = self.now.at.since(newer.since) < self.config.quorum.fetch_timeout && !self.is_only_node();
+            if !(is_old || is_much) || is_leased || is_awaited || next.end > partition.high() {
                 return;
             }
             let next = next.end;
@@ -253,6 +257,11 @@ impl Broker {
             self.advance_start(METADATA, next);
             self.drop_below_start();
         }
+    }
+
+    fn is_only_node(&self) -> bool {
+        let voters = self.quorum.iter().flat_map(|quorum| quorum.voters().iter().map(|voter| &voter.id));
+        voters.chain(self.image().brokers().keys()).all(|id| *id == self.config.broker.id)
     }
 
     /// Deletes the snapshots that end below the log's start.

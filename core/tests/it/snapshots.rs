@@ -174,9 +174,15 @@ fn a_replica_that_was_away_for_too_long_takes_its_leaders_snapshot() {
     let in_pieces = [TINY, &[("controller.quorum.fetch.snapshot.max.bytes", "100")]].concat();
     let mut trio = Trio::new(&in_pieces);
     trio.kill(3);
+    trio.pass(Duration::from_secs(3));
+    trio.create("first", 2, &[]);
+    let kept = trio.metadata_start(1);
     for name in ["a", "b", "c", "d"] {
         trio.create(name, 2, &[]);
     }
+    assert_eq!(trio.metadata_start(1), kept, "who is a moment behind needs no snapshot");
+    trio.pass(Duration::from_secs(3));
+    trio.create("later", 2, &[]);
     let begun = trio.metadata_start(3);
     trio.start(3);
     trio.pass(Duration::from_secs(10));

@@ -3,7 +3,7 @@
 
 use super::Runner;
 use crate::chance::Matter;
-use crate::stage::{SECOND, SNAPSHOTS_LIMIT};
+use crate::stage::SECOND;
 use klamm_core::id::BrokerId;
 use klamm_core::partition::isr::Isr;
 use klamm_core::partition::leader::Leader;
@@ -35,13 +35,11 @@ impl Runner {
         let held = self.mesh.oracle().held_with_others(BrokerId(victim as i32));
         self.station(victim).down = FOR_GOOD;
         self.mesh.crash(victim, false);
-        let (since, pieces) = (self.mesh.now(), self.mesh.counts().pieces);
-        // Where no metadata is kept below a snapshot, whoever is one record behind fetches that, in pieces of as few as 50 bytes: a round trip each.
-        let limit = |it: &Self| since + LIMIT + ((it.mesh.counts().pieces - pieces) * 2 * it.plan.delay.1).min(SNAPSHOTS_LIMIT);
-        while held.iter().any(|id| !self.is_served_by_others(*id, victim)) && self.step(limit(self)) {}
+        let since = self.mesh.now();
+        while held.iter().any(|id| !self.is_served_by_others(*id, victim)) && self.step(since + LIMIT) {}
         let (left, after) = (held.iter().filter(|id| !self.is_served_by_others(**id, victim)).count(), self.mesh.now() - since);
         if left > 0 && self.violations.is_empty() {
-            let ms = (limit(self) - since) / 1_000_000;
+            let ms = LIMIT / 1_000_000;
             self.violations.push(format!("liveness: {left} partitions are not served {ms} ms after node {victim} of a whole cluster died"));
         }
         self.failover_ns = (!held.is_empty() && !is_joining).then_some(after);
