@@ -75,6 +75,9 @@ impl Coordinator {
     ) -> Result<(String, ConsumerGroupHeartbeatResponse), Refused> {
         let group_id = body.group_id.clone();
         let beat = self.read_beat(caller, body);
+        if let Some(Kept { group: AnyGroup::Consumer(_), .. }) = self.kept(at, &group_id) {
+            self.on_consumers((now, topics), at, &group_id, |group, _| group.confirm_subscription(&beat))?;
+        }
         let turn = self.turn_of(now, &group_id, topics);
         let (mut events, mut is_new_here) = (Vec::new(), false);
         let (changes, beaten) = match self.kept(at, &group_id) {

@@ -92,6 +92,7 @@ impl Group {
         self.revocations.cancel(&id.0);
         self.unheard.remove(id);
         self.untold.remove(id);
+        self.doubted.remove(id);
         let Some(member) = self.members.remove(id) else { return };
         self.holders.release(&member.current);
         // A static member's successor may have taken the instance over already.

@@ -81,6 +81,24 @@ impl Beat {
 }
 
 impl Group {
+    /// Nothing tells a late join from a new one, and members name their topics only when those change, or after an error. So where a join has changed what a
+    /// member wants, its next heartbeat must name them.
+    ///
+    /// # Errors
+    /// `CoordinatorLoadInProgress`, once, where it does not: its sender keeps what it has, and says everything.
+    pub fn confirm_subscription(&mut self, beat: &Beat) -> Result<(), Refused> {
+        if beat.epoch == 0 {
+            let changes = |known: &Member| wants(&beat.update(&known.subscription)) != wants(&known.subscription);
+            if self.members.get(&beat.member).is_some_and(changes) {
+                self.doubted.insert(beat.member.clone());
+            }
+        } else if self.doubted.remove(&beat.member) && !beat.is_full() {
+            probe!("a consumer is asked whether it wants what its join said");
+            return Err(Refused::new(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member must send its whole subscription again."));
+        }
+        Ok(())
+    }
+
     /// What a heartbeat changes, and what its sender is told when that is safe.
     ///
     /// # Errors
@@ -104,7 +122,6 @@ impl Group {
         if is_new || subscription != member.subscription {
             changes.push(Change::Member(beat.member.clone(), Some(subscription.clone())));
         }
-        let wants = |subscription: &Subscription| (subscription.topics.clone(), subscription.regex.clone());
         let has_changed = is_new || wants(&subscription) != wants(&member.subscription);
         let as_updated = Updated { id: &beat.member, subscription: &subscription, replaces: replaces.as_ref() };
         let epoch = self.plan_epoch(has_changed, &as_updated, turn, &mut changes);
@@ -280,6 +297,10 @@ impl<'a> Updated<'a> {
     fn without(&self) -> Option<&'a MemberId> {
         self.replaces
     }
+}
+
+fn wants(subscription: &Subscription) -> (&BTreeSet<String>, Option<&str>) {
+    (&subscription.topics, subscription.regex.as_deref())
 }
 
 /// The records that take a member out.

@@ -117,6 +117,8 @@ pub struct Group {
     unheard: BTreeSet<MemberId>,
     /// Members that were told nothing since the group was loaded: who had not heard of its assignment then is in no record.
     untold: BTreeSet<MemberId>,
+    /// Members whose subscription was last changed by a join when they were in already. It may be an old one that was long on its way.
+    doubted: BTreeSet<MemberId>,
     /// When members that are not heard of are taken out.
     sessions: Sessions,
     /// When members that do not give up what they must are taken out.

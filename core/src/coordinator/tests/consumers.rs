@@ -310,3 +310,18 @@ fn a_member_that_asks_for_offsets_must_be_of_its_epoch() {
         (ErrorCode::NONE, ErrorCode::STALE_MEMBER_EPOCH, ErrorCode::UNKNOWN_MEMBER_ID)
     );
 }
+
+/// Seed 390: the member never heard that its later subscription was taken back, and nobody read that topic.
+#[test]
+fn a_join_that_comes_late_does_not_take_a_subscription_back_for_good() {
+    let mut bench = Bench::new();
+    let late = Request { subscribed_topic_names: Some(vec!["other".to_owned()]), ..joining("g", "m") };
+    let member_epoch = bench.beat_now(late.clone()).member_epoch;
+    let member_epoch = bench.beat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
+    bench.beat_now(late);
+    assert_eq!(bench.beat_now(at_epoch("g", "m", member_epoch)).error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+    let member_epoch = bench.beat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
+    assert_eq!(bench.describe_consumers("g").members[0].subscribed_topic_names, ["t"]);
+    bench.beat_now(joining("g", "m"));
+    assert_eq!(bench.beat_now(at_epoch("g", "m", member_epoch)).error_code, ErrorCode::NONE, "a join that changes nothing leaves no doubt");
+}

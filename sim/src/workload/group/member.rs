@@ -247,7 +247,6 @@ impl MemberActor {
                     if self.options.claims_old {
                         here.old_claims.claim(&mut request);
                     }
-                    here.twin.take_if(|twin| twin.is_outdated_by(&request));
                     here.twin = Twin::of(now.at, conn, call, version, &request, &mut self.rng).or(here.twin.take());
                     let node = here.conns.get(&conn).map_or("", String::as_str);
                     self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {

@@ -63,14 +63,6 @@ impl Twin {
         Some(Self { at, conn, call: CallId(call.0 | TWIN), version, request: request.clone() })
     }
 
-    /// Whether its member subscribes to something else by this request. Nothing tells a late join from a new one, and a subscription is said only when it
-    /// changes: no coordinator could know which of the two holds.
-    #[must_use]
-    pub fn is_outdated_by(&self, request: &Request) -> bool {
-        let (Request::ConsumerGroupHeartbeat(old), Request::ConsumerGroupHeartbeat(new)) = (&self.request, request) else { return false };
-        new.subscribed_topic_names.is_some() && new.subscribed_topic_names != old.subscribed_topic_names
-    }
-
     /// Its member, which reads something, hears this. Where that may be to give something up, it arrives now in half of the cases: at the worst moment.
     pub fn overhear(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
         if matches!(response, Response::ConsumerGroupHeartbeat(answer) if answer.assignment.is_some()) && rng.random_bool(0.5) {
