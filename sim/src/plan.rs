@@ -429,7 +429,7 @@ impl Plan {
             reassign: moves.filter(|_| !loses_one),
             minimum: *pick(&mut rng::stream(self.seed, "minimum"), &[None, Some(SECOND), Some(4 * SECOND)]),
             idles: false,
-            compaction: self.compaction.map(|knobs| knobs.on_cluster(!loses_one, self.groups.iter().any(|group| group.consumer.is_some()))),
+            compaction: self.compaction.map(|knobs| knobs.on_cluster(!loses_one)),
             producers,
             faults,
             ..self

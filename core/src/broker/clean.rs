@@ -56,7 +56,8 @@ impl Broker {
         let key_bytes = self.property("log.cleaner.dedupe.buffer.size");
         let partition = &self.partitions[&id];
         let Some(log) = partition.open_log() else { return };
-        let terms = Box::new(log.terms(&partition.config, self.now.wall, key_bytes));
+        let is_whole = self.decided(id).is_some_and(|decided| decided.isr.len() == decided.replicas.len());
+        let terms = Box::new(log.terms(&partition.config, self.now.wall, key_bytes, !is_whole));
         let (life, op) = (partition.life, StoreOp::Clean { log: log.id(), dirty: dirt.from, until: dirt.until, terms });
         probe!("a log is cleaned");
         self.cleaner.is_running = true;

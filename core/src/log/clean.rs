@@ -27,6 +27,8 @@ pub struct Terms {
     pub wall: Timestamp,
     /// How long tombstones stay that are found now.
     pub delete_retention_ms: i64,
+    /// Tombstones stay though their time is over: a replica has yet to fetch them, and would keep what they delete.
+    pub keeps_tombstones: bool,
     /// The producers that are remembered.
     pub producers: BTreeSet<ProducerId>,
     /// Segments are joined up to so many bytes.
@@ -120,7 +122,7 @@ pub fn left_of(batch: &Batch, newest: &Newest, terms: &Terms) -> Left {
     let is_remembered = newest.needs(header, terms);
     let found = records.len();
     let horizon = header.delete_horizon();
-    let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon) || mutant!(TombstoneEarly);
+    let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon && !terms.keeps_tombstones) || mutant!(TombstoneEarly);
     let stays = |record: &Record| {
         // Compacted topics take none without a key; this one was not always compacted.
         let Some(key) = &record.payload.key else { return false };

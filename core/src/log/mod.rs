@@ -405,9 +405,10 @@ impl Log {
 
     /// What a cleaning needs to know of it.
     #[must_use]
-    pub fn terms(&self, config: &TopicConfig, wall: Timestamp, key_bytes: u64) -> Terms {
+    pub fn terms(&self, config: &TopicConfig, wall: Timestamp, key_bytes: u64, keeps_tombstones: bool) -> Terms {
         Terms {
             wall,
+            keeps_tombstones,
             delete_retention_ms: config.delete_retention_ms,
             producers: self.producers.ids().collect(),
             segment_bytes: config.segment_bytes,

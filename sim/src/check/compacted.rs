@@ -116,7 +116,7 @@ impl Tombstones {
         for (offset, horizon) in self.waiting.range_mut(..until) {
             // A cleaning that ends early dates nothing, and the next one may do so by a clock that has gone back.
             let fresh = terms.wall.0.saturating_add(terms.delete_retention_ms);
-            if terms.wall.0 >= *horizon.insert(horizon.map_or(fresh, |known| known.min(fresh))) {
+            if terms.wall.0 >= *horizon.insert(horizon.map_or(fresh, |known| known.min(fresh))) && !terms.keeps_tombstones {
                 gone.insert(*offset);
             }
         }

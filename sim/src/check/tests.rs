@@ -166,8 +166,14 @@ fn of_a_compacted_log_only_that_may_be_missing_which_a_cleaner_could_take() {
 #[test]
 fn a_tombstone_may_go_when_a_cleaner_had_found_it_for_long_enough() {
     let mut tombstones = keyed(&[("a", "1"), ("a", ""), ("b", "")]).tombstones;
-    let terms =
-        |wall| Terms { wall: Timestamp(wall), delete_retention_ms: 100, producers: BTreeSet::new(), segment_bytes: 0, key_bytes: 0 };
+    let terms = |wall| Terms {
+        wall: Timestamp(wall),
+        delete_retention_ms: 100,
+        keeps_tombstones: false,
+        producers: BTreeSet::new(),
+        segment_bytes: 0,
+        key_bytes: 0,
+    };
     assert!(tombstones.clean(Offset(2), &terms(1_000)).is_empty());
     assert!(tombstones.clean(Offset(3), &terms(1_099)).is_empty());
     assert_eq!(tombstones.clean(Offset(3), &terms(1_100)), [Offset(1)].into());

@@ -34,17 +34,13 @@ pub struct CompactionKnobs {
     pub deadly: bool,
 }
 
-/// In a cluster tombstones outlive the run, unless a clock jumps. Replicas clean by themselves: whoever has been away for longer than tombstones last, or reads
-/// on where another one had cleaned before, keeps what they delete. So it is in Kafka, whose operators keep them for a day.
+/// In a cluster tombstones outlive the run, unless a clock jumps. Replicas clean by themselves: whoever reads
+/// on where another one had cleaned before keeps what they delete. So it is in Kafka, whose operators keep them for a day.
 const OF_CLUSTERS_MS: i64 = 600_000;
-/// And they outlive every jump where members are taken out by tombstones (KIP-848): a coordinator that had missed one would load a member that is long gone,
-/// beside the one that has its partitions now, until its session ends.
-const OF_CONSUMERS_MS: i64 = 86_400_000;
 
 impl CompactionKnobs {
-    /// `has_consumers`: some group speaks the newer protocol.
-    pub(super) fn on_cluster(self, may_die: bool, has_consumers: bool) -> Self {
-        Self { delete_retention_ms: if has_consumers { OF_CONSUMERS_MS } else { OF_CLUSTERS_MS }, deadly: self.deadly && may_die, ..self }
+    pub(super) fn on_cluster(self, may_die: bool) -> Self {
+        Self { delete_retention_ms: OF_CLUSTERS_MS, deadly: self.deadly && may_die, ..self }
     }
 }
 

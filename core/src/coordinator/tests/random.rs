@@ -188,7 +188,8 @@ impl World {
 /// What the cleaner leaves of a log, tombstones not among it.
 fn cleaned_twice(batches: &[Batch]) -> Vec<Batch> {
     let producers = BTreeSet::new();
-    let terms = Terms { wall: Timestamp(0), delete_retention_ms: 0, producers, segment_bytes: 0, key_bytes: u64::MAX };
+    let terms =
+        Terms { wall: Timestamp(0), delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 0, key_bytes: u64::MAX };
     let mut left = batches.to_vec();
     for _ in 0..2 {
         let mut newest = Newest::new(terms.key_bytes);

@@ -25,7 +25,14 @@ fn plain(base: i64, records: &[(&str, Option<&str>)]) -> Batch {
 
 fn terms(wall: i64, producers: &[i64]) -> Terms {
     let producers = producers.iter().copied().map(ProducerId).collect();
-    Terms { wall: Timestamp(wall), delete_retention_ms: RETENTION, producers, segment_bytes: 1 << 20, key_bytes: 1 << 20 }
+    Terms {
+        wall: Timestamp(wall),
+        delete_retention_ms: RETENTION,
+        keeps_tombstones: false,
+        producers,
+        segment_bytes: 1 << 20,
+        key_bytes: 1 << 20,
+    }
 }
 
 fn newest(batches: &[Batch]) -> Newest {
@@ -185,4 +192,14 @@ fn the_share_that_is_dirty_decides_unless_something_has_waited_for_long() {
 fn what_lies_below_the_start_is_not_dirty() {
     let dirt = Dirt::of(&log(5), Offset(20), Offset(0), Offset(1000), &config(&[]), Timestamp(100)).expect("two segments");
     assert_eq!((dirt.from, dirt.until, dirt.clean_bytes, dirt.dirty_bytes), (Offset(20), Offset(40), 200, 200));
+}
+
+/// Seed 4355: a replica came back when the tombstones of a member were gone, and its coordinator loaded two owners of a partition.
+#[test]
+fn a_tombstone_outlives_its_time_while_a_replica_has_yet_to_fetch_it() {
+    let batches = [plain(0, &[("a", None)])];
+    let newest = newest(&batches);
+    let Left::Some(dated) = left_of(&batches[0], &newest, &terms(0, &[])) else { panic!("it gets a horizon") };
+    assert_eq!(left_of(&dated, &newest, &Terms { keeps_tombstones: true, ..terms(RETENTION, &[]) }), Left::Whole);
+    assert_eq!(left_of(&dated, &newest, &terms(RETENTION, &[])), Left::Nothing);
 }

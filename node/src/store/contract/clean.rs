@@ -22,7 +22,14 @@ fn keyed(base: i64) -> Batch {
 }
 
 fn clean(dirty: i64, until: i64, segment_bytes: u32) -> StoreOp {
-    let terms = Terms { wall: Timestamp(0), delete_retention_ms: 0, producers: BTreeSet::new(), segment_bytes, key_bytes: 1 << 20 };
+    let terms = Terms {
+        wall: Timestamp(0),
+        delete_retention_ms: 0,
+        keeps_tombstones: false,
+        producers: BTreeSet::new(),
+        segment_bytes,
+        key_bytes: 1 << 20,
+    };
     StoreOp::Clean { log: LOG, dirty: Offset(dirty), until: Offset(until), terms: Box::new(terms) }
 }
 

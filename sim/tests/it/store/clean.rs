@@ -232,6 +232,7 @@ impl World {
         let terms = Terms {
             wall: Timestamp(self.time),
             delete_retention_ms: RETENTION,
+            keeps_tombstones: false,
             producers: BTreeSet::from([ProducerId(1)]),
             segment_bytes: [1, 600, 1 << 20][self.rng.random_range(0..3)],
             key_bytes: if self.rng.random_bool(0.2) { 200 } else { 1 << 20 },

@@ -38,8 +38,14 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
     }
     drop(store);
     let Opened { mut store, .. } = started(&disk.crash(false));
-    let terms =
-        Terms { wall: Timestamp(2000), delete_retention_ms: 0, producers: BTreeSet::new(), segment_bytes: 1 << 20, key_bytes: 1 << 20 };
+    let terms = Terms {
+        wall: Timestamp(2000),
+        delete_retention_ms: 0,
+        keeps_tombstones: false,
+        producers: BTreeSet::new(),
+        segment_bytes: 1 << 20,
+        key_bytes: 1 << 20,
+    };
     for log in (0..LOGS).map(LogId) {
         store.submit(Ticket(log.0), StoreOp::Roll { log, at: Offset(END) });
         store.submit(Ticket(log.0), StoreOp::Clean { log, dirty: Offset(0), until: Offset(END), terms: Box::new(terms.clone()) });
