@@ -48,6 +48,8 @@ pub(crate) struct DirState<F: Fs> {
     sealed_running: bool,
     /// Up to where each log is known to be durable and whole, as far as the checkpoint shall tell.
     points: BTreeMap<String, Offset>,
+    /// And as it does.
+    points_saved: BTreeMap<String, Offset>,
     points_saving: bool,
     /// Logs that are gone, whose recovery points the checkpoint may tell yet: it may be written late, or not at all on a full disk.
     forgotten: BTreeSet<String>,
@@ -89,6 +91,7 @@ impl<F: Fs> Dir<F> {
             in_round: false,
             sealed: BTreeMap::new(),
             sealed_running: false,
+            points_saved: points.clone(),
             points,
             points_saving: false,
             forgotten: BTreeSet::new(),
@@ -193,19 +196,30 @@ impl<F: Fs> Dir<F> {
         outcome
     }
 
+    /// Has the checkpoint tell how far the point of that log has moved. All who wait meanwhile share one write.
+    async fn save_point(&self, folder: &str) {
+        let point = self.point(folder).unwrap_or_default();
+        let is_saved = || lock(&self.state).points_saved.get(folder).copied().unwrap_or_default() >= point;
+        self.saved.until(|| is_saved() || !lock(&self.state).points_saving).await;
+        if !is_saved() && self.offline().is_none() && self.save_points().await.is_err() {
+            probe!("the recovery points could not be saved");
+        }
+    }
+
     /// Writes the recovery points as they are now.
     pub(crate) async fn save_points(&self) -> Result<(), StoreFault> {
         self.saved.until(|| !std::mem::replace(&mut lock(&self.state).points_saving, true)).await;
-        let (text, untold) = {
+        let (points, untold) = {
             let state = lock(&self.state);
-            (checkpoint::encode(&state.points), state.forgotten.clone())
+            (state.points.clone(), state.forgotten.clone())
         };
-        let outcome = replace(&*self.fs, POINTS_FILE, text.into()).await;
+        let outcome = replace(&*self.fs, POINTS_FILE, checkpoint::encode(&points).into()).await;
         {
             let state = &mut *lock(&self.state);
             state.points_saving = false;
             if outcome.is_ok() {
                 state.forgotten.retain(|folder| !untold.contains(folder));
+                state.points_saved = points;
             }
         }
         self.saved.ring();
@@ -242,18 +256,7 @@ async fn rounds<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
             }
             std::mem::take(&mut state.waiting)
         };
-        let moved = at_most(SYNCS_AT_ONCE, logs.into_values().map(|log| sync_log(shared, log))).await;
-        if moved.contains(&true) && dir.offline().is_none() {
-            // Not awaited: the next round's acknowledgements do not wait for a checkpoint that only shortens recovery.
-            let dir = Arc::clone(dir);
-            shared.spawner.spawn(async move { save_moved(&dir).await });
-        }
-    }
-}
-
-async fn save_moved<F: Fs>(dir: &Dir<F>) {
-    if dir.save_points().await.is_err() {
-        probe!("the recovery points could not be saved");
+        at_most(SYNCS_AT_ONCE, logs.into_values().map(|log| sync_log(shared, log))).await;
     }
 }
 
@@ -272,12 +275,10 @@ pub(crate) fn request_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) 
     let (again, dir) = (Arc::clone(shared), Arc::clone(&log.dir));
     shared.spawner.spawn(async move {
         while let Some(log) = next_sealed(&dir) {
-            let moved = sync_sealed(&again, &log).await;
+            sync_sealed(&again, &log).await;
             lock(&log.state).syncs -= 1;
             log.idle.ring();
-            if moved && dir.offline().is_none() {
-                save_moved(&dir).await;
-            }
+            dir.save_point(&log.folder).await;
         }
     });
 }
@@ -289,28 +290,27 @@ fn next_sealed<F: Fs>(dir: &Dir<F>) -> Option<Arc<Log<F>>> {
     next.map(|(_, log)| log)
 }
 
-/// Syncs the sealed segments of one log; tells whether its recovery point moved.
-async fn sync_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> bool {
+/// Syncs the sealed segments of one log, and moves its recovery point.
+async fn sync_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
     // A round that has taken some of them moves the recovery point itself, when it ends.
     log.idle.until(|| !lock(&log.state).in_round).await;
-    let Some(round) = lock(&log.state).begin_sealed() else { return false };
-    let outcome = make_durable(shared, log, &round).await;
+    let Some(round) = lock(&log.state).begin_sealed() else { return };
+    if make_durable(shared, log, &round).await.is_ok() {
+        advance_point(log, &round);
+    }
     lock(&log.state).is_sealing = false;
     log.idle.ring();
-    outcome.is_ok() && advance_point(log, &round)
 }
 
-/// Moves the recovery point to the active segment, when all sealed ones are durable; tells whether it moved.
-fn advance_point<F: Fs>(log: &Log<F>, round: &Round<F>) -> bool {
-    let moves = round.sealed && log.dir.point(&log.folder).is_none_or(|point| point < round.active);
-    if moves {
+/// Moves the recovery point to the active segment, when all sealed ones are durable.
+fn advance_point<F: Fs>(log: &Log<F>, round: &Round<F>) {
+    if round.sealed && log.dir.point(&log.folder).is_none_or(|point| point < round.active) {
         log.dir.set_point(&log.folder, round.active);
     }
-    moves
 }
 
-/// Syncs one log and answers those who asked; tells whether its recovery point moved.
-async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) -> bool {
+/// Syncs one log and answers those who asked.
+async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
     let (slips, round) = {
         let mut state = lock(&log.state);
         (std::mem::take(&mut state.sync_slips), state.begin_sync())
@@ -326,7 +326,11 @@ async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) -> bool {
         }
         None => Ok(()),
     };
-    let moved = matches!((&round, &outcome), (Some(round), Ok(())) if advance_point(&log, round));
+    if let (Some(round), Ok(())) = (&round, &outcome) {
+        advance_point(&log, round);
+        // Once for each segment. Behind the point that a start finds, rot looks like a torn tail, and is cut with all that follows.
+        log.dir.save_point(&log.folder).await;
+    }
     for slip in slips {
         let answer = match (&outcome, &round) {
             (Err(fault), _) => Err(fault.clone()),
@@ -341,7 +345,6 @@ async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) -> bool {
         state.in_round = false;
     }
     log.idle.ring();
-    moved
 }
 
 /// What one sync of a log covers.

@@ -2,8 +2,9 @@
 //! come to be synced once more.
 
 use super::pace::Slow;
-use klamm::store::{Identity, MetaProperties, Opened, Options, contract, format, open};
+use klamm::store::{Identity, MetaProperties, Options, Store, contract, format, open};
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_core::log::checkpoint;
 use klamm_core::log::clean::Terms;
 use klamm_core::store::{StoreOp, Stored};
 use klamm_core::time::Timestamp;
@@ -17,14 +18,19 @@ const END: i64 = 40;
 /// No file is kept open until its sync.
 const OPTIONS: Options = Options { index_interval_bytes: 150, index_run: 64, open_files: 0, recoveries: 1 };
 
-/// The first thing that fails of all that is asked at once after a start.
-pub(crate) fn run(seed: u64) -> Result<(), String> {
-    let slow = Slow::new(seed);
+fn identity() -> Identity {
+    Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
+}
+
+fn started(slow: &Slow, disk: &Disk) -> Store<Disk> {
+    slow.block_on(open(vec![(DIR, disk.clone())], &identity(), OPTIONS)).store
+}
+
+/// Logs of four segments, which nobody has asked to sync.
+fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
-    let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
-    slow.block_on(format(&disk, &MetaProperties { owner: identity.clone(), directory: Uuid([1; 16]) })).expect("a fresh disk");
-    let started = |disk: &Disk| slow.block_on(open(vec![(DIR, disk.clone())], &identity, OPTIONS));
-    let Opened { mut store, .. } = started(&disk);
+    slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
+    let mut store = started(slow, &disk);
     for log in (0..LOGS).map(LogId) {
         let mut ops = vec![StoreOp::Create { log, dir: DIR, name: format!("t-{log}"), topic: Uuid([2; 16]) }];
         for base in (0..END).step_by(10) {
@@ -33,11 +39,31 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
         }
         for op in ops {
             store.submit(Ticket(0), op);
-            slow.block_on(store.done()).1.map_err(|fault| format!("{fault:?}"))?;
+            slow.block_on(store.done()).1.expect("a disk without faults");
         }
     }
-    drop(store);
-    let Opened { mut store, .. } = started(&disk.crash(false));
+    (disk, store)
+}
+
+/// Seed 8204: a follower caught up by many segments and lost its power. One of them rotted, and was cut as a torn tail.
+#[test]
+fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
+    for seed in 0..50 {
+        let (slow, log) = (Slow::new(seed), LogId(LOGS - 1));
+        let (disk, mut store) = filled(&slow, seed);
+        store.submit(Ticket(0), StoreOp::Sync { log });
+        slow.block_on(store.done()).1.expect("a disk without faults");
+        let file = disk.crash(true).content("recovery-point-offset-checkpoint").expect("a start writes it");
+        let points = checkpoint::decode(&String::from_utf8_lossy(&file)).expect("it is replaced whole");
+        assert_eq!(points.get(&format!("t-{log}")), Some(&Offset(END - 10)), "seed {seed}");
+    }
+}
+
+/// The first thing that fails of all that is asked at once after a start.
+pub(crate) fn run(seed: u64) -> Result<(), String> {
+    let slow = Slow::new(seed);
+    let (disk, _) = filled(&slow, seed);
+    let mut store = started(&slow, &disk.crash(false));
     let terms = Terms {
         wall: Timestamp(2000),
         delete_retention_ms: 0,
