@@ -11,8 +11,11 @@ const TIME_ENTRY: usize = 12;
 /// What is wrong with the indexes of the segments on this disk.
 #[must_use]
 pub fn wrong(disk: &Disk) -> Vec<String> {
-    let paths = disk.files().into_iter().map(|(path, _)| path);
-    paths.filter(|path| path.ends_with(".log")).filter_map(|path| wrong_of(disk, &path)).collect()
+    let paths: Vec<String> = disk.files().into_iter().map(|(path, _)| path).collect();
+    // The indexes of a cleaned segment get their names before it does.
+    let replaced: Vec<&str> = paths.iter().filter_map(|path| Some(path.strip_suffix(".swap")?.rsplit_once('.')?.0)).collect();
+    let stays = |path: &&String| path.strip_suffix(".log").is_some_and(|stem| !replaced.contains(&stem));
+    paths.iter().filter(stays).filter_map(|path| wrong_of(disk, path)).collect()
 }
 
 fn wrong_of(disk: &Disk, path: &str) -> Option<String> {

@@ -81,6 +81,8 @@ struct Runner {
     failover_ns: Option<u64>,
     /// Copies are gone for good with a disk, or by rot.
     has_taken_copies: bool,
+    /// A disk broke while the loss of another one was not known yet: both replicas of a partition may leave ISR and ELR.
+    has_two_losses: bool,
     /// Keeps what happens, if anybody wants a report.
     recorder: Recorder,
     /// Applications that are at work instead of the usual clients.
@@ -162,6 +164,7 @@ impl Runner {
             ambushes: 0,
             failover_ns: None,
             has_taken_copies: false,
+            has_two_losses: false,
             recorder: recorder.clone(),
             apps: Vec::new(),
             plan,
@@ -283,7 +286,7 @@ impl Runner {
     /// Whether some partition has nobody left who may lead it, and that by right. It may be known only when the last session of a former life has ended.
     fn has_stranded(&mut self) -> bool {
         let oracle = self.mesh.oracle();
-        self.plan.may_strand() && oracle.stranded().keys().any(|id| !oracle.is_empty(*id))
+        (self.plan.may_strand() || self.has_two_losses) && oracle.stranded().keys().any(|id| !oracle.is_empty(*id))
     }
 
     /// Stops a node, so that it starts with disks that work.
@@ -514,8 +517,6 @@ impl Runner {
             return;
         }
         for node in self.plan.brokers().filter(|node| self.mesh.node(*node).broker().is_some()).collect::<Vec<_>>() {
-            let limit = self.mesh.now() + REPLICAS_LIMIT;
-            while self.mesh.oracle().is_cleaning(node) && self.step(limit) {}
             let wrong: Vec<String> = self.mesh.node(node).disks().iter().flat_map(crate::indexes::wrong).collect();
             self.violations.extend(wrong.into_iter().map(|what| format!("node {node}: {what}")));
             self.mesh.compare_files(node, None);

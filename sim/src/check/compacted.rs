@@ -166,12 +166,6 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whether a node is cleaning a log: its files may be in the midst of changing places.
-    #[must_use]
-    pub fn is_cleaning(&self, node: u32) -> bool {
-        self.nodes.get(&node).is_some_and(|seen| !seen.cleaning.is_empty())
-    }
-
     /// The log that a node has cleaned, if that is what its store has done.
     pub fn cleaned(&mut self, node: u32, ticket: Ticket) -> Option<LogId> {
         self.seen(node).cleaning.remove(&ticket)
@@ -244,8 +238,10 @@ impl Oracle {
 /// The batches of a log, as its files have them.
 fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
     let mut found = Content::new();
-    for (path, bytes) in disk.contents(folder).into_iter().filter(|(path, _)| path.ends_with(".log")) {
-        let batches = Batch::all(&bytes).map_err(|bad| format!("{path}: {bad:?}"))?;
+    let files = disk.contents(folder);
+    // Once a cleaned segment is a `.swap`, those that it stands for go one by one.
+    for (path, bytes) in [".log", ".swap"].into_iter().flat_map(|ending| files.iter().filter(move |(path, _)| path.ends_with(ending))) {
+        let batches = Batch::all(bytes).map_err(|bad| format!("{path}: {bad:?}"))?;
         found.extend(batches.into_iter().map(|batch| (batch.header().base_offset, Held::of(&batch, true))));
     }
     Ok(found)

@@ -10,7 +10,6 @@ use crate::workload::compacted;
 use bytes::Bytes;
 use klamm_core::config::Durability;
 use klamm_core::id::{DirId, Offset};
-use klamm_core::log::checkpoint;
 use klamm_core::wire::batch::Batch;
 use rand::Rng as _;
 use std::collections::BTreeMap;
@@ -87,11 +86,10 @@ impl Runner {
                 self.station(node).ledger.wants_restart = true;
                 self.fail(node, false, |faults| faults.failing_reads = count);
             }
-            // The atlas, as in `can_spare`: it would give up what it cannot read for a copy that is no more.
-            Fault::BreakDisk { .. } if up && self.mesh.oracle().is_loss_untold(node) => {}
             Fault::BreakDisk { lasts } => {
                 let Some(disk) = self.mesh.node(node).disks().get(1) else { return };
                 disk.faults(|faults| faults.broken = true);
+                self.has_two_losses |= up && self.mesh.oracle().is_loss_untold(node);
                 self.station(node).ledger.wants_restart = true;
                 self.alarm(now + lasts, Alarm::Mend(node));
                 self.station(node).ledger.bit(fault.name());
@@ -263,8 +261,8 @@ impl Runner {
         self.station(node).ledger.bit(fault.name());
     }
 
-    /// Flips a bit of an old segment of a topic under test. What lies behind the recovery point is spared, and the newest three, since a crash may take that
-    /// back: damage there is cut as a torn tail, and nobody can tell the two apart. And so is what is not committed, which may have no other copy.
+    /// Flips a bit of an old segment of a topic under test. The newest three are spared: what may lie behind the recovery point that survives a
+    /// crash is cut as a torn tail, and nobody can tell the two apart. And so is what is not committed, which may have no other copy.
     fn rot(&mut self, node: u32, pick: u64) -> bool {
         let disk = self.mesh.node(node).disk().clone();
         let mut old: Vec<(String, u64)> = Vec::new();
@@ -275,13 +273,11 @@ impl Runner {
                 segments.entry(folder.to_owned()).or_default().push((path, len));
             }
         }
-        let points = disk.content("recovery-point-offset-checkpoint").and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file)));
-        let points = points.unwrap_or_default();
         for (folder, mut files) in segments {
             if self.is_held_elsewhere(&folder, node) {
-                let below = self.mesh.oracle().committed(&folder).min(points.get(&folder).copied().unwrap_or_default());
+                let committed = self.mesh.oracle().committed(&folder);
                 let begins = |path: &str| path.rsplit('/').next().and_then(|name| name.strip_suffix(".log")?.parse().ok());
-                let whole = files.iter().skip(1).take_while(|(path, _)| begins(path).is_some_and(|base| Offset(base) <= below)).count();
+                let whole = files.iter().skip(1).take_while(|(path, _)| begins(path).is_some_and(|base| Offset(base) <= committed)).count();
                 files.truncate(whole.min(files.len().saturating_sub(3)));
                 old.extend(files.into_iter().filter(|(_, len)| *len > 0));
             }
