@@ -9,6 +9,7 @@ pub mod indexes;
 pub mod model;
 pub mod outcome;
 pub mod plan;
+mod reference;
 pub mod report;
 pub mod run;
 pub mod shrink;

@@ -6,6 +6,7 @@ use super::Oracle;
 use super::replica::{Content, Held, Replica};
 use super::truth::Truth;
 use crate::disk::Disk;
+use crate::reference::records_of;
 use bytes::Bytes;
 use klamm_core::broker::View;
 use klamm_core::coordinator::Rebuilt;
@@ -16,11 +17,8 @@ use klamm_core::log::clean::Terms;
 use klamm_core::log::producers::Producers;
 use klamm_core::partition::{Owner, Partition};
 use klamm_core::wire::batch::Batch;
-use klamm_core::wire::record::{Record, Records};
+use klamm_core::wire::record::Record;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// More than any batch of a run holds.
-const RECORDS_BYTES_MAX: usize = 64 << 20;
 
 /// What is committed of a compacted partition, as far as it decides what may go.
 #[derive(Clone, Debug, Default)]
@@ -30,11 +28,6 @@ pub(super) struct Keys {
     producers: Producers,
     /// Tombstones that the cleaner of some replica was allowed to take.
     pub(super) expired: BTreeSet<Offset>,
-}
-
-fn records_of(batch: &Batch) -> Vec<Record> {
-    let records = Records::of(batch, RECORDS_BYTES_MAX).and_then(Iterator::collect);
-    records.expect("what brokers give to their stores can be read")
 }
 
 impl Keys {
@@ -242,7 +235,7 @@ fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
     // Once a cleaned segment is a `.swap`, those that it stands for go one by one.
     for (path, bytes) in [".log", ".swap"].into_iter().flat_map(|ending| files.iter().filter(move |(path, _)| path.ends_with(ending))) {
         let batches = Batch::all(bytes).map_err(|bad| format!("{path}: {bad:?}"))?;
-        found.extend(batches.into_iter().map(|batch| (batch.header().base_offset, Held::of(&batch, true))));
+        found.extend(batches.into_iter().map(|batch| (batch.header().base_offset, Held::of(&batch))));
     }
     Ok(found)
 }

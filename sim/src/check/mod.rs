@@ -1,6 +1,7 @@
 //! Watches the nodes of a mesh from within: what they give to their stores, what they answer, and what they show after every event. The rules are
 //! those of `klamm_core::invariant`; here is what they need to know of the past and of the other nodes.
 
+mod answers;
 mod claims;
 mod clients;
 mod compacted;
@@ -12,6 +13,7 @@ mod settled;
 mod tests;
 mod truth;
 
+use crate::reference::{Moment, Reference};
 use klamm_core::broker::View;
 use klamm_core::broker::io::{Effect, Halt};
 use klamm_core::config::Durability;
@@ -38,6 +40,15 @@ const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";
 /// What was last seen of a replica: while that stays the same, there is nothing to look at.
 type Glance = (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>);
 
+/// A partition that a node leads.
+#[derive(Debug)]
+struct Led {
+    epoch: LeaderEpoch,
+    since: Moment,
+    /// Who counts for its high watermark.
+    counted: BTreeSet<BrokerId>,
+}
+
 /// What is known of one node.
 #[derive(Debug, Default)]
 struct Seen {
@@ -46,8 +57,7 @@ struct Seen {
     logs: BTreeMap<LogId, PartitionId>,
     replicas: BTreeMap<PartitionId, Replica>,
     glances: BTreeMap<PartitionId, Glance>,
-    /// Who counts for it where it leads, and in which epoch.
-    counted: BTreeMap<PartitionId, (LeaderEpoch, BTreeSet<BrokerId>)>,
+    led: BTreeMap<PartitionId, Led>,
     /// Elections on their way to the disk.
     saving: BTreeMap<Ticket, Election>,
     /// Producer snapshots on their way there.
@@ -96,6 +106,9 @@ pub struct Oracle {
     /// By offset, the hash of the metadata up to there.
     images: Given<Offset, u64>,
     newest: (Offset, Image),
+    /// The names of topics that were deleted.
+    deleted: BTreeSet<String>,
+    reference: Reference,
     found: Vec<String>,
 }
 
@@ -119,6 +132,8 @@ impl Oracle {
             registrations: Rising::new("broker epoch"),
             images: Given::new("metadata of offset"),
             newest: (Offset(-1), Image::default()),
+            deleted: BTreeSet::new(),
+            reference: Reference::default(),
             found: Vec::new(),
         }
     }
@@ -301,7 +316,7 @@ impl Oracle {
             seen.incarnations.insert(view.incarnation());
             seen.logs.clear();
             seen.glances.clear();
-            seen.counted.clear();
+            seen.led.clear();
             seen.saving.clear();
             seen.snapshots.clear();
             seen.restarting.clear();
@@ -338,7 +353,7 @@ impl Oracle {
         for partition in view.touched() {
             let seen = self.seen(node);
             if partition.leader().is_none() {
-                seen.counted.remove(&partition.id);
+                seen.led.remove(&partition.id);
             }
             let Some(glance) = glance(view, partition) else { continue };
             let before = seen.glances.insert(partition.id, glance);
@@ -402,6 +417,8 @@ impl Oracle {
         }
         let before = truth.high;
         truth.compare(replica, high, led)?;
+        let mut committed = truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
+        committed.try_for_each(|batch| self.reference.commit(id, partition.owner, batch))?;
         if let Some(leader) = partition.leader() {
             match leader.isr() {
                 None => self.see_quorum_high(node, leader, known, high > high_before)?,
@@ -417,7 +434,9 @@ impl Oracle {
     fn see_leader(&mut self, node: u32, partition: &Partition, leader: &Leader, isr: &Isr) -> Verdict {
         let id = partition.id;
         self.leaders.give((id, leader.epoch), node)?;
-        self.seen(node).counted.insert(id, (leader.epoch, isr.counting().copied().collect()));
+        let (epoch, now) = (leader.epoch, self.reference.now());
+        let since = self.seen(node).led.get(&id).filter(|led| led.epoch == epoch).map_or(now, |led| led.since);
+        self.seen(node).led.insert(id, Led { epoch, since, counted: isr.counting().copied().collect() });
         self.see_counted(id)?;
         // Whoever the controller has put out meanwhile does not count any more.
         let decided = self.newest.1.partition(id);
@@ -439,8 +458,8 @@ impl Oracle {
     fn see_counted(&self, id: PartitionId) -> Verdict {
         let Some(decided) = self.newest.1.partition(id) else { return Ok(()) };
         let leader = decided.leader.and_then(|leader| self.nodes.get(&u32::try_from(leader.0).ok()?));
-        match leader.and_then(|seen| seen.counted.get(&id)) {
-            Some((epoch, counts)) if *epoch == decided.leader_epoch => invariant::counts_for_leader(&decided.isr, counts),
+        match leader.and_then(|seen| seen.led.get(&id)) {
+            Some(led) if led.epoch == decided.leader_epoch => invariant::counts_for_leader(&decided.isr, &led.counted),
             Some(_) | None => Ok(()),
         }
     }
@@ -478,6 +497,7 @@ impl Oracle {
             return Err(format!("{of:?} has settings, and there is no such topic"));
         }
         let before = std::mem::replace(&mut self.newest, (applied, image.clone())).1;
+        self.deleted.extend(before.topics().filter(|topic| image.topic_by_id(topic.id).is_none()).map(|topic| topic.name.to_string()));
         for topic in image.topics() {
             let min = min_isr(image, &topic.name);
             for (index, decided) in &topic.partitions {

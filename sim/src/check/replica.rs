@@ -8,23 +8,30 @@ use klamm_core::quorum::Replica as Voter;
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::records::control::ControlRecord;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::ops::RangeBounds;
 
 /// One batch of a log.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Held {
     pub(super) next: Offset,
     pub(super) epoch: LeaderEpoch,
     pub(super) crc: u32,
-    /// Itself, where its records are looked at.
+    /// Itself, but in states that are made by hand.
     pub(super) batch: Option<Batch>,
 }
 
+impl fmt::Debug for Held {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a batch up to {} of epoch {} with checksum {}", self.next, self.epoch, self.crc)
+    }
+}
+
 impl Held {
-    /// A batch as it was given to a store, or is there; with itself, if it is looked at later.
-    pub(super) fn of(batch: &Batch, keep: bool) -> Self {
+    /// A batch as it was given to a store, or is there.
+    pub(super) fn of(batch: &Batch) -> Self {
         let header = batch.header();
-        Self { next: header.next_offset(), epoch: header.leader_epoch, crc: header.crc, batch: keep.then(|| batch.clone()) }
+        Self { next: header.next_offset(), epoch: header.leader_epoch, crc: header.crc, batch: Some(batch.clone()) }
     }
 
     /// Two batches that begin at the same offset are the same.
@@ -97,7 +104,7 @@ impl Replica {
             if self.content.last_key_value().is_some_and(|(last, _)| *last >= header.base_offset) {
                 self.content.split_off(&header.base_offset);
             }
-            self.content.insert(header.base_offset, Held::of(batch, kind != Kind::Plain));
+            self.content.insert(header.base_offset, Held::of(batch));
             if kind == Kind::Compacted {
                 self.tombstones.append(batch);
             }

@@ -2,6 +2,7 @@
 
 use super::client::ClientId;
 use crate::chance::Message;
+use crate::reference::Question;
 use klamm_core::broker::io::{Lane, batches_of};
 use klamm_core::id::{CallId, ConnId, CorrelationId, ListenerId};
 use klamm_core::store::Region;
@@ -16,11 +17,13 @@ use std::collections::{BTreeMap, VecDeque};
 pub struct LinkId(pub u64);
 
 /// What a client awaits by a correlation id.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Awaited {
     pub(super) call: CallId,
     pub(super) api: ApiKey,
     pub(super) version: i16,
+    /// What the reference model is to compare the answer with.
+    pub(super) question: Option<Box<Question>>,
 }
 
 /// An answer on its way out of a node; it leaves when its regions are read and those before it have left.

@@ -298,7 +298,8 @@ impl Mesh {
         let Some(link) = self.links.get_mut(&id) else { return };
         let correlation = CorrelationId((call.0 & 0x7fff_ffff) as i32);
         if answered {
-            link.awaited.insert(correlation, Awaited { call, api: request.api(), version });
+            let question = if link.lane.is_none() { self.oracle.asked(&request).map(Box::new) } else { None };
+            link.awaited.insert(correlation, Awaited { call, api: request.api(), version, question });
         }
         let client_id = Some(format!("client-{}", link.client.0));
         let header = RequestHeader { api: request.api(), version, correlation, client_id };

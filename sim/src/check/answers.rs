@@ -1,0 +1,50 @@
+//! Shows the reference model what clients ask and are told, and who it is that answers.
+
+use super::Oracle;
+use crate::reference::{Answerer, Moment, Question};
+use klamm_core::id::{LeaderEpoch, PartitionIndex, Uuid};
+use klamm_core::partition::PartitionId;
+use klamm_core::wire::{Request, Response};
+
+impl Oracle {
+    /// A client sends a request.
+    pub(crate) fn asked(&mut self, request: &Request) -> Option<Question> {
+        self.reference.ask(request)
+    }
+
+    /// A client has the answer of a node; `is_rotten`: something has rotted on that one's disk.
+    pub(crate) fn answered(&mut self, node: u32, is_rotten: bool, question: &Question, response: &Response) {
+        let verdict = self.reference.judge(question, response, &Node { oracle: self, node, is_rotten, asked: question.asked });
+        self.found.extend(verdict.err().map(|what| format!("model: node {node}: {what}")));
+    }
+}
+
+struct Node<'a> {
+    oracle: &'a Oracle,
+    node: u32,
+    is_rotten: bool,
+    asked: Moment,
+}
+
+impl Answerer for Node<'_> {
+    fn partition(&self, name: &str, id: Uuid, index: PartitionIndex) -> Option<PartitionId> {
+        let image = self.oracle.image();
+        // By the name of a topic that was deleted once, a node may still mean the former one.
+        let named = || image.topic(name).filter(|_| !self.oracle.deleted.contains(name));
+        let id = PartitionId { topic: if name.is_empty() { image.topic_by_id(id) } else { named() }?.id, index };
+        (!self.oracle.may_lose(image, id)).then_some(id)
+    }
+
+    fn name<'a>(&'a self, name: &'a str, id: Uuid) -> &'a str {
+        self.oracle.image().topic_by_id(id).map_or(name, |topic| &topic.name)
+    }
+
+    fn leads(&self, id: PartitionId) -> Option<LeaderEpoch> {
+        let led = self.oracle.nodes.get(&self.node)?.led.get(&id)?;
+        (led.since < self.asked && led.epoch == self.oracle.image().partition(id)?.leader_epoch).then_some(led.epoch)
+    }
+
+    fn is_rotten(&self) -> bool {
+        self.is_rotten
+    }
+}

@@ -1,0 +1,176 @@
+//! A group is an offset for each partition and a share for each member, as the committed records of `__consumer_offsets` say.
+
+use super::{Answerer, Moment};
+use bytes::Bytes;
+use klamm_core::id::{Offset, PartitionIndex, Uuid};
+use klamm_core::invariant::Verdict;
+use klamm_core::partition::PartitionId;
+use klamm_core::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use klamm_core::wire::record::Payload;
+use klamm_core::wire::records::coordinator::CoordinatorRecord as Record;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A map that remembers what it held.
+#[derive(Debug)]
+struct Registers<K, V>(BTreeMap<K, Vec<(Moment, Option<V>)>>);
+
+impl<K: Ord, V> Registers<K, V> {
+    fn set(&mut self, now: Moment, key: K, value: Option<V>) {
+        self.0.entry(key).or_default().push((now, value));
+    }
+
+    /// What a key held at that moment, and then all that it was set to.
+    fn since(&self, moment: Moment, key: &K) -> impl DoubleEndedIterator<Item = Option<&V>> + use<'_, K, V> {
+        let all = self.0.get(key).map_or(&[][..], Vec::as_slice);
+        let (before, after) = all.split_at(all.partition_point(|(at, _)| *at < moment));
+        std::iter::once(before.last()).chain(after.iter().map(Some)).map(|entry| entry?.1.as_ref())
+    }
+}
+
+type Parts = BTreeSet<(Uuid, PartitionIndex)>;
+
+fn parts<'a>(topics: impl Iterator<Item = (Uuid, &'a Vec<PartitionIndex>)>) -> Parts {
+    topics.flat_map(|(topic, partitions)| partitions.iter().map(move |index| (topic, *index))).collect()
+}
+
+#[derive(Debug)]
+struct Group {
+    /// Where its records go; `None` before the first one.
+    home: Option<PartitionId>,
+    offsets: Registers<(String, PartitionIndex), Offset>,
+    /// Of the classic protocol: the generation, and what its leader has assigned to each member.
+    generation: Registers<(), (i32, BTreeMap<String, Bytes>)>,
+    /// Of KIP-848: each member's epoch, and what it may read.
+    members: Registers<String, (i32, Parts)>,
+}
+
+impl Group {
+    const fn new(home: Option<PartitionId>) -> Self {
+        Self { home, offsets: Registers(BTreeMap::new()), generation: Registers(BTreeMap::new()), members: Registers(BTreeMap::new()) }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Groups(BTreeMap<String, Group>);
+
+impl Groups {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "of all records, those that members are told of")]
+    pub(super) fn apply(&mut self, now: Moment, home: PartitionId, Payload { key, value, .. }: Payload) -> Verdict {
+        let record = Record::decode(key.unwrap_or_default(), value).ok().flatten().ok_or("a record of groups cannot be read")?;
+        match record {
+            Record::OffsetCommit(key, value) => {
+                self.at(home, key.group).offsets.set(now, (key.topic, key.partition), value.map(|value| value.offset));
+            }
+            Record::GroupMetadata(key, value) => {
+                let shares =
+                    value.map(|value| (value.generation, value.members.into_iter().map(|it| (it.member_id, it.assignment)).collect()));
+                self.at(home, key.group).generation.set(now, (), shares);
+            }
+            Record::ConsumerGroupCurrentMemberAssignment(key, value) => {
+                let share = value
+                    .map(|value| (value.member_epoch, parts(value.assigned_partitions.iter().map(|it| (it.topic_id, &it.partitions)))));
+                self.at(home, key.group_id).members.set(now, key.member_id, share);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn at(&mut self, home: PartitionId, name: String) -> &mut Group {
+        self.0.entry(name).or_insert(Group::new(Some(home)))
+    }
+
+    /// A group, and the oldest moment of it that an answer may show.
+    fn of(&self, name: &str, asked: Moment, by: &impl Answerer) -> (&Group, Moment) {
+        static NONE: Group = Group::new(None);
+        let group = self.0.get(name).unwrap_or(&NONE);
+        (group, group.home.and_then(|home| by.leads(home)).map_or(0, |_| asked))
+    }
+
+    /// A commit that is acknowledged took place after it was asked for.
+    pub(super) fn committed(
+        &self,
+        asked: Moment,
+        request: &OffsetCommitRequest,
+        response: &OffsetCommitResponse,
+        by: &impl Answerer,
+    ) -> Verdict {
+        let (group, _) = self.of(&request.group_id, asked, by);
+        for (topic, answers) in request.topics.iter().zip(&response.topics) {
+            for (sent, _) in topic.partitions.iter().zip(&answers.partitions).filter(|(_, answer)| answer.error_code.is_none()) {
+                let (key, offset) = ((by.name(&topic.name, topic.topic_id).to_owned(), sent.partition_index), sent.committed_offset);
+                if !group.offsets.since(asked, &key).skip(1).any(|set| set == Some(&offset)) {
+                    return Err(format!(
+                        "group {}: a commit of {offset} to {}-{} is acknowledged, and did not take place",
+                        request.group_id, key.0, key.1
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// An offset that is told was the group's.
+    pub(super) fn told(&self, asked: Moment, request: &OffsetFetchRequest, response: &OffsetFetchResponse, by: &impl Answerer) -> Verdict {
+        let was = |name: &str, topic: &str, index: PartitionIndex, told: Offset| {
+            let (group, oldest) = self.of(name, asked, by);
+            let was = group.offsets.since(oldest, &(topic.to_owned(), index)).rev().any(|held| *held.unwrap_or(&Offset::UNKNOWN) == told);
+            if was { Ok(()) } else { Err(format!("group {name}: it is said to stand at {told} of {topic}-{index}, and did not")) }
+        };
+        for topic in response.topics.iter().filter(|_| response.error_code.is_none()) {
+            let mut told = topic.partitions.iter().filter(|told| told.error_code.is_none());
+            told.try_for_each(|told| was(&request.group_id, &topic.name, told.partition_index, told.committed_offset))?;
+        }
+        for group in response.groups.iter().filter(|group| group.error_code.is_none()) {
+            for topic in &group.topics {
+                let mut told = topic.partitions.iter().filter(|told| told.error_code.is_none());
+                told.try_for_each(|told| {
+                    was(&group.group_id, by.name(&topic.name, topic.topic_id), told.partition_index, told.committed_offset)
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A classic member is given its share of its generation; in a group of the newer protocol that is its epoch.
+    pub(super) fn synced(&self, asked: Moment, request: &SyncGroupRequest, response: &SyncGroupResponse, by: &impl Answerer) -> Verdict {
+        let SyncGroupRequest { group_id, member_id, generation_id, .. } = request;
+        let (group, oldest) = self.of(group_id, asked, by);
+        let mut generations = group.generation.since(oldest, &()).flatten().filter(|(generation, _)| generation == generation_id);
+        let is_classic = generations.any(|(_, shares)| shares.get(member_id) == Some(&response.assignment));
+        if !response.error_code.is_none()
+            || is_classic
+            || group.members.since(oldest, member_id).flatten().any(|(epoch, _)| epoch == generation_id)
+        {
+            return Ok(());
+        }
+        Err(format!("group {group_id}: a member is given what it does not have in generation {generation_id}: {member_id}"))
+    }
+
+    /// A member of the newer protocol is told its epoch, and what it has in that.
+    pub(super) fn beaten(
+        &self,
+        asked: Moment,
+        request: &ConsumerGroupHeartbeatRequest,
+        response: &ConsumerGroupHeartbeatResponse,
+        by: &impl Answerer,
+    ) -> Verdict {
+        let (group, oldest) = self.of(&request.group_id, asked, by);
+        let member = response.member_id.as_ref().unwrap_or(&request.member_id);
+        let told = response.assignment.as_ref().map(|told| parts(told.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions))));
+        let is_it = |share: Option<&(i32, Parts)>| match share {
+            Some((epoch, held)) => *epoch == response.member_epoch && told.as_ref().is_none_or(|told| told == held),
+            None => response.member_epoch < 0,
+        };
+        if !response.error_code.is_none() || group.members.since(oldest, member).rev().any(is_it) {
+            return Ok(());
+        }
+        Err(format!(
+            "group {}: a member is told of a state that it did not have: {member} in epoch {} with {told:?}",
+            request.group_id, response.member_epoch
+        ))
+    }
+}

@@ -1,0 +1,99 @@
+//! The reference model: Kafka as one machine that never fails, and does one thing after the other. It has no replicas, disks or timers, and of the broker's code
+//! it uses the codec only. A cluster is right if each answer to a client is one that this machine could give between question and answer.
+//!
+//! It takes a step whenever the cluster commits a batch, so that no order has to be searched for. Refusals promise nothing, and are not compared.
+
+mod groups;
+mod log;
+#[cfg(test)]
+mod tests;
+
+use groups::Groups;
+use klamm_core::id::{LeaderEpoch, PartitionIndex, Uuid};
+use klamm_core::invariant::Verdict;
+use klamm_core::partition::{Owner, PartitionId};
+use klamm_core::wire::batch::Batch;
+use klamm_core::wire::record::{Record, Records};
+use klamm_core::wire::{ApiKey, Request, Response};
+use log::Logs;
+
+/// More than any batch of a run holds.
+const RECORDS_BYTES_MAX: usize = 64 << 20;
+
+/// The model's time: one more with each question and each commit.
+pub(crate) type Moment = u64;
+
+/// What has to be known of the node that answers.
+pub(crate) trait Answerer {
+    /// The partition of a topic that is given by name or by id; `None` where nothing is promised of it.
+    fn partition(&self, name: &str, id: Uuid, index: PartitionIndex) -> Option<PartitionId>;
+    /// The name of a topic that is given so.
+    fn name<'a>(&'a self, name: &'a str, id: Uuid) -> &'a str;
+    /// The newest epoch of a partition, if it has led in that since before the question. Whoever else may be behind: Kafka has no leases.
+    fn leads(&self, id: PartitionId) -> Option<LeaderEpoch>;
+    /// Whether it may send from its disk what has rotted there.
+    fn is_rotten(&self) -> bool;
+}
+
+/// A client's request that waits for its answer.
+#[derive(Debug)]
+pub(crate) struct Question {
+    pub(crate) asked: Moment,
+    request: Request,
+}
+
+/// The machine, with all states that it had.
+#[derive(Debug, Default)]
+pub(crate) struct Reference {
+    now: Moment,
+    logs: Logs,
+    groups: Groups,
+}
+
+impl Reference {
+    pub(crate) fn now(&self) -> Moment {
+        self.now
+    }
+
+    /// The next batch of a partition is committed.
+    pub(crate) fn commit(&mut self, id: PartitionId, owner: Owner, batch: &Batch) -> Verdict {
+        self.now += 1;
+        match owner {
+            Owner::Controller => return Ok(()),
+            Owner::Groups => records_of(batch).into_iter().try_for_each(|record| self.groups.apply(self.now, id, record.payload))?,
+            Owner::Clients => {}
+        }
+        self.logs.append(self.now, id, batch)
+    }
+
+    /// A client asks something; `None` where the model has nothing to say of it.
+    pub(crate) fn ask(&mut self, request: &Request) -> Option<Question> {
+        use ApiKey as A;
+        self.now += 1;
+        let known = [A::Produce, A::Fetch, A::ListOffsets, A::OffsetCommit, A::OffsetFetch, A::SyncGroup, A::ConsumerGroupHeartbeat];
+        known.contains(&request.api()).then(|| Question { asked: self.now, request: request.clone() })
+    }
+
+    /// Whether the model could have answered so.
+    pub(crate) fn judge(&self, Question { asked, request }: &Question, response: &Response, by: &impl Answerer) -> Verdict {
+        let (logs, groups, asked) = (&self.logs, &self.groups, *asked);
+        match (request, response) {
+            (Request::Produce(request), Response::Produce(response)) => logs.produced(request, response, by),
+            (Request::Fetch(request), Response::Fetch(response)) => logs.fetched(asked, request, response, by),
+            (Request::ListOffsets(request), Response::ListOffsets(response)) => logs.listed(asked, request, response, by),
+            (Request::OffsetCommit(request), Response::OffsetCommit(response)) => groups.committed(asked, request, response, by),
+            (Request::OffsetFetch(request), Response::OffsetFetch(response)) => groups.told(asked, request, response, by),
+            (Request::SyncGroup(request), Response::SyncGroup(response)) => groups.synced(asked, request, response, by),
+            (Request::ConsumerGroupHeartbeat(request), Response::ConsumerGroupHeartbeat(response)) => {
+                groups.beaten(asked, request, response, by)
+            }
+            _ => Err(format!("{:?} gets the answer to another request", request.api())),
+        }
+    }
+}
+
+/// The records of a batch that a broker has taken.
+pub(crate) fn records_of(batch: &Batch) -> Vec<Record> {
+    let records = Records::of(batch, RECORDS_BYTES_MAX).and_then(Iterator::collect);
+    records.expect("what brokers give to their stores can be read")
+}
