@@ -1,0 +1,133 @@
+//! How the nodes of a plan are configured and formatted.
+
+use super::{CLUSTER, NODE};
+use crate::plan::Plan;
+use bytes::Bytes;
+use klamm::store::{Identity, MetaProperties, Options as StoreOptions};
+use klamm_core::config::{Durability, Endpoint, quorum};
+use klamm_core::id::{BrokerId, Uuid};
+use klamm_core::time::Timestamp;
+use klamm_core::wire::records::control::first_checkpoint as first_checkpoint_of;
+
+/// Kafka's selector that sends clients to replicas in their rack.
+const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+
+/// A node's properties.
+pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> {
+    let durability = match plan.durability {
+        Durability::Fsync => "fsync",
+        Durability::PageCache => "page-cache",
+    };
+    let mut all = vec![
+        ("log.durability", durability.to_owned()),
+        ("num.partitions", "2".to_owned()),
+        ("offsets.topic.num.partitions", "2".to_owned()),
+        ("group.initial.rebalance.delay.ms", "0".to_owned()),
+        ("group.min.session.timeout.ms", "500".to_owned()),
+        ("log.retention.check.interval.ms", "1000".to_owned()),
+        ("producer.id.expiration.check.interval.ms", "1000".to_owned()),
+        // A broker that starts in an outage is to see its end.
+        ("initial.broker.registration.timeout.ms", i32::MAX.to_string()),
+        // In a quarter of the runs some members are one too many.
+        ("group.max.size", if plan.seed % 4 == 1 && !plan.groups.is_empty() { "3" } else { "1000" }.to_owned()),
+    ];
+    // A node alone is never spared: there it would be all of them.
+    if let Some(metadata) = plan.metadata.filter(|metadata| plan.nodes == 1 || metadata.spared != Some(node)) {
+        all.push(("metadata.log.max.record.bytes.between.snapshots", metadata.snapshot_bytes.to_string()));
+        all.push(("metadata.log.max.snapshot.interval.ms", metadata.snapshot_ms.to_string()));
+        all.push(("metadata.max.retention.bytes", metadata.retention_bytes.to_string()));
+        all.push(("internal.metadata.log.segment.bytes", metadata.segment_bytes.to_string()));
+        all.push(("controller.quorum.fetch.snapshot.max.bytes", metadata.piece_bytes.to_string()));
+    }
+    if let Some(session) = plan.consumer_session().map(|session| session.as_millis()) {
+        all.extend(["group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"].map(|key| (key, session.to_string())));
+        let beats = ["group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"];
+        all.extend(beats.map(|key| (key, (session / 4).to_string())));
+        all.push(("group.consumer.max.size", if plan.seed % 4 == 1 { "3" } else { "1000" }.to_owned()));
+    }
+    if let Some(count) = plan.fetch_sessions {
+        all.push(("max.incremental.fetch.session.cache.slots", count.to_string()));
+    }
+    if let Some(knobs) = plan.compaction {
+        all.push(("offsets.topic.segment.bytes", knobs.segment_bytes.to_string()));
+        all.push(("log.cleaner.min.cleanable.ratio", format!("0.{:02}", knobs.dirty_percent)));
+        all.push(("log.cleaner.delete.retention.ms", knobs.delete_retention_ms.to_string()));
+        all.push(("log.cleaner.min.compaction.lag.ms", knobs.min_lag_ms.to_string()));
+        all.push(("log.cleaner.max.compaction.lag.ms", knobs.max_lag_ms.to_string()));
+        all.push(("log.cleaner.backoff.ms", knobs.backoff_ms.to_string()));
+        all.push(("log.cleaner.dedupe.buffer.size", knobs.key_bytes.to_string()));
+    }
+    if plan.idles {
+        all.push(("offsets.retention.minutes", "1".to_owned()));
+        all.push(("offsets.retention.check.interval.ms", "1000".to_owned()));
+    }
+    if let Some(rack) = plan.rack_of(node).filter(|_| node > plan.controllers) {
+        all.push(("broker.rack", rack));
+        all.push(("replica.selector.class", RACK_AWARE.to_owned()));
+    }
+    if plan.nodes > 1 {
+        let of_voters = |named: &dyn Fn(u32) -> String| plan.voters().map(named).collect::<Vec<_>>().join(",");
+        all.push(match plan.quorum {
+            None => ("controller.quorum.voters", of_voters(&|node| format!("{node}@node-{node}:9093"))),
+            Some(_) => ("controller.quorum.bootstrap.servers", of_voters(&|node| format!("node-{node}:9093"))),
+        });
+        all.push(("min.insync.replicas", plan.min_isr.to_string()));
+        all.push(("default.replication.factor", plan.replication.to_string()));
+        // Where it is not set, it is bounded by the brokers that there are when all voters have registered. That may be one, which must not be the
+        // one that loses what it has.
+        if plan.controllers > 0 || plan.loses_a_copy() {
+            all.push(("offsets.topic.replication.factor", plan.replication.to_string()));
+        }
+        all.push(("broker.heartbeat.interval.ms", (plan.session_ms / 4).to_string()));
+        all.push(("broker.session.timeout.ms", plan.session_ms.to_string()));
+        all.push(("replica.lag.time.max.ms", plan.lag_ms.to_string()));
+        all.push(("replica.high.watermark.checkpoint.interval.ms", "1000".to_owned()));
+        all.push(("leader.imbalance.check.interval.seconds", plan.imbalance_s.to_string()));
+    }
+    all
+}
+
+/// The log directories of a node, as far as it has so many.
+pub(crate) const LOG_DIRS: [&str; 2] = ["data", "more"];
+
+/// The id of the log directory of that number; a node's first one has the node's.
+pub(crate) fn directory(number: u32) -> Uuid {
+    let mut id = [6u8.wrapping_add(number as u8); 16];
+    id[15] ^= (number >> 8) as u8;
+    Uuid(id)
+}
+
+/// What feeds a node's own chance.
+pub(crate) fn seed_of(plan: &Plan, node: u32) -> u64 {
+    plan.seed ^ (u64::from(node - NODE) << 32)
+}
+
+/// How the node's store works.
+pub(crate) fn store_options(plan: &Plan) -> StoreOptions {
+    StoreOptions { index_interval_bytes: plan.index_interval, index_run: plan.index_run, open_files: plan.open_files, recoveries: 2 }
+}
+
+/// Whose disk it is.
+pub(crate) fn owner(node: u32) -> Identity {
+    Identity { cluster: CLUSTER.to_owned(), node: BrokerId(node as i32) }
+}
+
+/// What a format of the disk writes down.
+pub(crate) fn meta(node: u32) -> MetaProperties {
+    MetaProperties { owner: owner(node), directory: directory(node) }
+}
+
+/// A node's controller listener.
+pub(crate) fn controller_endpoint(node: u32) -> Endpoint {
+    Endpoint { name: "CONTROLLER".to_owned(), host: format!("node-{node}"), port: 9093, security: 0 }
+}
+
+/// What the first format of a controller writes down of the quorum, where voters can change: those that it lists. The others join later.
+pub(crate) fn first_checkpoint(plan: &Plan, node: u32) -> Option<Bytes> {
+    let first = plan.first_voters();
+    if plan.quorum.is_none() || !first.contains(&node) {
+        return None;
+    }
+    let voter = |node: &u32| quorum::voter(BrokerId(*node as i32), directory(*node), &[controller_endpoint(*node)]);
+    Some(first_checkpoint_of(first.iter().map(voter).collect(), Timestamp(0)))
+}
