@@ -3,6 +3,7 @@
 mod cast;
 mod ledger;
 mod nodes;
+mod rot;
 
 use crate::cluster::client::{Actor, ClientId};
 use crate::plan::{CompactionKnobs, Plan};
@@ -21,6 +22,7 @@ use klamm_jepsen::history::Key;
 pub(crate) use ledger::{Ledger, struck};
 pub(crate) use nodes::{LOG_DIRS, controller_endpoint, directory, first_checkpoint, meta, owner, properties, seed_of, store_options};
 use rand::Rng as _;
+pub(crate) use rot::rot;
 use std::time::Duration;
 
 /// The node's number.

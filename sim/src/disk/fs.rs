@@ -117,9 +117,18 @@ impl Disk {
 
     /// One bit of the file flips, durably.
     pub fn rot(&self, path: &str, at: u64) {
+        self.spoil(path, |inode| inode.rot(at));
+    }
+
+    /// So many reads of the file get the bytes of another sector.
+    pub fn misdirect(&self, path: &str, reads: u32) {
+        self.spoil(path, |inode| inode.misreads = Some(reads));
+    }
+
+    fn spoil(&self, path: &str, how: impl FnOnce(&mut Inode)) {
         let mut state = self.lock_state();
         let Some(Some(ino)) = state.names.get(path).copied() else { return };
-        state.inodes.get_mut(&ino).expect("a name has its inode").rot(at);
+        how(state.inodes.get_mut(&ino).expect("a name has its inode"));
         state.bites.rotten += 1;
     }
 
@@ -353,10 +362,7 @@ impl File for Handle {
         if state.bites(|faults| &mut faults.failing_reads) {
             return Err(io_error());
         }
-        let bytes = self.inode(&mut state)?.bytes();
-        let from = usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
-        let to = from.saturating_add(len).min(bytes.len());
-        Ok(Bytes::copy_from_slice(&bytes[from..to]))
+        Ok(self.inode(&mut state)?.read(at, len).into())
     }
 
     async fn set_len(&self, len: u64) -> Result<()> {

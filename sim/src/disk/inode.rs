@@ -26,6 +26,8 @@ pub(super) struct Inode {
     changes: u64,
     /// Where bits flipped.
     rotten: Vec<u64>,
+    /// So many more reads go astray, if any ever was to.
+    pub(super) misreads: Option<u32>,
 }
 
 /// What a crash took from a file.
@@ -55,6 +57,15 @@ impl Inode {
 
     pub(super) fn bytes(&self) -> &[u8] {
         &self.seen
+    }
+
+    /// Up to `len` bytes from `at` on. One that goes astray begins a sector later; behind the file's end lie zeros.
+    pub(super) fn read(&mut self, at: u64, len: usize) -> Vec<u8> {
+        let from = usize::try_from(at).unwrap_or(usize::MAX).min(self.seen.len());
+        let to = from.saturating_add(len).min(self.seen.len());
+        let Some(left) = self.misreads.as_mut().filter(|left| **left > 0) else { return self.seen[from..to].to_vec() };
+        *left -= 1;
+        (from..to).map(|at| self.seen.get(at + SECTOR).copied().unwrap_or(0)).collect()
     }
 
     pub(super) fn write(&mut self, at: u64, bytes: Vec<u8>) {
@@ -125,9 +136,9 @@ impl Inode {
         lost
     }
 
-    /// Whether it still holds a bit that flipped.
+    /// Whether it still holds a bit that flipped, or a read is yet to go astray.
     pub(super) fn is_rotten(&self) -> bool {
-        self.rotten.iter().any(|at| *at < self.size())
+        self.misreads > Some(0) || self.rotten.iter().any(|at| *at < self.size())
     }
 
     /// One bit of the durable bytes flips.
@@ -140,7 +151,7 @@ impl Inode {
 
     /// All bits are as they were written; says whether any was not.
     pub(super) fn restore(&mut self) -> bool {
-        let was_rotten = self.is_rotten();
+        let was_rotten = self.misreads.take().is_some() || self.is_rotten();
         std::mem::take(&mut self.rotten).into_iter().for_each(|at| self.flip(at));
         was_rotten
     }

@@ -83,6 +83,9 @@ pub enum Fault {
         node: u32,
         /// Chance.
         pick: u64,
+        /// The segment stays as it is, and so many reads of it get the bytes of another sector.
+        #[serde(default)]
+        misreads: u32,
     },
     /// When the node next passes one of some rare branches of the code, or acknowledges records, it dies, or another node does, after so many more
     /// effects.
@@ -185,7 +188,8 @@ impl Fault {
             Self::FillSecondDisk { .. } => "fill-second-disk",
             Self::BreakDisk { .. } => "break-disk",
             Self::ClockJump(_) => "clock-jump",
-            Self::Rot { .. } => "rot",
+            Self::Rot { misreads: 0, .. } => "rot",
+            Self::Rot { .. } => "misdirected-read",
             Self::Ambush { .. } => "ambush",
             Self::OneWay(_) => "one-way",
             Self::Ring(_) => "ring",
@@ -342,7 +346,13 @@ pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, no
     }
     faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_)));
     for _ in 0..rng.random_range(1..=4) {
-        faults.push((rng.random_range(8 * SECOND..LOAD - 2 * SECOND), Fault::Rot { node, pick: rng.random() }));
+        faults.push((rng.random_range(8 * SECOND..LOAD - 2 * SECOND), Fault::Rot { node, pick: rng.random(), misreads: 0 }));
+    }
+    for _ in 0..*pick(rng, &[0, 1, 4]) {
+        faults.push((
+            rng.random_range(4 * SECOND..LOAD - 2 * SECOND),
+            Fault::Rot { node, pick: rng.random(), misreads: rng.random_range(1..=3) },
+        ));
     }
     faults
 }

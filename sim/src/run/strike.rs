@@ -6,16 +6,9 @@ use crate::cluster::mesh::Ambush;
 use crate::disk::Bites;
 use crate::plan::Fault;
 use crate::stage::{self, NODE, ROLLING_PAUSE, SECOND};
-use crate::workload::compacted;
-use bytes::Bytes;
 use klamm_core::config::Durability;
 use klamm_core::id::{DirId, Offset};
-use klamm_core::wire::batch::Batch;
 use rand::Rng as _;
-use std::collections::BTreeMap;
-
-/// Where the checksum stands in a batch.
-const CRC_AT: u64 = 17;
 
 impl Runner {
     pub(super) fn strike(&mut self, at: usize) {
@@ -101,8 +94,9 @@ impl Runner {
                 self.fill_disks(node, fault, 0, now + lasts, |faults, used| faults.capacity = Some(used + left));
             }
             Fault::FillSecondDisk { lasts } => self.fill_disks(node, fault, 1, now + lasts, |faults, _| faults.capacity = Some(0)),
-            Fault::Rot { pick, .. } => {
-                if self.may_take_copies(node) && self.rot(node, pick) {
+            Fault::Rot { pick, misreads, .. } => {
+                let disk = self.mesh.node(node).disk().clone();
+                if self.may_take_copies(node) && stage::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node)) {
                     self.has_taken_copies = true;
                     self.station(node).ledger.bit(fault.name());
                 }
@@ -261,43 +255,9 @@ impl Runner {
         self.station(node).ledger.bit(fault.name());
     }
 
-    /// Flips a bit of an old segment of a topic under test. The newest three are spared: what may lie behind the recovery point that survives a
-    /// crash is cut as a torn tail, and nobody can tell the two apart. And so is what is not committed, which may have no other copy.
-    fn rot(&mut self, node: u32, pick: u64) -> bool {
-        let disk = self.mesh.node(node).disk().clone();
-        let mut old: Vec<(String, u64)> = Vec::new();
-        let mut segments: BTreeMap<String, Vec<(String, u64)>> = BTreeMap::new();
-        for (path, len) in disk.files() {
-            let Some((folder, _)) = path.split_once('/').filter(|(_, name)| name.ends_with(".log")) else { continue };
-            if !folder.starts_with("__") {
-                segments.entry(folder.to_owned()).or_default().push((path, len));
-            }
-        }
-        for (folder, mut files) in segments {
-            if self.is_held_elsewhere(&folder, node) {
-                let committed = self.mesh.oracle().committed(&folder);
-                let begins = |path: &str| path.rsplit('/').next().and_then(|name| name.strip_suffix(".log")?.parse().ok());
-                let whole = files.iter().skip(1).take_while(|(path, _)| begins(path).is_some_and(|base| Offset(base) <= committed)).count();
-                files.truncate(whole.min(files.len().saturating_sub(3)));
-                old.extend(files.into_iter().filter(|(_, len)| *len > 0));
-            }
-        }
-        if old.is_empty() {
-            return false;
-        }
-        let (path, len) = &old[(pick % old.len() as u64) as usize];
-        let at = (pick >> 16) % len;
-        let begins = batch_around(&disk.content(path).unwrap_or_default(), at);
-        let at = match begins {
-            // No checksum covers where a batch stands and in which epoch. Beside the gaps of a compacted log nobody can tell that it is wrong, in Kafka
-            // neither: there rots what follows.
-            Some(begins) if path.starts_with(compacted::TOPIC) => at.max(begins + CRC_AT),
-            // Elsewhere those few bytes are the hardest to find out, and chance alone would seldom hit them.
-            Some(begins) if pick >> 63 == 1 => begins + at % CRC_AT,
-            Some(_) | None => at,
-        };
-        disk.rot(path, at);
-        true
+    /// Up to where the log in that folder of a node has a good copy on another one. What is not committed may have none.
+    fn copied_below(&mut self, folder: &str, node: u32) -> Offset {
+        if self.is_held_elsewhere(folder, node) { self.mesh.oracle().committed(folder) } else { Offset::ZERO }
     }
 
     /// Whether every broker that is up knows of another holder of all that is committed: in ISR or ELR.
@@ -411,17 +371,4 @@ impl Runner {
         }
         self.mesh.node(node).disks()[usize::from(second)].faults(change);
     }
-}
-
-/// Where the batch begins that holds the byte `at`, if the segment can be read.
-fn batch_around(log: &Bytes, at: u64) -> Option<u64> {
-    let mut begins = 0;
-    for batch in Batch::all(log).unwrap_or_default() {
-        let ends = begins + u64::from(batch.header().bytes);
-        if at < ends {
-            return Some(begins);
-        }
-        begins = ends;
-    }
-    None
 }
