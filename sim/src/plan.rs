@@ -113,6 +113,8 @@ pub struct Plan {
     pub disks: u32,
     /// About so often somebody moves replicas between those of a broker, in ns.
     pub move_dirs: Option<u64>,
+    /// To so many bytes a second somebody throttles those moves, and replicas that catch up.
+    pub throttle: Option<u64>,
     /// `broker.session.timeout.ms`
     pub session_ms: u64,
     /// `replica.lag.time.max.ms`
@@ -219,6 +221,7 @@ impl Plan {
             racks: 0,
             disks: 1,
             move_dirs: None,
+            throttle: *pick(&mut rng::stream(seed, "throttle"), &[None, None, None, None, None, None, Some(300), Some(5_000)]),
             session_ms: 9_000,
             lag_ms: 30_000,
             imbalance_s: 300,

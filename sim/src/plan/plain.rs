@@ -15,6 +15,7 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.quorum = None,
     |plan| plan.reassign = None,
     |plan| plan.minimum = None,
+    |plan| plan.throttle = None,
     |plan| plan.racks = 0,
     |plan| plan.relay = 0,
     |plan| plan.recall = 0,

@@ -21,6 +21,7 @@ use crate::workload::producer::{Options as ProducerOptions, ProducerActor};
 use crate::workload::reader::{Options as ReaderOptions, ReaderActor};
 use crate::workload::sequence::{self, Sequences};
 use crate::workload::solo::{Soloist, Task};
+use crate::workload::throttle::Throttle;
 use crate::workload::times::Times;
 use crate::workload::trim::Trim;
 use crate::workload::voters::Voters;
@@ -169,6 +170,10 @@ fn topic_configs(plan: &Plan, knobs: &TopicKnobs) -> Vec<(&'static str, String)>
     if plan.nodes > 1 {
         configs.push(("min.insync.replicas", knobs.min_isr.to_string()));
     }
+    if plan.throttle.is_some() {
+        configs
+            .extend(["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"].map(|key| (key, "*".to_owned())));
+    }
     if knobs.unclean {
         configs.push(("unclean.leader.election.enable", "true".to_owned()));
     }
@@ -267,6 +272,7 @@ fn soloists(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Player)>
     if let Some(every) = plan.minimum.map(Duration::from_nanos) {
         cast.push((ClientId(608), solo(at, Minimum::new(plan, every, book.clone()))));
     }
+    cast.extend(plan.throttle.map(|rate| (ClientId(740), solo(at, Throttle::new(plan, rate, book.clone())))));
     if let Some(knobs) = plan.quorum {
         let operators = if knobs.rival { 2 } else { 1 };
         cast.extend((0..operators).map(|number| (ClientId(606 + number), solo(at, Voters::new(plan, knobs, number, book.clone())))));

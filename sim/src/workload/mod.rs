@@ -17,6 +17,7 @@ pub mod producer;
 pub mod reader;
 pub mod sequence;
 pub mod solo;
+pub mod throttle;
 pub mod times;
 pub mod trim;
 pub mod voters;

@@ -1,0 +1,60 @@
+//! An operator who throttles replicas that catch up (KIP-73) and moves between disks, on and off, and lifts that before all is healed.
+
+use super::Book;
+use super::line::Line;
+use super::solo::Task;
+use crate::plan::Plan;
+use klamm_core::error::ErrorCode;
+use klamm_core::rng::{self, Rng};
+use klamm_core::time::{Instant, Now};
+use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_core::wire::{Request, Response};
+use rand::Rng as _;
+use std::time::Duration;
+
+/// A broker, as the requests about settings number it; without a name, all of them.
+const BROKER: i8 = 4;
+const RATES: [&str; 3] =
+    ["leader.replication.throttled.rate", "follower.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second"];
+
+/// Sets the rates. Which replicas they hold for is said when topics are made.
+pub struct Throttle {
+    rate: u64,
+    /// From then on they are lifted, over and over: an older request may come late.
+    until: Instant,
+    book: Book,
+    rng: Rng,
+    next: Instant,
+}
+
+impl Throttle {
+    /// Allows so many bytes a second, most of the time.
+    #[must_use]
+    pub fn new(plan: &Plan, rate: u64, book: Book) -> Self {
+        Self { rate, until: Instant(plan.load / 4 * 3), book, rng: rng::stream(plan.seed, "throttling"), next: Instant::default() }
+    }
+}
+
+impl Task for Throttle {
+    fn next(&self) -> Option<Instant> {
+        Some(self.next).filter(|_| !self.book.borrow().draining)
+    }
+
+    fn ask(&mut self, now: Now, line: &mut Line) {
+        let is_late = now.at >= self.until;
+        self.next = now.at.after(Duration::from_secs(if is_late { 1 } else { 4 }));
+        let set = |name: &str| {
+            let value = (!is_late && self.rng.random_ratio(2, 3)).then(|| self.rate.to_string());
+            AlterableConfig { name: name.to_owned(), config_operation: i8::from(value.is_none()), value }
+        };
+        let resources = vec![AlterConfigsResource { resource_type: BROKER, resource_name: String::new(), configs: RATES.map(set).into() }];
+        line.ask(now, 1, Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest { resources, ..Default::default() }));
+    }
+
+    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
+        let Response::IncrementalAlterConfigs(response) = response else { return };
+        let refused =
+            response.responses.iter().filter(|answer| matches!(answer.error_code, ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST));
+        self.book.borrow_mut().violations.extend(refused.map(|answer| format!("a throttle was refused: {answer:?}")));
+    }
+}
