@@ -61,7 +61,7 @@ impl Clock {
     pub fn at(&self) -> Instant {
         let elapsed = i64::try_from(self.start.elapsed().as_nanos()).expect("a process runs for less than 292 years");
         let drift = self.skew.drift_ppm.load(Ordering::Relaxed);
-        let at = if drift == 0 { elapsed } else { elapsed + elapsed / 1_000_000 * drift };
+        let at = if drift == 0 { elapsed } else { elapsed + elapsed / 1_000_000 * drift + elapsed % 1_000_000 * drift / 1_000_000 };
         Instant(u64::try_from(at).unwrap_or(0))
     }
 

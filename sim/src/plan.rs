@@ -293,20 +293,17 @@ impl Plan {
         self.durability == Durability::PageCache && wipes && (ends_others || is_deadly)
     }
 
-    /// What whole nodes on madsim carry of it: one disk each, and each is a broker and a voter.
+    /// What whole nodes on madsim carry of it. No disk is lost for good there: who else holds what lay on it cannot be seen from outside.
     #[must_use]
     pub fn of_whole_nodes(mut self) -> Self {
-        (self.disks, self.move_dirs) = (1, None);
-        let is_of_second_disks =
-            |fault: &Fault| matches!(fault, Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } | Fault::LoseSecondDisk { .. });
-        self.faults.retain(|(_, fault)| !is_of_second_disks(fault) && !matches!(fault, Fault::WipeVoter { .. }));
+        self.faults.retain(|(_, fault)| !fault.takes_a_disk());
         for (_, fault) in &mut self.faults {
             // Nobody sees there what a leader asks.
             if let Fault::RebootInProposal { down, .. } = *fault {
                 *fault = Fault::PowerLoss { after: 0, down };
             }
         }
-        Self { controllers: 0, quorum: None, ..self }
+        self
     }
 
     /// `group.consumer.session.timeout.ms`: the longest that a group of that protocol wants.

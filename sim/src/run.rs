@@ -325,7 +325,7 @@ impl Runner {
         let Some(view) = self.mesh.node(node).broker().map(Broker::view) else { return };
         let is_last = |id| view.image().partition(id).is_some_and(|decided| decided.isr == [view.id()] && decided.elr.is_empty());
         let stuck = view.partitions().filter(|p| matches!(p.role, Role::Offline { loss: Loss::Log, .. }) && is_last(p.id));
-        if stuck.filter(|partition| self.mesh.node(node).disk().restore(&partition.folder())).count() > 0 {
+        if stuck.filter(|partition| self.mesh.node(node).disk().restore(&(partition.folder() + "/"))).count() > 0 {
             self.mesh.befell(node, "what has rotted of its last copies is put back".to_owned());
             self.start_anew(node);
         }
@@ -619,8 +619,7 @@ impl Runner {
 
     /// A node stopped itself: as it was asked to, or since a disk failed.
     fn halted(&mut self, node: u32, why: &str) {
-        // A stop leaves no mark of a clean end beside a log that has rotted, and says so.
-        if why == "stopped" || (why.starts_with("Damaged") && self.mesh.node(node).bites().rotten > 0) {
+        if why == "stopped" {
             return;
         }
         let bites = self.mesh.node(node).bites();
@@ -678,7 +677,7 @@ impl Runner {
 fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
     let pace = DiskPace::new(chance.clone(), node);
     let disks: Vec<Disk> = (0..plan.disks).map(|disk| Disk::new(chance.clone(), node, disk, Arc::new(pace.clone()))).collect();
-    let directories = directories(plan, node, formats, 0);
+    let directories = stage::directories(plan, node, formats, 0);
     // Later it is one that joins the quorum, if it is made a voter.
     let checkpoint = stage::first_checkpoint(plan, node).filter(|_| formats == 0);
     wait_for(&pace, async { if let Some(bytes) = checkpoint { klamm::store::put_checkpoint(&disks[0], bytes).await } else { Ok(()) } });
@@ -688,15 +687,10 @@ fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
 
 /// A node that has another second disk, for the so manieth time.
 fn with_second(plan: &Plan, chance: &Chance, number: u32, node: &Node, formats: u32, seconds: u32) -> Node {
-    let (pace, directories) = (node.pace().clone(), directories(plan, number, formats, seconds));
+    let (pace, directories) = (node.pace().clone(), stage::directories(plan, number, formats, seconds));
     let second = Disk::new(chance.clone(), number, 1, Arc::new(pace.clone()));
     format(number, directories[1], &second, &pace);
     Node::new(spec(plan, number, &directories), vec![node.disks()[0].clone(), second], pace)
-}
-
-/// The ids of a node's log directories: so often all of them were formatted, and so often the second one alone.
-fn directories(plan: &Plan, node: u32, formats: u32, seconds: u32) -> Vec<Uuid> {
-    (0..plan.disks).map(|disk| stage::directory(node + 100 * formats + disk * (20 + 1000 * seconds))).collect()
 }
 
 fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {

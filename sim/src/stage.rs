@@ -20,7 +20,9 @@ use klamm_core::client::io::Address;
 use klamm_core::rng::Rng;
 use klamm_jepsen::history::Key;
 pub(crate) use ledger::{Ledger, struck};
-pub(crate) use nodes::{LOG_DIRS, controller_endpoint, directory, first_checkpoint, meta, owner, properties, seed_of, store_options};
+pub(crate) use nodes::{
+    LOG_DIRS, controller_endpoint, directories, directory, first_checkpoint, meta, owner, properties, seed_of, store_options,
+};
 use rand::Rng as _;
 pub(crate) use rot::rot;
 use std::time::Duration;

@@ -19,7 +19,11 @@ use weather::Barrier;
 
 /// The receiving half of a connection.
 #[derive(Debug)]
-pub struct Reader(ReadHalf<TcpStream>, Arc<Wire>);
+pub struct Reader {
+    half: ReadHalf<TcpStream>,
+    wire: Arc<Wire>,
+    held_until: Option<tokio::time::Instant>,
+}
 
 /// The sending half of a connection.
 #[derive(Debug)]
@@ -130,7 +134,7 @@ pub(super) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
 pub(super) fn split(stream: TcpStream) -> (Reader, Writer) {
     let wire = Arc::new(Wire::of(&stream));
     let (reader, writer) = tokio::io::split(stream);
-    (Reader(reader, Arc::clone(&wire)), Writer(writer, wire))
+    (Reader { half: reader, wire: Arc::clone(&wire), held_until: None }, Writer(writer, wire))
 }
 
 impl Reader {
@@ -139,9 +143,15 @@ impl Reader {
     /// # Errors
     /// The connection broke.
     pub async fn read(&mut self, buf: &mut impl BufMut) -> io::Result<usize> {
-        let got = self.0.read_buf(buf).await?;
+        // Before anything is taken: whoever reads may give that up at any time.
+        if let Some(until) = self.held_until {
+            tokio::time::sleep_until(until).await;
+            self.held_until = None;
+        }
+        let got = self.half.read_buf(buf).await?;
+        self.held_until = weather::held_until(self.wire.here, self.wire.peer);
         if got == 0 {
-            self.1.end().await?;
+            self.wire.end().await?;
         }
         Ok(got)
     }

@@ -132,10 +132,11 @@ impl Disk {
         state.bites.rotten += 1;
     }
 
-    /// The files of a folder are as they were written; says whether any had rotted.
-    pub fn restore(&self, folder: &str) -> bool {
+    /// The files whose paths begin so are as they were written; says whether any had rotted.
+    pub fn restore(&self, prefix: &str) -> bool {
         let State { names, inodes, .. } = &mut *self.lock_state();
-        below(names, folder).filter_map(|(_, ino)| *ino).filter(|ino| inodes.get_mut(ino).is_some_and(Inode::restore)).count() > 0
+        let meant = names.iter().filter(|(path, _)| path.starts_with(prefix)).filter_map(|(_, ino)| *ino);
+        meant.filter(|ino| inodes.get_mut(ino).is_some_and(Inode::restore)).count() > 0
     }
 
     /// Whether a file still holds a bit that flipped.

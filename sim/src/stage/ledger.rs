@@ -44,6 +44,10 @@ impl Ledger {
     /// # Errors
     /// It had no reason.
     pub(crate) fn halted(&mut self, why: &str, bites: Bites) -> Result<bool, String> {
+        // A stop leaves no mark of a clean end beside a log that has rotted, and says so.
+        if why.contains("Damaged {") && bites.rotten > 0 {
+            return Ok(false);
+        }
         // A halt is heard of when the last answers have left, which may be after room was made.
         let was_full = self.is_filled || bites.full > self.full_excused;
         self.full_excused = bites.full;

@@ -88,13 +88,18 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
 }
 
 /// The log directories of a node, as far as it has so many.
-pub(crate) const LOG_DIRS: [&str; 2] = ["data", "more"];
+pub(crate) const LOG_DIRS: [&str; 2] = ["/data", "/more"];
 
 /// The id of the log directory of that number; a node's first one has the node's.
 pub(crate) fn directory(number: u32) -> Uuid {
     let mut id = [6u8.wrapping_add(number as u8); 16];
     id[15] ^= (number >> 8) as u8;
     Uuid(id)
+}
+
+/// The ids of a node's log directories: so often all of them were formatted, and so often the second one alone.
+pub(crate) fn directories(plan: &Plan, node: u32, formats: u32, seconds: u32) -> Vec<Uuid> {
+    (0..plan.disks).map(|disk| directory(node + 100 * formats + disk * (20 + 1000 * seconds))).collect()
 }
 
 /// What feeds a node's own chance.

@@ -1,10 +1,13 @@
 //! What the simulator lets happen on the network of its run, beyond what madsim can do by itself: connections that break, links that swallow or
 //! refuse, machines without power. A run has its thread to itself.
 
+use madsim::rand::{Rng as _, thread_rng};
 use madsim::task::NodeId;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// What becomes of a dial over a link that is cut. Of what stands already, one hears nothing, whoever dies at the other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +28,10 @@ struct Weather {
     losses: BTreeMap<IpAddr, u64>,
     /// Where somebody listened once.
     shut: BTreeSet<SocketAddr>,
+    /// Until when the next connection stands still by which a machine gets something.
+    stalls: BTreeMap<NodeId, Instant>,
+    /// By how much at most a machine gets late what comes from an address, and until when.
+    slow: BTreeMap<(NodeId, IpAddr), (Duration, Instant)>,
 }
 
 thread_local! {
@@ -68,6 +75,24 @@ pub fn darken(address: IpAddr) {
 /// The machine runs again, and knows nothing of connections that it had.
 pub fn lighten(address: IpAddr) {
     with(|weather| weather.dark.remove(&address));
+}
+
+/// Nothing more comes for so long by the next connection by which the machine gets something. Nothing is lost on it, and others pass it by.
+pub fn stall(machine: NodeId, lasts: Duration) {
+    with(|weather| weather.stalls.insert(machine, Instant::now() + lasts));
+}
+
+/// For so long the machine gets late what comes from an address, by up to `by`.
+pub fn slow_down(machine: NodeId, address: IpAddr, by: Duration, lasts: Duration) {
+    with(|weather| weather.slow.insert((machine, address), (by, Instant::now() + lasts)));
+}
+
+/// A machine got something from an address: until when nothing more comes by that connection.
+pub(super) fn held_until(machine: NodeId, address: IpAddr) -> Option<Instant> {
+    with(|weather| {
+        let slow = weather.slow.get(&(machine, address)).filter(|(_, until)| *until > Instant::now());
+        weather.stalls.remove(&machine).or_else(|| Some(Instant::now() + thread_rng().gen_range(Duration::ZERO..=slow?.0)))
+    })
 }
 
 /// How many of `len` bytes still leave, if the connection breaks within them.

@@ -4,9 +4,11 @@ use super::{Alarm, Party, Runner, Station, host};
 use crate::plan::Fault;
 use crate::stage::{self, NODE, ROLLING_PAUSE};
 use klamm::net::weather::{self, Barrier};
+use klamm_core::log::checkpoint::{self, HIGHS_FILE};
 use madsim::net::NetSim;
 use madsim::task::NodeId;
 use rand::Rng as _;
+use std::time::Duration;
 
 /// A crash in the midst of work comes with one of so many disk operations.
 const CRASH_WITHIN: u64 = 50;
@@ -16,7 +18,7 @@ const RESET_WITHIN: u64 = 20_000;
 impl Runner {
     pub(super) fn strike(&mut self, at: usize) {
         let (_, fault) = self.plan.faults[at];
-        let node = self.some_node();
+        let node = if let Fault::Rot { node, .. } = fault { node } else { self.some_node() };
         self.station(node).ledger.planned(fault.name());
         let (from, until) = (self.now(), self.now() + fault.lasts().unwrap_or(0));
         self.recorder.keep(|recording| recording.band((from, until), (node, None), fault.name(), fault.words()));
@@ -36,7 +38,7 @@ impl Runner {
             match alarm {
                 Alarm::Resume(_) | Alarm::Mend(..) => self.ring(alarm),
                 Alarm::Start(_) => drop(self.alarms.insert(at, alarm)),
-                Alarm::Strike(_) | Alarm::Restart(..) | Alarm::Unslow(_) | Alarm::Empty(_) => {}
+                Alarm::Strike(_) | Alarm::Restart(..) | Alarm::Unslow(_) | Alarm::Empty(_) | Alarm::Repair(_) => {}
             }
         }
         self.stations.values_mut().for_each(Station::heal);
@@ -52,7 +54,7 @@ impl Runner {
     fn act(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
         let now = self.now();
         let station = self.station(node);
-        let (machine, disk) = (station.machine, station.host.disk());
+        let (machine, disk) = (station.machine, station.host.disks().remove(0));
         match fault {
             // The tasks of a whole node pass their branches by themselves: an ambush strikes at once.
             Fault::Kill { after, down } | Fault::PowerLoss { after, down } | Fault::Ambush { after, down, .. } => {
@@ -104,8 +106,34 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::Empty(node));
             }
             Fault::ClockJump(by) => station.host.jump_clock(by),
-            // Who else holds a good copy cannot be seen from outside.
-            Fault::Rot { .. } | Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } => return false,
+            Fault::Drift(by) => {
+                station.host.drift(by);
+                return station.restart(stage::HALTED_DOWN);
+            }
+            // Who else holds a good copy cannot be seen from outside: an operator puts back in the end what is still rotten then.
+            Fault::Rot { pick, misreads, .. } => {
+                let highs =
+                    disk.content(HIGHS_FILE).and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
+                return stage::rot(&disk, pick, misreads, |folder| highs.get(folder).copied().unwrap_or_default());
+            }
+            Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } if station.host.disks().len() < 2 => return false,
+            Fault::BreakDisk { lasts } => {
+                station.host.disks()[1].faults(|faults| faults.broken = true);
+                station.ledger.wants_restart = true;
+                self.alarm(now + lasts, Alarm::Repair(node));
+            }
+            Fault::FillSecondDisk { lasts } => {
+                station.host.disks()[1].faults(|faults| faults.capacity = Some(0));
+                station.ledger.is_filled = true;
+                self.alarm(now + lasts, Alarm::Empty(node));
+            }
+            Fault::Stall(lasts) => weather::stall(machine, Duration::from_nanos(lasts)),
+            Fault::SlowLink { by, lasts } => {
+                let other = self.another(node);
+                for (to, from) in [(node, other), (other, node)] {
+                    weather::slow_down(self.party(to).machine, host::ip(from), Duration::from_nanos(by), Duration::from_nanos(lasts));
+                }
+            }
             Fault::OneWay(lasts) => {
                 let other = self.another(node);
                 self.hold(self.party(node), self.party(other), Barrier::Swallows, now + lasts);
@@ -133,12 +161,9 @@ impl Runner {
                     self.alarm(now + at * (down + ROLLING_PAUSE), Alarm::Restart(victim, down));
                 }
             }
-            // These are for the mesh so far.
-            Fault::SlowLink { .. }
-            | Fault::Stall(_)
-            | Fault::LateMetadata(_)
+            // These need a look into messages, or into nodes.
+            Fault::LateMetadata(_)
             | Fault::Laggards { .. }
-            | Fault::Drift(_)
             | Fault::Wipe { .. }
             | Fault::WipeVoter { .. }
             | Fault::LoseSecondDisk { .. }
@@ -204,7 +229,10 @@ impl Station {
 
     fn heal(&mut self) {
         self.host.pace().calm();
-        self.host.disk().faults(|faults| *faults = Default::default());
+        for disk in self.host.disks() {
+            disk.faults(|faults| *faults = Default::default());
+            self.ledger.wants_restart |= disk.restore("");
+        }
         self.ledger.is_filled = false;
         if self.ledger.wants_restart {
             self.restart(stage::HALTED_DOWN);

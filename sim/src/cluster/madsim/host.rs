@@ -1,7 +1,7 @@
 //! A node under test as a machine of madsim: what survives its deaths, and what it starts with in each life.
 
 use super::pace::Pace;
-use crate::disk::Disk;
+use crate::disk::{Bites, Disk};
 use crate::plan::Plan;
 use crate::stage;
 use klamm::clock::{Clock, Skew};
@@ -45,10 +45,11 @@ pub(super) struct Host {
     config: Config,
     sizes: Sizes,
     seed: u64,
-    disk: Mutex<Disk>,
+    disks: Mutex<Vec<Disk>>,
     pace: Arc<Pace>,
     skew: Skew,
     wall_ms: AtomicI64,
+    drift_ppm: AtomicI64,
     lives: AtomicU64,
     /// The last life that was asked to stop.
     stop: watch::Sender<u64>,
@@ -56,26 +57,31 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn new(plan: &Plan, number: u32, disk: Disk, pace: Arc<Pace>, tell: mpsc::UnboundedSender<News>) -> Self {
+    pub(super) fn new(plan: &Plan, number: u32, disks: Vec<Disk>, pace: Arc<Pace>, tell: mpsc::UnboundedSender<News>) -> Self {
         let sizes = Sizes { tail_bytes: plan.tail_bytes, reserve_bytes: stage::RESERVE_BYTES, store: stage::store_options(plan) };
         Self {
             number,
             config: configure(plan, number),
             sizes,
             seed: stage::seed_of(plan, number),
-            disk: Mutex::new(disk),
+            disks: Mutex::new(disks),
             pace,
             skew: Skew::default(),
             wall_ms: AtomicI64::new(0),
+            drift_ppm: AtomicI64::new(0),
             lives: AtomicU64::new(1),
             stop: watch::Sender::new(0),
             tell,
         }
     }
 
-    /// Its disk, in the life that is under way or comes next.
-    pub(super) fn disk(&self) -> Disk {
-        self.disk.lock().expect("nothing panics holding it").clone()
+    /// Its disks, in the life that is under way or comes next.
+    pub(super) fn disks(&self) -> Vec<Disk> {
+        self.disks.lock().expect("nothing panics holding it").clone()
+    }
+
+    pub(super) fn bites(&self) -> Bites {
+        self.disks().iter().map(Disk::bites).fold(Bites::default(), Bites::and)
     }
 
     pub(super) fn pace(&self) -> &Pace {
@@ -94,8 +100,7 @@ impl Host {
 
     /// What the life that has ended left unsynced is at chance's mercy, if power was lost.
     pub(super) fn crash(&self, power: bool) {
-        let mut disk = self.disk.lock().expect("nothing panics holding it");
-        *disk = disk.crash(power);
+        self.disks.lock().expect("nothing panics holding it").iter_mut().for_each(|disk| *disk = disk.crash(power));
     }
 
     /// Asks the node to stop cleanly, if it still lives this life.
@@ -108,6 +113,11 @@ impl Host {
         self.skew.set_wall(self.wall_ms.fetch_add(by, Ordering::Relaxed) + by);
     }
 
+    /// Its monotonic clock runs faster by so many millionths, from its next start on.
+    pub(super) fn drift(&self, by: i64) {
+        self.drift_ppm.store(by, Ordering::Relaxed);
+    }
+
     /// One life.
     async fn live(&self) {
         let life = self.lives();
@@ -116,8 +126,9 @@ impl Host {
     }
 
     async fn serve(&self, life: u64) -> Result<(), String> {
+        self.skew.set_drift(self.drift_ppm.load(Ordering::Relaxed));
         let world = World {
-            disks: vec![self.disk()],
+            disks: self.disks(),
             cluster: stage::CLUSTER.to_owned(),
             clock: Clock::skewed(self.skew.clone()),
             seed: self.seed.wrapping_add(life),
@@ -160,13 +171,15 @@ pub(super) fn build(madsim: &Handle, host: &Arc<Host>) -> NodeId {
 fn configure(plan: &Plan, node: u32) -> Config {
     let mut given = Given::default();
     let host = name(node);
-    let quorum = if plan.nodes == 1 { String::new() } else { format!(",CONTROLLER://{host}:9093") };
-    let own = [
-        ("node.id", node.to_string()),
-        ("process.roles", "broker,controller".to_owned()),
-        ("log.dirs", "data".to_owned()),
-        ("listeners", format!("PLAINTEXT://{host}:9092{quorum}")),
-    ];
+    let (clients, quorum) = (format!("PLAINTEXT://{host}:9092"), format!("CONTROLLER://{host}:9093"));
+    let (roles, listeners) = match plan.controllers {
+        0 if plan.nodes == 1 => ("broker,controller", clients),
+        0 => ("broker,controller", format!("{clients},{quorum}")),
+        controllers if node <= controllers => ("controller", quorum),
+        _ => ("broker", clients),
+    };
+    let dirs = stage::LOG_DIRS[..plan.disks as usize].join(",");
+    let own = [("node.id", node.to_string()), ("process.roles", roles.to_owned()), ("log.dirs", dirs), ("listeners", listeners)];
     let of_plan = stage::properties(plan, node);
     for (key, value) in own.into_iter().chain(of_plan) {
         given.option(&format!("{key}={value}")).expect("it has an equals sign");

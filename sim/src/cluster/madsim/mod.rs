@@ -22,6 +22,7 @@ use crate::workload::Book;
 use host::{Host, News};
 use klamm::clock::Clock;
 use klamm::net::weather;
+use klamm::store::MetaProperties;
 use klamm_core::client::io::Address;
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::Instant;
@@ -76,7 +77,8 @@ pub fn record(plan: Plan, recorder: &Recorder) -> Outcome {
         runner.drain().await;
         runner.read_all().await;
         runner.settle_groups().await;
-        runner.settle_replicas().await;
+        runner.settle_replicas(0).await;
+        runner.settle_voters().await;
         runner.judge(&notes)
     });
     weather::stop_tearing();
@@ -95,6 +97,8 @@ enum Alarm {
     Mend(Party, Party),
     Unslow(u32),
     Empty(u32),
+    /// A node's second disk works again.
+    Repair(u32),
 }
 
 /// A machine, and its address.
@@ -182,9 +186,15 @@ impl Runner {
     async fn station_of(&self, node: u32, tell: &mpsc::UnboundedSender<News>) -> Station {
         let chance = Chance::of_seed(self.plan.seed);
         let pace = Arc::new(Pace::new(node, chance.clone(), self.clock.clone(), self.log.clone(), tell.clone()));
-        let disk = Disk::new(chance, node, 0, pace.clone());
-        klamm::store::format(&disk, &stage::meta(node)).await.expect("an empty disk without faults");
-        let host = Arc::new(Host::new(&self.plan, node, disk, pace, tell.clone()));
+        let disks: Vec<Disk> = (0..self.plan.disks).map(|disk| Disk::new(chance.clone(), node, disk, pace.clone())).collect();
+        if let Some(bytes) = stage::first_checkpoint(&self.plan, node) {
+            klamm::store::put_checkpoint(&disks[0], bytes).await.expect("an empty disk without faults");
+        }
+        for (disk, directory) in disks.iter().zip(stage::directories(&self.plan, node, 0, 0)) {
+            klamm::store::format(disk, &MetaProperties { directory, ..stage::meta(node) }).await.expect("an empty disk without faults");
+        }
+        self.book.borrow_mut().disks.insert(stage::owner(node).node, stage::directory(node));
+        let host = Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()));
         let machine = host::build(&self.madsim, &host);
         Station { host, machine, alive: Some(1), down: 0, ledger: Ledger::default() }
     }
@@ -196,7 +206,7 @@ impl Runner {
 
     /// Where clients find the nodes.
     fn addresses(&self) -> Vec<Address> {
-        self.plan.nodes().map(host::address).collect()
+        self.plan.brokers().map(host::address).collect()
     }
 
     fn station(&mut self, node: u32) -> &mut Station {
@@ -229,7 +239,14 @@ impl Runner {
     }
 
     async fn calm(&mut self) {
+        stage::calm([&self.book, &self.side], u64::MAX);
         let healed = self.now() + HEALED_AFTER;
+        while self.step(healed).await {}
+        // Until what was given up is filled anew, fewer may be in sync than a topic asks for.
+        if self.stations.values().any(|station| station.host.bites().rotten > 0) {
+            self.settle_replicas(1).await;
+        }
+        let healed = self.now();
         stage::calm([&self.book, &self.side], healed);
         while self.step(healed + CALM).await {}
     }
@@ -275,13 +292,22 @@ impl Runner {
         self.violations.extend(stage::unsettled(&self.book));
     }
 
-    async fn settle_replicas(&mut self) {
+    async fn settle_replicas(&mut self, round: u32) {
         let Some((id, actor)) = stage::whole(&self.plan, &self.addresses(), &self.book) else { return };
-        self.add_client(id, actor);
+        self.add_client(ClientId(id.0 + round), actor);
         let limit = self.now() + REPLICAS_LIMIT;
         while !self.book.borrow().missing.is_empty() && self.step(limit).await {}
         let missing = std::mem::take(&mut self.book.borrow_mut().missing);
         self.violations.extend(missing.into_iter().map(|what| format!("liveness: long after everything was healed, {what}")));
+    }
+
+    async fn settle_voters(&mut self) {
+        let limit = self.now() + REPLICAS_LIMIT;
+        while self.violations.is_empty() && self.plan.quorum.is_some() && self.book.borrow().voters.is_none() {
+            if !self.step(limit).await {
+                self.violations.push("liveness: the operator cannot put the quorum in order".to_owned());
+            }
+        }
     }
 
     /// Goes on until something has happened; false when `limit` is reached, or a violation ends the run.
@@ -302,7 +328,7 @@ impl Runner {
             self.ring(alarm);
         }
         for station in self.stations.values_mut() {
-            station.ledger.count(station.host.disk().bites());
+            station.ledger.count(station.host.bites());
         }
         self.violations.is_empty() && now < limit
     }
@@ -318,8 +344,9 @@ impl Runner {
             Alarm::Empty(node) => {
                 let station = self.station(node);
                 station.ledger.is_filled = false;
-                station.host.disk().faults(crate::disk::Faults::make_room);
+                station.host.disks().iter().for_each(|disk| disk.faults(crate::disk::Faults::make_room));
             }
+            Alarm::Repair(node) => self.stations[&node].host.disks()[1].faults(|faults| faults.broken = false),
         }
     }
 
@@ -363,7 +390,7 @@ impl Runner {
             News::Ended { node, outcome: Ok(()), .. } => self.go_down(node, false),
             News::Ended { node, outcome: Err(why), .. } => {
                 let station = self.station(node);
-                let bites = station.host.disk().bites();
+                let bites = station.host.bites();
                 match station.ledger.halted(&why, bites) {
                     Ok(power) => {
                         station.down = stage::HALTED_DOWN;
@@ -381,7 +408,7 @@ impl Runner {
         let virtual_ns = self.now();
         let log = std::mem::take(&mut *self.log.lock().expect("nothing panics holding it"));
         let crashes = self.stations.values().map(|station| station.host.lives() - 1).sum();
-        let may_lose_unsynced = self.plan.nodes > 1 || self.stations.values().any(|station| station.host.disk().bites().has_lost());
+        let may_lose_unsynced = self.plan.nodes > 1 || self.stations.values().any(|station| station.host.bites().has_lost());
         let counts = Counts { resets: self.torn, crashes, ..log.counts };
         self.recorder.keep(Recording::keep_histories);
         let book = std::mem::take(&mut *self.book.borrow_mut());
