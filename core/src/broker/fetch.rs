@@ -409,7 +409,7 @@ impl Broker {
 
     /// The store has looked.
     pub(super) fn located(&mut self, token: Token, at: usize, most: u32, outcome: Result<Stored, StoreFault>) {
-        let Some(fetching) = self.fetching.get_mut(&token) else { return };
+        let Some(mut fetching) = self.fetching.remove(&token) else { return };
         fetching.locating -= 1;
         let answer = &mut fetching.answers[at];
         match outcome {
@@ -421,10 +421,16 @@ impl Broker {
                 }
             }
             Ok(Stored::Located(Some(located))) => answer.records = Some(of_region(located)),
-            // Retention or a cut was faster than the look-up: the client asks again and is told.
-            Ok(_) | Err(StoreFault::Gone) => probe!("a located range is gone"),
+            // Retention or a cut was faster than the look-up, and the bounds of then may be those of a log that is no more.
+            Ok(_) | Err(StoreFault::Gone) => {
+                probe!("a located range is gone");
+                let aborted_transactions = answer.aborted_transactions.take();
+                let (anew, _) = self.gather_one(&fetching, &fetching.wants[at], &mut 0, false);
+                fetching.answers[at] = PartitionData { aborted_transactions, ..anew };
+            }
             Err(_) => answer.error_code = ErrorCode::KAFKA_STORAGE_ERROR,
         }
+        let fetching = self.fetching.entry(token).or_insert(fetching);
         if fetching.locating == 0 {
             let has_none = fetching.answers.iter().all(|answer| answer.records.as_ref().is_none_or(Records::is_empty));
             if let Some((at, records)) = fetching.alone.take().filter(|_| has_none) {
