@@ -11,6 +11,7 @@ use crate::log::{Holds, Ops, SmallFile};
 use crate::mutant;
 use crate::partition::leader::ProduceWait;
 use crate::partition::{Owner, Partition, PartitionId};
+use crate::probe;
 use crate::store::StoreOp;
 use crate::time::Timestamp;
 use crate::wire::batch::Batch;
@@ -33,7 +34,15 @@ impl Broker {
         let (config, dir) = (partition.config.clone(), partition.dir);
         let appends_time = config.timestamp_type == TimestampType::Append;
         let leader = partition.leader_mut().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
-        if let Verdict::Duplicate { base, last, timestamp } = leader.log.producers().judge(batch.header())? {
+        let verdict = leader.log.producers().judge(batch.header());
+        // Who is told of a gap numbers its batches anew (KIP-360). Until all who may be elected have followed this leader, one of them may hold this batch.
+        if verdict == Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)
+            && leader.isr().is_some_and(|isr| isr.committed(leader.log.end()).is_none())
+        {
+            probe!("a gap in the sequences is not told before all in sync have followed");
+            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
+        }
+        if let Verdict::Duplicate { base, last, timestamp } = verdict? {
             // As Kafka: with the original's time, whoever gave it.
             return Ok(Placed { base, next: last.plus(1), append_time: timestamp });
         }

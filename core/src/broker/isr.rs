@@ -200,12 +200,15 @@ impl Broker {
 pub(super) mod tests {
     use super::*;
     use crate::config::broker::Durability;
-    use crate::id::{LeaderEpoch, Offset, PartitionIndex};
+    use crate::id::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence};
     use crate::log::{Log, Recovered};
     use crate::partition::Role;
     use crate::partition::isr::Isr;
     use crate::partition::leader::Commit;
+    use crate::time::Timestamp;
     use crate::wire::api::alter_partition::{AlterPartitionResponse, TopicResult};
+    use crate::wire::batch::Compression;
+    use crate::wire::record::{BatchBuilder, Identity, Payload};
 
     pub(in super::super) const T: PartitionId = PartitionId { topic: Uuid([9; 16]), index: PartitionIndex(0) };
 
@@ -238,5 +241,21 @@ pub(super) mod tests {
         let mut broker = asking();
         answered(&mut broker, ErrorCode::NOT_CONTROLLER);
         assert!(broker.altering.waiting.contains(&T));
+    }
+
+    /// Seed 2818: the former leader had the batch, and was elected again before it had cut anything. Its producer had numbered it anew meanwhile.
+    #[test]
+    fn a_gap_in_the_sequences_is_told_only_when_all_in_sync_have_followed() {
+        let batch = |sequence| {
+            let mut builder = BatchBuilder::new(Compression::None, None);
+            builder.push(Timestamp(0), &Payload { key: None, value: None, headers: Vec::new() });
+            builder.finish(Identity { id: ProducerId(1), epoch: ProducerEpoch(0), sequence: Sequence(sequence) })
+        };
+        let mut broker = asking();
+        broker.append(T, &batch(0)).expect("the first one");
+        assert_eq!(broker.append(T, &batch(2)), Err(ErrorCode::NOT_ENOUGH_REPLICAS));
+        let isr = broker.partitions.get_mut(&T).and_then(|p| p.leader_mut()?.isr_mut()).expect("it leads");
+        isr.fetched(broker.now.at, BrokerId(2), 0, Offset::ZERO..Offset::ZERO, Offset(1));
+        assert_eq!(broker.append(T, &batch(2)), Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER));
     }
 }
