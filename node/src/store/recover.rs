@@ -117,6 +117,9 @@ impl<F: Fs> Loader<'_, F> {
             Some(replay) => replay,
             None => self.replay_all(&inventory, &walks, end).await?,
         };
+        if let Some(at) = replay.falls_back {
+            return Err(damaged(at, "the leader epoch goes back there"));
+        }
         self.finish(&inventory, walks, replay, start, end).await
     }
 
@@ -474,7 +477,7 @@ impl<F: Fs> Loader<'_, F> {
                 first
             }
         };
-        Ok((Replay { producers: Producers::default(), epochs: epochs.unwrap_or_default(), snapshots, taken: None }, begin))
+        Ok((Replay { epochs: epochs.unwrap_or_default(), snapshots, ..Replay::default() }, begin))
     }
 
     /// The snapshots of the metadata log tell of which epoch it is when it is empty: whatever else its file says is of records that are no more.

@@ -1,6 +1,6 @@
 //! What is derived from a log's headers: leader epochs and producers, rebuilt from checkpoint and snapshots and what stands behind them.
 
-use klamm_core::id::Offset;
+use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::producers::Producers;
 use klamm_core::mutant;
@@ -18,12 +18,19 @@ pub(crate) struct Replay {
     pub(crate) snapshots: BTreeMap<Offset, Producers>,
     /// The last one that took over.
     pub(crate) taken: Option<Offset>,
+    /// The epoch of the last batch.
+    pub(crate) last: Option<LeaderEpoch>,
+    /// The first batch that is of an older epoch than the one before it. No checksum covers epochs: one of the two has rotted.
+    pub(crate) falls_back: Option<Offset>,
 }
 
 impl Replay {
     /// Takes in the next batch.
     pub(crate) fn visit(&mut self, header: &BatchHeader) {
         self.reach(header.base_offset);
+        if self.last.replace(header.leader_epoch) > Some(header.leader_epoch) {
+            self.falls_back.get_or_insert(header.base_offset);
+        }
         self.epochs.assign(header.leader_epoch, header.base_offset);
         if !mutant!(SnapshotLostNoReplay) {
             self.producers.replay(header);

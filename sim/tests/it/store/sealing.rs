@@ -6,7 +6,7 @@ use klamm::store::{Identity, MetaProperties, Options, Store, contract, format, o
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::checkpoint;
 use klamm_core::log::clean::Terms;
-use klamm_core::store::{StoreOp, Stored};
+use klamm_core::store::{StoreFault, StoreOp, Stored};
 use klamm_core::time::Timestamp;
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
@@ -57,6 +57,18 @@ fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
         let points = checkpoint::decode(&String::from_utf8_lossy(&file)).expect("it is replaced whole");
         assert_eq!(points.get(&format!("t-{log}")), Some(&Offset(END - 10)), "seed {seed}");
     }
+}
+
+/// Seed 3092: an epoch that had rotted into the far future was taken for that of all later batches.
+#[test]
+fn a_log_in_which_the_epoch_goes_back_is_damaged() {
+    const EPOCH_AT: u64 = 13;
+    let slow = Slow::new(0);
+    let (disk, _) = filled(&slow, 0);
+    disk.rot("t-0/00000000000000000010.log", EPOCH_AT);
+    let (_, found) = slow.block_on(open(vec![(DIR, disk.crash(false))], &identity(), OPTIONS)).dirs.remove(0);
+    let damaged = found.expect("it opens").logs.into_iter().filter(|log| matches!(log.state, Err(StoreFault::Damaged { .. })));
+    assert_eq!(damaged.map(|log| log.name).collect::<Vec<_>>(), ["t-0"]);
 }
 
 /// The first thing that fails of all that is asked at once after a start.
