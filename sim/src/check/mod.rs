@@ -27,7 +27,7 @@ use klamm_core::partition::leader::Leader;
 use klamm_core::partition::{Partition, PartitionId};
 use klamm_core::quorum::{Election, Replica as Voter};
 use klamm_core::store::StoreOp;
-use klamm_core::wire::api::fetch::{FetchResponse, PartitionData};
+use klamm_core::wire::api::fetch::PartitionData;
 use klamm_core::wire::{Request, Response};
 use replica::{Kind, Replica, Voters};
 use std::collections::{BTreeMap, BTreeSet};
@@ -331,9 +331,10 @@ impl Oracle {
         }
     }
 
-    /// Whether followers are told by this that more is committed than any leader was seen to know.
+    /// Whether this may tell that more is committed than any leader was seen to know: its log may be offline before the event is over.
     #[must_use]
-    pub fn is_news(&self, answer: &FetchResponse) -> bool {
+    pub fn is_news(&self, answer: &Response) -> bool {
+        let Response::Fetch(answer) = answer else { return true };
         let is_more = |topic: Uuid, data: &PartitionData| {
             let known = self.truths.get(&PartitionId { topic, index: data.partition_index });
             known.is_some_and(|known| data.high_watermark > known.high)

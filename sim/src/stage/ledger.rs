@@ -2,6 +2,7 @@
 
 use crate::disk::Bites;
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 
 /// How often each fault was planned and bit, and whether a disk fault excuses that a node stops itself.
 #[derive(Debug, Default)]
@@ -52,8 +53,8 @@ impl Ledger {
         let was_full = self.is_filled || bites.full > self.full_excused;
         self.full_excused = bites.full;
         // Without room the metadata log takes nothing: the broker stops, as Kafka does, and starts again when the operator has made room.
-        // Nor is there room for the mark of a clean end: the next start scans the logs.
-        if was_full && (why.contains("metadata log") || why.ends_with("Full")) {
+        // Nor is there room for the mark of a clean end: the next start scans the logs. Nor, on a new disk, for its lock.
+        if was_full && (why.contains("metadata log") || why.ends_with("Full") || why.contains(&ErrorKind::StorageFull.to_string())) {
             return Ok(false);
         }
         // A fault that strikes while the node recovers, or closes, is seen by the store before the broker.

@@ -253,9 +253,7 @@ impl Mesh {
         match effect {
             Effect::Reply { conn, correlation, version: _, body } => {
                 self.trace.note(now, id, "reply", &body);
-                if let Response::Fetch(answer) = &body
-                    && self.oracle.is_news(answer)
-                {
+                if self.oracle.is_news(&body) {
                     self.hosts.get_mut(&id).expect("a node of this mesh").has_told_news = true;
                 }
                 self.look_for_acknowledgement(id, &body);
