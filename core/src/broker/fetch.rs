@@ -203,6 +203,10 @@ impl Broker {
         if let Some(diverging) = diverging(want, &source) {
             return diverging;
         }
+        if fetching.replica.is_some_and(|replica| self.is_beyond_compare(id, replica.id, want)) {
+            probe!("all that a follower holds is deleted at its leader, with its epochs");
+            return Found::Diverging { epoch: want.last_fetched_epoch, end: Offset::ZERO };
+        }
         if want.offset > source.log.end() {
             if source.is_followers {
                 probe!("a follower does not have yet what a client has read");
@@ -218,6 +222,18 @@ impl Broker {
         // What is no longer in memory is more than the memory holds: enough for any sensible minimum.
         let bytes = self.tails.read(source.log.id(), want.offset, until, u64::from(want.max_bytes)).map_or(u64::MAX >> 16, |f| f.bytes);
         Found::Some { bytes }
+    }
+
+    /// Whether a replica's records end just where this leader's begin, in an epoch that is forgotten here. Unless it is known to hold what is committed,
+    /// they may be others than those that were deleted: it has to begin anew.
+    fn is_beyond_compare(&self, id: PartitionId, replica: BrokerId, want: &Want) -> bool {
+        let Some(leader) = self.partitions.get(&id).and_then(|p| p.leader()).filter(|leader| leader.log.start() == want.offset) else {
+            return false;
+        };
+        let is_forgotten = leader.log.epochs().entries().first().is_none_or(|(first, _)| want.last_fetched_epoch < *first);
+        let counts = leader.isr().is_none_or(|isr| isr.counting().any(|member| *member == replica))
+            || self.decided(id).is_none_or(|decided| decided.isr.contains(&replica) || decided.elr.contains(&replica));
+        want.last_fetched_epoch.0 >= 0 && want.start < want.offset && is_forgotten && !counts
     }
 
     /// As `diverging`, of the metadata log: it may begin with a snapshot.

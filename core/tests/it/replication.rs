@@ -1020,3 +1020,23 @@ fn a_broker_that_is_fenced_names_a_live_one_as_the_controller() {
         assert!(others(node).contains(&told.0), "{told}");
     }
 }
+
+/// Seed 8907: it came into the ISR with records that were never committed, at the offsets of those that its leader had deleted.
+#[test]
+fn a_follower_whose_tail_cannot_be_compared_any_more_begins_anew() {
+    let mut trio = with_records(&[], 4);
+    let (former, others) = (trio.leader("t"), trio.followers("t"));
+    others.iter().for_each(|node| trio.starve(*node, true));
+    trio.pass(Duration::from_secs(1));
+    assert_eq!(trio.produce("t", 2, 1), E::NONE);
+    trio.kill(former);
+    others.iter().for_each(|node| trio.starve(*node, false));
+    trio.pass(Duration::from_secs(20));
+    assert_eq!(trio.produce("t", 2, -1), E::NONE);
+    let leader = trio.leader("t");
+    answer!(DeleteRecords, trio.ask(leader, 2, deletion(-1, 10_000)));
+    assert_eq!(trio.ends(leader, "t"), [6, 6, 6, 6]);
+    trio.start(former);
+    trio.pass(Duration::from_secs(5));
+    assert_eq!((trio.ends(former, "t"), trio.bases(former, "t")), ([6, 6, 6, 6], vec![]));
+}
