@@ -390,6 +390,11 @@ impl Oracle {
     fn see<'a>(&mut self, node: u32, view: View<'a>, partition: &'a Partition, led: bool) -> Verdict {
         let (id, high) = (partition.id, partition.high());
         let log = view.log(partition).expect("looked at above");
+        let committed = self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high);
+        if led && log.start() > committed && !self.may_lose(view.image(), id) {
+            // It was committed and deleted within one event.
+            self.see_committed(node, partition, log.start().min(high), led)?;
+        }
         let seen = self.seen(node);
         let has_lost = seen.has_lost;
         if let Some(start) = seen.stopped.remove(&id).filter(|start| log.start() < *start && !has_lost && !seen.lost.contains(&id)) {
@@ -410,16 +415,8 @@ impl Oracle {
         if !is_metadata && self.may_lose(view.image(), id) {
             return Ok(());
         }
-        let replica = self.nodes.get_mut(&node).expect("just seen").replicas.get_mut(&id).expect("just seen");
-        replica.reach(high)?;
-        let truth = self.truths.entry(id).or_default();
-        if Kind::of(partition) == Kind::Compacted {
-            truth.keys.get_or_insert_default();
-        }
-        let before = truth.high;
-        truth.compare(replica, high, led)?;
-        let mut committed = truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
-        committed.try_for_each(|batch| self.reference.commit(id, partition.owner, batch))?;
+        self.seen(node).replicas.get_mut(&id).expect("just seen").reach(high)?;
+        self.see_committed(node, partition, high, led)?;
         if let Some(leader) = partition.leader() {
             match leader.isr() {
                 None => self.see_quorum_high(node, leader, known, high > high_before)?,
@@ -429,7 +426,20 @@ impl Oracle {
         if is_metadata {
             self.see_voters(node, view)?;
         }
-        if high > before && !is_metadata { self.see_candidates(id) } else { Ok(()) }
+        if high > committed && !is_metadata { self.see_candidates(id) } else { Ok(()) }
+    }
+
+    /// A replica counts everything below `high` as committed. What is new of that the reference model takes in.
+    fn see_committed(&mut self, node: u32, partition: &Partition, high: Offset, led: bool) -> Verdict {
+        let replica = self.nodes.entry(node).or_default().replicas.entry(partition.id).or_default();
+        let truth = self.truths.entry(partition.id).or_default();
+        if Kind::of(partition) == Kind::Compacted {
+            truth.keys.get_or_insert_default();
+        }
+        let before = truth.high;
+        truth.compare(replica, high, led)?;
+        let mut committed = truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
+        committed.try_for_each(|batch| self.reference.commit(partition.id, partition.owner, batch))
     }
 
     fn see_leader(&mut self, node: u32, partition: &Partition, leader: &Leader, isr: &Isr) -> Verdict {
