@@ -49,7 +49,7 @@ struct Holder {
     left: u64,
     /// When a join of its came for a second time. It hears of no answer, and may have its place back.
     again: Option<u64>,
-    /// When a classic member of its instance asked to join: that one takes its place as soon as it is heard (KIP-345).
+    /// When a classic member of its instance asked to join: that one takes its place as soon as it is heard (KIP-345). Or an operator, to let it out.
     rival: Option<u64>,
 }
 
@@ -96,6 +96,13 @@ impl Holdings {
     pub fn learn(&mut self, topic: &str, id: Uuid) {
         if !self.ids.contains_key(topic) {
             self.ids.insert(topic.to_owned(), id);
+        }
+    }
+
+    /// An operator asks that an instance is taken out.
+    pub fn let_out(&mut self, now: u64, instance: &str) {
+        for holder in self.holders.values_mut().filter(|holder| holder.owner == instance) {
+            (holder.rival, holder.lives.1) = (Some(now), 0);
         }
     }
 

@@ -67,6 +67,8 @@ struct Here {
     closing: bool,
     /// It left a topic out when it last subscribed.
     is_partial: bool,
+    /// The protocol of this life.
+    is_classic: bool,
     old_claims: OldClaims,
     twin: Option<Twin>,
 }
@@ -160,6 +162,7 @@ impl MemberActor {
         if self.options.is_mixed && self.rng.random_bool(0.5) {
             group.protocol = Protocol::Classic;
         }
+        let is_classic = group.protocol == Protocol::Classic;
         let config = Config {
             group: Some(group),
             reset: Reset::Earliest,
@@ -179,6 +182,7 @@ impl MemberActor {
             conns: BTreeMap::new(),
             closing: false,
             is_partial: false,
+            is_classic,
             old_claims: OldClaims::default(),
             twin: None,
         }));
@@ -424,7 +428,7 @@ impl MemberActor {
             here.is_partial = is_partial;
         }
         // In the consumer protocol a static member's subscription counts at once.
-        let is_classic = self.options.group.protocol == Protocol::Classic;
+        let is_classic = matches!(&self.life, Life::Here(here) if here.is_classic);
         if let Some(instance) = self.options.group.instance.clone().filter(|_| is_partial && is_classic) {
             self.book.borrow_mut().groups.entry(self.options.group.id.clone()).or_default().changed.insert(instance);
         }

@@ -241,7 +241,12 @@ impl Watch {
     fn ask_of_next(&mut self, now: Now) {
         match (0..self.groups.len()).find(|at| !self.settled.contains(at)) {
             Some(at) if self.changed(at).is_empty() => self.put(now, Question::Committed(at)),
-            Some(at) => self.put(now, Question::Removal(at)),
+            Some(at) => {
+                if let Some(Ledger { changed, holdings: Some(holdings), .. }) = self.book.borrow_mut().groups.get_mut(&self.groups[at]) {
+                    changed.iter().for_each(|instance| holdings.let_out(now.at.0, instance));
+                }
+                self.put(now, Question::Removal(at));
+            }
             None => {
                 self.done = true;
                 self.book.borrow_mut().groups_settled = true;
