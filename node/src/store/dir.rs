@@ -196,6 +196,16 @@ impl<F: Fs> Dir<F> {
         outcome
     }
 
+    /// Durably moves a recovery point back. Where that cannot be saved it stays where it is: else nobody would save it the next time.
+    pub(crate) async fn lower_point(&self, folder: &str, point: Option<Offset>) -> Result<(), StoreFault> {
+        let Some(former) = self.point(folder) else { return Ok(()) };
+        match point {
+            Some(point) => self.set_point(folder, point),
+            None => self.forget_point(folder),
+        }
+        self.save_points().await.inspect_err(|_| self.set_point(folder, former))
+    }
+
     /// Has the checkpoint tell how far the point of that log has moved. All who wait meanwhile share one write.
     async fn save_point(&self, folder: &str) {
         let point = self.point(folder).unwrap_or_default();

@@ -1,5 +1,6 @@
 //! What lies in a log's folder.
 
+use super::anew::ANEW;
 use super::files::Kind;
 use super::swap::SWAP;
 use crate::fs::Entry;
@@ -15,6 +16,8 @@ pub(crate) struct Inventory {
     pub(crate) indexes: BTreeSet<(Offset, Kind)>,
     /// Cleaned segments that are to take the place of those from their base up to an end (`clean.rs`).
     pub(crate) swaps: BTreeMap<Offset, Offset>,
+    /// Where the log is to begin anew (`anew.rs`).
+    pub(crate) anew: Option<Offset>,
     /// Producer snapshots.
     pub(crate) snapshots: BTreeSet<Offset>,
     /// Left by operations that were interrupted.
@@ -39,6 +42,7 @@ impl Inventory {
                     let end = swap.strip_suffix(SWAP).and_then(|end| end.parse().ok());
                     inventory.swaps.extend(end.map(|end| (base, Offset(end))));
                 }
+                (Some(base), _) if name.ends_with(ANEW) => inventory.anew = Some(base),
                 (Some(base), "snapshot") => drop(inventory.snapshots.insert(base)),
                 _ if [".tmp", ".deleted", ".cleaned"].iter().any(|end| name.ends_with(end)) => inventory.junk.push(name),
                 _ => {}

@@ -7,6 +7,7 @@
 //! | File | Holds |
 //! |---|---|
 //! | `tasks` | the executor within the store |
+//! | `anew` | a log is dropped whole, and begins at another offset |
 //! | `dir` | one log directory: offline or not, rounds of group commit, recovery points |
 //! | `log` | one log in memory, its queue of writes |
 //! | `write` `shape` `side` `read` | appends and rolls · create, truncate, delete · small files and unlinking · locate, load, find by time |
@@ -15,6 +16,7 @@
 //! | `open` `recover` `inventory` `walk` `replay` | a start: directories · one log from its files · their names · their batches · epochs and producers |
 //! | `meta` | small text files, and how one is replaced |
 
+mod anew;
 mod clean;
 #[doc(hidden)]
 pub mod contract;

@@ -211,9 +211,9 @@ async fn take_mark<F: Fs>(fs: &F) -> io::Result<Option<Bytes>> {
 async fn save_others<F: Fs>(fs: &F, folder: &str, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
     // Kafka's `.part` is a snapshot that was not fetched to its end.
     const OWN: [&str; 9] = [".log", ".index", ".timeindex", ".snapshot", ".tmp", ".deleted", ".part", EPOCHS_FILE, "partition.metadata"];
-    const COMPACTION: [&str; 3] = [SWAP, CLEANED, COMPACTED_FILE];
+    const RESHAPING: [&str; 4] = [super::anew::ANEW, SWAP, CLEANED, COMPACTED_FILE];
     for entry in fs.list(folder).await? {
-        if entry.is_dir || OWN.iter().chain(&COMPACTION).any(|own| entry.name.ends_with(own)) {
+        if entry.is_dir || OWN.iter().chain(&RESHAPING).any(|own| entry.name.ends_with(own)) {
             continue;
         }
         let path = format!("{folder}/{}", entry.name);

@@ -88,8 +88,8 @@ struct Loader<'a, F: Fs> {
 
 impl<F: Fs> Loader<'_, F> {
     async fn run(&mut self, start: Offset) -> Result<Loaded<F>, StoreFault> {
-        self.compacted = self.read_compacted(start).await?;
         let mut inventory = self.inventory().await?;
+        self.compacted = self.read_compacted(start).await?;
         if inventory.logs.is_empty() {
             self.begin(&mut inventory, start).await?;
         }
@@ -128,6 +128,11 @@ impl<F: Fs> Loader<'_, F> {
         if !inventory.swaps.is_empty() {
             self.finish_swaps(&inventory).await?;
             inventory = self.list().await?;
+        }
+        if let Some(at) = inventory.anew {
+            probe!("recovery finished emptying a log");
+            super::anew::begin(self.dir, self.folder, at).await?;
+            (inventory, self.how) = (self.list().await?, How::Trust { point: Offset::ZERO });
         }
         let orphans = inventory.indexes.iter().filter(|(base, _)| !inventory.logs.contains_key(base));
         let orphans: Vec<String> = orphans.map(|(base, kind)| kind.path(self.folder, *base)).collect();

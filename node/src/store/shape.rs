@@ -1,15 +1,14 @@
 //! What changes a log's files other than at their end: create, delete, truncate, restart, discard, reopen.
 
+use super::anew;
 use super::clean::note_compacted;
 use super::dir::Dir;
 use super::files::Kind;
 use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, Tail, TimeEntry, search};
-use super::inventory::Inventory;
 use super::log::{Body, Log};
 use super::meta::{encode_topic, remove_if_there, sync_dir, sync_file};
-use super::recover::{self, EPOCHS_FILE, How, snapshot_path};
+use super::recover::{self, How};
 use super::side::{self, Chore};
-use super::swap::{Compacted, read_compacted, save_compacted};
 use super::tasks::lock;
 use super::{Outcome, Shared, Slip};
 use crate::fs::{File, Fs, Open};
@@ -238,36 +237,11 @@ pub(crate) async fn restart<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, s
             (state.body, state.start) = (None, at);
         }
         shared.files.forget_files(log.id);
-        empty(log, at).await?;
+        anew::begin(&log.dir, &log.folder, at).await?;
         recovered(shared, log, How::Trust { point: Offset::ZERO }).await
     })
     .await;
     shared.finish(slip, &log.dir, outcome);
-}
-
-/// Takes the files of a log away, newest first, and makes an empty segment at `at`. A crash in between leaves the beginning of the old log.
-async fn empty<F: Fs>(log: &Log<F>, at: Offset) -> Result<(), StoreFault> {
-    // Else the next recovery would take what is missing for damage.
-    save_point(log, None).await?;
-    let (fs, folder) = (&*log.dir.fs, &log.folder);
-    let failed = |error: io::Error| log.dir.take_offline(format!("emptying {folder}: {error}"));
-    let inventory = Inventory::of(fs.list(folder).await.map_err(failed)?);
-    let is_plain = read_compacted(fs, folder).await.is_ok_and(|known| known.is_none_or(|known| known == Compacted::default()));
-    if !is_plain {
-        save_compacted(fs, folder, Compacted::default()).await.map_err(|error| log.dir.fault("emptying", folder, &error))?;
-    }
-    // First, so that no epoch of records that are gone is taken for one of those to come.
-    remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await.map_err(failed)?;
-    for snapshot in &inventory.snapshots {
-        remove_if_there(fs, &snapshot_path(folder, *snapshot)).await.map_err(failed)?;
-    }
-    sync_dir(fs, folder).await.map_err(failed)?;
-    let bases: Vec<Offset> = inventory.logs.keys().rev().copied().collect();
-    side::unlink(fs, folder, &bases).await.map_err(failed)?;
-    let path = Kind::Log.path(folder, at);
-    let segment = fs.open(&path, Open::New).await.map_err(|error| log.dir.fault("making", &path, &error))?;
-    sync_file(&segment).await.map_err(failed)?;
-    sync_dir(fs, folder).await.map_err(failed)
 }
 
 /// Holds reads back while `work` changes the files, and takes over what it finds.
@@ -366,7 +340,7 @@ async fn lower_point<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFa
         probe!("a truncation went below the recovery point");
         // The batch that holds `to` goes whole, so the end may come to lie anywhere in its segment.
         let point = lock(&log.state).base_of(to);
-        save_point(log, Some(point)).await?;
+        log.dir.lower_point(&log.folder, Some(point)).await?;
     }
     Ok(())
 }
@@ -380,20 +354,6 @@ async fn lower_compacted<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), Sto
     let Some(before) = before.filter(|before| before.cut(base) != *before) else { return Ok(()) };
     probe!("a truncation went below what was cleaned");
     note_compacted(log, before.cut(base)).await
-}
-
-/// Durably moves a recovery point back. Where that cannot be saved it stays where it is, as the log does: else nobody would save it the next time.
-async fn save_point<F: Fs>(log: &Log<F>, point: Option<Offset>) -> Result<(), StoreFault> {
-    let Some(former) = log.dir.point(&log.folder) else { return Ok(()) };
-    match point {
-        Some(point) => log.dir.set_point(&log.folder, point),
-        None => log.dir.forget_point(&log.folder),
-    }
-    let saved = log.dir.save_points().await;
-    if saved.is_err() {
-        log.dir.set_point(&log.folder, former);
-    }
-    saved
 }
 
 async fn cut_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, segment: &Segment, to: Offset) -> Result<(), StoreFault> {

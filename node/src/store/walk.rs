@@ -73,7 +73,7 @@ pub(crate) async fn walk<F: File>(
 
 /// The header, if its batch can stand where the walk is.
 fn sane(walk: &Walk, header: BatchHeader, gaps: bool) -> Result<BatchHeader, String> {
-    // No checksum covers the base offset. What is left of a log that was being emptied may end with one that rotted.
+    // No checksum covers the base offset.
     if header.base_offset < walk.next || (header.base_offset > walk.next && !gaps) {
         return Err(format!("a batch that says to begin at {} stands at {}", header.base_offset, walk.next));
     }

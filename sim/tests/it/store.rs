@@ -65,7 +65,7 @@ fn each_missing_guard_of_a_cleaning_is_noticed() {
 }
 
 #[test]
-fn a_restart_that_is_cut_short_leaves_no_damage() {
+fn a_restart_that_is_cut_short_leaves_the_old_log_or_the_new_one() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..20 {
         for power in [false, true] {
@@ -79,7 +79,7 @@ fn a_restart_that_is_cut_short_leaves_no_damage() {
             }
         }
     }
-    assert_eq!(seen.len(), 4, "{seen:?}");
+    assert_eq!(seen.len(), 2, "{seen:?}");
 }
 
 /// Each guard that belongs to the store, when it is taken away, is missed.

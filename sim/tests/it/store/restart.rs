@@ -1,4 +1,4 @@
-//! A restart that a crash cuts short, at each disk completion: what is left is a beginning of the old log, or nothing, and never damage.
+//! A restart that a crash cuts short, at each disk completion: what is left is all of the old log, or the new one.
 
 use super::pace::Slow;
 use klamm::store::{Identity, MetaProperties, Opened, Options, format, open};
@@ -17,10 +17,6 @@ const NEW: i64 = 1000;
 pub(crate) enum Left {
     /// All of the old log.
     Old,
-    /// Some of it, from its beginning.
-    Part,
-    /// No records.
-    Nothing,
     /// The new log: the restart may have been acknowledged.
     New,
 }
@@ -54,9 +50,7 @@ pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
     let log = found.logs[0].state.as_ref().unwrap_or_else(|fault| panic!("after {completions} completions: {fault:?}"));
     let left = match (log.start.0, log.end.0) {
         (NEW, NEW) => Left::New,
-        (0, 0) => Left::Nothing,
         (0, OLD_END) => Left::Old,
-        (0, end) if end < OLD_END => Left::Part,
         other => panic!("after {completions} completions the log is {other:?}"),
     };
     assert!(log.epochs.entries().iter().all(|(_, start)| *start < log.end), "epochs of records that are gone: {:?}", log.epochs);

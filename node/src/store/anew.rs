@@ -1,0 +1,55 @@
+//! A log begins anew, so that a crash leaves all of the old one or nothing of it. What is dropped is often damaged, and a part of it would pass for whole.
+//!
+//! ```text
+//!   its first segment becomes AT.anew: decided ─► everything else goes ─► an empty segment at AT ─► AT.anew goes
+//! ```
+//!
+//! Each arrow is a sync of the folder. A recovery that finds AT.anew does what is missing.
+
+use super::dir::Dir;
+use super::files::Kind;
+use super::inventory::Inventory;
+use super::meta::{remove_if_there, sync_dir, sync_file};
+use super::recover::{EPOCHS_FILE, snapshot_path};
+use super::side::unlink;
+use super::swap::{Compacted, read_compacted, save_compacted};
+use crate::fs::{Fs, Open};
+use klamm_core::id::Offset;
+use klamm_core::store::StoreFault;
+use std::io;
+
+/// What the name of the file ends with that decides it.
+pub(crate) const ANEW: &str = ".anew";
+
+/// Takes the files of a log away, and makes an empty segment at `at`.
+pub(crate) async fn begin<F: Fs>(dir: &Dir<F>, folder: &str, at: Offset) -> Result<(), StoreFault> {
+    let fs = &*dir.fs;
+    let failed = |error: io::Error| dir.take_offline(format!("emptying {folder}: {error}"));
+    let mark = |at: Offset| format!("{folder}/{:020}{ANEW}", at.0);
+    let inventory = Inventory::of(fs.list(folder).await.map_err(failed)?);
+    let bases: Vec<Offset> = inventory.logs.keys().copied().collect();
+    let first = inventory.anew.map(mark).or_else(|| Some(Kind::Log.path(folder, *bases.first()?)));
+    if let Some(first) = first.filter(|first| *first != mark(at)) {
+        fs.rename(&first, &mark(at)).await.map_err(|error| dir.fault("emptying", folder, &error))?;
+    }
+    sync_dir(fs, folder).await.map_err(failed)?;
+    remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await.map_err(failed)?;
+    for snapshot in &inventory.snapshots {
+        remove_if_there(fs, &snapshot_path(folder, *snapshot)).await.map_err(failed)?;
+    }
+    for (base, kind) in inventory.indexes.iter().filter(|(base, _)| !inventory.logs.contains_key(base)) {
+        remove_if_there(fs, &kind.path(folder, *base)).await.map_err(failed)?;
+    }
+    unlink(fs, folder, &bases).await.map_err(failed)?;
+    // What takes room comes when room was made.
+    dir.lower_point(folder, None).await?;
+    if !read_compacted(fs, folder).await.is_ok_and(|known| known.is_none_or(|known| known == Compacted::default())) {
+        save_compacted(fs, folder, Compacted::default()).await.map_err(|error| dir.fault("emptying", folder, &error))?;
+    }
+    let path = Kind::Log.path(folder, at);
+    let segment = fs.open(&path, Open::New).await.map_err(|error| dir.fault("making", &path, &error))?;
+    sync_file(&segment).await.map_err(failed)?;
+    sync_dir(fs, folder).await.map_err(failed)?;
+    remove_if_there(fs, &mark(at)).await.map_err(failed)?;
+    sync_dir(fs, folder).await.map_err(failed)
+}
