@@ -88,7 +88,7 @@ pub(super) struct Replica {
     pub(super) durable: Offset,
     /// What its broker counted as committed in this life.
     pub(super) high: Offset,
-    /// The log that it is to have no more: after a crash it may still be there, or a part of it.
+    /// The log that it is to have no more: after a crash it may still be there.
     pub(super) former: Option<Box<Self>>,
     /// Up to where it was compared with what is committed.
     pub(super) compared: Offset,
@@ -140,12 +140,10 @@ impl Replica {
     /// It holds something else than what was appended to it, or has lost what was durable.
     pub(super) fn see(&mut self, log: &Log, may_lose: bool) -> Result<(), String> {
         let (start, end) = (log.start(), log.end());
-        let former = self.former.take().filter(|_| end != self.end);
-        let is_partial = former.is_some();
-        if let Some(former) = former {
+        if let Some(former) = self.former.take().filter(|_| (start, end) != (self.start, self.end)) {
             *self = *former;
         }
-        if may_lose || is_partial {
+        if may_lose {
             self.forgotten = self.forgotten.min(end);
         }
         while let Some((base, last)) = self.content.last_key_value().filter(|(_, last)| last.next > end) {

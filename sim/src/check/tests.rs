@@ -76,14 +76,13 @@ fn a_log_that_was_to_begin_anew_may_be_the_old_one_after_a_crash() {
     done.see(&log(5), false).unwrap_err();
 }
 
-/// Seed 204 of three nodes: nothing of it was left, not even where it had begun.
+/// Seed 12024.
 #[test]
-fn of_a_log_that_was_to_begin_anew_later_nothing_may_be_left() {
+fn a_log_that_was_to_begin_anew_where_it_ended_is_known_by_its_start() {
     let mut begun = replica();
-    begun.forgotten = Offset(5);
-    begun.content.clear();
     begun.restart(Offset(5));
-    begun.see(&log(0), false).unwrap();
+    begun.see(&log(5), false).unwrap();
+    assert_eq!(begun.content.len(), 2);
 }
 
 /// Seed 811 of three nodes: records were deleted up to 3, inside of the batch `2..5`, and then the machine lost its power.
