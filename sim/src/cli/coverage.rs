@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Probes that no seed can pass yet, each with its reason.
+/// Probes that no seed can pass yet, or too few, each with its reason.
 const COLD: &str = include_str!("cold.txt");
 
 pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> ExitCode {
@@ -27,9 +27,8 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
         let hits = summary.probes.get(name.as_str()).copied().unwrap_or(0);
         let remark = match excused.get(name.as_str()) {
             Some(reason) if hits == 0 => format!("  cold: {reason}"),
-            Some(_) => "  not cold any more".to_owned(),
             None if hits == 0 => "  COLD".to_owned(),
-            None => String::new(),
+            Some(_) | None => String::new(),
         };
         cold += u32::from(hits == 0 && !excused.contains_key(name.as_str()));
         println!("probe {hits:7} {name}{remark}");

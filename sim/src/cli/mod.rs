@@ -96,7 +96,7 @@ enum Command {
     /// Run many seeds, and list every probe of core and node with how many of them passed it. Exit 1 on a cold one, unless a reason is known.
     Coverage {
         /// From the first up to, not including, the last.
-        #[arg(long, value_parser = seeds, default_value = "0..300")]
+        #[arg(long, value_parser = seeds, default_value = "0..500")]
         seeds: Range<u64>,
         #[command(flatten)]
         how: How,
