@@ -13,7 +13,7 @@ use super::meta::{remove_if_there, sync_dir, sync_file};
 use super::recover::{EPOCHS_FILE, snapshot_path};
 use super::side::unlink;
 use super::swap::{Compacted, read_compacted, save_compacted};
-use crate::fs::{Fs, Open};
+use crate::fs::{File as _, Fs, Open};
 use klamm_core::id::Offset;
 use klamm_core::store::StoreFault;
 use std::io;
@@ -33,6 +33,10 @@ pub(crate) async fn begin<F: Fs>(dir: &Dir<F>, folder: &str, at: Offset) -> Resu
         fs.rename(&first, &mark(at)).await.map_err(|error| dir.fault("emptying", folder, &error))?;
     }
     sync_dir(fs, folder).await.map_err(failed)?;
+    if inventory.anew.is_some() || !bases.is_empty() {
+        // It may be all that the log has, on a disk that is full.
+        fs.open(&mark(at), Open::Existing).await.map_err(failed)?.set_len(0).await.map_err(failed)?;
+    }
     remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await.map_err(failed)?;
     for snapshot in &inventory.snapshots {
         remove_if_there(fs, &snapshot_path(folder, *snapshot)).await.map_err(failed)?;
