@@ -85,16 +85,18 @@ impl Group {
     /// member wants, its next heartbeat must name them.
     ///
     /// # Errors
-    /// `CoordinatorLoadInProgress`, once, where it does not: its sender keeps what it has, and says everything.
+    /// `NotCoordinator` where it does not: its sender keeps what it has, looks for its coordinator, and tells that one everything.
     pub fn confirm_subscription(&mut self, beat: &Beat) -> Result<(), Refused> {
         if beat.epoch == 0 {
             let changes = |known: &Member| wants(&beat.update(&known.subscription)) != wants(&known.subscription);
             if self.members.get(&beat.member).is_some_and(changes) {
                 self.doubted.insert(beat.member.clone());
             }
-        } else if self.doubted.remove(&beat.member) && !beat.is_full() {
+        } else if beat.topics.is_some() || beat.regex.is_some() {
+            self.doubted.remove(&beat.member);
+        } else if self.doubted.contains(&beat.member) {
             probe!("a consumer is asked whether it wants what its join said");
-            return Err(Refused::new(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member must send its whole subscription again."));
+            return Err(Refused::new(ErrorCode::NOT_COORDINATOR, "The member must send its whole subscription again."));
         }
         Ok(())
     }

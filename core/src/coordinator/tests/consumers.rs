@@ -319,7 +319,9 @@ fn a_join_that_comes_late_does_not_take_a_subscription_back_for_good() {
     let member_epoch = bench.beat_now(late.clone()).member_epoch;
     let member_epoch = bench.beat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
     bench.beat_now(late);
-    assert_eq!(bench.beat_now(at_epoch("g", "m", member_epoch)).error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+    for _ in 0..2 {
+        assert_eq!(bench.beat_now(at_epoch("g", "m", member_epoch)).error_code, ErrorCode::NOT_COORDINATOR);
+    }
     let member_epoch = bench.beat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
     assert_eq!(bench.describe_consumers("g").members[0].subscribed_topic_names, ["t"]);
     bench.beat_now(joining("g", "m"));
