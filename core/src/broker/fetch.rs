@@ -205,7 +205,7 @@ impl Broker {
         }
         if fetching.replica.is_some_and(|replica| self.is_beyond_compare(id, replica.id, want)) {
             probe!("all that a follower holds is deleted at its leader, with its epochs");
-            return Found::Diverging { epoch: want.last_fetched_epoch, end: Offset::ZERO };
+            return Found::Diverging { epoch: want.last_fetched_epoch, end: Offset::UNKNOWN };
         }
         if want.offset > source.log.end() {
             if source.is_followers {
