@@ -46,7 +46,9 @@ impl Broker {
         let reached = if mutant!(IsrJoinBelowEpochStart) { leader.high() } else { leader.high().max(leader.epoch_start) };
         let is_given_up = |member| self.decided(id).and_then(|decided| decided.directory(member)) == Some(directory::LOST);
         // Below the minimum the high watermark stands where the last ones left. Who is still silent has that much, and would hold it there again.
-        let may = |id, epoch| self.may_join(id, epoch) && !is_given_up(id) && !isr.is_silent(id, self.now.at, self.lag_max());
+        let may = |id, epoch| {
+            self.may_join(id, epoch) && (!is_given_up(id) || mutant!(GivenUpFollows)) && !isr.is_silent(id, self.now.at, self.lag_max())
+        };
         let Some(joined) = isr.joined(reached, may) else { return };
         probe!("a follower is ready to join the ISR");
         self.propose_isr(id, joined);

@@ -123,6 +123,7 @@ pub fn change(id: PartitionId, partition: &Partition, target: Target, rules: &Ru
     // So it is when it is taken back. A broker empties a damaged log as soon as it reads that it is given up, which may be true no more: nothing that it
     // fetched in such an epoch may bring it into the ISR.
     let turns = |replica: &BrokerId| (next.directory(*replica) == Some(LOST)) != (partition.directory(*replica) == Some(LOST));
+    let turns = |replica: &BrokerId| turns(replica) && !(mutant!(GivenUpFollows) && partition.directory(*replica) == Some(LOST));
     let leaves = |replica: &BrokerId| !next.replicas.contains(replica);
     let is_bumped = partition.replicas.iter().any(|replica| leaves(replica) || turns(replica));
     let touch = PartitionChangeRecord { partition_id: id.index, topic_id: id.topic, isr: Some(next.isr.clone()), ..Default::default() };

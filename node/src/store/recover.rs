@@ -117,7 +117,7 @@ impl<F: Fs> Loader<'_, F> {
             Some(replay) => replay,
             None => self.replay_all(&inventory, &walks, end).await?,
         };
-        if let Some(at) = replay.falls_back {
+        if let Some(at) = replay.falls_back.filter(|_| !mutant!(RottenEpochTaken)) {
             return Err(damaged(at, "the leader epoch goes back there"));
         }
         self.finish(&inventory, walks, replay, start, end).await

@@ -128,7 +128,7 @@ impl Profile {
             Self::Returns => matches!(fault, F::BreakDisk { .. }),
             Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. }),
             Self::Consumers => false,
-            Self::Rot => matches!(fault, F::Rot { .. }),
+            Self::Rot => matches!(fault, F::Rot { misreads: 0, .. }),
             Self::PageCache => matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. }),
             Self::Rejoins => matches!(fault, F::RebootInProposal { .. }),
             Self::Unclean => matches!(fault, F::Kill { .. } | F::PowerLoss { .. } | F::Restart { .. } | F::Ambush { .. } | F::Wipe { .. }),
