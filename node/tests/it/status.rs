@@ -6,6 +6,7 @@ use super::node::{Folder, start, stop};
 use klamm::http;
 use klamm::status::Status;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,7 +37,13 @@ async fn a_node_shows_whether_it_serves_and_what_goes_through_it() {
     ] {
         assert!(has(line), "no `{line}` in {metrics}");
     }
-    assert!(metrics.contains("klamm_request_seconds_count{request=\"Produce\"}"), "{metrics}");
+    // A request is timed when its answer has left, and its client may be quicker than that.
+    let timed = async {
+        while !http_ask(&at, "GET", "/metrics").await.1.contains("klamm_request_seconds_count{request=\"Produce\"}") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(1), timed).await.expect("the request is timed");
     let (code, page) = http_ask(&at, "GET", "/").await;
     assert!(code == 200 && page.starts_with("<!doctype html>"));
     assert_eq!(http_ask(&at, "GET", "/v3/kafka").await.0, 200);
