@@ -166,6 +166,8 @@ mutants! {
     EmptiedLeads = "emptied-leads",
     /// A controller that is connected to and hung up on by a process that is being torn down asks no more, and waits for the broker's session to end.
     DialOnce = "dial-once",
+    /// Calls to a controller that has fallen silent are waited out, though another one is elected: that one fences brokers that are well.
+    FormerControllerAwaited = "former-controller-awaited",
     /// A node carries out metadata as soon as it is in its log, committed or not.
     ActBeforeCommit = "act-before-commit",
     /// A commit of an older generation is stored.

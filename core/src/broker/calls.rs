@@ -6,6 +6,7 @@ use crate::id::{BrokerId, CallId, ConnId};
 use crate::time::Instant;
 use crate::wire::batch::{BadBatch, Batch};
 use crate::wire::{Request, Response};
+use crate::{mutant, probe};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ pub(super) const LOCAL: ConnId = ConnId(u64::MAX);
 pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 /// And for a client: to ask again while the first is being decided would have it refused as done already (Kafka's `controller.socket.timeout.ms`).
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
+/// What is left of either once another controller is known: an answer may be on its way.
+const SUCCEEDED_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// What the edge made of the records in a fetch's answer: one entry for each partition, in order.
 pub(super) type Fetched = Vec<Result<Vec<Batch>, BadBatch>>;
@@ -61,6 +64,8 @@ struct Open {
     deadline: Instant,
     /// Known by a driver: there is a connection to hang up.
     away: bool,
+    /// Who was asked, if that was for being the active controller.
+    controller: Option<BrokerId>,
 }
 
 /// All calls under way.
@@ -77,11 +82,15 @@ pub(super) struct Calls {
 impl Broker {
     /// Asks `to`; the answer, or the lack of one within that time, goes to `asker`.
     pub(super) fn call(&mut self, to: Peer, body: Request, asker: Asker, within: Duration) {
+        self.open_call(to, body, asker, within, None);
+    }
+
+    fn open_call(&mut self, to: Peer, body: Request, asker: Asker, within: Duration, controller: Option<BrokerId>) {
         let call = CallId(self.calls.next);
         self.calls.next += 1;
         let deadline = self.timer(within, Timer::Call(call));
         let away = to.id != self.config.broker.id;
-        self.calls.open.insert(call, Open { asker, deadline, away });
+        self.calls.open.insert(call, Open { asker, deadline, away, controller });
         if away {
             let version = *body.api().versions().end();
             self.effects.push_back(Effect::Call { call, to, version, body });
@@ -94,8 +103,20 @@ impl Broker {
     pub(super) fn call_controller(&mut self, lane: Lane, body: Request, asker: Asker) -> bool {
         let Some((id, address)) = self.quorum.as_ref().and_then(|quorum| quorum.leader()) else { return false };
         let within = if lane == Lane::Forward { FORWARD_TIMEOUT } else { CONTROL_TIMEOUT };
-        self.call(Peer { id, address, lane }, body, asker, within);
+        self.open_call(Peer { id, address, lane }, body, asker, within, Some(id));
         true
+    }
+
+    /// `leader` leads the quorum now. The one before may have fallen silent, and whoever waited for it to the end would miss its session with this one.
+    pub(super) fn turn_to_controller(&mut self, leader: BrokerId) {
+        let soon = self.now.at.after(SUCCEEDED_TIMEOUT);
+        for (call, open) in &mut self.calls.open {
+            if open.controller.is_some_and(|asked| asked != leader) && open.deadline > soon && !mutant!(FormerControllerAwaited) {
+                probe!("a call still waits for a former controller");
+                self.timers.remove(&(std::mem::replace(&mut open.deadline, soon), Timer::Call(*call)));
+                self.timers.insert((soon, Timer::Call(*call)));
+            }
+        }
     }
 
     /// The next call to this node itself.

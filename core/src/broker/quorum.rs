@@ -89,6 +89,7 @@ impl Broker {
     fn lead_metadata(&mut self, epoch: LeaderEpoch, granting: Vec<(BrokerId, Uuid)>) {
         probe!("this node leads the metadata quorum");
         self.is_controller_itself(epoch);
+        self.turn_to_controller(self.config.broker.id);
         let Some((log, high)) = self.step_down(METADATA) else { return };
         let partition = self.partitions.get_mut(&METADATA).expect("its log was just taken");
         partition.role = Role::Leader(Box::new(Leader::new(epoch, log, high, Commit::Quorum)));
@@ -157,6 +158,7 @@ impl Broker {
 
     fn follow_metadata(&mut self, epoch: LeaderEpoch, leader: Option<BrokerId>) {
         self.deactivate();
+        leader.into_iter().for_each(|leader| self.turn_to_controller(leader));
         let Some((log, high)) = self.step_down(METADATA) else { return };
         let partition = self.partitions.get_mut(&METADATA).expect("its log was just taken");
         partition.role = Role::Follower(Box::new(Follower::new(epoch, leader, log, high)));

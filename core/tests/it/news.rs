@@ -128,3 +128,13 @@ fn a_topic_that_cannot_be_created_is_told_of_once_for_each_reason() {
         assert_eq!(says(&trio, node, told), 1, "node {node}: {:?}", trio.notes);
     }
 }
+
+#[test]
+fn who_succeeds_a_silent_controller_fences_nobody_else() {
+    let mut trio = Trio::new(&[("broker.heartbeat.interval.ms", "250"), ("broker.session.timeout.ms", "1000")]);
+    let (silent, others): (Vec<i32>, Vec<i32>) = (1..=3).partition(|node| trio.broker(*node).view().quorum_led().is_some());
+    trio.freeze(silent[0]);
+    trio.pass(Duration::from_secs(10));
+    let fenced = |broker: i32| others.iter().map(|node| says(&trio, *node, &format!("broker {broker} is fenced"))).sum::<usize>();
+    assert_eq!([silent[0], others[0], others[1]].map(fenced), [1, 0, 0], "{:?}", trio.notes);
+}

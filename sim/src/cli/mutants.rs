@@ -108,7 +108,7 @@ fn profile_of(mutant: Mutant) -> Profile {
         M::TombstoneEarly | M::SwapUnsure | M::GapsNotedLate | M::CleanPastHigh | M::CleanForgetsProducers | M::CleanedShown => {
             Profile::General
         }
-        M::RetentionPastHw | M::ActBeforeCommit | M::LastReplicaStanding => Profile::General,
+        M::RetentionPastHw | M::ActBeforeCommit | M::LastReplicaStanding | M::FormerControllerAwaited => Profile::General,
         M::UncleanKeepsIsr | M::DialOnce | M::PreferredNotInIsr | M::TruncToHw | M::FetchWithoutEpoch => Profile::General,
         M::SessionlessForgotten | M::DivergingMovesLeo | M::HwCommittedIsr | M::HwStuckAfterShrink | M::AckMinIsrOnly => Profile::General,
         M::HwUnderMin | M::ProposalNotTakenBack | M::AckBeforeHw | M::AckAfterStepdown | M::ElectServesLowHw => Profile::General,
@@ -162,7 +162,7 @@ fn nodes_of(mutant: Mutant) -> u32 {
         | M::AckMinIsrOnly => 3,
         M::GrownAhead | M::ElrOutlivesMinimum | M::CleanWhileLoading => 3,
         M::HwUnderMin | M::ElrClearedUntold | M::GrantedAhead | M::LedForgotten | M::ProposalNotTakenBack | M::ProposalNamesNewest => 3,
-        M::DivergedForEver | M::RottenEpochTaken => 3,
+        M::DivergedForEver | M::RottenEpochTaken | M::FormerControllerAwaited => 3,
         M::AckBeforeHw | M::AckAfterStepdown | M::ElectServesLowHw | M::ReadAboveHw => 3,
         M::HwBeforeTrunc | M::FollowerServesEnd | M::FollowerAnyEpoch | M::PreferredNotInSync => 3,
         M::RenounceNoSnapshot | M::SnapshotAboveHigh | M::SnapshotForgetsIds | M::SnapshotKeepsLog => 3,

@@ -13,6 +13,8 @@ use rand::Rng as _;
 /// Whoever is in sync must lead within this, and know everything to be committed. Who dies is known by its connections, and the controller may have to be
 /// elected first: that takes less than the `broker.session.timeout.ms` of most plans.
 const LIMIT: u64 = 3 * SECOND / 2;
+/// A controller that falls silent is succeeded within this: `controller.quorum.fetch.timeout.ms`, and an election that may have to be repeated.
+const SUCCESSION: u64 = 6 * SECOND;
 /// A broker that stops and comes back is asked for by some leader within this, unless it has no replica that another one leads.
 const COMING_BACK: u64 = 10 * SECOND;
 /// The dead one stays away for longer than anything is looked at.
@@ -20,7 +22,7 @@ const FOR_GOOD: u64 = 1_000 * SECOND;
 
 impl Runner {
     /// Kills some broker, unless too few voters would be left, and waits until whatever it held is served by others. In half of the runs it dies as it is
-    /// about to be in sync again, and nobody knows yet whether it is.
+    /// about to be in sync again, and nobody knows yet whether it is. In a quarter it only falls silent.
     pub(super) fn fail_over(&mut self) {
         let victims: Vec<u32> = self.plan.brokers().filter(|node| self.voters_are_enough_without(*node)).collect();
         if victims.is_empty() {
@@ -33,16 +35,34 @@ impl Runner {
             return;
         }
         let held = self.mesh.oracle().held_with_others(BrokerId(victim as i32));
-        self.station(victim).down = FOR_GOOD;
-        self.mesh.crash(victim, false);
-        let since = self.mesh.now();
-        while held.iter().any(|id| !self.is_served_by_others(*id, victim)) && self.step(since + LIMIT) {}
+        let (since, is_silent) = (self.mesh.now(), !is_joining && rng.random_bool(0.5));
+        let limit = if is_silent {
+            self.mesh.pause(victim, since + FOR_GOOD);
+            SUCCESSION + self.plan.session_ms * 1_000_000 + LIMIT
+        } else {
+            self.station(victim).down = FOR_GOOD;
+            self.mesh.crash(victim, false);
+            LIMIT
+        };
+        while held.iter().any(|id| !self.is_served_by_others(*id, victim)) && self.step(since + limit) {
+            if is_silent && let Some(other) = self.fenced_voter_beside(victim) {
+                return self.violations.push(format!("liveness: node {victim} of a whole cluster fell silent, and {other} is fenced"));
+            }
+        }
         let (left, after) = (held.iter().filter(|id| !self.is_served_by_others(**id, victim)).count(), self.mesh.now() - since);
         if left > 0 && self.violations.is_empty() {
-            let ms = LIMIT / 1_000_000;
+            let ms = limit / 1_000_000;
             self.violations.push(format!("liveness: {left} partitions are not served {ms} ms after node {victim} of a whole cluster died"));
         }
-        self.failover_ns = (!held.is_empty() && !is_joining).then_some(after);
+        self.failover_ns = (!held.is_empty() && !is_joining && !is_silent).then_some(after);
+    }
+
+    /// A voter is told at once who is elected. Other brokers have to look for that one, which may take longer than sessions as short as these.
+    fn fenced_voter_beside(&self, victim: u32) -> Option<BrokerId> {
+        let mut others = self.plan.voters().filter(|node| *node != victim).filter_map(|node| Some(self.mesh.node(node).broker()?.view()));
+        let leader = others.find(|view| view.quorum_led().is_some())?;
+        let mut voters = leader.quorum_voters()?.iter().map(|voter| voter.id).filter(|id| *id != BrokerId(victim as i32));
+        voters.find(|id| leader.image().brokers().get(id).is_some_and(|broker| broker.is_fenced))
     }
 
     /// Has a broker stop and start again, up to the moment when a leader asks the controllers to take it in. That one's connections to them break then.
