@@ -293,10 +293,10 @@ impl Plan {
         self.durability == Durability::PageCache && wipes && (ends_others || is_deadly)
     }
 
-    /// What whole nodes on madsim carry of it. No disk is lost for good there: who else holds what lay on it cannot be seen from outside.
+    /// What whole nodes on madsim carry of it. Disks are lost only under fsync: else partitions may strand, and only the mesh knows what must hold then.
     #[must_use]
     pub fn of_whole_nodes(mut self) -> Self {
-        self.faults.retain(|(_, fault)| !fault.takes_a_disk());
+        self.faults.retain(|(_, fault)| !fault.takes_a_disk() || self.durability == Durability::Fsync);
         for (_, fault) in &mut self.faults {
             // Nobody sees there what a leader asks.
             if let Fault::RebootInProposal { down, .. } = *fault {

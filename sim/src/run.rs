@@ -10,6 +10,7 @@ pub(crate) use apps::{Apps, run_apps};
 
 use crate::chance::{Chance, Matter};
 use crate::check::Oracle;
+use crate::check::Progress;
 use crate::cluster::client::ClientId;
 use crate::cluster::mesh::{Mesh, Step, Swaps, Weather};
 use crate::cluster::node::{Node, Spec};
@@ -304,13 +305,13 @@ impl Runner {
         }
         let brokers: Vec<u32> = self.plan.brokers().collect();
         let mut until = self.mesh.now();
-        let full_speed_until = until + 10 * stage::SECOND;
-        let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), self.mesh.oracle().progress());
-        let mut reached = progress.look(self.mesh.oracle());
+        let full_speed_until = until + stage::FULL_SPEED;
+        let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), Progress::towards(self.mesh.oracle().ends()));
+        let mut reached = progress.look(self.mesh.oracle().ends());
         while self.violations.is_empty() && !self.has_stranded() && self.is_damaged(&brokers) && until < patience.until(until, reached) {
             until += stage::SECOND / 10;
             while self.step(until) {}
-            reached = progress.look(self.mesh.oracle());
+            reached = progress.look(self.mesh.oracle().ends());
             brokers.iter().for_each(|node| self.restore(*node));
             if until > full_speed_until {
                 stage::rest([&self.book, &self.side], Duration::from_secs(1));
@@ -431,14 +432,14 @@ impl Runner {
         let whole = stage::whole(&self.plan, &self.addresses(), &self.book);
         whole.into_iter().for_each(|(id, actor)| self.mesh.add_client(id, actor));
         let mut until = self.mesh.now();
-        let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), self.mesh.oracle().progress());
-        let (mut reached, mut gets_on) = (progress.look(self.mesh.oracle()), false);
+        let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), Progress::towards(self.mesh.oracle().ends()));
+        let (mut reached, mut gets_on) = (progress.look(self.mesh.oracle().ends()), false);
         // While a replica gets on it is not there yet: that need not be looked at.
         while self.violations.is_empty() && (gets_on || !self.unsettled().is_empty()) && until < patience.until(until, reached) {
             // Nothing may happen for a while: the clock is that of the last event.
             until += stage::SECOND / 10;
             while self.step(until) {}
-            let before = std::mem::replace(&mut reached, progress.look(self.mesh.oracle()));
+            let before = std::mem::replace(&mut reached, progress.look(self.mesh.oracle().ends()));
             gets_on = reached > before;
         }
         let unsettled = self.unsettled();
@@ -454,7 +455,7 @@ impl Runner {
         all.extend(self.unsettled_voters());
         // That takes long, and is not asked before all else is well.
         if all.is_empty() {
-            all.extend(brokers.into_iter().flat_map(|node| [self.doubles(node), self.leftovers(node)].concat()));
+            all.extend(brokers.into_iter().flat_map(|node| [self.doubles(node), self.leftovers(node), self.unscrubbed(node)].concat()));
         }
         if self.plan.imbalance_s <= 4 {
             all.extend(self.mesh.oracle().unbalanced());
@@ -468,14 +469,24 @@ impl Runner {
         let files: Vec<_> = self.mesh.node(node).disks().iter().map(Disk::files).collect();
         let keeps_some = |partition: &&Partition| {
             let Some(log) = partition.open_log().filter(|_| partition.id != View::METADATA) else { return false };
-            let (all, folder) = (log.segments().all(), format!("{}/", partition.folder()));
-            let base = |path: &str| path.strip_prefix(&*folder)?.strip_suffix(".log")?.parse::<i64>().ok();
+            let (all, folder) = (log.segments().all(), partition.folder());
             let files = &files[usize::from(partition.dir.0)];
             all.get(1).is_some_and(|next| next.base <= log.start())
-                || files.iter().filter_map(|(path, _)| base(path)).any(|base| base < all[0].base.0)
+                || files.iter().filter_map(|(path, _)| segment_base(path, &folder)).any(|base| base < all[0].base.0)
         };
         let left = broker.view().partitions().filter(keeps_some);
         left.map(|partition| format!("{} keeps what was deleted on node {node}", partition.folder())).collect()
+    }
+
+    /// Segments that have rotted and are in use, though all replicas are in sync. Of one in which a log begins, nobody reads everything.
+    fn unscrubbed(&self, node: u32) -> Vec<String> {
+        let Some(broker) = self.mesh.node(node).broker().filter(|_| self.plan.rots()) else { return Vec::new() };
+        let holds = |partition: &Partition, path: &str| {
+            let base = segment_base(path, &partition.folder());
+            partition.open_log().zip(base).is_some_and(|(log, base)| base >= log.start().0)
+        };
+        let in_use = self.mesh.node(node).disk().flipped().into_iter().filter(|path| broker.view().partitions().any(|p| holds(p, path)));
+        in_use.map(|path| format!("{path} is still rotten on node {node}")).collect()
     }
 
     /// Where voters come and go, those are in the end who they are to be, and all nodes know it.
@@ -671,6 +682,11 @@ impl Runner {
             notes,
         })
     }
+}
+
+/// Where the segment at `path` begins, if it is one of the log in that folder.
+fn segment_base(path: &str, folder: &str) -> Option<i64> {
+    path.strip_prefix(folder)?.strip_prefix('/')?.strip_suffix(".log")?.parse().ok()
 }
 
 /// A node on disks that were formatted for the so manieth time.

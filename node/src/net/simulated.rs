@@ -5,13 +5,14 @@ pub mod weather;
 use super::Sockets;
 use crate::fs;
 use bytes::BufMut;
+use klamm_core::wire::ApiKey;
 use madsim::plugin;
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::task::NodeId;
 use std::io::{self, IoSlice};
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -64,7 +65,9 @@ impl Drop for Door {
 #[derive(Debug)]
 struct Wire {
     here: NodeId,
-    peer: IpAddr,
+    peer: SocketAddr,
+    /// Whether its first frame was a fetch: nodes have connections of their own for those.
+    fetches: OnceLock<bool>,
     /// How often the peer's machine had lost power when the connection was made.
     losses: u64,
     /// Something was sent that the peer's system has not confirmed.
@@ -73,18 +76,18 @@ struct Wire {
 
 impl Wire {
     fn of(stream: &TcpStream) -> Self {
-        let peer = stream.peer_addr().expect("it is connected").ip();
-        Self { here: plugin::node(), peer, losses: weather::losses(peer), owed: AtomicBool::new(false) }
+        let peer = stream.peer_addr().expect("it is connected");
+        Self { here: plugin::node(), peer, fetches: OnceLock::new(), losses: weather::losses(peer.ip()), owed: AtomicBool::new(false) }
     }
 
     /// No word of the peer's comes through.
     fn is_silent(&self) -> bool {
-        weather::barrier(self.here, self.peer).is_some() || weather::is_dark(self.peer)
+        weather::barrier(self.here, self.peer.ip()).is_some() || weather::is_dark(self.peer.ip())
     }
 
     /// The peer's machine went dark without a word, and has forgotten this connection.
     fn is_forgotten(&self) -> bool {
-        weather::losses(self.peer) > self.losses
+        weather::losses(self.peer.ip()) > self.losses
     }
 
     /// The peer is gone. Returns when one would hear of it: never, if its machine lost power and nobody sends it anything.
@@ -149,7 +152,10 @@ impl Reader {
             self.held_until = None;
         }
         let got = self.half.read_buf(buf).await?;
-        self.held_until = weather::held_until(self.wire.here, self.wire.peer);
+        self.held_until = weather::held_until(self.wire.here, self.wire.peer.ip());
+        if self.wire.fetches.get() == Some(&true) {
+            self.held_until = self.held_until.max(weather::fetches_held_until(self.wire.here, self.wire.peer));
+        }
         if got == 0 {
             self.wire.end().await?;
         }
@@ -163,6 +169,8 @@ impl Writer {
     /// # Errors
     /// The connection broke.
     pub async fn write(&mut self, pieces: &[IoSlice<'_>], _more: bool) -> io::Result<usize> {
+        let api = pieces.first().and_then(|frame| frame.get(4..6));
+        self.1.fetches.get_or_init(|| api == Some(&(ApiKey::Fetch as i16).to_be_bytes()));
         let all: usize = pieces.iter().map(|piece| piece.len()).sum();
         let is_partial = all > 1 && thread_rng().gen_ratio(1, PARTIAL_ONE_IN);
         let taken = if is_partial { thread_rng().gen_range(1..all) } else { all };

@@ -30,6 +30,7 @@ use klamm_core::store::StoreOp;
 use klamm_core::wire::api::fetch::PartitionData;
 use klamm_core::wire::{Request, Response};
 use replica::{Kind, Replica, Voters};
+pub use settled::Progress;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash as _, Hasher as _};
 use truth::Truth;
@@ -558,7 +559,7 @@ fn names_former_life(image: &Image, isr: &Isr, member: BrokerId) -> bool {
 }
 
 /// Whether a replica lies in a directory that its broker has, as far as the metadata know.
-fn is_at_hand(image: &Image, decided: &Decided, member: BrokerId) -> bool {
+pub(crate) fn is_at_hand(image: &Image, decided: &Decided, member: BrokerId) -> bool {
     let known = image.brokers().get(&member).zip(decided.directory(member));
     known.is_none_or(|(broker, told)| broker.has_directory(told))
 }

@@ -20,9 +20,19 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// Begins where the logs of replicas end now.
+    pub fn towards(ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>) -> Self {
+        let mut progress = Self::default();
+        for (id, _, end) in ends {
+            let goal = progress.goals.entry(id).or_default();
+            *goal = end.max(*goal);
+        }
+        progress
+    }
+
     /// Looks how many records all of them have by now.
-    pub fn look(&mut self, oracle: &Oracle) -> usize {
-        for (id, node, end) in oracle.ends() {
+    pub fn look(&mut self, ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>) -> usize {
+        for (id, node, end) in ends {
             self.reach(id, node, end);
         }
         self.records()
@@ -110,19 +120,8 @@ impl Oracle {
         self.newest.1.topics().flat_map(of).collect()
     }
 
-    /// How far all replicas have come: to be looked at again and again.
-    #[must_use]
-    pub fn progress(&self) -> Progress {
-        let mut progress = Progress::default();
-        for (id, _, end) in self.ends() {
-            let goal = progress.goals.entry(id).or_default();
-            *goal = end.max(*goal);
-        }
-        progress
-    }
-
     /// Where the log of each replica ends.
-    fn ends(&self) -> impl Iterator<Item = (PartitionId, BrokerId, Offset)> {
+    pub fn ends(&self) -> impl Iterator<Item = (PartitionId, BrokerId, Offset)> {
         let nodes = self.nodes.iter().map(|(node, seen)| (BrokerId(*node as i32), seen));
         nodes.flat_map(|(node, seen)| seen.replicas.iter().map(move |(id, replica)| (*id, node, replica.end)))
     }

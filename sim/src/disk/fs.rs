@@ -146,6 +146,18 @@ impl Disk {
         state.bites.rotten > 0 && state.names.values().flatten().any(|ino| state.inodes[ino].is_rotten())
     }
 
+    /// The paths of the files that hold a bit that flipped.
+    #[must_use]
+    pub fn flipped(&self) -> Vec<String> {
+        let state = self.lock_state();
+        state
+            .names
+            .iter()
+            .filter(|(_, ino)| ino.is_some_and(|ino| state.inodes[&ino].has_flipped()))
+            .map(|(path, _)| path.clone())
+            .collect()
+    }
+
     fn alive(&self) -> Result<MutexGuard<'_, State>> {
         let state = self.lock_state();
         if state.life != self.life {

@@ -138,7 +138,11 @@ impl Inode {
 
     /// Whether it still holds a bit that flipped, or a read is yet to go astray.
     pub(super) fn is_rotten(&self) -> bool {
-        self.misreads > Some(0) || self.rotten.iter().any(|at| *at < self.size())
+        self.misreads > Some(0) || self.has_flipped()
+    }
+
+    pub(super) fn has_flipped(&self) -> bool {
+        self.rotten.iter().any(|at| *at < self.size())
     }
 
     /// One bit of the durable bytes flips.

@@ -6,6 +6,7 @@ use madsim::task::NodeId;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -32,6 +33,8 @@ struct Weather {
     stalls: BTreeMap<NodeId, Instant>,
     /// By how much at most a machine gets late what comes from an address, and until when.
     slow: BTreeMap<(NodeId, IpAddr), (Duration, Instant)>,
+    /// When a machine gets nothing of what it fetches from a listener.
+    fetches: BTreeMap<(NodeId, SocketAddr), Range<Instant>>,
 }
 
 thread_local! {
@@ -85,6 +88,15 @@ pub fn stall(machine: NodeId, lasts: Duration) {
 /// For so long the machine gets late what comes from an address, by up to `by`.
 pub fn slow_down(machine: NodeId, address: IpAddr, by: Duration, lasts: Duration) {
     with(|weather| weather.slow.insert((machine, address), (by, Instant::now() + lasts)));
+}
+
+/// What the machine fetches from that listener within this time from now comes at its end. Whatever else it asks there is answered as ever.
+pub fn hold_fetches(machine: NodeId, listener: SocketAddr, during: Range<Duration>) {
+    with(|weather| weather.fetches.insert((machine, listener), Instant::now() + during.start..Instant::now() + during.end));
+}
+
+pub(super) fn fetches_held_until(machine: NodeId, listener: SocketAddr) -> Option<Instant> {
+    with(|weather| weather.fetches.get(&(machine, listener)).filter(|during| during.contains(&Instant::now())).map(|during| during.end))
 }
 
 /// A machine got something from an address: until when nothing more comes by that connection.

@@ -8,6 +8,8 @@ use klamm_core::log::checkpoint::{self, HIGHS_FILE};
 use madsim::net::NetSim;
 use madsim::task::NodeId;
 use rand::Rng as _;
+use rand::seq::IndexedRandom as _;
+use std::ops::Range;
 use std::time::Duration;
 
 /// A crash in the midst of work comes with one of so many disk operations.
@@ -16,7 +18,7 @@ const CRASH_WITHIN: u64 = 50;
 const RESET_WITHIN: u64 = 20_000;
 
 impl Runner {
-    pub(super) fn strike(&mut self, at: usize) {
+    pub(super) async fn strike(&mut self, at: usize) {
         let (_, fault) = self.plan.faults[at];
         let node = if let Fault::Rot { node, .. } = fault { node } else { self.some_node() };
         self.station(node).ledger.planned(fault.name());
@@ -24,19 +26,19 @@ impl Runner {
         self.recorder.keep(|recording| recording.band((from, until), (node, None), fault.name(), fault.words()));
         // A plan that was shrunk may lack the one that chance picks.
         let client = self.clients.get(&stage::some_client(&self.plan, &mut self.rng)).copied();
-        if self.act(fault, node, client) {
+        if self.act(fault, node, client).await {
             self.station(node).ledger.bit(fault.name());
         }
     }
 
     /// Faults end.
-    pub(super) fn heal(&mut self) {
+    pub(super) async fn heal(&mut self) {
         self.torn = weather::stop_tearing();
         (0..self.torn).for_each(|_| self.station(NODE).ledger.bit("reset"));
         let held = std::mem::take(&mut self.alarms);
         for (at, alarm) in held {
             match alarm {
-                Alarm::Resume(_) | Alarm::Mend(..) => self.ring(alarm),
+                Alarm::Resume(_) | Alarm::Mend(..) => self.ring(alarm).await,
                 Alarm::Start(_) => drop(self.alarms.insert(at, alarm)),
                 Alarm::Strike(_) | Alarm::Restart(..) | Alarm::Unslow(_) | Alarm::Empty(_) | Alarm::Repair(_) => {}
             }
@@ -51,7 +53,7 @@ impl Runner {
     }
 
     /// Lets a fault strike; says whether it is known by now to bite.
-    fn act(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
+    async fn act(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
         let now = self.now();
         let station = self.station(node);
         let (machine, disk) = (station.machine, station.host.disks().remove(0));
@@ -110,7 +112,7 @@ impl Runner {
                 station.host.drift(by);
                 return station.restart(stage::HALTED_DOWN);
             }
-            // Who else holds a good copy cannot be seen from outside: an operator puts back in the end what is still rotten then.
+            // It may strike the last copy: an operator puts back in the end what is still rotten then.
             Fault::Rot { pick, misreads, .. } => {
                 let highs =
                     disk.content(HIGHS_FILE).and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
@@ -161,15 +163,63 @@ impl Runner {
                     self.alarm(now + at * (down + ROLLING_PAUSE), Alarm::Restart(victim, down));
                 }
             }
-            // These need a look into messages, or into nodes.
-            Fault::LateMetadata(_)
-            | Fault::Laggards { .. }
-            | Fault::Wipe { .. }
-            | Fault::WipeVoter { .. }
-            | Fault::LoseSecondDisk { .. }
-            | Fault::RebootInProposal { .. } => return false,
+            Fault::LateMetadata(lasts) => self.hold_metadata(node, 0..lasts),
+            Fault::Laggards { lasts, late } => {
+                let from = lasts.saturating_sub(late);
+                self.hold_metadata(node, from..lasts);
+                for follower in self.plan.brokers() {
+                    let until = self.rng.random_range(from..=lasts);
+                    self.hold_fetches(follower, (node, host::address(node).port), 0..until);
+                }
+            }
+            Fault::Wipe { down } | Fault::WipeVoter { down } | Fault::LoseSecondDisk { down, .. } => {
+                return self.lose_disks(fault, down).await;
+            }
+            Fault::RebootInProposal { .. } => unreachable!("of whole nodes that is a power loss"),
         }
         true
+    }
+
+    /// A broker or a voter, by chance, loses its disks or the second of them, if that takes nothing from the cluster for ever.
+    async fn lose_disks(&mut self, fault: Fault, down: u64) -> bool {
+        let sights = self.sights().await;
+        let mut is_unsure = sights.0.len() < self.stations.len();
+        for disk in self.stations.values().flat_map(|station| station.host.disks()) {
+            disk.faults(|faults| is_unsure |= faults.broken || faults.failing_reads > 0);
+        }
+        let mut spare: Vec<u32> = if matches!(fault, Fault::WipeVoter { .. }) {
+            self.plan.voters().filter(|node| sights.can_spare_voter(stage::owner(*node).node, &self.book.borrow().disks)).collect()
+        } else {
+            self.plan.brokers().collect()
+        };
+        spare.retain(|node| !is_unsure && sights.can_spare(stage::owner(*node).node));
+        let Some(&node) = spare.choose(&mut self.rng) else { return false };
+        self.station(node).down = down;
+        self.go_down(node, true);
+        let (station, keeps_first) = (self.station(node), matches!(fault, Fault::LoseSecondDisk { .. }));
+        *if keeps_first { &mut station.second_disks } else { &mut station.formats } += 1;
+        let (host, formats, seconds) = (station.host.clone(), station.formats, station.second_disks);
+        let directories = stage::directories(&self.plan, node, formats, seconds);
+        if !keeps_first {
+            let (mut book, id) = (self.book.borrow_mut(), stage::owner(node).node);
+            book.disks.insert(id, directories[0]);
+            book.replaced.insert(id);
+        }
+        host.exchange(self.formatted(node, host.pace(), (0..).zip(directories).skip(usize::from(keeps_first))).await);
+        self.station(node).ledger.another_disk(host.bites());
+        true
+    }
+
+    /// What a node fetches of the metadata log within that time from now comes to it at its end.
+    fn hold_metadata(&self, node: u32, during: Range<u64>) {
+        for voter in self.plan.voters() {
+            self.hold_fetches(node, (voter, stage::controller_endpoint(voter).port), during.clone());
+        }
+    }
+
+    fn hold_fetches(&self, node: u32, (from, port): (u32, u16), during: Range<u64>) {
+        let during = Duration::from_nanos(during.start)..Duration::from_nanos(during.end);
+        weather::hold_fetches(self.party(node).machine, (host::ip(from), port).into(), during);
     }
 
     fn pause(&mut self, machine: NodeId, until: u64) {
@@ -219,6 +269,10 @@ impl Runner {
 }
 
 impl Station {
+    pub(super) fn has_lost_a_disk(&self) -> bool {
+        self.formats + self.second_disks > 0
+    }
+
     /// Asks it to stop, and to start again after `down`; says whether it was there to be asked.
     pub(super) fn restart(&mut self, down: u64) -> bool {
         let Some(life) = self.alive else { return false };

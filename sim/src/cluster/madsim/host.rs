@@ -1,13 +1,14 @@
 //! A node under test as a machine of madsim: what survives its deaths, and what it starts with in each life.
 
 use super::pace::Pace;
+use super::sight::Sight;
 use crate::disk::{Bites, Disk};
 use crate::plan::Plan;
 use crate::stage;
 use klamm::clock::{Clock, Skew};
 use klamm::config::given::Given;
 use klamm::config::{self, Config};
-use klamm::{Node, Sizes, Stopped, World};
+use klamm::{Node, Sizes, Stopped, Viewer, World};
 use klamm_core::client::io::Address;
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
@@ -15,7 +16,11 @@ use madsim::task::NodeId;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+
+/// A node that shows nothing within this is paused.
+const SIGHT_WITHIN: Duration = Duration::from_millis(1);
 
 /// What the runner hears of a node.
 #[derive(Debug)]
@@ -46,6 +51,8 @@ pub(super) struct Host {
     sizes: Sizes,
     seed: u64,
     disks: Mutex<Vec<Disk>>,
+    /// Of the last life that came to serve.
+    viewer: Mutex<Option<Viewer>>,
     pace: Arc<Pace>,
     skew: Skew,
     wall_ms: AtomicI64,
@@ -65,6 +72,7 @@ impl Host {
             sizes,
             seed: stage::seed_of(plan, number),
             disks: Mutex::new(disks),
+            viewer: Mutex::default(),
             pace,
             skew: Skew::default(),
             wall_ms: AtomicI64::new(0),
@@ -80,11 +88,24 @@ impl Host {
         self.disks.lock().expect("nothing panics holding it").clone()
     }
 
+    /// It has these in the place of its last ones.
+    pub(super) fn exchange(&self, others: Vec<Disk>) {
+        let mut disks = self.disks.lock().expect("nothing panics holding it");
+        let kept = disks.len() - others.len();
+        disks.splice(kept.., others);
+    }
+
+    /// What its node shows, if that runs.
+    pub(super) async fn sight(&self) -> Option<Sight> {
+        let viewer = self.viewer.lock().expect("nothing panics holding it").clone()?;
+        tokio::time::timeout(SIGHT_WITHIN, viewer.look(Sight::of)).await.ok()?
+    }
+
     pub(super) fn bites(&self) -> Bites {
         self.disks().iter().map(Disk::bites).fold(Bites::default(), Bites::and)
     }
 
-    pub(super) fn pace(&self) -> &Pace {
+    pub(super) fn pace(&self) -> &Arc<Pace> {
         &self.pace
     }
 
@@ -140,6 +161,7 @@ impl Host {
         };
         let mut stop = self.stop.subscribe();
         let mut node = Node::start(&self.config, world).await?;
+        *self.viewer.lock().expect("nothing panics holding it") = Some(node.viewer());
         let stopped = tokio::select! {
             biased;
             stopped = node.stopped() => stopped,

@@ -8,10 +8,12 @@ mod guest;
 mod host;
 mod notes;
 mod pace;
+mod sight;
 
 use super::client::ClientId;
 use super::mesh::Counts;
 use crate::chance::Chance;
+use crate::check::Progress;
 use crate::disk::Disk;
 use crate::outcome::{Ending, Outcome};
 use crate::plan::Plan;
@@ -19,16 +21,20 @@ use crate::report::{Recorder, Recording, State};
 use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, Patience, READ_LIMIT, REPLICAS_LIMIT};
 use crate::trace::Trace;
 use crate::workload::Book;
+use crate::workload::elect::Elect;
+use crate::workload::solo::Soloist;
 use host::{Host, News};
 use klamm::clock::Clock;
 use klamm::net::weather;
 use klamm::store::MetaProperties;
 use klamm_core::client::io::Address;
+use klamm_core::id::Uuid;
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::Instant;
 use madsim::runtime::{Handle, Runtime};
 use madsim::task::NodeId;
 use pace::Pace;
+use sight::Sights;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -72,7 +78,7 @@ pub fn record(plan: Plan, recorder: &Recorder) -> Outcome {
     let outcome = runtime.block_on(async move {
         let mut runner = Runner::new(plan, &notes, recorder).await;
         runner.load().await;
-        runner.heal();
+        runner.heal().await;
         runner.calm().await;
         runner.drain().await;
         runner.read_all().await;
@@ -140,6 +146,10 @@ struct Station {
     alive: Option<u64>,
     /// How long the node stays down when it goes down next.
     down: u64,
+    /// How often it has lost all its disks.
+    formats: u32,
+    /// And its second one alone.
+    second_disks: u32,
     ledger: Ledger,
 }
 
@@ -184,19 +194,34 @@ impl Runner {
 
     /// Makes a node on a disk that was just formatted, and starts it.
     async fn station_of(&self, node: u32, tell: &mpsc::UnboundedSender<News>) -> Station {
-        let chance = Chance::of_seed(self.plan.seed);
-        let pace = Arc::new(Pace::new(node, chance.clone(), self.clock.clone(), self.log.clone(), tell.clone()));
-        let disks: Vec<Disk> = (0..self.plan.disks).map(|disk| Disk::new(chance.clone(), node, disk, pace.clone())).collect();
-        if let Some(bytes) = stage::first_checkpoint(&self.plan, node) {
-            klamm::store::put_checkpoint(&disks[0], bytes).await.expect("an empty disk without faults");
-        }
-        for (disk, directory) in disks.iter().zip(stage::directories(&self.plan, node, 0, 0)) {
-            klamm::store::format(disk, &MetaProperties { directory, ..stage::meta(node) }).await.expect("an empty disk without faults");
-        }
+        let pace = Arc::new(Pace::new(node, Chance::of_seed(self.plan.seed), self.clock.clone(), self.log.clone(), tell.clone()));
+        let disks = self.formatted(node, &pace, (0..).zip(stage::directories(&self.plan, node, 0, 0))).await;
         self.book.borrow_mut().disks.insert(stage::owner(node).node, stage::directory(node));
         let host = Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()));
         let machine = host::build(&self.madsim, &host);
-        Station { host, machine, alive: Some(1), down: 0, ledger: Ledger::default() }
+        Station { host, machine, alive: Some(1), down: 0, formats: 0, second_disks: 0, ledger: Ledger::default() }
+    }
+
+    /// New disks of a node, by their numbers and the ids of their directories. Only its very first one names voters.
+    async fn formatted(&self, node: u32, pace: &Arc<Pace>, directories: impl Iterator<Item = (u32, Uuid)>) -> Vec<Disk> {
+        let mut disks = Vec::new();
+        for (number, directory) in directories {
+            let disk = Disk::new(Chance::of_seed(self.plan.seed), node, number, pace.clone());
+            if let Some(bytes) = stage::first_checkpoint(&self.plan, node).filter(|_| directory == stage::directory(node)) {
+                klamm::store::put_checkpoint(&disk, bytes).await.expect("an empty disk without faults");
+            }
+            klamm::store::format(&disk, &MetaProperties { directory, ..stage::meta(node) }).await.expect("an empty disk without faults");
+            disks.push(disk);
+        }
+        disks
+    }
+
+    async fn sights(&self) -> Sights {
+        let mut sights = Sights::default();
+        for (node, station) in &self.stations {
+            sights.0.extend(station.host.sight().await.map(|sight| (stage::owner(*node).node, sight)));
+        }
+        sights
     }
 
     fn add_client(&mut self, id: ClientId, actor: stage::Player) {
@@ -242,8 +267,8 @@ impl Runner {
         stage::calm([&self.book, &self.side], u64::MAX);
         let healed = self.now() + HEALED_AFTER;
         while self.step(healed).await {}
-        // Until what was given up is filled anew, fewer may be in sync than a topic asks for.
-        if self.stations.values().any(|station| station.host.bites().rotten > 0) {
+        // Until what was lost or given up is filled anew, fewer may be in sync than a topic asks for.
+        if self.stations.values().any(|station| station.host.bites().rotten > 0 || station.has_lost_a_disk()) {
             self.settle_replicas(1).await;
         }
         let healed = self.now();
@@ -295,10 +320,30 @@ impl Runner {
     async fn settle_replicas(&mut self, round: u32) {
         let Some((id, actor)) = stage::whole(&self.plan, &self.addresses(), &self.book) else { return };
         self.add_client(ClientId(id.0 + round), actor);
-        let limit = self.now() + REPLICAS_LIMIT;
-        while !self.book.borrow().missing.is_empty() && self.step(limit).await {}
+        let (mut patience, mut progress) = (Patience::new(self.now(), REPLICAS_LIMIT), Progress::towards(self.sights().await.ends()));
+        let full_speed_until = self.now() + stage::FULL_SPEED;
+        while self.violations.is_empty() && !self.book.borrow().missing.is_empty() {
+            let (sights, now) = (self.sights().await, self.now());
+            if now >= patience.until(now, progress.look(sights.ends())) {
+                break;
+            }
+            if now > full_speed_until {
+                stage::rest([&self.book, &self.side], Duration::from_secs(1));
+                self.elect(&sights);
+            }
+            while !self.book.borrow().missing.is_empty() && self.step(now + stage::SECOND).await {}
+        }
+        stage::rest([&self.book, &self.side], Duration::ZERO);
         let missing = std::mem::take(&mut self.book.borrow_mut().missing);
         self.violations.extend(missing.into_iter().map(|what| format!("liveness: long after everything was healed, {what}")));
+    }
+
+    /// An operator has leaders elected where a lost disk has left nobody, and nothing to lose.
+    fn elect(&mut self, sights: &Sights) {
+        let (operator, stillborn) = (ClientId(462), sights.stillborn());
+        if !stillborn.is_empty() && self.stations.values().any(Station::has_lost_a_disk) && !self.clients.contains_key(&operator) {
+            self.add_client(operator, Box::new(Soloist::new(self.addresses(), Elect::new(stillborn))));
+        }
     }
 
     async fn settle_voters(&mut self) {
@@ -325,7 +370,7 @@ impl Runner {
             && entry.key().0 <= now
         {
             let alarm = entry.remove();
-            self.ring(alarm);
+            self.ring(alarm).await;
         }
         for station in self.stations.values_mut() {
             station.ledger.count(station.host.bites());
@@ -333,9 +378,9 @@ impl Runner {
         self.violations.is_empty() && now < limit
     }
 
-    fn ring(&mut self, alarm: Alarm) {
+    async fn ring(&mut self, alarm: Alarm) {
         match alarm {
-            Alarm::Strike(at) => self.strike(at),
+            Alarm::Strike(at) => self.strike(at).await,
             Alarm::Start(node) => self.start(node),
             Alarm::Restart(node, down) => drop(self.station(node).restart(down)),
             Alarm::Resume(machine) => self.madsim.resume(machine),
