@@ -358,4 +358,15 @@ mod tests {
             assert_eq!(presents(Durability::PageCache, found, true), None, "{found:?}");
         }
     }
+
+    #[test]
+    fn the_epoch_of_a_process_that_died_with_its_page_cache_is_withdrawn_without_needing_room() {
+        let state = Ok(crate::log::Recovered::empty());
+        let log = FoundLog { log: LogId(0), name: METADATA_FOLDER.to_owned(), topic: METADATA.topic, state };
+        let saved = BTreeMap::from([(EPOCH_FILE.to_owned(), Bytes::from("5 PageCache\n"))]);
+        let dir = FoundDir { dir: DirId(0), id: Uuid([7; 16]), clean: None, logs: vec![log], saved };
+        let mut broker = Broker::that_found(RecoveredNode { dirs: vec![dir], offline: Vec::new() });
+        let removes = |effect| matches!(effect, Effect::Store { op: StoreOp::Remove { name, .. }, .. } if name == EPOCH_FILE);
+        assert!(std::iter::from_fn(|| broker.poll()).any(removes));
+    }
 }

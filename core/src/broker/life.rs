@@ -187,10 +187,11 @@ impl Broker {
     }
 
     /// Something was lost since the epoch was written down: were this process stopped cleanly before it has registered, the next one would present it.
+    /// The file is removed, which a full disk cannot refuse.
     pub(super) fn withdraw_epoch(&mut self) {
         if self.life.previous.is_none() && self.saved.contains_key(EPOCH_FILE) && !mutant!(LossForgotten) {
             let (dir, name) = (self.config.quorum.dir, EPOCH_FILE.to_owned());
-            self.store(StoreOp::Save { dir, name, bytes: "none\n".into() }, super::stored::Pending::Small { dir });
+            self.store(StoreOp::Remove { dir, name }, super::stored::Pending::Small { dir });
         }
     }
 
