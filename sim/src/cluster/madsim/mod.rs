@@ -322,12 +322,14 @@ impl Runner {
         self.add_client(ClientId(id.0 + round), actor);
         let (mut patience, mut progress) = (Patience::new(self.now(), REPLICAS_LIMIT), Progress::towards(self.sights().await.ends()));
         let full_speed_until = self.now() + stage::FULL_SPEED;
+        // Only what lay on a lost disk may take longer than the limit.
+        let refills = self.stations.values().any(Station::has_lost_a_disk);
         while self.violations.is_empty() && !self.book.borrow().missing.is_empty() {
             let (sights, now) = (self.sights().await, self.now());
-            if now >= patience.until(now, progress.look(sights.ends())) {
+            if now >= patience.until(now, if refills { progress.look(sights.ends()) } else { 0 }) {
                 break;
             }
-            if now > full_speed_until {
+            if refills && now > full_speed_until {
                 stage::rest([&self.book, &self.side], Duration::from_secs(1));
                 self.elect(&sights);
             }
@@ -341,7 +343,7 @@ impl Runner {
     /// An operator has leaders elected where a lost disk has left nobody, and nothing to lose.
     fn elect(&mut self, sights: &Sights) {
         let (operator, stillborn) = (ClientId(462), sights.stillborn());
-        if !stillborn.is_empty() && self.stations.values().any(Station::has_lost_a_disk) && !self.clients.contains_key(&operator) {
+        if !stillborn.is_empty() && !self.clients.contains_key(&operator) {
             self.add_client(operator, Box::new(Soloist::new(self.addresses(), Elect::new(stillborn))));
         }
     }
