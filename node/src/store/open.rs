@@ -270,7 +270,11 @@ async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>) -> Result<FoundDir,
     }
     match dir.save_points().await {
         Ok(()) => {}
-        Err(StoreFault::Full) => probe!("the recovery points could not be saved on a full disk"),
+        Err(StoreFault::Full) => {
+            probe!("the recovery points could not be saved on a full disk");
+            // Saving them makes durable the names that the process before has left, on which this one acts.
+            sync_dir(&*dir.fs, "").await.map_err(disk)?;
+        }
         Err(fault) => return Err(disk(why(fault))),
     }
     match dir.offline() {

@@ -289,7 +289,7 @@ impl<F: Fs> Loader<'_, F> {
         Ok(())
     }
 
-    /// Writes both index files of a segment whole. A full disk leaves them empty: that makes reads slow, not wrong.
+    /// Writes both index files of a segment whole. What does not fit a full disk is left out: that makes reads slow, not wrong.
     async fn write_indexes(&mut self, walk: &mut Walk) -> Result<(), StoreFault> {
         walk.tail.note_time(&walk.segment);
         if mutant!(TimeIndexStale) {
@@ -300,18 +300,18 @@ impl<F: Fs> Loader<'_, F> {
             let path = kind.path(self.folder, walk.segment.base);
             let made = async {
                 let file = self.dir.fs.open(&path, Open::Empty).await?;
-                let written = file.write_at(0, &[bytes]).await;
-                if written.is_err() {
-                    file.set_len(0).await?;
-                }
-                written.map(|()| file)
+                file.write_at(0, &[bytes]).await.map(|()| file)
             };
             self.changed = true;
             match made.await {
                 Ok(file) => self.unsynced.push(file),
                 Err(error) if crate::fs::is_full(&error) => {
                     probe!("an index could not be rebuilt on a full disk");
-                    return Ok(());
+                    // The old ones may be torn, or tell of batches that were cut.
+                    if kind == Kind::Times {
+                        self.remove(&Kind::Offsets.path(self.folder, walk.segment.base)).await?;
+                    }
+                    return self.remove(&path).await;
                 }
                 Err(error) => return Err(self.offline("writing", &path, &error)),
             }

@@ -2,6 +2,7 @@
 //! come to be synced once more.
 
 use super::pace::Slow;
+use klamm::fs::{File as _, Fs as _, Open};
 use klamm::store::{Identity, MetaProperties, Options, Store, contract, format, open};
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::checkpoint;
@@ -69,6 +70,22 @@ fn a_log_in_which_the_epoch_goes_back_is_damaged() {
     let (_, found) = slow.block_on(open(vec![(DIR, disk.crash(false))], &identity(), OPTIONS)).dirs.remove(0);
     let damaged = found.expect("it opens").logs.into_iter().filter(|log| matches!(log.state, Err(StoreFault::Damaged { .. })));
     assert_eq!(damaged.map(|log| log.name).collect::<Vec<_>>(), ["t-0"]);
+}
+
+/// Seed 36774: the new time index did not fit, and the torn offset index stayed in use.
+#[test]
+fn an_index_that_cannot_be_rebuilt_on_a_full_disk_does_not_stay() {
+    let slow = Slow::new(0);
+    let (disk, _) = filled(&slow, 0);
+    let disk = disk.crash(false);
+    slow.block_on(async {
+        let index = disk.open("t-0/00000000000000000030.index", Open::Empty).await.expect("there is room");
+        index.write_at(0, &[vec![7; 16].into()]).await.expect("there is room");
+    });
+    assert_eq!(klamm_sim::indexes::wrong(&disk).len(), 1);
+    disk.faults(|faults| faults.capacity = Some(0));
+    let _store = started(&slow, &disk);
+    assert_eq!(klamm_sim::indexes::wrong(&disk), [""; 0]);
 }
 
 /// The first thing that fails of all that is asked at once after a start.
