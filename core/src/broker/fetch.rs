@@ -23,6 +23,20 @@ use std::time::Duration;
 /// Bytes that one answer carries at most, whatever is asked: a client's has its own bound (`fetch.max.bytes`).
 const ANSWER_BYTES_MAX: u64 = 55 * 1024 * 1024;
 
+/// A follower that lacks more segments than this is sent several at once. Kafka sends one a round trip, so that a log of small ones may grow faster than
+/// it is fetched. Who lacks fewer is there soon, and the other partitions of its fetch wait for one look-up only.
+const FAR_BEHIND: usize = 256;
+/// So many at most, of one partition.
+const SEGMENTS_MAX: usize = 32;
+
+/// What one partition's answer may still take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Room {
+    bytes: u32,
+    /// KIP-74: the first batch of an answer is sent however large it is.
+    may_exceed: bool,
+}
+
 /// A broker or controller that fetches what it replicates.
 #[derive(Clone, Copy, Debug)]
 struct Replica {
@@ -347,8 +361,8 @@ impl Broker {
             return self.finish_fetch(token);
         }
         for (at, partition, op, may_exceed) in locates {
-            let most = if let (StoreOp::Locate { max_bytes, .. }, false) = (&op, may_exceed) { *max_bytes } else { u32::MAX };
-            self.store(op, Pending::Locate { token, at, partition, most });
+            let StoreOp::Locate { max_bytes: bytes, .. } = op else { unreachable!("a fetch only looks up") };
+            self.store(op, Pending::Locate { token, at, partition, room: Room { bytes, may_exceed } });
         }
     }
 
@@ -424,19 +438,29 @@ impl Broker {
     }
 
     /// The store has looked.
-    pub(super) fn located(&mut self, token: Token, at: usize, most: u32, outcome: Result<Stored, StoreFault>) {
+    pub(super) fn located(&mut self, token: Token, at: usize, room: Room, outcome: Result<Stored, StoreFault>) {
         let Some(mut fetching) = self.fetching.remove(&token) else { return };
         fetching.locating -= 1;
         let answer = &mut fetching.answers[at];
         match outcome {
             // KIP-74, as for what is in memory: the store tells of one batch at least, however large.
-            Ok(Stored::Located(Some(located))) if located.region.len > most => {
+            Ok(Stored::Located(Some(located))) if located.region.len > room.bytes && !room.may_exceed => {
                 probe!("a batch on the disk is too large to be sent with others");
                 if fetching.alone.as_ref().is_none_or(|(other, _)| at < *other) {
                     fetching.alone = Some((at, of_region(located)));
                 }
             }
-            Ok(Stored::Located(Some(located))) => answer.records = Some(of_region(located)),
+            Ok(Stored::Located(Some(located))) => {
+                let (next, left) = (located.next, room.bytes.saturating_sub(located.region.len));
+                answer.records.get_or_insert_default().0.push(Chunk::Region(located.region));
+                if let Some((partition, op)) = self.next_segment(&fetching, at, next, left) {
+                    probe!("a follower that is far behind is sent several segments at once");
+                    fetching.locating += 1;
+                    self.store(op, Pending::Locate { token, at, partition, room: Room { bytes: left, may_exceed: false } });
+                }
+            }
+            // What was found in earlier segments is sent; the next fetch meets the rest.
+            Ok(_) | Err(StoreFault::Damaged { .. }) if answer.records.as_ref().is_some_and(|records| !records.is_empty()) => {}
             // Retention or a cut was faster than the look-up, and the bounds of then may be those of a log that is no more.
             Ok(_) | Err(StoreFault::Gone) => {
                 probe!("a located range is gone");
@@ -444,7 +468,7 @@ impl Broker {
                 let (anew, _) = self.gather_one(&fetching, &fetching.wants[at], &mut 0, false);
                 fetching.answers[at] = PartitionData { aborted_transactions, ..anew };
             }
-            Err(_) => answer.error_code = ErrorCode::KAFKA_STORAGE_ERROR,
+            Err(_) => (answer.error_code, answer.records) = (ErrorCode::KAFKA_STORAGE_ERROR, Some(Records::default())),
         }
         let fetching = self.fetching.entry(token).or_insert(fetching);
         if fetching.locating == 0 {
@@ -454,6 +478,19 @@ impl Broker {
             }
             self.finish_fetch(token);
         }
+    }
+
+    /// Where the store shall look on, if that answer is for a follower that is far behind, and what it holds ends with a segment at `from`.
+    fn next_segment(&self, fetching: &Fetching, at: usize, from: Offset, max_bytes: u32) -> Option<(PartitionId, StoreOp)> {
+        let want = &fetching.wants[at];
+        let id = self.wanted(fetching, want).filter(|_| fetching.replica.is_some() && max_bytes > 0)?;
+        // Within one leadership a log is not cut: the pieces fit.
+        let log = &self.partitions.get(&id)?.leader().filter(|leader| leader.epoch == want.leader_epoch)?.log;
+        let segments = log.segments().all();
+        let lacked = segments.len() - segments.binary_search_by_key(&from, |segment| segment.base).ok()?;
+        let taken = fetching.answers[at].records.as_ref()?.0.len();
+        (lacked > FAR_BEHIND && taken < SEGMENTS_MAX)
+            .then(|| (id, StoreOp::Locate { log: log.id(), from, until: log.written(), max_bytes }))
     }
 
     fn finish_fetch(&mut self, token: Token) {

@@ -2,6 +2,7 @@
 
 use super::boot::{METADATA, Phase};
 use super::checkpoints::Which;
+use super::fetch::Room;
 use super::io::{Halt, Level};
 use super::snapshots::Kept;
 use super::{Broker, Token};
@@ -28,7 +29,7 @@ pub(super) enum Pending {
     /// A sync of a partition's log.
     Sync { partition: PartitionId, life: u32 },
     /// One partition of a fetch.
-    Locate { token: Token, at: usize, partition: PartitionId, most: u32 },
+    Locate { token: Token, at: usize, partition: PartitionId, room: Room },
     /// One partition of a `ListOffsets`.
     FindTime { token: Token, at: usize, partition: PartitionId },
     /// A piece of a log that is read only to see whether it still can be.
@@ -100,7 +101,7 @@ impl Broker {
             (Pending::Clean { partition, life, dirty }, outcome) => {
                 self.log_cleaned(partition, dirty, self.lives(partition, life), outcome);
             }
-            (Pending::Locate { token, at, most, .. }, outcome) => self.located(token, at, most, outcome),
+            (Pending::Locate { token, at, room, .. }, outcome) => self.located(token, at, room, outcome),
             (Pending::FindTime { token, at, .. }, outcome) => self.time_found(token, at, outcome),
             (Pending::Snapshot { id, kept }, outcome) => self.snapshot_written(id, kept, &outcome),
             (Pending::Arrived { id, epoch, kept, contents }, outcome) => {

@@ -1040,3 +1040,26 @@ fn a_follower_whose_tail_cannot_be_compared_any_more_begins_anew() {
     trio.pass(Duration::from_secs(5));
     assert_eq!((trio.ends(former, "t"), trio.bases(former, "t")), ([6, 6, 6, 6], vec![]));
 }
+
+/// Seed 941 on madsim: thousands of small segments took a round trip each.
+#[test]
+fn a_follower_that_is_far_behind_is_sent_several_segments_at_once() {
+    let mut trio = Trio::new(&[]);
+    trio.keep_nothing_in_memory();
+    trio.create("t", 3, &[("internal.segment.bytes", "100")]);
+    let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
+    trio.starve(follower, true);
+    assert_eq!(trio.produce("t", 400, 1), E::NONE);
+    let mut segments = |offset, max_bytes| {
+        let mut fetch = FetchRequest { replica_id: BrokerId(follower), max_bytes, ..reading(offset, "", 0) };
+        fetch.topics[0].partitions[0].current_leader_epoch = LeaderEpoch(0);
+        let data = answer!(Fetch, trio.ask(leader, 12, fetch)).responses.remove(0).partitions.remove(0);
+        data.records.expect("there are some").0.len()
+    };
+    assert_eq!(segments(1, 1000), 32);
+    assert_eq!(segments(1, 5), 5, "a batch counts as one byte here");
+    assert_eq!(segments(300, 1000), 1, "it is there soon");
+    trio.starve(follower, false);
+    trio.pass(Duration::from_secs(5));
+    assert_eq!(trio.bases(follower, "t"), (0..400).collect::<Vec<_>>());
+}

@@ -29,6 +29,8 @@ struct MemoryLog {
     topic: Uuid,
     base: Offset,
     batches: Vec<Batch>,
+    /// Where segments begin.
+    rolls: BTreeSet<Offset>,
     /// A bad batch that was found in it.
     damage: Option<Offset>,
 }
@@ -71,6 +73,8 @@ struct Member {
     /// Logs that must be opened anew before they are cut or take appends, since a full disk has refused something.
     closed: BTreeSet<LogId>,
     seed: u64,
+    /// How much of its newest records it keeps in memory, if not the usual.
+    tail_bytes: Option<u64>,
     /// Calls that others made and await, by connection and request.
     owed: BTreeMap<(ConnId, CorrelationId), (i32, CallId)>,
     /// Reads that fail, by log.
@@ -134,6 +138,7 @@ impl Trio {
             seed: u64::try_from(node).expect("positive"),
             owed: BTreeMap::new(),
             rotten: BTreeMap::new(),
+            tail_bytes: None,
         };
         let mut trio = Self {
             members: NODES.iter().map(|node| (*node, member(*node))).collect(),
@@ -170,6 +175,16 @@ impl Trio {
         self.start_with(node, &DIRS[..1]);
     }
 
+    /// All start anew, and read everything from their disks from now on.
+    pub(crate) fn keep_nothing_in_memory(&mut self) {
+        for node in NODES {
+            self.member(node).tail_bytes = Some(0);
+            self.kill(node);
+            self.start(node);
+            self.pass(Duration::from_secs(20));
+        }
+    }
+
     fn start_with(&mut self, node: i32, opened: &[DirId]) {
         let member = self.member(node);
         member.seed += 100;
@@ -179,7 +194,8 @@ impl Trio {
         let mut config = member.config.clone();
         // Such a directory has not told its id.
         offline.iter().for_each(|(dir, _)| config.dirs[usize::from(dir.0)].id = Uuid::ZERO);
-        let config = Config::of(config, DIRS[0], &dirs).expect("valid");
+        let mut config = Config::of(config, DIRS[0], &dirs).expect("valid");
+        config.tail_bytes_max = member.tail_bytes.unwrap_or(config.tail_bytes_max);
         let mut broker = Broker::new(config, member.seed, RecoveredNode { dirs, offline });
         let peer = ([127, 0, 0, 1], 5).into();
         for conn in CLIENTS.map(ConnId).chain((0..1000).map(|at| ConnId(10_000 + at))) {
@@ -621,7 +637,10 @@ impl Member {
         let of = |log: LogId| self.logs.get(&log).ok_or(StoreFault::Gone);
         Ok(match op {
             StoreOp::Create { log, name, topic, dir } => {
-                self.logs.insert(log, MemoryLog { dir, name, topic, base: Offset::ZERO, batches: Vec::new(), damage: None });
+                self.logs.insert(
+                    log,
+                    MemoryLog { dir, name, topic, base: Offset::ZERO, batches: Vec::new(), rolls: BTreeSet::new(), damage: None },
+                );
                 Stored::Done
             }
             StoreOp::Delete { log, .. } => {
@@ -648,7 +667,11 @@ impl Member {
                 log.batches.clear();
                 Stored::Reopened(Box::new(log.state()?))
             }
-            StoreOp::Discard { .. } | StoreOp::Roll { .. } => Stored::Done,
+            StoreOp::Roll { log, at } => {
+                self.logs.get_mut(&log).ok_or(StoreFault::Gone)?.rolls.insert(at);
+                Stored::Done
+            }
+            StoreOp::Discard { .. } => Stored::Done,
             StoreOp::Clean { .. } => return Err(StoreFault::Gone),
             StoreOp::Reopen { log } => Stored::Reopened(Box::new(of(log)?.state()?)),
             StoreOp::Locate { log, from, until, .. } => {
@@ -656,6 +679,7 @@ impl Member {
                     return Err(StoreFault::Damaged { at: *at, why: "a bit has rotted".to_owned() });
                 }
                 let held = of(log)?;
+                let until = held.rolls.range(from.plus(1)..).next().map_or(until, |next| until.min(*next));
                 let batches: Vec<&Batch> = held.inside(from, until).collect();
                 let Some((first, last)) = batches.first().zip(batches.last()) else { return Ok(Stored::Located(None)) };
                 let first = first.header().base_offset;
