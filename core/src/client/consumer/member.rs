@@ -92,6 +92,9 @@ pub(super) struct Member {
     counted: Option<BTreeMap<Topic, u32>>,
     /// It is the leader, and has withheld partitions until those who had them give them up.
     withholds: bool,
+    /// It takes a static leader's place, and any assignment of the topics as they are now would give it so many partitions. With fewer, a topic was made
+    /// or has grown while nobody watched. What has grown for others alone it cannot see, nor can Kafka's client (KIP-814).
+    due: usize,
     /// When it joins again, should nobody else have done so for what is withheld.
     pub(super) ask_again: Option<Instant>,
     pub(super) heartbeat_at: Instant,
@@ -117,6 +120,7 @@ impl Member {
             sticky: None,
             counted: None,
             withholds: false,
+            due: 0,
             ask_again: None,
             heartbeat_at: Instant::default(),
             beating: false,
@@ -148,7 +152,7 @@ impl Member {
     pub(super) fn join(&mut self) -> JoinGroupRequest {
         self.phase = Phase::Joining;
         self.again = false;
-        (self.counted, self.withholds, self.ask_again) = (None, false, None);
+        (self.counted, self.withholds, self.due, self.ask_again) = (None, false, 0, None);
         let protocols = self.config.assignors.iter().map(|assignor| JoinGroupRequestProtocol {
             name: assignor.name().to_owned(),
             metadata: subscription::encode(*assignor, &self.topics, &self.owned, self.generation, self.sticky.as_ref()),
@@ -214,7 +218,10 @@ impl Member {
         {
             // What its predecessor withheld, who takes a static leader's place cannot know.
             self.withholds = assignor.is_cooperative();
-            if !assigned {
+            if *assigned {
+                let most = self.topics.iter().filter_map(|topic| counts.get(topic)).max();
+                self.due = most.map_or(0, |count| *count as usize / members.len());
+            } else {
                 let owners = assignor.assign(&counts, members);
                 let all: usize = counts.values().map(|count| *count as usize).sum();
                 self.withholds &= owners.values().map(Vec::len).sum::<usize>() < all;
@@ -261,7 +268,7 @@ impl Member {
         let added = parts.difference(&self.owned).cloned().collect();
         self.sticky = Some(Sticky { parts: parts.iter().cloned().collect(), generation: self.generation });
         self.owned = parts;
-        self.ask_again = self.withholds.then(|| now.after(self.config.session_timeout));
+        self.ask_again = (self.withholds || self.owned.len() < self.due).then(|| now.after(self.config.session_timeout));
         if std::mem::take(&mut self.again) {
             self.rejoin(now);
         }

@@ -687,15 +687,10 @@ mod leader {
 
     /// The leader `a` of a group with `b`, from the join on: each with the parts that it says it owns. It is given what it had.
     fn lead(member: &mut Member, a: &[i32], b: &[i32], skip_assignment: bool) -> BTreeMap<String, usize> {
+        let assignor = member.config.assignors[0];
         let described = |id: &str, owned: &[i32]| JoinGroupResponseMember {
             member_id: id.to_owned(),
-            metadata: subscription::encode(
-                Assignor::CooperativeSticky,
-                &topics(),
-                &owned.iter().map(|number| part("t", *number)).collect(),
-                1,
-                None,
-            ),
+            metadata: subscription::encode(assignor, &topics(), &owned.iter().map(|number| part("t", *number)).collect(), 1, None),
             ..Default::default()
         };
         member.topics = topics();
@@ -703,7 +698,7 @@ mod leader {
         member.join();
         let joined = JoinGroupResponse {
             generation_id: 2,
-            protocol_name: Some("cooperative-sticky".into()),
+            protocol_name: Some(assignor.name().into()),
             member_id: "a".into(),
             leader: "a".into(),
             members: vec![described("a", a), described("b", b)],
@@ -755,6 +750,16 @@ mod leader {
         assert!(!member.is_outdated(|_| Some(4)));
         assert!(member.is_outdated(|_| Some(5)), "the topic has grown");
         assert!(member.has_waited_enough(at(45)), "it cannot know what its predecessor withheld");
+    }
+
+    /// Seed 37962: its predecessor had assigned a topic that was not there yet, and died before it was.
+    #[test]
+    fn in_the_place_of_another_process_asks_again_if_it_has_less_than_its_share() {
+        for (given, asks) in [(&[][..], true), (&[0], true), (&[0, 1], false)] {
+            let mut member = Member::new(GroupConfig { assignors: vec![Assignor::Sticky], ..GroupConfig::new("g") }, None);
+            lead(&mut member, given, &[], true);
+            assert_eq!(member.has_waited_enough(at(45)), asks, "{given:?}");
+        }
     }
 }
 
