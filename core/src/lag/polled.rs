@@ -70,6 +70,11 @@ impl Cluster {
             self.forgotten.entry(group.to_owned()).or_default().insert(part.clone(), offset);
             return;
         }
+        // Its coordinator may have told of it before it was read.
+        let told = self.group_mut(group).and_then(|group| group.consumed_mut(part)).filter(|consumed| !consumed.is_read);
+        if let Some(window) = told.and_then(|consumed| consumed.window.as_mut()) {
+            window.take_back(offset, at);
+        }
         self.saw_commit(now, group, part, NewCommit { offset, order, at });
         if let Some(forgotten) = self.forgotten.get_mut(group) {
             forgotten.remove(part);

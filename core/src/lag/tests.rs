@@ -315,6 +315,16 @@ fn commits_that_were_read_have_their_own_times() {
 }
 
 #[test]
+fn a_commit_that_is_told_and_then_read_counts_once() {
+    let mut cluster = cluster(&[100]);
+    look(&mut cluster, 5, 100, 10);
+    cluster.read_commit(at(6), GROUP, &words(0), Offset(10), at(5));
+    assert_eq!(only(&cluster, 6).commits.len(), 1);
+    cluster.read_commit(at(8), GROUP, &words(0), Offset(10), at(7));
+    assert_eq!(only(&cluster, 8).commits.len(), 2, "the same offset is committed again");
+}
+
+#[test]
 fn where_commits_are_read_no_more_asking_must_do() {
     let mut cluster = cluster(&[100]);
     cluster.read_commit(at(1), GROUP, &words(0), Offset(10), at(1));

@@ -61,6 +61,11 @@ impl Window {
         &self.commits
     }
 
+    /// Drops the newest commit if it is of that offset, and dated `since` then.
+    pub(super) fn take_back(&mut self, offset: Offset, since: Timestamp) {
+        self.commits.pop_if(|newest| newest.offset == offset && newest.at >= since);
+    }
+
     /// How much of the window is filled, from 0 to 1.
     pub(super) fn complete(&self) -> f32 {
         self.commits.len() as f32 / self.size as f32

@@ -67,16 +67,16 @@ impl Watch {
         assert!(self.monitor.is_ready());
     }
 
-    /// Reads commits until the newest one of the group that is known is such a one, and so many are. Only then it looks: a first commit that its
-    /// coordinator tells before it is read counts twice.
+    /// Looks, and reads commits, until the newest one of the group that is known is such a one, and so many are.
     async fn look_for(&mut self, offset: i64, count: usize) {
         for _ in 0..200 {
+            self.look().await;
             let (code, body) = self.ask("GET", "/v3/kafka/local/consumer/billing").await;
             let body: Value = serde_json::from_str(&body).expect("JSON");
             let commits = body["topics"]["words"][0]["offsets"].as_array().into_iter().flatten().filter(|commit| commit.is_object());
             let commits: Vec<&Value> = commits.collect();
             if code == 200 && commits.len() == count && commits[count - 1]["offset"] == json!(offset) {
-                return self.look().await;
+                return;
             }
             self.watcher.read_for(std::time::Duration::from_millis(50), |_| false).await;
         }
