@@ -259,9 +259,7 @@ impl Runner {
         if self.are_out() {
             self.violations.push("liveness: a broker is not registered long after everything was healed".to_owned());
         }
-        let oracle = self.mesh.oracle();
-        let empty = oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect();
-        self.elect(ClientId(462), empty);
+        self.elect_stillborn();
         self.fill_anew();
         self.is_stranded = self.has_stranded();
         if self.is_stranded {
@@ -313,6 +311,7 @@ impl Runner {
             while self.step(until) {}
             reached = progress.look(self.mesh.oracle().ends());
             brokers.iter().for_each(|node| self.restore(*node));
+            self.elect_stillborn();
             if until > full_speed_until {
                 stage::rest([&self.book, &self.side], Duration::from_secs(1));
             }
@@ -394,6 +393,16 @@ impl Runner {
         let stranded = self.mesh.oracle().stranded();
         stranded.keys().for_each(|id| self.mesh.oracle().give_up(*id));
         self.elect(ClientId(461), stranded);
+    }
+
+    /// An operator has leaders elected where a lost disk has left nobody, and nothing to lose. That is known when its broker has told where it lies now.
+    fn elect_stillborn(&mut self) {
+        const OPERATOR: ClientId = ClientId(462);
+        if self.mesh.clients().all(|client| client != OPERATOR) {
+            let oracle = self.mesh.oracle();
+            let empty = oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect();
+            self.elect(OPERATOR, empty);
+        }
     }
 
     fn elect(&mut self, operator: ClientId, stranded: BTreeMap<PartitionId, String>) {
@@ -560,6 +569,9 @@ impl Runner {
         self.lose_second_disk();
         self.look_for_joiner();
         self.look_at_nodes();
+        for key in self.mesh.oracle().emptied().iter().filter_map(crate::workload::key_of) {
+            self.book.borrow_mut().emptied.insert(key, self.mesh.now());
+        }
         self.violations.extend(self.mesh.oracle().found());
         for book in [&self.book, &self.side] {
             self.violations.append(&mut book.borrow_mut().violations);

@@ -13,9 +13,11 @@ mod settled;
 mod tests;
 mod truth;
 
+use crate::disk::Disk;
 use crate::reference::{Moment, Reference};
 use klamm_core::broker::View;
 use klamm_core::broker::io::{Effect, Halt};
+use klamm_core::client::TopicPartition;
 use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::controller::image::{Resource, ResourceKind};
@@ -74,6 +76,12 @@ struct Seen {
     has_lost: bool,
     /// What it lost with its second disk, the same way.
     lost: BTreeSet<PartitionId>,
+    /// Those of them that have no new log yet.
+    missing: BTreeSet<PartitionId>,
+    /// The ids of those disks.
+    lost_dirs: BTreeSet<Uuid>,
+    /// Its newest process.
+    incarnation: Uuid,
     /// Its processes since then; all of them, if it lost nothing.
     incarnations: BTreeSet<Uuid>,
     /// Where its logs began when it was stopped cleanly.
@@ -109,6 +117,8 @@ pub struct Oracle {
     newest: (Offset, Image),
     /// The names of topics that were deleted.
     deleted: BTreeSet<String>,
+    /// Partitions of which a replica has begun anew, since the last time.
+    emptied: Vec<TopicPartition>,
     reference: Reference,
     found: Vec<String>,
 }
@@ -134,6 +144,7 @@ impl Oracle {
             images: Given::new("metadata of offset"),
             newest: (Offset(-1), Image::default()),
             deleted: BTreeSet::new(),
+            emptied: Vec::new(),
             reference: Reference::default(),
             found: Vec::new(),
         }
@@ -148,8 +159,10 @@ impl Oracle {
     }
 
     /// A node has lost these replicas, with the disk on which they lay.
-    pub fn lost(&mut self, node: u32, replicas: BTreeSet<PartitionId>) {
+    pub fn lost(&mut self, node: u32, directory: Uuid, replicas: BTreeSet<PartitionId>) {
         let seen = self.seen(node);
+        seen.lost_dirs.insert(directory);
+        seen.missing.extend(&replicas);
         seen.lost.extend(replicas);
         seen.incarnations.clear();
     }
@@ -188,6 +201,11 @@ impl Oracle {
     /// What is wrong, since the last time.
     pub fn found(&mut self) -> Vec<String> {
         std::mem::take(&mut self.found)
+    }
+
+    /// Partitions of which a replica has begun anew, since the last time.
+    pub fn emptied(&mut self) -> Vec<TopicPartition> {
+        std::mem::take(&mut self.emptied)
     }
 
     fn seen(&mut self, node: u32) -> &mut Seen {
@@ -230,6 +248,9 @@ impl Oracle {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all operations, those that change what a log holds")]
     fn store(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
+        if let StoreOp::Create { log, .. } | StoreOp::Restart { log, .. } = op {
+            self.emptied.extend(view.by_log(*log).map(|partition| TopicPartition::new(&*partition.topic, partition.id.index.0)));
+        }
         let seen = self.seen(node);
         match op {
             StoreOp::Create { log, .. } => {
@@ -298,8 +319,20 @@ impl Oracle {
         if let Some(replica) = seen.restarting.remove(&ticket).filter(|_| is_ok).and_then(|id| seen.replicas.get_mut(&id)) {
             replica.former = None;
         }
-        let Some(election) = seen.saving.remove(&ticket).filter(|_| is_ok) else { return };
-        let directory = seen.directory;
+        if let Some(election) = seen.saving.remove(&ticket).filter(|_| is_ok) {
+            self.see_election(node, election);
+        }
+    }
+
+    /// A node has recovered from this disk. A vote counts that is durable there, though the process that saved it did not live to hear of that.
+    pub fn opened(&mut self, node: u32, disk: &Disk) {
+        if let Some(Ok(election)) = disk.durable_content(ELECTION_FILE).map(|file| Election::decode(&String::from_utf8_lossy(&file))) {
+            self.see_election(node, election);
+        }
+    }
+
+    fn see_election(&mut self, node: u32, election: Election) {
+        let directory = self.seen(node).directory;
         let risen = self.voter_epochs.reach(directory, election.epoch);
         self.judge(node, risen);
         if let Some(voted) = election.voted {
@@ -314,6 +347,7 @@ impl Oracle {
     fn enter(&mut self, node: u32, life: u64, view: View<'_>) {
         let seen = self.seen(node);
         if std::mem::replace(&mut seen.life, life) != life {
+            seen.incarnation = view.incarnation();
             seen.incarnations.insert(view.incarnation());
             seen.logs.clear();
             seen.glances.clear();
@@ -397,6 +431,7 @@ impl Oracle {
             self.see_committed(node, partition, log.start().min(high), led)?;
         }
         let seen = self.seen(node);
+        seen.missing.remove(&id);
         let has_lost = seen.has_lost;
         if let Some(start) = seen.stopped.remove(&id).filter(|start| log.start() < *start && !has_lost && !seen.lost.contains(&id)) {
             return Err(format!("it begins at {}, and began at {start} when its broker was stopped", log.start()));
@@ -543,7 +578,8 @@ impl Oracle {
         for member in isr.iter().chain(elr) {
             let Some(seen) = u32::try_from(member.0).ok().and_then(|node| self.nodes.get(&node)) else { continue };
             // What lay in a directory that its broker has no more cannot be elected.
-            if self.has_lost(*member, seen, id) || (seen.lost.contains(&id) && !is_at_hand(image, decided, *member)) {
+            let is_gone = || !is_at_hand(image, decided, *member) || is_named_by_the_dead(image, decided, *member, seen);
+            if self.has_lost(*member, seen, id) || (seen.lost.contains(&id) && is_gone()) {
                 continue;
             }
             let replica = seen.replicas.get(&id).unwrap_or(&none);
@@ -556,6 +592,12 @@ impl Oracle {
 /// Whether a leader proposes a broker by a registration that is not its last one.
 fn names_former_life(image: &Image, isr: &Isr, member: BrokerId) -> bool {
     image.brokers().get(&member).is_some_and(|broker| (0..broker.epoch).contains(&isr.proposed_epoch(member)))
+}
+
+/// Whether a replica lay on a lost disk that only a process names which has ended: it could not open the new one, and took it for the old.
+fn is_named_by_the_dead(image: &Image, decided: &Decided, member: BrokerId, seen: &Seen) -> bool {
+    let has_ended = image.brokers().get(&member).is_some_and(|broker| broker.incarnation != seen.incarnation);
+    has_ended && decided.directory(member).is_some_and(|told| seen.lost_dirs.contains(&told))
 }
 
 /// Whether a replica lies in a directory that its broker has, as far as the metadata know.

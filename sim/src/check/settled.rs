@@ -60,9 +60,11 @@ impl Oracle {
         let of = |topic: &'_ Topic, index: PartitionIndex| PartitionId { topic: topic.id, index };
         // Of a topic that allows unclean elections nothing is promised.
         let partitions = image.topics().flat_map(|topic| topic.partitions.iter().map(move |(index, p)| (of(topic, *index), p)));
-        let partitions = partitions.filter(|(id, _)| !self.may_lose(image, *id)).map(|(_, p)| p);
-        let mut held = partitions.filter(|p| p.replicas.contains(&BrokerId(node as i32)));
-        !self.is_loss_untold(node) && held.all(|p| p.isr.iter().chain(&p.elr).any(|member| keeps(p, *member)))
+        let partitions = partitions.filter(|(id, _)| !self.may_lose(image, *id));
+        // Who has moved it to a disk that was lost is taken to have it, until another one can lead.
+        let has_log = |id, member: BrokerId| self.nodes.get(&(member.0 as u32)).is_none_or(|seen| !seen.missing.contains(&id));
+        let mut held = partitions.filter(|(_, p)| p.replicas.contains(&BrokerId(node as i32)));
+        !self.is_loss_untold(node) && held.all(|(id, p)| p.isr.iter().chain(&p.elr).any(|member| keeps(p, *member) && has_log(id, *member)))
     }
 
     /// Whether another node than this one has lost something, and the controller does not know yet.

@@ -10,7 +10,7 @@ use klamm::store::{self, Identity, Opened, Options, Store};
 use klamm_core::broker::io::{Effect, Input};
 use klamm_core::broker::{Broker, Config, RecoveredNode, View};
 use klamm_core::id::{DirId, Ticket, Uuid};
-use klamm_core::store::{Region, StoreOp};
+use klamm_core::store::{Region, StoreFault, StoreOp};
 use klamm_core::time::Now;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -245,8 +245,9 @@ impl Node {
         number
     }
 
-    /// Lets recovery, store and reads go on, as far as they can without time passing; one thing done at a time.
-    pub fn turn(&mut self, now: Now) -> Option<Done> {
+    /// Lets recovery, store and reads go on, as far as they can without time passing; one thing done at a time. Before the broker hears of a
+    /// directory that has failed it is shown to `last_look`: others may know by then what its logs there will not show any more.
+    pub fn turn(&mut self, now: Now, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
         let mut cx = Context::from_waker(Waker::noop());
         match &mut self.life {
             Life::Down => None,
@@ -272,7 +273,7 @@ impl Node {
                     Some(Done::Opened)
                 }
             },
-            Life::Up(up) => up.turn(now, &mut cx),
+            Life::Up(up) => up.turn(now, &mut cx, last_look),
             Life::Closing(closing) => match closing.as_mut().poll(&mut cx) {
                 Poll::Pending => None,
                 Poll::Ready(outcome) => {
@@ -291,9 +292,12 @@ impl Node {
 }
 
 impl Up {
-    fn turn(&mut self, now: Now, cx: &mut Context<'_>) -> Option<Done> {
+    fn turn(&mut self, now: Now, cx: &mut Context<'_>, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
         if let Poll::Ready((ticket, outcome)) = self.store.poll(cx) {
             let is_ok = outcome.is_ok();
+            if matches!(outcome, Err(StoreFault::Offline { .. })) {
+                last_look(self.broker.view());
+            }
             self.broker.handle(now, Input::Stored { ticket, outcome });
             return Some(Done::Stored { ticket, is_ok });
         }

@@ -107,6 +107,14 @@ impl Disk {
         Some(Bytes::copy_from_slice(state.inodes[&ino].bytes()))
     }
 
+    /// The same, if no loss of power can take its name or any of them.
+    #[must_use]
+    pub fn durable_content(&self, path: &str) -> Option<Bytes> {
+        let state = self.lock_state();
+        let ino = (*state.names.get(path).filter(|ino| state.durable.get(path) == Some(ino))?)?;
+        Some(&state.inodes[&ino]).filter(|file| file.dirty() == 0).map(|file| Bytes::copy_from_slice(file.bytes()))
+    }
+
     /// The files of a folder with their bytes, as the running process sees them.
     #[must_use]
     pub fn contents(&self, folder: &str) -> Vec<(String, Bytes)> {

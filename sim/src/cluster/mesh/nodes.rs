@@ -125,7 +125,8 @@ impl Mesh {
             if let Some(broker) = host.node.broker().filter(|_| is_told) {
                 broker.check();
             }
-            let done = host.node.turn(now);
+            let life = host.node.lives();
+            let done = host.node.turn(now, |view| self.oracle.look(id, life, view));
             is_told |= done.is_some();
             match done {
                 None => break,
@@ -138,6 +139,7 @@ impl Mesh {
                     }
                 }
                 Some(Done::Opened) => {
+                    self.oracle.opened(id, self.hosts[&id].node.disk());
                     self.turns(id, State::Up, "has recovered");
                     step = Step::Opened(id);
                 }
