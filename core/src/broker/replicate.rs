@@ -403,6 +403,10 @@ impl Broker {
         // A gap that stands before the first batch is one of the leader's log, which looks at that; any other may be a base offset that has rotted, since
         // no checksum covers it, unless there are gaps here too.
         for (at, batch) in batches.iter().enumerate() {
+            // One that goes back has rotted: were it passed over, the place where it belongs would look like a gap.
+            if at > 0 && batch.header().base_offset < batches[at - 1].header().next_offset() {
+                break;
+            }
             let may_leave_gap = at == 0 || self.partitions.get(&id).and_then(|p| p.open_log()).is_some_and(Log::has_gaps);
             self.replicate(id, batch, may_leave_gap);
         }
@@ -617,5 +621,12 @@ mod tests {
         broker.wrote(id, Offset(1));
         broker.synced(id, Offset(1));
         assert!(tried(&mut broker));
+    }
+
+    #[test]
+    fn a_batch_whose_offset_has_rotted_leaves_no_gap_in_a_compacted_log() {
+        let (mut broker, [id, _]) = followers();
+        answered(&mut broker, id, [2, 4, 1, 6].map(|base| batch(base, 1)).into());
+        assert_eq!(broker.partitions[&id].open_log().map(Log::end), Some(Offset(5)));
     }
 }
