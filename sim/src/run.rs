@@ -20,9 +20,9 @@ use crate::outcome::{Ending, Outcome};
 use crate::plan::Plan;
 use crate::report::Recorder;
 use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, NODE, Patience, READ_LIMIT, REPLICAS_LIMIT, UP_LIMIT};
-use crate::workload::Book;
 use crate::workload::elect::Elect;
 use crate::workload::solo::Soloist;
+use crate::workload::{Book, key_of};
 use klamm::store::MetaProperties;
 use klamm_core::broker::io::Level;
 use klamm_core::broker::{Broker, Config, View};
@@ -84,6 +84,8 @@ struct Runner {
     has_taken_copies: bool,
     /// A disk broke while the loss of another one was not known yet: both replicas of a partition may leave ISR and ELR.
     has_two_losses: bool,
+    /// Empty partitions for which an operator has asked for a leader.
+    stillborn: BTreeSet<PartitionId>,
     /// Keeps what happens, if anybody wants a report.
     recorder: Recorder,
     /// Applications that are at work instead of the usual clients.
@@ -166,6 +168,7 @@ impl Runner {
             failover_ns: None,
             has_taken_copies: false,
             has_two_losses: false,
+            stillborn: BTreeSet::new(),
             recorder: recorder.clone(),
             apps: Vec::new(),
             plan,
@@ -398,9 +401,11 @@ impl Runner {
     /// An operator has leaders elected where a lost disk has left nobody, and nothing to lose. That is known when its broker has told where it lies now.
     fn elect_stillborn(&mut self) {
         const OPERATOR: ClientId = ClientId(462);
-        if self.mesh.clients().all(|client| client != OPERATOR) {
-            let oracle = self.mesh.oracle();
-            let empty = oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect();
+        let oracle = self.mesh.oracle();
+        let empty: BTreeMap<PartitionId, String> = oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect();
+        if empty.keys().any(|id| !self.stillborn.contains(id)) {
+            self.stillborn.extend(empty.keys());
+            self.mesh.remove_client(OPERATOR);
             self.elect(OPERATOR, empty);
         }
     }
@@ -569,8 +574,9 @@ impl Runner {
         self.lose_second_disk();
         self.look_for_joiner();
         self.look_at_nodes();
-        for key in self.mesh.oracle().emptied().iter().filter_map(crate::workload::key_of) {
-            self.book.borrow_mut().emptied.insert(key, self.mesh.now());
+        for (node, part) in self.mesh.oracle().emptied() {
+            let emptied = key_of(&part).map(|key| ((key, Mesh::address(node).host), self.mesh.now()));
+            [&self.book, &self.side].into_iter().for_each(|book| book.borrow_mut().emptied.extend(emptied.clone()));
         }
         self.violations.extend(self.mesh.oracle().found());
         for book in [&self.book, &self.side] {

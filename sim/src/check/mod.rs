@@ -117,8 +117,8 @@ pub struct Oracle {
     newest: (Offset, Image),
     /// The names of topics that were deleted.
     deleted: BTreeSet<String>,
-    /// Partitions of which a replica has begun anew, since the last time.
-    emptied: Vec<TopicPartition>,
+    /// Replicas that have begun anew, with their nodes, since the last time.
+    emptied: Vec<(u32, TopicPartition)>,
     reference: Reference,
     found: Vec<String>,
 }
@@ -203,8 +203,8 @@ impl Oracle {
         std::mem::take(&mut self.found)
     }
 
-    /// Partitions of which a replica has begun anew, since the last time.
-    pub fn emptied(&mut self) -> Vec<TopicPartition> {
+    /// Replicas that have begun anew, with their nodes, since the last time.
+    pub fn emptied(&mut self) -> Vec<(u32, TopicPartition)> {
         std::mem::take(&mut self.emptied)
     }
 
@@ -249,7 +249,7 @@ impl Oracle {
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all operations, those that change what a log holds")]
     fn store(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
         if let StoreOp::Create { log, .. } | StoreOp::Restart { log, .. } = op {
-            self.emptied.extend(view.by_log(*log).map(|partition| TopicPartition::new(&*partition.topic, partition.id.index.0)));
+            self.emptied.extend(view.by_log(*log).map(|partition| (node, TopicPartition::new(&*partition.topic, partition.id.index.0))));
         }
         let seen = self.seen(node);
         match op {

@@ -340,9 +340,11 @@ impl ReaderActor {
             // A follower may have given up its copy, and fill it anew.
             let is_behind = self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
             // So may a leader between two fetches, and lead again: a new leader's watermark may lag, which only `ListOffsets` hides (KIP-207).
-            let is_behind = is_behind || self.book.borrow().emptied.get(&key).is_some_and(|at| *at > position.asked.0);
+            let emptied = || self.book.borrow().emptied.get(&(key, self.options.from[self.at].host.clone())).copied();
             let is_sent_on = answer.preferred_read_replica.0 >= 0;
-            if (high < position.high && !is_behind) || (start < position.start && !self.options.retention) {
+            if (high < position.high && !is_behind && emptied() <= Some(position.asked.0))
+                || (start < position.start && !self.options.retention)
+            {
                 self.violation(format!("{key:?}: bounds went back from {}..{} to {start}..{high}", position.start, position.high));
             }
             // Nothing is compacted and no transaction leaves markers: offsets have no holes.
