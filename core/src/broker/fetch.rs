@@ -11,7 +11,7 @@ use crate::id::{BrokerId, LeaderEpoch, Offset};
 use crate::log::Log;
 use crate::log::snapshot::{SnapshotId, Standing};
 use crate::partition::leader::Leader;
-use crate::partition::{PartitionId, Role};
+use crate::partition::{Partition, PartitionId, Role};
 use crate::store::{Located, StoreFault, StoreOp, Stored};
 use crate::time::Instant;
 use crate::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
@@ -217,7 +217,7 @@ impl Broker {
         if let Some(diverging) = diverging(want, &source) {
             return diverging;
         }
-        if fetching.replica.is_some_and(|replica| self.is_beyond_compare(id, replica.id, want)) {
+        if fetching.replica.is_some_and(|replica| self.is_beyond_compare(partition, replica.id, want)) {
             probe!("all that a follower holds is deleted at its leader, with its epochs");
             return Found::Diverging { epoch: want.last_fetched_epoch, end: Offset::UNKNOWN };
         }
@@ -240,14 +240,14 @@ impl Broker {
 
     /// Whether a replica's records end just where this leader's begin, in an epoch that is forgotten here. Unless it is known to hold what is committed,
     /// they may be others than those that were deleted: it has to begin anew.
-    fn is_beyond_compare(&self, id: PartitionId, replica: BrokerId, want: &Want) -> bool {
-        let Some(leader) = self.partitions.get(&id).and_then(|p| p.leader()).filter(|leader| leader.log.start() == want.offset) else {
-            return false;
-        };
+    fn is_beyond_compare(&self, partition: &Partition, replica: BrokerId, want: &Want) -> bool {
+        // Asked of each partition with each fetch: most are told apart here.
+        let ends_there = |leader: &&Leader| want.last_fetched_epoch.0 >= 0 && want.start < want.offset && leader.log.start() == want.offset;
+        let Some(leader) = partition.leader().filter(ends_there) else { return false };
         let is_forgotten = leader.log.epochs().entries().first().is_none_or(|(first, _)| want.last_fetched_epoch < *first);
         let counts = leader.isr().is_none_or(|isr| isr.counting().any(|member| *member == replica))
-            || self.decided(id).is_none_or(|decided| decided.isr.contains(&replica) || decided.elr.contains(&replica));
-        want.last_fetched_epoch.0 >= 0 && want.start < want.offset && is_forgotten && !counts
+            || self.decided(partition.id).is_none_or(|decided| decided.isr.contains(&replica) || decided.elr.contains(&replica));
+        is_forgotten && !counts
     }
 
     /// As `diverging`, of the metadata log: it may begin with a snapshot.
