@@ -10,6 +10,7 @@
 //! So a log that can be opened plays its role until that is granted: whoever was to lead instead may be gone by then.
 //! Nor is a copy given up that the minimum needs, while another replica is not in sync anyway: one after the other. It counts as a follower meanwhile.
 //! Of the others one must be there to lead: one that is away may come back without what it had (KIP-966), and then this copy was the last.
+//! Who is silent counts as there until its session ends: so a log that is open is given up only when one of them was heard of since it was found bad.
 
 use super::boot::{METADATA, Phase};
 use super::calls::Asker;
@@ -17,8 +18,9 @@ use super::io::{Lane, Level, Unreachable};
 use super::{Broker, Timer};
 use crate::controller::{directory, image};
 use crate::error::ErrorCode;
-use crate::id::{Offset, Uuid};
+use crate::id::{BrokerId, Offset, Uuid};
 use crate::partition::{Damage, Loss, Partition, PartitionId, Role, Shape};
+use crate::time::Instant;
 use crate::wire::Response;
 use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData};
 use crate::{mutant, probe};
@@ -32,6 +34,8 @@ const RETRY: Duration = Duration::from_millis(500);
 const OFFER_AGAIN: Duration = Duration::from_secs(10);
 /// So often it doubles.
 const DOUBLINGS_MAX: u32 = 5;
+/// For so long it counts that another holder of a damaged log was heard of.
+const VOUCHED: Duration = Duration::from_secs(1);
 /// So many replicas are told of at a time (Kafka's `AssignmentsManager`).
 const REPLICAS_MAX: usize = 2250;
 
@@ -42,6 +46,8 @@ pub(super) struct Assigning {
     sent: BTreeMap<PartitionId, Uuid>,
     /// Damaged logs that the minimum needs, whose leadership was offered to another replica.
     offered: BTreeMap<PartitionId, Offered>,
+    /// Logs that were found damaged, and when another broker that holds everything was last heard of since.
+    damaged: BTreeMap<PartitionId, Option<Instant>>,
 }
 
 /// What was offered already.
@@ -73,6 +79,7 @@ impl Broker {
             // Even where that is told already: what counts is that it was heard since.
             Role::Leader(_) | Role::Follower(_)
                 if partition.holds_damage()
+                    && (told == directory::LOST || self.is_vouched_for(id))
                     && decided.can_spare(me, self.image().brokers())
                     && (!self.is_needed(id) || self.is_to_offer(id)) =>
             {
@@ -107,6 +114,25 @@ impl Broker {
         let Some((decided, partition)) = self.decided(id).zip(self.partitions.get(&id)) else { return false };
         let min = usize::try_from(partition.config.min_insync_replicas).unwrap_or(usize::MAX);
         decided.needs(self.config.broker.id, min) && !mutant!(GivenUpInNeed)
+    }
+
+    fn is_vouched_for(&self, id: PartitionId) -> bool {
+        self.assigning.damaged.get(&id).copied().flatten().is_some_and(|heard| self.now.at < heard.after(VOUCHED))
+    }
+
+    /// The logs that are known to be damaged.
+    pub(super) fn damaged(&mut self) -> Vec<PartitionId> {
+        self.assigning.damaged.retain(|id, _| self.partitions.get(id).is_some_and(|partition| partition.damage.is_some()));
+        self.assigning.damaged.keys().copied().collect()
+    }
+
+    /// A broker has fetched a partition from this one, or served it. If it holds everything and can lead, a damaged log here may be given up.
+    pub(super) fn vouch(&mut self, id: PartitionId, peer: BrokerId) {
+        let can_lead = |decided: &image::Partition| decided.can_lead(peer, self.image().brokers());
+        if self.decided(id).is_some_and(can_lead) {
+            self.assigning.damaged.insert(id, Some(self.now.at));
+            self.look_at_place(id);
+        }
     }
 
     /// Whether another replica is to be asked to lead what this one is needed for.
@@ -197,6 +223,9 @@ impl Broker {
         let is_last = self.decided(id).is_none_or(|decided| !decided.can_spare(me, self.image().brokers()));
         let is_needed = self.is_needed(id);
         let Some(partition) = self.partitions.get_mut(&id).filter(|p| id != METADATA && p.open_log().is_some()) else { return };
+        if !partition.holds_damage() {
+            self.assigning.damaged.insert(id, None);
+        }
         let damage = Damage { at, is_last };
         if partition.damage.replace(damage) != Some(damage) {
             let fate = if is_last {

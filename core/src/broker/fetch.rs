@@ -306,6 +306,7 @@ impl Broker {
         if let Some(listener) = listener {
             self.tell_quorum(|quorum, _| quorum.listens(now.at, listener));
         }
+        let damaged = self.damaged();
         for (id, held, directory) in has {
             if id == METADATA {
                 self.tell_quorum(|quorum, _| quorum.fetched(now, (replica.id, directory), held.end));
@@ -318,6 +319,9 @@ impl Broker {
             self.look_at_deletions(|wanted| wanted == id);
             self.advance(id);
             self.look_at_joiners(id);
+            if damaged.binary_search(&id).is_ok() && self.may_join(replica.id, replica.epoch) {
+                self.vouch(id, replica.id);
+            }
         }
     }
 

@@ -35,7 +35,7 @@ impl Broker {
     }
 
     /// Whether a broker may be in an ISR under this registration (KIP-841, KIP-903).
-    fn may_join(&self, id: BrokerId, broker_epoch: i64) -> bool {
+    pub(super) fn may_join(&self, id: BrokerId, broker_epoch: i64) -> bool {
         self.image().brokers().get(&id).is_some_and(|b| !b.is_fenced && !b.is_stopping && b.epoch == broker_epoch)
     }
 

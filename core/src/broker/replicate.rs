@@ -285,6 +285,12 @@ impl Broker {
         if let Some(fetcher) = self.fetchers.get_mut(&leader) {
             fetcher.is_open = false;
         }
+        for id in self.damaged() {
+            // What its leader has refused is not told any more.
+            if self.fetchers.get(&leader).and_then(|fetcher| fetcher.wanted.get(&id)).is_some_and(Option::is_some) {
+                self.vouch(id, leader);
+            }
+        }
         // What was let to rest is asked for anew, and may not have been asked for at all.
         let is_whole =
             self.fetchers.get(&leader).is_some_and(|fetcher| fetcher.resting.is_empty() && fetcher.wanted.values().all(Option::is_some));

@@ -73,8 +73,14 @@ impl Partition {
     /// lost something, and says so only when it comes back.
     #[must_use]
     pub fn can_spare(&self, broker: BrokerId, brokers: &BTreeMap<BrokerId, Registration>) -> bool {
-        let can_lead = |member: &BrokerId| brokers.get(member).is_some_and(|other| other.may_lead(self.directory(*member)));
-        self.isr.iter().chain(&self.elr).any(|member| *member != broker && can_lead(member))
+        self.isr.iter().chain(&self.elr).any(|member| *member != broker && self.can_lead(*member, brokers))
+    }
+
+    /// Whether the replica on `broker` holds all that is committed, and can lead at once.
+    #[must_use]
+    pub fn can_lead(&self, broker: BrokerId, brokers: &BTreeMap<BrokerId, Registration>) -> bool {
+        let holds = self.isr.contains(&broker) || self.elr.contains(&broker);
+        holds && brokers.get(&broker).is_some_and(|known| known.may_lead(self.directory(broker)))
     }
 
     /// Whether records could not be acknowledged without the replica on `broker`, while another one is on its way back already. `min`: what is

@@ -226,6 +226,30 @@ fn a_leader_whose_log_rots_gives_up_and_is_filled_anew() {
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
 }
 
+/// Seed 975 on madsim: a read failed while the only other replica had lost its disk, and was still in the ISR.
+#[test]
+fn a_damaged_log_is_not_given_up_for_replicas_that_are_silent() {
+    for leads in [true, false] {
+        let mut trio = Trio::new(&[]);
+        trio.keep_nothing_in_memory();
+        trio.create("t", 3, &[]);
+        assert_eq!(trio.produce("t", 8, -1), E::NONE);
+        trio.pass(Duration::from_secs(2));
+        let followers = trio.followers("t");
+        let damaged = if leads { trio.leader("t") } else { followers[0] };
+        followers.iter().for_each(|node| trio.starve(*node, true));
+        trio.pass(Duration::from_secs(1));
+        trio.rot(damaged, "t", 3, false);
+        assert_eq!(read(&mut trio, damaged, 12, 0, "").error_code, E::KAFKA_STORAGE_ERROR);
+        trio.pass(Duration::from_secs(3));
+        assert!(!says(&trio, damaged, "is dropped here"), "{:?}", trio.notes);
+        followers.iter().for_each(|node| trio.starve(*node, false));
+        trio.pass(Duration::from_secs(3));
+        assert!(says(&trio, damaged, "is dropped here"), "{:?}", trio.notes);
+        assert_filled(&trio, damaged, 8);
+    }
+}
+
 #[test]
 fn a_damaged_log_that_the_minimum_needs_is_given_up_when_another_one_is_back() {
     let mut trio = Trio::new(&[]);
