@@ -1,6 +1,8 @@
 """A node of three loses its disk, is formatted as its own refusal says, takes its old voter's place and is filled again; the other two stop and come
-back; then all three are killed at once under load. Nothing that was acknowledged may be missing, in any of it."""
+back; then all three are killed at once under load, and restarted in turn. In the end a fourth broker joins, is filled from the one that was wiped, fills the others and leaves.
+Nothing that was acknowledged may be missing, in any of it."""
 
+import json
 import os
 import shutil
 import signal
@@ -81,6 +83,37 @@ def replace(cluster, n):
         raise SystemExit(f"node {n} votes as {new}, before as {old}")
 
 
+def stop(cluster, n):
+    if code := cluster.signal(n, signal.SIGTERM):
+        raise SystemExit(f"node {n} was told to stop, and ended with {code}")
+
+
+def move(cluster, admin, replicas):
+    """All partitions go to these brokers."""
+    plan = os.path.join(FOLDER, "move.json")
+    with open(plan, "w") as f:
+        json.dump({"version": 1, "partitions": [{"topic": "wipe", "partition": p, "replicas": replicas} for p in range(TOPICS["wipe"])]}, f)
+    tool("kafka-reassign-partitions", "--bootstrap-server", cluster.bootstrap, "--reassignment-json-file", plan, "--execute")
+
+    def is_done():
+        partitions = admin.list_topics("wipe", timeout=10).topics["wipe"].partitions.values()
+        return all(p.replicas == sorted(p.isrs) == replicas for p in partitions)
+
+    until(f"the move to {replicas} is not done", 90, is_done)
+
+
+def grow_and_shrink(cluster, admin):
+    listener = f"PLAINTEXT://127.0.0.1:{cluster.port + 4}"
+    cluster.configure(4, {"process_roles": "broker", "listeners": listener, "advertised_listeners": listener})
+    cluster.format(4)
+    cluster.start(4)
+    # So what is read in the end has come by way of the wiped node and the new one.
+    for replicas in ([3], [4], [1, 2, 3]):
+        move(cluster, admin, replicas)
+    stop(cluster, 4)
+    tool("kafka-cluster", "unregister", "--bootstrap-server", cluster.bootstrap, "--id", "4")
+
+
 def main():
     cluster = Cluster(KLAMM, FOLDER, PORT)
     try:
@@ -98,7 +131,7 @@ def prove(cluster):
     load.start()
     progress(load)
 
-    cluster.signal(3, signal.SIGTERM)
+    stop(cluster, 3)
     shutil.rmtree(os.path.join(cluster.path(3), "data"))
     progress(load)
     replace(cluster, 3)
@@ -106,7 +139,7 @@ def prove(cluster):
     print("a wiped node is a voter again, and in sync")
 
     for n in (1, 2):
-        cluster.signal(n, signal.SIGTERM)
+        stop(cluster, n)
     for n in (1, 2):
         cluster.start(n)
     progress(load)
@@ -119,13 +152,21 @@ def prove(cluster):
         cluster.processes.pop(n).wait()
     cluster.start_all()
     progress(load)
+
+    for n in cluster.ids:
+        until("not all replicas are in sync", 90, in_sync(admin, 3))
+        stop(cluster, n)
+        progress(load)
+        cluster.start(n)
+    grow_and_shrink(cluster, admin)
+    progress(load)
     load.finish()
     faults, total = judge([load], read_back(cluster.bootstrap, TOPICS))
     for fault in faults:
         print(fault)
     if faults:
         raise SystemExit(f"wipe FAILED: {len(faults)} faults, {load.count()} acknowledged, {total} found")
-    print(f"wipe ok: a disk wiped, two stopped, all killed: {load.count()} acknowledged, {total} found")
+    print(f"wipe ok: a disk wiped, two stopped, all killed, restarted in turn, grown and shrunk: {load.count()} acknowledged, {total} found")
 
 
 main()
