@@ -10,7 +10,7 @@ use klamm::store::{self, Identity, Opened, Options, Store};
 use klamm_core::broker::io::{Effect, Input};
 use klamm_core::broker::{Broker, Config, RecoveredNode, View};
 use klamm_core::id::{DirId, Ticket, Uuid};
-use klamm_core::store::{Region, StoreFault, StoreOp};
+use klamm_core::store::{Region, StoreOp};
 use klamm_core::time::Now;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -246,7 +246,7 @@ impl Node {
     }
 
     /// Lets recovery, store and reads go on, as far as they can without time passing; one thing done at a time. Before the broker hears of a
-    /// directory that has failed it is shown to `last_look`: others may know by then what its logs there will not show any more.
+    /// failure it is shown to `last_look`: others may come to know what a log will not show any more when it is closed.
     pub fn turn(&mut self, now: Now, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
         let mut cx = Context::from_waker(Waker::noop());
         match &mut self.life {
@@ -295,7 +295,7 @@ impl Up {
     fn turn(&mut self, now: Now, cx: &mut Context<'_>, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
         if let Poll::Ready((ticket, outcome)) = self.store.poll(cx) {
             let is_ok = outcome.is_ok();
-            if matches!(outcome, Err(StoreFault::Offline { .. })) {
+            if !is_ok {
                 last_look(self.broker.view());
             }
             self.broker.handle(now, Input::Stored { ticket, outcome });
