@@ -313,12 +313,16 @@ impl Broker {
                 continue;
             }
             let Some(leader) = self.partitions.get_mut(&id).and_then(|p| p.leader_mut()) else { continue };
-            let end = leader.log.end();
+            let (end, high) = (leader.log.end(), leader.high());
             let Some(isr) = leader.isr_mut() else { continue };
             isr.fetched(now.at, replica.id, replica.epoch, held, end);
+            // As most of thousands of partitions are, twice a second.
+            let is_idle = high == end && isr.is_whole();
             self.look_at_deletions(|wanted| wanted == id);
-            self.advance(id);
-            self.look_at_joiners(id);
+            if !is_idle {
+                self.advance(id);
+                self.look_at_joiners(id);
+            }
             if damaged.binary_search(&id).is_ok() && self.may_join(replica.id, replica.epoch) {
                 self.vouch(id, replica.id);
             }

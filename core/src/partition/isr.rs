@@ -118,6 +118,12 @@ impl Isr {
         self.confirmed.len() < self.least()
     }
 
+    /// Whether all replicas are confirmed to be in sync.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.confirmed.len() > self.replicas.len()
+    }
+
     fn is_maximal(&self, id: BrokerId) -> bool {
         let joins = |proposed: &BTreeSet<BrokerId>| proposed.contains(&id) && !mutant!(HwCommittedIsr);
         self.confirmed.contains(&id) || self.proposed.as_ref().is_some_and(joins) || joins(&self.doubted)
