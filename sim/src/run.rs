@@ -20,9 +20,9 @@ use crate::outcome::{Ending, Outcome};
 use crate::plan::Plan;
 use crate::report::Recorder;
 use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, NODE, Patience, READ_LIMIT, REPLICAS_LIMIT, UP_LIMIT};
+use crate::workload::Book;
 use crate::workload::elect::Elect;
 use crate::workload::solo::Soloist;
-use crate::workload::{Book, key_of};
 use klamm::store::MetaProperties;
 use klamm_core::broker::io::Level;
 use klamm_core::broker::{Broker, Config, View};
@@ -574,10 +574,6 @@ impl Runner {
         self.lose_second_disk();
         self.look_for_joiner();
         self.look_at_nodes();
-        for (node, part) in self.mesh.oracle().emptied() {
-            let emptied = key_of(&part).map(|key| ((key, Mesh::address(node).host), self.mesh.now()));
-            [&self.book, &self.side].into_iter().for_each(|book| book.borrow_mut().emptied.extend(emptied.clone()));
-        }
         self.violations.extend(self.mesh.oracle().found());
         for book in [&self.book, &self.side] {
             self.violations.append(&mut book.borrow_mut().violations);

@@ -17,7 +17,6 @@ use crate::disk::Disk;
 use crate::reference::{Moment, Reference};
 use klamm_core::broker::View;
 use klamm_core::broker::io::{Effect, Halt};
-use klamm_core::client::TopicPartition;
 use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::controller::image::{Resource, ResourceKind};
@@ -78,10 +77,6 @@ struct Seen {
     lost: BTreeSet<PartitionId>,
     /// Those of them that have no new log yet.
     missing: BTreeSet<PartitionId>,
-    /// The ids of those disks.
-    lost_dirs: BTreeSet<Uuid>,
-    /// Its newest process.
-    incarnation: Uuid,
     /// Its processes since then; all of them, if it lost nothing.
     incarnations: BTreeSet<Uuid>,
     /// Where its logs began when it was stopped cleanly.
@@ -117,8 +112,6 @@ pub struct Oracle {
     newest: (Offset, Image),
     /// The names of topics that were deleted.
     deleted: BTreeSet<String>,
-    /// Replicas that have begun anew, with their nodes, since the last time.
-    emptied: Vec<(u32, TopicPartition)>,
     reference: Reference,
     found: Vec<String>,
 }
@@ -144,7 +137,6 @@ impl Oracle {
             images: Given::new("metadata of offset"),
             newest: (Offset(-1), Image::default()),
             deleted: BTreeSet::new(),
-            emptied: Vec::new(),
             reference: Reference::default(),
             found: Vec::new(),
         }
@@ -159,9 +151,8 @@ impl Oracle {
     }
 
     /// A node has lost these replicas, with the disk on which they lay.
-    pub fn lost(&mut self, node: u32, directory: Uuid, replicas: BTreeSet<PartitionId>) {
+    pub fn lost(&mut self, node: u32, replicas: BTreeSet<PartitionId>) {
         let seen = self.seen(node);
-        seen.lost_dirs.insert(directory);
         seen.missing.extend(&replicas);
         seen.lost.extend(replicas);
         seen.incarnations.clear();
@@ -201,11 +192,6 @@ impl Oracle {
     /// What is wrong, since the last time.
     pub fn found(&mut self) -> Vec<String> {
         std::mem::take(&mut self.found)
-    }
-
-    /// Replicas that have begun anew, with their nodes, since the last time.
-    pub fn emptied(&mut self) -> Vec<(u32, TopicPartition)> {
-        std::mem::take(&mut self.emptied)
     }
 
     fn seen(&mut self, node: u32) -> &mut Seen {
@@ -248,9 +234,6 @@ impl Oracle {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all operations, those that change what a log holds")]
     fn store(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
-        if let StoreOp::Create { log, .. } | StoreOp::Restart { log, .. } = op {
-            self.emptied.extend(view.by_log(*log).map(|partition| (node, TopicPartition::new(&*partition.topic, partition.id.index.0))));
-        }
         let seen = self.seen(node);
         match op {
             StoreOp::Create { log, .. } => {
@@ -347,7 +330,6 @@ impl Oracle {
     fn enter(&mut self, node: u32, life: u64, view: View<'_>) {
         let seen = self.seen(node);
         if std::mem::replace(&mut seen.life, life) != life {
-            seen.incarnation = view.incarnation();
             seen.incarnations.insert(view.incarnation());
             seen.logs.clear();
             seen.glances.clear();
@@ -578,8 +560,7 @@ impl Oracle {
         for member in isr.iter().chain(elr) {
             let Some(seen) = u32::try_from(member.0).ok().and_then(|node| self.nodes.get(&node)) else { continue };
             // What lay in a directory that its broker has no more cannot be elected.
-            let is_gone = || !is_at_hand(image, decided, *member) || is_named_by_the_dead(image, decided, *member, seen);
-            if self.has_lost(*member, seen, id) || (seen.lost.contains(&id) && is_gone()) {
+            if self.has_lost(*member, seen, id) || (seen.lost.contains(&id) && !is_at_hand(image, decided, *member)) {
                 continue;
             }
             let replica = seen.replicas.get(&id).unwrap_or(&none);
@@ -592,12 +573,6 @@ impl Oracle {
 /// Whether a leader proposes a broker by a registration that is not its last one.
 fn names_former_life(image: &Image, isr: &Isr, member: BrokerId) -> bool {
     image.brokers().get(&member).is_some_and(|broker| (0..broker.epoch).contains(&isr.proposed_epoch(member)))
-}
-
-/// Whether a replica lay on a lost disk that only a process names which has ended: it could not open the new one, and took it for the old.
-fn is_named_by_the_dead(image: &Image, decided: &Decided, member: BrokerId, seen: &Seen) -> bool {
-    let has_ended = image.brokers().get(&member).is_some_and(|broker| broker.incarnation != seen.incarnation);
-    has_ended && decided.directory(member).is_some_and(|told| seen.lost_dirs.contains(&told))
 }
 
 /// Whether a replica lies in a directory that its broker has, as far as the metadata know.

@@ -77,8 +77,6 @@ pub struct Shared {
     pub misdates: bool,
     /// A disk rots: a batch may be damaged until its node finds out.
     pub rots: bool,
-    /// When the replica of a key on a host last began anew, and forgot what is committed; on the mesh.
-    pub emptied: BTreeMap<(Key, String), u64>,
     /// The offsets that the last reader saw, by key.
     pub in_the_end: BTreeMap<Key, Vec<i64>>,
     /// What is known of each partition of the compacted topic.

@@ -58,8 +58,6 @@ enum State {
 struct Position {
     next: i64,
     high: i64,
-    /// When it asked for the answer that told of that.
-    asked: Instant,
     start: i64,
     /// The end was seen since the run is draining.
     ended: bool,
@@ -236,7 +234,7 @@ impl ReaderActor {
         }
     }
 
-    fn answered(&mut self, now: Now, asked: Instant, response: FetchResponse) {
+    fn answered(&mut self, now: Now, response: FetchResponse) {
         let mut polled = Polled::new();
         let (mut elsewhere, mut nearer) = (false, None);
         for topic in response.responses {
@@ -244,7 +242,7 @@ impl ReaderActor {
                 let Some(key) = self.key_of(&topic.topic, partition.partition_index) else { continue };
                 elsewhere |= partition.error_code != ErrorCode::NONE && self.options.from.len() > 1;
                 nearer = nearer.or(Some(partition.preferred_read_replica).filter(|replica| replica.0 >= 0));
-                let records = self.read(key, asked, &partition);
+                let records = self.read(key, &partition);
                 if !records.is_empty() {
                     polled.insert(key, records);
                 }
@@ -308,7 +306,7 @@ impl ReaderActor {
     }
 
     /// Takes in one partition's answer, and checks it.
-    fn read(&mut self, key: Key, asked: Instant, answer: &PartitionData) -> Vec<Record> {
+    fn read(&mut self, key: Key, answer: &PartitionData) -> Vec<Record> {
         let mut position = self.positions[&key];
         let records = match answer.error_code {
             ErrorCode::NONE => self.decoded(key, position.next, answer),
@@ -339,12 +337,8 @@ impl ReaderActor {
             // A deletion is not durable when it is answered, as in Kafka: after a crash a log may begin earlier again.
             // A follower may have given up its copy, and fill it anew.
             let is_behind = self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
-            // So may a leader between two fetches, and lead again: a new leader's watermark may lag, which only `ListOffsets` hides (KIP-207).
-            let emptied = || self.book.borrow().emptied.get(&(key, self.options.from[self.at].host.clone())).copied();
             let is_sent_on = answer.preferred_read_replica.0 >= 0;
-            if (high < position.high && !is_behind && emptied() <= Some(position.asked.0))
-                || (start < position.start && !self.options.retention)
-            {
+            if (high < position.high && !is_behind) || (start < position.start && !self.options.retention) {
                 self.violation(format!("{key:?}: bounds went back from {}..{} to {start}..{high}", position.start, position.high));
             }
             // Nothing is compacted and no transaction leaves markers: offsets have no holes.
@@ -371,7 +365,7 @@ impl ReaderActor {
             if self.options.until_end && self.nearby.is_none() {
                 self.book.borrow_mut().gone.begins(key, start);
             }
-            (position.high, position.start, position.asked) = (high, start, asked);
+            (position.high, position.start) = (high, start);
             let book = self.book.borrow();
             let reached = book.reached.get(&key).map_or(0, |offset| offset.0 + 1);
             position.ended = book.draining && position.next >= high.max(reached);
@@ -459,13 +453,13 @@ impl Actor for ReaderActor {
             (State::Connecting { since } | State::Asked { since, .. }, ToClient::Tick) if since.after(TIMEOUT) <= now.at => {
                 self.give_up(now, "timed out");
             }
-            (State::Asked { call, since }, ToClient::Answer { call: answered, response }) if call == answered => {
+            (State::Asked { call, .. }, ToClient::Answer { call: answered, response }) if call == answered => {
                 if let Response::ListOffsets(response) = *response {
                     self.found_starts(now, &response);
                 } else if let Response::Metadata(response) = *response {
                     self.found_leader(now, &response);
                 } else if let Response::Fetch(response) = *response {
-                    self.answered(now, since, response);
+                    self.answered(now, response);
                 } else {
                     self.give_up(now, "an answer to something else");
                 }
