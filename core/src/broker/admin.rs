@@ -389,11 +389,15 @@ impl Broker {
         if changes.iter().any(is_of_topics) {
             self.groups.topics_changed();
         }
+        let are_settings_kept = !changes.iter().any(|change| matches!(change, Change::Configured { .. }));
         for change in changes {
             match change {
                 Change::PartitionCreated { topic, index } | Change::PartitionChanged { topic, index } => {
-                    let known = config.take().filter(|(of, _)| of == topic).map(|(_, config)| config);
-                    let Some(made) = self.place(PartitionId { topic: *topic, index: *index }, known, &mut until) else { continue };
+                    let id = PartitionId { topic: *topic, index: *index };
+                    // To work out a topic's settings costs more than all else that a new ISR or leader brings.
+                    let kept = || self.partitions.get(&id).filter(|_| are_settings_kept).map(|partition| partition.config.clone());
+                    let known = config.take().filter(|(of, _)| of == topic).map(|(_, config)| config).or_else(kept);
+                    let Some(made) = self.place(id, known, &mut until) else { continue };
                     config = Some((*topic, made));
                 }
                 Change::ElrCleared { .. } if mutant!(ElrClearedUntold) => {}
@@ -426,27 +430,27 @@ impl Broker {
     /// Makes, plays or removes a partition, as the metadata says. Returns its topic's configuration, for the next one.
     fn place(&mut self, id: PartitionId, config: Option<Arc<TopicConfig>>, until: &mut BTreeSet<PartitionId>) -> Option<Arc<TopicConfig>> {
         let name = self.image().topic_by_id(id.topic)?.name.clone();
-        let config = config.unwrap_or_else(|| Arc::new(self.image().topic_config(&name, &self.config.broker)));
-        match (self.is_mine(id), self.partitions.contains_key(&id)) {
-            (true, true) => {
-                // Who leads it counts members and minimum of the same moment.
-                self.configure_partition(id, &config);
-                self.play(id);
-                self.look_at_place(id);
-            }
-            (true, false) => {
-                self.take_up(&name, id, &config);
-                // What clashes is settled only when this node serves, for which its own registration is answered first.
-                let clashes = self.admin.clashing.values().any(|clashing| *clashing == id);
-                if !clashes && self.partitions.get(&id).is_none_or(|p| matches!(p.role, Role::Opening)) {
-                    until.insert(id);
-                }
-            }
-            (false, true) => {
+        let is_here = self.partitions.contains_key(&id);
+        if !self.is_mine(id) {
+            if is_here {
                 probe!("a replica moves away");
                 self.delete_partition(id);
             }
-            (false, false) => {}
+            return config;
+        }
+        let config = config.unwrap_or_else(|| Arc::new(self.image().topic_config(&name, &self.config.broker)));
+        if is_here {
+            // Who leads it counts members and minimum of the same moment.
+            self.configure_partition(id, &config);
+            self.play(id);
+            self.look_at_place(id);
+        } else {
+            self.take_up(&name, id, &config);
+            // What clashes is settled only when this node serves, for which its own registration is answered first.
+            let clashes = self.admin.clashing.values().any(|clashing| *clashing == id);
+            if !clashes && self.partitions.get(&id).is_none_or(|p| matches!(p.role, Role::Opening)) {
+                until.insert(id);
+            }
         }
         Some(config)
     }
