@@ -3,7 +3,7 @@
 
 use crate::partition::{Partition, PartitionId};
 use std::collections::BTreeMap;
-use std::collections::btree_map::ValuesMut;
+use std::collections::btree_map::{Values, ValuesMut};
 use std::ops::Deref;
 
 /// More than so many are not told apart.
@@ -20,16 +20,17 @@ pub(super) struct Replicas {
 struct Touched {
     /// All of them may have been; `some` says nothing then.
     all: bool,
-    /// Some of them more than once.
+    /// In their order, each once.
     some: Vec<PartitionId>,
 }
 
 impl Touched {
     fn note(&mut self, id: PartitionId) {
-        if self.all || self.some.last() == Some(&id) {
+        if self.all {
             return;
         }
-        self.some.push(id);
+        let Err(at) = self.some.binary_search(&id) else { return };
+        self.some.insert(at, id);
         if self.some.len() > TOLD_APART {
             self.note_all();
         }
@@ -70,14 +71,14 @@ impl Replicas {
     }
 
     /// Those that may have changed since `forget_touched`, each once.
-    pub(super) fn touched(&self) -> Vec<&Partition> {
-        if self.touched.all {
-            return self.all.values().collect();
-        }
-        let mut ids = self.touched.some.clone();
-        ids.sort_unstable();
-        ids.dedup();
-        ids.iter().filter_map(|id| self.all.get(id)).collect()
+    pub(super) fn touched(&self) -> impl Iterator<Item = &Partition> {
+        let all = if self.touched.all { self.all.values() } else { Values::default() };
+        all.chain(self.touched.some.iter().filter_map(|id| self.all.get(id)))
+    }
+
+    /// Whether it is among them.
+    pub(super) fn is_touched(&self, id: PartitionId) -> bool {
+        self.touched.all || self.touched.some.contains(&id)
     }
 
     /// Whoever looks has looked at all that were touched.
@@ -114,7 +115,7 @@ mod tests {
     }
 
     fn touched(replicas: &Replicas) -> Vec<i32> {
-        replicas.touched().iter().map(|partition| partition.id.index.0).collect()
+        replicas.touched().map(|partition| partition.id.index.0).collect()
     }
 
     #[test]
@@ -136,6 +137,6 @@ mod tests {
     fn where_nobody_looks_nothing_is_kept() {
         let mut replicas = replicas(100);
         assert!((0..100).all(|index| replicas.get_mut(&id(index)).is_some()));
-        assert_eq!((replicas.touched.some.len(), replicas.touched().len()), (0, 100));
+        assert_eq!((replicas.touched.some.len(), replicas.touched().count()), (0, 100));
     }
 }

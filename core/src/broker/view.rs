@@ -42,11 +42,9 @@ impl<'a> View<'a> {
     }
 
     /// The replicas that may have changed since all that had were looked at (`Broker::forget_touched`), and those that are about to lie elsewhere.
-    #[must_use]
-    pub fn touched(&self) -> Vec<&'a Partition> {
-        let mut all = self.broker.partitions.touched();
-        all.extend(self.broker.moving().filter(|partition| !all.iter().any(|known| known.id == partition.id)).collect::<Vec<_>>());
-        all
+    pub fn touched(&self) -> impl Iterator<Item = &'a Partition> + use<'a> {
+        let replicas = &self.broker.partitions;
+        replicas.touched().chain(self.broker.moving().filter(|partition| !replicas.is_touched(partition.id)))
     }
 
     /// The replica whose log has this handle.
