@@ -218,10 +218,12 @@ impl<F: Fs> Inner<F> {
 
     fn touch(&mut self, key: Key) -> Option<F::File> {
         let (file, used) = self.open.get_mut(&key)?;
-        self.by_use.remove(used);
-        self.uses += 1;
-        *used = self.uses;
-        self.by_use.insert(self.uses, key);
+        if *used != self.uses {
+            self.by_use.remove(used);
+            self.uses += 1;
+            *used = self.uses;
+            self.by_use.insert(self.uses, key);
+        }
         Some(file.clone())
     }
 

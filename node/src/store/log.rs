@@ -262,15 +262,16 @@ async fn execute<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, job: Job) {
     match job {
         Job::Append(append) => write::append(shared, log, vec![append]).await,
         Job::Sync { slip } => write::sync(shared, log, slip),
-        Job::Roll { slip, at } => write::roll(shared, log, slip, at).await,
-        Job::Create { slip, topic } => shape::create(shared, log, slip, topic).await,
-        Job::Truncate { slip, to } => shape::truncate(shared, log, slip, to).await,
-        Job::Restart { slip, at } => shape::restart(shared, log, slip, at).await,
+        // What is rare is boxed: else each task that appends would be as large as one that recovers a log.
+        Job::Roll { slip, at } => Box::pin(write::roll(shared, log, slip, at)).await,
+        Job::Create { slip, topic } => Box::pin(shape::create(shared, log, slip, topic)).await,
+        Job::Truncate { slip, to } => Box::pin(shape::truncate(shared, log, slip, to)).await,
+        Job::Restart { slip, at } => Box::pin(shape::restart(shared, log, slip, at)).await,
         Job::Discard { slip, start, below } => shape::discard(shared, log, slip, start, below),
-        Job::Reopen { slip } => shape::reopen(shared, log, slip).await,
-        Job::Delete { slip, aside } => shape::delete(shared, log, slip, aside).await,
+        Job::Reopen { slip } => Box::pin(shape::reopen(shared, log, slip)).await,
+        Job::Delete { slip, aside } => Box::pin(shape::delete(shared, log, slip, aside)).await,
         Job::Chore(chore) => side::enqueue_for_log(shared, log, chore),
         Job::Clean { slip, order } => clean::clean(shared, log, slip, order),
-        Job::Swap(swap) => clean::swap_in(shared, log, &swap).await,
+        Job::Swap(swap) => Box::pin(clean::swap_in(shared, log, &swap)).await,
     }
 }

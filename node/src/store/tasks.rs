@@ -2,8 +2,8 @@
 //!
 //! Everything here is polled by whoever polls the store, one at a time; the locks only make it `Send`.
 
-use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
+use std::mem::{replace, take};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,7 +22,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Default)]
 struct Inbox {
     born: Vec<Task>,
-    woken: VecDeque<usize>,
+    woken: Vec<usize>,
     driver: Option<Waker>,
 }
 
@@ -59,7 +59,7 @@ impl Wake for Bell {
         }
         let driver = {
             let mut inbox = lock(&self.inbox);
-            inbox.woken.push_back(self.slot);
+            inbox.woken.push(self.slot);
             inbox.driver.take()
         };
         if let Some(driver) = driver {
@@ -75,6 +75,9 @@ pub(crate) struct Tasks {
     slots: Vec<Option<Task>>,
     bells: Vec<(Arc<Bell>, Waker)>,
     free: Vec<usize>,
+    /// What one pass polls. Empty between passes: they change places with the inbox's, so that nobody allocates.
+    born: Vec<Task>,
+    woken: Vec<usize>,
 }
 
 impl Tasks {
@@ -87,21 +90,22 @@ impl Tasks {
     /// they wait for may want the thread (a runtime that doles out polls, for one).
     pub(crate) fn turn(&mut self, cx: &Context<'_>) {
         for _ in 0..PASSES_PER_TURN {
-            let (born, woken) = {
+            let (mut born, mut woken) = {
                 let mut inbox = lock(&self.spawner.0);
                 if inbox.born.is_empty() && inbox.woken.is_empty() {
                     inbox.driver = Some(cx.waker().clone());
                     return;
                 }
-                (std::mem::take(&mut inbox.born), std::mem::take(&mut inbox.woken))
+                (replace(&mut inbox.born, take(&mut self.born)), replace(&mut inbox.woken, take(&mut self.woken)))
             };
-            for slot in woken {
+            for slot in woken.drain(..) {
                 self.poll(slot);
             }
-            for task in born {
+            for task in born.drain(..) {
                 let slot = self.place(task);
                 self.poll(slot);
             }
+            (self.born, self.woken) = (born, woken);
         }
         cx.waker().wake_by_ref();
     }
@@ -109,7 +113,7 @@ impl Tasks {
     /// Drops all tasks.
     pub(crate) fn clear(&mut self) {
         self.slots.clear();
-        let born = std::mem::take(&mut lock(&self.spawner.0).born);
+        let born = take(&mut lock(&self.spawner.0).born);
         drop(born);
     }
 
@@ -144,7 +148,7 @@ pub(crate) struct Signal(Mutex<Vec<Waker>>);
 impl Signal {
     /// Makes all who wait look again.
     pub(crate) fn ring(&self) {
-        for waker in std::mem::take(&mut *lock(&self.0)) {
+        for waker in take(&mut *lock(&self.0)) {
             waker.wake();
         }
     }
