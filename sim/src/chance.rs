@@ -4,15 +4,17 @@
 
 use crate::cluster::client::ClientId;
 use crate::cluster::peers;
+use crate::trace::Trace;
 use klamm_core::rng::{self, Rng};
 use klamm_core::wire::ApiKey;
 use rand::Rng as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
+use std::hash::BuildHasherDefault;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Whom a decision concerns, and in what.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Matter {
     /// How long a message takes, in ns.
     Delay {
@@ -101,7 +103,7 @@ pub enum Matter {
 }
 
 /// A message, as far as its way is concerned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
     /// A connection is wished for, or stands.
     Connect,
@@ -170,7 +172,8 @@ struct Track {
 
 struct State {
     seed: u64,
-    tracks: BTreeMap<Matter, Track>,
+    /// Looked up for each message and each operation of a disk; their order reaches nothing.
+    tracks: HashMap<Matter, Box<Track>, BuildHasherDefault<Trace>>,
     given: Option<Decisions>,
     /// By the first word of a matter's name, what is decided where nothing is written.
     usual: BTreeMap<String, u64>,
@@ -190,7 +193,7 @@ impl fmt::Debug for Chance {
 
 impl Chance {
     fn new(seed: u64, given: Option<Decisions>, usual: BTreeMap<String, u64>, records: bool) -> Self {
-        Self(Arc::new(Mutex::new(State { seed, tracks: BTreeMap::new(), given, usual, records, missing: 0 })))
+        Self(Arc::new(Mutex::new(State { seed, tracks: HashMap::default(), given, usual, records, missing: 0 })))
     }
 
     /// Everything is drawn from the seed.
@@ -246,7 +249,7 @@ impl State {
             let name = matter.to_string();
             let given = given.as_mut().and_then(|given| given.remove(&name)).unwrap_or_default();
             let usual = name.split(' ').next().and_then(|kind| usual.get(kind)).copied();
-            Track { rng: rng::stream(seed, &name), usual, count: 0, given, made: Vec::new() }
+            Box::new(Track { rng: rng::stream(seed, &name), usual, count: 0, given, made: Vec::new() })
         });
         // Drawn even where it is written, so that those that are missing do not depend on what is written.
         let drawn = draw(&mut track.rng);

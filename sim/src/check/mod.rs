@@ -213,8 +213,7 @@ impl Oracle {
         match effect {
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
-                let verdicts: Vec<Verdict> = clients::fetched(view, fetch).collect();
-                verdicts.into_iter().for_each(|verdict| self.judge(node, verdict));
+                clients::fetched(view, fetch).for_each(|verdict| self.judge(node, verdict));
             }
             Effect::Call { body: Request::BrokerRegistration(asked), .. } => {
                 let verdict = claims::registers(asked.previous_broker_epoch, self.seen(node).died);
@@ -464,8 +463,14 @@ impl Oracle {
         let id = partition.id;
         self.leaders.give((id, leader.epoch), node)?;
         let (epoch, now) = (leader.epoch, self.reference.now());
-        let since = self.seen(node).led.get(&id).filter(|led| led.epoch == epoch).map_or(now, |led| led.since);
-        self.seen(node).led.insert(id, Led { epoch, since, counted: isr.counting().copied().collect() });
+        let anew = || Led { epoch, since: now, counted: BTreeSet::new() };
+        let led = self.seen(node).led.entry(id).or_insert_with(anew);
+        if led.epoch != epoch {
+            *led = anew();
+        }
+        if !led.counted.iter().eq(isr.counting()) {
+            led.counted = isr.counting().copied().collect();
+        }
         self.see_counted(id)?;
         // Whoever the controller has put out meanwhile does not count any more.
         let decided = self.newest.1.partition(id);
@@ -479,8 +484,7 @@ impl Oracle {
         let is_out = |member: &BrokerId| isr.confirmed().contains(member) || gives_up(&member) || is_void(member);
         let joining = proposed.into_iter().flatten().filter(|member| !is_out(member));
         let all = members.chain(joining).copied();
-        let ends: Vec<(BrokerId, Offset)> = all.filter_map(|member| Some((member, self.end_of(member, id)?))).collect();
-        invariant::committed_by_all(leader.high(), ends)
+        invariant::committed_by_all(leader.high(), all.filter_map(|member| Some((member, self.end_of(member, id)?))))
     }
 
     /// Whom the controller has in sync, as far as anybody knows, counts for the leader.

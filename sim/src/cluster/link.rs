@@ -39,6 +39,8 @@ pub(super) struct Outgoing {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) client: ClientId,
+    /// What it calls itself in its requests.
+    pub(super) client_id: String,
     /// The client's own name for it.
     pub(super) local: ConnId,
     pub(super) node: u32,
@@ -58,6 +60,35 @@ pub(super) struct Link {
     /// Under way, in the order in which it was sent: however long some of it is held, nothing overtakes it.
     pub(super) to_node: VecDeque<ToNode>,
     pub(super) to_client: VecDeque<BackToClient>,
+}
+
+/// The connections that are there. Their names count up, and are their places: several are looked up with each event.
+#[derive(Debug, Default)]
+pub(super) struct Links(Vec<Option<Box<Link>>>);
+
+impl Links {
+    /// Takes in a connection, under a name that none had before.
+    pub(super) fn add(&mut self, link: Link) -> LinkId {
+        self.0.push(Some(Box::new(link)));
+        LinkId(self.0.len() as u64 - 1)
+    }
+
+    pub(super) fn get(&self, id: LinkId) -> Option<&Link> {
+        self.0[id.0 as usize].as_deref()
+    }
+
+    pub(super) fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
+        self.0[id.0 as usize].as_deref_mut()
+    }
+
+    pub(super) fn remove(&mut self, id: LinkId) -> Option<Box<Link>> {
+        self.0[id.0 as usize].take()
+    }
+
+    /// The names of those that are meant, the oldest first.
+    pub(super) fn such_as(&self, is_meant: impl Fn(&Link) -> bool) -> Vec<LinkId> {
+        (0..).zip(&self.0).filter(|(_, link)| link.as_deref().is_some_and(&is_meant)).map(|(id, _)| LinkId(id)).collect()
+    }
 }
 
 /// What travels to a node.
@@ -110,9 +141,9 @@ pub(super) fn answering(awaited: &Awaited, correlation: CorrelationId, body: Res
     body
 }
 
-fn records_of(body: &mut Response) -> Vec<&mut Records> {
-    let Response::Fetch(fetch) = body else { return Vec::new() };
-    fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions).filter_map(|partition| partition.records.as_mut()).collect()
+fn records_of(body: &mut Response) -> impl Iterator<Item = &mut Records> {
+    let topics = if let Response::Fetch(fetch) = body { &mut fetch.responses[..] } else { &mut [] };
+    topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter_map(|partition| partition.records.as_mut())
 }
 
 /// The file regions that an answer names, in order.
@@ -121,7 +152,7 @@ pub(super) fn regions_of(body: &mut Response) -> Vec<Region> {
         Chunk::Region(region) => Some(*region),
         Chunk::Bytes(_) => None,
     };
-    records_of(body).into_iter().flat_map(|records| records.0.iter().filter_map(region).collect::<Vec<_>>()).collect()
+    records_of(body).flat_map(|records| &records.0).filter_map(region).collect()
 }
 
 /// Puts the bytes of its regions into an answer.

@@ -15,7 +15,7 @@ pub use proposals::Proposal;
 pub use swap::Swaps;
 
 use super::client::{Actor, ClientId};
-use super::link::{Link, LinkId, ToNode};
+use super::link::{LinkId, Links, ToNode};
 use super::node::Node;
 use super::pace::Timeline;
 use super::peers::Peers;
@@ -138,8 +138,7 @@ pub struct Mesh {
     timeline: Timeline<Event>,
     hosts: BTreeMap<u32, Host>,
     guests: BTreeMap<ClientId, Guest>,
-    links: BTreeMap<LinkId, Link>,
-    next_link: u64,
+    links: Links,
     net: Net,
     chance: Chance,
     trace: Trace,
@@ -161,8 +160,7 @@ impl Mesh {
             timeline: Timeline::default(),
             hosts: BTreeMap::new(),
             guests: BTreeMap::new(),
-            links: BTreeMap::new(),
-            next_link: 0,
+            links: Links::default(),
             net: Net::new(chance.clone(), weather),
             chance,
             trace: Trace::default(),

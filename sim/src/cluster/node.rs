@@ -2,6 +2,7 @@
 //!
 //! Holds no broker logic: it hands effects to the store and to the connections, and outcomes back.
 
+use super::link::LinkId;
 use super::pace::DiskPace;
 use crate::disk::{Bites, Disk};
 use bytes::{Bytes, BytesMut};
@@ -43,7 +44,8 @@ enum Life {
 struct Up {
     broker: Broker,
     store: Store<Disk>,
-    reads: BTreeMap<u64, Reading>,
+    /// By their numbers, with whom they are for.
+    reads: BTreeMap<u64, (LinkId, Reading)>,
 }
 
 /// What a node did that the mesh must see to.
@@ -64,6 +66,8 @@ pub enum Done {
     },
     /// A region was read (`None`: it is gone or too short, the connection is to be closed).
     Read {
+        /// For which connection.
+        link: LinkId,
         /// The number that `read` gave.
         read: u64,
         /// Its bytes.
@@ -216,31 +220,29 @@ impl Node {
     }
 
     /// Begins to read the bytes of regions, late and piece by piece, as `sendfile` would.
-    pub fn read(&mut self, regions: Vec<Region>) -> u64 {
+    pub fn read(&mut self, link: LinkId, regions: Vec<Region>) -> u64 {
         let number = self.next_read;
         self.next_read += 1;
         if let Life::Up(up) = &mut self.life {
             let files = up.store.files();
-            up.reads.insert(
-                number,
-                Box::pin(async move {
-                    let mut all = BytesMut::new();
-                    for region in regions {
-                        let file = files.resolve(&region).await?;
-                        let mut at = region.position;
-                        let end = at + u64::from(region.len);
-                        while at < end {
-                            let piece = file.read_at(at, (end - at).min(16 << 10) as usize).await?;
-                            if piece.is_empty() {
-                                return Err(std::io::ErrorKind::UnexpectedEof.into());
-                            }
-                            at += piece.len() as u64;
-                            all.extend_from_slice(&piece);
+            let reading = Box::pin(async move {
+                let mut all = BytesMut::new();
+                for region in regions {
+                    let file = files.resolve(&region).await?;
+                    let mut at = region.position;
+                    let end = at + u64::from(region.len);
+                    while at < end {
+                        let piece = file.read_at(at, (end - at).min(16 << 10) as usize).await?;
+                        if piece.is_empty() {
+                            return Err(std::io::ErrorKind::UnexpectedEof.into());
                         }
+                        at += piece.len() as u64;
+                        all.extend_from_slice(&piece);
                     }
-                    Ok(all.freeze())
-                }),
-            );
+                }
+                Ok(all.freeze())
+            });
+            up.reads.insert(number, (link, reading));
         }
         number
     }
@@ -301,12 +303,11 @@ impl Up {
             self.broker.handle(now, Input::Stored { ticket, outcome });
             return Some(Done::Stored { ticket, is_ok });
         }
-        let numbers: Vec<u64> = self.reads.keys().copied().collect();
-        for read in numbers {
-            let reading = self.reads.get_mut(&read).expect("listed above");
+        for (&read, (link, reading)) in &mut self.reads {
             if let Poll::Ready(outcome) = reading.as_mut().poll(cx) {
+                let done = Done::Read { link: *link, read, bytes: outcome.ok() };
                 self.reads.remove(&read);
-                return Some(Done::Read { read, bytes: outcome.ok() });
+                return Some(done);
             }
         }
         None

@@ -4,7 +4,7 @@ use crate::chance::{Chance, Matter};
 use crate::disk::{Cost, Pace};
 use rand::Rng as _;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BinaryHeap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -74,10 +74,17 @@ struct Pacer {
     next: u64,
     /// Begun since the mesh last looked, with their durations.
     begun: Vec<(u64, u64)>,
-    done: BTreeSet<u64>,
-    wakers: BTreeMap<u64, Waker>,
+    /// Those whose time has not come, in the order of their numbers, with who waits for each.
+    running: VecDeque<(u64, Option<Waker>)>,
     /// The node dies with one of the next operations, when this has come down to 0.
     left: Option<u64>,
+}
+
+impl Pacer {
+    /// Where an operation stands among those that run.
+    fn place(&self, number: u64) -> Option<usize> {
+        self.running.binary_search_by_key(&number, |(number, _)| *number).ok()
+    }
 }
 
 /// The pace of one node's disk.
@@ -170,8 +177,7 @@ impl DiskPace {
     pub fn finish(&self, number: u64) {
         let waker = {
             let mut shared = self.shared();
-            shared.done.insert(number);
-            shared.wakers.remove(&number)
+            shared.place(number).and_then(|at| shared.running.remove(at)?.1)
         };
         if let Some(waker) = waker {
             waker.wake();
@@ -189,10 +195,11 @@ impl Future for Pass {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let mut shared = self.shared.lock().expect("nothing panics holding it");
-        if shared.done.remove(&self.number) {
-            return Poll::Ready(());
+        let Some(at) = shared.place(self.number) else { return Poll::Ready(()) };
+        match &mut shared.running[at].1 {
+            Some(waker) => waker.clone_from(cx.waker()),
+            none => *none = Some(cx.waker().clone()),
         }
-        shared.wakers.insert(self.number, cx.waker().clone());
         Poll::Pending
     }
 }
@@ -209,11 +216,13 @@ impl Pace for DiskPace {
             }
         }
         if duration == 0 {
-            return Box::pin(std::future::ready(()));
+            // Of no size, so that nothing is allocated.
+            return Box::pin(std::future::poll_fn(|_| Poll::Ready(())));
         }
         let number = shared.next;
         shared.next += 1;
         shared.begun.push((number, duration));
+        shared.running.push_back((number, None));
         Box::pin(Pass { shared: self.shared.clone(), number })
     }
 }

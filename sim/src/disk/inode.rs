@@ -40,11 +40,11 @@ pub(super) struct Lost {
 fn apply(bytes: &mut Vec<u8>, change: &Change) {
     match change {
         Change::Write { at, bytes: new } => {
-            let (at, end) = (*at as usize, *at as usize + new.len());
-            if bytes.len() < end {
-                bytes.resize(end, 0);
-            }
-            bytes[at..end].copy_from_slice(new);
+            let at = *at as usize;
+            bytes.resize(bytes.len().max(at), 0);
+            let (over, beyond) = new.split_at(new.len().min(bytes.len() - at));
+            bytes[at..at + over.len()].copy_from_slice(over);
+            bytes.extend_from_slice(beyond);
         }
         Change::SetLen(len) => bytes.resize(*len as usize, 0),
     }

@@ -149,7 +149,7 @@ fn is_below(path: &str, folder: &str) -> bool {
 /// Everything below `folder`; without looking at the rest, since a run may have thousands of files.
 fn below<'a, T>(names: &'a BTreeMap<String, T>, folder: &str) -> impl Iterator<Item = (&'a String, &'a T)> {
     // `0` follows `/`.
-    names.range(format!("{folder}/")..format!("{folder}0"))
+    names.range([folder, "/"].concat()..[folder, "0"].concat())
 }
 
 /// `path`, if it is there, and everything below it.
@@ -160,6 +160,11 @@ fn from_path<T>(names: &BTreeMap<String, T>, path: &str) -> Vec<String> {
 
 /// Moves `from`, and everything below it, to `to`.
 fn rename_in(names: &mut BTreeMap<String, Option<Ino>>, from: &str, to: &str) {
+    if let Some(file) = names.get(from).copied().flatten() {
+        names.remove(from);
+        names.insert(to.to_owned(), Some(file));
+        return;
+    }
     for path in from_path(names, from) {
         let node = names.remove(&path).expect("listed above");
         names.insert(format!("{to}{}", &path[from.len()..]), node);
@@ -225,8 +230,10 @@ impl State {
             }
             NameChange::Rename { from, to } => {
                 self.unlink(to);
+                if self.names.get(from) == Some(&None) {
+                    rename_in_keys(&mut self.changes, from, to);
+                }
                 rename_in(&mut self.names, from, to);
-                rename_in_keys(&mut self.changes, from, to);
                 folder_of(to)
             }
         };

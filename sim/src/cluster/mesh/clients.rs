@@ -9,9 +9,9 @@ use klamm_core::id::ConnId;
 
 impl Mesh {
     pub(super) fn come_back(&mut self, id: LinkId) -> Step {
-        let Some(link) = self.links.get(&id) else { return Step::Event };
+        let Some(link) = self.links.get(id) else { return Step::Event };
         let (now, until) = (self.timeline.now(), self.held_until(link, false));
-        let link = self.links.get_mut(&id).expect("looked at above");
+        let link = self.links.get_mut(id).expect("looked at above");
         if until > now {
             link.last_to_client = link.last_to_client.max(until);
             self.timeline.at(until, Event::ToClient { link: id });
@@ -21,12 +21,12 @@ impl Mesh {
         if matches!(what, BackToClient::Response { .. }) {
             self.recorder.keep(|recording| recording.comes(now, id, false));
         }
-        let link = self.links.get_mut(&id).expect("looked at above");
+        let link = self.links.get_mut(id).expect("looked at above");
         let (client, conn) = (link.client, link.local);
         if let Some(node) = peers::node_of(client) {
             match &what {
                 BackToClient::Response { correlation, .. } => drop(link.awaited.remove(correlation)),
-                BackToClient::Closed => drop(self.links.remove(&id)),
+                BackToClient::Closed => drop(self.links.remove(id)),
                 BackToClient::Connected => {}
             }
             return self.back_to_node(node, conn, what);
@@ -42,7 +42,7 @@ impl Mesh {
                 ToClient::Answer { call: awaited.call, response: body }
             }
             BackToClient::Closed => {
-                self.links.remove(&id);
+                self.links.remove(id);
                 if let Some(guest) = self.guests.get_mut(&client) {
                     guest.links.remove(&conn);
                 }

@@ -148,14 +148,13 @@ impl Mesh {
     pub fn refuse(&mut self, node: u32, until: u64) {
         self.net.refusing.insert(node, until);
         let of_nodes = |link: &Link| link.open && link.node == node && peers::node_of(link.client).is_some();
-        let all: Vec<LinkId> = self.links.iter().filter(|(_, link)| of_nodes(link)).map(|(id, _)| *id).collect();
+        let all = self.links.such_as(of_nodes);
         self.counts.resets += all.len() as u64;
         all.into_iter().for_each(|id| self.end_link(id, true));
     }
 
     fn to_controllers(&self, node: u32) -> Vec<LinkId> {
-        let is_meant = |link: &Link| link.open && link.client == peers::as_client(node) && link.listener.0 > 0;
-        self.links.iter().filter(|(_, link)| is_meant(link)).map(|(id, _)| *id).collect()
+        self.links.such_as(|link| link.open && link.client == peers::as_client(node) && link.listener.0 > 0)
     }
 
     /// A node's connections to the controllers break, with what is under way on them.
@@ -172,19 +171,19 @@ impl Mesh {
         let of_nodes = to_controllers || rng.random_bool(0.4);
         let is_meant =
             |link: &Link| link.open && peers::node_of(link.client).is_some() == of_nodes && (link.listener.0 > 0) == to_controllers;
-        let all: Vec<LinkId> = self.links.iter().filter(|(_, link)| is_meant(link)).map(|(id, _)| *id).collect();
+        let all = self.links.such_as(is_meant);
         if all.is_empty() {
             return false;
         }
         let id = all[rng.random_range(0..all.len())];
         self.trace.note(self.timeline.now(), 0, "stall", &id);
-        self.links.get_mut(&id).expect("chosen of them").stalled_until = until;
+        self.links.get_mut(id).expect("chosen of them").stalled_until = until;
         true
     }
 
     /// Resets one connection of those that are open, chosen by chance; what is under way on it is lost.
     pub fn reset_one(&mut self, rng: &mut Rng) {
-        let open: Vec<LinkId> = self.links.iter().filter(|(_, link)| link.open).map(|(id, _)| *id).collect();
+        let open = self.links.such_as(|link| link.open);
         if open.is_empty() {
             return;
         }
@@ -210,7 +209,7 @@ impl Mesh {
 
     pub(in crate::cluster) fn send_to_node(&mut self, id: LinkId, what: ToNode) {
         let now = self.timeline.now();
-        let Some(link) = self.links.get_mut(&id) else { return };
+        let Some(link) = self.links.get_mut(id) else { return };
         if let ToNode::Request { body, .. } = &what {
             self.recorder.keep(|recording| recording.asks(now, id, (end(link.client), End::Node(link.node)), body));
         }
@@ -222,7 +221,7 @@ impl Mesh {
 
     pub(super) fn send_to_client(&mut self, id: LinkId, what: BackToClient) {
         let now = self.timeline.now();
-        let Some(link) = self.links.get_mut(&id) else { return };
+        let Some(link) = self.links.get_mut(id) else { return };
         if let BackToClient::Response { body, .. } = &what {
             self.recorder.keep(|recording| recording.answers(now, id, (End::Node(link.node), end(link.client)), body));
         }
@@ -267,41 +266,37 @@ impl Mesh {
 
     /// A connection on its way to the node at that address.
     pub(in crate::cluster) fn make_link(&mut self, client: ClientId, local: ConnId, to: &Address, lane: Option<Lane>) -> LinkId {
-        let id = LinkId(self.next_link);
-        self.next_link += 1;
         let node = to.host.strip_prefix("node-").and_then(|number| number.parse().ok()).expect("an address of this mesh");
         // A node has two: for clients, and for the metadata quorum.
         let listener = ListenerId(u16::from(to.port != Self::address(node).port));
-        self.links.insert(
-            id,
-            Link {
-                client,
-                local,
-                node,
-                lane,
-                listener,
-                last_to_node: 0,
-                last_to_client: 0,
-                stalled_until: 0,
-                open: false,
-                awaited: BTreeMap::new(),
-                outgoing: VecDeque::new(),
-                to_node: VecDeque::new(),
-                to_client: VecDeque::new(),
-            },
-        );
+        let id = self.links.add(Link {
+            client,
+            client_id: format!("client-{}", client.0),
+            local,
+            node,
+            lane,
+            listener,
+            last_to_node: 0,
+            last_to_client: 0,
+            stalled_until: 0,
+            open: false,
+            awaited: BTreeMap::new(),
+            outgoing: VecDeque::new(),
+            to_node: VecDeque::new(),
+            to_client: VecDeque::new(),
+        });
         self.send_to_node(id, ToNode::Connect);
         id
     }
 
     pub(in crate::cluster) fn send(&mut self, id: LinkId, call: CallId, version: i16, request: Request, answered: bool) {
-        let Some(link) = self.links.get_mut(&id) else { return };
+        let Some(link) = self.links.get_mut(id) else { return };
         let correlation = CorrelationId((call.0 & 0x7fff_ffff) as i32);
         if answered {
             let question = if link.lane.is_none() { self.oracle.asked(&request).map(Box::new) } else { None };
             link.awaited.insert(correlation, Awaited { call, api: request.api(), version, question });
         }
-        let client_id = Some(format!("client-{}", link.client.0));
+        let client_id = Some(link.client_id.clone());
         let header = RequestHeader { api: request.api(), version, correlation, client_id };
         let what = link::departing(header, request, self.net.weather.bytes);
         self.send_to_node(id, what);
@@ -318,15 +313,14 @@ impl Mesh {
     /// The process behind them is gone. What it had sent may still arrive: then clients hear of acknowledgements that were its last words.
     pub(super) fn end_links_of(&mut self, node: u32) {
         let arrives = self.net.chance.decide(Matter::LastWords { node }, |rng| u64::from(rng.random_bool(0.5))) > 0;
-        let all: Vec<(LinkId, bool)> = self.links.iter().filter(|(_, link)| link.node == node).map(|(id, link)| (*id, link.open)).collect();
-        for (id, open) in all {
-            if open && arrives { self.close_link(id) } else { self.end_link(id, false) }
+        for id in self.links.such_as(|link| link.node == node) {
+            if arrives && self.links.get(id).is_some_and(|link| link.open) { self.close_link(id) } else { self.end_link(id, false) }
         }
     }
 
     /// The node's end is closed; the client learns of it behind what was sent before.
     pub(super) fn close_link(&mut self, id: LinkId) {
-        let Some(link) = self.links.get_mut(&id) else { return };
+        let Some(link) = self.links.get_mut(id) else { return };
         link.open = false;
         link.outgoing.clear();
         self.send_to_client(id, BackToClient::Closed);
@@ -334,17 +328,15 @@ impl Mesh {
 
     /// The connection is gone: the client learns of it, and with `tell_node` the node too. What was under way is lost.
     pub(super) fn end_link(&mut self, id: LinkId, tell_node: bool) {
-        let Some(link) = self.links.remove(&id) else { return };
+        let Some(link) = self.links.remove(id) else { return };
         self.recorder.keep(|recording| recording.loses(id));
         let (client, conn, node, was_open) = (link.client, link.local, link.node, link.open);
         if let Some(guest) = self.guests.get_mut(&client) {
             guest.links.remove(&conn);
         }
         // The client's end stays as a link of its own, so that the news takes its time.
-        let ended = LinkId(self.next_link);
-        self.next_link += 1;
         let (to_node, to_client) = (VecDeque::new(), VecDeque::new());
-        self.links.insert(ended, Link { open: false, outgoing: VecDeque::new(), awaited: BTreeMap::new(), to_node, to_client, ..link });
+        let ended = self.links.add(Link { open: false, outgoing: VecDeque::new(), awaited: BTreeMap::new(), to_node, to_client, ..*link });
         self.send_to_client(ended, BackToClient::Closed);
         if tell_node && was_open {
             let now = self.now_at(node);

@@ -1,7 +1,7 @@
 //! The nodes of a mesh: what comes to them, and what they decide.
 
 use super::{Death, Event, Mesh, Step};
-use crate::cluster::link::{self, BackToClient, Link, LinkId, Outgoing, ToNode};
+use crate::cluster::link::{self, BackToClient, LinkId, Outgoing, ToNode};
 use crate::cluster::node::Done;
 use crate::cluster::peers::Peers;
 use crate::report::State;
@@ -15,10 +15,10 @@ const LOOKS: u64 = 256;
 
 impl Mesh {
     pub(super) fn arrive(&mut self, id: LinkId) -> Step {
-        let Some(link) = self.links.get(&id) else { return Step::Event };
+        let Some(link) = self.links.get(id) else { return Step::Event };
         let (now, until, node, listener) = (self.timeline.now(), self.held_until(link, true), link.node, link.listener);
         let is_down = self.hosts[&node].node.broker().is_none();
-        let link = self.links.get_mut(&id).expect("looked at above");
+        let link = self.links.get_mut(id).expect("looked at above");
         if until > now {
             link.last_to_node = link.last_to_node.max(until);
             self.timeline.at(until, Event::ToNode { link: id });
@@ -34,7 +34,7 @@ impl Mesh {
             }
             ToNode::Connect if is_down || self.net.is_refusing(node, now) => self.end_link(id, true),
             ToNode::Connect => {
-                self.links.get_mut(&id).expect("looked at above").open = true;
+                self.links.get_mut(id).expect("looked at above").open = true;
                 self.send_to_client(id, BackToClient::Connected);
                 let peer = std::net::SocketAddr::from(([10, 0, 0, 1], 40_000));
                 return self.input(node, Input::Opened { conn, listener, peer });
@@ -45,7 +45,7 @@ impl Mesh {
                 return self.input(node, Input::Request { conn, header, body: *body, batches });
             }
             ToNode::Close if is_open => {
-                self.links.remove(&id);
+                self.links.remove(id);
                 return self.input(node, Input::Closed { conn });
             }
             ToNode::Request { .. } | ToNode::Close => {}
@@ -151,7 +151,7 @@ impl Mesh {
                     self.turns(id, State::Down, "has stopped");
                     return Step::Halted(id, "stopped".to_owned());
                 }
-                Some(Done::Read { read, bytes }) => self.read_done(id, read, bytes),
+                Some(Done::Read { link, read, bytes }) => self.read_done(id, link, read, bytes),
             }
         }
         if self.dies_in_disk(id) {
@@ -324,15 +324,15 @@ impl Mesh {
     fn reply(&mut self, node: u32, id: LinkId, correlation: CorrelationId, mut body: Response) {
         let regions = link::regions_of(&mut body);
         let host = self.hosts.get_mut(&node).expect("a node of this mesh");
-        let read = (!regions.is_empty()).then(|| host.node.read(regions));
-        let Some(link) = self.links.get_mut(&id) else { return };
+        let read = (!regions.is_empty()).then(|| host.node.read(id, regions));
+        let Some(link) = self.links.get_mut(id) else { return };
         link.outgoing.push_back(Outgoing { correlation, body, read });
         self.flush(id);
     }
 
-    fn read_done(&mut self, node: u32, read: u64, bytes: Option<bytes::Bytes>) {
-        let waits = |link: &Link| link.node == node && link.outgoing.iter().any(|out| out.read == Some(read));
-        let Some(id) = self.links.iter().find(|(_, link)| waits(link)).map(|(id, _)| *id) else { return };
+    fn read_done(&mut self, node: u32, id: LinkId, read: u64, bytes: Option<bytes::Bytes>) {
+        let waiting = self.links.get_mut(id).and_then(|link| link.outgoing.iter_mut().find(|out| out.read == Some(read)));
+        let Some(out) = waiting else { return };
         let Some(bytes) = bytes else {
             // As a driver must when a file is shorter than promised.
             let conn = ConnId(id.0);
@@ -341,8 +341,6 @@ impl Mesh {
             self.hosts.get_mut(&node).expect("a node of this mesh").node.handle(now, Input::Closed { conn });
             return;
         };
-        let link = self.links.get_mut(&id).expect("found above");
-        let out = link.outgoing.iter_mut().find(|out| out.read == Some(read)).expect("found above");
         link::fill(&mut out.body, bytes);
         out.read = None;
         self.flush(id);
@@ -350,7 +348,7 @@ impl Mesh {
 
     fn flush(&mut self, id: LinkId) {
         loop {
-            let Some(link) = self.links.get_mut(&id) else { return };
+            let Some(link) = self.links.get_mut(id) else { return };
             if link.outgoing.front().is_none_or(|out| out.read.is_some()) {
                 return;
             }
@@ -396,8 +394,8 @@ fn in_one_piece(body: &mut Response) {
     let Response::Fetch(fetch) = body else { return };
     for partition in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
         if let Some(records) = &mut partition.records
+            && !matches!(records.0.as_slice(), [] | [Chunk::Bytes(_)])
             && let Some(whole) = records.bytes()
-            && !matches!(records.0.as_slice(), [Chunk::Bytes(_)])
         {
             *records = if whole.is_empty() { Records::default() } else { Records(vec![Chunk::Bytes(whole)]) };
         }

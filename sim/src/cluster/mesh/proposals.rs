@@ -38,7 +38,7 @@ impl Mesh {
     /// A broker's connection to the active controller stands still until then, as long as it keeps to that one.
     pub fn stall_control(&mut self, node: u32, controller: u32, until: u64) {
         let link = self.control_of(node, controller);
-        if let Some(link) = link.and_then(|id| self.links.get_mut(&id)) {
+        if let Some(link) = link.and_then(|id| self.links.get_mut(id)) {
             link.stalled_until = until;
         }
     }
