@@ -89,6 +89,12 @@ impl<'a> View<'a> {
         self.broker.life.epoch
     }
 
+    /// The ids of its directories that are offline; of one that never opened in this life, the id that it had before.
+    #[must_use]
+    pub fn offline_directories(&self) -> Vec<Uuid> {
+        self.broker.offline_dir_ids()
+    }
+
     /// Whether a replica has moved to that directory, and lies elsewhere as far as the metadata tell here.
     #[must_use]
     pub fn has_moved_untold(&self, dir: DirId) -> bool {

@@ -75,7 +75,11 @@ struct Seen {
     has_lost: bool,
     /// What it lost with its second disk, the same way.
     lost: BTreeSet<PartitionId>,
-    /// Those of them that have no new log yet.
+    /// The ids of those disks.
+    lost_directories: BTreeSet<Uuid>,
+    /// Processes that could not open the disk in the place of one of them.
+    mistaken: BTreeSet<Uuid>,
+    /// Those replicas that have no new log yet.
     missing: BTreeSet<PartitionId>,
     /// Its processes since then; all of them, if it lost nothing.
     incarnations: BTreeSet<Uuid>,
@@ -151,8 +155,9 @@ impl Oracle {
     }
 
     /// A node has lost these replicas, with the disk on which they lay.
-    pub fn lost(&mut self, node: u32, replicas: BTreeSet<PartitionId>) {
+    pub fn lost(&mut self, node: u32, directory: Uuid, replicas: BTreeSet<PartitionId>) {
         let seen = self.seen(node);
+        seen.lost_directories.insert(directory);
         seen.missing.extend(&replicas);
         seen.lost.extend(replicas);
         seen.incarnations.clear();
@@ -330,6 +335,9 @@ impl Oracle {
         let seen = self.seen(node);
         if std::mem::replace(&mut seen.life, life) != life {
             seen.incarnations.insert(view.incarnation());
+            if view.offline_directories().iter().any(|dir| seen.lost_directories.contains(dir)) {
+                seen.mistaken.insert(view.incarnation());
+            }
             seen.logs.clear();
             seen.glances.clear();
             seen.led.clear();
@@ -507,7 +515,15 @@ impl Oracle {
 
     /// Whether it has lost something that its next registration will say.
     fn has_lost(&self, member: BrokerId, seen: &Seen, id: PartitionId) -> bool {
-        (seen.has_lost || seen.lost.contains(&id)) && self.is_yet_to_tell(member, seen)
+        let lay_on_lost_disk = seen.lost.contains(&id);
+        ((seen.has_lost || lay_on_lost_disk) && self.is_yet_to_tell(member, seen))
+            || (lay_on_lost_disk && self.names_lost_disk(member, seen))
+    }
+
+    /// Whether the process that is registered names a lost disk, since it could not open the new one and took it for that (adr/0006).
+    fn names_lost_disk(&self, member: BrokerId, seen: &Seen) -> bool {
+        let registered = self.newest.1.brokers().get(&member).filter(|broker| seen.mistaken.contains(&broker.incarnation));
+        registered.is_some_and(|broker| broker.directories.iter().any(|dir| seen.lost_directories.contains(dir)))
     }
 
     fn is_yet_to_tell(&self, member: BrokerId, seen: &Seen) -> bool {

@@ -233,6 +233,21 @@ fn only_a_process_that_began_since_then_tells_of_a_loss() {
     assert!(!has_lost(&oracle));
 }
 
+#[test]
+fn only_a_process_that_could_not_open_the_new_disk_may_name_the_lost_one() {
+    let [first, lost, new] = [7, 8, 9].map(|number| Uuid([number; 16]));
+    let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
+    oracle.lost(2, lost, [View::METADATA].into());
+    oracle.seen(2).mistaken.insert(Uuid([1; 16]));
+    for (process, second, is_untold) in [(1, lost, true), (1, new, false), (2, lost, false), (2, new, false)] {
+        let (incarnation_id, log_dirs) = (Uuid([process; 16]), vec![first, second]);
+        oracle.seen(2).incarnations.insert(incarnation_id);
+        let record = RegisterBrokerRecord { broker_id: BrokerId(2), incarnation_id, log_dirs, ..Default::default() };
+        oracle.newest.1.replay(&Record::RegisterBroker(record)).unwrap();
+        assert_eq!(oracle.has_lost(BrokerId(2), &oracle.nodes[&2], View::METADATA), is_untold);
+    }
+}
+
 /// Seed 104 of three nodes: a machine lost its power as its broker was about to be in sync, and the leader heard of that when it was back.
 #[test]
 fn whom_a_leader_proposes_in_a_former_life_does_not_count() {

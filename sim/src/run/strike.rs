@@ -1,6 +1,6 @@
 //! Faults strike: what each of them does to the mesh. Whether it bit is written into the ledger of the node it struck.
 
-use super::{Alarm, Runner, formatted, metadata_directory, with_second};
+use super::{Alarm, Runner, Station, formatted, metadata_directory, with_second};
 use crate::chance::Matter;
 use crate::cluster::mesh::Ambush;
 use crate::disk::Bites;
@@ -221,11 +221,12 @@ impl Runner {
         self.second_disk_goes = None;
         let lost = self.mesh.node(node).broker().map(|broker| broker.view().held_in(DirId(1)).collect()).unwrap_or_default();
         self.mesh.crash(node, true);
-        self.mesh.oracle().lost(node, lost);
+        let Station { formats, second_disks, .. } = *self.station(node);
+        self.mesh.oracle().lost(node, stage::directories(&self.plan, node, formats, second_disks)[1], lost);
         self.count_bites(node);
         let station = self.station(node);
         (station.down, station.second_disks) = (down, station.second_disks + 1);
-        let (formats, seconds) = (station.formats, station.second_disks);
+        let seconds = station.second_disks;
         station.ledger.bit(Fault::LoseSecondDisk { within: 0, down }.name());
         self.mesh.befell(node, "its second disk is lost".to_owned());
         let anew = with_second(&self.plan, &self.chance, node, self.mesh.node(node), formats, seconds);
