@@ -78,7 +78,7 @@ pub struct Config {
     pub buffer_memory: usize,
     /// `max.request.size` in bytes.
     pub max_request_size: usize,
-    /// `delivery.timeout.ms`: after it a record is given up (at its next failure, if it is in flight then).
+    /// `delivery.timeout.ms`: so long after its batch was begun a record is given up (at its next failure, if it is in flight then).
     pub delivery_timeout: Duration,
     /// `partitioner.class`
     pub partitioner: Partitioner,
