@@ -97,12 +97,13 @@ impl Oracle {
         self.truths.get(&id).is_none_or(|truth| truth.high == Offset::ZERO)
     }
 
-    /// Up to where the partition whose logs lie in folders of that name, `TOPIC-PARTITION`, is committed, and up to where a node has told that it is durable.
+    /// Up to where the partition is committed whose logs lie in folders of that name, `TOPIC-PARTITION`.
     #[must_use]
-    pub fn committed_and_durable(&self, folder: &str, node: u32) -> Option<(Offset, Offset)> {
-        let (name, index) = folder.rsplit_once('-')?;
-        let id = PartitionId { topic: self.newest.1.topic(name)?.id, index: PartitionIndex(index.parse().ok()?) };
-        Some((self.truths.get(&id)?.high, self.nodes.get(&node)?.replicas.get(&id)?.durable))
+    pub fn committed(&self, folder: &str) -> Offset {
+        let named = folder.rsplit_once('-').and_then(|(topic, index)| Some((topic, PartitionIndex(index.parse().ok()?))));
+        let topic = |name: &str| self.newest.1.topics().find(|topic| *topic.name == *name);
+        let id = named.and_then(|(name, index)| Some(PartitionId { topic: topic(name)?.id, index }));
+        id.and_then(|id| self.truths.get(&id)).map_or(Offset::ZERO, |truth| truth.high)
     }
 
     /// An operator takes what is left of a partition, whatever that is.

@@ -96,7 +96,7 @@ impl Runner {
             Fault::FillSecondDisk { lasts } => self.fill_disks(node, fault, 1, now + lasts, |faults, _| faults.capacity = Some(0)),
             Fault::Rot { pick, misreads, .. } => {
                 let disk = self.mesh.node(node).disk().clone();
-                if self.may_take_copies(node) && stage::rot(&disk, pick, misreads, |folder| self.may_rot_below(folder, node)) {
+                if self.may_take_copies(node) && stage::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node)) {
                     self.has_taken_copies = true;
                     self.station(node).ledger.bit(fault.name());
                 }
@@ -256,11 +256,9 @@ impl Runner {
         self.station(node).ledger.bit(fault.name());
     }
 
-    /// Up to where the log in that folder of a node may rot. What is not committed may have no good copy on another one. And the recovery point lies at the
-    /// beginning of the segment in which the last sync ended, however many were begun behind it: from there on rot is taken for a torn tail (docs/OPERATIONS.md).
-    fn may_rot_below(&mut self, folder: &str, node: u32) -> Offset {
-        let known = self.mesh.oracle().committed_and_durable(folder, node).filter(|_| self.is_held_elsewhere(folder, node));
-        known.map_or(Offset::ZERO, |(committed, durable)| committed.min(durable.plus(-1)))
+    /// Up to where the log in that folder of a node has a good copy on another one. What is not committed may have none.
+    fn copied_below(&mut self, folder: &str, node: u32) -> Offset {
+        if self.is_held_elsewhere(folder, node) { self.mesh.oracle().committed(folder) } else { Offset::ZERO }
     }
 
     /// Whether every broker that is up knows of another holder of all that is committed: in ISR or ELR.

@@ -2,7 +2,6 @@
 
 use super::{Book, encode, place};
 use crate::cluster::client::{Actor, FromClient, ToClient};
-use crate::stage::HEALED_AFTER;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::{Effect, Input};
 use klamm_core::client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};
@@ -163,7 +162,7 @@ impl ProducerActor {
                 self.book.borrow_mut().violations.push(format!("a record for {:?} went to {part}", sending.key));
             }
             if let Err(failure) = &outcome {
-                self.must_not_fail(now, sending, failure);
+                self.must_not_fail(sending, failure);
             }
             let completion = match outcome {
                 Ok(Written { base, .. }) => self.written(sending, base.map(|base| Offset(base.0 + at as i64))),
@@ -175,15 +174,12 @@ impl ProducerActor {
     }
 
     /// What was begun when all was healed must be acknowledged, if the producer sees to its sends at all.
-    fn must_not_fail(&self, now: Now, sending: Sending, failure: &Failure) {
+    fn must_not_fail(&self, sending: Sending, failure: &Failure) {
         let mut book = self.book.borrow_mut();
         if book.misdates && failure.why == Why::Refused(ErrorCode::INVALID_TIMESTAMP) {
             return;
         }
-        // As in Kafka a record has the deadline of the batch that it joins (`delivery.timeout.ms`): one that was begun before the calm may have little time left.
-        let left_over = HEALED_AFTER.min(self.options.config.delivery_timeout.as_nanos() as u64);
-        let is_of_calm = |from: u64| sending.begun >= from && (failure.why != Why::TimedOut || now.at.0 >= from + left_over);
-        if self.options.config.acks == Acks::All && book.calm_from.is_some_and(is_of_calm) {
+        if self.options.config.acks == Acks::All && book.calm_from.is_some_and(|from| sending.begun >= from) {
             let Sending { key, value, begun, .. } = sending;
             let what = format!("liveness: the send of {value:?} to {key:?}, begun at {begun} when all was healed, ended in {failure:?}");
             book.violations.push(what);
