@@ -449,6 +449,8 @@ async fn segments_below_the_start_stay_until_they_are_discarded<F: Fs + Clone>(f
     let (mut s, found) = Subject::again(fs).await;
     let (log, state) = (found.logs[0].log, found.logs[0].state.as_ref().expect("whole"));
     assert_eq!((state.start, state.end, state.segments.len()), (Offset(15), Offset(20), 2));
+    // One that the start has not seen goes as well.
+    s.done(StoreOp::Save { dir: DIR, name: format!("t-0/{:020}.snapshot", 7), bytes: Producers::default().encode() }).await;
     s.done(StoreOp::Discard { log, start: Offset(17), below: Offset(10) }).await;
     assert_eq!(s.reopened(StoreOp::Reopen { log }).await.start, Offset(17));
     let mut names: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();

@@ -24,6 +24,11 @@ pub(crate) struct Inventory {
     pub(crate) junk: Vec<String>,
 }
 
+/// The offset that a file is named after, from its name up to the dot.
+pub(crate) fn offset_of(stem: &str) -> Option<Offset> {
+    (stem.len() == 20).then(|| stem.parse().ok().map(Offset)).flatten()
+}
+
 impl Inventory {
     /// Sorts the names of a folder.
     pub(crate) fn of(entries: Vec<Entry>) -> Self {
@@ -33,7 +38,7 @@ impl Inventory {
                 continue;
             }
             let Some((stem, suffix)) = name.split_once('.') else { continue };
-            let base = (stem.len() == 20).then(|| stem.parse().ok().map(Offset)).flatten();
+            let base = offset_of(stem);
             match (base, suffix) {
                 (Some(base), "log") => drop(inventory.logs.insert(base, len)),
                 (Some(base), "index") => drop(inventory.indexes.insert((base, Kind::Offsets))),

@@ -14,7 +14,7 @@ use klamm_core::id::{LogId, Offset, Uuid};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::StoreFault;
 use klamm_core::wire::batch::Batch;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 /// One log.
@@ -75,6 +75,8 @@ pub(crate) struct Body<F: Fs> {
     pub(crate) tail: Tail,
     /// The written end.
     pub(crate) end: Offset,
+    /// Where producer snapshots may lie.
+    pub(crate) snapshots: BTreeSet<Offset>,
     /// Files with bytes that no sync has covered yet. Kept open while they are not too many: a reopened file may not tell of an earlier write's failure.
     pub(crate) dirty: BTreeMap<(Offset, Kind), Option<F::File>>,
     /// Whether the directory counts this log among those that keep dirty files open.

@@ -16,7 +16,7 @@ use klamm_core::id::{Offset, Uuid};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::{StoreFault, Stored};
 use klamm_core::{mutant, probe};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -72,6 +72,7 @@ pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
             active: Segment::empty(Offset::ZERO),
             tail: Tail::new(Offset::ZERO),
             end: Offset::ZERO,
+            snapshots: BTreeSet::new(),
             dirty: BTreeMap::new(),
             pinned: false,
             names_dirty: false,
@@ -168,11 +169,11 @@ pub(crate) fn discard<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: S
             drop(state);
             return shared.finish(slip, &log.dir, Err(refusal));
         };
-        let ends: Vec<Offset> = body.sealed.keys().skip(1).copied().chain([body.active.base]).collect();
+        let ends = body.sealed.keys().skip(1).copied().chain([body.active.base]);
         let bases: Vec<Offset> = body.sealed.keys().copied().zip(ends).take_while(|(_, end)| *end <= below).map(|(base, _)| base).collect();
-        body.sealed.retain(|base, _| !bases.contains(base));
-        body.dirty.retain(|(base, _), _| !bases.contains(base));
+        body.dirty.retain(|(base, _), _| bases.binary_search(base).is_err());
         for base in &bases {
+            body.sealed.remove(base);
             shared.files.retire(log.id, *base);
         }
         let first = body.sealed.keys().next().copied().unwrap_or(body.active.base);

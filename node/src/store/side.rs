@@ -2,7 +2,7 @@
 
 use super::dir::Dir;
 use super::files::Kind;
-use super::inventory::Inventory;
+use super::inventory::offset_of;
 use super::log::Log;
 use super::meta::{parent, remove_if_there, replace, sync_dir};
 use super::recover::{EPOCHS_FILE, snapshot_path};
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::probe;
 use klamm_core::store::{StoreFault, Stored};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -85,9 +85,15 @@ impl<F: Fs> Owner<F> {
 
     /// Recovery believes the file of the epochs as far as a snapshot reaches: one that was issued before a failure to save them was heard of fails, too.
     async fn save(&self, path: &str, bytes: Bytes) -> Outcome {
-        if matches!(self, Self::Log(log) if path.ends_with(".snapshot") && lock(&log.state).epochs_unsaved) {
-            probe!("a snapshot shares the fate of the epochs before it");
-            return Err(StoreFault::Full);
+        if let (Self::Log(log), Some(stem)) = (self, path.strip_suffix(".snapshot")) {
+            let state = &mut *lock(&log.state);
+            if state.epochs_unsaved {
+                probe!("a snapshot shares the fate of the epochs before it");
+                return Err(StoreFault::Full);
+            }
+            if let Some(body) = &mut state.body {
+                body.snapshots.extend(stem.rsplit('/').next().and_then(offset_of));
+            }
         }
         let saved = outcome(self.dir(), "replacing", path, replace(&*self.dir().fs, path, bytes).await);
         if let Self::Log(log) = self
@@ -96,6 +102,14 @@ impl<F: Fs> Owner<F> {
             lock(&log.state).epochs_unsaved = saved.is_err();
         }
         saved
+    }
+
+    /// Forgets the producer snapshots below `first`, and tells where they lie.
+    fn take_snapshots_below(&self, first: Offset) -> BTreeSet<Offset> {
+        let Self::Log(log) = self else { return BTreeSet::new() };
+        let Some(body) = &mut lock(&log.state).body else { return BTreeSet::new() };
+        let kept = body.snapshots.split_off(&first);
+        std::mem::replace(&mut body.snapshots, kept)
     }
 
     fn take(&self) -> Option<Chore> {
@@ -136,8 +150,9 @@ async fn run<F: Fs>(shared: &Arc<Shared<F>>, owner: &Owner<F>, chore: Chore) {
             shared.finish(slip, dir, outcome);
         }
         Chore::Unlink { slip, folder, bases, first } => {
+            let snapshots = owner.take_snapshots_below(first);
             let outcome = match online {
-                Ok(()) => outcome(dir, "unlinking segments of", &folder, discard(&*dir.fs, &folder, &bases, first).await),
+                Ok(()) => outcome(dir, "unlinking segments of", &folder, discard(&*dir.fs, &folder, &bases, snapshots).await),
                 Err(fault) => Err(fault),
             };
             shared.finish(slip, dir, outcome);
@@ -175,11 +190,11 @@ async fn remove<F: Fs>(fs: &F, path: &str) -> io::Result<()> {
     sync_dir(fs, parent(path)).await
 }
 
-async fn discard<F: Fs>(fs: &F, folder: &str, bases: &[Offset], first: Offset) -> io::Result<()> {
+async fn discard<F: Fs>(fs: &F, folder: &str, bases: &[Offset], snapshots: BTreeSet<Offset>) -> io::Result<()> {
     unlink(fs, folder, bases).await?;
     // Those of clean stops do not begin a segment.
-    for snapshot in Inventory::of(fs.list(folder).await?).snapshots.range(..first) {
-        remove_if_there(fs, &snapshot_path(folder, *snapshot)).await?;
+    for snapshot in snapshots.into_iter().filter(|snapshot| bases.binary_search(snapshot).is_err()) {
+        remove_if_there(fs, &snapshot_path(folder, snapshot)).await?;
     }
     Ok(())
 }
@@ -190,7 +205,7 @@ pub(crate) async fn unlink<F: Fs>(fs: &F, folder: &str, bases: &[Offset]) -> io:
         for kind in Kind::ALL {
             remove_if_there(fs, &kind.path(folder, *base)).await?;
         }
-        remove_if_there(fs, &format!("{folder}/{:020}.snapshot", base.0)).await?;
+        remove_if_there(fs, &snapshot_path(folder, *base)).await?;
         sync_dir(fs, folder).await?;
     }
     Ok(())
