@@ -23,6 +23,8 @@ const SYNCS_AT_ONCE: usize = 16;
 const FILES_AT_ONCE: usize = 8;
 /// So many folders are made at once: a topic of ten thousand partitions must not take all file descriptors of the process.
 const FOLDERS_AT_ONCE: usize = 16;
+/// So many segments may follow one that holds records which were reported as durable, while the checkpoint's point has not passed those.
+const SEGMENTS_AHEAD: usize = 2;
 
 /// One log directory.
 pub(crate) struct Dir<F: Fs> {
@@ -206,10 +208,15 @@ impl<F: Fs> Dir<F> {
         self.save_points().await.inspect_err(|_| self.set_point(folder, former))
     }
 
+    /// The recovery point of a log, as a start would find it.
+    fn saved_point(&self, folder: &str) -> Offset {
+        lock(&self.state).points_saved.get(folder).copied().unwrap_or_default()
+    }
+
     /// Has the checkpoint tell how far the point of that log has moved. All who wait meanwhile share one write.
     async fn save_point(&self, folder: &str) {
         let point = self.point(folder).unwrap_or_default();
-        let is_saved = || lock(&self.state).points_saved.get(folder).copied().unwrap_or_default() >= point;
+        let is_saved = || self.saved_point(folder) >= point;
         self.saved.until(|| is_saved() || !lock(&self.state).points_saving).await;
         if !is_saved() && self.offline().is_none() && self.save_points().await.is_err() {
             probe!("the recovery points could not be saved");
@@ -300,10 +307,37 @@ fn next_sealed<F: Fs>(dir: &Dir<F>) -> Option<Arc<Log<F>>> {
     next.map(|(_, log)| log)
 }
 
-/// Syncs the sealed segments of one log, and moves its recovery point.
+/// Waits, before a segment is begun, until the recovery point has caught up, if it has fallen behind. A full disk does not hold the segment up.
+pub(crate) async fn keep_point_up<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> Result<(), StoreFault> {
+    let synced = lock(&log.state).body.as_ref().map(|body| body.synced);
+    if synced.is_some_and(|synced| is_point_behind(log, synced)) {
+        probe!("a new segment waits for the recovery point");
+        sync_sealed(shared, log).await;
+        log.dir.save_point(&log.folder).await;
+        return log.dir.offline().map_or(Ok(()), Err);
+    }
+    Ok(())
+}
+
+/// Whether a start would take rot just below `synced` for a torn tail, although the log has gone on by [`SEGMENTS_AHEAD`] since.
+fn is_point_behind<F: Fs>(log: &Log<F>, synced: Offset) -> bool {
+    let has_gone_on = lock(&log.state).has_segments_from(synced, SEGMENTS_AHEAD);
+    has_gone_on && log.dir.saved_point(&log.folder) < synced
+}
+
+/// Syncs the sealed segments of one log when nobody else does, and moves its recovery point.
 async fn sync_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
     // A round that has taken some of them moves the recovery point itself, when it ends.
-    log.idle.until(|| !lock(&log.state).in_round).await;
+    let is_free = || {
+        let state = lock(&log.state);
+        !state.in_round && !state.is_sealing
+    };
+    log.idle.until(is_free).await;
+    pass_sealed(shared, log).await;
+}
+
+/// Syncs the sealed segments of one log, and moves its recovery point past them. No other sync of it may be under way.
+async fn pass_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
     let Some(round) = lock(&log.state).begin_sealed() else { return };
     if make_durable(shared, log, &round).await.is_ok() {
         advance_point(log, &round);
@@ -323,6 +357,10 @@ fn advance_point<F: Fs>(log: &Log<F>, round: &Round<F>) {
 async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
     let (slips, round) = {
         let mut state = lock(&log.state);
+        // The round before has answered those who asked for this one, and whoever cuts the log does not wait for a sync that nobody counts.
+        if state.sync_slips.is_empty() {
+            return;
+        }
         (std::mem::take(&mut state.sync_slips), state.begin_sync())
     };
     lock(&log.dir.state).pinned.remove(&log.id);
@@ -332,15 +370,13 @@ async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
             let outcome = make_durable(shared, &log, round).await;
             // What was written may lie in segments that were sealed meanwhile, and are synced beside the round.
             log.idle.until(|| !lock(&log.state).is_sealing).await;
-            outcome.and(log.dir.offline().map_or(Ok(()), Err))
+            match outcome.and(log.dir.offline().map_or(Ok(()), Err)) {
+                Ok(()) => conclude(shared, &log, round).await,
+                Err(fault) => Err(fault),
+            }
         }
         None => Ok(()),
     };
-    if let (Some(round), Ok(())) = (&round, &outcome) {
-        advance_point(&log, round);
-        // Once for each segment. Behind the point that a start finds, rot looks like a torn tail, and is cut with all that follows.
-        log.dir.save_point(&log.folder).await;
-    }
     for slip in slips {
         let answer = match (&outcome, &round) {
             (Err(fault), _) => Err(fault.clone()),
@@ -355,6 +391,25 @@ async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
         state.in_round = false;
     }
     log.idle.ring();
+}
+
+/// Has the recovery point follow a round before that is answered. Behind the point that a start finds, rot looks like a torn tail, and is cut with all that
+/// follows.
+async fn conclude<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round<F>) -> Result<(), StoreFault> {
+    advance_point(log, round);
+    // Once for each segment.
+    log.dir.save_point(&log.folder).await;
+    // From here on no segment is begun that would leave the point behind.
+    if let Some(body) = &mut lock(&log.state).body {
+        body.synced = round.end;
+    }
+    if is_point_behind(log, round.end) {
+        probe!("the log went on by segments during a sync");
+        pass_sealed(shared, log).await;
+        log.dir.save_point(&log.folder).await;
+        return log.dir.offline().map_or(Ok(()), Err);
+    }
+    Ok(())
 }
 
 /// What one sync of a log covers.

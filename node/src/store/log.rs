@@ -75,6 +75,8 @@ pub(crate) struct Body<F: Fs> {
     pub(crate) tail: Tail,
     /// The written end.
     pub(crate) end: Offset,
+    /// The end that the last sync, or recovery, has reported as durable.
+    pub(crate) synced: Offset,
     /// Where producer snapshots may lie.
     pub(crate) snapshots: BTreeSet<Offset>,
     /// Files with bytes that no sync has covered yet. Kept open while they are not too many: a reopened file may not tell of an earlier write's failure.
@@ -200,6 +202,12 @@ impl<F: Fs> State<F> {
     /// Whether the segment that begins at `base` is there.
     pub(crate) fn holds(&self, base: Offset) -> bool {
         self.body.as_ref().is_some_and(|body| body.active.base == base || body.sealed.contains_key(&base))
+    }
+
+    /// Whether at least so many segments begin at `offset` or above.
+    pub(crate) fn has_segments_from(&self, offset: Offset, count: usize) -> bool {
+        let Some(body) = &self.body else { return false };
+        body.sealed.range(offset..).take(count).count() + usize::from(body.active.base >= offset) >= count
     }
 
     /// Whether segments are taken out or replaced, or were since `cuts` was so many.

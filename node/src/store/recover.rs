@@ -583,6 +583,7 @@ impl<F: Fs> Loader<'_, F> {
             active: *active,
             tail,
             end,
+            synced: end,
             snapshots: inventory.snapshots.clone(),
             dirty: BTreeMap::new(),
             pinned: false,

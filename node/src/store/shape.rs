@@ -72,6 +72,7 @@ pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
             active: Segment::empty(Offset::ZERO),
             tail: Tail::new(Offset::ZERO),
             end: Offset::ZERO,
+            synced: Offset::ZERO,
             snapshots: BTreeSet::new(),
             dirty: BTreeMap::new(),
             pinned: false,

@@ -1,7 +1,7 @@
 //! Appends, syncs and rolls: what changes the end of a log.
 
 use super::clean::note_compacted;
-use super::dir::{make_durable, request_sealed, request_sync};
+use super::dir::{keep_point_up, make_durable, request_sealed, request_sync};
 use super::files::Kind;
 use super::index::Tail;
 use super::log::{Append, Log};
@@ -217,6 +217,7 @@ async fn begin_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Of
     if has_gap {
         note_gap(shared, log, at).await?;
     }
+    keep_point_up(shared, log).await?;
     seal(shared, log).await?;
     let path = Kind::Log.path(&log.folder, at);
     let file = log.dir.fs.open(&path, Open::New).await.map_err(|error| log.dir.fault("making", &path, &error))?;
@@ -226,6 +227,8 @@ async fn begin_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Of
         let body = state.body.as_mut().expect("only the writer takes it away");
         let sealed = std::mem::replace(&mut body.active, Segment::empty(at));
         body.sealed.insert(sealed.base, sealed);
+        // A round may have taken its files meanwhile, as those of the active segment: that one does not move the recovery point past it.
+        body.dirty.entry((sealed.base, Kind::Log)).or_default();
         body.tail = Tail::new(at);
         body.end = at;
         body.names_dirty = true;

@@ -60,6 +60,34 @@ fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
     }
 }
 
+/// Seed 691: a follower began many segments behind its last sync and was killed. The one in which that sync had ended rotted, and was cut as a torn tail.
+#[test]
+fn rot_in_what_was_synced_is_not_cut_once_three_segments_follow() {
+    const RECORDS_AT: u64 = 70;
+    for (seed, waits_for_sync) in (0..50).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let (slow, log) = (Slow::new(seed), LogId(0));
+        let (disk, mut store) = filled(&slow, seed);
+        store.submit(Ticket(0), StoreOp::Sync { log });
+        if waits_for_sync {
+            slow.block_on(store.done()).1.expect("a disk without faults");
+        }
+        for base in [END, END + 10, END + 20] {
+            store.submit(Ticket(0), StoreOp::Roll { log, at: Offset(base) });
+            let batches = vec![contract::batch(base, 7, 10, 1000 + base, 20)];
+            store.submit(Ticket(0), StoreOp::Append { log, at: Offset(base), batches });
+        }
+        for _ in 0..6 + u32::from(!waits_for_sync) {
+            slow.block_on(store.done()).1.expect("a disk without faults");
+        }
+        let disk = disk.crash(false);
+        disk.rot(&format!("t-0/{:020}.log", END - 10), RECORDS_AT);
+        let (_, found) = slow.block_on(open(vec![(DIR, disk)], &identity(), OPTIONS)).dirs.remove(0);
+        // Below the point a start reads headers only: it is a read, or the scrub, that finds the rot.
+        let state = found.expect("it opens").logs.remove(0).state;
+        assert_eq!(state.map(|state| state.end), Ok(Offset(END + 30)), "seed {seed}, waiting for the sync: {waits_for_sync}");
+    }
+}
+
 /// Seed 3092: an epoch that had rotted into the far future was taken for that of all later batches.
 #[test]
 fn a_log_in_which_the_epoch_goes_back_is_damaged() {
