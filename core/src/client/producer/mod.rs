@@ -78,7 +78,8 @@ pub struct Config {
     pub buffer_memory: usize,
     /// `max.request.size` in bytes.
     pub max_request_size: usize,
-    /// `delivery.timeout.ms`: so long after its batch was begun a record is given up (at its next failure, if it is in flight then).
+    /// `delivery.timeout.ms`: so long after its batch was begun a record is given up (at its next failure, if it is in flight then). Unlike in Kafka's
+    /// client it joins no batch that has less than half as much time left as itself.
     pub delivery_timeout: Duration,
     /// `partitioner.class`
     pub partitioner: Partitioner,

@@ -156,6 +156,7 @@ impl Producer {
         let no = BatchNo(record.serial);
         let part = TopicPartition { topic: Topic::clone(topic), partition };
         let queue = self.queues.entry(part).or_insert_with(Queue::new);
+        queue.close_if_stale(now, record.deadline);
         let opens = !queue.has_room(shape, &record.payload);
         let grown = queue.append(now, record.deadline, shape, no, (record.token, record.timestamp, &record.payload));
         self.buffered += grown;

@@ -104,6 +104,15 @@ impl Queue {
         builder.bytes_with(payload) <= shape.batch_size
     }
 
+    /// Closes the open batch if it has less than half as much time left as a record that is due by `deadline`: who joins a batch is given up with it.
+    pub(super) fn close_if_stale(&mut self, now: Instant, deadline: Instant) {
+        let Some(batch @ Pending { body: Body::Open(_), .. }) = self.batches.back_mut() else { return };
+        if batch.deadline.since(now) < deadline.since(now) / 2 {
+            probe!("producer: a batch has too little time left to be joined");
+            batch.close();
+        }
+    }
+
     /// Adds a record to the open batch, or to a new one named `no` if it does not fit. Answers what it counts against the buffer.
     pub(super) fn append(
         &mut self,
@@ -264,6 +273,11 @@ impl Queue {
     /// Whether `no` is the oldest batch that is still under way: none before it can explain a gap in the sequences.
     pub(super) fn is_first(&self, no: BatchNo) -> bool {
         self.batches.front().is_some_and(|batch| batch.no == no)
+    }
+
+    /// Whether other batches were given a sequence before the oldest one that is still under way, under the same identity.
+    pub(super) fn has_predecessors(&self) -> bool {
+        self.batches.front().is_some_and(|batch| batch.numbered.is_some_and(|before| before > 0))
     }
 
     /// Takes a batch out that was written.

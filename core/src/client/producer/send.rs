@@ -279,6 +279,10 @@ impl Producer {
                 // Nothing under way can fill the gap. What follows was not written either, since it is refused for the same reason.
                 probe!("producer: a gap in the sequences that nothing can close");
                 queue.break_line();
+                // Counting anew removes the cause, so waiting would only use up its time. If even a first sequence is refused, the cause is another.
+                if queue.has_predecessors() {
+                    return self.retry_at(now, part, no, false);
+                }
             }
         }
         if sequence || error.is_retriable() {

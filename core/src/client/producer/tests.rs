@@ -214,6 +214,40 @@ fn a_gap_in_the_sequences_is_closed_by_an_epoch_bump() {
 }
 
 #[test]
+fn what_follows_a_gap_is_sent_again_at_once_unless_it_begins_its_epoch() {
+    let mut config = config(1);
+    config.linger = Duration::ZERO;
+    let mut world = world(config, Fake::new(1, &[("t", 1)]));
+    world.app(record(0, "t", None, "warm"));
+    flush(&mut world, 1000);
+    world.cluster.refuse.extend([ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);
+    world.app(record(1, "t", None, "a"));
+    world.run(50);
+    assert!(told(&world)[&1].is_ok(), "within less than a back-off");
+    world.cluster.refuse.extend([ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER; 3]);
+    world.app(record(2, "t", None, "b"));
+    world.run(50);
+    assert_eq!(world.cluster.refuse.len(), 1, "who is refused at sequence zero backs off");
+    flush(&mut world, 5000);
+    assert_eq!(world.cluster.values("t", 0), ["warm", "a", "b"]);
+}
+
+#[test]
+fn a_record_joins_no_batch_that_has_used_half_of_its_time() {
+    let mut config = config(1);
+    config.delivery_timeout = Duration::from_secs(3);
+    let mut world = world(config, Fake::new(1, &[("t", 1)]));
+    world.cluster.refuse.extend([ErrorCode::NOT_ENOUGH_REPLICAS; 100]);
+    // The first one is sent again and again, and the others wait behind it.
+    for (token, then) in [(0, 100), (1, 1400), (2, 200), (3, 1600)] {
+        world.app(record(token, "t", None, "a"));
+        world.run(then);
+    }
+    let given_up = Err((Why::TimedOut, false));
+    assert_eq!([1, 2, 3].map(|token| told(&world).remove(&token)), [Some(given_up.clone()), Some(given_up), None]);
+}
+
+#[test]
 fn other_partitions_move_to_the_new_epoch_when_they_are_idle() {
     let mut config = config(1);
     (config.linger, config.batch_size) = (Duration::ZERO, 100);
