@@ -368,6 +368,7 @@ impl Broker {
             probe!("produce resumes when the disk has room again");
             self.note(Level::Info, format!("log directory {} has room again: produce resumes", dir.0));
             self.keep_epoch_at_last();
+            self.keep_dir_ids();
         }
     }
 

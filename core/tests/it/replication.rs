@@ -427,6 +427,20 @@ fn assert_comes_back(trio: &mut Trio, node: i32, ends: [i64; 4]) {
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
 }
 
+/// Without them a directory that does not open at the next start would have no name.
+#[test]
+fn the_ids_of_directories_are_written_down_once_a_full_disk_has_room() {
+    let mut trio = Trio::new(&[]);
+    trio.kill(1);
+    trio.fill_first_disk_without(1, "directory-ids");
+    trio.start(1);
+    trio.pass(Duration::from_secs(10));
+    assert!(!trio.is_on_first_disk(1, "directory-ids"));
+    trio.make_room(1);
+    trio.pass(Duration::from_secs(10));
+    assert!(trio.is_on_first_disk(1, "directory-ids"));
+}
+
 /// The controller would have it lead where it takes its place for one that can be read, and whoever has everything would wait for it.
 #[test]
 fn a_replica_in_a_directory_that_is_missing_at_the_start_leads_nothing_whatever_was_told_of_its_place() {

@@ -579,6 +579,18 @@ impl Trio {
         self.member(node).full.insert(DIRS[1]);
     }
 
+    /// The disk of the metadata of a node that is down fills up, and has lost a small file.
+    pub(crate) fn fill_first_disk_without(&mut self, node: i32, name: &str) {
+        let member = self.member(node);
+        member.full.insert(DIRS[0]);
+        member.saved.remove(&(DIRS[0], name.to_owned())).expect("it was there");
+    }
+
+    /// Whether that disk has a small file.
+    pub(crate) fn is_on_first_disk(&self, node: i32, name: &str) -> bool {
+        self.members[&node].saved.contains_key(&(DIRS[0], name.to_owned()))
+    }
+
     /// Somebody makes room there.
     pub(crate) fn make_room(&mut self, node: i32) {
         self.member(node).full.clear();
@@ -717,6 +729,8 @@ impl Member {
     fn refuse(&mut self, op: &StoreOp, is_full: bool) -> Result<(), StoreFault> {
         match op {
             StoreOp::Create { .. } | StoreOp::Save { .. } if is_full => Err(StoreFault::Full),
+            // The metadata log has room in its last block: else the node would stop.
+            StoreOp::Append { .. } if is_full && self.dir_of(op) == Some(DIRS[0]) => Ok(()),
             StoreOp::Append { log, .. } | StoreOp::Truncate { log, .. } if self.closed.contains(log) => Err(StoreFault::Closed),
             StoreOp::Append { log, .. } | StoreOp::Truncate { log, .. } | StoreOp::Restart { log, .. } if is_full => {
                 self.closed.insert(*log);
