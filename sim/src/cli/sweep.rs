@@ -22,6 +22,8 @@ pub(super) struct Summary {
     pub(super) failed: Vec<(u64, Vec<String>)>,
     small: u64,
     inputs: u64,
+    /// Those of them that went to seeds below full size.
+    small_inputs: u64,
     virtual_ns: u64,
     failovers: Vec<u64>,
     cpu_ns: u64,
@@ -43,6 +45,7 @@ impl Summary {
         let Ok(outcome) = &ran.outcome else { return };
         self.small += u64::from(!outcome.is_full_size());
         self.inputs += outcome.counts.inputs;
+        self.small_inputs += if outcome.is_full_size() { 0 } else { outcome.counts.inputs };
         self.virtual_ns += outcome.virtual_ns;
         self.failovers.extend(outcome.failover_ns);
         self.acknowledged.push(outcome.acknowledged);
@@ -145,13 +148,14 @@ impl Summary {
         let cpu_s = (self.cpu_ns as f64 / 1e9).max(1e-9);
         println!(
             "swept {} seeds tier {}: {} failed, {} below full size, median {acknowledged} acknowledged and {bites} faults that bit, \
-             {:.1} virtual h, {} inputs, {:.0} inputs and {:.0} virtual s per CPU-second",
+             {:.1} virtual h, {} inputs ({} in seeds of full size), {:.0} inputs and {:.0} virtual s per CPU-second",
             self.seeds.len(),
             how.tier.name(),
             self.failed.len(),
             self.small,
             virtual_s / 3600.0,
             self.inputs,
+            self.inputs - self.small_inputs,
             self.inputs as f64 / cpu_s,
             virtual_s / cpu_s,
         );

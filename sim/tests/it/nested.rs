@@ -88,7 +88,7 @@ fn kept_seeds_of_the_mesh_are_clean() {
 fn a_sweep_goes_on_where_it_was_and_only_as_what_it_was() {
     let (binary, file) = (build(), std::env::temp_dir().join(format!("klamm-sweep-{}.json", std::process::id())));
     let sweep = |seeds, more: &[&str]| sim(&binary, &[&["sweep", "--traffic", "light", "--seeds", seeds], more].concat());
-    let counts = |(output, _): (String, bool)| output.split_once(" inputs, ").expect("a summary").0.to_owned();
+    let counts = |(output, _): (String, bool)| output.split_once(" in seeds of full size").expect("a summary").0.to_owned();
     let resume = ["--resume", file.to_str().expect("a path of ours")];
     sweep("0..2", &resume);
     assert_eq!(counts(sweep("1..4", &resume)), counts(sweep("0..4", &[])), "each seed counts once");
