@@ -84,6 +84,8 @@ pub(super) struct Replica {
     pub(super) start: Offset,
     /// What lies below was let go when the log began later. After a crash it may begin earlier again, since a deletion is durable only after its answer.
     pub(super) forgotten: Offset,
+    /// Where the batches began and ended that were let go: one that has come back may be cut into.
+    pub(super) let_go: BTreeMap<Offset, Offset>,
     pub(super) end: Offset,
     pub(super) durable: Offset,
     /// What its broker counted as committed in this life.
@@ -118,13 +120,22 @@ impl Replica {
     /// It is to be cut: from now on it promises no more.
     pub(super) fn cut(&mut self, to: Offset) {
         // A batch that is cut into goes whole.
-        let within = self.content.range(..to).next_back().filter(|(_, last)| last.next > to);
-        let to = within.map_or(to, |(base, _)| *base);
+        let last = self.content.range(..to).next_back().map(|(base, last)| (base, &last.next));
+        let last = last.or_else(|| self.let_go.range(..to).next_back());
+        let to = last.filter(|(_, next)| **next > to).map_or(to, |(base, _)| *base);
         // It ends with the last batch that a cleaner has left before that. Only who may not be elected is cut there: it is committed.
         let to = if to < self.tombstones.cleaned { self.start } else { to };
         self.durable = self.durable.min(to);
         self.compared = self.compared.min(to);
-        self.forgotten = self.forgotten.min(to);
+        self.forget_no_further(to);
+    }
+
+    /// What was let go from `end` on will not come back.
+    fn forget_no_further(&mut self, end: Offset) {
+        if end < self.forgotten {
+            self.forgotten = end;
+            self.let_go.split_off(&end);
+        }
     }
 
     /// It is to begin anew, empty: from now on it promises no more. Where that was asked before and could not be done, what was there then still is.
@@ -144,7 +155,7 @@ impl Replica {
             *self = *former;
         }
         if may_lose {
-            self.forgotten = self.forgotten.min(end);
+            self.forget_no_further(end);
         }
         while let Some((base, last)) = self.content.last_key_value().filter(|(_, last)| last.next > end) {
             let base = *base;
@@ -155,7 +166,9 @@ impl Replica {
             self.content.pop_last();
         }
         while let Some(first) = self.content.first_entry().filter(|first| first.get().next <= start) {
-            self.forgotten = self.forgotten.max(first.remove().next);
+            let (base, held) = first.remove_entry();
+            self.let_go.insert(base, held.next);
+            self.forgotten = self.forgotten.max(held.next);
         }
         let reach = self.content.last_key_value().map_or(self.forgotten.max(start), |(_, last)| last.next);
         if reach != end {

@@ -59,6 +59,21 @@ fn what_was_let_go_of_may_be_there_again() {
     replica.see(&log(2), true).unwrap();
 }
 
+/// Seed 13326: a deletion was undone by a crash, and an unclean leader had the log cut into a batch that had come back.
+#[test]
+fn a_batch_that_was_let_go_of_goes_whole_when_it_is_cut_into() {
+    let gone =
+        Log::new(LogId(0), "t-0".to_owned(), Durability::Fsync, Recovered { start: Offset(5), end: Offset(5), ..Recovered::empty() });
+    let mut replica = replica();
+    replica.see(&gone, false).unwrap();
+    replica.see(&log(5), false).unwrap();
+    replica.cut(Offset(3));
+    for wrong in [0, 3] {
+        replica.clone().see(&log(wrong), false).unwrap_err();
+    }
+    replica.see(&log(2), false).unwrap();
+}
+
 /// Seed 93 of three nodes: a copy was to be filled anew, and its process died before the old one was gone.
 #[test]
 fn a_log_that_was_to_begin_anew_may_be_the_old_one_after_a_crash() {
