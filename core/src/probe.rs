@@ -9,6 +9,16 @@ macro_rules! probe {
     };
 }
 
+/// Makes a test fail unless the named probe is passed on this thread between here and the end of the block. `cargo sim coverage` takes such a
+/// test for a seed, so it must also assert what the branch does. Without the feature `sim` there is no such macro: it could only do nothing.
+#[cfg(feature = "sim")]
+#[macro_export]
+macro_rules! passes {
+    ($name:literal $(,)?) => {
+        let _passes = $crate::probe::Passes::new($name);
+    };
+}
+
 /// Whether the named guard is taken away in this run: `if mutant!(TornTailKept) { … }`. Always false without the feature `sim`.
 #[macro_export]
 macro_rules! mutant {
@@ -260,11 +270,14 @@ mod on {
     use super::Mutant;
     use std::cell::{Cell, RefCell};
     use std::collections::BTreeMap;
+    use std::rc::Rc;
 
     thread_local! {
         static HITS: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
         static MUTANT: Cell<Option<Mutant>> = const { Cell::new(None) };
         static RECENT: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };
+        /// Apart from `HITS`, which a run takes away when it ends.
+        static AWAITED: RefCell<Vec<Rc<str>>> = const { RefCell::new(Vec::new()) };
     }
 
     /// So many probes are kept for `drain_recent`.
@@ -273,11 +286,34 @@ mod on {
     /// Counts one pass of the branch `name` on this thread.
     pub fn hit(name: &'static str) {
         HITS.with_borrow_mut(|hits| *hits.entry(name).or_default() += 1);
+        AWAITED.with_borrow_mut(|awaited| awaited.retain(|probe| **probe != *name));
         RECENT.with_borrow_mut(|recent| {
             if recent.len() < RECENT_MAX {
                 recent.push(name);
             }
         });
+    }
+
+    /// What [`passes!`](crate::passes) binds: panics when it is dropped, unless its probe was passed since it was made.
+    #[derive(Debug)]
+    #[must_use = "it looks for its probe until it is dropped"]
+    pub struct Passes(Rc<str>);
+
+    impl Passes {
+        /// Awaits the probe `name` on this thread.
+        pub fn new(name: &str) -> Self {
+            let probe = Rc::from(name);
+            AWAITED.with_borrow_mut(|awaited| awaited.push(Rc::clone(&probe)));
+            Self(probe)
+        }
+    }
+
+    impl Drop for Passes {
+        fn drop(&mut self) {
+            let passed = AWAITED.with_borrow_mut(|awaited| awaited.extract_if(.., |probe| Rc::ptr_eq(probe, &self.0)).count() == 0);
+            // A second panic would abort, and hide the first.
+            assert!(passed || std::thread::panicking(), "the test did not pass the probe {:?}", self.0);
+        }
     }
 
     /// The probes passed on this thread since the last call, in order: what may strike just then looks here.
@@ -308,7 +344,7 @@ mod on {
 }
 
 #[cfg(feature = "sim")]
-pub use on::{drain_recent, hit, inherit, is_on, switch, take_hits};
+pub use on::{Passes, drain_recent, hit, inherit, is_on, switch, take_hits};
 
 /// Counts nothing without the feature `sim`.
 #[cfg(not(feature = "sim"))]
@@ -332,4 +368,39 @@ pub fn drain_recent(_: impl FnMut(&'static str)) {}
 #[must_use]
 pub fn is_on(_: Mutant) -> bool {
     false
+}
+
+// Not by the macros: `cargo sim coverage` would take these names for probes of the product.
+#[cfg(test)]
+mod tests {
+    use super::{Passes, hit, take_hits};
+
+    #[test]
+    fn a_test_that_passes_its_probe_succeeds_whoever_takes_the_counts() {
+        let _both = (Passes::new("a branch"), Passes::new("a branch"));
+        hit("a branch");
+        assert_eq!(take_hits().get("a branch"), Some(&1));
+    }
+
+    #[test]
+    #[should_panic(expected = "the test did not pass the probe \"a branch\"")]
+    fn a_test_that_passes_only_other_probes_fails() {
+        let _passes = Passes::new("a branch");
+        hit("another branch");
+    }
+
+    #[test]
+    #[should_panic(expected = "the test did not pass the probe \"a branch\"")]
+    fn a_pass_before_the_guard_was_made_does_not_count() {
+        let _earlier = Passes::new("a branch");
+        hit("a branch");
+        let _passes = Passes::new("a branch");
+    }
+
+    #[test]
+    #[should_panic(expected = "its own failure")]
+    fn a_test_that_fails_anyway_keeps_its_own_message() {
+        let _passes = Passes::new("a branch");
+        panic!("its own failure");
+    }
 }
