@@ -294,6 +294,7 @@ mod tests {
     use crate::config::{Endpoint, LogDir, Properties};
     use crate::id::{BrokerId, DirId, LogId};
     use crate::log::{FoundDir, FoundLog};
+    use crate::passes;
     use crate::time::{Instant, Now};
 
     const DAMAGE: fn() -> StoreFault = || StoreFault::Damaged { at: Offset::ZERO, why: String::new() };
@@ -315,6 +316,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_metadata_log_is_damaged_stops_and_takes_no_part_in_the_quorum() {
+        passes!("a node finds its metadata log damaged");
         let log = FoundLog { log: LogId(0), name: METADATA_FOLDER.to_owned(), topic: METADATA.topic, state: Err(DAMAGE()) };
         let dir = FoundDir { dir: DirId(0), id: Uuid([7; 16]), clean: None, logs: vec![log], saved: BTreeMap::new() };
         let mut broker = Broker::that_found(RecoveredNode { dirs: vec![dir], offline: Vec::new() });

@@ -475,6 +475,7 @@ mod tests {
     use crate::log::segments::Segment;
     use crate::partition::Role;
     use crate::partition::follower::Follower;
+    use crate::passes;
     use crate::store::StoreOp;
     use crate::time::Timestamp;
     use crate::wire::api::fetch::FetchableTopicResponse;
@@ -588,6 +589,7 @@ mod tests {
     /// Seed 4909: the bits of an epoch rot unseen by any checksum.
     #[test]
     fn a_batch_of_an_epoch_that_is_yet_to_come_or_over_is_not_taken_in() {
+        passes!("a fetched batch names an epoch that cannot be");
         for (epochs, taken) in [([0, 4096, 0], 1), ([1, 0, 1], 1), ([0, 1, 0], 2), ([2, 2, 2], 0)] {
             let (mut broker, [id, _]) = followers();
             answered(&mut broker, id, (0..).zip(epochs).map(|(base, epoch)| batch(base, epoch)).collect());

@@ -488,6 +488,7 @@ pub(crate) mod tests {
     use crate::config::layers::Layers;
     use crate::id::{ProducerEpoch, ProducerId, Sequence};
     use crate::log::segments::Segment;
+    use crate::passes;
     use crate::wire::batch::{BatchHeader, build};
 
     /// A batch of one record of a producer, with that sequence.
@@ -546,6 +547,7 @@ pub(crate) mod tests {
     /// KAFKA-4451: files name offsets by their distance from the segment's first, in 32 bits.
     #[test]
     fn behind_a_gap_of_billions_a_segment_begins() {
+        passes!("a segment begins behind a gap of billions");
         let none = Properties::new();
         let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
@@ -639,6 +641,8 @@ pub(crate) mod tests {
     /// Seed 2159: the disk was full.
     #[test]
     fn a_snapshot_that_could_not_be_saved_is_taken_again() {
+        passes!("a producer snapshot could not be saved");
+        passes!("a producer snapshot is taken so that segments can go");
         let mut log = rolled();
         log.producers_saved(Offset(1), false);
         let again = discard(&mut log, 1);

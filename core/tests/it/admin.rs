@@ -4,6 +4,7 @@ use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
+use klamm_core::passes;
 use klamm_core::store::StoreOp;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
@@ -164,6 +165,7 @@ fn what_a_crash_left_half_done_is_finished() {
 
 #[test]
 fn a_partition_whose_folder_holds_another_topics_log_is_offline_and_the_log_stays() {
+    passes!("a partition's folder holds the log of another topic");
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 2);
     assert_eq!(bench.produce("t", 0, 3), E::NONE);

@@ -5,6 +5,7 @@ use crate::bench::{Bench, NODE};
 use klamm_core::controller::features::SUPPORTED;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_core::passes;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, TopicData};
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
@@ -177,6 +178,7 @@ fn metadata_fetch(partition: FetchPartition) -> FetchRequest {
 /// It may be in a later epoch there, and would depose a controller that is none of its own.
 #[test]
 fn a_node_of_another_cluster_gets_nothing_of_the_metadata_log() {
+    passes!("a fetch comes from a node of another cluster");
     let mut pair = Pair::new(&[]);
     let partition = FetchPartition { partition_max_bytes: 1 << 20, current_leader_epoch: LeaderEpoch(99), ..Default::default() };
     let foreign = FetchRequest { cluster_id: Some("another".to_owned()), ..metadata_fetch(partition) };
@@ -320,6 +322,7 @@ fn fenced_brokers_are_described_to_who_asks_for_them() {
 
 #[test]
 fn a_voter_that_has_moved_tells_where_it_is() {
+    passes!("a voter listens elsewhere than the others think");
     let mut bench = Bench::among(&[], |config| config.quorum.initial.voters[0].endpoints[0].port = 1);
     let ports = |bench: &mut Bench| {
         let partitions = vec![QuorumPartition { partition_index: PartitionIndex(0) }];
@@ -408,6 +411,7 @@ fn leaders_stay_where_they_are_if_nothing_is_to_balance_them() {
 
 #[test]
 fn an_unclean_leader_is_elected_as_soon_as_its_topic_allows_it() {
+    passes!("a partition that nobody led gets an unclean leader, since its topic allows it now");
     let mut pair = Pair::new(&[]);
     let topic = pair.create(&[2, 1], &[("min.insync.replicas", "1")]);
     assert_eq!(pair.other_sets_isr(topic, &[2]), E::NONE);
@@ -499,6 +503,7 @@ fn a_replica_moves_to_another_directory_with_all_it_holds() {
 
 #[test]
 fn a_log_that_never_rests_moves_all_the_same() {
+    passes!("a producer waits for the end of a move to another directory");
     let (mut pair, _) = moving(0);
     let mut asked = Vec::new();
     while !format!("{:?}", pair.bench.notes).contains("t-0 lies in") {
@@ -573,6 +578,7 @@ fn end_of_t(bench: &Bench) -> i64 {
 /// The only way back is to repair it: what was acknowledged is there then, once.
 #[test]
 fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
+    passes!("a void log stays in a directory that has gone offline");
     for begins in [0, 1] {
         for steps in 0.. {
             let mut pair = Pair::new(&[]);
@@ -604,6 +610,8 @@ fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
 /// A full disk keeps a replica where it is, or makes it wait; either way it plays on when there is room.
 #[test]
 fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
+    passes!("a move fails when the copy is whole");
+    passes!("the file of void logs could not be saved");
     for full in [0, 1] {
         for begins in [0, 1] {
             for steps in 0.. {
@@ -631,6 +639,7 @@ fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
 /// What a replica left behind in a directory that is offline is void once the replica comes back elsewhere: whenever the node crashes, one log is left.
 #[test]
 fn a_replica_that_comes_back_while_its_directory_is_offline_has_one_log() {
+    passes!("a new log waits until the controller knows where the replica lies");
     for steps in 0.. {
         let mut pair = Pair::new(&[]);
         pair.create(&[1, 2], &[]);
@@ -662,6 +671,7 @@ fn a_replica_that_comes_back_while_its_directory_is_offline_has_one_log() {
 /// may come back.
 #[test]
 fn a_replica_with_two_logs_is_offline_until_it_moves_away() {
+    passes!("two logs of one replica are found at the start");
     let mut pair = Pair::new(&[]);
     pair.create(&[1, 2], &[]);
     let (_, other) = lies(&pair.bench);
@@ -678,6 +688,7 @@ fn a_replica_with_two_logs_is_offline_until_it_moves_away() {
 /// A log that is opened anew is copied anew: the copy before goes, and the one in its place is void all the same.
 #[test]
 fn a_log_that_is_opened_anew_in_the_midst_of_a_move_is_copied_anew() {
+    passes!("a copy is made anew in the place of one that is gone");
     for steps in 0.. {
         let (mut pair, is_done) = moving(steps);
         pair.bench.refuse_append("t-0");

@@ -4,6 +4,7 @@ use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
+use klamm_core::passes;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
@@ -33,6 +34,7 @@ fn latest(bench: &mut Bench, indexes: &[i32], epoch: i32) -> Vec<ListOffsetsPart
 
 #[test]
 fn of_a_partition_named_twice_the_last_batch_counts_and_is_answered_once() {
+    passes!("a produce request names a partition twice");
     let mut bench = with_topic("t");
     let answer = bench.produce_all(&[("t", 0, 3), ("t", 1, 1), ("t", 0, 5)]);
     let answers: Vec<_> = answer.responses.iter().flat_map(|t| &t.partition_responses).map(|p| (p.index.0, p.error_code)).collect();

@@ -5,6 +5,7 @@ use crate::cluster::reassigned;
 use crate::trio::Trio;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_core::passes;
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
@@ -87,6 +88,7 @@ fn a_follower_that_lacks_what_was_deleted_begins_where_its_leader_does() {
 /// Seed 100 of three nodes: such a follower took nothing of what it was sent, and asked for it again and again.
 #[test]
 fn a_follower_begins_with_the_batch_in_which_its_leaders_log_begins() {
+    passes!("a follower begins with a batch in which its leader's log begins");
     let mut trio = with_records(&[], 4);
     let late = trio.followers("t")[0];
     trio.kill(late);
@@ -543,6 +545,7 @@ fn a_leader_without_a_log_makes_way_where_unclean_elections_are_allowed() {
 
 #[test]
 fn a_log_that_there_was_no_room_to_make_is_made_when_there_is() {
+    passes!("what a full disk refused a log is done");
     for node in [1, 2, 3] {
         let mut trio = Trio::new(&[]);
         trio.fill_disk(node);
@@ -978,6 +981,7 @@ fn a_leader_that_moves_to_another_directory_remembers_what_it_asked_of_the_contr
 
 #[test]
 fn who_asks_for_a_change_while_there_is_no_controller_is_refused_in_time() {
+    passes!("no controller was found for a forwarded request");
     let mut trio = with_records(&[], 1);
     others(1).into_iter().for_each(|node| trio.kill(node));
     trio.pass(Duration::from_secs(5));
@@ -1082,6 +1086,7 @@ fn a_follower_whose_tail_cannot_be_compared_any_more_begins_anew() {
 /// Seed 941 on madsim: thousands of small segments took a round trip each.
 #[test]
 fn a_follower_that_is_far_behind_is_sent_several_segments_at_once() {
+    passes!("a follower that is far behind is sent several segments at once");
     let mut trio = Trio::new(&[]);
     trio.keep_nothing_in_memory();
     trio.create("t", 3, &[("internal.segment.bytes", "100")]);

@@ -7,6 +7,7 @@ use crate::trio::Trio;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::log::snapshot::SnapshotId;
+use klamm_core::passes;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::fetch_snapshot::{self as api, FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot};
 use klamm_core::wire::api::metadata::MetadataRequest;
@@ -54,6 +55,7 @@ fn a_node_starts_from_its_snapshot_and_the_log_behind_it() {
 
 #[test]
 fn a_damaged_snapshot_is_passed_over_while_the_log_is_whole() {
+    passes!("a snapshot of the metadata was no good");
     let mut bench = Bench::new(&[("metadata.log.max.record.bytes.between.snapshots", "1")]);
     create(&mut bench, "a");
     let damaged = snapshots(&bench);

@@ -12,6 +12,7 @@ mod sealing;
 use full::Full;
 use klamm::store::contract;
 use klamm_core::id::{LogId, Offset};
+use klamm_core::passes;
 use klamm_core::store::{StoreFault, StoreOp, Stored};
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
@@ -20,6 +21,12 @@ use rand::Rng as _;
 
 #[test]
 fn the_contract_holds_on_the_faulty_disk() {
+    // Its cases are no tests of their own, and are built without the feature `sim` too: so this one vouches for them.
+    passes!("recovery found damage below the recovery point");
+    passes!("a log ended below its recovery point");
+    passes!("a producer snapshot was no good");
+    passes!("a file that is none of the node's is passed over");
+    passes!("a truncation went below what was cleaned");
     for seed in 0..8 {
         let slow = Slow::new(seed);
         slow.block_on(contract::suite(|name| Disk::new(Chance::of_seed(klamm_core::rng::stream(seed, name).random()), 1, 0, slow.pace())));
@@ -140,6 +147,8 @@ fn a_log_that_was_deleted_on_a_full_disk_leaves_no_recovery_point_to_a_new_one_o
 /// A mutant's timing showed it (seed 22): the directory went offline, because a file was gone that it was about to sync.
 #[test]
 fn a_segment_that_is_cleaned_before_its_turn_to_be_synced_does_no_harm() {
+    passes!("a segment was replaced before its sync");
+    passes!("a segment was deleted before its sync");
     for seed in 0..200 {
         sealing::run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     }

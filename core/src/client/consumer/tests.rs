@@ -3,6 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::client::fake::{Fake, Faults, MS, Machine, World};
 use crate::client::io::Address;
+use crate::passes;
 use crate::wire::batch::Batch;
 
 impl Machine for Consumer {
@@ -143,6 +144,7 @@ fn nothing_is_handed_out_unasked_and_never_more_than_asked() {
 
 #[test]
 fn resets_and_seeks_go_where_they_say() {
+    passes!("consumer: no record is as young as the time sought");
     let mut cluster = Fake::new(1, &[("t", 1)]);
     for (time, value) in [(10, "a"), (20, "b"), (30, "c")] {
         cluster.write("t", 0, time, &[value]);
@@ -218,6 +220,7 @@ fn a_new_leader_is_found() {
 
 #[test]
 fn bytes_that_are_no_records_are_told_of() {
+    passes!("consumer: records that cannot be read");
     let mut cluster = Fake::new(1, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a"]);
     let batch = cluster.log("t", 0).batches[0].clone();
@@ -635,6 +638,7 @@ fn without_a_rack_it_reads_from_the_leader() {
 
 #[test]
 fn a_position_that_a_follower_does_not_hold_is_taken_to_the_leader_not_reset() {
+    passes!("consumer: a follower does not hold the position, its leader is asked");
     let mut cluster = Fake::new(2, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a"]);
     cluster.write("t", 0, 1, &["b"]);

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::client::fake::{Fake, Faults, MS, Machine, World};
 use crate::client::io::Address;
+use crate::passes;
 use crate::wire::ApiKey;
 
 impl Machine for Producer {
@@ -328,6 +329,7 @@ fn a_silent_broker_is_given_up_and_asked_again() {
 
 #[test]
 fn buffer_size_and_record_size_are_bounded() {
+    passes!("producer: the buffer is full");
     let mut config = config(1);
     (config.buffer_memory, config.max_request_size) = (2000, 1000);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));

@@ -4,6 +4,7 @@ use crate::controller::{Liveness, Record};
 use crate::error::ErrorCode as E;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::partition::PartitionId;
+use crate::passes;
 use crate::time::Instant;
 use crate::wire::api::assign_replicas_to_dirs as assign;
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
@@ -137,6 +138,7 @@ fn silent_brokers_are_fenced_one_by_one() {
 
 #[test]
 fn a_suspected_broker_is_back_with_its_next_heartbeat_unless_it_flaps() {
+    passes!("a flapping broker has to wait before it is unfenced");
     let mut c = Cluster::of(2);
     assert!(c.suspect(2) && c.broker(2).is_fenced);
     assert!(!c.suspect(2), "it is fenced already");

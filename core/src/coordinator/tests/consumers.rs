@@ -1,6 +1,7 @@
 //! Consumer groups by their requests: what is answered, when, and what the log holds.
 
 use super::*;
+use crate::passes;
 use crate::wire::api::consumer_group_describe::{ConsumerGroupDescribeRequest, DescribedGroup as Described};
 use crate::wire::api::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest as Request, ConsumerGroupHeartbeatResponse as Answer, TopicPartitions,
@@ -314,6 +315,7 @@ fn a_member_that_asks_for_offsets_must_be_of_its_epoch() {
 /// Seed 390: the member never heard that its later subscription was taken back, and nobody read that topic.
 #[test]
 fn a_join_that_comes_late_does_not_take_a_subscription_back_for_good() {
+    passes!("a consumer is asked whether it wants what its join said");
     let mut bench = Bench::new();
     let late = Request { subscribed_topic_names: Some(vec!["other".to_owned()]), ..joining("g", "m") };
     let member_epoch = bench.beat_now(late.clone()).member_epoch;

@@ -1,6 +1,7 @@
 //! What may be committed, what is fetched, and when offsets go.
 
 use super::*;
+use crate::passes;
 use crate::wire::api::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
 use crate::wire::api::offset_fetch::OffsetFetchRequestTopic;
 
@@ -205,6 +206,7 @@ fn offsets_are_deleted_unless_somebody_reads_there() {
 
 #[test]
 fn offsets_expire_when_nobody_has_needed_them_for_long() {
+    passes!("a group that nobody needs was deleted");
     let mut bench = Bench::new();
     let day = Duration::from_secs(24 * 3600);
     bench.commit("bare", 5);

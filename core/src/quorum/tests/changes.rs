@@ -4,6 +4,7 @@ use super::help::{Solo, TOKEN, replica, voters};
 use super::world::{address, ms, voter};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
+use crate::passes;
 use crate::quorum::{Action, State, Voters};
 use crate::wire::Response;
 use crate::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
@@ -94,6 +95,7 @@ fn a_leader_that_removes_itself_is_not_counted_and_resigns_when_that_is_committe
 
 #[test]
 fn a_change_that_takes_too_long_or_loses_its_leader_is_answered() {
+    passes!("a leader leads no more before the voters have changed");
     let mut solo = Solo::leading(&[1, 2, 3]);
     solo.fetched(2, 1);
     solo.fetched(4, 1);
@@ -115,6 +117,7 @@ fn a_change_that_takes_too_long_or_loses_its_leader_is_answered() {
 
 #[test]
 fn voters_that_were_cut_never_were() {
+    passes!("a voters record was cut");
     let mut solo = Solo::fresh(&[1, 2, 3]);
     solo.follows_two(1);
     solo.grows(1, 5);

@@ -5,6 +5,7 @@ use super::world::ms;
 use crate::broker::io::Unreachable;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
+use crate::passes;
 use crate::quorum::{Action, State, Tail};
 use crate::wire::Request;
 
@@ -142,6 +143,7 @@ fn a_follower_that_hears_its_leader_refuses_pre_votes_until_it_doubts_it() {
 
 #[test]
 fn a_leader_is_not_silent_while_a_followers_own_disk_is_behind() {
+    passes!("a follower's own disk is why it has not heard from its leader");
     let mut solo = Solo::fresh(&[1, 2, 3]);
     solo.follows_two(4);
     let behind = Tail { end: Offset(1), epoch: LeaderEpoch(4), durable: Offset(0) };
@@ -232,6 +234,7 @@ fn a_call_without_an_answer_is_hung_up_and_made_again() {
 
 #[test]
 fn a_newer_epoch_ends_whatever_a_node_was() {
+    passes!("a second leader of an epoch spoke, or none");
     let mut solo = Solo::leading(&[1, 2, 3]);
     solo.q.heard(solo.now, LeaderEpoch(3), None, None);
     solo.drain();

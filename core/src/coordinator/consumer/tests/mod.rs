@@ -6,6 +6,7 @@ mod statics;
 
 use super::*;
 use crate::coordinator::Client;
+use crate::passes;
 use crate::time::{Instant, Timestamp};
 use std::time::Duration;
 
@@ -467,6 +468,7 @@ fn who_gave_up_in_time_stays() {
 
 #[test]
 fn commits_are_taken_of_members_of_their_epoch_and_of_what_they_kept() {
+    passes!("a commit of a partition that a consumer no longer holds was refused");
     let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     assert_eq!(table.group.validate_commit("", -1, 9), Ok(()), "an admin tool may write where nobody is");
     a.join(&mut table).expect("it is let in");

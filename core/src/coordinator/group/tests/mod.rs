@@ -7,6 +7,7 @@ mod statics;
 use super::*;
 use crate::coordinator::Client;
 use crate::id::ConnId;
+use crate::passes;
 use crate::rng;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -204,6 +205,7 @@ fn an_old_client_gets_its_id_with_the_generation() {
 
 #[test]
 fn a_pending_member_that_never_comes_is_forgotten() {
+    passes!("a pending member never came");
     let mut table = Table::new();
     let first = table.join(consumer(""));
     let (_, id) = table.refused(first);

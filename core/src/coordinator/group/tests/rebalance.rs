@@ -1,6 +1,7 @@
 //! When a rebalance begins, waits, and ends.
 
 use super::*;
+use crate::passes;
 
 #[test]
 fn the_first_rebalance_waits_for_more_members_but_not_for_ever() {
@@ -170,6 +171,7 @@ fn a_join_whose_answer_was_lost_is_answered_again() {
 
 #[test]
 fn a_second_join_of_a_waiting_member_takes_the_firsts_place() {
+    passes!("a member joined again while its join waited");
     let (mut table, ids) = Table::stable(2);
     let first = table.join(consumer(&ids[0].0));
     let second = table.join(consumer(&ids[0].0));
@@ -220,6 +222,7 @@ fn the_group_takes_no_more_than_its_limit() {
 
 #[test]
 fn a_group_loaded_over_its_limit_rebalances() {
+    passes!("a loaded group was over its limit");
     let (mut table, _) = Table::stable(3);
     table.config.max_size = 2;
     table.group = Group::restore(table.written.last().unwrap());

@@ -1,6 +1,7 @@
 //! Static members: they come back without a rebalance, and fence who they were.
 
 use super::*;
+use crate::passes;
 
 fn fixed(member: &str, instance: &str) -> Join {
     Join { instance: Some(instance.to_owned()), ..consumer(member) }
@@ -119,6 +120,7 @@ fn an_operator_removes_a_static_member_by_its_instance() {
 
 #[test]
 fn a_generation_of_absent_static_members_stays_open() {
+    passes!("nobody joined but absent static members");
     let (mut table, ids) = pair();
     let patient = |id: &MemberId, instance| Join { session: seconds(300), ..fixed(&id.0, instance) };
     for (id, instance) in ids.iter().zip(["a", "b"]) {
