@@ -637,4 +637,22 @@ mod tests {
         answered(&mut broker, id, [2, 4, 1, 6].map(|base| batch(base, 1)).into());
         assert_eq!(broker.partitions[&id].open_log().map(Log::end), Some(Offset(5)));
     }
+
+    #[test]
+    fn a_leader_that_does_not_know_the_session_is_told_everything_anew_after_a_rest() {
+        passes!("a leader does not know the fetch session");
+        let (mut broker, ids) = followers();
+        ids.into_iter().for_each(|id| broker.fetch_from(LEADER, id));
+        let mut fetcher = broker.fetchers.remove(&LEADER).expect("somebody follows");
+        (fetcher.session, fetcher.epoch, fetcher.retry) = (7, 3, None);
+        broker.replica_request(&mut fetcher, 1);
+        assert_eq!(broker.replica_request(&mut fetcher, 1).topics, [], "in a session nothing is said twice");
+        broker.fetchers.insert(LEADER, fetcher);
+        let refused = FetchResponse { error_code: ErrorCode::FETCH_SESSION_ID_NOT_FOUND, ..Default::default() };
+        broker.replicas_fetched(LEADER, Ok(refused.into()), Vec::new());
+        let mut fetcher = broker.fetchers.remove(&LEADER).expect("somebody follows");
+        assert!(fetcher.retry.is_some_and(|at| at > broker.now.at));
+        let next = broker.replica_request(&mut fetcher, 1);
+        assert_eq!((next.session_id, next.session_epoch, next.topics[0].partitions.len()), (0, 0, 2));
+    }
 }

@@ -14,7 +14,7 @@ use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, Produ
 use klamm_core::wire::batch::{BadBatch, Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::{Request, RequestHeader, Response};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 struct MemoryLog {
@@ -33,11 +33,16 @@ impl MemoryLog {
         self.batches.last().map_or(self.start, |b| b.header().next_offset())
     }
 
+    /// Where its first segment begins.
+    fn base(&self) -> Offset {
+        self.batches.first().map_or(self.start, |batch| batch.header().base_offset.min(self.start))
+    }
+
     fn recovered(&self, snapshot: Option<(Offset, Producers)>) -> Recovered {
         let mut found = Recovered { start: self.start, snapshot: snapshot.as_ref().map(|(at, _)| *at), ..Recovered::empty() };
         let (known, producers) = snapshot.unwrap_or_default();
         found.producers = producers;
-        found.segments[0].base = self.batches.first().map_or(self.start, |batch| batch.header().base_offset.min(self.start));
+        found.segments[0].base = self.base();
         for batch in &self.batches {
             let header = batch.header();
             found.epochs.assign(header.leader_epoch, header.base_offset);
@@ -58,15 +63,19 @@ pub(crate) struct Bench {
     config: BrokerConfig,
     logs: BTreeMap<LogId, MemoryLog>,
     ops: VecDeque<(Ticket, StoreOp)>,
+    /// An operation that takes long: those behind it are done meanwhile.
+    held: Option<(Ticket, StoreOp)>,
     saved: BTreeMap<(DirId, String), Bytes>,
     /// Where each log was to be made.
     homes: BTreeMap<LogId, DirId>,
-    /// The directory that is broken.
-    broken: Option<DirId>,
+    /// The directories that are broken.
+    broken: BTreeSet<DirId>,
     /// The directory where no small file can be saved.
     full: Option<DirId>,
     /// The folder whose next append finds no room.
     refuses_append: Option<String>,
+    /// The topic of whose logs nothing can be loaded.
+    unreadable: Option<&'static str>,
     /// Each process has a seed of its own.
     seed: u64,
     pub(crate) replies: Vec<(ConnId, CorrelationId, Response)>,
@@ -125,11 +134,13 @@ impl Bench {
             config: config.broker,
             logs: BTreeMap::new(),
             ops: VecDeque::new(),
+            held: None,
             saved: BTreeMap::new(),
             homes: BTreeMap::new(),
-            broken: None,
+            broken: BTreeSet::new(),
             full: None,
             refuses_append: None,
+            unreadable: None,
             seed: 7,
             replies: Vec::new(),
             notes: Vec::new(),
@@ -174,18 +185,26 @@ impl Bench {
             self.homes.insert(*log, *dir);
         }
         let dir = self.dir_of(&op);
-        let outcome = if self.broken == Some(dir) {
+        let outcome = if self.broken.contains(&dir) {
             Err(StoreFault::Offline { dir, why: "broken".to_owned() })
         } else if self.full == Some(dir) && matches!(op, StoreOp::Save { .. }) {
             Err(StoreFault::Full)
         } else if matches!(&op, StoreOp::Append { log, .. } if Some(&self.logs[log].name) == self.refuses_append.as_ref()) {
             self.refuses_append = None;
             Err(StoreFault::Full)
+        } else if matches!(&op, StoreOp::Load { log, from, .. } if self.cannot_load(*log, *from)) {
+            Err(StoreFault::Gone)
         } else {
             Ok(self.execute(op))
         };
         self.input(Input::Stored { ticket, outcome });
         true
+    }
+
+    /// As the node's store, it has nothing below a log's first segment.
+    fn cannot_load(&self, log: LogId, from: Offset) -> bool {
+        let log = &self.logs[&log];
+        from < log.base() || self.unreadable.is_some_and(|topic| log.name.starts_with(topic))
     }
 
     /// How much the store has to do.
@@ -204,6 +223,19 @@ impl Bench {
             self.step();
         }
         assert!(!self.ops.is_empty(), "the store was never asked for that");
+    }
+
+    /// Lets the store do everything but the first operation that `slow` names: that takes until it is let go.
+    pub(crate) fn hold(&mut self, slow: impl Fn(&StoreOp) -> bool) {
+        self.settle_until(slow);
+        self.held = self.ops.pop_front();
+        self.settle();
+    }
+
+    /// Lets the store do what was held, and everything else.
+    pub(crate) fn let_go(&mut self) {
+        self.ops.push_front(self.held.take().expect("something is held"));
+        self.settle();
     }
 
     /// Lets time pass, deadline by deadline; the store is quick.
@@ -439,7 +471,17 @@ impl Bench {
 
     /// The second directory cannot be used any more, or can again: the next start sees that.
     pub(crate) fn break_second(&mut self, is_broken: bool) {
-        self.broken = is_broken.then_some(DirId(1));
+        self.break_dirs(if is_broken { &[1] } else { &[] });
+    }
+
+    /// The same of these directories, and of no others.
+    pub(crate) fn break_dirs(&mut self, dirs: &[u16]) {
+        self.broken = dirs.iter().copied().map(DirId).collect();
+    }
+
+    /// Nothing can be loaded of a topic's logs, or it can again.
+    pub(crate) fn refuse_loads(&mut self, topic: Option<&'static str>) {
+        self.unreadable = topic;
     }
 
     /// No small file can be saved in a directory, or they can again.
@@ -526,7 +568,7 @@ impl Bench {
             self.logs.insert(id, log);
         }
         self.seed += 1;
-        dirs.retain(|dir| Some(dir.dir) != self.broken);
+        dirs.retain(|dir| !self.broken.contains(&dir.dir));
         let offline = self.broken.iter().map(|dir| (*dir, "broken".to_owned())).collect();
         self.broker = Broker::new(Config::new(self.config.clone()), self.seed, RecoveredNode { dirs, offline });
         self.open(CLIENT);

@@ -6,6 +6,7 @@ use klamm_core::controller::features::SUPPORTED;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
 use klamm_core::passes;
+use klamm_core::store::StoreOp;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, TopicData};
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
@@ -466,7 +467,7 @@ fn moved(bench: &mut Bench, to: u16) -> E {
 }
 
 fn move_to(dir: u16) -> AlterReplicaLogDirsRequest {
-    let path = if dir == 0 { "/data" } else { "/more" }.to_owned();
+    let path = ["/data", "/more", "/third"][usize::from(dir)].to_owned();
     let topic = AlterReplicaLogDirTopic { name: "t".to_owned(), partitions: vec![PartitionIndex(0)] };
     AlterReplicaLogDirsRequest { dirs: vec![AlterReplicaLogDir { path, topics: vec![topic] }] }
 }
@@ -763,6 +764,65 @@ fn a_topic_that_is_deleted_takes_its_copy_along() {
     (0..4).for_each(|_| assert!(pair.bench.step()));
     let topics = vec![DeleteTopicState { name: Some("t".to_owned()), ..Default::default() }];
     pair.bench.ask(6, DeleteTopicsRequest { topics, timeout_ms: 1000, ..Default::default() });
+    assert_eq!(pair.bench.dirs_with("t-0"), [0; 0]);
+}
+
+/// Gives `t` six records in one directory, and moves it until all that is left to do is to write down that the copy counts: that is held.
+fn hold_switch(pair: &mut Pair, from: u16, to: u16) {
+    pair.create(&[1], &[]);
+    assert_eq!(moved(&mut pair.bench, from), E::NONE);
+    (0..3).for_each(|_| assert_eq!(pair.bench.produce("t", 0, 2), E::NONE));
+    pair.bench.send(CLIENT, 2, move_to(to));
+    let void = format!("{:02x}\n", 7 + from);
+    pair.bench.hold(|op| matches!(op, StoreOp::Save { name, bytes, .. } if name == "void-logs" && bytes.ends_with(void.as_bytes())));
+}
+
+#[test]
+fn a_topic_that_is_deleted_while_its_copy_takes_its_place_leaves_neither_log() {
+    passes!("a replica goes while its copy takes its place");
+    let mut pair = Pair::new(&[]);
+    hold_switch(&mut pair, 0, 1);
+    let topics = vec![DeleteTopicState { name: Some("t".to_owned()), ..Default::default() }];
+    pair.bench.ask(6, DeleteTopicsRequest { topics, timeout_ms: 1000, ..Default::default() });
+    pair.bench.let_go();
+    assert_eq!(pair.bench.dirs_with("t-0"), [0; 0]);
+    assert_eq!(pair.bench.file("void-logs"), "");
+    pair.create(&[1], &[]);
+    assert_eq!(pair.bench.produce("t", 0, 1), E::NONE);
+    pair.bench.crash();
+    assert_eq!(end_of_t(&pair.bench), 1, "its name is free for another one");
+}
+
+#[test]
+fn a_replica_stays_in_use_where_it_is_when_the_directory_of_its_copy_fails_at_the_last_moment() {
+    passes!("a replica stays, since the directory that it moves to went offline");
+    let mut pair = Pair::new(&[]);
+    hold_switch(&mut pair, 0, 1);
+    pair.bench.break_second(true);
+    pair.bench.pass(Duration::from_secs(2));
+    pair.bench.let_go();
+    assert!(pair.bench.notes.iter().any(|note| note.starts_with("t-0 stays where it is")), "{:?}", pair.bench.notes);
+    assert_eq!(pair.bench.produce("t", 0, 1), E::NONE);
+    pair.bench.break_second(false);
+    pair.bench.crash();
+    assert_eq!((lies(&pair.bench).0, end_of_t(&pair.bench)), (0, 7), "the copy lacks the last record, and does not count");
+}
+
+#[test]
+fn a_replica_that_comes_back_and_leaves_again_while_its_old_log_is_deleted_gets_no_new_one() {
+    passes!("a replica moves away again before its folder is free");
+    let mut pair = Pair::new(&[]);
+    pair.create(&[1, 2], &[]);
+    pair.bench.send(CLIENT, 0, reassigned(&[2]));
+    pair.bench.hold(|op| matches!(op, StoreOp::Delete { .. }));
+    pair.bench.open(ConnId(3));
+    let back = pair.bench.send(ConnId(3), 0, reassigned(&[2, 1]));
+    pair.bench.settle();
+    pair.bench.ask(0, reassigned(&[2]));
+    assert_eq!(pair.bench.answer(back), None, "it waits for the log");
+    pair.bench.let_go();
+    let answered = answer!(AlterPartitionReassignments, pair.bench.answer(back).expect("there is nothing to wait for"));
+    assert_eq!(answered.responses[0].partitions[0].error_code, E::NONE);
     assert_eq!(pair.bench.dirs_with("t-0"), [0; 0]);
 }
 

@@ -2,8 +2,11 @@
 
 use crate::answer;
 use crate::bench::Bench;
+use crate::cluster::reassigned;
+use crate::trio::Trio;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, Uuid};
+use klamm_core::passes;
 use klamm_core::store::StoreOp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
@@ -92,10 +95,14 @@ fn committed(answer: Response) -> E {
     answer!(OffsetCommit, answer).topics[0].partitions[0].error_code
 }
 
-fn fetch(bench: &mut Bench) -> (i64, String) {
+fn fetch_request() -> OffsetFetchRequest {
     let topic = OffsetFetchRequestTopics { name: "t".to_owned(), partition_indexes: vec![PartitionIndex(1)], ..Default::default() };
     let group = OffsetFetchRequestGroup { group_id: "g".to_owned(), topics: Some(vec![topic]), ..Default::default() };
-    let body = answer!(OffsetFetch, bench.ask(8, OffsetFetchRequest { groups: vec![group], ..Default::default() }));
+    OffsetFetchRequest { groups: vec![group], ..Default::default() }
+}
+
+fn fetch(bench: &mut Bench) -> (i64, String) {
+    let body = answer!(OffsetFetch, bench.ask(8, fetch_request()));
     assert_eq!(body.groups[0].error_code, E::NONE);
     let partition = &body.groups[0].topics[0].partitions[0];
     (partition.committed_offset.0, partition.metadata.clone().unwrap_or_default())
@@ -215,4 +222,44 @@ fn groups_begin_anew_when_their_topic_is_deleted() {
     assert_eq!(find(&mut bench, 4, 0, &["g"]).coordinators[0].error_code, E::COORDINATOR_NOT_AVAILABLE);
     assert_eq!(find(&mut bench, 4, 0, &["g"]).coordinators[0].error_code, E::NONE);
     assert_eq!(heartbeat(&mut bench, &member, generation), E::UNKNOWN_MEMBER_ID);
+}
+
+#[test]
+fn groups_that_cannot_be_read_are_not_taken_for_empty_and_are_read_again() {
+    passes!("groups that could not be read are read again");
+    let mut bench = ready();
+    assert_eq!(committed(bench.ask(9, commit_request("", -1, 42))), E::NONE);
+    bench.refuse_loads(Some("__consumer_offsets"));
+    bench.crash();
+    assert_eq!(answer!(OffsetFetch, bench.ask(8, fetch_request())).groups[0].error_code, E::NOT_COORDINATOR);
+    bench.refuse_loads(None);
+    bench.pass(Duration::from_secs(11));
+    assert_eq!(fetch(&mut bench).0, 42);
+}
+
+/// It would not read that commit, though its followers get it, and the next coordinator would tell another offset.
+#[test]
+fn a_coordinator_that_leads_anew_reads_its_groups_when_all_of_them_is_written() {
+    passes!("a coordinator waits for what it has yet to write");
+    const OFFSETS: &str = "__consumer_offsets";
+    let mut trio = Trio::new(&[("offsets.topic.num.partitions", "1")]);
+    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 2, replication_factor: 1, ..Default::default() };
+    trio.ask(1, 7, CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false });
+    trio.ask(1, 4, FindCoordinatorRequest { coordinator_keys: vec!["g".to_owned()], ..Default::default() });
+    trio.pass(Duration::from_secs(2));
+    let (leader, follower) = (trio.leader(OFFSETS), trio.followers(OFFSETS)[0]);
+    let slow = trio.log(leader, OFFSETS);
+    trio.hold(leader, move |op| matches!(op, StoreOp::Append { log, .. } | StoreOp::Sync { log } if *log == slow));
+    let commit = trio.send_by(2, leader, 9, commit_request("", -1, 42), Vec::new());
+    // A replica that is taken away ends the epoch.
+    let mut fewer = reassigned(&[leader, follower]);
+    fewer.topics[0].name = OFFSETS.to_owned();
+    trio.ask(leader, 0, fewer);
+    trio.pass(Duration::from_secs(1));
+    assert_eq!((trio.leader(OFFSETS), trio.answer(commit).map(committed)), (leader, Some(E::NOT_COORDINATOR)));
+    assert_eq!(answer!(OffsetFetch, trio.ask(leader, 8, fetch_request())).groups[0].error_code, E::NOT_COORDINATOR);
+    trio.let_go(leader);
+    trio.pass(Duration::from_secs(2));
+    let fetched = answer!(OffsetFetch, trio.ask(leader, 8, fetch_request()));
+    assert_eq!((fetched.groups[0].error_code, fetched.groups[0].topics[0].partitions[0].committed_offset), (E::NONE, Offset(42)));
 }

@@ -3,10 +3,13 @@
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
+use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::passes;
+use klamm_core::store::StoreOp;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::api::metadata::MetadataRequest;
 
@@ -92,4 +95,25 @@ fn epochs_that_a_full_disk_refused_are_saved_later_and_no_snapshot_comes_before_
     bench.stop();
     bench.settle();
     assert!(bench.files().any(|path| path == "t-0/00000000000000000001.snapshot"));
+}
+
+/// An empty answer with the bounds of before would tell the client that its position is good.
+#[test]
+fn records_that_are_deleted_while_they_are_looked_up_are_out_of_range() {
+    passes!("a located range is gone");
+    let mut bench = with_topic("t");
+    assert_eq!(bench.produce("t", 0, 3), E::NONE);
+    // Nothing is in memory after that.
+    bench.crash();
+    let partitions = vec![FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() }];
+    let topics = vec![FetchTopic { topic: "t".to_owned(), partitions, ..Default::default() }];
+    let asked = bench.send(CLIENT, 12, FetchRequest { session_epoch: -1, topics, ..Default::default() });
+    bench.hold(|op| matches!(op, StoreOp::Locate { .. }));
+    let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(3) }];
+    let topics = vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }];
+    bench.open(ConnId(3));
+    bench.ask_by(ConnId(3), 2, DeleteRecordsRequest { topics, timeout_ms: 1000 });
+    bench.let_go();
+    let fetched = answer!(Fetch, bench.answer(asked).expect("the store has looked"));
+    assert_eq!(fetched.responses[0].partitions[0].error_code, E::OFFSET_OUT_OF_RANGE);
 }

@@ -2,17 +2,18 @@
 
 use crate::answer;
 use crate::cluster::reassigned;
-use crate::trio::Trio;
+use crate::trio::{Trio, flip};
 use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_core::id::{BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
 use klamm_core::passes;
+use klamm_core::store::StoreOp;
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
 use klamm_core::wire::api::describe_quorum::DescribeQuorumRequest;
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_core::wire::api::fetch::{EpochEndOffset, FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_core::wire::record::Identity;
@@ -443,6 +444,23 @@ fn the_ids_of_directories_are_written_down_once_a_full_disk_has_room() {
     assert!(trio.is_on_first_disk(1, "directory-ids"));
 }
 
+/// Without it the next process would count as one that has lost something.
+#[test]
+fn the_broker_epoch_is_written_down_once_a_full_disk_has_room() {
+    passes!("a broker writes down its epoch when its disk has room again");
+    let mut trio = Trio::new(&[]);
+    let node = others(controller(&trio))[0];
+    trio.kill(node);
+    trio.fill_first_disk_without(node, "broker-epoch");
+    trio.start(node);
+    trio.pass(Duration::from_secs(10));
+    assert!(trio.broker(node).view().broker_epoch().is_some(), "it is registered all the same");
+    assert!(!trio.is_on_first_disk(node, "broker-epoch"));
+    trio.make_room(node);
+    trio.pass(Duration::from_secs(10));
+    assert!(trio.is_on_first_disk(node, "broker-epoch"));
+}
+
 /// The controller would have it lead where it takes its place for one that can be read, and whoever has everything would wait for it.
 #[test]
 fn a_replica_in_a_directory_that_is_missing_at_the_start_leads_nothing_whatever_was_told_of_its_place() {
@@ -521,6 +539,53 @@ fn the_only_replica_leads_though_it_has_just_left_a_directory_that_is_missing_no
     trio.pass(Duration::from_secs(20));
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     assert_eq!(trio.ends(node, "t"), [0, 9, 9, 9]);
+}
+
+/// The controller takes it to lie where it was before, and would count on an empty log there.
+#[test]
+fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_can_be_filled_anew() {
+    passes!("a replica has moved to a directory that is lost before the controller knew");
+    passes!("a replica whose log is gone gets a new one");
+    let mut trio = beside_the_controller(2, &[]);
+    let leader = trio.leader("t");
+    let follower = others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
+    move_to(&mut trio, follower, "/data-0");
+    trio.lose(follower, ApiKey::AssignReplicasToDirs);
+    move_to(&mut trio, follower, "/data-1");
+    [follower, leader].into_iter().for_each(|node| trio.kill(node));
+    trio.lose_nothing();
+    trio.replace_disk(follower);
+    trio.start(follower);
+    trio.pass(Duration::from_secs(20));
+    assert!(says(&trio, follower, "which was replaced before the controller knew"), "{:?}", trio.notes);
+    assert!(trio.state(follower, "t").starts_with("offline"), "{}", trio.state(follower, "t"));
+    assert_eq!(trio.copies(follower, "t"), 0);
+    trio.start(leader);
+    trio.pass(Duration::from_secs(20));
+    assert_eq!(trio.leader("t"), leader);
+    assert_filled(&trio, follower, 8);
+}
+
+#[test]
+fn a_follower_that_never_rests_takes_nothing_for_a_moment_so_that_it_can_move() {
+    passes!("a follower waits for the end of a move to another directory");
+    let mut trio = with_records(&[], 4);
+    let follower = trio.followers("t")[0];
+    trio.hold(follower, |op| matches!(op, StoreOp::Load { .. }));
+    ask_to_move(&mut trio, follower, "/data-0");
+    // A record comes during each read of the copy.
+    assert_eq!(trio.produce("t", 1, 1), E::NONE);
+    let refused = (5..20).find(|offset| {
+        trio.let_some_go(follower);
+        assert_eq!(trio.produce("t", 1, 1), E::NONE);
+        trio.ends(follower, "t")[3] == *offset
+    });
+    let refused = refused.expect("the copy never catches up");
+    trio.let_some_go(follower);
+    assert!(says(&trio, follower, "t-0 lies in /data-0 now"), "{:?}", trio.notes);
+    trio.let_go(follower);
+    trio.pass(Duration::from_secs(3));
+    assert_filled(&trio, follower, refused + 1);
 }
 
 /// Seed 302813.
@@ -828,6 +893,23 @@ fn a_connection_that_was_given_up_does_not_speak_for_a_broker() {
     assert!(is_fenced(&trio, dead), "{:?}", trio.notes);
 }
 
+/// A refusal may be older than what was heard since, from a process that has its door open by now.
+#[test]
+fn a_broker_that_speaks_while_its_door_is_tried_is_fenced_by_its_session_only() {
+    passes!("a broker whose door is shut speaks again");
+    let mut trio = with_records(&[], 4);
+    let controller = controller(&trio);
+    let dead = others(controller)[0];
+    let epoch = trio.broker(dead).view().broker_epoch().expect("it is registered");
+    trio.freeze(controller);
+    trio.kill(dead);
+    trio.beat_late(dead, epoch, controller);
+    trio.thaw(controller);
+    trio.pass(Duration::from_secs(20));
+    assert!(!is_fenced(&trio, dead), "{:?}", trio.notes);
+    assert!(says(&trio, controller, &format!("broker {dead} is fenced: nothing was heard of it")), "{:?}", trio.notes);
+}
+
 #[test]
 fn a_broker_that_stops_need_not_wait_for_the_heartbeats_of_others() {
     let slow = [("broker.heartbeat.interval.ms", "30000"), ("broker.session.timeout.ms", "100000")];
@@ -1105,4 +1187,126 @@ fn a_follower_that_is_far_behind_is_sent_several_segments_at_once() {
     trio.starve(follower, false);
     trio.pass(Duration::from_secs(5));
     assert_eq!(trio.bases(follower, "t"), (0..400).collect::<Vec<_>>());
+}
+
+/// KIP-74.
+#[test]
+fn only_the_first_partition_that_has_records_on_the_disk_may_exceed_its_limit() {
+    passes!("a batch on the disk is too large to be sent with others");
+    let mut trio = Trio::new(&[]);
+    trio.keep_nothing_in_memory();
+    for topic in ["t", "u"] {
+        trio.create(topic, 3, &[]);
+        assert_eq!(trio.produce(topic, 3, -1), E::NONE);
+    }
+    trio.pass(Duration::from_secs(2));
+    // This store finds all three batches as if they were one, and each counts as one byte.
+    let mut sent = |limit| {
+        let mut fetch = reading(0, "", 0);
+        fetch.topics[0].partitions[0].partition_max_bytes = limit;
+        fetch.topics.push(FetchTopic { topic: "u".to_owned(), ..fetch.topics[0].clone() });
+        let topics = answer!(Fetch, trio.ask(1, 12, fetch)).responses;
+        topics.iter().map(|topic| (topic.partitions[0].error_code, has_records(&topic.partitions[0]))).collect::<Vec<_>>()
+    };
+    assert_eq!(sent(3), [(E::NONE, true), (E::NONE, true)]);
+    assert_eq!(sent(2), [(E::NONE, true), (E::NONE, false)]);
+}
+
+/// What the answer to a fetch says of the metadata log, or of all others.
+fn fetched(response: &mut Response, of_metadata: bool) -> impl Iterator<Item = &mut PartitionData> {
+    let topics = if let Response::Fetch(fetch) = response { &mut fetch.responses[..] } else { &mut [] };
+    let topics = topics.iter_mut().filter(move |topic| (topic.topic_id == Uuid(1_u128.to_be_bytes())) == of_metadata);
+    topics.flat_map(|topic| &mut topic.partitions)
+}
+
+#[test]
+fn a_batch_that_is_damaged_on_its_way_is_not_taken_in_and_is_fetched_again() {
+    passes!("a fetched batch is damaged");
+    let mut trio = with_records(&[], 4);
+    let follower = trio.followers("t")[0];
+    trio.tamper(follower, Some(|response| fetched(response, false).filter_map(|data| data.records.as_mut()).for_each(flip)));
+    assert_eq!(trio.produce("t", 1, 1), E::NONE);
+    trio.pass(Duration::from_secs(3));
+    assert_eq!(trio.ends(follower, "t"), [0, 4, 4, 4]);
+    assert!(says(&trio, follower, &format!("{}. It is asked again", E::CORRUPT_MESSAGE)), "{:?}", trio.notes);
+    trio.tamper(follower, None);
+    trio.pass(Duration::from_secs(3));
+    assert_filled(&trio, follower, 5);
+}
+
+#[test]
+fn metadata_that_are_damaged_on_their_way_are_not_taken_in_and_are_fetched_again() {
+    passes!("a fetched batch of the metadata log is damaged");
+    let mut trio = with_records(&[], 1);
+    let controller = controller(&trio);
+    let node = others(controller)[0];
+    let before = trio.broker(node).committed_metadata().0;
+    trio.tamper(node, Some(|response| fetched(response, true).filter_map(|data| data.records.as_mut()).for_each(flip)));
+    assert_eq!(answer!(IncrementalAlterConfigs, trio.ask(controller, 1, with_minimum("1"))).responses[0].error_code, E::NONE);
+    trio.pass(Duration::from_secs(3));
+    assert_eq!(trio.broker(node).committed_metadata().0, before);
+    let told = trio.notes.iter().filter(|(_, text)| text.contains(&format!("what node {controller} sends is damaged"))).count();
+    assert_eq!(told, 1, "it is said once, not at each attempt: {:?}", trio.notes);
+    trio.tamper(node, None);
+    trio.pass(Duration::from_secs(3));
+    assert!(trio.broker(node).committed_metadata() == trio.broker(controller).committed_metadata(), "it has not caught up");
+}
+
+fn out_of_range(data: &mut PartitionData) {
+    *data = PartitionData { partition_index: data.partition_index, error_code: E::OFFSET_OUT_OF_RANGE, ..Default::default() };
+}
+
+/// As Kafka answers where it does not know the follower's epoch.
+#[test]
+fn a_follower_that_is_only_told_that_it_is_out_of_range_cuts_its_log_where_the_leaders_ends() {
+    passes!("a follower's log ends behind its leader's");
+    let mut trio = with_records(&[], 4);
+    let (former, others) = (trio.leader("t"), trio.followers("t"));
+    others.iter().for_each(|node| trio.starve(*node, true));
+    trio.pass(Duration::from_secs(1));
+    assert_eq!(trio.produce("t", 2, 1), E::NONE);
+    trio.kill(former);
+    others.iter().for_each(|node| trio.starve(*node, false));
+    trio.pass(Duration::from_secs(20));
+    trio.tamper(former, Some(|response| fetched(response, false).filter(|data| data.diverging_epoch.epoch.0 >= 0).for_each(out_of_range)));
+    trio.start(former);
+    trio.pass(Duration::from_secs(5));
+    assert_filled(&trio, former, 4);
+}
+
+/// The leader's log may have grown between its refusal and the question for its ends.
+#[test]
+fn a_follower_that_was_out_of_range_keeps_its_log_where_the_leader_holds_its_end_by_now() {
+    passes!("a leader's log has reached its follower's end");
+    let mut trio = with_records(&[], 4);
+    let follower = trio.followers("t")[0];
+    trio.tamper(follower, Some(|response| fetched(response, false).for_each(out_of_range)));
+    assert_eq!(trio.produce("t", 1, 1), E::NONE);
+    trio.pass(Duration::from_secs(3));
+    assert_eq!(trio.bases(follower, "t"), [0, 1, 2, 3]);
+    trio.tamper(follower, None);
+    trio.pass(Duration::from_secs(3));
+    assert_filled(&trio, follower, 5);
+}
+
+/// An emptied log keeps its newest epoch, of which its leader may never have had a record. There is nothing to cut: it would be told the same for ever.
+#[test]
+fn an_empty_log_that_is_in_sync_forgets_an_epoch_that_its_leader_does_not_know() {
+    passes!("an empty log forgets of which epoch it was");
+    let mut trio = with_records(&[], 4);
+    let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
+    // A replica that is taken away ends the epoch.
+    trio.ask(leader, 0, reassigned(&[leader, follower]));
+    trio.pass(Duration::from_secs(2));
+    assert_eq!(trio.produce("t", 1, -1), E::NONE);
+    answer!(DeleteRecords, trio.ask(leader, 2, deletion(-1, 10_000)));
+    let epochs = |trio: &Trio| trio.saved(follower, "t", "t-0/leader-epoch-checkpoint").expect("it is saved");
+    assert!(epochs(&trio).lines().last().is_some_and(|newest| newest.starts_with("1 ")), "{}", epochs(&trio));
+    const OLDER: EpochEndOffset = EpochEndOffset { epoch: LeaderEpoch(0), end_offset: Offset(5) };
+    trio.tamper(follower, Some(|response| fetched(response, false).for_each(|data| data.diverging_epoch = OLDER)));
+    assert_eq!(trio.produce("t", 1, 1), E::NONE);
+    assert_eq!((epochs(&trio).as_str(), trio.ends(follower, "t")), ("0\n0\n", [5, 5, 5, 5]));
+    trio.tamper(follower, None);
+    trio.pass(Duration::from_secs(3));
+    assert_eq!(trio.ends(follower, "t"), [5, 6, 6, 6]);
 }

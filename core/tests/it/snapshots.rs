@@ -3,11 +3,13 @@
 
 use crate::answer;
 use crate::bench::{Bench, NODE};
-use crate::trio::Trio;
+use crate::trio::{Trio, flip};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::log::snapshot::SnapshotId;
 use klamm_core::passes;
+use klamm_core::store::StoreOp;
+use klamm_core::wire::Response;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::fetch_snapshot::{self as api, FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot};
 use klamm_core::wire::api::metadata::MetadataRequest;
@@ -196,4 +198,68 @@ fn a_replica_that_was_away_for_too_long_takes_its_leaders_snapshot() {
     trio.start(3);
     trio.pass(Duration::from_secs(10));
     assert!(trio.broker(3).committed_metadata().1.topic("e").is_some());
+}
+
+/// Node 3 is down, and lacks what the log of its leader begins with; where its own begins.
+fn left_behind() -> (Trio, Offset) {
+    let mut trio = Trio::new(&[TINY, &[("controlled.shutdown.enable", "false")]].concat());
+    trio.kill(3);
+    for name in ["a", "b", "c"] {
+        trio.pass(Duration::from_secs(3));
+        trio.create(name, 2, &[]);
+    }
+    let begun = trio.metadata_start(3);
+    (trio, begun)
+}
+
+fn pieces(response: &mut Response) -> impl Iterator<Item = &mut PartitionSnapshotResult> {
+    let topics = if let Response::FetchSnapshot(response) = response { &mut response.topics[..] } else { &mut [] };
+    topics.iter_mut().flat_map(|topic| &mut topic.partitions)
+}
+
+/// Node 3 takes no snapshot while that happens to the answers, and takes one after. What it has said.
+fn said_by_who_asks_again(change: fn(&mut Response)) -> String {
+    let (mut trio, begun) = left_behind();
+    trio.tamper(3, Some(change));
+    trio.start(3);
+    trio.pass(Duration::from_secs(5));
+    assert_eq!(trio.metadata_start(3), begun, "its log stays");
+    assert!(trio.broker(3).committed_metadata().1.topic("a").is_none());
+    trio.tamper(3, None);
+    trio.pass(Duration::from_secs(10));
+    assert!(trio.metadata_start(3) > begun, "its log begins anew");
+    assert!(trio.broker(3).committed_metadata().1 == trio.broker(1).committed_metadata().1, "it has other metadata than its leader");
+    trio.notes.into_iter().filter(|(node, _)| *node == 3).map(|(_, text)| text + "\n").collect()
+}
+
+#[test]
+fn a_snapshot_that_is_damaged_on_its_way_is_not_taken_and_is_fetched_again() {
+    passes!("a fetched snapshot is damaged");
+    let said = said_by_who_asks_again(|response| pieces(response).for_each(|piece| flip(&mut piece.unaligned_records)));
+    assert!(said.lines().any(|line| line.starts_with("the leader's snapshot") && line.contains("is damaged")), "{said}");
+}
+
+#[test]
+fn a_replica_that_is_refused_a_piece_of_a_snapshot_begins_again() {
+    passes!("a piece of a snapshot is refused");
+    let said = said_by_who_asks_again(|response| pieces(response).for_each(|piece| piece.error_code = ErrorCode::SNAPSHOT_NOT_FOUND));
+    assert!(!said.contains("damaged") && !said.contains("no good"), "a leader may well have a newer one by now: {said}");
+}
+
+#[test]
+fn a_snapshot_that_is_saved_as_its_node_stops_is_left_to_the_next_start() {
+    passes!("a snapshot came too late to be of use");
+    let (mut trio, begun) = left_behind();
+    trio.hold(3, |op| matches!(op, StoreOp::Save { name, .. } if SnapshotId::of_file(name).is_some()));
+    trio.start(3);
+    trio.pass(Duration::from_secs(1));
+    trio.stop(3);
+    trio.let_go(3);
+    assert!(trio.notes.contains(&(3, "stopped".to_owned())), "{:?}", trio.notes);
+    assert_eq!(trio.metadata_start(3), begun, "nothing is begun any more");
+    // It has nobody to ask again.
+    [1, 2].into_iter().for_each(|node| trio.kill(node));
+    trio.start(3);
+    assert!(trio.metadata_start(3) > begun, "its log begins anew");
+    assert!(trio.broker(3).committed_metadata().1.topic("a").is_some());
 }

@@ -79,7 +79,15 @@ struct Member {
     owed: BTreeMap<(ConnId, CorrelationId), (i32, CallId)>,
     /// Reads that fail, by log.
     rotten: BTreeMap<LogId, Offset>,
+    /// Which operations take long.
+    slow: Option<Slow>,
+    /// Those of them that are under way.
+    held: Vec<(Ticket, StoreOp)>,
+    /// What happens to the answers of other nodes on their way here.
+    tamper: Option<fn(&mut Response)>,
 }
+
+type Slow = Box<dyn Fn(&StoreOp) -> bool>;
 
 /// The cluster and one client.
 pub(crate) struct Trio {
@@ -121,6 +129,15 @@ fn directory(node: i32, dir: DirId) -> Uuid {
     Uuid([u8::try_from(node + 16 * i32::from(dir.0)).expect("few nodes"); 16])
 }
 
+/// The last bit of some records flips.
+pub(crate) fn flip(records: &mut Records) {
+    let mut bytes = records.bytes().expect("what is on its way is in memory").to_vec();
+    if let Some(last) = bytes.last_mut() {
+        *last ^= 1;
+        *records = Bytes::from(bytes).into();
+    }
+}
+
 /// Connections to the listener of the quorum begin here.
 const QUORUM: ConnId = ConnId(20_000);
 
@@ -139,6 +156,9 @@ impl Trio {
             owed: BTreeMap::new(),
             rotten: BTreeMap::new(),
             tail_bytes: None,
+            slow: None,
+            held: Vec::new(),
+            tamper: None,
         };
         let mut trio = Self {
             members: NODES.iter().map(|node| (*node, member(*node))).collect(),
@@ -188,7 +208,7 @@ impl Trio {
     fn start_with(&mut self, node: i32, opened: &[DirId]) {
         let member = self.member(node);
         member.seed += 100;
-        let dirs: Vec<FoundDir> = opened.iter().map(|dir| member.found(*dir, directory(node, *dir))).collect();
+        let dirs: Vec<FoundDir> = opened.iter().map(|dir| member.found(*dir, member.config.dirs[usize::from(dir.0)].id)).collect();
         let missing = DIRS.iter().filter(|dir| !opened.contains(dir));
         let offline: Vec<(DirId, String)> = missing.map(|dir| (*dir, "no such folder".to_owned())).collect();
         let mut config = member.config.clone();
@@ -213,6 +233,7 @@ impl Trio {
     pub(crate) fn kill(&mut self, node: i32) {
         let member = self.member(node);
         member.broker = None;
+        member.held.clear();
         let lost = std::mem::take(&mut member.owed);
         self.inputs.retain(|(to, _)| *to != node);
         self.frozen.remove(&node);
@@ -240,7 +261,11 @@ impl Trio {
 
     /// A heartbeat of `from` comes to `to` by a connection of whose end `to` never hears.
     pub(crate) fn beat_half_open(&mut self, from: i32, to: i32) {
-        let broker_epoch = self.broker(from).view().broker_epoch().expect("it is registered");
+        self.beat_late(from, self.broker(from).view().broker_epoch().expect("it is registered"), to);
+    }
+
+    /// The same of a registration, whose process may be gone by now.
+    pub(crate) fn beat_late(&mut self, from: i32, broker_epoch: i64, to: i32) {
         let body = BrokerHeartbeatRequest {
             broker_id: BrokerId(from),
             broker_epoch,
@@ -287,6 +312,30 @@ impl Trio {
         self.lost.clear();
     }
 
+    /// What other nodes answer a node is changed on its way from now on, or is no more.
+    pub(crate) fn tamper(&mut self, node: i32, change: Option<fn(&mut Response)>) {
+        self.member(node).tamper = change;
+    }
+
+    /// The operations of a node's store that `slow` names take until they are let go; others are done meanwhile.
+    pub(crate) fn hold(&mut self, node: i32, slow: impl Fn(&StoreOp) -> bool + 'static) {
+        self.member(node).slow = Some(Box::new(slow));
+    }
+
+    /// Those that are under way are done, and the next ones are held again.
+    pub(crate) fn let_some_go(&mut self, node: i32) {
+        for (ticket, op) in std::mem::take(&mut self.member(node).held) {
+            self.execute(node, ticket, op);
+        }
+        self.settle();
+    }
+
+    /// Nothing takes long any more.
+    pub(crate) fn let_go(&mut self, node: i32) {
+        self.member(node).slow = None;
+        self.let_some_go(node);
+    }
+
     /// Everything that can happen now, happens.
     pub(crate) fn settle(&mut self) {
         while let Some((node, input)) = self.inputs.pop_front() {
@@ -311,7 +360,8 @@ impl Trio {
             Effect::Reply { conn: ConnId(1..=3), correlation, body, .. } => drop(self.replies.insert(correlation, body)),
             Effect::Reply { conn, correlation, body, .. } => {
                 let Some((from, call)) = self.member(node).owed.remove(&(conn, correlation)) else { return };
-                let body = self.read_regions(node, body);
+                let mut body = self.read_regions(node, body);
+                self.members[&from].tamper.inspect(|change| change(&mut body));
                 let batches = fetched_of(&body);
                 self.inputs.push_back((from, Input::Answer { call, outcome: Ok(body), batches }));
             }
@@ -337,6 +387,9 @@ impl Trio {
                 for member in self.members.values_mut() {
                     member.owed.retain(|_, owed| *owed != (node, call));
                 }
+            }
+            Effect::Store { ticket, op } if self.members[&node].slow.as_ref().is_some_and(|slow| slow(&op)) => {
+                self.member(node).held.push((ticket, op));
             }
             Effect::Store { ticket, op } => self.execute(node, ticket, op),
             Effect::Note { text, .. } => self.notes.push((node, text)),
@@ -563,6 +616,11 @@ impl Trio {
         log.batches.iter().map(|batch| batch.header().base_offset.0).collect()
     }
 
+    /// The log of a node's replica.
+    pub(crate) fn log(&self, node: i32, topic: &str) -> LogId {
+        *self.members[&node].logs.iter().find(|(_, log)| log.name == format!("{topic}-0")).expect("its log").0
+    }
+
     /// Where a node's replica lies.
     fn home(&self, node: i32, topic: &str) -> DirId {
         self.members[&node].logs.values().find(|log| log.name == format!("{topic}-0")).expect("its log").dir
@@ -572,6 +630,14 @@ impl Trio {
     pub(crate) fn fail_disk(&mut self, node: i32, topic: &str) {
         let dir = self.home(node, topic);
         self.member(node).failed.insert(dir);
+    }
+
+    /// The disk of the topics of a node that is down is replaced by an empty one.
+    pub(crate) fn replace_disk(&mut self, node: i32) {
+        let member = self.member(node);
+        member.config.dirs[1].id = directory(node, DirId(2));
+        member.logs.retain(|_, log| log.dir != DIRS[1]);
+        member.saved.retain(|(dir, _), _| *dir != DIRS[1]);
     }
 
     /// The disk of a node's topics fills up: the metadata has another one.

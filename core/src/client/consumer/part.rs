@@ -200,3 +200,41 @@ impl Part {
         Ok(true)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::passes;
+    use crate::time::Timestamp;
+    use crate::wire::batch::{BatchHeader, Compression, HEADER_BYTES, build};
+    use crate::wire::record::{BatchBuilder, Identity, Payload};
+
+    const IN_TRANSACTION: i16 = 0x10;
+    const MARKER: i16 = 0x30;
+
+    /// One record of a producer.
+    fn batch(base: i64, producer: i64, attributes: i16) -> Batch {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.push(Timestamp(1), &Payload { key: None, value: Some("x".into()), headers: Vec::new() });
+        let plain = builder.finish(Identity::NONE);
+        let records: Vec<u8> = plain.pieces().flat_map(|piece| piece.to_vec()).skip(HEADER_BYTES).collect();
+        build(BatchHeader { attributes, producer_id: ProducerId(producer), ..*plain.header() }, &records)
+            .stamp(Offset(base), LeaderEpoch(0))
+    }
+
+    /// Producer 1 aborts its first transaction and commits its second; producer 2 commits one meanwhile.
+    #[test]
+    fn markers_are_never_shown_and_what_was_aborted_only_to_who_reads_uncommitted_records() {
+        let log =
+            [(1, IN_TRANSACTION), (2, IN_TRANSACTION), (1, IN_TRANSACTION), (1, MARKER), (2, MARKER), (1, IN_TRANSACTION), (1, MARKER)];
+        for (isolation, shown) in [(Isolation::ReadCommitted, &[1, 5][..]), (Isolation::ReadUncommitted, &[0, 1, 2, 5])] {
+            passes!("consumer: a batch is not shown");
+            let mut part = Part::new(Place::At { next: Offset(0) });
+            let batches = (0..).zip(log).map(|(base, (producer, attributes))| batch(base, producer, attributes)).collect();
+            part.fetched(Offset(0), batches, vec![(Offset(0), ProducerId(1))]);
+            let records = part.read(100, 1 << 20, isolation).expect("they are whole");
+            assert_eq!(records.iter().map(|record| record.offset.0).collect::<Vec<_>>(), shown, "{isolation:?}");
+            assert_eq!(part.delivered, Some(Offset(7)), "a commit goes past the last marker");
+        }
+    }
+}

@@ -331,6 +331,29 @@ fn commits_by_hand_are_told_of() {
 }
 
 #[test]
+fn offsets_of_a_topic_that_is_gone_do_not_hold_up_later_commits() {
+    passes!("consumer: offsets of a topic that is gone are given up");
+    let mut config = in_group(&[Assignor::Range]);
+    config.group.as_mut().unwrap().auto_commit = None;
+    let mut world = world(vec![config], Fake::new(1, &[("t", 1)]));
+    world.app(subscribe(&["t"]));
+    drain(&mut world, 0);
+    world.cluster.group.gone = Some("u");
+    world.app(Command::Commit { token: Token(1), offsets: Some([(part("t", 0), Offset(1)), (part("u", 0), Offset(1))].into()) });
+    world.app(Command::Commit { token: Token(2), offsets: Some([(part("t", 0), Offset(2))].into()) });
+    let told = |world: &World<Consumer>| -> Vec<Event> {
+        world.events.iter().map(|(_, event)| event).filter(|event| matches!(event, Event::Committed { .. })).cloned().collect()
+    };
+    live(&mut world, 500);
+    assert_eq!(told(&world), [], "the coordinator may not know the topic yet");
+    assert_eq!(world.cluster.group.offsets[&part("t", 0)], Offset(1), "the other one is taken");
+    live(&mut world, 10_000);
+    let given_up = Event::Committed { token: Token(1), outcome: Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
+    assert_eq!(told(&world), [given_up, Event::Committed { token: Token(2), outcome: Ok(()) }]);
+    assert_eq!(world.cluster.group.offsets, [(part("t", 0), Offset(2))].into());
+}
+
+#[test]
 fn members_share_and_rebalance_with_every_assignor() {
     for assignor in Assignor::ALL {
         let mut configs = vec![in_group(&[assignor]); 3];

@@ -101,6 +101,8 @@ pub(crate) struct Fake {
     pub(crate) silent: bool,
     /// Who does not lead a partition names who does (KIP-951), and where to find it.
     pub(crate) names_leaders: bool,
+    /// Where metadata say that the brokers are.
+    pub(crate) host: &'static str,
 }
 
 impl Fake {
@@ -116,7 +118,19 @@ impl Fake {
         let group = Group::new(1);
         let up = (1..=brokers).collect();
         let (refuse, highest) = (VecDeque::new(), BTreeMap::new());
-        Self { up, logs, refuse, highest, group, consumers: None, next_producer: 100, ids_given: 0, silent: false, names_leaders: false }
+        Self {
+            up,
+            logs,
+            refuse,
+            highest,
+            group,
+            consumers: None,
+            next_producer: 100,
+            ids_given: 0,
+            silent: false,
+            names_leaders: false,
+            host: "b",
+        }
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
@@ -200,7 +214,7 @@ impl Fake {
     }
 
     fn metadata(&self, request: &MetadataRequest) -> Response {
-        let broker = |id: &i32| MetadataResponseBroker { node_id: BrokerId(*id), host: "b".into(), port: 9000 + id, rack: None };
+        let broker = |id: &i32| MetadataResponseBroker { node_id: BrokerId(*id), host: self.host.into(), port: 9000 + id, rack: None };
         let names: Vec<String> = request.topics.iter().flatten().filter_map(|topic| topic.name.clone()).collect();
         let topics = names.into_iter().map(|name| {
             let partitions: Vec<MetadataResponsePartition> = self

@@ -45,6 +45,8 @@ pub(crate) struct Group {
     pub(crate) generation: i32,
     pub(crate) offsets: BTreeMap<TopicPartition, Offset>,
     epochs: BTreeMap<TopicPartition, LeaderEpoch>,
+    /// A topic of which no offsets are taken, since it was deleted.
+    pub(crate) gone: Option<&'static str>,
     /// Parked requests that are answered now.
     pub(crate) ready: Vec<(Ticket, Response)>,
     state: State,
@@ -62,6 +64,7 @@ impl Group {
             generation: 0,
             offsets: BTreeMap::new(),
             epochs: BTreeMap::new(),
+            gone: None,
             ready: Vec::new(),
             state: State::Empty,
             leader: String::new(),
@@ -276,6 +279,7 @@ impl Group {
             error_code = ErrorCode::UNKNOWN_MEMBER_ID;
         }
         let topics = request.topics.into_iter().map(|topic| {
+            let error_code = if self.gone == Some(&topic.name) { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION } else { error_code };
             let partitions = topic.partitions.iter().map(|partition| {
                 if error_code == ErrorCode::NONE {
                     let part = TopicPartition::new(topic.name.clone(), partition.partition_index.0);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use rand::Rng as _;
 
-use super::io::{Effect, Input};
+use super::io::{Address, Effect, Input};
 use crate::id::{CallId, ConnId, CorrelationId};
 use crate::rng::{Rng, stream};
 use crate::time::{Instant, Now, Timestamp};
@@ -85,6 +85,8 @@ pub(crate) struct World<M: Machine> {
     pub(crate) events: Vec<(usize, M::Event)>,
     /// Requests that the brokers have seen, by API name.
     pub(crate) seen: Vec<(&'static str, i16)>,
+    /// Where connections were made to.
+    pub(crate) dialled: Vec<Address>,
     rng: Rng,
     /// Open connections: to which broker, and when the last thing on it arrives, since TCP keeps order.
     conns: BTreeMap<Wire, (i32, u64)>,
@@ -101,6 +103,7 @@ impl<M: Machine> World<M> {
             at: MS,
             events: Vec::new(),
             seen: Vec::new(),
+            dialled: Vec::new(),
             rng: stream(seed, "world"),
             conns: BTreeMap::new(),
             arrivals: BTreeMap::new(),
@@ -180,6 +183,7 @@ impl<M: Machine> World<M> {
             }
             Effect::Connect { conn, to } => {
                 let broker = i32::from(to.port) - 9000;
+                self.dialled.push(to);
                 let up = self.cluster.is_up(broker);
                 let wire = (machine, conn);
                 if up {

@@ -135,6 +135,44 @@ fn a_lost_answer_is_no_duplicate() {
     assert_eq!(told(&world)[&1], Ok((TopicPartition::new("t", 0), Some(Offset(1)))));
 }
 
+/// A broker that no longer knows where it wrote a batch still knows that it did.
+#[test]
+fn a_batch_that_is_called_a_duplicate_is_written_though_nobody_knows_where() {
+    passes!("producer: written before, by a request whose answer was lost");
+    let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
+    world.app(record(0, "t", None, "warm"));
+    flush(&mut world, 1000);
+    world.faults.lost_answer = 1000;
+    world.app(record(1, "t", None, "once"));
+    world.run(20);
+    world.faults.lost_answer = 0;
+    world.cluster.refuse.push_back(ErrorCode::DUPLICATE_SEQUENCE_NUMBER);
+    flush(&mut world, 5000);
+    assert_eq!(told(&world)[&1], Ok((TopicPartition::new("t", 0), None)));
+    world.app(record(2, "t", None, "next"));
+    flush(&mut world, 1000);
+    assert_eq!(world.cluster.values("t", 0), ["warm", "once", "next"]);
+}
+
+/// Whoever has the old address now may be another broker.
+#[test]
+fn a_broker_that_has_moved_is_connected_to_anew_though_its_old_connection_holds() {
+    passes!("client: a broker has moved to another address");
+    let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
+    world.app(record(0, "t", None, "warm"));
+    flush(&mut world, 1000);
+    world.dialled.clear();
+    world.cluster.host = "elsewhere";
+    // So that it asks for metadata.
+    world.cluster.refuse.push_back(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    for (token, value) in [(1, "a"), (2, "b")] {
+        world.app(record(token, "t", None, value));
+        world.run(1000);
+    }
+    assert_eq!(world.dialled, [Address { host: "elsewhere".into(), port: 9001 }]);
+    assert_eq!(world.cluster.values("t", 0), ["warm", "a", "b"]);
+}
+
 /// KIP-951: neither a back-off nor a question for metadata comes before the next attempt.
 #[test]
 fn a_leader_that_is_named_is_asked_at_once() {
@@ -212,6 +250,26 @@ fn a_gap_in_the_sequences_is_closed_by_an_epoch_bump() {
     let last = *world.cluster.log("t", 0).batches.last().unwrap().header();
     assert_eq!((last.producer_epoch, last.base_sequence.0), (ProducerEpoch(1), 1), "the third batch began the new epoch at zero");
     assert_eq!(world.cluster.ids_given, 1, "no new id was needed");
+}
+
+#[test]
+fn a_gap_in_the_last_epoch_is_closed_by_another_id() {
+    passes!("producer: epochs are used up, another id is asked for");
+    let mut config = config(1);
+    (config.linger, config.batch_size) = (Duration::ZERO, 100);
+    let mut world = world(config, Fake::new(1, &[("t", 1)]));
+    world.machines[0].identity = Identity::Held { id: ProducerId(7), epoch: ProducerEpoch(i16::MAX - 1) };
+    world.app(record(0, "t", None, "warm"));
+    flush(&mut world, 1000);
+    world.cluster.refuse.push_back(ErrorCode::MESSAGE_TOO_LARGE);
+    for i in 1..4 {
+        world.app(record(i, "t", None, &i.to_string()));
+    }
+    flush(&mut world, 10_000);
+    assert_eq!(world.cluster.values("t", 0), ["warm", "2", "3"]);
+    let headers = world.cluster.log("t", 0).batches.iter().map(|batch| batch.header());
+    let numbered: Vec<_> = headers.map(|header| (header.producer_id.0, header.producer_epoch.0, header.base_sequence.0)).collect();
+    assert_eq!(numbered, [(7, i16::MAX - 1, 0), (101, 0, 0), (101, 0, 1)]);
 }
 
 #[test]

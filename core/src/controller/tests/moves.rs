@@ -2,6 +2,7 @@ use super::cluster::{Cluster, SESSION, ids};
 use crate::controller::{directory, lists, place};
 use crate::error::ErrorCode as E;
 use crate::id::{BrokerId, PartitionIndex, ProducerId};
+use crate::passes;
 use crate::rng;
 use crate::wire::api::allocate_producer_ids::AllocateProducerIdsRequest;
 use crate::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
@@ -67,6 +68,22 @@ fn a_move_is_not_given_up_when_only_new_replicas_have_the_records() {
         words.as_deref(),
         Some("Unable to revert partition assignment for t:0 because it would require an unclean leader election.")
     );
+}
+
+#[test]
+fn a_move_is_given_up_with_what_only_new_replicas_have_where_unclean_elections_are_allowed() {
+    passes!("a move is given up and only new replicas are in sync");
+    let mut c = Cluster::of(3);
+    let t = c.topic("t", &[1], &[("unclean.leader.election.enable", "true")]);
+    c.reassign("t", Some(&[2, 3]));
+    c.isr(t, &[1, 2]);
+    c.fence(1);
+    c.beat(1);
+    assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
+    assert_eq!(c.reassign("t", None), (E::NONE, None));
+    assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
+    let p = c.partition(t);
+    assert_eq!((&p.replicas, p.is_moving(), p.is_recovering), (&ids(&[1]), false, true));
 }
 
 #[test]

@@ -249,6 +249,22 @@ fn a_newer_epoch_ends_whatever_a_node_was() {
     assert_eq!(solo.q.leader().map(|(id, _)| id), Some(BrokerId(3)), "an epoch has one leader");
 }
 
+/// It no longer has what it wrote then, and would write other records in the same epoch.
+#[test]
+fn a_node_does_not_lead_an_epoch_again_that_it_has_forgotten() {
+    passes!("a leader was told of its own forgotten epoch");
+    let mut solo = Solo::fresh(&[1, 2, 3]);
+    solo.q.heard(solo.now, LeaderEpoch(5), Some(BrokerId(1)), None);
+    solo.drain();
+    assert_eq!(solo.unsaved.last().map(|(_, election)| *election), Some(election(5, Some(1), None)));
+    solo.save();
+    assert_eq!((solo.q.role(), solo.q.epoch(), solo.q.is_leader()), (State::Resigned, LeaderEpoch(5), false));
+    solo.wait(ms(2000));
+    solo.save();
+    assert_ne!(solo.q.role(), State::Resigned, "it does not wait for ever");
+    assert!(!solo.others.iter().any(|action| matches!(action, Action::Lead { .. })), "{:?}", solo.others);
+}
+
 #[test]
 fn a_log_that_is_ahead_of_the_saved_epoch_is_believed() {
     let solo = Solo::start(1, &[1, 2, 3], election(2, Some(1), Some(1)), tail(5, 10));

@@ -181,6 +181,19 @@ fn a_second_join_of_a_waiting_member_takes_the_firsts_place() {
 }
 
 #[test]
+fn a_second_sync_of_a_waiting_member_takes_the_firsts_place() {
+    passes!("a member synced again while its sync waited");
+    let mut table = Table::new();
+    let ((_, leader), (_, other)) = (table.arrive(), table.arrive());
+    table.pass(seconds(6));
+    let (first, second) = (table.sync(&other, 1, &[]), table.sync(&other, 1, &[]));
+    assert_eq!(table.synced(first), Err(ErrorCode::REBALANCE_IN_PROGRESS));
+    assert!(table.waits(second));
+    table.sync(&leader, 1, &[(&other, "yours")]);
+    assert_eq!(table.synced(second), Ok(&b"yours"[..]));
+}
+
+#[test]
 fn leaving_rebalances_the_others_and_the_last_one_empties_the_group() {
     let (mut table, ids) = Table::stable(2);
     assert_eq!(table.leave(&ids[0].0, None), Ok(()));
