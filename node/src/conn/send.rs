@@ -107,3 +107,54 @@ fn in_memory(chunk: &Chunk) -> Option<&Bytes> {
         Chunk::Region(_) => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_core::passes;
+    use std::pin::pin;
+    use std::sync::Mutex;
+    use std::task::{Context, Poll, Waker};
+
+    /// A file that knows only which of its parts are in memory.
+    #[derive(Clone, Default)]
+    struct Cached(Arc<Mutex<Vec<(u64, usize)>>>);
+
+    impl File for Cached {
+        fn is_warm(&self, at: u64, len: usize) -> bool {
+            self.0.lock().expect("one thread").contains(&(at, len))
+        }
+        async fn warm(&self, at: u64, len: usize) -> io::Result<()> {
+            self.0.lock().expect("one thread").push((at, len));
+            Ok(())
+        }
+        async fn write_at(&self, _: u64, _: &[Bytes]) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+        async fn read_at(&self, _: u64, _: usize) -> io::Result<Bytes> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+        async fn set_len(&self, _: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+        async fn sync(&self) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+        async fn size(&self) -> io::Result<u64> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    #[test]
+    fn what_is_not_in_memory_waits_for_a_place_to_be_read_and_what_is_does_not() {
+        passes!("a region that is sent is not in memory");
+        let (places, file, cx) = (Semaphore::new(1), Cached::default(), &mut Context::from_waker(Waker::noop()));
+        let another = places.try_acquire().expect("it is free");
+        let mut cold = pin!(warm(&places, &file, 10, 100));
+        assert!(cold.as_mut().poll(cx).is_pending() && !file.is_warm(10, 100));
+        drop(another);
+        assert!(matches!(cold.poll(cx), Poll::Ready(Ok(()))) && file.is_warm(10, 100));
+        let _another = places.try_acquire().expect("the place was given back");
+        assert!(matches!(pin!(warm(&places, &file, 10, 100)).poll(cx), Poll::Ready(Ok(()))));
+    }
+}

@@ -6,6 +6,7 @@ mod full;
 mod names;
 mod opening;
 mod pace;
+mod rare;
 mod restart;
 mod sealing;
 

@@ -1,0 +1,260 @@
+//! What chance seldom brings about: files that are not as they were left, and a read or a cleaning that something else overtakes.
+
+use super::pace::Slow;
+use bytes::Bytes;
+use klamm::fs::{File as _, Fs as _, Open};
+use klamm::store::{Identity, MetaProperties, Opened, Options, Outcome, Store, contract, format, open};
+use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_core::log::Recovered;
+use klamm_core::log::checkpoint::{self, STARTS_FILE};
+use klamm_core::log::clean::Terms;
+use klamm_core::log::producers::Producers;
+use klamm_core::passes;
+use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::time::Timestamp;
+use klamm_sim::chance::Chance;
+use klamm_sim::disk::{Cost, Disk, Pace};
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::sync::Arc;
+
+const DIR: DirId = DirId(0);
+/// The number that a start gives the only log.
+const LOG: LogId = LogId(0);
+const POINTS_FILE: &str = "recovery-point-offset-checkpoint";
+/// No file is kept open: what is unlinked is gone.
+const OPTIONS: Options = Options { index_interval_bytes: 4096, index_run: 64, open_files: 0, recoveries: 1 };
+
+/// A disk on which one read takes longer than all the syncs of a cut.
+struct SlowReads(Slow);
+
+impl Pace for SlowReads {
+    fn pass(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let (slow, times) = (self.0.clone(), if matches!(cost, Cost::Read(_)) { 1000 } else { 1 });
+        Box::pin(async move {
+            for _ in 0..times {
+                slow.pass(cost).await;
+            }
+        })
+    }
+}
+
+/// A store with one log of six batches of ten records, in segments that begin at 0, 20 and 40; all of it durable.
+struct Scene {
+    slow: Slow,
+    disk: Disk,
+    store: Store<Disk>,
+}
+
+fn identity() -> Identity {
+    Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
+}
+
+fn append(base: i64) -> StoreOp {
+    StoreOp::Append { log: LOG, at: Offset(base), batches: vec![contract::batch(base, 7, 10, 1000 + base, 20)] }
+}
+
+fn save(name: &str, bytes: impl Into<Bytes>) -> StoreOp {
+    StoreOp::Save { dir: DIR, name: name.to_owned(), bytes: bytes.into() }
+}
+
+fn segment(base: i64) -> String {
+    format!("t-0/{base:020}.log")
+}
+
+/// A checkpoint file that says so of the log.
+fn checkpoint_at(offset: i64) -> String {
+    checkpoint::encode(&BTreeMap::from([("t-0".to_owned(), Offset(offset))]))
+}
+
+/// Where a log begins and ends, and where its segments begin.
+fn shape(log: &Recovered) -> (i64, i64, Vec<i64>) {
+    (log.start.0, log.end.0, log.segments.iter().map(|segment| segment.base.0).collect())
+}
+
+impl Scene {
+    fn new() -> Self {
+        let slow = Slow::new(0);
+        let disk = Disk::new(Chance::of_seed(0), 1, 0, Arc::new(SlowReads(slow.clone())));
+        slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
+        let Opened { store, .. } = slow.block_on(open(vec![(DIR, disk.clone())], &identity(), OPTIONS));
+        let mut scene = Self { slow, disk, store };
+        scene.done(StoreOp::Create { log: LOG, dir: DIR, name: "t-0".to_owned(), topic: Uuid([2; 16]) });
+        for base in (0..60).step_by(10) {
+            if [20, 40].contains(&base) {
+                scene.done(StoreOp::Roll { log: LOG, at: Offset(base) });
+            }
+            scene.done(append(base));
+        }
+        scene.done(StoreOp::Sync { log: LOG });
+        scene
+    }
+
+    fn ask(&mut self, op: StoreOp) -> Outcome {
+        self.store.submit(Ticket(0), op);
+        self.slow.block_on(self.store.done()).1
+    }
+
+    fn done(&mut self, op: StoreOp) -> Stored {
+        self.ask(op).expect("a disk without faults")
+    }
+
+    /// What comes of `first`, if `second` is issued during its first read.
+    fn overtaken(&mut self, first: StoreOp, second: StoreOp) -> Outcome {
+        self.store.submit(Ticket(1), first);
+        assert_eq!(self.slow.run(self.store.done(), 100), None, "it has read nothing yet");
+        self.store.submit(Ticket(2), second);
+        let mut outcomes: BTreeMap<Ticket, Outcome> = (0..2).map(|_| self.slow.block_on(self.store.done())).collect();
+        assert!(outcomes[&Ticket(2)].is_ok(), "{outcomes:?}");
+        outcomes.remove(&Ticket(1)).expect("each is answered")
+    }
+
+    /// A file holds other bytes, and the store does not know.
+    fn overwrite(&self, path: &str, bytes: impl Into<Bytes>) {
+        self.slow.block_on(async {
+            let file = self.disk.open(path, Open::Empty).await.expect("there is room");
+            file.write_at(0, &[bytes.into()]).await.expect("there is room");
+        });
+    }
+
+    fn content(&self, path: &str) -> Bytes {
+        self.disk.content(path).expect("it is there")
+    }
+
+    /// The process is killed, or has stopped, and starts again: what it finds of the log.
+    fn start(&mut self) -> Result<Recovered, StoreFault> {
+        self.disk = self.disk.crash(false);
+        let Opened { store, mut dirs } = self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), OPTIONS));
+        self.store = store;
+        dirs.remove(0).1.expect("the directory opens").logs.remove(0).state
+    }
+}
+
+#[test]
+fn a_checkpoint_file_that_is_nonsense_costs_a_scan_and_no_record() {
+    passes!("a checkpoint file was no good");
+    let mut scene = Scene::new();
+    for file in [POINTS_FILE, STARTS_FILE] {
+        scene.overwrite(file, "0\n2\nt 0 100\n");
+    }
+    assert_eq!(scene.start().as_ref().map(shape), Ok((0, 60, vec![0, 20, 40])));
+    assert_eq!(scene.content(POINTS_FILE), checkpoint_at(60));
+}
+
+/// What a follower has saved of its leader's start may outlive records that were not synced.
+#[test]
+fn a_log_that_ends_below_its_start_begins_anew_there() {
+    passes!("a log ended below its start");
+    let mut scene = Scene::new();
+    scene.done(save(STARTS_FILE, checkpoint_at(100)));
+    assert_eq!(scene.start().as_ref().map(shape), Ok((100, 100, vec![100])));
+    assert_eq!([0, 20, 40].map(|base| scene.disk.content(&segment(base))), [None, None, None]);
+    scene.done(append(100));
+    assert_eq!(scene.start().as_ref().map(shape), Ok((100, 110, vec![100])));
+}
+
+/// Each batch that is left is whole, and behind the point the segments that follow would be dropped.
+#[test]
+fn a_segment_that_has_lost_its_last_batch_below_the_recovery_point_is_damage() {
+    passes!("a segment ended below the recovery point");
+    let mut scene = Scene::new();
+    scene.overwrite(POINTS_FILE, checkpoint_at(35));
+    let (short, next) = (scene.content(&segment(20)), scene.content(&segment(40)));
+    scene.overwrite(&segment(20), short.slice(..short.len() / 2));
+    let found = scene.start();
+    assert!(matches!(found, Err(StoreFault::Damaged { at: Offset(30), .. })), "{found:?}");
+    assert_eq!(scene.content(&segment(40)), next, "nothing is cut");
+}
+
+#[test]
+fn half_a_batch_behind_a_log_that_was_closed_cleanly_is_cut() {
+    passes!("a tail was cut that had not been scanned");
+    let Scene { slow, disk, store } = Scene::new();
+    assert_eq!(slow.block_on(store.close(Bytes::new())), [(DIR, Ok(()))]);
+    let whole = disk.content(&segment(40)).expect("it is there");
+    let Opened { dirs, .. } = slow.block_on(async {
+        let file = disk.open(&segment(40), Open::Existing).await.expect("it is there");
+        file.write_at(whole.len() as u64, &[whole.slice(..30)]).await.expect("there is room");
+        open(vec![(DIR, disk.clone())], &identity(), OPTIONS).await
+    });
+    let found = dirs[0].1.as_ref().expect("the directory opens");
+    assert_eq!(found.logs[0].state.as_ref().map(shape), Ok((0, 60, vec![0, 20, 40])));
+    assert_eq!(disk.durable_content(&segment(40)), Some(whole));
+}
+
+#[test]
+fn a_log_that_is_cut_below_its_first_segment_begins_there() {
+    passes!("a truncation removed the whole log");
+    let mut scene = Scene::new();
+    scene.done(StoreOp::Discard { log: LOG, start: Offset(20), below: Offset(20) });
+    let Stored::Reopened(cut) = scene.done(StoreOp::Truncate { log: LOG, to: Offset(10) }) else { panic!("another answer") };
+    assert_eq!(shape(&cut), (10, 10, vec![10]));
+    scene.done(append(10));
+    assert_eq!(scene.start().as_ref().map(shape), Ok((10, 20, vec![10])));
+}
+
+/// Recovery would believe the old file of the epochs as far as the snapshot reaches.
+#[test]
+fn no_producer_snapshot_is_saved_until_the_epochs_are_that_a_full_disk_refused() {
+    passes!("a snapshot shares the fate of the epochs before it");
+    const SNAPSHOT: &str = "t-0/00000000000000000060.snapshot";
+    let mut scene = Scene::new();
+    let (epochs, snapshot) = (save("t-0/leader-epoch-checkpoint", "0\n1\n7 0\n"), save(SNAPSHOT, Producers::default().encode()));
+    scene.disk.faults(|faults| faults.capacity = Some(0));
+    assert_eq!(scene.ask(epochs.clone()), Err(StoreFault::Full));
+    scene.disk.faults(|faults| faults.capacity = None);
+    assert_eq!(scene.ask(snapshot.clone()), Err(StoreFault::Full));
+    assert_eq!(scene.disk.content(SNAPSHOT), None);
+    scene.done(epochs);
+    scene.done(snapshot);
+    assert!(scene.disk.durable_content(SNAPSHOT).is_some());
+}
+
+#[test]
+fn a_small_file_whose_folder_somebody_has_moved_takes_no_directory_offline() {
+    passes!("a small file's folder is gone");
+    let mut scene = Scene::new();
+    scene.slow.block_on(scene.disk.rename("t-0", "elsewhere")).expect("it is there");
+    assert_eq!(scene.ask(save("t-0/small", "x")), Err(StoreFault::Gone));
+    assert_eq!(scene.ask(save("small", "x")), Ok(Stored::Done));
+}
+
+/// A log that is said to be damaged is given up.
+#[test]
+fn a_read_of_what_is_cut_meanwhile_finds_it_gone_and_not_damaged() {
+    passes!("a read saw both sides of a cut");
+    let load = StoreOp::Load { log: LOG, from: Offset(50), until: Offset(60), max_bytes: 1 };
+    assert_eq!(Scene::new().overtaken(load, StoreOp::Truncate { log: LOG, to: Offset(20) }), Err(StoreFault::Gone));
+}
+
+/// A cleaning of both sealed segments that `other` overtakes ends without having done anything; the log as the next start finds it.
+fn cleaning_overtaken_by(other: StoreOp) -> Recovered {
+    let terms = Terms {
+        wall: Timestamp(2000),
+        delete_retention_ms: 0,
+        keeps_tombstones: false,
+        producers: BTreeSet::new(),
+        segment_bytes: 1 << 20,
+        key_bytes: 1 << 20,
+    };
+    let mut scene = Scene::new();
+    let outcome = scene.overtaken(StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(40), terms: Box::new(terms) }, other);
+    let Ok(Stored::Cleaned(cleaned)) = outcome else { panic!("{outcome:?}") };
+    assert_eq!((cleaned.dirty, cleaned.fault), (Offset(0), Some(StoreFault::Gone)));
+    assert_eq!(scene.ask(save("small", "x")), Ok(Stored::Done), "the directory is online");
+    scene.start().expect("it is whole")
+}
+
+#[test]
+fn a_cleaning_ends_without_harm_when_its_next_segment_is_discarded() {
+    passes!("a segment goes while it is cleaned");
+    let found = cleaning_overtaken_by(StoreOp::Discard { log: LOG, start: Offset(40), below: Offset(40) });
+    assert_eq!(shape(&found), (40, 60, vec![40]));
+}
+
+#[test]
+fn a_cleaning_makes_way_for_a_cut() {
+    passes!("a cleaning is ended early");
+    let found = cleaning_overtaken_by(StoreOp::Truncate { log: LOG, to: Offset(50) });
+    assert_eq!(shape(&found), (0, 50, vec![0, 20, 40]));
+}
