@@ -231,6 +231,8 @@ impl Broker {
             (Step::Made, Ok(_)) => return self.copy_made(id),
             (Step::Begun, Ok(Stored::Reopened(found))) => self.copy_begun(id, *found),
             (Step::Loaded, Ok(Stored::Loaded(batches))) => return self.take_in_copy(id, &batches),
+            // So the store says of what lies below its first segment by now.
+            (Step::Loaded, Err(StoreFault::Gone)) => return self.take_in_copy(id, &[]),
             (Step::Written, Ok(Stored::Appended { end })) => {
                 if let Some(log) = &mut copy.log {
                     log.wrote(end);

@@ -826,6 +826,26 @@ fn a_replica_that_comes_back_and_leaves_again_while_its_old_log_is_deleted_gets_
     assert_eq!(pair.bench.dirs_with("t-0"), [0; 0]);
 }
 
+#[test]
+fn a_copy_begins_anew_when_what_it_was_about_to_read_is_deleted() {
+    passes!("records were deleted before a copy had them");
+    let mut pair = Pair::new(&[]);
+    pair.create(&[1], &[("segment.ms", "1")]);
+    for _ in 0..3 {
+        pair.bench.pass(Duration::from_millis(10));
+        assert_eq!(pair.bench.produce("t", 0, 2), E::NONE);
+    }
+    let (from, to) = lies(&pair.bench);
+    pair.bench.send(CLIENT, 2, move_to(to));
+    pair.bench.hold(|op| matches!(op, StoreOp::Load { .. }));
+    let partitions = vec![DeleteRecordsPartition { partition_index: PartitionIndex(0), offset: Offset(4) }];
+    pair.bench.ask(2, DeleteRecordsRequest { topics: vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }], timeout_ms: 1000 });
+    pair.bench.let_go();
+    assert_eq!(lies(&pair.bench), (to, from), "{:?}", pair.bench.notes);
+    pair.bench.crash();
+    assert_eq!((pair.bench.start_of("t-0"), end_of_t(&pair.bench)), (Offset(4), 6));
+}
+
 /// A leader that is named and not among the brokers is one that no client can find.
 #[test]
 fn a_leader_without_the_listener_of_who_asks_is_not_named() {
