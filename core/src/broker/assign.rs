@@ -102,11 +102,10 @@ impl Broker {
         }
     }
 
-    /// Whether the controller takes a replica to lie in `dir` that is open elsewhere, and is about to be told of that.
+    /// Whether the controller takes a replica to lie in `dir` that lies elsewhere, if only in a directory that has failed too, and is about to be told of that.
     pub(super) fn has_left_untold(&self, id: PartitionId, dir: Uuid) -> bool {
         let is_there = self.decided(id).and_then(|decided| decided.directory(self.config.broker.id)) == Some(dir);
-        let is_open = self.partitions.get(&id).is_some_and(|partition| partition.open_log().is_some());
-        is_there && (self.is_switching_from(id, dir) || (is_open && self.place_to_tell(id).is_some_and(|told| told != directory::LOST)))
+        is_there && (self.is_switching_from(id, dir) || self.place_to_tell(id).is_some_and(|told| told != directory::LOST))
     }
 
     /// Whether records could not be acknowledged without this replica, while another one is on its way back. It is given up after that.

@@ -537,9 +537,9 @@ impl Broker {
         self.moves.copies.get(&id)?.replaced.as_ref()
     }
 
-    /// Whether a whole copy in a directory that is online is about to take the place of the log in `dir`.
+    /// Whether a whole copy is about to take the place of the log in `dir`.
     pub(super) fn is_switching_from(&self, id: PartitionId, dir: Uuid) -> bool {
-        let copy = self.moves.copies.get(&id).filter(|copy| copy.replaced.is_some() && self.dir_offline(copy.to).is_none());
+        let copy = self.moves.copies.get(&id).filter(|copy| copy.replaced.is_some());
         let lies = |partition: &Partition| self.config.broker.dirs[usize::from(partition.dir.0)].id == dir;
         copy.is_some() && self.partitions.get(&id).is_some_and(lies)
     }

@@ -2,6 +2,7 @@
 
 use crate::answer;
 use crate::bench::{Bench, NODE};
+use klamm_core::config::LogDir;
 use klamm_core::controller::features::SUPPORTED;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
@@ -806,6 +807,27 @@ fn a_replica_stays_in_use_where_it_is_when_the_directory_of_its_copy_fails_at_th
     pair.bench.break_second(false);
     pair.bench.crash();
     assert_eq!((lies(&pair.bench).0, end_of_t(&pair.bench)), (0, 7), "the copy lacks the last record, and does not count");
+}
+
+/// Were the controller told of the old directory's failure before the move, it would take the log in the new one for empty, and nobody could lead.
+#[test]
+fn a_replica_is_offline_until_its_new_directory_is_back_when_both_fail_at_the_last_moment() {
+    passes!("a replica has moved to a directory that went offline meanwhile");
+    let third = LogDir { path: "/third".to_owned(), id: Uuid([9; 16]) };
+    let mut pair = Pair { bench: Bench::among(&[], |config| config.broker.dirs.push(third)), epoch: -1 };
+    hold_switch(&mut pair, 2, 1);
+    pair.bench.break_dirs(&[1, 2]);
+    pair.bench.pass(Duration::from_secs(2));
+    pair.bench.let_go();
+    assert_eq!(pair.bench.produce("t", 0, 1), E::KAFKA_STORAGE_ERROR);
+    pair.bench.pass(Duration::from_secs(5));
+    let (_, image) = pair.bench.broker.committed_metadata();
+    assert_eq!(image.brokers()[&BrokerId(1)].directories, [Uuid([7; 16])], "both failures are told in the end");
+    assert_eq!(pair.partition().leader_id, BrokerId(-1));
+    pair.bench.break_dirs(&[]);
+    pair.bench.crash();
+    assert_eq!(pair.bench.produce("t", 0, 1), E::NONE);
+    assert_eq!((lies(&pair.bench).0, end_of_t(&pair.bench)), (1, 7));
 }
 
 #[test]
