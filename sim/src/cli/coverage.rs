@@ -1,40 +1,48 @@
-//! Which probes a sweep passes. A cold one is a rare branch that nothing tests: a missing workload.
+//! Which probes a sweep passes, and for which a scenario vouches by `passes!`. A cold one is a rare branch that nothing tests.
 
 use super::How;
 use super::sweep::run_through;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Probes that no seed can pass yet, or too few, each with its reason.
-const COLD: &str = include_str!("cold.txt");
+/// Where probes are.
+const PRODUCT: &[&str] = &["core/src", "node/src"];
+/// Where tests are that may vouch for one.
+const TESTS: &[&str] = &["core/src", "core/tests", "node/src", "node/tests", "sim/tests"];
+
+/// The names that a macro is called with, each with the first file that does so.
+type Named = BTreeMap<String, PathBuf>;
 
 pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> ExitCode {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace");
-    let mut known = BTreeSet::new();
-    for folder in ["core/src", "node/src"] {
-        if let Err(error) = collect(&root.join(folder), &mut known) {
-            eprintln!("cannot read the sources in {folder}: {error}");
+    let (known, vouched) = match probes_and_scenarios() {
+        Ok(found) => found,
+        Err(why) => {
+            eprintln!("{why}");
             return ExitCode::from(2);
         }
-    }
+    };
     let summary = run_through(seeds, how, jobs, true, None).expect("only a journal can fail");
-    let excused: BTreeMap<&str, &str> =
-        COLD.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(" | ")).collect();
-    let mut cold = 0;
-    for name in &known {
+    let (mut scripted, mut cold) = (0, 0);
+    for name in known.keys() {
         let hits = summary.probes.get(name.as_str()).copied().unwrap_or(0);
-        let remark = match excused.get(name.as_str()) {
-            Some(reason) if hits == 0 => format!("  cold: {reason}"),
-            None if hits == 0 => "  COLD".to_owned(),
-            Some(_) | None => String::new(),
+        let remark = match (hits, vouched.get(name)) {
+            (0, Some(path)) => {
+                scripted += 1;
+                format!("  by a scenario in {}", path.display())
+            }
+            (0, None) => {
+                cold += 1;
+                "  COLD".to_owned()
+            }
+            (1.., _) => String::new(),
         };
-        cold += u32::from(hits == 0 && !excused.contains_key(name.as_str()));
         println!("probe {hits:7} {name}{remark}");
     }
     println!(
-        "{} seeds, {} failed, {} probes, {cold} of them cold without a reason",
+        "{} seeds, {} failed, {} probes, {scripted} of them passed by a scenario only, {cold} cold",
         summary.seeds.len(),
         summary.failed.len(),
         known.len()
@@ -42,17 +50,62 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
     ExitCode::from(u8::from(cold > 0 || !summary.failed.is_empty()))
 }
 
-/// The names of all probes in the sources below `folder`.
-fn collect(folder: &Path, names: &mut BTreeSet<String>) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            collect(&path, names)?;
+/// All probes, and those of them that a test vouches for.
+fn probes_and_scenarios() -> Result<(Named, Named), String> {
+    let (known, vouched) = (named("probe", PRODUCT)?, named("passes", TESTS)?);
+    let unknown = vouched.iter().filter(|(name, _)| !known.contains_key(*name));
+    let unknown: Vec<String> = unknown.map(|(name, path)| format!("{} vouches for {name:?}, which is no probe", path.display())).collect();
+    if unknown.is_empty() { Ok((known, vouched)) } else { Err(unknown.join("\n")) }
+}
+
+fn named(of_macro: &str, folders: &[&str]) -> Result<Named, String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace");
+    let mut names = Named::new();
+    for folder in folders {
+        collect(root, Path::new(folder), of_macro, &mut names).map_err(|error| format!("cannot read the sources in {folder}: {error}"))?;
+    }
+    Ok(names)
+}
+
+/// Takes in the sources below `folder`, by the order of their names: a file system lists them in any.
+fn collect(root: &Path, folder: &Path, of_macro: &str, names: &mut Named) -> io::Result<()> {
+    let mut paths =
+        std::fs::read_dir(root.join(folder))?.map(|entry| Ok(folder.join(entry?.file_name()))).collect::<io::Result<Vec<_>>>()?;
+    paths.sort();
+    for path in paths {
+        if root.join(&path).is_dir() {
+            collect(root, &path, of_macro, names)?;
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let text = std::fs::read_to_string(&path)?;
-            let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-            names.extend(code.filter_map(|line| line.split_once("probe!(\"")?.1.split_once('"')).map(|(name, _)| name.to_owned()));
+            for name in names_in(&std::fs::read_to_string(root.join(&path))?, of_macro) {
+                names.entry(name).or_insert_with(|| path.clone());
+            }
         }
     }
     Ok(())
+}
+
+/// What a macro is called with in one source. rustfmt puts a long name on a line of its own.
+fn names_in(source: &str, of_macro: &str) -> Vec<String> {
+    let code: String = source.lines().map(str::trim_start).filter(|line| !line.starts_with("//")).collect();
+    let call = format!("{of_macro}!(\"");
+    code.split(&call).skip(1).filter_map(|rest| rest.split_once('"')).map(|(name, _)| name.to_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_found_however_its_call_is_broken_and_not_in_a_comment() {
+        let source =
+            "passes!(\"one\");\n    // passes!(\"no more\");\n    passes!(\n        \"two, (long)\"\n    );\n    probe!(\"three\");\n";
+        assert_eq!(names_in(source, "passes"), ["one", "two, (long)"]);
+        assert_eq!(names_in(source, "probe"), ["three"]);
+    }
+
+    #[test]
+    fn each_scenario_vouches_for_a_probe_that_there_is() {
+        let (_, vouched) = probes_and_scenarios().unwrap_or_else(|why| panic!("{why}"));
+        assert_eq!(vouched["a produce request names a partition twice"], Path::new("core/tests/it/log.rs"));
+    }
 }

@@ -93,7 +93,7 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         resume: Option<PathBuf>,
     },
-    /// Run many seeds, and list every probe of core and node with how many of them passed it. Exit 1 on a cold one, unless a reason is known.
+    /// Run many seeds, and list every probe of core and node with how many of them passed it. Exit 1 on one that neither they nor a scenario pass.
     Coverage {
         /// From the first up to, not including, the last.
         #[arg(long, value_parser = seeds, default_value = "0..500")]
