@@ -94,7 +94,14 @@ impl<'a> Builder<'a> {
             self.reassign(&rest);
         }
         let moved = self.reassign(&movable);
-        if !fresh && moved && self.score() >= before.2 {
+        if !fresh && moved {
+            self.keep_if_better(before);
+        }
+    }
+
+    /// A move that was made in the place of another one may be for the worse. As Kafka's, this assignor does not rely on the others to make up for it.
+    fn keep_if_better(&mut self, before: (Vec<Vec<Part>>, BTreeMap<Part, Who>, usize)) {
+        if self.score() >= before.2 {
             probe!("sticky: moves that did not improve the balance are taken back");
             (self.parts, self.owner, _) = before;
         }
@@ -215,5 +222,30 @@ impl Moves {
             self.of.insert(part, (origin, to));
             self.between.entry((part.0, origin, to)).or_default().insert(part);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::passes;
+
+    /// What two members have who had so many of four partitions, when the first has given the second one.
+    fn after_a_move(of_first: u32) -> [usize; 2] {
+        let owned = [0..of_first, of_first..4].map(|numbers| numbers.map(|number| (0, number)).collect()).into();
+        let problem = Problem { counts: vec![4], wants: vec![[0].into(); 2], owned, disputed: BTreeSet::new(), previous: BTreeMap::new() };
+        let mut builder = Builder::new(&problem);
+        builder.keep();
+        builder.poorest = (0..2).map(|who| (builder.parts[who].len(), who)).collect();
+        let before = (builder.parts.clone(), builder.owner.clone(), builder.score());
+        builder.move_part((0, 0), 1);
+        builder.keep_if_better(before);
+        [0, 1].map(|who| builder.parts[who].len())
+    }
+
+    #[test]
+    fn moves_stay_only_if_the_balance_is_better_for_them() {
+        passes!("sticky: moves that did not improve the balance are taken back");
+        assert_eq!((after_a_move(4), after_a_move(2)), ([3, 1], [2, 2]));
     }
 }
