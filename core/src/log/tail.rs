@@ -8,6 +8,9 @@ use crate::wire::batch::Batch;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 
+/// So many batches are looked at from a log's end before all are searched.
+const LAST_FEW: usize = 8;
+
 /// The newest batches of all logs.
 #[derive(Clone, Debug)]
 pub struct Tails {
@@ -82,7 +85,10 @@ impl Tails {
     #[must_use]
     pub fn read(&self, log: LogId, from: Offset, until: Offset, max_bytes: u64) -> Option<InMemory> {
         let batches = self.logs.get(&log)?;
-        let at = batches.partition_point(|b| b.header().next_offset() <= from);
+        // Followers and most consumers want the last few, and a search among thousands would miss the processor's cache at each step.
+        let is_before = |batch: &Batch| batch.header().next_offset() <= from;
+        let among_last = batches.iter().rev().take(LAST_FEW).position(is_before).map(|behind| batches.len() - behind);
+        let at = among_last.unwrap_or_else(|| batches.partition_point(is_before));
         if batches.get(at)?.header().base_offset > from {
             return None;
         }
@@ -116,6 +122,16 @@ mod tests {
     /// From where on `log` is in memory, of the offsets 0 to 9.
     fn held(tails: &Tails, log: u64) -> Option<i64> {
         (0..10).find(|from| tails.read(LogId(log), Offset(*from), Offset(10), 1).is_some_and(|found| found.bytes > 0))
+    }
+
+    #[test]
+    fn a_batch_is_found_however_far_from_the_end_it_lies() {
+        let (mut tails, end) = (Tails::new(u64::MAX), 3 * LAST_FEW as i64);
+        (1..end).for_each(|offset| tails.push(LogId(1), batch(offset)));
+        for from in 0..=end {
+            let found = tails.read(LogId(1), Offset(from), Offset(end), 1).map(|found| found.pieces);
+            assert_eq!(found, (1..end).contains(&from).then(|| batch(from).pieces().cloned().collect()), "from {from}");
+        }
     }
 
     #[test]
