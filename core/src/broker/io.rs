@@ -41,7 +41,7 @@ pub fn fetched_of(body: &Response) -> Fetched {
 }
 
 /// Something that happened.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub enum Input {
     /// The instant that `deadline()` named has come, or the driver felt like it.
     Tick,

@@ -97,7 +97,7 @@ pub struct BatchHeader {
 }
 
 /// Why bytes are not a batch. Whose fault it is depends on where they came from: a client, or our disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum BadBatch {
     /// Fewer bytes than the batch, or its header, needs.
     Short,

@@ -10,7 +10,7 @@ use klamm_sim::model::quorum::{self, QuorumModel};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// Which world, and how far. What is not said is as in the model's usual bound, which takes about a minute.
+/// Which world, and how far. What is not said is as in the model's usual bound, which takes a second.
 #[derive(clap::Args)]
 pub(super) struct Explore {
     /// What is explored.
@@ -49,6 +49,9 @@ pub(super) struct Explore {
     /// Partition: followers that the controller takes out of the ISR.
     #[arg(long)]
     shrinks: Option<u8>,
+    /// Partition: tries to do again at once what failed.
+    #[arg(long)]
+    retries: Option<u8>,
     /// Take one guard away.
     #[arg(long, value_parser = mutant)]
     mutant: Option<Mutant>,
@@ -97,6 +100,7 @@ impl Explore {
                 writes: self.writes.unwrap_or(usual.writes),
                 elections: self.elections.unwrap_or(usual.elections),
                 shrinks: self.shrinks.unwrap_or(usual.shrinks),
+                retries: self.retries.unwrap_or(usual.retries),
             },
         }
     }

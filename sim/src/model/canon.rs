@@ -4,7 +4,9 @@
 //! An instant counts by how far off it is, a name (of a call, of a ticket) by what it stands for, and what only counts up not at all. Which words of
 //! the text are which, the model says.
 
+use std::collections::{HashMap, HashSet};
 use std::fmt::{Debug, Write as _};
+use std::hash::{BuildHasherDefault, Hasher};
 
 /// How a value is taken, by the word before it: a type's name (`CallId(7)`), or a field's (`next_call: 7`); `(` is that of a tuple (`(7, …)`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +86,7 @@ impl Digest {
     }
 }
 
-impl std::hash::Hasher for Digest {
+impl Hasher for Digest {
     fn finish(&self) -> u64 {
         self.0 ^ self.1
     }
@@ -117,10 +119,35 @@ pub fn digest(value: &impl std::hash::Hash) -> u128 {
     digest.end()
 }
 
-/// What of a value matters: its form, seen at `now` of its own clock. `text` is room to write in.
-pub fn form(value: &impl Debug, now: u64, take: impl Fn(&str) -> Take, text: &mut String) -> Form {
+/// Digests are as good as random already.
+#[derive(Clone, Copy, Default)]
+pub(super) struct AsIs(u64);
+
+impl Hasher for AsIs {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.0 = (self.0 << 8) | u64::from(*byte));
+    }
+
+    fn write_u128(&mut self, n: u128) {
+        self.0 = n as u64;
+    }
+}
+
+pub(super) type ByDigest<T> = HashMap<u128, T, BuildHasherDefault<AsIs>>;
+pub(super) type Digests = HashSet<u128, BuildHasherDefault<AsIs>>;
+
+/// Makes `text` that of a value.
+pub fn write(value: &impl Debug, text: &mut String) {
     text.clear();
     write!(text, "{value:?}").expect("a string grows");
+}
+
+/// What of a value matters: the form of its text, seen at `now` of its own clock.
+pub fn form(text: &str, now: u64, take: impl Fn(&str) -> Take) -> Form {
     let mut scan = Scan { now, take, out: Form::new(), digest: Digest::default(), dirty: false, scope: 0, names: Vec::new() };
     scan.run(text.as_bytes());
     scan.out
@@ -294,7 +321,7 @@ mod tests {
             "next" => Take::Skip,
             _ => Take::Plain,
         };
-        form(machine, now, take, &mut String::new())
+        form(&format!("{machine:?}"), now, take)
     }
 
     #[test]
@@ -317,7 +344,7 @@ mod tests {
 
     #[test]
     fn what_the_model_resolves_stands_open() {
-        let form = form(&(Call(7), Call(8)), 0, |word| if word == "Call" { Take::Open(1) } else { Take::Plain }, &mut String::new());
+        let form = form("(Call(7), Call(8))", 0, |word| if word == "Call" { Take::Open(1) } else { Take::Plain });
         let open: Vec<&Word> = form.iter().filter(|word| matches!(word, Word::Open(..))).collect();
         assert_eq!(open, [&Word::Open(1, 7), &Word::Open(1, 8)]);
     }

@@ -1,12 +1,16 @@
 //! Every state that can be reached, the nearest first, each looked at once.
+//!
+//! Of a state only its key is kept, and the last step of the way to it. Who is to look at one goes that way again: neighbours in the order share most of theirs.
 
-use std::collections::HashSet;
-use std::hash::{BuildHasherDefault, Hasher};
+use super::canon::Digests;
+use std::ops::Range;
+use std::sync::RwLock;
+use std::sync::mpsc;
 
 /// What is explored.
 pub trait Model: Sync {
     /// The whole of a small world.
-    type State: Send + Sync;
+    type State;
     /// What may happen next.
     type Choice;
 
@@ -81,32 +85,17 @@ pub enum End {
     },
 }
 
-/// Digests are as good as random already.
-#[derive(Clone, Copy, Default)]
-struct AsIs(u64);
-
-impl Hasher for AsIs {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.0 = (self.0 << 8) | u64::from(*byte));
-    }
-
-    fn write_u128(&mut self, n: u128) {
-        self.0 = n as u64;
-    }
-}
-
 /// How each state was reached: from which, by which of its choices.
 #[derive(Default)]
 struct Ways(Vec<(u32, u16)>);
 
 impl Ways {
-    fn add(&mut self, from: u32, choice: usize) -> u32 {
+    fn add(&mut self, from: u32, choice: usize) {
         self.0.push((from, u16::try_from(choice).expect("few choices")));
-        u32::try_from(self.0.len() - 1).expect("as many states as fit in memory")
+    }
+
+    fn len(&self) -> u32 {
+        u32::try_from(self.0.len()).expect("as many states as fit in memory")
     }
 
     fn to(&self, mut state: u32) -> Vec<usize> {
@@ -121,116 +110,171 @@ impl Ways {
     }
 }
 
-/// So many states are looked at between two words of how far it is.
-const TELL_EVERY: u64 = 4096;
-/// And so many by one thread before all of them are compared with what was seen.
-const AT_ONCE: usize = 256;
+/// So many states are looked at by one thread before what they lead to is compared with what was seen.
+const AT_ONCE: u32 = 2048;
 
-/// The keys of all states that were seen.
-type Seen = HashSet<u128, BuildHasherDefault<AsIs>>;
+/// All states that were seen. They are numbered in that order, so that those of one depth follow each other.
+#[derive(Default)]
+struct Seen {
+    keys: Digests,
+    ways: Ways,
+}
+
+/// Some states of one depth.
+struct Part {
+    states: Range<u32>,
+    depth: u32,
+}
+
+/// What all choices of a part lead to, in their order, up to the first thing that must not be.
+#[derive(Default)]
+struct Sight {
+    transitions: u64,
+    beyond: u64,
+    /// From which state by which choice, to what was not seen before.
+    new: Vec<(u32, usize, u128)>,
+    broken: Option<(u32, usize, String)>,
+}
+
+/// So many threads explore.
+pub(super) fn workers() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
 
 /// Explores `model` to the end, or to a limit, or to the first thing that must not be. `tell` hears now and then how far it is.
-pub fn explore<M: Model>(model: &M, limits: Limits, mut tell: impl FnMut(&Count)) -> (Count, End) {
-    let start = model.start();
+pub fn explore<M: Model>(model: &M, limits: Limits, tell: impl FnMut(&Count)) -> (Count, End) {
     let mut seen = Seen::default();
-    seen.insert(model.key(&start));
-    let mut ways = Ways::default();
-    let mut level = vec![(ways.add(0, 0), start)];
+    seen.keys.insert(model.key(&model.start()));
+    seen.ways.add(0, 0);
+    let (seen, inherit) = (&RwLock::new(seen), klamm_core::probe::inherit());
+    std::thread::scope(|scope| {
+        let hire = |_| {
+            let ((ask, parts), (answer, sights)) = (mpsc::channel(), mpsc::channel());
+            scope.spawn(move || {
+                inherit();
+                let mut walker = Walker::new(model);
+                parts.iter().try_for_each(|part| answer.send(walker.look_at(&part, &seen.read().expect("nobody panics writing")))).ok();
+            });
+            (ask, sights)
+        };
+        let hired: Vec<(mpsc::Sender<Part>, mpsc::Receiver<Sight>)> = (0..workers()).map(hire).collect();
+        let look_at = |parts: &mut dyn Iterator<Item = Part>| {
+            let busy = hired.iter().zip(parts).map(|((ask, _), part)| ask.send(part)).filter(Result::is_ok).count();
+            hired[..busy].iter().map(|(_, sights)| sights.recv().expect("a model does not panic")).collect()
+        };
+        levels(model, limits, seen, look_at, tell)
+    })
+}
+
+/// One depth after the other. `look_at` takes the next few parts, and tells of them in their order: so the same comes out on any number of cores.
+fn levels<M: Model>(
+    model: &M,
+    limits: Limits,
+    seen: &RwLock<Seen>,
+    look_at: impl Fn(&mut dyn Iterator<Item = Part>) -> Vec<Sight>,
+    mut tell: impl FnMut(&Count),
+) -> (Count, End) {
     let mut count = Count { states: 1, frontier: 1, widest: 1, ..Count::default() };
-    let mut looked_at: u64 = 0;
-    let workers = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut level = 0..1;
     while !level.is_empty() {
-        let mut next = Vec::new();
-        let mut left = level.into_iter();
-        loop {
-            // States are let go as soon as they were looked at.
-            let batch: Vec<(u32, M::State)> = left.by_ref().take((AT_ONCE * workers).min(TELL_EVERY as usize)).collect();
-            if batch.is_empty() {
-                break;
-            }
-            for ((id, state), ways_on) in batch.iter().zip(look_at(model, &batch, &seen, workers)) {
-                for (at, on) in ways_on.into_iter().enumerate() {
-                    count.transitions += 1;
-                    match on {
-                        On::Known => {}
-                        On::Beyond => count.beyond += 1,
-                        On::To(key, new) if seen.insert(key) => next.push((ways.add(*id, at), new)),
-                        On::To(..) => {}
-                        On::Broken(what) => {
-                            let steps = steps(model, &ways.to(*id), &model.choices(state)[at]);
-                            count.depth = u32::try_from(steps.len()).expect("a short way");
-                            return (count, End::Broken { what, steps });
-                        }
-                    }
-                }
-                looked_at += 1;
-                (count.states, count.frontier) = (seen.len() as u64, seen.len() as u64 - looked_at);
-                if looked_at.is_multiple_of(TELL_EVERY) {
-                    tell(&count);
-                    if resident().is_some_and(|bytes| bytes > limits.bytes) {
-                        return (count, End::Short("memory"));
-                    }
+        let (end, depth) = (level.end, count.depth);
+        let mut parts = level.step_by(AT_ONCE as usize).map(|from| Part { states: from..end.min(from + AT_ONCE), depth }).peekable();
+        while let Some(mut looked_at) = parts.peek().map(|part| part.states.start) {
+            for sight in look_at(&mut parts) {
+                let Seen { keys, ways } = &mut *seen.write().expect("nobody panics writing");
+                sight.new.into_iter().filter(|(_, _, key)| keys.insert(*key)).for_each(|(from, choice, _)| ways.add(from, choice));
+                looked_at = end.min(looked_at + AT_ONCE);
+                (count.transitions, count.beyond) = (count.transitions + sight.transitions, count.beyond + sight.beyond);
+                (count.states, count.frontier) = (u64::from(ways.len()), u64::from(ways.len() - looked_at));
+                if let Some((from, choice, what)) = sight.broken {
+                    count.depth += 1;
+                    return (count, End::Broken { what, steps: steps(model, &[ways.to(from), vec![choice]].concat()) });
                 }
                 if count.states >= limits.states {
                     return (count, End::Short("states"));
                 }
             }
+            tell(&count);
+            if resident().is_some_and(|bytes| bytes > limits.bytes) {
+                return (count, End::Short("memory"));
+            }
         }
-        count.depth += u32::from(!next.is_empty());
-        count.widest = count.widest.max(next.len() as u64);
-        level = next;
+        level = end..seen.read().expect("nobody panics writing").ways.len();
+        count.depth += u32::from(!level.is_empty());
+        count.widest = count.widest.max(level.len() as u64);
     }
     (count, End::Whole)
 }
 
-/// What a choice leads to, as far as is known before its turn.
-enum On<S> {
-    /// A state that was seen before.
-    Known,
-    To(u128, S),
-    Beyond,
-    Broken(String),
+/// A state on a way, with its number and its choices.
+struct Stop<M: Model> {
+    number: u32,
+    state: M::State,
+    choices: Vec<M::Choice>,
 }
 
-/// Takes every choice of these states, on all cores; in their order.
-fn look_at<M: Model>(model: &M, states: &[(u32, M::State)], seen: &Seen, workers: usize) -> Vec<Vec<On<M::State>>> {
-    let ways_on = |(_, state): &(u32, M::State)| -> Vec<On<M::State>> {
-        let take = |choice: &M::Choice| match model.take(state, choice) {
-            Taken::Beyond => On::Beyond,
-            Taken::Broken(what) => On::Broken(what),
-            Taken::To(new) => {
-                let key = model.key(&new);
-                if seen.contains(&key) { On::Known } else { On::To(key, new) }
-            }
-        };
-        model.choices(state).iter().map(take).collect()
-    };
-    if states.len() < 2 * workers {
-        return states.iter().map(ways_on).collect();
+/// Goes from one state to the next by the ways that lead to them.
+struct Walker<'a, M: Model> {
+    model: &'a M,
+    /// From the start to where it stands: one for each depth.
+    way: Vec<Stop<M>>,
+}
+
+impl<'a, M: Model> Walker<'a, M> {
+    fn new(model: &'a M) -> Self {
+        let state = model.start();
+        Self { model, way: vec![Stop { number: 0, choices: model.choices(&state), state }] }
     }
-    let inherit = klamm_core::probe::inherit();
-    let work = |part: &[(u32, M::State)]| -> Vec<Vec<On<M::State>>> {
-        inherit();
-        part.iter().map(ways_on).collect()
-    };
-    std::thread::scope(|scope| {
-        let parts: Vec<_> = states.chunks(states.len().div_ceil(workers)).map(|part| scope.spawn(move || work(part))).collect();
-        parts.into_iter().flat_map(|part| part.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
-    })
+
+    /// Goes back to where the way to a state leaves its own, and on from there.
+    fn go_to(&mut self, mut number: u32, mut depth: usize, ways: &Ways) -> &Stop<M> {
+        let mut ahead = Vec::new();
+        while self.way.get(depth).is_none_or(|stop| stop.number != number) {
+            let (from, choice) = ways.0[number as usize];
+            ahead.push((number, usize::from(choice)));
+            (number, depth) = (from, depth - 1);
+        }
+        self.way.truncate(depth + 1);
+        for (number, choice) in ahead.into_iter().rev() {
+            let here = &self.way[depth];
+            let Taken::To(state) = self.model.take(&here.state, &here.choices[choice]) else { panic!("a way leads where it led before") };
+            self.way.push(Stop { number, choices: self.model.choices(&state), state });
+            depth += 1;
+        }
+        &self.way[depth]
+    }
+
+    fn look_at(&mut self, part: &Part, seen: &Seen) -> Sight {
+        let (model, mut sight) = (self.model, Sight::default());
+        for number in part.states.clone() {
+            let here = self.go_to(number, part.depth as usize, &seen.ways);
+            for (at, choice) in here.choices.iter().enumerate() {
+                sight.transitions += 1;
+                match model.take(&here.state, choice) {
+                    Taken::Beyond => sight.beyond += 1,
+                    Taken::Broken(what) => return Sight { broken: Some((number, at, what)), ..sight },
+                    Taken::To(state) => {
+                        let key = model.key(&state);
+                        sight.new.extend((!seen.keys.contains(&key)).then_some((number, at, key)));
+                    }
+                }
+            }
+        }
+        sight
+    }
 }
 
 /// A way in words.
-fn steps<M: Model>(model: &M, way: &[usize], last: &M::Choice) -> Vec<String> {
+fn steps<M: Model>(model: &M, way: &[usize]) -> Vec<String> {
     let mut state = model.start();
     let mut steps = Vec::new();
     for at in way {
         let choice = &model.choices(&state)[*at];
         let told = model.tell(&state, choice);
-        let Taken::To(next) = model.take(&state, choice) else { break };
+        let Taken::To(next) = model.take(&state, choice) else { return [steps, vec![told]].concat() };
         steps.push(format!("{told}\n{}", model.show(&next)));
         state = next;
     }
-    steps.push(model.tell(&state, last));
     steps
 }
 
@@ -296,6 +340,45 @@ mod tests {
         let (_, end) = explore(&Counters { bad: true }, NO_LIMIT, |_| {});
         let End::Broken { what, steps } = end else { panic!("it is found") };
         assert_eq!((what.as_str(), steps.len()), ("2 and 3", 5));
+    }
+
+    /// Each number leads to two others: the widest depths have more states than all threads take at once.
+    struct Tree;
+
+    impl Model for Tree {
+        type State = u32;
+        type Choice = u32;
+
+        fn start(&self) -> u32 {
+            1
+        }
+
+        fn choices(&self, _: &u32) -> Vec<u32> {
+            vec![0, 1]
+        }
+
+        fn take(&self, state: &u32, choice: &u32) -> Taken<u32> {
+            Some(2 * state + choice).filter(|next| *next < 100_000).map_or(Taken::Beyond, Taken::To)
+        }
+
+        fn key(&self, state: &u32) -> u128 {
+            crate::model::canon::digest(state)
+        }
+
+        fn tell(&self, _: &u32, choice: &u32) -> String {
+            choice.to_string()
+        }
+
+        fn show(&self, state: &u32) -> String {
+            state.to_string()
+        }
+    }
+
+    #[test]
+    fn states_are_found_again_by_their_ways_whoever_looks_at_them() {
+        let (count, end) = explore(&Tree, NO_LIMIT, |_| {});
+        assert_eq!(end, End::Whole);
+        assert_eq!(count, Count { states: 99_999, transitions: 199_998, beyond: 100_000, depth: 16, frontier: 0, widest: 34_464 });
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 pub mod canon;
 pub mod explore;
+mod memo;
 pub mod partition;
 pub mod quorum;
 

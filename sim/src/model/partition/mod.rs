@@ -12,17 +12,16 @@ mod script;
 mod step;
 mod truth;
 
-use super::canon::{Digest, Form, Word};
+use super::canon::Digest;
 use super::explore::{Model, Taken};
 use klamm_core::id::BrokerId;
 use klamm_core::invariant::Verdict;
 use net::Message;
 use node::{Node, directory, id};
 use script::Script;
-use std::cell::RefCell;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::rc::Rc;
 use truth::Truth;
 
 const BROKERS: usize = 3;
@@ -46,11 +45,13 @@ pub struct Bounds {
     pub elections: u8,
     /// Followers that the controller takes out of the ISR.
     pub shrinks: u8,
+    /// Tries to do again at once what failed. Each lets time pass, and so leads to states that there were not before.
+    pub retries: u8,
 }
 
 impl Bounds {
-    /// One that takes less than a minute on a busy machine.
-    pub const USUAL: Self = Self { flight: 3, timers: 0, crashes: 0, losses: 0, writes: 1, elections: 0, shrinks: 1 };
+    /// One that takes a second.
+    pub const USUAL: Self = Self { flight: 3, timers: 0, crashes: 0, losses: 0, writes: 1, elections: 0, shrinks: 1, retries: 2 };
 }
 
 /// What may still happen.
@@ -62,16 +63,16 @@ struct Left {
     writes: u8,
     elections: u8,
     shrinks: u8,
+    retries: u8,
 }
 
 /// All brokers, the controller, and what is on its way between them.
 #[derive(Clone)]
 pub struct State {
-    nodes: Vec<Arc<Node>>,
-    forms: Vec<Arc<Form>>,
-    net: Vec<Arc<Message>>,
-    script: Arc<Script>,
-    truth: Arc<Truth>,
+    nodes: Vec<Rc<Node>>,
+    net: Vec<Rc<Message>>,
+    script: Rc<Script>,
+    truth: Rc<Truth>,
     left: Left,
     /// The brokers that the step under way has touched, as bits.
     touched: u32,
@@ -119,21 +120,7 @@ pub struct PartitionModel {
     pub bounds: Bounds,
 }
 
-thread_local! {
-    /// Room for the text of a machine: each state needs it for a moment.
-    static TEXT: RefCell<String> = const { RefCell::new(String::new()) };
-}
-
 impl State {
-    fn form_anew(&mut self) {
-        let touched = std::mem::take(&mut self.touched);
-        TEXT.with_borrow_mut(|text| {
-            for i in (0..BROKERS).filter(|i| touched >> i & 1 == 1) {
-                self.forms[i] = Arc::new(self.nodes[i].form(text));
-            }
-        });
-    }
-
     fn step(&mut self, choice: Choice) -> Verdict {
         match choice {
             Choice::Deliver(at) => {
@@ -158,11 +145,11 @@ impl State {
             }
             Choice::Elect { leader, keeps } => {
                 self.left.elections -= 1;
-                Arc::make_mut(&mut self.script).elect(leader, keeps);
+                Rc::make_mut(&mut self.script).elect(leader, keeps);
             }
             Choice::Shrink(follower) => {
                 self.left.shrinks -= 1;
-                Arc::make_mut(&mut self.script).shrink(follower);
+                Rc::make_mut(&mut self.script).shrink(follower);
             }
             Choice::Tick(i) => {
                 self.left.timers -= 1;
@@ -194,20 +181,18 @@ impl State {
 
     fn begin(left: Left) -> Result<Self, String> {
         let mut state = Self {
-            nodes: (0..BROKERS).map(|i| Arc::new(Node::new(i))).collect(),
-            forms: vec![Arc::default(); BROKERS],
+            nodes: (0..BROKERS).map(|i| Rc::new(Node::new(i))).collect(),
             net: Vec::new(),
-            script: Arc::new(Script::new()),
-            truth: Arc::new(Truth::new()),
-            left,
+            script: Rc::new(Script::new()),
+            truth: Rc::new(Truth::new()),
+            left: Left { retries: u8::MAX, ..left },
             touched: 0,
             acknowledged: Vec::new(),
         };
         (0..BROKERS).try_for_each(|i| state.boot(i))?;
-        Arc::make_mut(&mut state.script).create((0..BROKERS).map(directory).collect());
+        Rc::make_mut(&mut state.script).create((0..BROKERS).map(directory).collect());
         state.settle()?;
-        state.form_anew();
-        Ok(state)
+        Ok(Self { left, ..state })
     }
 }
 
@@ -217,8 +202,8 @@ impl Model for PartitionModel {
 
     /// All have the partition, with nothing in it, and the two followers wait for their leader to have something.
     fn start(&self) -> State {
-        let Bounds { timers, crashes, losses, writes, elections, shrinks, .. } = self.bounds;
-        State::begin(Left { timers, crashes, losses, writes, elections, shrinks }).expect("nothing goes wrong at the start")
+        let Bounds { timers, crashes, losses, writes, elections, shrinks, retries, .. } = self.bounds;
+        State::begin(Left { timers, crashes, losses, writes, elections, shrinks, retries }).expect("nothing goes wrong at the start")
     }
 
     fn choices(&self, state: &State) -> Vec<Choice> {
@@ -248,7 +233,7 @@ impl Model for PartitionModel {
     }
 
     fn take(&self, state: &State, choice: &Choice) -> Taken<State> {
-        let mut next = state.clone();
+        let mut next = State { touched: 0, ..state.clone() };
         match catch_unwind(AssertUnwindSafe(|| next.step(*choice))) {
             Ok(Ok(())) => {}
             Ok(Err(what)) => return Taken::Broken(what),
@@ -257,17 +242,12 @@ impl Model for PartitionModel {
         if next.net.len() > self.bounds.flight {
             return Taken::Beyond;
         }
-        next.form_anew();
         Taken::To(next)
     }
 
     fn key(&self, state: &State) -> u128 {
         let mut digest = Digest::default();
-        for word in state.forms.iter().flat_map(|form| form.iter()) {
-            if let Word::Text(text) = word {
-                digest.wide(*text);
-            }
-        }
+        state.nodes.iter().for_each(|node| digest.wide(node.form()));
         let mut messages: Vec<u128> = state.net.iter().map(|message| message.key(&state.nodes)).collect();
         messages.sort_unstable();
         messages.into_iter().for_each(|message| digest.wide(message));
@@ -295,7 +275,7 @@ impl Model for PartitionModel {
     }
 
     fn show(&self, state: &State) -> String {
-        let line = |(i, node): (usize, &Arc<Node>)| {
+        let line = |(i, node): (usize, &Rc<Node>)| {
             let log = node.log();
             let records =
                 log.map(|log| log.batches.iter().map(|batch| batch.header().leader_epoch.to_string()).collect::<Vec<_>>().join(" "));

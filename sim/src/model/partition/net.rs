@@ -5,7 +5,7 @@ use crate::model::canon::{self, Digest};
 use klamm_core::id::CallId;
 use klamm_core::wire::{Request, Response};
 use std::hash::Hash as _;
-use std::sync::Arc;
+use std::rc::Rc;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Body {
@@ -39,7 +39,7 @@ impl Message {
     }
 
     /// What matters of it.
-    pub(super) fn key(&self, nodes: &[Arc<Node>]) -> u128 {
+    pub(super) fn key(&self, nodes: &[Rc<Node>]) -> u128 {
         let mut digest = Digest::default();
         digest.wide(self.digest);
         let node = &nodes[self.caller()];

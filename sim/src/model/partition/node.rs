@@ -1,19 +1,22 @@
 //! One broker of the model, the whole of it, over a store in memory: of what it asks of the store, only the syncs of the partition's log take time.
 
-use crate::model::canon::{self, Digest, Form, Take, Word};
+use crate::model::canon::{Digest, Take, Word};
+use crate::model::memo::{Machine, Memo};
 use bytes::Bytes;
-use klamm_core::broker::io::Input;
+use klamm_core::broker::io::{Effect, Input};
 use klamm_core::broker::{Broker, Config, RecoveredNode};
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::id::{BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
-use klamm_core::rng;
+use klamm_core::rng::Rng;
 use klamm_core::store::{Located, Region, StoreFault, StoreOp, Stored};
-use klamm_core::time::{Instant, Now};
+use klamm_core::time::Instant;
 use klamm_core::wire::batch::Batch;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::Hash as _;
+use std::rc::Rc;
 
 const DIR: DirId = DirId(0);
 /// Clients produce by this connection.
@@ -71,14 +74,14 @@ impl Log {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Node {
-    pub(super) broker: Broker,
+    pub(super) broker: Memo<Broker>,
     /// Each node has a time of its own, which passes only by choice.
     pub(super) clock: Instant,
     pub(super) life: u64,
-    pub(super) logs: BTreeMap<LogId, Log>,
-    saved: BTreeMap<String, Bytes>,
+    logs: BTreeMap<LogId, Rc<Log>>,
+    saved: Rc<BTreeMap<String, Bytes>>,
     /// Syncs of the partition's log under way, and how many batches each covers.
     pub(super) syncs: VecDeque<(Ticket, LogId, usize)>,
     /// Its calls that nobody has answered.
@@ -89,6 +92,8 @@ pub(super) struct Node {
     pub(super) owed: BTreeMap<(ConnId, CorrelationId), (usize, u64, CallId)>,
     /// What it counted as committed last in this life.
     pub(super) high: Offset,
+    /// Whoever changes it takes this away.
+    pub(super) form: OnceCell<u128>,
 }
 
 fn config(i: usize) -> BrokerConfig {
@@ -113,29 +118,32 @@ fn born(i: usize, life: u64, dirs: Vec<FoundDir>) -> Broker {
 impl Node {
     pub(super) fn new(i: usize) -> Self {
         Self {
-            broker: born(i, 0, vec![found(i, Vec::new(), BTreeMap::new())]),
+            broker: Memo::new(born(i, 0, vec![found(i, Vec::new(), BTreeMap::new())]), Instant(1)),
             clock: Instant(1),
             life: 0,
             logs: BTreeMap::new(),
-            saved: BTreeMap::new(),
+            saved: Rc::default(),
             syncs: VecDeque::new(),
             open: BTreeSet::new(),
             metadata: None,
             owed: BTreeMap::new(),
             high: Offset::ZERO,
+            form: OnceCell::new(),
         }
     }
 
     /// A new process on the same disk, of whose partition's log so many batches are left.
     pub(super) fn restart(&mut self, i: usize, kept: usize) {
         self.life += 1;
-        for log in self.logs.values_mut().filter(|log| is_timed(&log.name)) {
-            log.batches.truncate(kept);
+        for log in self.logs.values_mut().map(Rc::make_mut) {
+            if is_timed(&log.name) {
+                log.batches.truncate(kept);
+            }
+            log.synced = log.batches.len();
         }
-        self.logs.values_mut().for_each(|log| log.synced = log.batches.len());
         let logs =
             self.logs.iter().map(|(id, log)| FoundLog { log: *id, name: log.name.clone(), topic: log.topic, state: Ok(log.recovered()) });
-        self.broker = born(i, self.life, vec![found(i, logs.collect(), self.saved.clone())]);
+        self.broker.replace(born(i, self.life, vec![found(i, logs.collect(), BTreeMap::clone(&self.saved))]), self.clock);
         (self.metadata, self.high) = (None, Offset::ZERO);
         self.syncs.clear();
         self.open.clear();
@@ -148,13 +156,9 @@ impl Node {
         conns.map(opening).collect()
     }
 
-    pub(super) fn now(&self) -> Now {
-        Now { at: self.clock, wall: super::script::WALL }
-    }
-
     /// The partition's log on the disk.
     pub(super) fn log(&self) -> Option<&Log> {
-        self.logs.values().find(|log| is_timed(&log.name))
+        self.logs.values().map(Rc::as_ref).find(|log| is_timed(&log.name))
     }
 
     /// Does what the store is asked to; a sync of the partition's log ends later.
@@ -171,16 +175,20 @@ impl Node {
     /// The oldest sync ends.
     pub(super) fn sync(&mut self) -> Option<Input> {
         let (ticket, log, covered) = self.syncs.pop_front()?;
-        let held = self.logs.get_mut(&log)?;
+        let held = self.log_mut(log).ok()?;
         held.synced = held.synced.max(covered.min(held.batches.len()));
         let end = held.batches[..held.synced].last().map_or(Offset::ZERO, |batch| batch.header().next_offset());
         Some(Input::Stored { ticket, outcome: Ok(Stored::Synced { end }) })
     }
 
+    fn log_mut(&mut self, log: LogId) -> Result<&mut Log, StoreFault> {
+        self.logs.get_mut(&log).map(Rc::make_mut).ok_or(StoreFault::Gone)
+    }
+
     fn execute_now(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
         Ok(match op {
             StoreOp::Create { log, name, topic, .. } => {
-                self.logs.insert(log, Log { name, topic, batches: Vec::new(), synced: 0 });
+                self.logs.insert(log, Rc::new(Log { name, topic, batches: Vec::new(), synced: 0 }));
                 Stored::Done
             }
             StoreOp::Delete { log, .. } => {
@@ -188,17 +196,17 @@ impl Node {
                 Stored::Done
             }
             StoreOp::Append { log, batches, .. } => {
-                let log = self.logs.get_mut(&log).ok_or(StoreFault::Gone)?;
+                let log = self.log_mut(log)?;
                 log.batches.extend(batches);
                 Stored::Appended { end: log.end() }
             }
             StoreOp::Sync { log } => {
-                let log = self.logs.get_mut(&log).ok_or(StoreFault::Gone)?;
+                let log = self.log_mut(log)?;
                 log.synced = log.batches.len();
                 Stored::Synced { end: log.end() }
             }
             StoreOp::Truncate { log, to } => {
-                let log = self.logs.get_mut(&log).ok_or(StoreFault::Gone)?;
+                let log = self.log_mut(log)?;
                 log.batches.retain(|batch| batch.header().next_offset() <= to);
                 // A cut is durable, and what is left with it.
                 log.synced = log.batches.len();
@@ -212,11 +220,11 @@ impl Node {
             }
             StoreOp::FindTime { .. } => Stored::Found(None),
             StoreOp::Save { name, bytes, .. } => {
-                self.saved.insert(name, bytes);
+                Rc::make_mut(&mut self.saved).insert(name, bytes);
                 Stored::Done
             }
             StoreOp::Remove { name, .. } => {
-                self.saved.remove(&name);
+                Rc::make_mut(&mut self.saved).remove(&name);
                 Stored::Done
             }
             StoreOp::Read { name, .. } => {
@@ -246,10 +254,14 @@ impl Node {
     }
 
     /// What matters of it.
-    pub(super) fn form(&self, text: &mut String) -> Form {
+    pub(super) fn form(&self) -> u128 {
+        *self.form.get_or_init(|| self.form_anew())
+    }
+
+    fn form_anew(&self) -> u128 {
         let mut digest = Digest::default();
-        for word in canon::form(&self.broker, self.clock.0, take, text) {
-            match word {
+        for word in self.broker.form() {
+            match *word {
                 Word::Text(text) => digest.wide(text),
                 Word::Open(_, call) => self.rank(CallId(call)).hash(&mut digest),
             }
@@ -261,7 +273,7 @@ impl Node {
         let owed: Vec<ConnId> = self.owed.keys().map(|(conn, _)| *conn).collect();
         let metadata = self.metadata.map(|(_, from)| from);
         (&self.saved, syncs, owed, metadata, self.high).hash(&mut digest);
-        vec![Word::Text(digest.end())]
+        digest.end()
     }
 
     /// Which of its open calls this is.
@@ -283,24 +295,32 @@ pub(super) fn opening(conn: ConnId) -> Input {
     Input::Opened { conn, listener: ListenerId(0), peer: ([127, 0, 0, 1], 5).into() }
 }
 
-/// Chance is the same in each step, so that equal states have equal futures.
-pub(super) fn chance() -> rng::Rng {
-    rng::stream(0, "model")
-}
+impl Machine for Broker {
+    type Effect = Effect;
+    /// Of some 40 KiB each.
+    const KEPT: usize = 16_000;
 
-/// How the words of a broker are taken.
-fn take(word: &str) -> Take {
-    match word {
-        // What is applied of the metadata log says the rest of `admin`; nobody is in a group; and what only counts up, or is the same for all.
-        "config" | "rng" | "now" | "admin" | "groups" | "next_ticket" | "next_call" | "correlation" | "next" | "caught_up_wall" => {
-            Take::Skip
+    fn draw_from(&mut self, rng: Rng) {
+        self.reseed(rng);
+    }
+
+    fn effect(&mut self) -> Option<Effect> {
+        self.poll()
+    }
+
+    fn take(word: &str) -> Take {
+        match word {
+            // What is applied of the metadata log says the rest of `admin`; nobody is in a group; and what only counts up, or is the same for all.
+            "config" | "rng" | "now" | "admin" | "groups" | "next_ticket" | "next_call" | "correlation" | "next" | "caught_up_wall" => {
+                Take::Skip
+            }
+            "Instant" => Take::Instant,
+            "CallId" => Take::Open(0),
+            "ConnId" => Take::Scope,
+            "seq" | "answered" => Take::Scoped,
+            "Ticket" => Take::Name(1),
+            "own" | "last_save" | "saved" | "number" => Take::Name(2),
+            _ => Take::Plain,
         }
-        "Instant" => Take::Instant,
-        "CallId" => Take::Open(0),
-        "ConnId" => Take::Scope,
-        "seq" | "answered" => Take::Scoped,
-        "Ticket" => Take::Name(1),
-        "own" | "last_save" | "saved" | "number" => Take::Name(2),
-        _ => Take::Plain,
     }
 }

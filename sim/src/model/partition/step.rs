@@ -1,15 +1,15 @@
 //! What becomes of what a broker wants, and of what reaches it.
 
 use super::net::{Body, Message};
-use super::node::{CLIENT, Node, chance, ghost, id, opening, peer};
-use super::script::{CONTROLLER_EPOCH, NAME, TOPIC};
+use super::node::{CLIENT, Node, ghost, id, opening, peer};
+use super::script::{CONTROLLER_EPOCH, NAME, TOPIC, WALL};
 use super::{BROKERS, CONTROLLER, State};
 use klamm_core::broker::View;
 use klamm_core::broker::io::{Effect, Input, Unreachable, fetched_of};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, CallId, ConnId, CorrelationId, Offset, PartitionIndex};
 use klamm_core::invariant::Verdict;
-use klamm_core::time::Timestamp;
+use klamm_core::time::{Now, Timestamp};
 use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatResponse;
 use klamm_core::wire::api::broker_registration::BrokerRegistrationResponse;
 use klamm_core::wire::api::fetch::{FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData};
@@ -18,12 +18,10 @@ use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::{Chunk, Records, Request, RequestHeader, Response};
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::rc::Rc;
 
-/// These timers fire of themselves as soon as they are next: somebody tries again, and it does not matter when.
+/// These timers fire of themselves as soon as they are next, while the bound allows: somebody tries again, and it does not matter when.
 const FREE: [&str; 2] = ["a rest from fetching", "a change of an ISR"];
-/// So many of them after one input.
-const FREE_MAX: usize = 2;
 /// A process that has started is up by then.
 const BOOT_STEPS: usize = 64;
 
@@ -32,30 +30,31 @@ type Queue = VecDeque<(usize, Input)>;
 impl State {
     pub(super) fn node(&mut self, i: usize) -> &mut Node {
         self.touched |= 1 << i;
-        Arc::make_mut(&mut self.nodes[i])
+        let node = Rc::make_mut(&mut self.nodes[i]);
+        node.form.take();
+        node
     }
 
     /// An input, and all that follows from it at once.
     pub(super) fn feed(&mut self, i: usize, input: Input) -> Verdict {
         let mut queue = Queue::from([(i, input)]);
-        let mut free = FREE_MAX;
         loop {
             while let Some((i, input)) = queue.pop_front() {
                 let node = self.node(i);
-                node.broker.reseed(chance());
-                node.broker.handle(node.now(), input);
-                node.broker.check();
-                while let Some(effect) = self.node(i).broker.poll() {
-                    self.carry_out(i, effect, &mut queue)?;
+                let ((), step) = node.broker.tell(node.clock, &input, |broker, at, input| {
+                    broker.handle(Now { at, wall: WALL }, input.clone());
+                    broker.check();
+                });
+                step.effects.iter().try_for_each(|effect| self.carry_out(i, effect.clone(), &mut queue))?;
+            }
+            let Some((at, why)) = self.nodes[i].broker.deadline() else { return Ok(()) };
+            if at > self.nodes[i].clock {
+                if !FREE.contains(&why) || self.left.retries == 0 {
+                    return Ok(());
                 }
+                self.left.retries -= 1;
+                self.node(i).clock = at;
             }
-            let node = self.node(i);
-            let Some((at, why)) = node.broker.deadline() else { return Ok(()) };
-            if at > node.clock && (!FREE.contains(&why) || free == 0) {
-                return Ok(());
-            }
-            free = free.saturating_sub(usize::from(at > node.clock));
-            node.clock = node.clock.max(at);
             queue.push_back((i, Input::Tick));
         }
     }
@@ -86,7 +85,7 @@ impl State {
         let life = node.life;
         if to.0 > 0 && to.0 != 4 {
             let to = usize::try_from(to.0 - 1).expect("ids count from 1");
-            self.net.push(Arc::new(Message::new(i, to, Some((life, call)), Body::Ask { version, body })));
+            self.net.push(Rc::new(Message::new(i, to, Some((life, call)), Body::Ask { version, body })));
             return Ok(());
         }
         let answer = match body {
@@ -99,12 +98,12 @@ impl State {
                 metadata(ErrorCode::FENCED_LEADER_EPOCH, None)
             }
             Request::BrokerRegistration(request) => {
-                let broker_epoch = Arc::make_mut(&mut self.script).register(&request);
+                let broker_epoch = Rc::make_mut(&mut self.script).register(&request);
                 BrokerRegistrationResponse { broker_epoch, ..Default::default() }.into()
             }
             Request::BrokerHeartbeat(_) => BrokerHeartbeatResponse { is_caught_up: true, is_fenced: false, ..Default::default() }.into(),
             body @ Request::AlterPartition(_) => {
-                self.net.push(Arc::new(Message::new(i, CONTROLLER, Some((life, call)), Body::Ask { version, body })));
+                self.net.push(Rc::new(Message::new(i, CONTROLLER, Some((life, call)), Body::Ask { version, body })));
                 return Ok(());
             }
             other => return Err(format!("{} asks the controller for {:?}", id(i), other.api())),
@@ -117,7 +116,7 @@ impl State {
     fn reply(&mut self, i: usize, conn: ConnId, correlation: CorrelationId, body: Response) {
         let Some((to, life, call)) = self.node(i).owed.remove(&(conn, correlation)) else { return };
         let body = self.nodes[i].in_memory(body);
-        self.net.push(Arc::new(Message::new(i, to, Some((life, call)), Body::Answer(body))));
+        self.net.push(Rc::new(Message::new(i, to, Some((life, call)), Body::Answer(body))));
     }
 
     /// Nobody waits for a call any more: the connection that it hangs on is closed. A question on its way may arrive all the same.
@@ -128,7 +127,7 @@ impl State {
         node.metadata.take_if(|(other, _)| *other == call);
         self.net.retain(|message| !(message.to == i && message.call == Some(which) && matches!(message.body, Body::Answer(_))));
         for message in self.net.iter_mut().filter(|message| message.from == i && message.call == Some(which)) {
-            *message = Arc::new(Message::new(i, message.to, None, message.body.clone()));
+            *message = Rc::new(Message::new(i, message.to, None, message.body.clone()));
         }
         for j in (0..BROKERS).filter(|j| *j != i) {
             if self.nodes[j].owed.values().any(|owed| *owed == (i, which.0, call)) {
@@ -143,11 +142,11 @@ impl State {
         let (from, to) = (message.from, message.to);
         match &message.body {
             Body::Ask { body: Request::AlterPartition(ask), .. } => {
-                let answer = Arc::make_mut(&mut self.script).alter(ask);
+                let answer = Rc::make_mut(&mut self.script).alter(ask);
                 if let Some((life, _)) = message.call
                     && self.nodes[from].life == life
                 {
-                    self.net.push(Arc::new(Message::new(CONTROLLER, from, message.call, Body::Answer(answer.into()))));
+                    self.net.push(Rc::new(Message::new(CONTROLLER, from, message.call, Body::Answer(answer.into()))));
                 }
                 Ok(())
             }
@@ -214,7 +213,7 @@ impl State {
         let value = Some(format!("{number}").into());
         builder.push(Timestamp(i64::from(number)), &Payload { key: None, value, headers: Vec::new() });
         let batch = builder.finish(Identity::NONE);
-        Arc::make_mut(&mut self.truth).sent(number, &batch);
+        Rc::make_mut(&mut self.truth).sent(number, &batch);
         let data = PartitionProduceData { index: PartitionIndex(0), ..Default::default() };
         let data = TopicProduceData { name: NAME.to_owned(), partition_data: vec![data], ..Default::default() };
         let request: Request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: vec![data], ..Default::default() }.into();
@@ -271,7 +270,7 @@ impl State {
         // Answers to it go nowhere; what it has asked may arrive.
         self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Answer(_))));
         for message in self.net.iter_mut().filter(|message| message.from == i && matches!(message.body, Body::Ask { .. })) {
-            *message = Arc::new(Message::new(i, message.to, None, message.body.clone()));
+            *message = Rc::new(Message::new(i, message.to, None, message.body.clone()));
         }
         // Whoever waits for an answer of it hears that the connection is gone.
         let lost: Vec<(usize, CallId)> = self.nodes[i].owed.values().map(|(from, _, call)| (*from, *call)).collect();

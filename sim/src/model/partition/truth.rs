@@ -79,9 +79,9 @@ impl State {
 
     /// One batch for each epoch and offset is ever durable.
     fn durable_once(&mut self, i: usize) -> Verdict {
-        let node = std::sync::Arc::clone(&self.nodes[i]);
+        let node = std::rc::Rc::clone(&self.nodes[i]);
         let Some(log) = node.log() else { return Ok(()) };
-        let truth = std::sync::Arc::make_mut(&mut self.truth);
+        let truth = std::rc::Rc::make_mut(&mut self.truth);
         log.batches[..log.synced].iter().try_for_each(|batch| {
             let (epoch, crc) = mark(batch);
             truth.batches.give((epoch, batch.header().base_offset), crc)
@@ -90,7 +90,7 @@ impl State {
 
     /// What a broker counts as committed.
     fn look(&mut self, i: usize) -> Verdict {
-        let node = std::sync::Arc::clone(&self.nodes[i]);
+        let node = std::rc::Rc::clone(&self.nodes[i]);
         let (Some(partition), Some(log)) = (partition(&node), node.log()) else { return Ok(()) };
         let high = partition.high();
         if partition.open_log().is_none() {
@@ -103,7 +103,7 @@ impl State {
             let (known, end) = (self.truth.committed.len(), place(high));
             if end > known && log.batches.len() >= end {
                 let new = log.batches[known..end].iter().map(mark).collect::<Vec<_>>();
-                std::sync::Arc::make_mut(&mut self.truth).committed.extend(new);
+                std::rc::Rc::make_mut(&mut self.truth).committed.extend(new);
             }
             if leader.epoch == self.script.leader_epoch {
                 let counting: BTreeSet<BrokerId> = leader.isr().into_iter().flat_map(|isr| isr.counting()).copied().collect();
@@ -123,7 +123,7 @@ impl State {
                 return Err(format!("record {number} was acknowledged at {at}, and committed is {:?}", self.truth.committed));
             }
             if let Some(crc) = sent {
-                std::sync::Arc::make_mut(&mut self.truth).acknowledged.insert(at, crc);
+                std::rc::Rc::make_mut(&mut self.truth).acknowledged.insert(at, crc);
             }
         }
         Ok(())

@@ -11,15 +11,14 @@ mod node;
 mod step;
 mod truth;
 
-use super::canon::{Digest, Form, Word};
+use super::canon::{Digest, Word};
 use super::explore::{Model, Taken};
 use klamm_core::invariant::Verdict;
 use net::{Caller, Message};
 use node::{Entry, Node, TOKEN, Value, offset};
-use std::cell::RefCell;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::rc::Rc;
 use truth::Truth;
 
 /// How far is explored. What leads beyond is not looked at.
@@ -46,7 +45,7 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// One that takes a minute on a busy machine.
+    /// One that takes a second.
     pub const USUAL: Self = Self { voters: 3, observers: 0, epochs: 1, log: 2, flight: 3, timers: 1, crashes: 1, losses: 0, writes: 0 };
 }
 
@@ -62,14 +61,11 @@ struct Left {
 /// All nodes, and what is on its way between them.
 #[derive(Clone)]
 pub struct State {
-    nodes: Vec<Arc<Node>>,
-    forms: Vec<Arc<Form>>,
-    net: Vec<Arc<Message>>,
-    truth: Arc<Truth>,
+    nodes: Vec<Rc<Node>>,
+    net: Vec<Rc<Message>>,
+    truth: Rc<Truth>,
     left: Left,
     voters: usize,
-    /// The nodes that the step under way has touched, as bits.
-    touched: u32,
 }
 
 /// What happens next. Nodes and messages by their place.
@@ -105,21 +101,7 @@ pub struct QuorumModel {
     pub bounds: Bounds,
 }
 
-thread_local! {
-    /// Room for the text of a machine: each state needs it for a moment.
-    static TEXT: RefCell<String> = const { RefCell::new(String::new()) };
-}
-
 impl State {
-    fn form_anew(&mut self) {
-        let touched = std::mem::take(&mut self.touched);
-        TEXT.with_borrow_mut(|text| {
-            for i in (0..self.nodes.len()).filter(|i| touched >> i & 1 == 1) {
-                self.forms[i] = Arc::new(self.nodes[i].form(text));
-            }
-        });
-    }
-
     fn step(&mut self, choice: Choice) -> Verdict {
         match choice {
             Choice::Deliver(at) => {
@@ -135,7 +117,7 @@ impl State {
                 self.left.timers -= 1;
                 let node = self.node(i);
                 node.clock = node.quorum.deadline().map_or(node.clock, |due| due.max(node.clock));
-                self.with(i, |quorum, now, tail| quorum.tick(now, tail))?;
+                self.with(i, (), |quorum, now, ((), tail)| quorum.tick(now, *tail))?;
             }
             Choice::Saved(i) => self.save_ends(i)?,
             Choice::Synced(i) => self.sync_ends(i)?,
@@ -168,18 +150,15 @@ impl Model for QuorumModel {
         let Bounds { voters, observers, timers, crashes, losses, writes, .. } = self.bounds;
         let count = voters + observers;
         let mut state = State {
-            nodes: (0..count).map(|i| Arc::new(Node::new(i, voters))).collect(),
-            forms: vec![Arc::default(); count],
+            nodes: (0..count).map(|i| Rc::new(Node::new(i, voters))).collect(),
             net: Vec::new(),
-            truth: Arc::new(Truth::new()),
+            truth: Rc::new(Truth::new()),
             left: Left { timers, crashes, losses, writes },
             voters,
-            touched: 0,
         };
         for i in 0..count {
-            state.drain(i).expect("nothing has happened yet");
+            state.with(i, (), |_, _, _| ()).expect("nothing has happened yet");
         }
-        state.form_anew();
         state
     }
 
@@ -217,17 +196,16 @@ impl Model for QuorumModel {
             Err(panic) => return Taken::Broken(super::words_of(&*panic)),
         }
         let Bounds { epochs, log, flight, .. } = self.bounds;
-        let is_beyond = |node: &Arc<Node>| node.quorum.epoch().0 > epochs || node.disk.log.len() > log;
+        let is_beyond = |node: &Rc<Node>| node.quorum.epoch().0 > epochs || node.disk.log.len() > log;
         if next.net.len() > flight || next.nodes.iter().any(is_beyond) {
             return Taken::Beyond;
         }
-        next.form_anew();
         Taken::To(next)
     }
 
     fn key(&self, state: &State) -> u128 {
         let mut digest = Digest::default();
-        for word in state.forms.iter().flat_map(|form| form.iter()) {
+        for word in state.nodes.iter().flat_map(|node| node.form()) {
             match *word {
                 Word::Text(text) => digest.wide(text),
                 Word::Open(TOKEN, seq) => {
@@ -265,7 +243,7 @@ impl Model for QuorumModel {
     }
 
     fn show(&self, state: &State) -> String {
-        let line = |node: &Arc<Node>| {
+        let line = |node: &Rc<Node>| {
             let records: Vec<String> = node.disk.log.iter().map(|entry| entry.epoch.to_string()).collect();
             format!(
                 "            {}: {:?} in epoch {}, log of epochs [{}] durable below {}, committed below {}",

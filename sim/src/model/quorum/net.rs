@@ -7,7 +7,7 @@ use klamm_core::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset};
 use klamm_core::request::Token;
 use klamm_core::wire::{Request, Response};
 use std::hash::Hash as _;
-use std::sync::Arc;
+use std::rc::Rc;
 
 /// A call of a node's in one of its lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl Caller {
     }
 
     /// Which of the open calls of its node this is; none if nobody waits for it any more.
-    pub(super) fn rank(self, nodes: &[Arc<Node>]) -> Option<usize> {
+    pub(super) fn rank(self, nodes: &[Rc<Node>]) -> Option<usize> {
         let node = &nodes[self.node];
         if node.life == self.life { node.rank(self.call) } else { None }
     }
@@ -78,7 +78,7 @@ impl Message {
     }
 
     /// What matters of it.
-    pub(super) fn key(&self, nodes: &[Arc<Node>]) -> u128 {
+    pub(super) fn key(&self, nodes: &[Rc<Node>]) -> u128 {
         let mut digest = Digest::default();
         digest.wide(self.digest);
         self.caller.map(|caller| caller.rank(nodes)).hash(&mut digest);

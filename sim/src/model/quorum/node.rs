@@ -1,13 +1,15 @@
 //! One node of the model: the quorum that the node runs, with a metadata log and a disk as small as can be around it.
 
-use crate::model::canon::{self, Digest, Form, Take, Word};
+use crate::model::canon::{Digest, Form, Take, Word};
+use crate::model::memo::{Machine, Memo, chance};
 use klamm_core::client::io::Address;
 use klamm_core::id::{BrokerId, CallId, LeaderEpoch, Offset, Uuid};
-use klamm_core::quorum::{Config, Election, Quorum, Replica, Tail, Voter, Voters};
-use klamm_core::rng;
+use klamm_core::quorum::{Action, Config, Election, Quorum, Replica, Tail, Voter, Voters};
+use klamm_core::rng::Rng;
 use klamm_core::time::Instant;
+use std::cell::OnceCell;
 use std::collections::{BTreeSet, VecDeque};
-use std::hash::Hash as _;
+use std::hash::Hash;
 use std::time::Duration;
 
 /// A record: nobody but the leader of an epoch writes in it, and what is written has a number.
@@ -77,11 +79,13 @@ pub(super) enum Waiting {
     Answered,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Node {
     pub(super) replica: Replica,
     pub(super) disk: Disk,
-    pub(super) quorum: Quorum,
+    pub(super) quorum: Memo<Quorum>,
+    /// What it has asked for in the step under way.
+    pub(super) actions: VecDeque<Action>,
     /// The save that was asked for last.
     pub(super) last_save: u64,
     /// Each node has a time of its own. It passes only as its timers fire: so they fire early or late against everything else, as all ways are walked.
@@ -98,7 +102,12 @@ pub(super) struct Node {
     pub(super) high: Offset,
     /// Where its newest leadership began.
     pub(super) led_from: Offset,
+    /// Whoever changes it takes this away.
+    pub(super) form: OnceCell<Form>,
 }
+
+/// One step of a quorum.
+pub(super) type Act<A, T> = fn(&mut Quorum, Instant, &(A, Tail)) -> T;
 
 /// What is left open in a node's form.
 pub(super) const TOKEN: u8 = 1;
@@ -139,11 +148,12 @@ impl Node {
     pub(super) fn new(i: usize, voters: usize) -> Self {
         let disk = Disk::default();
         let clock = Instant(0);
-        let quorum = born(i, &disk, voters, clock);
+        let quorum = Memo::new(born(i, &disk, voters, clock), clock);
         Self {
             replica: replica(i),
             disk,
             quorum,
+            actions: VecDeque::new(),
             last_save: 0,
             clock,
             life: 0,
@@ -152,24 +162,35 @@ impl Node {
             parked: Vec::new(),
             high: Offset::ZERO,
             led_from: Offset::ZERO,
+            form: OnceCell::new(),
         }
     }
 
     /// A new process on the same disk.
     pub(super) fn restart(&mut self, i: usize, voters: usize) {
-        self.quorum = born(i, &self.disk, voters, self.clock);
+        self.quorum.replace(born(i, &self.disk, voters, self.clock), self.clock);
         (self.last_save, self.waiting, self.high) = (0, None, Offset::ZERO);
         self.life += 1;
         self.open.clear();
         self.parked.clear();
     }
 
+    /// Tells its quorum something, with how its log ends.
+    pub(super) fn tell<A: Hash, T: Copy + 'static>(&mut self, what: A, act: Act<A, T>) -> T {
+        let (answer, step) = self.quorum.tell(self.clock, &(what, self.disk.tail()), act);
+        self.actions.extend(step.effects.iter().cloned());
+        answer
+    }
+
     /// What matters of it, but for what is known of others only.
-    pub(super) fn form(&self, text: &mut String) -> Form {
+    pub(super) fn form(&self) -> &Form {
+        self.form.get_or_init(|| self.form_anew())
+    }
+
+    fn form_anew(&self) -> Form {
         let mut digest = Digest::default();
-        let form = canon::form(&self.quorum, self.clock.0, take, text);
         let mut rest: Vec<Word> = Vec::new();
-        for word in form {
+        for word in self.quorum.form().iter().copied() {
             match word {
                 Word::Text(text) => digest.wide(text),
                 Word::Open(CALL, call) => digest.word(self.rank(CallId(call)).map_or(u64::MAX, |rank| rank as u64)),
@@ -191,22 +212,30 @@ fn born(i: usize, disk: &Disk, count: usize, now: Instant) -> Quorum {
     Quorum::new(config(replica(i)), disk.election, voters(count), disk.tail(), now, chance())
 }
 
-/// Chance is the same in each step, so that equal states have equal futures: what it decides is by how much a node's own timers are apart.
-pub(super) fn chance() -> rng::Rng {
-    rng::stream(0, "model")
-}
+impl Machine for Quorum {
+    type Effect = Action;
+    /// Of some 4 KiB each.
+    const KEPT: usize = 100_000;
 
-/// How the words of a quorum are taken.
-fn take(word: &str) -> Take {
-    match word {
-        // The model names no voters, and nobody describes the quorum.
-        "config" | "rng" | "next_call" | "caught_up" => Take::Skip,
-        "Instant" => Take::Instant,
-        "next" => Take::Due,
-        "CallId" => Take::Open(CALL),
-        "seq" => Take::Open(TOKEN),
-        // Numbers of saves. The bare bracket is that of what waits for one.
-        "own" | "last_save" | "saved" | "number" | "(" => Take::Name(0),
-        _ => Take::Plain,
+    fn draw_from(&mut self, rng: Rng) {
+        self.reseed(rng);
+    }
+
+    fn effect(&mut self) -> Option<Action> {
+        self.poll()
+    }
+
+    fn take(word: &str) -> Take {
+        match word {
+            // The model names no voters, and nobody describes the quorum.
+            "config" | "rng" | "next_call" | "caught_up" => Take::Skip,
+            "Instant" => Take::Instant,
+            "next" => Take::Due,
+            "CallId" => Take::Open(CALL),
+            "seq" => Take::Open(TOKEN),
+            // Numbers of saves. The bare bracket is that of what waits for one.
+            "own" | "last_save" | "saved" | "number" | "(" => Take::Name(0),
+            _ => Take::Plain,
+        }
     }
 }

@@ -2,36 +2,36 @@
 
 use super::State;
 use super::net::{Body, Caller, Message, Outcome};
-use super::node::{Asked, Entry, Node, Value, Waiting, chance, offset, place, replica};
+use super::node::{Act, Asked, Entry, Node, Value, Waiting, offset, place, replica};
 use klamm_core::broker::io::Unreachable;
 use klamm_core::client::io::Address;
 use klamm_core::id::{BrokerId, CallId, LeaderEpoch, Offset};
 use klamm_core::invariant::Verdict;
-use klamm_core::quorum::{Action, Quorum, Tail};
-use klamm_core::time::{Instant, Now};
+use klamm_core::quorum::Action;
+use klamm_core::time::Now;
 use klamm_core::wire::{Request, Response};
-use std::sync::Arc;
+use std::hash::Hash;
+use std::rc::Rc;
 
 impl State {
     pub(super) fn node(&mut self, i: usize) -> &mut Node {
-        self.touched |= 1 << i;
-        Arc::make_mut(&mut self.nodes[i])
+        let node = Rc::make_mut(&mut self.nodes[i]);
+        node.form.take();
+        node
     }
 
     /// Tells the quorum of `i` something, and does what it then asks for.
-    pub(super) fn with<T>(&mut self, i: usize, act: impl FnOnce(&mut Quorum, Instant, Tail) -> T) -> Result<T, String> {
-        let node = self.node(i);
-        let out = act(&mut node.quorum, node.clock, node.disk.tail());
+    pub(super) fn with<A: Hash, T: Copy + 'static>(&mut self, i: usize, what: A, act: Act<A, T>) -> Result<T, String> {
+        let answer = self.node(i).tell(what, act);
         self.drain(i)?;
-        Ok(out)
+        Ok(answer)
     }
 
     pub(super) fn drain(&mut self, i: usize) -> Verdict {
-        while let Some(action) = self.node(i).quorum.poll() {
+        while let Some(action) = self.node(i).actions.pop_front() {
             self.act(i, action)?;
         }
         self.fetch(i);
-        self.node(i).quorum.reseed(chance());
         Ok(())
     }
 
@@ -54,8 +54,8 @@ impl State {
                 let node = self.node(i);
                 node.led_from = offset(node.disk.log.len());
                 let (who, voters) = (node.replica, (0..self.voters).map(replica).collect());
-                let node = Arc::clone(&self.nodes[i]);
-                Arc::make_mut(&mut self.truth).leads(who, epoch, &node.disk, &voters)?;
+                let node = Rc::clone(&self.nodes[i]);
+                Rc::make_mut(&mut self.truth).leads(who, epoch, &node.disk, &voters)?;
                 self.append(i, &[Entry { epoch, value: Value::LeaderChange(who.0) }]);
             }
             Action::Follow { .. } => self.give_up_fetch(i),
@@ -84,7 +84,7 @@ impl State {
             && caller.votes
             && answer.vote_granted
         {
-            Arc::make_mut(&mut self.truth).votes(replica(i), answer.leader_epoch, replica(caller.node))?;
+            Rc::make_mut(&mut self.truth).votes(replica(i), answer.leader_epoch, replica(caller.node))?;
         }
         if caller.rank(&self.nodes).is_some() {
             self.send(Message::new(i, caller.node, Some(caller), Body::Answer(body)));
@@ -93,14 +93,14 @@ impl State {
     }
 
     fn send(&mut self, message: Message) {
-        self.net.push(Arc::new(message));
+        self.net.push(Rc::new(message));
     }
 
     /// Appends, which begins a sync.
     pub(super) fn append(&mut self, i: usize, entries: &[Entry]) {
         let node = self.node(i);
         node.disk.log.extend_from_slice(entries);
-        node.quorum.appended(node.clock, node.disk.tail());
+        node.tell((), |quorum, now, ((), tail)| quorum.appended(now, *tail));
         self.unpark(i);
     }
 
@@ -110,8 +110,7 @@ impl State {
         let (i, from) = (message.to, message.from);
         match (&message.body, message.caller) {
             (Body::Ask(body), Some(caller)) => {
-                let (token, body) = (caller.token(), body.clone());
-                self.with(i, |quorum, now, tail| match body {
+                self.with(i, (caller.token(), body), |quorum, now, &((token, body), tail)| match body.clone() {
                     Request::Vote(body) => quorum.vote(now, token, body, tail),
                     Request::BeginQuorumEpoch(body) => quorum.begin_epoch(now, token, body, tail),
                     Request::EndQuorumEpoch(body) => quorum.end_epoch(now, token, body, tail),
@@ -120,7 +119,7 @@ impl State {
             }
             (Body::Answer(body), Some(caller)) => {
                 self.node(i).open.remove(&caller.call);
-                self.with(i, |quorum, now, tail| quorum.answered(now, caller.call, Ok(body.clone()), tail))
+                self.with(i, (caller.call, body), |quorum, now, &((call, body), tail)| quorum.answered(now, call, Ok(body.clone()), tail))
             }
             (Body::Fetch { asked, is_stale }, _) => self.serve(i, from, *asked, *is_stale),
             (Body::Fetched { epoch, leader, outcome }, _) => self.fetched(i, from, *epoch, leader.clone(), outcome),
@@ -134,7 +133,7 @@ impl State {
             (Body::Ask(_) | Body::Answer(_), Some(caller)) if caller.rank(&self.nodes).is_some() => {
                 let i = caller.node;
                 self.node(i).open.remove(&caller.call);
-                self.with(i, |quorum, now, tail| quorum.answered(now, caller.call, Err(Unreachable::Lost), tail))
+                self.with(i, caller.call, |quorum, now, &(call, tail)| quorum.answered(now, call, Err(Unreachable::Lost), tail))
             }
             (Body::Fetch { is_stale: false, .. }, _) => self.fetch_failed(message.from),
             (Body::Fetched { .. }, _) => self.fetch_failed(message.to),
@@ -144,7 +143,7 @@ impl State {
 
     fn fetch_failed(&mut self, i: usize) -> Verdict {
         self.node(i).waiting = None;
-        self.with(i, |quorum, now, _| quorum.fetch_failed(now))
+        self.with(i, (), |quorum, now, _| quorum.fetch_failed(now))
     }
 
     /// Power is lost, and with it what was written since the last sync, but for `kept` records, and the last elections, but for `landed` of them.
@@ -166,7 +165,7 @@ impl State {
         let node = self.node(i);
         node.disk.saving.clear();
         node.restart(i, voters);
-        self.drain(i)
+        self.with(i, (), |_, _, _| ())
     }
 
     /// The store is done with the oldest election.
@@ -174,14 +173,14 @@ impl State {
         self.saved(i)?;
         let node = self.node(i);
         let number = node.last_save - node.disk.saving.len() as u64;
-        self.with(i, |quorum, now, _| quorum.saved(now, number))
+        self.with(i, number, |quorum, now, &(number, _)| quorum.saved(now, number))
     }
 
     /// The store has synced all that is written.
     pub(super) fn sync_ends(&mut self, i: usize) -> Verdict {
         let node = self.node(i);
         node.disk.durable = node.disk.log.len();
-        self.with(i, |quorum, now, tail| quorum.durable(now, tail))
+        self.with(i, (), |quorum, now, &((), tail)| quorum.durable(now, tail))
     }
 
     /// The oldest election that is on its way is durable.
@@ -190,7 +189,7 @@ impl State {
         let Some(election) = node.disk.saving.pop_front() else { return Ok(()) };
         node.disk.election = election;
         if let Some(voted) = election.voted {
-            Arc::make_mut(&mut self.truth).votes(replica(i), election.epoch, voted)?;
+            Rc::make_mut(&mut self.truth).votes(replica(i), election.epoch, voted)?;
         }
         Ok(())
     }
@@ -208,8 +207,7 @@ impl State {
         if node.quorum.leader().is_none() && i < voters {
             return;
         }
-        let Some(target) = node.quorum.fetch_target(node.clock) else { return };
-        let to = index(target.id);
+        let Some(to) = node.tell((), |quorum, now, _| quorum.fetch_target(now).map(|target| index(target.id))) else { return };
         node.waiting = Some(Waiting::Asked(to));
         let (epoch, last_epoch, at) = (node.quorum.epoch(), node.disk.last_epoch(), offset(node.disk.log.len()));
         let asked = Asked { epoch, offset: at, last_epoch, high: node.high };
@@ -223,14 +221,14 @@ impl State {
         self.node(to).parked.retain(|(from, _)| *from != i);
         for message in self.net.iter_mut().filter(|message| message.from == i) {
             if let Body::Fetch { asked, is_stale: false } = message.body {
-                *message = Arc::new(Message::new(i, message.to, None, Body::Fetch { asked, is_stale: true }));
+                *message = Rc::new(Message::new(i, message.to, None, Body::Fetch { asked, is_stale: true }));
             }
         }
     }
 
     fn serve(&mut self, i: usize, from: usize, asked: Asked, is_stale: bool) -> Verdict {
         let epoch = asked.epoch;
-        self.with(i, |quorum, now, _| {
+        self.with(i, epoch, |quorum, now, &(epoch, _)| {
             if epoch > quorum.epoch() {
                 quorum.heard(now, epoch, None, None);
             }
@@ -242,11 +240,13 @@ impl State {
         }
         let (held, end) = node.disk.end_of(asked.last_epoch);
         if held != asked.last_epoch || offset(end) < asked.offset {
-            self.with(i, |quorum, now, _| quorum.listens(now, replica(from)))?;
+            self.with(i, from, |quorum, now, &(from, _)| quorum.listens(now, replica(from)))?;
             self.answer(i, from, is_stale, Outcome::Diverging { epoch: held, end: offset(end) });
             return Ok(());
         }
-        self.with(i, |quorum, now, _| quorum.fetched(Now { at: now, ..Now::default() }, replica(from), asked.offset))?;
+        self.with(i, (from, asked.offset), |quorum, at, &((from, offset), _)| {
+            quorum.fetched(Now { at, ..Now::default() }, replica(from), offset)
+        })?;
         if !is_stale {
             self.node(i).parked.push((from, asked));
             self.unpark(i);
@@ -288,13 +288,13 @@ impl State {
         let refused = *outcome == Outcome::Refused;
         // What is asked next depends on what this answer brings.
         self.node(i).waiting = Some(Waiting::Answered);
-        let follows = self.with(i, |quorum, now, _| {
+        let follows = self.with(i, (id, refused, epoch, leader), |quorum, now, &((id, refused, epoch, ref leader), _)| {
             // Before the news: if they name a leader, it is asked at once.
             if refused {
                 quorum.fetch_failed(now);
             }
             let asked_in = quorum.epoch();
-            quorum.heard(now, epoch, leader.as_ref().map(|(id, _)| *id), leader.map(|(_, address)| address));
+            quorum.heard(now, epoch, leader.as_ref().map(|(id, _)| *id), leader.as_ref().map(|(_, address)| address.clone()));
             let follows = asked_in == epoch && !quorum.is_leader() && quorum.leader().is_some_and(|(leader, _)| leader == id);
             if follows && !refused {
                 quorum.fetch_answered(now, epoch);
@@ -323,7 +323,7 @@ impl State {
         }
         node.disk.log.truncate(to);
         node.disk.durable = node.disk.durable.min(to);
-        self.with(i, |quorum, now, tail| {
+        self.with(i, (), |quorum, now, &((), tail)| {
             quorum.appended(now, tail);
             quorum.truncated(now, tail.end);
         })
@@ -336,7 +336,7 @@ impl State {
         let node = self.node(i);
         let reached = high.unwrap_or_default().min(offset(node.disk.log.len()));
         node.high = node.high.max(reached);
-        self.with(i, |quorum, now, _| quorum.committed(now, reached))
+        self.with(i, reached, |quorum, now, &(reached, _)| quorum.committed(now, reached))
     }
 }
 

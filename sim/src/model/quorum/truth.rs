@@ -68,7 +68,7 @@ impl State {
         let (epoch, known) = (node.quorum.epoch(), self.truth.committed.len());
         self.truth.holds(node.replica, &node.disk, place(high).min(known))?;
         let new = log.get(known..).unwrap_or_default().to_vec();
-        let truth = std::sync::Arc::make_mut(&mut self.truth);
+        let truth = std::rc::Rc::make_mut(&mut self.truth);
         truth.committed.extend(new);
         truth.by.insert(epoch, place(high));
         Ok(())
