@@ -263,6 +263,14 @@ mutants! {
     StoppedEarly = "stopped-early",
     /// A small file gets its name before its bytes are durable.
     RenameNoSync = "rename-no-sync",
+    /// A follower takes in a batch whatever epoch it names, which no checksum covers.
+    FetchedEpochTaken = "fetched-epoch-taken",
+    /// A client goes on dialling the address that it first heard of a broker.
+    AddressKept = "address-kept",
+    /// A producer snapshot that cannot be read counts as one without producers.
+    SpoiltProducersNone = "spoilt-producers-none",
+    /// A file of leader epochs that cannot be read counts as an empty one.
+    SpoiltEpochsNone = "spoilt-epochs-none",
 }
 
 #[cfg(feature = "sim")]

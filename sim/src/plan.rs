@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use compaction::CompactionKnobs;
-pub use fault::{DRIFT_MAX, Fault};
+pub use fault::{DRIFT_MAX, Fault, Spoilt};
 pub use group::{ConsumerKnobs, GroupKnobs};
 pub(crate) use plain::SIMPLER;
 pub use profile::Profile;
@@ -185,7 +185,8 @@ impl Plan {
         // A clock that jumps by an hour lets offsets expire of groups that were empty for a moment.
         let jumps = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::ClockJump(by) if *by > 5_000));
         let idles = rng::stream(seed, "idle").random_ratio(1, 4) && !plan.groups.is_empty() && !jumps;
-        let plan = Self { idles, ..plan }.under(Traffic::Mixed);
+        let faults = fault::with_spoilt_files(plan.faults, plan.trim.is_some(), &mut rng::stream(seed, "spoilt files"));
+        let plan = Self { idles, faults, ..plan }.under(Traffic::Mixed);
         if rng::stream(seed, "disks").random_ratio(1, 4) { plan.with_two_disks() } else { plan }
     }
 
@@ -297,6 +298,7 @@ impl Plan {
     #[must_use]
     pub fn of_whole_nodes(mut self) -> Self {
         self.faults.retain(|(_, fault)| !fault.takes_a_disk() || self.durability == Durability::Fsync);
+        self.faults.retain(|(_, fault)| !matches!(fault, Fault::Garble { .. } | Fault::Relocate));
         for (_, fault) in &mut self.faults {
             // Nobody sees there what a leader asks.
             if let Fault::RebootInProposal { down, .. } = *fault {
@@ -403,6 +405,8 @@ impl Plan {
         faults = fault::with_late_metadata(faults, &mut rng::stream(self.seed, "late metadata"));
         let (session_ms, lag_ms) = (*pick(&mut rng, &[1_000, 2_000, 9_000]), *pick(&mut rng, &[1_000, 5_000, 30_000]));
         faults = fault::with_laggards(faults, lag_ms, &mut rng::stream(self.seed, "laggards"));
+        faults = fault::with_relocations(faults, &mut rng::stream(self.seed, "relocations"));
+        faults = fault::with_garbles(faults, &mut rng::stream(self.seed, "garbles"));
         faults.sort_unstable();
         let metadata = self.metadata.map(|knobs| MetadataKnobs { deadly: knobs.deadly && !loses_one, ..knobs });
         let mut producers = self.producers;

@@ -12,12 +12,12 @@ use crate::chance::{Chance, Matter};
 use crate::check::Oracle;
 use crate::check::Progress;
 use crate::cluster::client::ClientId;
-use crate::cluster::mesh::{Mesh, Step, Swaps, Weather};
+use crate::cluster::mesh::{Counts, Mesh, Step, Swaps, Weather};
 use crate::cluster::node::{Node, Spec};
 use crate::cluster::pace::DiskPace;
 use crate::disk::Disk;
 use crate::outcome::{Ending, Outcome};
-use crate::plan::Plan;
+use crate::plan::{Fault, Plan};
 use crate::report::Recorder;
 use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, NODE, Patience, READ_LIMIT, REPLICAS_LIMIT, UP_LIMIT};
 use crate::workload::Book;
@@ -74,10 +74,10 @@ struct Runner {
     second_disk_goes: Option<(u64, u64)>,
     /// A machine is to lose power as its broker is about to be in sync again, or just did.
     reboot: Option<Reboot>,
-    /// Deaths in swaps that were counted.
-    swaps: u64,
-    /// Ambushes that were counted.
-    ambushes: u64,
+    /// What the next node that starts is to find.
+    at_start: Vec<Fault>,
+    /// What the mesh had counted when the ledger was last told.
+    counted: Counts,
     /// How long it took until others led what a dead broker had led.
     failover_ns: Option<u64>,
     /// Copies are gone for good with a disk, or by rot.
@@ -163,8 +163,8 @@ impl Runner {
             rng: chance.rng(Matter::Strike { at: 0 }),
             second_disk_goes: None,
             reboot: None,
-            swaps: 0,
-            ambushes: 0,
+            at_start: Vec::new(),
+            counted: Counts::default(),
             failover_ns: None,
             has_taken_copies: false,
             has_two_losses: false,
@@ -178,6 +178,10 @@ impl Runner {
         recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
         runner.mesh.die_in_swaps(Swaps::of(&runner.plan, runner.chance.clone()));
         runner.plan.nodes().for_each(|node| runner.tell_disk(node, 0));
+        if runner.plan.faults.iter().any(|(_, fault)| *fault == Fault::Relocate) {
+            // Else the first address that a node leaves would be its name.
+            runner.plan.nodes().for_each(|node| runner.mesh.relocate(node));
+        }
         runner.plan.nodes().for_each(|node| runner.mesh.start(node));
         let faults = runner.plan.faults.clone();
         for (at, (time, _)) in faults.iter().enumerate() {
@@ -223,6 +227,7 @@ impl Runner {
 
     fn heal(&mut self) {
         self.healed = true;
+        self.at_start.clear();
         self.mesh.die_in_swaps(None);
         let mut is_starting = Vec::new();
         for node in self.plan.nodes() {
@@ -594,13 +599,17 @@ impl Runner {
     /// Who is down starts again in time; what bit is counted.
     fn look_at_nodes(&mut self) {
         let now = self.mesh.now();
-        for _ in std::mem::replace(&mut self.swaps, self.mesh.counts().swaps)..self.swaps {
+        let before = std::mem::replace(&mut self.counted, self.mesh.counts());
+        for _ in before.swaps..self.counted.swaps {
             let ledger = &mut self.station(NODE).ledger;
             ledger.planned("swap");
             ledger.bit("swap");
         }
-        for _ in std::mem::replace(&mut self.ambushes, self.mesh.counts().ambushes)..self.ambushes {
+        for _ in before.ambushes..self.counted.ambushes {
             self.station(NODE).ledger.bit("ambush");
+        }
+        for _ in before.garbled..self.counted.garbled {
+            self.station(NODE).ledger.bit("garble");
         }
         for node in self.plan.nodes() {
             let is_down = self.mesh.node(node).is_down();
@@ -619,6 +628,7 @@ impl Runner {
                 self.station(node).start_is_set = false;
                 if self.mesh.node(node).is_down() {
                     self.spare_start(node);
+                    self.strike_start(node);
                     self.mesh.start(node);
                 }
             }

@@ -4,6 +4,7 @@ mod cast;
 mod ledger;
 mod nodes;
 mod rot;
+mod spoil;
 
 use crate::cluster::client::{Actor, ClientId};
 use crate::plan::{CompactionKnobs, Plan};
@@ -25,6 +26,7 @@ pub(crate) use nodes::{
 };
 use rand::Rng as _;
 pub(crate) use rot::rot;
+pub(crate) use spoil::spoil;
 use std::time::Duration;
 
 /// The node's number.

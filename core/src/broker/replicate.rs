@@ -395,7 +395,8 @@ impl Broker {
         }
         let batches = if has_room { batches } else { &[] };
         let Some(follower) = self.partitions.get(&id).and_then(|p| p.follower()) else { return };
-        let (batches, others) = batches.split_at(follower.log.epochs().followed_by(batches, follower.epoch));
+        let sound = if mutant!(FetchedEpochTaken) { batches.len() } else { follower.log.epochs().followed_by(batches, follower.epoch) };
+        let (batches, others) = batches.split_at(sound);
         let first = batches.first().filter(|first| follower.log.begins_within(first));
         if !others.is_empty() {
             probe!("a fetched batch names an epoch that cannot be");

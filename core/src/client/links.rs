@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::io::{Address, Common};
 use super::versions::Versions;
 use crate::id::{BrokerId, CallId, ConnId};
-use crate::probe;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::{Request, Response};
+use crate::{mutant, probe};
 
 /// Whom a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -117,6 +117,9 @@ impl<P> Links<P> {
 
     /// Where a peer is to be found from now on. A connection to its old address is closed.
     pub(super) fn address(&mut self, peer: Peer, address: &Address) -> Vec<Outcome<P>> {
+        if mutant!(AddressKept) && self.addresses.contains_key(&peer) {
+            return Vec::new();
+        }
         match self.addresses.insert(peer, address.clone()) {
             Some(old) if old != *address => {
                 probe!("client: a broker has moved to another address");

@@ -459,7 +459,7 @@ impl<F: Fs> Loader<'_, F> {
     async fn prepare(&mut self, inventory: &Inventory, until: Offset, first: Offset) -> Result<(Replay, Offset), StoreFault> {
         let path = format!("{}/{EPOCHS_FILE}", self.folder);
         let text = read_text(&*self.dir.fs, &path).await.map_err(|error| self.offline("reading", &path, &error))?;
-        let mut epochs = text.and_then(|text| Epochs::decode(&text));
+        let mut epochs = text.and_then(|text| Epochs::decode(&text).or_else(|| mutant!(SpoiltEpochsNone).then(Epochs::default)));
         // What the checkpoint says of batches that are scanned anyway may be newer, or older, than what is there.
         if !mutant!(EpochCacheNotCut) {
             epochs.iter_mut().for_each(|epochs| self.cut_epochs(epochs, first, until));
@@ -498,6 +498,9 @@ impl<F: Fs> Loader<'_, F> {
             return Ok(Some(producers));
         }
         probe!("a producer snapshot was no good");
+        if mutant!(SpoiltProducersNone) {
+            return Ok(Some(Producers::default()));
+        }
         self.remove(&path).await?;
         Ok(None)
     }

@@ -44,6 +44,8 @@ pub(super) struct Link {
     /// The client's own name for it.
     pub(super) local: ConnId,
     pub(super) node: u32,
+    /// By which of its addresses, if not by its name.
+    pub(super) home: Option<u32>,
     /// For what, where the client is a node.
     pub(super) lane: Option<Lane>,
     /// Where it comes in.

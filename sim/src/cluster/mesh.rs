@@ -4,12 +4,14 @@
 mod ambush;
 mod clients;
 mod clock;
+mod garble;
 mod net;
 mod nodes;
 mod proposals;
 mod swap;
 
 pub use ambush::Ambush;
+pub use garble::Garble;
 pub use net::Weather;
 pub use proposals::Proposal;
 pub use swap::Swaps;
@@ -91,6 +93,9 @@ struct Host {
     clock: Clock,
     death: Option<Death>,
     ambush: Option<Ambush>,
+    garble: Option<Garble>,
+    /// Which of its addresses it has now, see [`Mesh::relocate`].
+    home: u32,
     tick: Option<u64>,
     /// It has told followers what it was not seen to know: it is looked at before it can go on to anything else, as to its end.
     has_told_news: bool,
@@ -131,6 +136,8 @@ pub struct Counts {
     pub swaps: u64,
     /// Pieces of snapshots that were asked for.
     pub pieces: u64,
+    /// Answers in which a bit flipped.
+    pub garbled: u64,
 }
 
 /// A simulated cluster.
@@ -224,6 +231,8 @@ impl Mesh {
                 clock: Clock::default(),
                 death: None,
                 ambush: None,
+                garble: None,
+                home: 0,
                 tick: None,
                 has_told_news: false,
                 looks: 0,
@@ -238,6 +247,15 @@ impl Mesh {
         assert!(host.node.is_down(), "a running node is not replaced");
         let lives = host.node.lives();
         host.node = node.after(lives);
+        host.node.advertise(id, host.home);
+    }
+
+    /// A node that is down gets the next address of `node-7.1`, `node-7.2`, …, and tells others of that one. Its name, `node-7`, always leads to it.
+    pub fn relocate(&mut self, id: u32) {
+        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        assert!(host.node.is_down(), "a running node stays where it is");
+        host.home += 1;
+        host.node.advertise(id, host.home);
     }
 
     /// The address clients reach a node by.
@@ -347,7 +365,7 @@ impl Mesh {
     /// Nothing lies in wait for a node any more.
     pub fn disarm(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
-        (host.ambush, host.death) = (None, None);
+        (host.ambush, host.death, host.garble) = (None, None, None);
         host.node.pace().disarm();
     }
 

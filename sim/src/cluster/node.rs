@@ -99,6 +99,14 @@ impl Node {
         Self { lives, ..self }
     }
 
+    /// From its next life on, node `id` says that it is found at the so manieth of its addresses; with 0, by its name.
+    pub fn advertise(&mut self, id: u32, home: u32) {
+        let broker = &mut self.spec.config.broker;
+        for endpoint in broker.endpoints.iter_mut().chain(&mut broker.controllers).filter(|_| home > 0) {
+            endpoint.host = format!("node-{id}.{home}");
+        }
+    }
+
     /// The disk of its metadata in this life.
     #[must_use]
     pub fn disk(&self) -> &Disk {

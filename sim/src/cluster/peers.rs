@@ -95,9 +95,10 @@ impl Mesh {
                 }
                 Step::Event
             }
-            BackToClient::Response { body, .. } => {
+            BackToClient::Response { mut body, .. } => {
                 let Some(connection) = self.peers_of(node).connections.get_mut(&conn) else { return Step::Event };
                 let Some(call) = connection.outstanding.pop_front() else { return Step::Event };
+                self.look_for_garble(node, &mut body);
                 self.answer_node(node, call, Ok(*body))
             }
             BackToClient::Closed => self.lost(node, conn),

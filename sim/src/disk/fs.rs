@@ -128,6 +128,20 @@ impl Disk {
         self.spoil(path, |inode| inode.rot(at));
     }
 
+    /// Somebody changes a file while no process runs, durably. That does not count as rot, which excuses something.
+    pub fn edit(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
+        let mut state = self.lock_state();
+        let ino = state.file(path).expect("a file that is there");
+        state.change_file(ino, |inode| inode.edit(change));
+    }
+
+    /// Somebody removes a file while no process runs, and syncs its folder.
+    pub fn take_away(&self, path: &str) {
+        let mut state = self.lock_state();
+        state.change(NameChange::Remove { path: path.to_owned() });
+        state.sync_names(folder_of(path));
+    }
+
     /// So many reads of the file get the bytes of another sector.
     pub fn misdirect(&self, path: &str, reads: u32) {
         self.spoil(path, |inode| inode.misreads = Some(reads));

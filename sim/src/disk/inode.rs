@@ -145,6 +145,13 @@ impl Inode {
         self.rotten.iter().any(|at| *at < self.size())
     }
 
+    /// Somebody else changes it, and syncs it.
+    pub(super) fn edit(&mut self, change: impl FnOnce(&mut Vec<u8>)) {
+        change(&mut self.seen);
+        self.durable.clone_from(&self.seen);
+        self.unsynced.clear();
+    }
+
     /// One bit of the durable bytes flips.
     pub(super) fn rot(&mut self, at: u64) {
         if !self.rotten.contains(&at) {

@@ -75,6 +75,7 @@ impl Fault {
             | Self::Drift(_)
             | Self::Rolling { .. } => false,
             Self::Reset(_) | Self::SlowDisk { .. } | Self::ClockJump(_) | Self::Rot { .. } => false,
+            Self::Spoil { .. } | Self::Garble { .. } | Self::Relocate => false,
         }
     }
 }

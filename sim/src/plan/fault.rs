@@ -166,6 +166,40 @@ pub enum Fault {
         /// What was asked is lost, and asked again when the next life has fetched. Else it comes late.
         is_lost: bool,
     },
+    /// The next node that starts finds files beside its logs spoilt, or gone.
+    Spoil {
+        /// Of which kind.
+        what: Spoilt,
+        /// Chance.
+        pick: u64,
+    },
+    /// A bit flips in each of so many answers that a node fetches.
+    Garble {
+        /// How many.
+        answers: u32,
+        /// Only pieces of snapshots are struck.
+        of_snapshots: bool,
+    },
+    /// The next node that starts has another address, and nobody listens at its former one.
+    Relocate,
+}
+
+/// Files that a node must be able to do without.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Spoilt {
+    /// The indexes of segments.
+    Index,
+    /// The snapshots of a log's producers.
+    Producers,
+    /// The leader epochs of a log.
+    Epochs,
+    /// The recovery points of a directory.
+    Points,
+    /// Its high watermarks.
+    Highs,
+    /// The snapshots of the metadata, but for that with which its log begins.
+    Metadata,
 }
 
 impl Fault {
@@ -205,6 +239,9 @@ impl Fault {
             Self::LoseSecondDisk { .. } => "lose-second-disk",
             Self::Rolling { .. } => "rolling-restart",
             Self::RebootInProposal { .. } => "reboot-in-proposal",
+            Self::Spoil { .. } => "spoil",
+            Self::Garble { .. } => "garble",
+            Self::Relocate => "relocate",
         }
     }
 }
@@ -226,6 +263,7 @@ impl Fault {
             }
             (Self::Reset(count), None) => format!("{name} of {count} connections"),
             (Self::FailReads(count), None) => format!("{name}, the next {count}"),
+            (Self::Spoil { what, .. }, None) => format!("{name}: {what:?}, at the next start"),
             (Self::ClockJump(by), None) => format!("{name} by {by} ms"),
             (Self::Drift(by), None) => format!("{name} by {by} millionths"),
             (Self::KillMany { all, power, .. }, None) => {
@@ -269,7 +307,10 @@ impl Fault {
             | Self::WipeVoter { .. }
             | Self::LoseSecondDisk { .. }
             | Self::Rolling { .. }
-            | Self::RebootInProposal { .. } => None,
+            | Self::RebootInProposal { .. }
+            | Self::Spoil { .. }
+            | Self::Garble { .. }
+            | Self::Relocate => None,
         }
     }
 
@@ -344,7 +385,8 @@ pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, no
     if durability == Durability::PageCache || rng.random_ratio(1, 2) {
         return faults;
     }
-    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_)));
+    // Without its recovery points a start takes all rot for a torn tail.
+    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_) | Fault::Spoil { what: Spoilt::Points, .. }));
     for _ in 0..rng.random_range(1..=4) {
         faults.push((rng.random_range(8 * SECOND..LOAD - 2 * SECOND), Fault::Rot { node, pick: rng.random(), misreads: 0 }));
     }
@@ -403,6 +445,47 @@ pub(super) fn with_laggards(mut faults: Vec<(u64, Fault)>, lag_ms: u64, rng: &mu
     for _ in 0..rng.random_range(1..=6) {
         let (at, late) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(200 * MS..1_800 * MS));
         faults.push((at, Fault::Laggards { lasts: late + rng.random_range(500 * MS..2_200 * MS), late }));
+    }
+    faults
+}
+
+/// So many nodes find something as they start. Half of them have stopped for it; the others are whoever comes back next, of whatever end.
+fn at_starts(faults: &mut Vec<(u64, Fault)>, most: u32, rng: &mut Rng, mut fault: impl FnMut(&mut Rng) -> Fault) {
+    for _ in 0..rng.random_range(1..=most) {
+        let at = rng.random_range(2 * SECOND..LOAD - 4 * SECOND);
+        faults.push((at, fault(rng)));
+        if rng.random_bool(0.5) {
+            faults.push((at + MS, Fault::Restart { down: rng.random_range(10 * MS..SECOND) }));
+        }
+    }
+    faults.sort_unstable();
+}
+
+/// In a quarter of the runs files are spoilt. Where records are `deleted`, a snapshot may be all that remembers a producer.
+pub(super) fn with_spoilt_files(mut faults: Vec<(u64, Fault)>, deleted: bool, rng: &mut Rng) -> Vec<(u64, Fault)> {
+    use Spoilt as S;
+    let kinds = [S::Producers, S::Index, S::Epochs, S::Points, S::Highs, S::Metadata];
+    if rng.random_ratio(1, 4) {
+        at_starts(&mut faults, 6, rng, |rng| Fault::Spoil { what: *pick(rng, &kinds[usize::from(deleted)..]), pick: rng.random() });
+    }
+    faults
+}
+
+/// In a sixth of the clusters nodes come back at other addresses.
+pub(super) fn with_relocations(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+    if rng.random_ratio(1, 6) {
+        at_starts(&mut faults, 4, rng, |_| Fault::Relocate);
+    }
+    faults
+}
+
+/// In a sixth of the clusters bits flip in what nodes fetch.
+pub(super) fn with_garbles(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+    if rng.random_ratio(1, 6) {
+        for _ in 0..rng.random_range(1..=6) {
+            let garble = Fault::Garble { answers: rng.random_range(1..=8), of_snapshots: rng.random_ratio(1, 3) };
+            faults.push((rng.random_range(SECOND..LOAD - 2 * SECOND), garble));
+        }
     }
     faults
 }

@@ -48,6 +48,8 @@ pub enum Profile {
     PageCache,
     /// Machines that lose their power as their brokers are about to be in sync again.
     Rejoins,
+    /// Files beside the logs that a start finds spoilt, or gone.
+    Spoilt,
 }
 
 impl Profile {
@@ -93,7 +95,7 @@ impl Profile {
             // What two replicas cannot show: one is missing, and two are left.
             Self::Metadata | Self::Rot => faults * plan.topics.iter().filter(|topic| topic.replication > 2).count(),
             Self::General | Self::Elections | Self::Restarts | Self::Clocks | Self::Network => 0,
-            Self::Unclean | Self::PageCache | Self::Rejoins | Self::Returns => 0,
+            Self::Unclean | Self::PageCache | Self::Rejoins | Self::Returns | Self::Spoilt => 0,
         };
         faults + others
     }
@@ -130,6 +132,7 @@ impl Profile {
             Self::Consumers => false,
             Self::Rot => matches!(fault, F::Rot { misreads: 0, .. }),
             Self::PageCache => matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. }),
+            Self::Spoilt => matches!(fault, F::Spoil { .. }),
             Self::Rejoins => matches!(fault, F::RebootInProposal { .. }),
             Self::Unclean => matches!(fault, F::Kill { .. } | F::PowerLoss { .. } | F::Restart { .. } | F::Ambush { .. } | F::Wipe { .. }),
             Self::Network => {

@@ -2,7 +2,7 @@
 
 use super::{Alarm, Runner, Station, formatted, metadata_directory, with_second};
 use crate::chance::Matter;
-use crate::cluster::mesh::Ambush;
+use crate::cluster::mesh::{Ambush, Garble};
 use crate::disk::Bites;
 use crate::plan::Fault;
 use crate::stage::{self, NODE, ROLLING_PAUSE, SECOND};
@@ -110,6 +110,8 @@ impl Runner {
                 self.mesh.jump_clock(node, by);
                 self.station(node).ledger.bit(fault.name());
             }
+            Fault::Spoil { .. } | Fault::Relocate => self.at_start.push(fault),
+            Fault::Garble { answers, of_snapshots } => self.mesh.garble(node, Garble { answers, of_snapshots, pick: self.rng.random() }),
             Fault::OneWay(_)
             | Fault::Ring(_)
             | Fault::SlowLink { .. }
@@ -233,6 +235,21 @@ impl Runner {
         self.mesh.replace(node, anew);
         let left = self.mesh.node(node).bites();
         self.station(node).ledger.another_disk(left);
+    }
+
+    /// A node is about to start: what has waited for that strikes.
+    pub(super) fn strike_start(&mut self, node: u32) {
+        for fault in std::mem::take(&mut self.at_start) {
+            if let Fault::Spoil { what, pick } = fault {
+                if !stage::spoil(self.mesh.node(node).disks(), what, pick) {
+                    continue;
+                }
+            } else {
+                self.mesh.relocate(node);
+            }
+            self.mesh.befell(node, format!("it is struck by {fault:?}"));
+            self.station(node).ledger.bit(fault.name());
+        }
     }
 
     /// Asks a node to stop, and to start again after `down`.

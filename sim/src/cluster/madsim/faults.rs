@@ -33,6 +33,7 @@ impl Runner {
 
     /// Faults end.
     pub(super) async fn heal(&mut self) {
+        self.at_start.clear();
         self.torn = weather::stop_tearing();
         (0..self.torn).for_each(|_| self.station(NODE).ledger.bit("reset"));
         let held = std::mem::take(&mut self.alarms);
@@ -175,7 +176,11 @@ impl Runner {
             Fault::Wipe { down } | Fault::WipeVoter { down } | Fault::LoseSecondDisk { down, .. } => {
                 return self.lose_disks(fault, down).await;
             }
-            Fault::RebootInProposal { .. } => unreachable!("of whole nodes that is a power loss"),
+            Fault::Spoil { what, pick } => {
+                self.at_start.push((what, pick));
+                return false;
+            }
+            Fault::RebootInProposal { .. } | Fault::Garble { .. } | Fault::Relocate => unreachable!("a plan of whole nodes has none"),
         }
         true
     }

@@ -16,7 +16,7 @@ use crate::chance::Chance;
 use crate::check::Progress;
 use crate::disk::Disk;
 use crate::outcome::{Ending, Outcome};
-use crate::plan::Plan;
+use crate::plan::{Plan, Spoilt};
 use crate::report::{Recorder, Recording, State};
 use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, Patience, READ_LIMIT, REPLICAS_LIMIT};
 use crate::trace::Trace;
@@ -128,6 +128,8 @@ struct Runner {
     side: Book,
     alarms: BTreeMap<(u64, u64), Alarm>,
     next_alarm: u64,
+    /// What the next node that starts is to find spoilt.
+    at_start: Vec<(Spoilt, u64)>,
     /// Connections that were reset.
     torn: u64,
     violations: Vec<String>,
@@ -169,6 +171,7 @@ impl Runner {
             side: Book::default(),
             alarms: BTreeMap::new(),
             next_alarm: 0,
+            at_start: Vec::new(),
             torn: 0,
             violations: Vec::new(),
             rng: rng::stream(plan.seed, "runner"),
@@ -400,7 +403,13 @@ impl Runner {
     // --- the nodes' lives -----------------------------------------------------------------------------------------------------------------
 
     fn start(&mut self, node: u32) {
+        let spoils = std::mem::take(&mut self.at_start);
         let station = self.station(node);
+        for (what, pick) in spoils {
+            if stage::spoil(&station.host.disks(), what, pick) {
+                station.ledger.bit("spoil");
+            }
+        }
         assert!(station.alive.is_none(), "a node that is up is not started");
         let (life, machine) = (station.host.next_life(), station.machine);
         station.alive = Some(life);

@@ -266,7 +266,8 @@ impl Mesh {
 
     /// A connection on its way to the node at that address.
     pub(in crate::cluster) fn make_link(&mut self, client: ClientId, local: ConnId, to: &Address, lane: Option<Lane>) -> LinkId {
-        let node = to.host.strip_prefix("node-").and_then(|number| number.parse().ok()).expect("an address of this mesh");
+        let mut numbers = to.host.strip_prefix("node-").into_iter().flat_map(|rest| rest.split('.')).map(|number| number.parse().ok());
+        let (node, home) = (numbers.next().flatten().expect("an address of this mesh"), numbers.next().flatten());
         // A node has two: for clients, and for the metadata quorum.
         let listener = ListenerId(u16::from(to.port != Self::address(node).port));
         let id = self.links.add(Link {
@@ -274,6 +275,7 @@ impl Mesh {
             client_id: format!("client-{}", client.0),
             local,
             node,
+            home,
             lane,
             listener,
             last_to_node: 0,

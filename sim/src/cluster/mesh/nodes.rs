@@ -18,6 +18,8 @@ impl Mesh {
         let Some(link) = self.links.get(id) else { return Step::Event };
         let (now, until, node, listener) = (self.timeline.now(), self.held_until(link, true), link.node, link.listener);
         let is_down = self.hosts[&node].node.broker().is_none();
+        // A voter's former addresses lead to it still: else it may take its vote to elect the leader who is to write its new one down (KIP-853).
+        let has_left = listener.0 == 0 && link.home.is_some_and(|home| home != self.hosts[&node].home);
         let link = self.links.get_mut(id).expect("looked at above");
         if until > now {
             link.last_to_node = link.last_to_node.max(until);
@@ -32,7 +34,7 @@ impl Mesh {
                 self.send_to_client(id, BackToClient::Connected);
                 self.close_link(id);
             }
-            ToNode::Connect if is_down || self.net.is_refusing(node, now) => self.end_link(id, true),
+            ToNode::Connect if is_down || has_left || self.net.is_refusing(node, now) => self.end_link(id, true),
             ToNode::Connect => {
                 self.links.get_mut(id).expect("looked at above").open = true;
                 self.send_to_client(id, BackToClient::Connected);

@@ -243,7 +243,8 @@ impl MemberActor {
             match effect {
                 Effect::Connect { conn, to } => {
                     let conn = outer(self.lives, conn);
-                    here.conns.insert(conn, to.host.clone());
+                    // By whichever of its addresses.
+                    here.conns.insert(conn, to.host.chars().take_while(|letter| *letter != '.').collect());
                     self.out.push_back(FromClient::Connect { conn, to });
                 }
                 Effect::Send { conn, call, version, mut request, answered } => {

@@ -1,0 +1,66 @@
+//! A bit flips in what a node has fetched: in a switch, or in the memory of either end. TCP's checksum misses one such packet in 65,536.
+
+use super::Mesh;
+use klamm_core::wire::{Records, Response};
+
+/// Where a batch has its length, and its leader epoch, and from where on its checksum covers it.
+const LENGTH_AT: usize = 8;
+const EPOCH_AT: usize = 12;
+const CHECKED_FROM: usize = 21;
+
+/// What is to be garbled on its way to a node.
+#[derive(Clone, Copy, Debug)]
+pub struct Garble {
+    /// So many more answers that hold something.
+    pub answers: u32,
+    /// Pieces of snapshots, not batches.
+    pub of_snapshots: bool,
+    /// Chance.
+    pub pick: u64,
+}
+
+impl Garble {
+    /// Flips a bit of the answer; says whether it had one.
+    fn strike(self, answer: &mut Response) -> bool {
+        let (records, place): (Vec<&mut Records>, fn(&[u8], usize) -> usize) = if let Response::Fetch(fetch) = answer
+            && !self.of_snapshots
+        {
+            (fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions).filter_map(|it| it.records.as_mut()).collect(), in_batch)
+        } else if let Response::FetchSnapshot(fetch) = answer {
+            let pieces = fetch.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.unaligned_records);
+            (pieces.collect(), |bytes, pick| pick % bytes.len())
+        } else {
+            return false;
+        };
+        let Some(records) = records.into_iter().find(|records| !records.is_empty()) else { return false };
+        let mut bytes = records.bytes().expect("an answer that came in is in memory").to_vec();
+        let at = place(&bytes, (self.pick >> self.answers) as u32 as usize);
+        bytes[at] ^= 0x10;
+        *records = bytes::Bytes::from(bytes).into();
+        true
+    }
+}
+
+/// A byte of the first batch that its checksum covers, or in one case of four the one that makes its epoch far too new.
+fn in_batch(bytes: &[u8], pick: usize) -> usize {
+    let length = u32::from_be_bytes(bytes[LENGTH_AT..EPOCH_AT].try_into().expect("four bytes")) as usize;
+    let end = bytes.len().min(EPOCH_AT.saturating_add(length));
+    if pick.is_multiple_of(4) || end <= CHECKED_FROM { EPOCH_AT } else { CHECKED_FROM + pick / 4 % (end - CHECKED_FROM) }
+}
+
+impl Mesh {
+    /// The next answers to a node are garbled.
+    pub fn garble(&mut self, id: u32, garble: Garble) {
+        self.hosts.get_mut(&id).expect("a node of this mesh").garble = Some(garble);
+    }
+
+    /// An answer has come to a node.
+    pub(in crate::cluster) fn look_for_garble(&mut self, id: u32, answer: &mut Response) {
+        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        if let Some(garble) = host.garble.filter(|garble| garble.answers > 0 && garble.strike(answer)) {
+            host.garble = Some(Garble { answers: garble.answers - 1, ..garble });
+            self.counts.garbled += 1;
+            self.befell(id, "a bit has flipped in what it has fetched".to_owned());
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What a node finds of the files beside its logs when it starts: each of them can be made again from something else.
+
+use crate::disk::Disk;
+use crate::plan::Spoilt;
+use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::id::Offset;
+use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
+use klamm_core::log::snapshot::{CHECKPOINT, SnapshotId};
+
+/// A batch's checksum covers what stands from there on.
+const CHECKED_FROM: usize = 21;
+
+/// How the names of those files end.
+fn ending(what: Spoilt) -> &'static str {
+    match what {
+        Spoilt::Index => "index",
+        Spoilt::Producers => ".snapshot",
+        Spoilt::Epochs => "leader-epoch-checkpoint",
+        Spoilt::Points => "recovery-point-offset-checkpoint",
+        Spoilt::Highs => HIGHS_FILE,
+        Spoilt::Metadata => CHECKPOINT,
+    }
+}
+
+/// Spoils one file of that kind on these disks, or each one, so that it can be told; or takes it away. Says whether there was one.
+pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64) -> bool {
+    let of_disk = |disk: &Disk| disk.files().into_iter().filter(|(path, len)| path.ends_with(ending(what)) && *len > 0);
+    let mut files: Vec<(&Disk, String)> = disks.iter().flat_map(|disk| of_disk(disk).map(move |(path, _)| (disk, path))).collect();
+    let (is_each, is_taken, at) = (pick & 1 == 1, pick & 2 == 2, (pick >> 32) as usize);
+    if what == Spoilt::Metadata {
+        // Nothing but the one with which the log begins tells what was before.
+        let start = metadata_start(&disks[0]);
+        files.retain(|(_, path)| SnapshotId::of_file(path).zip(start).is_some_and(|(id, start)| id.end > start));
+    }
+    if !is_each && !files.is_empty() {
+        files = vec![files.swap_remove(usize::from((pick >> 16) as u16) % files.len())];
+    }
+    for (disk, path) in &files {
+        match what {
+            Spoilt::Index | Spoilt::Producers | Spoilt::Epochs | Spoilt::Points | Spoilt::Highs if is_taken => disk.take_away(path),
+            // These have no checksum: only their form can be wrong.
+            Spoilt::Index => disk.edit(path, |bytes| bytes.truncate(bytes.len().saturating_sub(1))),
+            Spoilt::Epochs | Spoilt::Points | Spoilt::Highs => {
+                disk.edit(path, |bytes| bytes.iter_mut().take(1).for_each(|byte| *byte = b'?'))
+            }
+            Spoilt::Producers => disk.edit(path, |bytes| {
+                let at = at % bytes.len().max(1);
+                flip(bytes, at);
+            }),
+            Spoilt::Metadata => disk.edit(path, |bytes| flip(bytes, CHECKED_FROM + at % 40)),
+        }
+    }
+    !files.is_empty()
+}
+
+/// Where a start finds the metadata log to begin; `None` while it is being begun anew.
+fn metadata_start(disk: &Disk) -> Option<Offset> {
+    let files = disk.files();
+    let names = || files.iter().filter_map(|(path, _)| path.strip_prefix(METADATA_FOLDER)?.strip_prefix('/'));
+    let first =
+        names().find_map(|name| name.strip_suffix(".log")?.parse().ok()).filter(|_| !names().any(|name| name.ends_with(".anew")))?;
+    let starts = disk.content(STARTS_FILE).and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
+    Some(Offset(first).max(starts.get(METADATA_FOLDER).copied().unwrap_or_default()))
+}
+
+fn flip(bytes: &mut [u8], at: usize) {
+    bytes.get_mut(at).into_iter().for_each(|byte| *byte ^= 0x10);
+}
