@@ -207,7 +207,7 @@ impl Broker {
             self.delete_void(void, copy.id);
         } else {
             self.hold_folder(&folder);
-            self.void_deleted(&void, true);
+            self.end_void(&void, true);
         }
     }
 

@@ -15,7 +15,7 @@ use crate::log::{FoundDir, FoundLog};
 use crate::partition::{Loss, Partition, PartitionId, Role};
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::{mutant, probe};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 /// The file, in the directory of the metadata log.
@@ -48,6 +48,8 @@ pub(super) struct Voids {
     known: BTreeSet<Void>,
     /// Those of them that are gone, and stay until the controller knows where the replicas lie.
     untold: BTreeSet<Void>,
+    /// How many deletions are under way: a copy that is made anew has the name of the one before it.
+    deleting: BTreeMap<Void, usize>,
     /// Who waits for the file that is being written.
     saving: Vec<Then>,
     is_saving: bool,
@@ -194,14 +196,25 @@ impl Broker {
 
     /// Deletes a void log: the file forgets it then.
     pub(super) fn delete_void(&mut self, void: Void, log: LogId) {
-        let folder = void.folder.clone();
-        self.delete(folder, log, Some(void));
+        *self.voids.deleting.entry(void.clone()).or_default() += 1;
+        self.delete(void.folder.clone(), log, Some(void));
     }
 
-    /// The store has deleted a void log, or cannot, since its directory is offline: then it stays void. So does a copy that is made anew in its place.
+    /// The store has deleted a void log, or cannot, since its directory is offline.
     pub(super) fn void_deleted(&mut self, void: &Void, is_gone: bool) {
+        let left = self.voids.deleting.remove(void).expect("counted when it was asked for") - 1;
+        self.voids.deleting.extend((left > 0).then(|| (void.clone(), left)));
+        self.end_void(void, is_gone);
+    }
+
+    /// A log is gone, or was never made. Its name stays void while another log may have it: a copy that is made anew in its place, one before it that is
+    /// still being deleted, or one that a directory keeps that is offline.
+    pub(super) fn end_void(&mut self, void: &Void, is_gone: bool) {
+        let is_gone = is_gone && !self.offline_dir_ids().contains(&void.dir);
         if self.is_copied_to(void) {
             probe!("a copy is made anew in the place of one that is gone");
+        } else if self.voids.deleting.contains_key(void) {
+            probe!("a copy is given up while the one before it is being deleted");
         } else if is_gone && (!self.has_caught_up() || self.is_told_there(void)) && !mutant!(MoveUntold) {
             self.voids.untold.insert(void.clone());
         } else if is_gone || mutant!(VoidForgotten) {

@@ -185,7 +185,11 @@ impl Bench {
             self.homes.insert(*log, *dir);
         }
         let dir = self.dir_of(&op);
-        let outcome = if self.broken.contains(&dir) {
+        let is_unmade = matches!(&op, StoreOp::Delete { log, .. } if !self.logs.contains_key(log));
+        let outcome = if self.broken.contains(&dir) && is_unmade {
+            // The store knows no log that it could not make.
+            Err(StoreFault::Gone)
+        } else if self.broken.contains(&dir) {
             Err(StoreFault::Offline { dir, why: "broken".to_owned() })
         } else if self.full == Some(dir) && matches!(op, StoreOp::Save { .. }) {
             Err(StoreFault::Full)

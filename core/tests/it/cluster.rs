@@ -703,6 +703,44 @@ fn a_log_that_is_opened_anew_in_the_midst_of_a_move_is_copied_anew() {
     }
 }
 
+/// A copy in the second directory has been made, and waits for what it has asked to read.
+fn with_an_idle_copy() -> Pair {
+    let mut pair = Pair::new(&[]);
+    pair.create(&[1], &[]);
+    assert_eq!(moved(&mut pair.bench, 0), E::NONE);
+    (0..3).for_each(|_| assert_eq!(pair.bench.produce("t", 0, 2), E::NONE));
+    pair.bench.pass(Duration::from_secs(2));
+    pair.bench.send(CLIENT, 2, move_to(1));
+    pair.bench.hold(|op| matches!(op, StoreOp::Load { .. }));
+    assert_eq!(pair.bench.dirs_with("t-0"), [0, 1]);
+    pair
+}
+
+/// Seed 51052: that the second copy was never made was taken to say that the first one was gone, and the next start found two logs.
+#[test]
+fn a_copy_in_a_directory_that_has_failed_stays_void_when_another_one_cannot_be_made_there() {
+    let mut pair = with_an_idle_copy();
+    pair.bench.break_second(true);
+    pair.bench.refuse_append("t-0");
+    pair.bench.produce("t", 0, 1);
+    pair.bench.break_second(false);
+    pair.bench.crash();
+    assert_eq!((pair.bench.dirs_with("t-0"), pair.bench.produce("t", 0, 1)), (vec![0], E::NONE), "{:?}", pair.bench.notes);
+}
+
+#[test]
+fn a_copy_that_is_still_being_deleted_stays_void_when_the_next_one_is_given_up() {
+    passes!("a copy is given up while the one before it is being deleted");
+    let mut pair = with_an_idle_copy();
+    pair.bench.refuse_append("t-0");
+    pair.bench.begin_produce("t");
+    pair.bench.settle_until(|op| matches!(op, StoreOp::Delete { .. }));
+    pair.bench.send(CLIENT, 2, move_to(0));
+    pair.bench.hold(|op| matches!(op, StoreOp::Delete { .. }));
+    pair.bench.crash();
+    assert_eq!((pair.bench.dirs_with("t-0"), pair.bench.produce("t", 0, 1)), (vec![0], E::NONE), "{:?}", pair.bench.notes);
+}
+
 /// What was deleted stays deleted, and is not copied; what is known of a producer comes along.
 #[test]
 fn a_log_whose_beginning_was_deleted_moves() {
