@@ -297,13 +297,15 @@ impl Broker {
         known.offline = Some(why.to_owned());
         self.note(Level::Error, format!("log directory {} is offline: {why}", dir.0));
         let hit: Vec<PartitionId> = self.partitions.values().filter(|p| p.dir == dir && !self.has_no_log(p)).map(|p| p.id).collect();
-        for id in hit {
-            self.take_offline(id, format!("its log directory is offline: {why}"), Loss::Directory);
+        for id in &hit {
+            self.take_offline(*id, format!("its log directory is offline: {why}"), Loss::Directory);
         }
         // Without the metadata log nothing can be decided.
         if dir == self.config.quorum.dir || self.dirs.iter().all(|d| d.offline.is_some()) {
-            self.halt(Halt::DirsOffline { why: why.to_owned() });
+            return self.halt(Halt::DirsOffline { why: why.to_owned() });
         }
+        // Of one that had moved here and then found no room nothing was told. The failure of its former directory would wait for that.
+        hit.into_iter().for_each(|id| self.look_at_place(id));
     }
 
     pub(super) fn take_offline(&mut self, id: PartitionId, why: String, loss: Loss) {
