@@ -86,6 +86,8 @@ pub(super) struct Replica {
     pub(super) forgotten: Offset,
     /// Where the batches began and ended that were let go: one that has come back may be cut into.
     pub(super) let_go: BTreeMap<Offset, Offset>,
+    /// It is being cut where a cleaner has been at work: it ends with whichever batch that has left.
+    pub(super) is_cut_in_cleaned: bool,
     pub(super) end: Offset,
     pub(super) durable: Offset,
     /// What its broker counted as committed in this life.
@@ -123,11 +125,12 @@ impl Replica {
         let last = self.content.range(..to).next_back().map(|(base, last)| (base, &last.next));
         let last = last.or_else(|| self.let_go.range(..to).next_back());
         let to = last.filter(|(_, next)| **next > to).map_or(to, |(base, _)| *base);
-        // It ends with the last batch that a cleaner has left before that. Only who may not be elected is cut there: it is committed.
+        self.forget_no_further(to);
+        // Only who may not be elected is cut there: it is committed.
+        self.is_cut_in_cleaned |= to < self.tombstones.cleaned;
         let to = if to < self.tombstones.cleaned { self.start } else { to };
         self.durable = self.durable.min(to);
         self.compared = self.compared.min(to);
-        self.forget_no_further(to);
     }
 
     /// What was let go from `end` on will not come back.
@@ -154,7 +157,8 @@ impl Replica {
         if let Some(former) = self.former.take().filter(|_| (start, end) != (self.start, self.end)) {
             *self = *former;
         }
-        if may_lose {
+        let is_cut_in_cleaned = std::mem::take(&mut self.is_cut_in_cleaned);
+        if may_lose || (is_cut_in_cleaned && (end == start || self.let_go.values().any(|next| *next == end))) {
             self.forget_no_further(end);
         }
         while let Some((base, last)) = self.content.last_key_value().filter(|(_, last)| last.next > end) {

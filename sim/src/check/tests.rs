@@ -59,6 +59,22 @@ fn what_was_let_go_of_may_be_there_again() {
     replica.see(&log(2), true).unwrap();
 }
 
+/// Seed 50486: the same in a log that was cleaned, of which nobody knows which batches are left.
+#[test]
+fn a_cleaned_log_that_is_cut_ends_with_a_batch_though_that_was_let_go_of() {
+    let gone =
+        Log::new(LogId(0), "t-0".to_owned(), Durability::Fsync, Recovered { start: Offset(2), end: Offset(5), ..Recovered::empty() });
+    let mut replica = replica();
+    replica.tombstones.cleaned = Offset(5);
+    replica.see(&gone, false).unwrap();
+    replica.see(&log(5), false).unwrap();
+    replica.cut(Offset(2));
+    replica.clone().see(&log(1), false).unwrap_err();
+    for end in [0, 2] {
+        replica.clone().see(&log(end), false).unwrap();
+    }
+}
+
 /// Seed 13326: a deletion was undone by a crash, and an unclean leader had the log cut into a batch that had come back.
 #[test]
 fn a_batch_that_was_let_go_of_goes_whole_when_it_is_cut_into() {
