@@ -124,17 +124,23 @@ impl Outcome {
     }
 }
 
-/// The rule that a violation names, without what differs from seed to seed.
+/// The rule that a violation names, without what differs from seed to seed: numbers, ids, and what stands in lists.
 #[must_use]
 pub fn rule_of(violation: &str) -> String {
-    let words: String = violation.chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).take(90).collect();
-    let mut shown = String::new();
-    for c in words.chars() {
-        if c != '#' || !shown.ends_with('#') {
-            shown.push(c);
+    /// Letters of an id in Kafka's text form.
+    const ID: usize = 22;
+    let is_of_word = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    let (mut shown, mut depth) = (String::new(), 0_usize);
+    for piece in violation.split_inclusive(|c| !is_of_word(c)) {
+        let word = piece.trim_end_matches(|c| !is_of_word(c));
+        let (id, rest) = if word.len() == ID && word.contains(char::is_lowercase) { ("0", &piece[ID..]) } else { ("", piece) };
+        for c in id.chars().chain(rest.chars()).map(|c| if c.is_ascii_digit() { '#' } else { c }) {
+            depth = depth.saturating_sub(usize::from("]}".contains(c)));
+            shown.extend((depth == 0 && (c != '#' || !shown.ends_with('#'))).then_some(c));
+            depth += usize::from("[{".contains(c));
         }
     }
-    shown
+    shown.chars().take(90).collect()
 }
 
 #[cfg(feature = "sim")]
@@ -243,6 +249,7 @@ fn words(history: &History, report: &Report) -> Vec<Found> {
 #[cfg(test)]
 mod tests {
     use super::judge_reads;
+    use super::rule_of;
     use klamm_jepsen::history::{Action, Completion, History, Key, Offset, Polled, Process, Record, Recorder, Value};
 
     const KEY: Key = Key(0);
@@ -275,5 +282,14 @@ mod tests {
     fn what_was_acknowledged_before_it_was_synced_may_be_lost_only_where_something_was() {
         assert!(judge_reads(&history(Some(1), &[2, 2]), true).is_empty());
         assert_eq!(judge_reads(&history(Some(1), &[2, 2]), false).len(), 1);
+    }
+
+    #[test]
+    fn a_rule_is_the_same_whoever_breaks_it_and_wherever() {
+        let one = rule_of("t0-1: BwcHBwcHBwcHBwcHBwcHBw is at 7 (ISR [1, {2}]), and not at 9");
+        assert_eq!(one, "t#-#: # is at # (ISR []), and not at #");
+        assert_eq!(one, rule_of("t12-0: CQkJCQ_JCQk-CQkJ9QkJCQ is at 7000 (ISR []), and not at 1"));
+        assert_ne!(rule_of("NOT_LEADER_OR_FOLLOWER"), rule_of("INVALID_PRODUCER_EPOCH"), "as long as ids, and none");
+        assert_ne!(one, rule_of("t0-1: BwcHBwcHBwcHBwcHBwcHBw is at 7 (ISR [1, {2}]), and not below 9"));
     }
 }

@@ -94,7 +94,7 @@ fn head(sheet: &Sheet, text: &mut String) {
 fn line(text: &mut String, at: u64, node: i64, kind: &str, what: &str) {
     let node = match node {
         _ if node >= 0 => format!("node {node}"),
-        _ if kind == "found" => String::new(),
+        _ if ["found", "decided"].contains(&kind) => String::new(),
         _ => "clients".to_owned(),
     };
     let _ = writeln!(text, "{:12.6}s {node:8} {kind:10} {what}", at as f64 / 1e9);
