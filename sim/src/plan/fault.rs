@@ -385,8 +385,8 @@ pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, no
     if durability == Durability::PageCache || rng.random_ratio(1, 2) {
         return faults;
     }
-    // Without its recovery points a start takes all rot for a torn tail.
-    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_) | Fault::Spoil { what: Spoilt::Points, .. }));
+    // Without its recovery points a start takes all rot for a torn tail, and without the file of epochs nobody can tell a rotten one.
+    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_) | Fault::Spoil { what: Spoilt::Points | Spoilt::Epochs, .. }));
     for _ in 0..rng.random_range(1..=4) {
         faults.push((rng.random_range(8 * SECOND..LOAD - 2 * SECOND), Fault::Rot { node, pick: rng.random(), misreads: 0 }));
     }

@@ -3,6 +3,7 @@
 use crate::disk::Disk;
 use crate::plan::Spoilt;
 use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::controller::snapshot;
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use klamm_core::log::snapshot::{CHECKPOINT, SnapshotId};
@@ -28,9 +29,8 @@ pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64) -> bool {
     let mut files: Vec<(&Disk, String)> = disks.iter().flat_map(|disk| of_disk(disk).map(move |(path, _)| (disk, path))).collect();
     let (is_each, is_taken, at) = (pick & 1 == 1, pick & 2 == 2, (pick >> 32) as usize);
     if what == Spoilt::Metadata {
-        // Nothing but the one with which the log begins tells what was before.
-        let start = metadata_start(&disks[0]);
-        files.retain(|(_, path)| SnapshotId::of_file(path).zip(start).is_some_and(|(id, start)| id.end > start));
+        let needed = needed_snapshot(&disks[0]);
+        files.retain(|(_, path)| SnapshotId::of_file(path).zip(needed).is_some_and(|(id, needed)| id.end > needed));
     }
     if !is_each && !files.is_empty() {
         files = vec![files.swap_remove(usize::from((pick >> 16) as u16) % files.len())];
@@ -53,14 +53,18 @@ pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64) -> bool {
     !files.is_empty()
 }
 
-/// Where a start finds the metadata log to begin; `None` while it is being begun anew.
-fn metadata_start(disk: &Disk) -> Option<Offset> {
+/// Where the oldest whole snapshot ends that the metadata log reaches: nothing else tells what was before. `None` while the log is being begun anew.
+fn needed_snapshot(disk: &Disk) -> Option<Offset> {
     let files = disk.files();
     let names = || files.iter().filter_map(|(path, _)| path.strip_prefix(METADATA_FOLDER)?.strip_prefix('/'));
     let first =
         names().find_map(|name| name.strip_suffix(".log")?.parse().ok()).filter(|_| !names().any(|name| name.ends_with(".anew")))?;
     let starts = disk.content(STARTS_FILE).and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
-    Some(Offset(first).max(starts.get(METADATA_FOLDER).copied().unwrap_or_default()))
+    let start = Offset(first).max(starts.get(METADATA_FOLDER).copied().unwrap_or_default());
+    let is_whole = |path: &&String| disk.content(path).is_some_and(|bytes| snapshot::decode(&bytes).is_ok());
+    let snapshots = files.iter().map(|(path, _)| path).filter(|path| path.ends_with(CHECKPOINT));
+    let mut ends = snapshots.filter(is_whole).filter_map(|path| Some(SnapshotId::of_file(path)?.end));
+    if start == Offset::ZERO { Some(start) } else { ends.find(|end| *end >= start) }
 }
 
 fn flip(bytes: &mut [u8], at: usize) {

@@ -13,7 +13,7 @@ const CHECKED_FROM: usize = 21;
 pub struct Garble {
     /// So many more answers that hold something.
     pub answers: u32,
-    /// Pieces of snapshots, not batches.
+    /// Only pieces of snapshots, not batches too.
     pub of_snapshots: bool,
     /// Chance.
     pub pick: u64,
@@ -22,23 +22,26 @@ pub struct Garble {
 impl Garble {
     /// Flips a bit of the answer; says whether it had one.
     fn strike(self, answer: &mut Response) -> bool {
-        let (records, place): (Vec<&mut Records>, fn(&[u8], usize) -> usize) = if let Response::Fetch(fetch) = answer
-            && !self.of_snapshots
-        {
-            (fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions).filter_map(|it| it.records.as_mut()).collect(), in_batch)
-        } else if let Response::FetchSnapshot(fetch) = answer {
-            let pieces = fetch.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.unaligned_records);
-            (pieces.collect(), |bytes, pick| pick % bytes.len())
-        } else {
-            return false;
-        };
-        let Some(records) = records.into_iter().find(|records| !records.is_empty()) else { return false };
+        let is_piece = matches!(answer, Response::FetchSnapshot(_));
+        let Some(records) = held_by(answer).filter(|_| is_piece || !self.of_snapshots) else { return false };
         let mut bytes = records.bytes().expect("an answer that came in is in memory").to_vec();
-        let at = place(&bytes, (self.pick >> self.answers) as u32 as usize);
+        let pick = self.pick.rotate_right(self.answers) as u32 as usize;
+        let at = if is_piece { pick % bytes.len() } else { in_batch(&bytes, pick) };
         bytes[at] ^= 0x10;
         *records = bytes::Bytes::from(bytes).into();
         true
     }
+}
+
+/// The first batches of an answer, or its piece of a snapshot.
+fn held_by(answer: &mut Response) -> Option<&mut Records> {
+    if let Response::FetchSnapshot(fetch) = answer {
+        let mut pieces = fetch.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.unaligned_records);
+        return pieces.find(|piece| !piece.is_empty());
+    }
+    let Response::Fetch(fetch) = answer else { return None };
+    let mut all = fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions).filter_map(|it| it.records.as_mut());
+    all.find(|records| !records.is_empty())
 }
 
 /// A byte of the first batch that its checksum covers, or in one case of four the one that makes its epoch far too new.
