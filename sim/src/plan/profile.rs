@@ -68,6 +68,8 @@ impl Profile {
     fn weight(self, plan: &Plan) -> usize {
         let faults = plan.faults.iter().filter(|(_, fault)| self.has(*fault)).count();
         let others = match self {
+            // Restarts alone tell nothing of groups.
+            Self::Groups if plan.groups.is_empty() => return 0,
             Self::Groups => plan.groups.iter().map(|group| group.members as usize).sum(),
             Self::Consumers => plan.groups.iter().filter(|group| group.consumer.is_some()).map(|group| group.members as usize - 1).sum(),
             Self::FullDisks => faults * usize::from(plan.recall > 0),
