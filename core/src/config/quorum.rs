@@ -10,8 +10,6 @@ use crate::log::FoundDir;
 use crate::log::snapshot::SnapshotId;
 use crate::wire::records::control::{self, QuorumOf};
 use crate::wire::records::raft::{self, KRaftVersionFeature, VotersRecordVoter};
-use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The folder of the metadata log.
@@ -108,12 +106,12 @@ impl QuorumConfig {
     /// For a node that is told `broker`. Its metadata log is in the directory where one was found, else it goes into `dir`.
     ///
     /// # Errors
-    /// One line: a property makes no sense, or the newest snapshot of the metadata log is damaged.
+    /// One line: a property makes no sense, or a snapshot of the metadata log is damaged that nothing else stands for.
     pub fn new(broker: &BrokerConfig, dir: DirId, found: &[FoundDir]) -> Result<Self, String> {
         let metadata = found.iter().find(|dir| dir.logs.iter().any(|log| log.name == METADATA_FOLDER));
         let dir = metadata.map_or(dir, |found| found.dir);
         let directory = broker.dirs.get(usize::from(dir.0)).map_or(Uuid::ZERO, |dir| dir.id);
-        let saved = metadata.map_or(Ok(None), |dir| newest_quorum(&dir.saved))?.unwrap_or_default();
+        let saved = metadata.map_or(Ok(None), newest_quorum)?.unwrap_or_default();
         let fixed = &broker.fixed;
         let roles = Roles::of(fixed);
         let voters = voters(&text(fixed, "controller.quorum.voters"))?;
@@ -174,12 +172,15 @@ pub fn listener_names(fixed: &Properties) -> Vec<String> {
     names.split(',').map(|name| name.trim().to_ascii_uppercase()).filter(|name| !name.is_empty()).collect()
 }
 
-/// What the newest whole snapshot says of the quorum. An older one will do, for its voters are overtaken by those of the log.
-fn newest_quorum(saved: &BTreeMap<String, Bytes>) -> Result<Option<QuorumOf>, String> {
+/// What the newest whole snapshot says of the quorum. An older one will do, for its voters are overtaken by those of the log; and so
+/// will none, where the log is there from its beginning. What a format wrote down is in no log.
+fn newest_quorum(dir: &FoundDir) -> Result<Option<QuorumOf>, String> {
+    let is_whole = dir.logs.iter().any(|log| log.name == METADATA_FOLDER && log.state.as_ref().is_ok_and(|log| log.start.0 == 0));
     let mut damage = None;
-    for (name, bytes) in saved.iter().rev().filter(|(name, _)| SnapshotId::of_file(name).is_some()) {
+    for (name, id, bytes) in dir.saved.iter().rev().filter_map(|(name, bytes)| Some((name, SnapshotId::of_file(name)?, bytes))) {
         match control::quorum_of(bytes) {
             Ok(quorum) => return Ok(Some(quorum)),
+            Err(_) if is_whole && id.end.0 > 0 => {}
             Err(why) => drop(damage.get_or_insert_with(|| format!("the snapshot {name} is damaged: {why:?}"))),
         }
     }
@@ -236,8 +237,10 @@ mod tests {
     use crate::config::LogDir;
     use crate::id::LogId;
     use crate::log::FoundLog;
+    use crate::log::Recovered;
     use crate::store::StoreFault;
     use crate::time::Timestamp;
+    use bytes::Bytes;
 
     const DIRECTORIES: [Uuid; 2] = [Uuid([1; 16]), Uuid([2; 16])];
 
@@ -285,6 +288,17 @@ mod tests {
         assert_eq!(config.roles, Roles { broker: false, controller: true });
         let damaged = [(saved[2].0, saved[2].1.slice(..100))];
         assert!(QuorumConfig::new(&broker, DirId(0), &[found(1, &damaged)]).expect_err("cut").contains("damaged"));
+    }
+
+    #[test]
+    fn a_damaged_snapshot_keeps_no_node_from_starting_whose_log_is_whole() {
+        let starts = |end: u64, start: i64| {
+            let name = format!("{METADATA_FOLDER}/{end:020}-0000000000.checkpoint");
+            let mut dir = found(0, &[(&name, checkpoint(2).slice(..100))]);
+            dir.logs[0].state = Ok(Recovered { start: crate::id::Offset(start), ..Recovered::empty() });
+            QuorumConfig::new(&broker(&[]), DirId(0), &[dir]).is_ok()
+        };
+        assert_eq!([starts(20, 0), starts(20, 20), starts(0, 0)], [true, false, false]);
     }
 
     #[test]
