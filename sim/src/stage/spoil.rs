@@ -7,9 +7,7 @@ use klamm_core::controller::snapshot;
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use klamm_core::log::snapshot::{CHECKPOINT, SnapshotId};
-
-/// A batch's checksum covers what stands from there on.
-const CHECKED_FROM: usize = 21;
+use klamm_core::wire::batch::CRC_FROM;
 
 /// How the names of those files end.
 fn ending(what: Spoilt) -> &'static str {
@@ -47,7 +45,7 @@ pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64) -> bool {
                 let at = at % bytes.len().max(1);
                 flip(bytes, at);
             }),
-            Spoilt::Metadata => disk.edit(path, |bytes| flip(bytes, CHECKED_FROM + at % 40)),
+            Spoilt::Metadata => disk.edit(path, |bytes| flip(bytes, CRC_FROM + at % 40)),
         }
     }
     !files.is_empty()

@@ -1,12 +1,12 @@
 //! A bit flips in what a node has fetched: in a switch, or in the memory of either end. TCP's checksum misses one such packet in 65,536.
 
 use super::Mesh;
+use klamm_core::wire::batch::CRC_FROM;
 use klamm_core::wire::{Records, Response};
 
-/// Where a batch has its length, and its leader epoch, and from where on its checksum covers it.
+/// Where a batch has its length, and its leader epoch.
 const LENGTH_AT: usize = 8;
 const EPOCH_AT: usize = 12;
-const CHECKED_FROM: usize = 21;
 
 /// What is to be garbled on its way to a node.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ fn held_by(answer: &mut Response) -> Option<&mut Records> {
 fn in_batch(bytes: &[u8], pick: usize) -> usize {
     let length = u32::from_be_bytes(bytes[LENGTH_AT..EPOCH_AT].try_into().expect("four bytes")) as usize;
     let end = bytes.len().min(EPOCH_AT.saturating_add(length));
-    if pick.is_multiple_of(4) || end <= CHECKED_FROM { EPOCH_AT } else { CHECKED_FROM + pick / 4 % (end - CHECKED_FROM) }
+    if pick.is_multiple_of(4) || end <= CRC_FROM { EPOCH_AT } else { CRC_FROM + pick / 4 % (end - CRC_FROM) }
 }
 
 impl Mesh {
