@@ -13,6 +13,10 @@ use crate::time::Instant;
 use crate::wire::Response;
 use crate::wire::api::vote::{PartitionData, VoteRequest};
 use crate::{mutant, probe};
+use std::cmp::Reverse;
+
+/// So many rivals have their turn within an election time-out. One takes a round trip, a sync, and perhaps a retry, until it asks for votes in earnest.
+const TURNS: u32 = 5;
 
 /// What an answer tells, whichever it is.
 struct Told {
@@ -75,9 +79,35 @@ impl Quorum {
         }
         let up_to_date = (ask.last_offset_epoch, ask.last_offset) >= (self.tail.epoch, self.tail.end);
         if ask.pre_vote {
-            return Ok(up_to_date && !self.hears_a_leader());
+            let granted = up_to_date && !self.hears_a_leader();
+            if granted {
+                self.yield_to(now, ask);
+            }
+            return Ok(granted);
         }
         Ok(self.give_vote(now, (ask.replica_id, ask.replica_directory_id), up_to_date))
+    }
+
+    /// Lets a rival that was granted a pre-vote go first. A leader's death is known to all voters at once, and Kafka's way, to leave it to chance who
+    /// stands, then splits their votes again and again. Of those that sound out, the one with the longest log goes on, or else the one with the lowest id;
+    /// each other one waits a turn for each better one, so that they do not all stand together if that one dies. Nobody is waited for twice: a rival that
+    /// cannot win must not keep others from it.
+    fn yield_to(&mut self, now: Instant, rival: &PartitionData) {
+        if self.voters().get(rival.replica_id).is_none() {
+            return;
+        }
+        let turn = self.config.election_timeout / TURNS;
+        let rank = (rival.last_offset_epoch, rival.last_offset, Reverse(rival.replica_id));
+        let is_better = rank > (self.tail.epoch, self.tail.end, Reverse(self.config.me));
+        match &mut self.role {
+            Role::Unattached(it) if self.yielded.insert(rival.replica_id) => it.until = it.until.max(now.after(turn)),
+            Role::Prospective(it) if is_better && self.yielded.insert(rival.replica_id) => {
+                probe!("a voter that sounded out the others let a better one go first");
+                let until = it.yields_until.map_or(now, |at| at.max(now)).after(turn);
+                (it.yields_until, it.until) = (Some(until), it.until.max(until));
+            }
+            Role::Unattached(_) | Role::Prospective(_) | Role::Candidate(_) | Role::Leader(_) | Role::Follower(_) | Role::Resigned(_) => {}
+        }
     }
 
     /// KIP-996: who hears its leader helps nobody to disturb it.

@@ -50,7 +50,7 @@ use crate::time::Instant;
 use calls::{Called, Pace};
 use rand::Rng as _;
 use role::{Follower, Known, Role, Unattached};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// A node that has just started, or lost its leader to a vacancy, stands after at most this long: enough to let another be first.
@@ -65,6 +65,8 @@ pub struct Quorum {
     config: Config,
     election: Election,
     role: Role,
+    /// The voters that were let go first since this role began.
+    yielded: BTreeSet<BrokerId>,
     /// The voters from each voters record on; those that the node started with stand before the log.
     voters: BTreeMap<Offset, Voters>,
     tail: Tail,
@@ -97,6 +99,7 @@ impl Quorum {
         let mut quorum = Self {
             election,
             role: Role::Unattached(Unattached { until, lost: 0 }),
+            yielded: BTreeSet::new(),
             voters: BTreeMap::from([(Offset::UNKNOWN, voters)]),
             tail,
             committed: Offset::ZERO,

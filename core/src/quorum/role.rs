@@ -65,6 +65,8 @@ pub(super) struct Prospective {
     /// It goes on fetching from the leader that it doubts.
     pub(super) leader: Option<Known>,
     pub(super) lost: u32,
+    /// It lets a better rival go first, and does not stand before.
+    pub(super) yields_until: Option<Instant>,
 }
 
 #[derive(Clone, Debug)]

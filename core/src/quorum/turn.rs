@@ -35,7 +35,9 @@ impl Quorum {
             Role::Resigned(it) if self.may_stand() && (it.until <= now || self.is_only_voter()) => self.sound_out(now, None, 0),
             Role::Unattached(_) | Role::Resigned(_) => false,
             Role::Prospective(_) | Role::Candidate(_) if !self.may_stand() => self.wait(now, 0),
-            Role::Prospective(it) if self.elects(&it.ballots, true) => self.stand(now, it.lost),
+            Role::Prospective(it) if self.elects(&it.ballots, true) && it.yields_until.is_none_or(|at| at <= now) => {
+                self.stand(now, it.lost)
+            }
             Role::Prospective(it) if it.until <= now => self.sound_out(now, it.leader.clone(), it.lost),
             Role::Candidate(it) if self.saved >= it.own && self.elects(&it.ballots, true) => self.lead(now),
             Role::Candidate(it) if it.until <= now || !self.may_elect(&it.ballots) => {
@@ -74,7 +76,7 @@ impl Quorum {
     fn sound_out(&mut self, now: Instant, leader: Option<Known>, lost: u32) -> bool {
         let ballots = Round::new(self.others(), now);
         let until = now.after(self.election_timeout());
-        self.turn_into(Role::Prospective(Prospective { ballots, until, leader, lost }))
+        self.turn_into(Role::Prospective(Prospective { ballots, until, leader, lost, yields_until: None }))
     }
 
     fn stand(&mut self, now: Instant, lost: u32) -> bool {
@@ -182,6 +184,7 @@ impl Quorum {
             self.actions.retain(|action| !matches!(action, Action::Lead { .. } | Action::Change { .. }));
         }
         self.role = role;
+        self.yielded.clear();
         self.tell();
         true
     }
@@ -223,6 +226,7 @@ impl Quorum {
             Role::Prospective(_) | Role::Candidate(_) | Role::Leader(_) | Role::Follower(_) => true,
         };
         let round = match &self.role {
+            Role::Prospective(it) if self.elects(&it.ballots, true) => it.ballots.deadline().into_iter().chain(it.yields_until).min(),
             Role::Prospective(it) => it.ballots.deadline(),
             Role::Candidate(it) => it.ballots.deadline(),
             Role::Leader(it) => it.telling.deadline(),

@@ -219,6 +219,59 @@ fn an_election_is_lost_when_the_living_have_shared_their_votes() {
 }
 
 #[test]
+fn of_two_that_sound_out_at_once_only_the_better_one_stands() {
+    for (rival, end, yields) in [(1, 5, true), (3, 5, false), (3, 6, true), (1, 4, false)] {
+        let mut solo = Solo::start(2, &[1, 2, 3, 4], election(1, None, None), tail(1, 5));
+        solo.wait(ms(50));
+        assert_eq!(solo.ask(rival, 1, (1, end), true), Some(Ok(end >= 5)));
+        solo.grant_all();
+        assert_eq!(solo.q.role(), if yields { State::Prospective } else { State::Candidate }, "beside {rival}, whose log ends at {end}");
+        assert_eq!(solo.ask(rival, 2, (1, end), false), None, "the epoch is not durable yet");
+        solo.save();
+        assert_eq!(solo.vote_given(), Some(Ok(yields)));
+    }
+}
+
+#[test]
+fn a_better_rival_that_does_not_stand_is_waited_for_once() {
+    let mut solo = Solo::start(2, &[1, 2, 3], election(1, None, None), tail(1, 5));
+    solo.wait(ms(50));
+    solo.ask(1, 1, (1, 5), true);
+    solo.grant_all();
+    solo.wait(ms(150));
+    solo.ask(1, 1, (1, 5), true);
+    assert_eq!((solo.q.role(), solo.q.deadline()), (State::Prospective, Some(solo.now.after(ms(50)))));
+    solo.wait(ms(50));
+    assert_eq!(solo.q.role(), State::Candidate);
+}
+
+#[test]
+fn each_better_rival_has_its_turn_and_the_pre_votes_last_as_long() {
+    let mut solo = Solo::start(3, &[1, 2, 3], election(1, None, None), tail(1, 5));
+    solo.wait(ms(50));
+    let stale = solo.q.role.until().expect("a round ends");
+    solo.wait(stale.since(solo.now) - ms(1));
+    for rival in [1, 2, 0] {
+        solo.ask(rival, 1, (1, 5), true);
+    }
+    solo.grant_all();
+    solo.wait(ms(399));
+    assert_eq!(solo.q.role(), State::Prospective);
+    solo.wait(ms(1));
+    assert_eq!(solo.q.role(), State::Candidate, "who has no vote has no turn");
+}
+
+#[test]
+fn a_voter_that_was_about_to_sound_out_lets_go_first_whoever_has_begun() {
+    let mut solo = Solo::fresh(&[1, 2, 3]);
+    assert_eq!(solo.ask(3, 0, (0, 0), true), Some(Ok(true)));
+    solo.wait(ms(199));
+    assert_eq!((solo.ask(3, 0, (0, 0), true), solo.q.role()), (Some(Ok(true)), State::Unattached), "it may ask as often as it likes");
+    solo.wait(ms(1));
+    assert_eq!(solo.q.role(), State::Prospective);
+}
+
+#[test]
 fn a_call_without_an_answer_is_hung_up_and_made_again() {
     let mut solo = Solo::fresh(&[1, 2]);
     solo.wait(ms(50));

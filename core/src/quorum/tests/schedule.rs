@@ -45,6 +45,14 @@ fn nothing_that_was_committed_is_lost_on_any_schedule() {
     assert!(total.changes > 50 && total.wipes > 5, "{total:?}");
 }
 
+/// Where nobody lets another one go first, three of four of these successions take more than one election.
+#[test]
+fn voters_that_learn_together_that_their_leader_died_seldom_split_their_votes() {
+    let epochs: Vec<i32> = (0..500).filter_map(|seed| World::new(seed).succession()).collect();
+    let split = epochs.iter().filter(|epochs| **epochs > 1).count();
+    assert!(epochs.len() > 250 && split * 10 < epochs.len(), "{split} of {} successions took more than one election", epochs.len());
+}
+
 /// Each guard of the quorum's, when it is taken away, is missed.
 #[cfg(feature = "sim")]
 #[test]

@@ -7,7 +7,7 @@ mod truth;
 
 use crate::client::io::Address;
 use crate::id::{BrokerId, Uuid};
-use crate::quorum::{Config, Replica, Voter, Voters};
+use crate::quorum::{Config, Quorum, Replica, Voter, Voters};
 use crate::rng::{Rng, stream};
 use crate::time::Instant;
 use fetch::{Fetch, Fetched};
@@ -205,6 +205,20 @@ impl World {
         }
         self.run_until(busy.after(rest));
         self.at_rest();
+    }
+
+    /// In peace the leader dies for good, and all know it at once. How many epochs it takes until another one leads, if enough voters are left.
+    pub(super) fn succession(&mut self) -> Option<i32> {
+        self.calm = true;
+        self.run_until(self.now.after(ms(2000)));
+        let leader = |world: &Self| world.nodes.iter().position(|node| node.quorum.as_ref().is_some_and(Quorum::is_leader));
+        let dead = leader(self).filter(|_| self.initial.len() > 2)?;
+        let before = self.quorum(dead).epoch();
+        self.nodes[dead].quorum = None;
+        self.nodes[dead].life += 1;
+        (0..self.nodes.len()).for_each(|i| self.suspect(i));
+        self.run_until(self.now.after(ms(2000)));
+        Some(self.quorum(leader(self).expect("a majority lives")).epoch().0 - before.0)
     }
 
     fn trouble(&mut self) {
