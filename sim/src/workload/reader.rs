@@ -11,6 +11,9 @@ use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic};
 use klamm_core::wire::api::metadata::MetadataResponse;
+use klamm_core::wire::api::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Records;
 use klamm_core::wire::{Request, Response};
@@ -59,6 +62,8 @@ struct Position {
     next: i64,
     high: i64,
     start: i64,
+    /// Of the last batch that was read.
+    epoch: Option<LeaderEpoch>,
     /// The end was seen since the run is draining.
     ended: bool,
 }
@@ -78,6 +83,8 @@ pub struct ReaderActor {
     positions: BTreeMap<Key, Position>,
     /// Keys whose position is no longer in the log: where it begins must be asked.
     lost: BTreeSet<Key>,
+    /// A key whose position this node does not hold: it must be asked whether it has heard of the epoch of that.
+    doubted: Option<Key>,
     started: bool,
     /// What it asked for last are records.
     is_polling: bool,
@@ -103,6 +110,7 @@ impl ReaderActor {
             nearby,
             positions,
             lost: BTreeSet::new(),
+            doubted: None,
             started: false,
             is_polling: false,
             out: VecDeque::new(),
@@ -140,6 +148,10 @@ impl ReaderActor {
         if let Some(nearby) = self.nearby.as_ref().filter(|nearby| nearby.is_lost()) {
             let request = Box::new(Request::Metadata(nearby.question()));
             return self.out.push_back(FromClient::Send { conn: self.conn, call, version: 9, request, answered: true });
+        }
+        if let Some((key, epoch)) = self.doubted.and_then(|key| Some((key, self.positions[&key].epoch?))) {
+            let request = Box::new(Request::OffsetForLeaderEpoch(end_wanted(key, epoch)));
+            return self.out.push_back(FromClient::Send { conn: self.conn, call, version: 4, request, answered: true });
         }
         self.is_polling = self.lost.is_empty();
         if !self.lost.is_empty() {
@@ -183,6 +195,7 @@ impl ReaderActor {
             self.book.borrow_mut().recorder.complete(now.at.0, self.process, Completion::fail(why));
         }
         self.out.push_back(FromClient::Close { conn: self.conn });
+        self.doubted = None;
         let next = (self.at + 1) % self.options.from.len();
         self.at = match &mut self.nearby {
             Some(nearby) => {
@@ -249,6 +262,9 @@ impl ReaderActor {
             }
         }
         self.book.borrow_mut().recorder.complete(now.at.0, self.process, Completion::ok(Action::polled(polled)));
+        if self.doubted.is_some() {
+            return self.ask(now);
+        }
         if elsewhere {
             // The poll has ended already.
             self.state = State::Ready { from: now.at };
@@ -261,6 +277,18 @@ impl ReaderActor {
         let ended = self.positions.values().all(|position| position.ended);
         self.state =
             if self.options.until_end && ended { State::Finished } else { State::Ready { from: now.at.after(self.options.think) } };
+    }
+
+    /// KIP-320: a leader that was deposed, and does not know yet, lacks what its successor has shown, and knows no end of that one's epoch. Whoever knows
+    /// one had to hold the position.
+    fn found_end(&mut self, now: Now, response: &OffsetForLeaderEpochResponse) {
+        let answer = response.topics.iter().flat_map(|topic| &topic.partitions).next();
+        let known = answer.filter(|answer| answer.error_code.is_none() && answer.end_offset.0 >= 0);
+        if let Some((key, answer)) = self.doubted.zip(known) {
+            let (next, epoch, end) = (self.positions[&key].next, answer.leader_epoch, answer.end_offset);
+            self.violation(format!("{key:?}: offset {next} is out of range of a leader by which epoch {epoch} ends at {end}"));
+        }
+        self.give_up(now, "another node leads");
     }
 
     /// Goes on where the logs begin now. In the history it lets go of those keys, and takes them again.
@@ -309,7 +337,7 @@ impl ReaderActor {
     fn read(&mut self, key: Key, answer: &PartitionData) -> Vec<Record> {
         let mut position = self.positions[&key];
         let records = match answer.error_code {
-            ErrorCode::NONE => self.decoded(key, position.next, answer),
+            ErrorCode::NONE => self.decoded(key, &mut position, answer),
             // A follower lags, or fills its log anew: its leader is asked.
             ErrorCode::OFFSET_OUT_OF_RANGE if self.is_at_replica() => Vec::new(),
             ErrorCode::OFFSET_OUT_OF_RANGE if self.options.retention => {
@@ -317,6 +345,10 @@ impl ReaderActor {
                 Vec::new()
             }
             ErrorCode::OFFSET_OUT_OF_RANGE if self.options.from_followers && self.options.from.len() > 1 => Vec::new(),
+            ErrorCode::OFFSET_OUT_OF_RANGE if self.options.from.len() > 1 && self.nearby.is_none() && position.epoch.is_some() => {
+                self.doubted = Some(key);
+                Vec::new()
+            }
             ErrorCode::OFFSET_OUT_OF_RANGE => {
                 self.violation(format!(
                     "{key:?}: offset {} is out of range, the log is {}..{}",
@@ -374,7 +406,8 @@ impl ReaderActor {
         records
     }
 
-    fn decoded(&self, key: Key, from: i64, answer: &PartitionData) -> Vec<Record> {
+    fn decoded(&self, key: Key, position: &mut Position, answer: &PartitionData) -> Vec<Record> {
+        let from = position.next;
         let Some(bytes) = answer.records.as_ref().and_then(|records| records.bytes()) else { return Vec::new() };
         let batches = match Batch::all(&bytes) {
             // No checksum covers where a batch stands, but in a log of which nothing was deleted each begins where the one before ends.
@@ -393,6 +426,7 @@ impl ReaderActor {
             let (named, epoch) = (self.epoch(), batch.header().leader_epoch);
             self.violation(format!("{key:?}: asked in epoch {named}, and was sent a batch of epoch {epoch}"));
         }
+        position.epoch = batches.last().map(|batch| batch.header().leader_epoch).or(position.epoch);
         let mut found = Vec::new();
         let mut times = BTreeMap::new();
         for record in batches.iter().flat_map(|batch| Records::of(batch, 16 << 20).into_iter().flatten()) {
@@ -435,6 +469,13 @@ fn starts_wanted(keys: &BTreeSet<Key>) -> ListOffsetsRequest {
     ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() }
 }
 
+fn end_wanted(key: Key, leader_epoch: LeaderEpoch) -> OffsetForLeaderEpochRequest {
+    let (topic, partition) = place(key);
+    let partitions = vec![OffsetForLeaderPartition { partition: PartitionIndex(partition), leader_epoch, ..Default::default() }];
+    let topics = vec![OffsetForLeaderTopic { topic, partitions, ..Default::default() }];
+    OffsetForLeaderEpochRequest { replica_id: BrokerId(-1), topics, ..Default::default() }
+}
+
 fn offset_of(record: &Record) -> i64 {
     record.offset.expect("a polled record has its offset").0
 }
@@ -458,6 +499,8 @@ impl Actor for ReaderActor {
                     self.found_starts(now, &response);
                 } else if let Response::Metadata(response) = *response {
                     self.found_leader(now, &response);
+                } else if let Response::OffsetForLeaderEpoch(response) = *response {
+                    self.found_end(now, &response);
                 } else if let Response::Fetch(response) = *response {
                     self.answered(now, response);
                 } else {
@@ -483,5 +526,52 @@ impl Actor for ReaderActor {
             State::Connecting { since } | State::Asked { since, .. } => Some(since.after(TIMEOUT)),
             State::Finished => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::mesh::Mesh;
+    use klamm_core::wire::api::fetch::FetchableTopicResponse;
+    use klamm_core::wire::api::offset_for_leader_epoch::{EpochEndOffset, OffsetForLeaderTopicResult};
+
+    /// What a reader finds that has read up to 27 in epoch 17, is told by one of so many nodes that this is out of range, and then this of that epoch.
+    fn found(nodes: u32, error_code: ErrorCode, (epoch, end): (i32, i64)) -> Vec<String> {
+        let (key, book, now) = (Key(0), Book::default(), Now::default());
+        let options = Options {
+            from: (1..=nodes).map(Mesh::address).collect(),
+            keys: vec![key],
+            think: Duration::ZERO,
+            max_wait: Duration::ZERO,
+            until_end: false,
+            retention: false,
+            from_followers: false,
+            racks: None,
+        };
+        let mut reader = ReaderActor::new(options, book.clone());
+        reader.positions.insert(key, Position { next: 27, epoch: Some(LeaderEpoch(17)), ..Position::default() });
+        reader.handle(now, ToClient::Tick);
+        reader.handle(now, ToClient::Connected { conn: ConnId(1) });
+        let partitions = vec![PartitionData { error_code: ErrorCode::OFFSET_OUT_OF_RANGE, ..Default::default() }];
+        let responses = vec![FetchableTopicResponse { topic: place(key).0, partitions, ..Default::default() }];
+        let fetched = Response::Fetch(FetchResponse { responses, ..Default::default() });
+        reader.handle(now, ToClient::Answer { call: CallId(1), response: Box::new(fetched) });
+        let partitions =
+            vec![EpochEndOffset { error_code, leader_epoch: LeaderEpoch(epoch), end_offset: Offset(end), ..Default::default() }];
+        let topics = vec![OffsetForLeaderTopicResult { partitions, ..Default::default() }];
+        let ended = Response::OffsetForLeaderEpoch(OffsetForLeaderEpochResponse { topics, ..Default::default() });
+        reader.handle(now, ToClient::Answer { call: CallId(2), response: Box::new(ended) });
+        book.borrow().violations.clone()
+    }
+
+    #[test]
+    fn only_a_leader_that_was_deposed_may_lack_what_was_read() {
+        assert_eq!(found(3, ErrorCode::NONE, (-1, -1)), [""; 0]);
+        assert_eq!(found(3, ErrorCode::NOT_LEADER_OR_FOLLOWER, (-1, -1)), [""; 0]);
+        for told in [(16, 25), (17, 26), (17, 27)] {
+            assert_eq!(found(3, ErrorCode::NONE, told).len(), 1, "{told:?}");
+        }
+        assert_eq!(found(1, ErrorCode::NONE, (-1, -1)).len(), 1, "nobody else can lead");
     }
 }
