@@ -53,7 +53,12 @@ pub enum Matter {
         /// Which of them.
         disk: u32,
     },
-    /// Whom the fault of that time strikes, and how.
+    /// Which node the fault of that time strikes; and which other ones, where it takes more.
+    Victim {
+        /// When it was planned, in ns.
+        at: u64,
+    },
+    /// What else is open of the fault of that time.
     Strike {
         /// When it was planned, in ns.
         at: u64,
@@ -144,6 +149,7 @@ impl fmt::Display for Matter {
             Self::Pace { node, operation } => write!(f, "pace node-{node} {operation}"),
             Self::Loss { node, disk } => write!(f, "loss node-{node} disk-{disk}"),
             Self::Torn { node, disk } => write!(f, "torn node-{node} disk-{disk}"),
+            Self::Victim { at } => write!(f, "victim {at}"),
             Self::Strike { at } => write!(f, "strike {at}"),
             Self::Door { node } => write!(f, "door node-{node}"),
             Self::LastWords { node } => write!(f, "last-words node-{node}"),

@@ -70,6 +70,8 @@ struct Runner {
     chance: Chance,
     /// Of the fault that strikes.
     rng: rng::Rng,
+    /// When the fault that struck last was planned.
+    struck: u64,
     /// Until when a second disk may be lost with what has just moved there, and for how long its node is down then.
     second_disk_goes: Option<(u64, u64)>,
     /// A machine is to lose power as its broker is about to be in sync again, or just did.
@@ -161,6 +163,7 @@ impl Runner {
             healed: false,
             is_stranded: false,
             rng: chance.rng(Matter::Strike { at: 0 }),
+            struck: 0,
             second_disk_goes: None,
             reboot: None,
             at_start: Vec::new(),

@@ -124,6 +124,18 @@ mod tests {
     }
 
     #[test]
+    fn whom_a_fault_strikes_can_be_edited() {
+        let plan = Plan { load: 1_000_000_000, faults: vec![(500_000_000, crate::plan::Fault::Pause(1_000_000))], ..Plan::plain(0, 3) };
+        for victim in [1, 2] {
+            let mut tape = Tape::of(plan.clone().with_one_sender(1), None);
+            tape.decisions.insert("victim 500000000".to_owned(), vec![Some(victim)]);
+            let outcome = run::run_by(tape.plan.clone(), &tape.chance(), &Recorder::default());
+            let struck: Vec<u64> = outcome.notes.iter().filter(|note| note.3.contains("fault Pause")).map(|note| note.1.into()).collect();
+            assert_eq!(struck, [victim]);
+        }
+    }
+
+    #[test]
     fn a_replay_decides_the_same() {
         let plan = Plan { load: 3_000_000_000, ..Plan::general(5) };
         let replay = |tape: &Tape| {

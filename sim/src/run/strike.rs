@@ -13,7 +13,7 @@ use rand::Rng as _;
 impl Runner {
     pub(super) fn strike(&mut self, at: usize) {
         let (time, fault) = self.plan.faults[at];
-        self.rng = self.chance.rng(Matter::Strike { at: time });
+        (self.struck, self.rng) = (time, self.chance.rng(Matter::Strike { at: time }));
         let now = self.mesh.now();
         let node = if let Fault::Rot { node, .. } = fault { node } else { self.some_node() };
         // The metadata of the active controller is never old.
@@ -330,12 +330,20 @@ impl Runner {
     /// A node, by chance.
     fn some_node(&mut self) -> u32 {
         let nodes = self.plan.nodes;
-        if nodes == 1 { NODE } else { self.rng.random_range(1..=nodes) }
+        let drawn = if nodes == 1 { NODE } else { self.rng.random_range(1..=nodes) };
+        self.victim(drawn, |_| true)
     }
 
     /// Another one than this, unless a plan was shrunk to one node.
     fn another(&mut self, node: u32) -> u32 {
-        (node + self.rng.random_range(1..self.plan.nodes.max(2)) - 1) % self.plan.nodes + 1
+        let drawn = (node + self.rng.random_range(1..self.plan.nodes.max(2)) - 1) % self.plan.nodes + 1;
+        self.victim(drawn, |other| other != node)
+    }
+
+    /// The node that a tape names, if it is there and fits; else the one that was drawn.
+    fn victim(&self, drawn: u32, fits: impl Fn(u32) -> bool) -> u32 {
+        let named = u32::try_from(self.chance.decide(Matter::Victim { at: self.struck }, |_| drawn.into())).ok();
+        named.filter(|node| (1..=self.plan.nodes).contains(node) && fits(*node)).unwrap_or(drawn)
     }
 
     /// In a cluster one cut in two is between nodes.
