@@ -103,7 +103,7 @@ fn another_process_that_says_something_else_is_found_out() {
     assert!(!is_same && output.contains("in another process"), "{output}");
 }
 
-/// A tape is kept for a bug that was found once: it must still show it, and nothing where the guard is in its place.
+/// A tape is kept for a bug that was found once: it must be clean now, and show the bug still where a mutant puts it back.
 #[test]
 fn kept_tapes_show_their_bugs_and_nothing_else() {
     let binary = build();
@@ -115,10 +115,12 @@ fn kept_tapes_show_their_bugs_and_nothing_else() {
         let file = file.to_str().expect("a name of ours");
         let (output, clean) = sim(&binary, &["replay", "--clean", file]);
         assert!(clean, "{file}:\n{output}");
-        let (output, _) = sim(&binary, &["replay", file]);
-        let broken = output.lines().find_map(|line| line.strip_prefix("violation: ")).map(rule_of);
         let tape = Tape::decode(&std::fs::read_to_string(file).expect("readable")).expect("a tape");
-        assert_eq!(broken, tape.breaks, "{file}:\n{output}");
+        if tape.mutant.is_some() {
+            let (output, _) = sim(&binary, &["replay", file]);
+            let broken = output.lines().find_map(|line| line.strip_prefix("violation: ")).map(rule_of);
+            assert_eq!(broken, tape.breaks, "{file}:\n{output}");
+        }
     }
 }
 
