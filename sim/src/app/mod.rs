@@ -43,20 +43,22 @@ mod client;
 mod process;
 mod shell;
 
+pub use crate::plan::Fault;
 pub use crate::run::Ended;
 pub use client::{Consumer, Producer, Received};
 pub use process::Process;
 
 use crate::cluster::client::ClientId;
 use crate::cluster::mesh::Mesh;
-use crate::plan::{Fault, Plan};
+use crate::plan::{LOAD, Plan};
 use crate::run::{Apps, run_apps};
-use crate::stage::Player;
+use crate::stage::{Player, SECOND};
 use crate::workload::Book;
 use crate::workload::admin::{AdminActor, NewTopic};
 use process::{Main, Supervisor};
 use std::future::Future;
 use std::ops::Range;
+use std::time::Duration;
 
 /// Names the one seed that [`seeds`] gives.
 const SEED_VARIABLE: &str = "KLAMM_SEED";
@@ -68,6 +70,8 @@ pub struct World {
     seed: u64,
     brokers: u32,
     has_faults: bool,
+    /// The test's own, with their times in ns.
+    faults: Vec<(u64, Fault)>,
     topics: Vec<(String, u32)>,
     processes: Vec<(String, Main)>,
 }
@@ -76,7 +80,7 @@ impl World {
     /// Three brokers, for which `seed` decides everything.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self { seed, brokers: 3, has_faults: true, topics: Vec::new(), processes: Vec::new() }
+        Self { seed, brokers: 3, has_faults: true, faults: Vec::new(), topics: Vec::new(), processes: Vec::new() }
     }
 
     /// So many nodes.
@@ -89,10 +93,22 @@ impl World {
         Self { brokers: count, ..self }
     }
 
-    /// Nothing goes wrong, and no process crashes.
+    /// Nothing goes wrong by chance, and no process crashes.
     #[must_use]
     pub fn without_faults(self) -> Self {
         Self { has_faults: false, ..self }
+    }
+
+    /// This fault strikes at that time since the world began, beside those of the seed, or after `without_faults` alone; the seed says which node.
+    /// Nobody keeps it from being more than a cluster can bear, as a disk that is lost with the last copy.
+    ///
+    /// # Panics
+    /// If that is not within the first 32 seconds: after those the cluster is healed.
+    #[must_use]
+    pub fn fault(mut self, at: Duration, fault: Fault) -> Self {
+        assert!(at < Duration::from_nanos(LOAD), "a fault at {at:?} would never strike: place it within the first {} s", LOAD / SECOND);
+        self.faults.push((at.as_nanos() as u64, fault));
+        self
     }
 
     /// A topic of so many partitions, on up to three brokers. It is there before any process starts.
@@ -152,6 +168,8 @@ impl World {
         if plan.may_strand() {
             plan.faults.retain(|(_, fault)| !fault.takes_a_disk());
         }
+        plan.faults.extend(&self.faults);
+        plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
 }

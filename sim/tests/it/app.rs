@@ -1,7 +1,7 @@
 //! Two applications as people write them, each once right and once with the usual mistake: a run shows the mistake, and lets the right one pass.
 //! They stand for how the tests of an application look: see `klamm_sim::app`.
 
-use klamm_sim::app::{Process, World, seeds};
+use klamm_sim::app::{Fault, Process, World, seeds};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -120,4 +120,23 @@ fn a_world_is_the_same_for_the_same_seed_and_calm_if_it_is_to_be() {
     assert_eq!((one.faults, two.faults), (0, 0));
     assert_eq!(one, run(1));
     assert_ne!(one.trace, two.trace);
+}
+
+#[test]
+fn a_fault_that_a_test_places_strikes_then() {
+    let (next, sent_by) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(Duration::ZERO)));
+    let (sent, by) = (next.clone(), sent_by.clone());
+    let late = move |it: Process| {
+        let (sent, by) = (sent.clone(), by.clone());
+        async move {
+            it.sleep(Duration::from_secs(6)).await;
+            it.producer().send("late", None, "hello").await.expect("it is sent again until the node is back");
+            by.set(it.elapsed());
+            sent.set(1);
+        }
+    };
+    let world = World::new(1).nodes(1).without_faults().fault(Duration::from_secs(5), Fault::Pause(4_000_000_000));
+    let ended = world.topic("late", 1).process("only", late).run_until(|| next.get() == 1).unwrap();
+    assert_eq!(ended.faults, 1);
+    assert!(sent_by.get() >= Duration::from_secs(9), "acknowledged at {:?} by a node that was paused", sent_by.get());
 }
