@@ -34,10 +34,15 @@ pub(super) fn write(job: &Job, ran: &Ran, recorder: &Recorder, path: &Path) -> s
     report::write(&recorder.sheet(told), path)
 }
 
-/// The commit of the sources that the current folder holds, as git tells it.
+/// The commit of the sources in the folder in which this was built, as git tells it.
 fn commit() -> String {
     let git = |words: &[&str]| {
-        let output = Command::new("git").args(words).output().ok().filter(|output| output.status.success())?;
+        let output = Command::new("git")
+            .args(["-C", env!("CARGO_MANIFEST_DIR")])
+            .args(words)
+            .output()
+            .ok()
+            .filter(|output| output.status.success())?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else { return "unknown".to_owned() };

@@ -1,7 +1,7 @@
 //! The shortest history that lets one understand what was found: what became of the partition concerned, who died meanwhile, and the operations that show it.
 
 use super::finding::{self, Finding, Witness};
-use super::messages::End;
+use super::messages::{End, Message};
 use super::recording::{Band, Part, Point, Recording, State, Track};
 use super::thin;
 use klamm_core::controller::image::Partition as Decided;
@@ -14,6 +14,9 @@ use std::fmt::Write as _;
 const BEFORE_MAX: usize = 40;
 /// So many acknowledgements are told where nothing says which of them matter.
 const ACKNOWLEDGED_SHOWN: usize = 4;
+
+/// So many of the last candidacies and victories in the metadata quorum are told, however long ago.
+const ELECTIONS_SHOWN: usize = 4;
 
 /// So many lines behind an acknowledgement of what is lost.
 const BEHIND_LOSS: usize = 8;
@@ -59,6 +62,10 @@ pub(super) fn story(recording: &Recording, finding: &Finding, witness: Option<&W
     let bands = recording.bands.iter().filter(|band| concerns(band.node) && band.name != "paused");
     lines.extend(bands.map(|band| Line::new(band.from, Some(band.node), "fault", struck(band))));
     lines.extend(witness.into_iter().flat_map(told_by_clients));
+    // Nothing is decided while nobody leads the controllers.
+    if finding.what.starts_with("liveness") {
+        lines.extend(elections(recording));
+    }
     let is_shown = witness.is_some_and(|witness| !witness.ops.is_empty());
     if let Some(number) = finding.partition.filter(|_| !is_shown) {
         lines.extend(acknowledged(recording, number, finding.at));
@@ -90,6 +97,23 @@ fn struck(band: &Band) -> String {
         Some(other) => format!("{} with node {other} for {:.3} s: {}", band.name, (band.until - band.from) as f64 / 1e9, band.text),
         None => band.text.clone(),
     }
+}
+
+/// Who stood in the metadata quorum, and who won: each once, though it asks and tells all voters.
+fn elections(recording: &Recording) -> Vec<Line> {
+    let mut told = BTreeSet::new();
+    let asked = recording.messages.kept.iter().filter(|message| !message.is_answer && !message.text.starts_with("pre-vote"));
+    let line = |message: &Message| {
+        let text = match message.api {
+            "Vote" => format!("asks the other controllers to {}", message.text),
+            "BeginQuorumEpoch" => format!("tells the other controllers that {}", message.text),
+            _ => return None,
+        };
+        told.insert(text.clone()).then(|| Line::new(message.sent, Some(number_of(message.from)), "quorum", text))
+    };
+    let mut lines: Vec<Line> = asked.filter_map(line).collect();
+    lines.iter_mut().rev().take(ELECTIONS_SHOWN).for_each(|line| line.stays = true);
+    lines
 }
 
 /// What the controllers decided of the partition, as changes.
