@@ -191,9 +191,17 @@ pub fn elected(leader: Replica, voters: &BTreeSet<Replica>, votes: impl Fn(&Repl
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::id::{LeaderEpoch, Uuid};
+
+    /// A check that asserts fails, and with these words.
+    #[track_caller]
+    pub(crate) fn panics(words: &str, check: impl FnOnce()) {
+        let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(check)).expect_err(words);
+        let what = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+        assert!(what.is_some_and(|what| what.contains(words)), "{what:?} does not say {words:?}");
+    }
 
     fn ids(all: &[i32]) -> Vec<BrokerId> {
         all.iter().copied().map(BrokerId).collect()
@@ -311,5 +319,14 @@ mod tests {
         committed_by_majority(Offset(5), 4, [Offset(5), Offset(0), Offset(7)]).unwrap_err();
         committed_in_own_epoch(Offset(6), Offset(5)).unwrap();
         committed_in_own_epoch(Offset(5), Offset(5)).unwrap_err();
+    }
+
+    #[test]
+    fn a_move_ends_only_when_all_that_come_are_in_sync() {
+        let moving = Partition { adding: ids(&[3]), ..good() };
+        let ended = Partition { partition_epoch: 8, ..good() };
+        succession(&moving, &Partition { isr: ids(&[1, 2, 3]), ..ended.clone() }).unwrap();
+        let what = succession(&moving, &ended).unwrap_err();
+        assert!(what.starts_with("a move ended before all that come were in sync"), "{what}");
     }
 }

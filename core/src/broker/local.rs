@@ -482,7 +482,25 @@ impl Broker {
 
 #[cfg(test)]
 mod tests {
+    use super::super::boot::METADATA;
+    use super::super::isr::tests::{T, asking};
+    use super::super::snapshots::Kept;
+    use super::super::{RecoveredNode, Token};
     use super::*;
+    use crate::config::Durability;
+    use crate::config::quorum::METADATA_FOLDER;
+    use crate::controller::{Image, Record};
+    use crate::id::{BrokerId, ConnId, LeaderEpoch, LogId};
+    use crate::invariant::tests::panics;
+    use crate::log::snapshot::SnapshotId;
+    use crate::log::tests::numbered;
+    use crate::log::{FoundDir, Log, Recovered};
+    use crate::partition::follower::Follower;
+    use crate::partition::isr::Isr;
+    use crate::partition::leader::{Commit, Leader};
+    use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+    use crate::wire::records::metadata::RegisterBrokerRecord;
+    use bytes::Bytes;
 
     #[test]
     fn a_topic_is_known_by_its_name_until_its_last_replica_has_moved_away() {
@@ -495,5 +513,105 @@ mod tests {
         assert_eq!(broker.names.get("t"), Some(&topic));
         broker.delete_partition(ids[0]);
         assert_eq!(broker.names.get("t"), None);
+    }
+
+    /// Broker 1 leads a partition all alone, whose log is empty, and the metadata knows of its process.
+    fn leading() -> Broker {
+        let mut broker = asking();
+        leader(&mut broker).commit = Commit::Isr(Isr::alone(BrokerId(1)));
+        let record = RegisterBrokerRecord { broker_id: BrokerId(1), incarnation_id: broker.life.incarnation, ..Default::default() };
+        let mut image = Image::default();
+        image.replay(&Record::RegisterBroker(record)).unwrap();
+        broker.admin.controller.restore(image, Offset::ZERO, Timestamp(0));
+        broker
+    }
+
+    fn leader(broker: &mut Broker) -> &mut Leader {
+        broker.partitions.get_mut(&T).and_then(Partition::leader_mut).expect("it leads")
+    }
+
+    /// Its log gets a record that is written, and not synced; nobody is told.
+    fn write(broker: &mut Broker) -> &mut Leader {
+        let config = broker.config.broker.topic_defaults();
+        let leader = leader(broker);
+        leader.log.append(&numbered(0), LeaderEpoch(0), &config, Timestamp(1000), &mut Ops::default());
+        leader.log.wrote(Offset(1));
+        leader
+    }
+
+    #[test]
+    fn only_a_process_that_the_metadata_knows_leads() {
+        let mut broker = leading();
+        broker.check();
+        broker.life.incarnation = Uuid::ZERO;
+        panics("t-0 is led for a process that has ended", || broker.check());
+    }
+
+    #[test]
+    fn the_high_watermark_is_neither_ahead_of_what_is_durable_nor_behind() {
+        let mut broker = leading();
+        write(&mut broker);
+        broker.check();
+        let mut ahead = broker.clone();
+        let hasty = leader(&mut ahead);
+        let commit = std::mem::replace(&mut hasty.commit, Commit::Quorum);
+        hasty.advance_to(Offset(1));
+        hasty.commit = commit;
+        panics("high 1 passed the durable end of t-0", || ahead.check());
+        leader(&mut broker).log.synced_to(Offset(1));
+        panics("high 0 of t-0 lags behind what its ISR has", || broker.check());
+        leader(&mut broker).advance();
+        broker.check();
+    }
+
+    #[test]
+    fn a_fetch_waits_neither_for_ever_nor_for_what_is_there() {
+        let mut broker = leading();
+        let partitions = vec![FetchPartition { partition_max_bytes: 1000, ..Default::default() }];
+        let topics = vec![FetchTopic { topic_id: T.topic, partitions, ..Default::default() }];
+        broker.fetch(Token { conn: ConnId(1), seq: 0 }, 13, FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() });
+        broker.check();
+        let mut timeless = broker.clone();
+        timeless.timers.clear();
+        panics("a fetch waits for ever", || timeless.check());
+        write(&mut broker).log.synced_to(Offset(1));
+        leader(&mut broker).advance();
+        panics("a fetch waits for records that are there", || broker.check());
+    }
+
+    #[test]
+    fn snapshots_and_what_is_applied_lie_within_the_metadata_log() {
+        let check = |snapshots: &[i64], applied| {
+            let found = FoundLog { log: LogId(0), name: METADATA_FOLDER.to_owned(), topic: METADATA.topic, state: Ok(Recovered::empty()) };
+            let dir = FoundDir { dir: DirId(0), id: Uuid([7; 16]), clean: None, logs: vec![found], saved: Default::default() };
+            let mut broker = Broker::that_found(RecoveredNode { dirs: vec![dir], offline: Vec::new() });
+            let found = Recovered { start: Offset(5), end: Offset(9), ..Recovered::empty() };
+            let log = Log::new(LogId(0), METADATA_FOLDER.to_owned(), Durability::Fsync, found);
+            broker.partitions.get_mut(&METADATA).unwrap().role =
+                Role::Follower(Box::new(Follower::new(LeaderEpoch(0), None, log, Offset(5))));
+            let kept = Kept::new(&Bytes::new(), Timestamp(0), broker.now.at);
+            snapshots.iter().for_each(|end| broker.snapshots.keep(SnapshotId { end: Offset(*end), epoch: LeaderEpoch(0) }, kept));
+            broker.admin.controller.restore(Image::default(), Offset(applied), Timestamp(0));
+            broker.check();
+        };
+        check(&[5, 7], 9);
+        panics("the metadata log begins at 5, and the newest snapshot ends at 4", || check(&[4], 9));
+        panics("a snapshot ends below 5", || check(&[4, 7], 9));
+        panics("metadata is applied up to 4, of a log from 5 to 9", || check(&[5], 4));
+        panics("metadata is applied up to 10, of a log from 5 to 9", || check(&[5], 10));
+    }
+
+    #[test]
+    fn what_recurs_is_always_set() {
+        let all = [Timer::Laggards, Timer::Retention, Timer::Producers, Timer::Checkpoint, Timer::Space];
+        let mut broker = Broker::for_tests();
+        broker.phase = Phase::Running;
+        broker.timers = all.map(|timer| (broker.now.at, timer)).into();
+        broker.check_timers();
+        for lost in all {
+            let mut broker = broker.clone();
+            broker.timers.retain(|(_, timer)| *timer != lost);
+            panics(&format!("{lost:?} never comes again"), || broker.check_timers());
+        }
     }
 }

@@ -592,3 +592,41 @@ impl Broker {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::isr::tests::{T, asking};
+    use super::*;
+    use crate::config::LogDir;
+    use crate::invariant::tests::panics;
+
+    #[test]
+    fn of_a_log_and_its_copy_exactly_one_is_void() {
+        let check = |is_switching, void: &[u16]| {
+            let mut broker = asking();
+            broker.config.broker.dirs.push(LogDir { path: "/other".to_owned(), id: Uuid([8; 16]) });
+            let copy = Copy {
+                number: 0,
+                to: DirId(1),
+                id: LogId(9),
+                is_asked: true,
+                log: None,
+                replaced: None,
+                is_whole: is_switching,
+                is_switching,
+                is_returning: false,
+                is_busy: false,
+                chase: Chase::default(),
+            };
+            broker.moves.copies.insert(T, copy);
+            void.iter().for_each(|dir| broker.voids.insert(broker.void_of("t-0", T.topic, DirId(*dir))));
+            broker.check_voids();
+        };
+        check(false, &[1]);
+        check(true, &[0]);
+        panics("t-0 is void, or its copy counts too soon", || check(false, &[0, 1]));
+        panics("t-0 is void, or its copy counts too soon", || check(true, &[]));
+        panics("the copy of t-0 counts too soon, or is void", || check(false, &[]));
+        panics("the copy of t-0 counts too soon, or is void", || check(true, &[0, 1]));
+    }
+}

@@ -260,3 +260,36 @@ impl Controller {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Uuid;
+    use crate::invariant::tests::panics;
+    use crate::wire::records::metadata::TopicRecord;
+
+    /// An active controller that has proposed two topics, each in a batch.
+    fn proposing() -> Controller {
+        let mut controller = Controller::default();
+        controller.activate();
+        for number in [1, 2] {
+            let topic = TopicRecord { name: format!("t{number}"), topic_id: Uuid([number; 16]) };
+            controller.propose(vec![Record::Topic(topic)], Timestamp(0));
+        }
+        controller
+    }
+
+    #[test]
+    fn what_is_applied_proposed_and_planned_fits_the_log() {
+        let mut committed = proposing();
+        committed.check();
+        committed.commit(Offset(2)).unwrap();
+        committed.check();
+        let mut swapped = proposing();
+        swapped.uncommitted.swap(0, 1);
+        panics("batches of the metadata log out of order", || swapped.check());
+        panics("metadata replayed up to 3, past the end 2", || Controller { applied: Offset(3), ..proposing() }.check());
+        panics("a proposal waits past the end 1", || Controller { end: Offset(1), ..proposing() }.check());
+        panics("the images differ", || Controller { committed: Image::default(), ..committed }.check());
+    }
+}

@@ -487,6 +487,7 @@ pub(crate) mod tests {
     use crate::config::Properties;
     use crate::config::layers::Layers;
     use crate::id::{ProducerEpoch, ProducerId, Sequence};
+    use crate::invariant::tests::panics;
     use crate::log::segments::Segment;
     use crate::passes;
     use crate::wire::batch::{BatchHeader, build};
@@ -652,5 +653,18 @@ pub(crate) mod tests {
         assert_eq!(discard(&mut log, 1), Ops::default(), "once at a time");
         log.producers_saved(Offset(1), true);
         assert_eq!(discard(&mut log, 1).writes, [GOES]);
+    }
+
+    #[test]
+    fn the_marks_of_a_log_are_in_order() {
+        rolled().check(Offset(1));
+        panics("start 1 passed high 0", || rolled().check(Offset(0)));
+        panics("high 2 passed the end 1", || rolled().check(Offset(2)));
+        panics("written 2 passed end 1", || Log { written: Offset(2), ..rolled() }.check(Offset(1)));
+        let segments = Segments::new(vec![Segment::empty(Offset(2))]);
+        panics("the active segment begins behind the end", || Log { segments, ..rolled() }.check(Offset(1)));
+        let mut epochs = Epochs::default();
+        epochs.assign(LeaderEpoch(1), Offset(2));
+        panics("knows an epoch that begins behind its end", || Log { epochs, ..rolled() }.check(Offset(1)));
     }
 }

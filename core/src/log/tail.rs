@@ -109,6 +109,7 @@ impl Tails {
 mod tests {
     use super::*;
     use crate::id::LeaderEpoch;
+    use crate::invariant::tests::panics;
     use crate::time::Timestamp;
     use crate::wire::batch::Compression;
     use crate::wire::record::{BatchBuilder, Identity, Payload};
@@ -149,5 +150,11 @@ mod tests {
         assert_eq!((held(&tails, 1), held(&tails, 2)), (Some(2), Some(1)));
         tails.forget_below(LogId(1), Offset(3));
         assert_eq!((held(&tails, 1), held(&tails, 2)), (None, Some(1)));
+    }
+
+    #[test]
+    fn no_more_is_held_than_may_be() {
+        Tails { held: 10, ..Tails::new(10) }.check();
+        panics("11 bytes of batches are held in memory, and 10 may be", || Tails { held: 11, ..Tails::new(10) }.check());
     }
 }
