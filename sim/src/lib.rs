@@ -1,6 +1,7 @@
 //! Deterministic simulation of whole klamm nodes, from a seed.
 
 pub mod app;
+mod by_offset;
 pub mod chance;
 pub mod check;
 pub mod cluster;

@@ -46,3 +46,36 @@ fn judge(view: View<'_>, partition: &Partition, answer: &PartitionData) -> Verdi
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{broker, following, leading, says};
+    use super::*;
+    use klamm_core::id::{BrokerId, Offset};
+    use klamm_core::partition::isr::Isr;
+    use klamm_core::partition::leader::Commit;
+    use klamm_core::time::Instant;
+
+    fn tells(partition: &Partition, high: i64, nearer: i32) -> Verdict {
+        let answer = PartitionData { high_watermark: Offset(high), preferred_read_replica: BrokerId(nearer), ..Default::default() };
+        judge(broker(5, 5).view(), partition, &answer)
+    }
+
+    #[test]
+    fn a_follower_tells_of_no_more_than_it_knows_and_sends_nobody_on() {
+        tells(&following(2, 5), 2, -1).unwrap();
+        says("a follower tells a client that all below 3 is committed, and knows it of 2", tells(&following(2, 5), 3, -1));
+        says("a client is sent to 2 by a replica that does not lead", tells(&following(2, 5), 2, 2));
+    }
+
+    #[test]
+    fn a_client_is_sent_only_to_another_replica_that_is_in_sync_and_not_fenced() {
+        let isr = Isr::new(BrokerId(1), &[1, 2, 3, 4, 5].map(BrokerId), &[1, 2, 4, 5].map(BrokerId), 0, Instant(0));
+        let leader = leading(5, Commit::Isr(isr));
+        tells(&leader, 5, 2).unwrap();
+        // Itself, one that lags, one that is fenced, and one that is not registered.
+        for nearer in [1, 3, 4, 5] {
+            says(&format!("a client is sent to {nearer}, which is"), tells(&leader, 5, nearer));
+        }
+    }
+}

@@ -230,7 +230,7 @@ impl Oracle {
 
 /// The batches of a log, as its files have them.
 fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
-    let mut found = Content::new();
+    let mut found = Content::default();
     let files = disk.contents(folder);
     // Once a cleaned segment is a `.swap`, those that it stands for go one by one.
     for (path, bytes) in [".log", ".swap"].into_iter().flat_map(|ending| files.iter().filter(move |(path, _)| path.ends_with(ending))) {
@@ -238,4 +238,45 @@ fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
         found.extend(batches.into_iter().map(|batch| (batch.header().base_offset, Held::of(&batch))));
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::replica::Kind;
+    use super::super::tests::{T, compacting, following, keyed, says};
+    use super::*;
+    use klamm_core::id::LeaderEpoch;
+    use klamm_core::time::Timestamp;
+    use klamm_core::wire::batch::Compression;
+    use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
+    use klamm_core::wire::records::coordinator::{CoordinatorRecord, OffsetCommitValue};
+
+    fn without(whole: &Replica, gone: i64) -> Content {
+        whole.content.iter().filter(|(base, _)| base.0 != gone).map(|(base, held)| (*base, held.clone())).collect()
+    }
+
+    #[test]
+    fn the_files_of_a_log_hold_what_it_was_given_less_what_its_cleaner_could_take() {
+        let whole = keyed(&[("a", "1"), ("b", "1"), ("a", "2")]);
+        let (mut oracle, partition) = (compacting(&whole), following(3, 3));
+        assert_eq!(oracle.compare_log(1, &partition, &without(&whole, 0)), Ok([Offset(0)].into()));
+        says("at offset 1 it was given", oracle.compare_log(1, &partition, &without(&whole, 1)));
+        oracle.seen(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
+        says("which it was never given", oracle.compare_log(1, &partition, &whole.content));
+    }
+
+    #[test]
+    fn what_is_left_of_a_log_rebuilds_the_same_groups() {
+        let mut whole = Replica { end: Offset(2), ..Replica::default() };
+        for at in [0, 1].map(Offset) {
+            let value = OffsetCommitValue { offset: at, ..Default::default() };
+            let (key, value) = CoordinatorRecord::OffsetCommit(Default::default(), Some(value)).encode();
+            let mut builder = BatchBuilder::new(Compression::None, None);
+            builder.push(Timestamp(0), &Payload { key: Some(key), value, headers: Vec::new() });
+            whole.append(&[builder.finish(Identity::NONE).stamp(at, LeaderEpoch(1))], Kind::Compacted);
+        }
+        let (oracle, partition) = (compacting(&whole), following(2, 2));
+        oracle.compare_groups(1, &partition, &without(&whole, 0)).unwrap();
+        says("the whole log rebuilds", oracle.compare_groups(1, &partition, &without(&whole, 1)));
+    }
 }

@@ -13,6 +13,7 @@ mod settled;
 mod tests;
 mod truth;
 
+use crate::by_offset::ByOffset;
 use crate::disk::Disk;
 use crate::reference::{Moment, Reference};
 use klamm_core::broker::View;
@@ -109,7 +110,7 @@ pub struct Oracle {
     lost_disks: BTreeMap<Voter, Offset>,
     producer_ids: Given<i64, u32>,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
-    batches: Given<(PartitionId, LeaderEpoch, Offset), u32>,
+    batches: BTreeMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
     registrations: Rising<BrokerId, i64>,
     /// By offset, the hash of the metadata up to there.
     images: Given<Offset, u64>,
@@ -136,7 +137,7 @@ impl Oracle {
             voter_epochs: Rising::new("the voter's epoch"),
             lost_disks: BTreeMap::new(),
             producer_ids: Given::new("producer id"),
-            batches: Given::new("the batch"),
+            batches: BTreeMap::new(),
             registrations: Rising::new("broker epoch"),
             images: Given::new("metadata of offset"),
             newest: (Offset(-1), Image::default()),
@@ -431,10 +432,13 @@ impl Oracle {
         // What could not be written is taken back, and its offsets are given anew.
         let replica = &self.nodes[&node].replicas[&id];
         for (base, held) in replica.content.range(before..).take_while(|(_, held)| held.next <= replica.durable) {
-            let given = self.batches.give((id, held.epoch, *base), held.crc);
-            // What was fetched of a compacted log may be what a cleaner has left of the batch.
-            given
-                .or_else(|what| if self.truths.get(&id).is_some_and(|truth| truth.has_whole(*base, held)) { Ok(()) } else { Err(what) })?;
+            let given = self.batches.entry((id, held.epoch)).or_default();
+            match given.get(base) {
+                None => given.insert(*base, held.crc),
+                // What was fetched of a compacted log may be what a cleaner has left of the batch.
+                Some(crc) if *crc == held.crc || self.truths.get(&id).is_some_and(|truth| truth.has_whole(*base, held)) => {}
+                Some(crc) => return Err(format!("offset {base} was durable as a batch with checksum {crc}, and now is as {held:?}")),
+            }
         }
         let is_metadata = id == View::METADATA;
         if !is_metadata && self.may_lose(view.image(), id) {

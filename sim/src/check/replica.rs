@@ -1,6 +1,7 @@
 //! What is known of one replica: every batch that its log holds, as it was given to the store, and the log's watermarks.
 
 use super::compacted::Tombstones;
+use crate::by_offset::ByOffset;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::Log;
 use klamm_core::partition::{Owner, Partition};
@@ -41,7 +42,7 @@ impl Held {
 }
 
 /// Batches, by their first offset.
-pub(super) type Content = BTreeMap<Offset, Held>;
+pub(super) type Content = ByOffset<Held>;
 
 /// Voters of the metadata quorum.
 pub(super) type Voters = BTreeSet<Voter>;
@@ -104,10 +105,8 @@ impl Replica {
     pub(super) fn append(&mut self, batches: &[Batch], kind: Kind) {
         for batch in batches {
             let header = batch.header();
-            // What a crash has taken from behind the end is not there any more. Mostly there is nothing, and a tree is costly to split.
-            if self.content.last_key_value().is_some_and(|(last, _)| *last >= header.base_offset) {
-                self.content.split_off(&header.base_offset);
-            }
+            // What a crash has taken from behind the end is not there any more.
+            self.content.truncate(header.base_offset);
             self.content.insert(header.base_offset, Held::of(batch));
             if kind == Kind::Compacted {
                 self.tombstones.append(batch);
@@ -167,10 +166,9 @@ impl Replica {
             if base < end && start < end {
                 return Err(format!("{} ends at {end}, inside of the batch {base}..{}", log.name(), last.next));
             }
-            self.content.pop_last();
+            self.content.truncate(base);
         }
-        while let Some(first) = self.content.first_entry().filter(|first| first.get().next <= start) {
-            let (base, held) = first.remove_entry();
+        while let Some((base, held)) = self.content.pop_first_if(|first| first.next <= start) {
             self.let_go.insert(base, held.next);
             self.forgotten = self.forgotten.max(held.next);
         }

@@ -6,19 +6,31 @@ use super::replica::{Held, Kind, Replica};
 use super::settled::Progress;
 use super::truth::Truth;
 use bytes::Bytes;
-use klamm_core::broker::View;
-use klamm_core::config::Durability;
-use klamm_core::controller::{Image, Record};
-use klamm_core::id::{BrokerId, LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
+use klamm_core::broker::io::Effect;
+use klamm_core::broker::{Broker, Config, RecoveredNode, View};
+use klamm_core::config::quorum::{METADATA_FOLDER, voter};
+use klamm_core::config::{BrokerConfig, Durability, LogDir, Properties};
+use klamm_core::controller::image::ResourceKind;
+use klamm_core::controller::{Image, Record, record};
+use klamm_core::id::{BrokerId, ConnId, CorrelationId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
+use klamm_core::invariant::Verdict;
 use klamm_core::log::clean::Terms;
-use klamm_core::log::{Log, Recovered};
-use klamm_core::partition::PartitionId;
+use klamm_core::log::segments::Segment;
+use klamm_core::log::snapshot::SnapshotId;
+use klamm_core::log::{FoundDir, FoundLog, Log, Recovered};
+use klamm_core::partition::follower::Follower;
 use klamm_core::partition::isr::Isr;
+use klamm_core::partition::leader::{Commit, Leader};
+use klamm_core::partition::{Owner, Partition, PartitionId, Role};
+use klamm_core::quorum::Election;
 use klamm_core::time::{Instant, Timestamp};
+use klamm_core::wire::api::init_producer_id::InitProducerIdResponse;
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::records::metadata::{PartitionRecord, RegisterBrokerRecord, TopicRecord};
+use klamm_core::wire::records::control::{self, QuorumOf};
+use klamm_core::wire::records::metadata::{ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 
 fn held(next: i64, crc: u32) -> Held {
     Held { next: Offset(next), epoch: LeaderEpoch(1), crc, batch: None }
@@ -26,7 +38,7 @@ fn held(next: i64, crc: u32) -> Held {
 
 /// A log of two batches, `0..2` and `2..5`.
 fn replica() -> Replica {
-    let content = [(Offset(0), held(2, 10)), (Offset(2), held(5, 11))].into();
+    let content = [(Offset(0), held(2, 10)), (Offset(2), held(5, 11))].into_iter().collect();
     Replica { content, end: Offset(5), durable: Offset(5), ..Replica::default() }
 }
 
@@ -113,7 +125,7 @@ fn a_log_that_was_to_begin_anew_where_it_ended_is_known_by_its_start() {
     let mut begun = replica();
     begun.restart(Offset(5));
     begun.see(&log(5), false).unwrap();
-    assert_eq!(begun.content.len(), 2);
+    assert_eq!(begun.content.iter().count(), 2);
 }
 
 /// Seed 811 of three nodes: records were deleted up to 3, inside of the batch `2..5`, and then the machine lost its power.
@@ -161,7 +173,7 @@ fn whoever_may_lead_holds_everything_that_is_committed() {
 }
 
 /// A log of one record in each batch, with its key; an empty value is a tombstone.
-fn keyed(records: &[(&'static str, &'static str)]) -> Replica {
+pub(super) fn keyed(records: &[(&'static str, &'static str)]) -> Replica {
     let mut replica = Replica::default();
     for (base, (key, value)) in (0..).zip(records) {
         let mut builder = BatchBuilder::new(Compression::None, None);
@@ -180,7 +192,7 @@ fn of_a_compacted_log_only_that_may_be_missing_which_a_cleaner_could_take() {
     truth.compare(&mut whole.clone(), Offset(4), true).unwrap();
     let without = |gone: &[i64]| {
         let mut left = whole.clone();
-        left.content.retain(|base, _| !gone.contains(&base.0));
+        left.content = left.content.iter().filter(|(base, _)| !gone.contains(&base.0)).map(|(base, held)| (*base, held.clone())).collect();
         left
     };
     truth.is_held_wholly_by(&without(&[0, 1])).unwrap();
@@ -335,4 +347,252 @@ fn the_file_of_epochs_reaches_as_far_as_a_snapshot() {
     super::epochs::reach(&epochs, &replica(), Offset(5)).unwrap_err();
     epochs.assign(LeaderEpoch(1), Offset(2));
     super::epochs::reach(&epochs, &replica(), Offset(5)).unwrap();
+}
+
+pub(super) const T: PartitionId = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
+const DISK: Uuid = Uuid([7; 16]);
+
+/// A rule is broken, and says so with these words.
+#[track_caller]
+pub(super) fn says<T: Debug>(words: &str, verdict: Result<T, String>) {
+    let what = verdict.expect_err(words);
+    assert!(what.contains(words), "{what:?} does not say {words:?}");
+}
+
+pub(super) fn oracle() -> Oracle {
+    Oracle::new([(BrokerId(1), DISK)].into(), Durability::Fsync)
+}
+
+/// What the oracle has found since the last time.
+fn found(oracle: &mut Oracle) -> Verdict {
+    oracle.found().pop().map_or(Ok(()), Err)
+}
+
+fn registered(broker: i32, broker_epoch: i64, fenced: bool) -> Record {
+    Record::RegisterBroker(RegisterBrokerRecord { broker_id: BrokerId(broker), broker_epoch, fenced, ..Default::default() })
+}
+
+fn topic() -> Record {
+    Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: T.topic })
+}
+
+/// A partition of `t` on so many brokers, of which the first one leads and is in sync.
+fn placed(index: i32, replicas: i32) -> Record {
+    let (partition_id, replicas, leader) = (PartitionIndex(index), (1..=replicas).map(BrokerId).collect(), BrokerId(1));
+    Record::Partition(PartitionRecord { topic_id: T.topic, partition_id, replicas, isr: vec![leader], leader, ..Default::default() })
+}
+
+fn image(records: &[Record]) -> Image {
+    let mut image = Image::default();
+    records.iter().for_each(|record| drop(image.replay(record).unwrap()));
+    image
+}
+
+/// Broker 1, the only voter, which knows of brokers 1 to 4, the last one fenced. Its metadata log begins at 5, and is known to be committed up to there.
+pub(super) fn broker(active: i64, end: i64) -> Broker {
+    let dirs = vec![LogDir { path: "/data".to_owned(), id: DISK }];
+    let config = BrokerConfig::new(BrokerId(1), "c", Vec::new(), dirs, Properties::new()).unwrap();
+    let quorum = QuorumOf { version: 1, voters: vec![voter(BrokerId(1), DISK, &[])] };
+    let brokers = record::batch(&[1, 2, 3, 4].map(|id| registered(id, 0, id == 4)), Timestamp(0));
+    let id = SnapshotId { end: Offset(5), epoch: LeaderEpoch(0) };
+    let saved = [(id.file(), control::checkpoint(&quorum, id.epoch, Timestamp(0), [brokers]))].into();
+    let state = Ok(Recovered { start: id.end, end: Offset(end), segments: vec![Segment::empty(Offset(active))], ..Recovered::empty() });
+    let logs = vec![FoundLog { log: LogId(0), name: METADATA_FOLDER.to_owned(), topic: View::METADATA.topic, state }];
+    let dirs = vec![FoundDir { dir: DirId(0), id: DISK, clean: None, logs, saved }];
+    Broker::new(Config::of(config, DirId(0), &dirs).unwrap(), 7, RecoveredNode { dirs, offline: Vec::new() })
+}
+
+/// A replica of `t-0` in that role.
+fn playing(role: Role) -> Partition {
+    let metadata = broker(5, 5).view().by_log(LogId(0)).unwrap().clone();
+    Partition { id: T, topic: "t".into(), owner: Owner::Clients, role, ..metadata }
+}
+
+/// It follows, with a log that ends at `end`.
+pub(super) fn following(high: i64, end: i64) -> Partition {
+    playing(Role::Follower(Box::new(Follower::new(LeaderEpoch(1), None, log(end), Offset(high)))))
+}
+
+/// It leads a log that ends at 5.
+pub(super) fn leading(high: i64, commit: Commit) -> Partition {
+    playing(Role::Leader(Box::new(Leader::new(LeaderEpoch(1), log(5), Offset(high), commit))))
+}
+
+#[test]
+fn a_log_begins_no_earlier_than_when_its_broker_was_stopped() {
+    let see = |start| {
+        let mut oracle = oracle();
+        oracle.seen(1).replicas.insert(T, replica());
+        oracle.seen(1).stopped.insert(T, Offset(start));
+        oracle.see(1, broker(5, 5).view(), &following(0, 5), false)
+    };
+    see(0).unwrap();
+    says("it begins at 0, and began at 2 when its broker was stopped", see(2));
+}
+
+#[test]
+fn an_epoch_of_a_partition_has_one_leader_and_one_batch_at_each_offset() {
+    let (mut oracle, broker) = (oracle(), broker(5, 5));
+    let mut see = |node, partition: &Partition, crc| {
+        let mut replica = replica();
+        replica.content.insert(Offset(2), held(5, crc));
+        oracle.seen(node).replicas.insert(T, Replica { durable: Offset::ZERO, ..replica });
+        oracle.see(node, broker.view(), partition, false)
+    };
+    let alone = |id| leading(0, Commit::Isr(Isr::alone(BrokerId(id))));
+    see(1, &alone(1), 11).unwrap();
+    see(2, &following(0, 5), 11).unwrap();
+    says("offset 2 was durable as a batch with checksum 11", see(2, &following(0, 5), 12));
+    says("was given to 1, and then to 2", see(2, &alone(2), 11));
+}
+
+#[test]
+fn only_a_topic_that_is_there_has_settings() {
+    let (resource_type, resource_name) = (ResourceKind::Topic.wire(), "t".to_owned());
+    let setting =
+        Record::Config(ConfigRecord { resource_type, resource_name, name: "retention.ms".to_owned(), value: Some("1".to_owned()) });
+    oracle().see_image(Offset(2), &image(&[topic(), setting.clone()])).unwrap();
+    says("has settings, and there is no such topic", oracle().see_image(Offset(2), &image(&[setting])));
+}
+
+#[test]
+fn a_new_partition_has_as_many_replicas_as_the_others() {
+    let grown = |replicas| {
+        let (mut oracle, mut image) = (oracle(), image(&[registered(1, 0, false), topic(), placed(0, 2)]));
+        oracle.see_image(Offset(3), &image).unwrap();
+        image.replay(&placed(1, replicas)).unwrap();
+        oracle.see_image(Offset(4), &image)
+    };
+    grown(2).unwrap();
+    says("t-1: it is made with fewer replicas than the others have", grown(1));
+}
+
+#[test]
+fn metadata_is_the_same_everywhere_and_no_broker_epoch_goes_back() {
+    let mut oracle = oracle();
+    let mut see = |applied, epoch| oracle.see_image(Offset(applied), &image(&[registered(1, epoch, false)]));
+    see(1, 7).unwrap();
+    see(1, 7).unwrap();
+    says("metadata of offset", see(1, 8));
+    see(2, 8).unwrap();
+    says("went back from 8 to 7", see(3, 7));
+}
+
+#[test]
+fn a_voter_votes_once_in_an_epoch_and_never_goes_back() {
+    let mut oracle = oracle();
+    let mut votes = |epoch, id| {
+        oracle.see_election(1, Election { epoch: LeaderEpoch(epoch), leader: None, voted: Some((BrokerId(id), DISK)) });
+        found(&mut oracle)
+    };
+    votes(2, 1).unwrap();
+    says("the vote (", votes(2, 2));
+    votes(3, 2).unwrap();
+    says("the voter's epoch of", votes(2, 1));
+}
+
+#[test]
+fn a_producer_id_is_given_once() {
+    let (mut oracle, broker) = (oracle(), broker(5, 5));
+    let mut gives = |id| {
+        let body = InitProducerIdResponse { producer_id: ProducerId(id), ..Default::default() }.into();
+        oracle.effect(1, 1, broker.view(), &Effect::Reply { conn: ConnId(1), correlation: CorrelationId(0), version: 0, body });
+        found(&mut oracle)
+    };
+    gives(7).unwrap();
+    gives(8).unwrap();
+    says("producer id 7 was given to 1, and again to 1", gives(7));
+}
+
+#[test]
+fn voters_change_only_when_the_leaders_epoch_and_the_last_change_are_committed() {
+    let voters = |count| (1..=count).map(|id| (BrokerId(id), DISK)).collect();
+    let content = [(Offset(0), held(2, 10)), (Offset(2), held(4, 11)), (Offset(4), held(5, 12))].into_iter().collect();
+    let mut oracle = oracle();
+    let voters = [(Offset(2), voters(2)), (Offset(4), voters(3))].into();
+    oracle.seen(1).replicas.insert(View::METADATA, Replica { content, voters, ..replica() });
+    let changes = |epoch_start, high| {
+        let mut partition = leading(high, Commit::Quorum);
+        partition.leader_mut().unwrap().epoch_start = Offset(epoch_start);
+        oracle.see_changes(1, &partition, Offset(4))
+    };
+    changes(0, 4).unwrap();
+    says("voters change at 4, and committed is what is below 2", changes(0, 2));
+    says("voters change at 4, and committed is what is below 4", changes(4, 4));
+}
+
+#[test]
+fn a_node_takes_those_for_the_voters_that_its_log_names() {
+    let named = |id| {
+        let (mut oracle, voters) = (oracle(), [(Offset(2), [(BrokerId(id), DISK)].into())].into());
+        oracle.seen(1).replicas.insert(View::METADATA, Replica { voters, ..replica() });
+        oracle.see_voters(1, broker(5, 5).view())
+    };
+    named(1).unwrap();
+    says("for the voters, and by its metadata log they are", named(2));
+}
+
+#[test]
+fn who_is_elected_by_the_quorum_holds_all_that_is_committed() {
+    let elected = |end| {
+        let mut oracle = oracle();
+        oracle.formatted(1, DISK);
+        oracle.votes.give((DISK, LeaderEpoch(2)), (BrokerId(1), DISK)).unwrap();
+        oracle.truths.entry(View::METADATA).or_default().compare(&mut replica(), Offset(5), true).unwrap();
+        oracle.seen(1).replicas.insert(View::METADATA, Replica { end: Offset(end), ..replica() });
+        oracle.see_elected(1, LeaderEpoch(2))
+    };
+    elected(5).unwrap();
+    says("it leads the metadata quorum in epoch 2: it holds what is below 2, and 5 is committed", elected(2));
+}
+
+#[test]
+fn a_log_is_cleaned_only_where_it_is_committed_and_sealed() {
+    let terms = log(0).terms(&following(0, 0).config, Timestamp(0), 0, false);
+    let cleans = |active, until| oracle().see_cleaning(1, broker(active, 9).view(), (Ticket(0), LogId(0)), Offset(until), &terms);
+    cleans(7, 5).unwrap();
+    says("it is cleaned below 7, is committed below 5", cleans(7, 7));
+    says("it is cleaned below 5, is committed below 5, and its active segment begins at 3", cleans(3, 5));
+}
+
+/// Whether two replicas of `t-0` are as they must be in the end.
+fn settled(mut oracle: Oracle, replicas: [Replica; 2]) -> Verdict {
+    (1..).zip(replicas).for_each(|(node, replica)| drop(oracle.seen(node).replicas.insert(T, replica)));
+    oracle.differs(T, image(&[topic(), placed(0, 2)]).partition(T).unwrap())
+}
+
+#[test]
+fn in_the_end_all_replicas_hold_the_same() {
+    settled(oracle(), [replica(), replica()]).unwrap();
+    says("1 holds up to 5, 2 up to 2", settled(oracle(), [replica(), Replica { end: Offset(2), ..replica() }]));
+    let mut other = replica();
+    other.content.insert(Offset(2), held(5, 12));
+    says("the first that differs is Some", settled(oracle(), [replica(), other]));
+}
+
+/// An oracle that knows all of this compacted log of `t-0` to be committed, and to be what node 1 was given.
+pub(super) fn compacting(whole: &Replica) -> Oracle {
+    let (mut oracle, mut truth) = (oracle(), Truth { keys: Some(Keys::default()), ..Truth::default() });
+    truth.compare(&mut whole.clone(), whole.end, true).unwrap();
+    oracle.truths.insert(T, truth);
+    oracle.seen(1).replicas.insert(T, whole.clone());
+    oracle
+}
+
+#[test]
+fn in_the_end_a_compacted_log_ends_with_what_is_committed() {
+    let (whole, longer) = (keyed(&[("a", "1")]), keyed(&[("a", "1"), ("b", "1")]));
+    settled(compacting(&whole), [whole.clone(), whole.clone()]).unwrap();
+    says("2 holds up to 2, and 1 is committed", settled(compacting(&whole), [whole, longer]));
+}
+
+#[test]
+fn a_replay_of_the_metadata_log_gives_what_nodes_have() {
+    let mut oracle = oracle();
+    let batch = record::batch(&[topic()], Timestamp(0)).stamp(Offset::ZERO, LeaderEpoch(1));
+    oracle.truths.entry(View::METADATA).or_default().content.insert(Offset::ZERO, Held::of(&batch));
+    oracle.newest = (Offset(1), image(&[topic()]));
+    oracle.replayed().unwrap();
+    oracle.newest.1 = Image::default();
+    says("a replay of the metadata log up to 1 gives other metadata than nodes have", oracle.replayed());
 }

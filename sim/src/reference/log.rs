@@ -1,6 +1,7 @@
 //! A partition is a list that only grows. What retention and cleaners may take of it is judged elsewhere (`workload/gone.rs`, `check/compacted.rs`).
 
 use super::{Answerer, Moment, records_of};
+use crate::by_offset::count_before;
 use crate::workload::compacted;
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;
@@ -25,7 +26,7 @@ struct Log<'a>(&'a [(Moment, Batch)]);
 
 impl<'a> Log<'a> {
     fn as_of(self, moment: Moment) -> Self {
-        Self(&self.0[..self.0.partition_point(|(at, _)| *at < moment)])
+        Self(&self.0[..count_before(self.0.len(), |at| self.0[at].0 < moment)])
     }
 
     fn last(self) -> Option<&'a BatchHeader> {
@@ -38,7 +39,7 @@ impl<'a> Log<'a> {
 
     /// The batch that holds `offset`.
     fn at(self, offset: Offset) -> Option<&'a Batch> {
-        self.0.get(self.0.partition_point(|(_, batch)| batch.header().next_offset() <= offset)).map(|(_, batch)| batch)
+        self.0.get(count_before(self.0.len(), |at| self.0[at].1.header().next_offset() <= offset)).map(|(_, batch)| batch)
     }
 
     /// Whether it may be said to end at `told`, by who knew it to reach `least`.

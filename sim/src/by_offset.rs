@@ -1,0 +1,147 @@
+//! What is known of a log, by offset. Nearly all that is added or asked for lies at its end, where a tree is slowest and this is fastest.
+
+use klamm_core::id::Offset;
+use std::collections::VecDeque;
+use std::ops::{Bound, RangeBounds};
+
+/// How many of `len` sorted things `is_before` holds of, in the logarithm of how many it does not.
+pub(crate) fn count_before(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    let (mut low, mut high, mut stride) = (0, len, 1);
+    while low < high {
+        let at = high.saturating_sub(stride).max(low.midpoint(high));
+        if is_before(at) {
+            low = at + 1;
+        } else {
+            (high, stride) = (at, stride.saturating_mul(2));
+        }
+    }
+    low
+}
+
+/// A map in the order of its offsets, with the words of `BTreeMap`.
+#[derive(Clone, Debug)]
+pub(crate) struct ByOffset<V>(VecDeque<(Offset, V)>);
+
+impl<V> Default for ByOffset<V> {
+    fn default() -> Self {
+        Self(VecDeque::new())
+    }
+}
+
+impl<V> Extend<(Offset, V)> for ByOffset<V> {
+    fn extend<I: IntoIterator<Item = (Offset, V)>>(&mut self, all: I) {
+        all.into_iter().for_each(|(offset, value)| self.insert(offset, value));
+    }
+}
+
+impl<V> FromIterator<(Offset, V)> for ByOffset<V> {
+    fn from_iter<I: IntoIterator<Item = (Offset, V)>>(all: I) -> Self {
+        let mut map = Self::default();
+        map.extend(all);
+        map
+    }
+}
+
+impl<V> ByOffset<V> {
+    fn below(&self, offset: Offset) -> usize {
+        count_before(self.0.len(), |at| self.0[at].0 < offset)
+    }
+
+    fn up_to(&self, offset: Offset) -> usize {
+        count_before(self.0.len(), |at| self.0[at].0 <= offset)
+    }
+
+    pub(crate) fn insert(&mut self, offset: Offset, value: V) {
+        let at = self.below(offset);
+        match self.0.get_mut(at) {
+            Some((there, old)) if *there == offset => *old = value,
+            Some(_) => self.0.insert(at, (offset, value)),
+            None => self.0.push_back((offset, value)),
+        }
+    }
+
+    pub(crate) fn get(&self, offset: &Offset) -> Option<&V> {
+        self.0.get(self.below(*offset)).filter(|(there, _)| there == offset).map(|(_, value)| value)
+    }
+
+    pub(crate) fn contains_key(&self, offset: &Offset) -> bool {
+        self.get(offset).is_some()
+    }
+
+    /// Empty where the range ends before it begins.
+    pub(crate) fn range(&self, range: impl RangeBounds<Offset>) -> impl DoubleEndedIterator<Item = (&Offset, &V)> {
+        let from = match range.start_bound() {
+            Bound::Included(offset) => self.below(*offset),
+            Bound::Excluded(offset) => self.up_to(*offset),
+            Bound::Unbounded => 0,
+        };
+        let to = match range.end_bound() {
+            Bound::Included(offset) => self.up_to(*offset),
+            Bound::Excluded(offset) => self.below(*offset),
+            Bound::Unbounded => self.0.len(),
+        };
+        self.0.range(from..to.max(from)).map(|(offset, value)| (offset, value))
+    }
+
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&Offset, &V)> {
+        self.range(..)
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+        self.iter().map(|(_, value)| value)
+    }
+
+    pub(crate) fn first_key_value(&self) -> Option<(&Offset, &V)> {
+        self.iter().next()
+    }
+
+    pub(crate) fn last_key_value(&self) -> Option<(&Offset, &V)> {
+        self.iter().next_back()
+    }
+
+    pub(crate) fn pop_first_if(&mut self, goes: impl FnOnce(&V) -> bool) -> Option<(Offset, V)> {
+        self.0.pop_front_if(|(_, value)| goes(value))
+    }
+
+    /// Nothing is left from `offset` on.
+    pub(crate) fn truncate(&mut self, offset: Offset) {
+        self.0.truncate(self.below(offset));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::Rng as _;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn it_counts_as_a_binary_search_does() {
+        for len in 0..70 {
+            (0..=len).for_each(|count| assert_eq!(count_before(len, |at| at < count), count, "of {len}"));
+        }
+    }
+
+    #[test]
+    fn it_holds_what_a_tree_holds() {
+        let mut rng = klamm_core::rng::stream(0, "by offset");
+        let (mut map, mut tree) = (ByOffset::default(), BTreeMap::new());
+        for value in 0..3_000 {
+            let (at, more) = (Offset(rng.random_range(0..60)), rng.random_range(0..20));
+            match rng.random_range(0..30) {
+                0 => {
+                    map.truncate(at);
+                    tree.split_off(&at);
+                }
+                1 => assert_eq!(map.pop_first_if(|_| true), tree.pop_first()),
+                _ => {
+                    map.insert(at, value);
+                    tree.insert(at, value);
+                }
+            }
+            let to = Offset(at.0 + more);
+            assert_eq!((map.get(&to), map.last_key_value()), (tree.get(&to), tree.last_key_value()));
+            assert!(map.iter().eq(&tree) && map.range(at..to).eq(tree.range(at..to)) && map.range(..=to).eq(tree.range(..=to)));
+        }
+    }
+}
