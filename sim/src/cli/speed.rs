@@ -4,11 +4,17 @@ use super::{Job, Tier};
 use klamm_sim::plan::Plan;
 use std::process::ExitCode;
 
+/// The median of so many is told: the first run of a process waits for its memory, and any may share its core.
+const RUNS: usize = 5;
+
 pub(super) fn speed() -> ExitCode {
     let plain = Plan::plain(0, 3);
     for tier in [Tier::Mesh, Tier::Madsim] {
         for (name, plan) in [("busy", plain.clone()), ("quiet", plain.clone().quiet())] {
-            let ran = Job::of_plan(plan, tier).run_apart();
+            let job = Job::of_plan(plan, tier);
+            let mut runs: Vec<_> = (0..RUNS).map(|_| job.run_apart()).collect();
+            runs.sort_by_key(|ran| ran.cpu);
+            let ran = &runs[RUNS / 2];
             if let Some(violation) = ran.violations().first() {
                 println!("violation: {violation}");
                 return ExitCode::FAILURE;
