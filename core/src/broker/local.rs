@@ -443,6 +443,8 @@ impl Broker {
         for partition in self.partitions.touched() {
             if let Some(log) = partition.open_log() {
                 log.check(partition.high());
+                let is_stale = self.tails.oldest_end(log.id()).is_some_and(|end| end <= log.cleaned());
+                assert!(!is_stale, "{} is cleaned below {}, and what it held there is still in memory", log.name(), log.cleaned());
                 // Only the quorum may commit what this disk has not: a majority has it.
                 if let Some(isr_leader) = partition.leader().filter(|leader| leader.isr().is_some()) {
                     assert!(self.has_come_in(), "{} is led for a process that has ended", log.name());
@@ -498,6 +500,7 @@ mod tests {
     use crate::partition::follower::Follower;
     use crate::partition::isr::Isr;
     use crate::partition::leader::{Commit, Leader};
+    use crate::store::Cleaned;
     use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
     use crate::wire::records::metadata::RegisterBrokerRecord;
     use bytes::Bytes;
@@ -561,6 +564,19 @@ mod tests {
         leader(&mut broker).log.synced_to(Offset(1));
         panics("high 0 of t-0 lags behind what its ISR has", || broker.check());
         leader(&mut broker).advance();
+        broker.check();
+    }
+
+    #[test]
+    fn nothing_is_in_memory_of_what_was_cleaned() {
+        let mut broker = leading();
+        let log = write(&mut broker).log.id();
+        broker.tails.push(log, numbered(0).stamp(Offset(0), LeaderEpoch(0)));
+        broker.check();
+        let cleaned = Cleaned { dirty: Offset(1), until: Offset(0), segments: Vec::new(), has_gaps: true, bytes: 0, fault: None };
+        leader(&mut broker).log.take_over_cleaned(&cleaned);
+        panics("t-0 is cleaned below 1, and what it held there is still in memory", || broker.check());
+        broker.tails.forget_below(log, Offset(1));
         broker.check();
     }
 

@@ -203,6 +203,12 @@ impl Log {
         self.has_gaps
     }
 
+    /// Below here it was cleaned.
+    #[must_use]
+    pub fn cleaned(&self) -> Offset {
+        self.cleaned
+    }
+
     /// Its segments.
     #[must_use]
     pub fn segments(&self) -> &Segments {

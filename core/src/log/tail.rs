@@ -59,6 +59,12 @@ impl Tails {
         assert!(self.held <= self.limit, "{} bytes of batches are held in memory, and {} may be", self.held, self.limit);
     }
 
+    /// The offset behind the oldest batch that is held of `log`.
+    #[must_use]
+    pub fn oldest_end(&self, log: LogId) -> Option<Offset> {
+        Some(self.logs.get(&log)?.front()?.header().next_offset())
+    }
+
     /// Forgets a log: it was deleted, or cut.
     pub fn forget(&mut self, log: LogId) {
         let Some(batches) = self.logs.remove(&log) else { return };
