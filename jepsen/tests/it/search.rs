@@ -1,10 +1,11 @@
-//! The linearizability check against a complete search, which tries every order of instants on small histories of one key.
+//! The linearizability check against Porcupine's complete search, which tries every order of instants on small histories of one key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_jepsen::check::{Kind, Options, check};
 use klamm_jepsen::edn::write_edn_line;
 use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Polled, Process, Record, Stage, Value};
+use porcupine_rs::{Model, Operation, check_operations};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
@@ -28,7 +29,7 @@ fn the_check_agrees_with_a_complete_search() {
         let found: Vec<Kind> = report.found.keys().copied().filter(|kind| LINEAR.contains(kind)).collect();
         let clean = found.is_empty();
         kinds.extend(found);
-        let possible = Search::new(history.ops()).explains();
+        let possible = check_operations(&operations(history.ops()));
         assert_eq!(clean, possible, "seed {seed}\n{}\n{report}", text(&history));
         *(if possible { &mut explained } else { &mut not }) += 1;
     }
@@ -42,19 +43,13 @@ fn text(history: &History) -> String {
     String::from_utf8(text).expect("EDN is text")
 }
 
-/// Something that takes effect at one instant, after entry `after` and before entry `before` of the history.
-#[derive(Debug)]
-struct Instant {
-    after: usize,
-    before: usize,
-    what: What,
-}
-
-#[derive(Debug)]
+/// What takes effect at one instant.
+#[derive(Clone, Debug)]
 enum What {
+    /// At the offset that was told, or else at one of those where polls show the value.
     Append {
         value: Value,
-        told: Option<Offset>,
+        offsets: BTreeSet<Offset>,
     },
     /// May happen at any time before its end: polls may be stale.
     Read {
@@ -64,107 +59,81 @@ enum What {
     End(Offset),
 }
 
-struct Search {
-    instants: Vec<Instant>,
-    /// Where polls show a value, for appends that were told nothing.
-    shown: BTreeMap<Value, BTreeSet<Offset>>,
-    failed: BTreeSet<State>,
+/// A partition, to which one thing happens after the other.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Log {
+    records: Vec<(Offset, Value)>,
+    /// It ends here or beyond.
+    end: Offset,
 }
 
-/// The instants left, the log so far, and its end.
-type State = (u64, Vec<(Offset, Value)>, Offset);
+impl Log {
+    /// What it may be afterwards; nothing where that cannot happen to it.
+    fn after(&self, what: &What) -> Vec<Self> {
+        match what {
+            What::End(told) => (*told >= self.end).then(|| Self { end: *told, ..self.clone() }).into_iter().collect(),
+            What::Read { position, records } => {
+                let read = position.unwrap_or(records[0].0)..=records.last().expect("not empty").0;
+                let is_slice = self.records.iter().filter(|(offset, _)| read.contains(offset)).eq(records);
+                is_slice.then(|| self.clone()).into_iter().collect()
+            }
+            What::Append { value, offsets } => {
+                let with = |at: &Offset| Self { records: [&self.records[..], &[(*at, *value)]].concat(), end: Offset(at.0 + 1) };
+                offsets.range(self.end..).map(with).collect()
+            }
+        }
+    }
+}
 
-impl Search {
-    fn new(ops: &[Op]) -> Self {
-        let mut search = Self { instants: Vec::new(), shown: BTreeMap::new(), failed: BTreeSet::new() };
-        for op in ops.iter().filter(|op| op.stage != Stage::Invoke) {
-            for record in records(op) {
-                search.shown.entry(record.1).or_default().insert(record.0);
-            }
-        }
-        let mut open: BTreeMap<Process, usize> = BTreeMap::new();
-        let mut positions: BTreeMap<Process, Offset> = BTreeMap::new();
-        for (at, op) in ops.iter().enumerate() {
-            if op.stage == Stage::Invoke {
-                open.insert(op.process, at);
-                continue;
-            }
-            let begun = open.remove(&op.process).expect("begun");
-            search.add(op, begun, at, &mut positions);
-        }
-        search
+impl Model for Log {
+    /// All that it may be by now, since an append may have several places.
+    type State = BTreeSet<Self>;
+    type Op = What;
+    type Metadata = ();
+
+    fn init() -> Self::State {
+        [Self { records: Vec::new(), end: Offset(0) }].into()
     }
 
-    fn add(&mut self, op: &Op, begun: usize, at: usize, positions: &mut BTreeMap<Process, Offset>) {
+    fn step(logs: &Self::State, what: &What) -> (bool, Self::State) {
+        let logs: Self::State = logs.iter().flat_map(|log| log.after(what)).collect();
+        (!logs.is_empty(), logs)
+    }
+}
+
+/// What must have happened, each between two entries of the history.
+fn operations(ops: &[Op]) -> Vec<Operation<Log>> {
+    let mut shown: BTreeMap<Value, BTreeSet<Offset>> = BTreeMap::new();
+    for (offset, value) in ops.iter().filter(|op| op.stage != Stage::Invoke).flat_map(records) {
+        shown.entry(value).or_default().insert(offset);
+    }
+    let (mut all, mut open, mut positions) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    let mut add = |call_time, return_time, op| all.push(Operation { client_id: None, call_time, return_time, op, metadata: None });
+    for (at, op) in (0..).zip(ops) {
+        if op.stage == Stage::Invoke {
+            open.insert(op.process, at);
+            continue;
+        }
+        let begun = open.remove(&op.process).expect("begun");
         if let Action::Assign { seek_to_beginning: true, .. } = op.action {
             positions.insert(op.process, Offset(0));
         }
-        if let [Mop::Send { value, offset, .. }] = op.action.mops() {
-            // An append that nobody was told of and nobody saw may have happened or not: it explains nothing and spoils nothing.
-            let known = self.shown.contains_key(value) || (op.stage == Stage::Ok && offset.is_some());
-            let before = if op.stage == Stage::Ok { at } else { usize::MAX };
-            if known {
-                self.instants.push(Instant { after: begun, before, what: What::Append { value: *value, told: *offset } });
-            }
+        // An append that nobody was told of and nobody saw may have happened or not: it explains nothing and spoils nothing.
+        if let [Mop::Send { value, offset, .. }] = op.action.mops()
+            && let Some(offsets) = offset.map(|told| [told].into()).or_else(|| shown.get(value).cloned())
+        {
+            add(begun, if op.stage == Stage::Ok { at } else { i64::MAX }, What::Append { value: *value, offsets });
         }
         let records = records(op);
         if let Some((last, _)) = records.last().copied() {
             let position = positions.insert(op.process, Offset(last.0 + 1));
-            self.instants.push(Instant { after: 0, before: at, what: What::Read { position, records } });
+            add(0, at, What::Read { position, records });
         }
         if let Some(end) = op.ends.get(&KEY) {
-            self.instants.push(Instant { after: begun, before: at, what: What::End(*end) });
+            add(begun, at, What::End(*end));
         }
     }
-
-    fn explains(&mut self) -> bool {
-        let all = (1_u64 << self.instants.len()) - 1;
-        self.rest(all, &mut Vec::new(), Offset(0))
-    }
-
-    /// Whether the instants left can follow a log that holds `log`, and ends at `end` or beyond.
-    fn rest(&mut self, left: u64, log: &mut Vec<(Offset, Value)>, end: Offset) -> bool {
-        if left == 0 {
-            return true;
-        }
-        let state = (left, log.clone(), end);
-        if self.failed.contains(&state) {
-            return false;
-        }
-        let deadline = self.each(left).map(|at| self.instants[at].before).min().expect("something is left");
-        let next: Vec<usize> = self.each(left).filter(|at| self.instants[*at].after < deadline).collect();
-        let found = next.into_iter().any(|at| self.take(at, left & !(1 << at), log, end));
-        if !found {
-            self.failed.insert(state);
-        }
-        found
-    }
-
-    fn each(&self, left: u64) -> impl Iterator<Item = usize> + use<> {
-        (0..self.instants.len()).filter(move |at| left & (1 << at) != 0)
-    }
-
-    fn take(&mut self, at: usize, left: u64, log: &mut Vec<(Offset, Value)>, end: Offset) -> bool {
-        match &self.instants[at].what {
-            What::End(told) => *told >= end && self.rest(left, log, *told),
-            What::Read { position, records } => {
-                let from = position.unwrap_or(records[0].0);
-                let to = records.last().expect("not empty").0;
-                let slice: Vec<_> = log.iter().copied().filter(|(offset, _)| (from..=to).contains(offset)).collect();
-                slice == *records && self.rest(left, log, end)
-            }
-            What::Append { value, told } => {
-                let value = *value;
-                let offsets = told.map_or_else(|| self.shown[&value].clone(), |told| [told].into());
-                offsets.into_iter().filter(|offset| *offset >= end).any(|offset| {
-                    log.push((offset, value));
-                    let found = self.rest(left, log, Offset(offset.0 + 1));
-                    log.pop();
-                    found
-                })
-            }
-        }
-    }
+    all
 }
 
 fn records(op: &Op) -> Vec<(Offset, Value)> {
