@@ -123,7 +123,8 @@ impl Broker {
         let Some(log) = partition.open_log_mut() else { return };
         let snapshots = log.take_over_cleaned(cleaned);
         if !mutant!(CleanedShown) {
-            self.tails.forget_below(log.id(), cleaned.until);
+            // What is dirty may begin behind the last segment that was looked at, where the log starts there.
+            self.tails.forget_below(log.id(), cleaned.until.max(cleaned.dirty));
         }
         for name in snapshots {
             self.store(StoreOp::Remove { dir, name }, Pending::Small { dir });
@@ -231,6 +232,16 @@ mod tests {
         assert!(log.has_gaps());
         broker.clean_on();
         assert_eq!(begun(&mut broker), None);
+    }
+
+    #[test]
+    fn nothing_stays_in_memory_below_what_is_dirty() {
+        let mut broker = follower("compact", 40);
+        let log = broker.partitions[&ID].open_log().expect("it is open").id();
+        broker.tails.push(log, crate::log::tests::numbered(0).stamp(Offset(31), LeaderEpoch(0)));
+        let (ticket, ..) = begun(&mut broker).expect("it is due");
+        broker.handle(Now::default(), Input::Stored { ticket, outcome: done(35, 0, None) });
+        assert_eq!(broker.tails.oldest_end(log), None);
     }
 
     #[test]
