@@ -67,7 +67,7 @@ impl Broker {
     }
 
     /// Where the controller does not know that a replica lies.
-    fn place_to_tell(&self, id: PartitionId) -> Option<Uuid> {
+    pub(super) fn place_to_tell(&self, id: PartitionId) -> Option<Uuid> {
         let me = self.config.broker.id;
         let partition = self.partitions.get(&id).filter(|_| id != METADATA)?;
         let decided = self.decided(id)?;

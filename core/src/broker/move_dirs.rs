@@ -306,6 +306,11 @@ impl Broker {
             self.set_busy(id, false);
             self.store(op, pending(Step::Synced));
         } else if log.end() == current.end() && current.durable() == current.end() {
+            // Word of where the log lies may still reach the controller, and the note of the log is kept only if this broker has seen that (`voids.rs`).
+            if self.place_to_tell(id).is_some() {
+                probe!("a copy waits until the controller knows where its log lies");
+                return self.rest_copies();
+            }
             self.begin_switch(id);
         }
     }
@@ -313,9 +318,9 @@ impl Broker {
     /// Begins the next pass of a copy that has done one, and is behind again.
     fn end_pass(&mut self, id: PartitionId) {
         let Some(to) = self.moves.copies.get(&id).map(|copy| copy.to) else { return };
-        // A copy without room may fall behind by any amount, and a coordinator cannot be made to wait.
+        // A copy without room may fall behind by any amount, the controller may be away for long, and a coordinator cannot be made to wait.
         let coordinates = self.partitions.get(&id).is_some_and(|p| p.owner == Owner::Groups && p.leader().is_some());
-        let may_hold = !self.is_full(to) && !coordinates;
+        let may_hold = !self.is_full(to) && self.place_to_tell(id).is_none() && !coordinates;
         let copy = self.moves.copies.get_mut(&id).expect("looked at above");
         let (Some(log), Some(current)) = (&copy.log, self.partitions.get(&id).and_then(|p| p.open_log())) else { return };
         if !copy.is_busy && log.synced() >= log.end() && (copy.chase.goal..current.written()).contains(&log.end()) {

@@ -566,6 +566,26 @@ fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_
     assert_filled(&trio, follower, 8);
 }
 
+/// Seed 110867 of five nodes: the controller took note of the first place when the replica had left it, and its broker had forgotten that one. The disk of
+/// the second place was lost, and an empty log in the first one counted as holding everything.
+#[test]
+fn a_replica_does_not_leave_a_place_before_the_controller_is_seen_to_know_it() {
+    passes!("a copy waits until the controller knows where its log lies");
+    let mut trio = Trio::new(&[]);
+    (1..=3).for_each(|node| trio.lose(node, ApiKey::AssignReplicasToDirs));
+    trio.create("t", 3, &[]);
+    let node = others(controller(&trio))[0];
+    assert_eq!(trio.produce("t", 8, -1), E::NONE);
+    ask_to_move(&mut trio, node, "/data-0");
+    assert_eq!(trio.produce("t", 8, -1), E::NONE);
+    trio.pass(Duration::from_secs(5));
+    assert!(!says(&trio, node, "t-0 lies in /data-0 now"), "{:?}", trio.notes);
+    trio.lose_nothing();
+    trio.pass(Duration::from_secs(60));
+    assert!(says(&trio, node, "t-0 lies in /data-0 now"), "{:?}", trio.notes);
+    assert_filled(&trio, node, 16);
+}
+
 #[test]
 fn a_follower_that_never_rests_takes_nothing_for_a_moment_so_that_it_can_move() {
     passes!("a follower waits for the end of a move to another directory");
