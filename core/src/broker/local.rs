@@ -37,14 +37,23 @@ pub(super) struct Dir {
 }
 
 impl Broker {
-    /// Makes a partition's log in the directory with the fewest logs; it leads as soon as the log is there.
+    /// Makes a partition's log where the controller takes it to lie, else where it is wished, or in the directory with the fewest logs (Kafka's
+    /// `LogManager.getOrCreateLog`); it leads as soon as the log is there.
     pub(super) fn create_partition(&mut self, topic: &Arc<str>, id: PartitionId, config: &Arc<TopicConfig>) {
         let home = (id == super::boot::METADATA).then_some(self.config.quorum.dir);
-        let home = home.or_else(|| self.wished_dir(topic, id.index));
+        let wished = self.wished_dir(topic, id.index);
+        let home = home.or_else(|| self.assigned_dir(id)).or(wished);
         let Some(dir) = home.or_else(|| self.emptiest_dir()) else { return };
         let log = self.new_log();
         self.add_partition(topic, id, config, dir, log);
         self.shape(id, Shape::Create);
+    }
+
+    /// The controller chooses by itself for a broker that it knows to have one directory. A log in another one might be lost before it hears of that, and
+    /// an empty one count in its place.
+    fn assigned_dir(&self, id: PartitionId) -> Option<DirId> {
+        let told = self.decided(id)?.directory(self.config.broker.id).filter(|told| *told != Uuid::ZERO)?;
+        self.config.broker.dirs().find(|(dir, known)| known.id == told && self.dir_offline(*dir).is_none()).map(|(dir, _)| dir)
     }
 
     /// A log directory could not be opened.

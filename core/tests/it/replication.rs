@@ -587,6 +587,24 @@ fn a_replica_does_not_leave_a_place_before_the_controller_is_seen_to_know_it() {
 }
 
 #[test]
+fn a_new_log_is_made_where_the_controller_has_put_the_replica() {
+    let mut trio = Trio::new(&[]);
+    let node = others(controller(&trio))[1];
+    trio.kill(node);
+    trio.start_without_topics(node);
+    trio.pass(Duration::from_secs(20));
+    trio.kill(node);
+    trio.pass(Duration::from_secs(40));
+    trio.create("t", 3, &[]);
+    assert_eq!(trio.produce("t", 8, -1), E::NONE);
+    trio.start(node);
+    trio.pass(Duration::from_secs(20));
+    assert_filled(&trio, node, 8);
+    // So it did not lie there, though that has the fewest logs.
+    move_to(&mut trio, node, "/data-1");
+}
+
+#[test]
 fn a_follower_that_never_rests_takes_nothing_for_a_moment_so_that_it_can_move() {
     passes!("a follower waits for the end of a move to another directory");
     let mut trio = with_records(&[], 4);
