@@ -106,6 +106,11 @@ impl Holdings {
         }
     }
 
+    /// A node says that it is not the coordinator. Should it become that again, another one may have taken out meanwhile whom it had answered.
+    pub fn resigned(&mut self, node: &str) {
+        self.holders.values_mut().filter(|holder| holder.lives.0 == node).for_each(|holder| holder.lives.1 = 0);
+    }
+
     /// A member says what it has. What it does not name it has given up.
     pub fn sent(&mut self, beat: &Beat) {
         let is_replaced = |process: u64, holder: &Holder| beat.is_classic && process != beat.process && holder.owner == beat.owner;
@@ -260,6 +265,20 @@ mod tests {
         second_joins(&mut one_has_both(), 2, &[]).unwrap();
         second_joins(&mut one_has_both(), 2, &[1]).unwrap_err();
         second_joins(&mut one_has_both(), 12, &[1]).unwrap();
+    }
+
+    /// Seed 111275 of five nodes.
+    #[test]
+    fn a_coordinator_that_was_none_in_between_may_have_lost_its_members() {
+        for (node, is_free) in [("n", true), ("another", false)] {
+            let mut holdings = one_has_both();
+            holdings.resigned(node);
+            assert_eq!(second_joins(&mut holdings.clone(), 2, &[1]).is_ok(), is_free);
+            let again = beat(1, 1, &[0, 1], 2);
+            holdings.sent(&again);
+            holdings.heard(2 * SECOND, &again, 1, None).unwrap();
+            second_joins(&mut holdings, 3, &[1]).unwrap_err();
+        }
     }
 
     /// Seed 200001 of five nodes.

@@ -150,6 +150,11 @@ fn beaten(now: u64, beat: &Beat, response: &ConsumerGroupHeartbeatResponse, ledg
             let assigned = response.assignment.as_ref().map(|assignment| parts(&assignment.topic_partitions));
             holdings.heard(now, beat, response.member_epoch, assigned.as_ref())
         }
+        // In words of its own it is said by one that stays in office, and wants to be told everything again.
+        error @ ErrorCode::NOT_COORDINATOR if response.error_message.as_deref().is_none_or(|words| words == error.message()) => {
+            holdings.resigned(&beat.node);
+            Ok(())
+        }
         // Its coordinator may be another one by now, or come back.
         error if error.is_retriable() => Ok(()),
         _ => {
