@@ -1,7 +1,8 @@
 //! The producer: batches records, sends them to their leaders, retries without reordering, and says what became of each.
 //!
-//! With `idempotent` (the default) a record is written once however often it is sent, as long as its producer lives. The queues are in
-//! `queue.rs`, the choice of partitions in `place.rs`, requests and answers in `send.rs`. Never blocks: a full buffer is a rejection.
+//! With `idempotent` (the default) a record is written once however often it is sent, as long as its producer lives. So one that
+//! may be written already fails, as such, where sequences must start anew. The queues are in `queue.rs`, the choice of partitions in `place.rs`,
+//! requests and answers in `send.rs`. Never blocks: a full buffer is a rejection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

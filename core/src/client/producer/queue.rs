@@ -14,6 +14,7 @@
 use std::collections::VecDeque;
 
 use crate::id::{ConnId, ProducerEpoch, ProducerId, Sequence};
+use crate::log::producers::BATCHES_REMEMBERED;
 use crate::mutant;
 use crate::probe;
 use crate::time::{Instant, Timestamp};
@@ -238,6 +239,8 @@ impl Queue {
         if self.batches[at].numbered.is_none() {
             self.number(at, line);
         }
+        let behind = self.batches[0].numbered.map_or(0, |oldest| self.count - oldest);
+        assert!(behind <= BATCHES_REMEMBERED, "a broker may forget a batch that is not settled: {behind} were sent from it on");
         let batch = &mut self.batches[at];
         batch.state = State::InFlight(conn);
         (batch.no, batch.close())
@@ -315,6 +318,8 @@ impl Queue {
         {
             gone.extend(self.batches.remove(at));
         }
+        // A later batch would learn of the gap only when it may be in doubt itself.
+        self.broken |= gone.iter().any(|batch| batch.numbered.is_some()) && self.sent().next().is_none();
         gone
     }
 
@@ -338,17 +343,21 @@ impl Queue {
         self.line
     }
 
-    /// Starts anew under `line`: what was numbered is numbered again, from zero.
-    pub(super) fn mend(&mut self, line: (ProducerId, ProducerEpoch)) {
+    /// Starts anew under `line`: what was numbered is numbered again, from zero. Takes out what may be written already, since no broker would know it under
+    /// other numbers: who refused it for the gap may have been deposed, or be followed by one that has it.
+    pub(super) fn mend(&mut self, line: (ProducerId, ProducerEpoch)) -> VecDeque<Pending> {
         assert!(self.wants_mending(), "mended while something is in flight");
         probe!("producer: sequences start anew under another epoch");
         (self.broken, self.line) = (false, Some(line));
         self.restart();
+        let in_doubt;
+        (in_doubt, self.batches) = std::mem::take(&mut self.batches).into_iter().partition(|batch| batch.unsure);
         for at in 0..self.batches.len() {
             if self.batches[at].numbered.take().is_some() {
                 self.number(at, Some(line));
             }
         }
+        in_doubt
     }
 }
 

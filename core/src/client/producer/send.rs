@@ -68,8 +68,13 @@ impl Producer {
             self.identity = Identity::Held { id, epoch: ProducerEpoch(next) };
         }
         let Identity::Held { id, epoch } = self.identity else { return };
-        for queue in self.queues.values_mut().filter(|queue| queue.wants_mending()) {
-            queue.mend((id, epoch));
+        let mut in_doubt = Vec::new();
+        for (part, queue) in self.queues.iter_mut().filter(|(_, queue)| queue.wants_mending()) {
+            in_doubt.extend(queue.mend((id, epoch)).into_iter().map(|batch| (part.clone(), batch)));
+        }
+        for (part, batch) in in_doubt {
+            probe!("producer: a batch in doubt is given up behind a gap");
+            self.settle(part, batch, Err(Failure { why: Why::Refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER), maybe_written: true }));
         }
     }
 
@@ -276,7 +281,7 @@ impl Producer {
         if sequence {
             let queue = self.queues.get_mut(part).expect("a queue outlives its batches");
             if queue.is_first(no) {
-                // Nothing under way can fill the gap. What follows was not written either, since it is refused for the same reason.
+                // Nothing under way can fill the gap. What follows is refused for the same reason.
                 probe!("producer: a gap in the sequences that nothing can close");
                 queue.break_line();
                 // Counting anew removes the cause, so waiting would only use up its time. If even a first sequence is refused, the cause is another.

@@ -252,6 +252,38 @@ fn a_gap_in_the_sequences_is_closed_by_an_epoch_bump() {
     assert_eq!(world.cluster.ids_given, 1, "no new id was needed");
 }
 
+/// Seed 337609: a leader that was deposed and did not know lacked what came before, and the true one had all of it.
+#[test]
+fn what_may_be_written_is_not_sent_again_under_another_epoch() {
+    passes!("producer: a batch in doubt is given up behind a gap");
+    let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
+    world.app(record(0, "t", None, "warm"));
+    flush(&mut world, 1000);
+    world.cluster.refuse.extend([ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);
+    for (token, value) in [(1, "once"), (2, "next")] {
+        world.app(record(token, "t", None, value));
+        flush(&mut world, 5000);
+    }
+    assert_eq!(world.cluster.values("t", 0), ["warm", "once", "next"]);
+    assert_eq!(told(&world)[&1], Err((Why::Refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER), true)));
+}
+
+#[test]
+fn a_record_is_not_given_up_for_a_gap_that_was_there_before_it() {
+    let mut config = config(1);
+    config.delivery_timeout = Duration::from_secs(3);
+    let mut world = world(config, Fake::new(1, &[("t", 1)]));
+    world.app(record(0, "t", None, "warm"));
+    flush(&mut world, 1000);
+    world.cluster.refuse.extend([ErrorCode::NOT_ENOUGH_REPLICAS; 100]);
+    world.app(record(1, "t", None, "late"));
+    flush(&mut world, 5000);
+    world.cluster.refuse = [ErrorCode::NOT_LEADER_OR_FOLLOWER].into();
+    world.app(record(2, "t", None, "next"));
+    flush(&mut world, 5000);
+    assert_eq!(world.cluster.values("t", 0), ["warm", "next"]);
+}
+
 #[test]
 fn a_gap_in_the_last_epoch_is_closed_by_another_id() {
     passes!("producer: epochs are used up, another id is asked for");
