@@ -29,7 +29,7 @@ pub(super) struct Search {
     #[arg(long, default_value_t = 20_000)]
     seeds: u64,
     /// How often to try each, from other first seeds: for medians.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     trials: u64,
     /// Only these, with commas between them.
     #[arg(long, value_parser = super::mutant, value_delimiter = ',')]
