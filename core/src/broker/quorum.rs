@@ -26,8 +26,8 @@ use std::time::Duration;
 
 /// Kafka's file of the newest election, in the metadata log's folder.
 pub(super) const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";
-/// A fetch of the metadata log waits so long for news (Kafka's `raft.MAX_FETCH_WAIT_MS`).
-const FETCH_WAIT: Duration = Duration::from_millis(500);
+/// A fetch of the metadata log waits so long for news at most (Kafka's `raft.MAX_FETCH_WAIT_MS`).
+const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
 
 impl Broker {
     /// What the metadata log holds.
@@ -191,7 +191,12 @@ impl Broker {
         let request = self.metadata_request(epoch);
         self.metadata_fetch_open = true;
         self.metadata_asked = Some((epoch, to.id));
-        self.call(to, request.into(), Asker::Metadata, self.config.quorum.request_timeout + FETCH_WAIT);
+        self.call(to, request.into(), Asker::Metadata, self.config.quorum.request_timeout + self.metadata_wait());
+    }
+
+    /// Only by its answers is a leader known to live: one without news must give some well before its followers lose patience.
+    fn metadata_wait(&self) -> Duration {
+        (self.config.quorum.fetch_timeout / 4).clamp(Duration::from_millis(1), FETCH_WAIT_MAX)
     }
 
     fn metadata_request(&self, epoch: LeaderEpoch) -> FetchRequest {
@@ -209,7 +214,7 @@ impl Broker {
         FetchRequest {
             cluster_id: Some(self.config.broker.cluster.clone()),
             replica_state: ReplicaState { replica_id: self.config.broker.id, replica_epoch: -1 },
-            max_wait_ms: i32::try_from(FETCH_WAIT.as_millis()).expect("half a second"),
+            max_wait_ms: i32::try_from(self.metadata_wait().as_millis()).expect("half a second at most"),
             min_bytes: 1,
             max_bytes: self.config.quorum.fetch_max_bytes,
             session_epoch: -1,

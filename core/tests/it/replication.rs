@@ -1348,3 +1348,13 @@ fn an_empty_log_that_is_in_sync_forgets_an_epoch_that_its_leader_does_not_know()
     trio.pass(Duration::from_secs(3));
     assert_eq!(trio.ends(follower, "t"), [5, 6, 6, 6]);
 }
+
+#[test]
+fn an_idle_quorum_keeps_its_leader_though_its_fetch_timeout_is_short() {
+    let mut trio = Trio::new(&[("controller.quorum.fetch.timeout.ms", "300")]);
+    let led = |trio: &Trio| [1, 2, 3].map(|node| trio.broker(node).view().quorum_led());
+    let before = led(&trio);
+    assert_eq!(before.iter().flatten().count(), 1);
+    trio.pass(Duration::from_secs(30));
+    assert_eq!(led(&trio), before);
+}
