@@ -26,7 +26,7 @@ pub use fault::{DRIFT_MAX, Fault, Spoilt};
 pub use group::{ConsumerKnobs, GroupKnobs};
 pub(crate) use plain::SIMPLER;
 pub use profile::Profile;
-pub use quorum::QuorumKnobs;
+pub use quorum::{PatienceKnobs, QuorumKnobs};
 pub use topics::TopicKnobs;
 pub use traffic::Traffic;
 
@@ -103,6 +103,9 @@ pub struct Plan {
     pub topics: Vec<TopicKnobs>,
     /// Voters of the metadata quorum come and go, if they do.
     pub quorum: Option<QuorumKnobs>,
+    /// The time-outs of that quorum, if they are not the usual ones.
+    #[serde(default)]
+    pub patience: Option<PatienceKnobs>,
     /// About so often somebody moves replicas between nodes, in ns.
     pub reassign: Option<u64>,
     /// About so often somebody changes `min.insync.replicas` of a topic, in ns.
@@ -217,6 +220,7 @@ impl Plan {
             min_isr: 1,
             topics: Vec::new(),
             quorum: None,
+            patience: None,
             reassign: None,
             minimum: None,
             racks: 0,
@@ -428,6 +432,7 @@ impl Plan {
             metadata,
             imbalance_s: *pick(&mut rng, &[300, 300, 1, 4]),
             quorum,
+            patience: quorum::patience(self.delay.1, &mut rng::stream(self.seed, "patience")),
             // Where disks are lost it may well be that for a moment only an empty one is there.
             relay: if loses_one { 0 } else { *pick(&mut rng, if is_emptied { &[0, 60, 60] } else { &[0, 0, 60] }) },
             reassign: moves.filter(|_| !loses_one),

@@ -13,6 +13,7 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.idles = false,
     |plan| (plan.disks, plan.move_dirs) = (1, None),
     |plan| plan.quorum = None,
+    |plan| plan.patience = None,
     |plan| plan.reassign = None,
     |plan| plan.minimum = None,
     |plan| plan.throttle = None,

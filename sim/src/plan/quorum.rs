@@ -1,4 +1,4 @@
-//! The metadata quorum of a cluster's run: who votes at first, and what operators make of it.
+//! The metadata quorum of a cluster's run: who votes at first, what operators make of it, and how patient its nodes are.
 
 use super::{Fault, LOAD, MS, SECOND, pick};
 use klamm_core::rng::Rng;
@@ -34,6 +34,37 @@ pub(super) fn quorum(controllers: u32, rng: &mut Rng) -> Option<QuorumKnobs> {
         wipes_until: 0,
     };
     rng.random_bool(0.5).then_some(knobs)
+}
+
+/// How long nodes of the quorum wait for each other, and how much they fetch at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PatienceKnobs {
+    /// `controller.quorum.election.timeout.ms`
+    pub election_ms: u64,
+    /// `controller.quorum.election.backoff.max.ms`
+    pub backoff_ms: u64,
+    /// `controller.quorum.fetch.timeout.ms`
+    pub fetch_ms: u64,
+    /// `controller.quorum.request.timeout.ms`
+    pub request_ms: u64,
+    /// `controller.quorum.fetch.max.bytes`
+    pub fetch_bytes: u64,
+}
+
+/// In a quarter of the clusters time-outs are short, so that small faults bring elections. Each outlasts a round trip of a network whose one way takes
+/// `delay` ns at most: the bounds of liveness are the same for all.
+pub(super) fn patience(delay: u64, rng: &mut Rng) -> Option<PatienceKnobs> {
+    let is_far = delay > 5 * MS;
+    let knobs = PatienceKnobs {
+        election_ms: *pick(rng, if is_far { &[200, 1_000] } else { &[50, 200, 1_000] }),
+        backoff_ms: *pick(rng, &[100, 1_000]),
+        fetch_ms: *pick(rng, if is_far { &[400, 2_000] } else { &[150, 400, 2_000] }),
+        request_ms: *pick(rng, &[300, 2_000]),
+        // One batch at a time, a new disk would take minutes to be filled from afar.
+        fetch_bytes: *pick(rng, if is_far { &[1 << 20] } else { &[1, 500, 1 << 20] }),
+    };
+    rng.random_ratio(1, 4).then_some(knobs)
 }
 
 /// In half of the quorums that can spare one, voters lose their disks.

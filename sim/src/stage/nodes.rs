@@ -45,6 +45,13 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.extend(beats.map(|key| (key, (session / 4).to_string())));
         all.push(("group.consumer.max.size", if plan.seed % 4 == 1 { "3" } else { "1000" }.to_owned()));
     }
+    if let Some(knobs) = plan.patience {
+        all.push(("controller.quorum.election.timeout.ms", knobs.election_ms.to_string()));
+        all.push(("controller.quorum.election.backoff.max.ms", knobs.backoff_ms.to_string()));
+        all.push(("controller.quorum.fetch.timeout.ms", knobs.fetch_ms.to_string()));
+        all.push(("controller.quorum.request.timeout.ms", knobs.request_ms.to_string()));
+        all.push(("controller.quorum.fetch.max.bytes", knobs.fetch_bytes.to_string()));
+    }
     if let Some(count) = plan.fetch_sessions {
         all.push(("max.incremental.fetch.session.cache.slots", count.to_string()));
     }
