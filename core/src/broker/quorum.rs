@@ -207,7 +207,8 @@ impl Broker {
             fetch_offset: follower.log.end(),
             last_fetched_epoch: self.metadata_epoch_of(&follower.log).unwrap_or(LeaderEpoch(-1)),
             log_start_offset: follower.log.start(),
-            partition_max_bytes: self.config.quorum.fetch_max_bytes,
+            // To ask for none is to have no room (`fetch.rs`).
+            partition_max_bytes: self.config.quorum.fetch_max_bytes.max(1),
             replica_directory_id: self.config.quorum.directory,
             high_watermark: follower.high(),
         };

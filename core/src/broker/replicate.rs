@@ -230,7 +230,7 @@ impl Broker {
                 fetch_offset: log.end(),
                 last_fetched_epoch: last,
                 log_start_offset: log.start(),
-                partition_max_bytes: if is_full { 0 } else { self.config.broker.replica_fetch_max_bytes },
+                partition_max_bytes: if is_full { 0 } else { self.config.broker.replica_fetch_max_bytes.max(1) },
                 ..Default::default()
             });
         }

@@ -1358,3 +1358,13 @@ fn an_idle_quorum_keeps_its_leader_though_its_fetch_timeout_is_short() {
     trio.pass(Duration::from_secs(30));
     assert_eq!(led(&trio), before);
 }
+
+/// KIP-74: one batch is sent, whatever the limits are.
+#[test]
+fn followers_get_on_though_they_may_fetch_no_bytes() {
+    let limits = ["replica.fetch.max.bytes", "replica.fetch.response.max.bytes", "controller.quorum.fetch.max.bytes"];
+    for limit in limits {
+        let trio = with_records(&[(limit, "0")], 3);
+        assert_eq!([1, 2, 3].map(|node| trio.ends(node, "t")), [[0, 3, 3, 3]; 3], "{limit}");
+    }
+}
