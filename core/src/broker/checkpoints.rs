@@ -7,7 +7,7 @@
 
 use super::boot::METADATA;
 use super::stored::Pending;
-use super::{Broker, Timer, ms};
+use super::{Broker, Timer, period};
 use crate::id::{DirId, Offset};
 use crate::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use crate::log::{FoundDir, Log};
@@ -16,7 +16,6 @@ use crate::probe;
 use crate::store::StoreOp;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// Which of the two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,8 +145,7 @@ impl Broker {
 
     /// It is time to save what has moved, and what could not be saved.
     pub(super) fn checkpoint(&mut self) {
-        let interval = ms(self.config.broker.high_watermark_checkpoint_ms).max(Duration::from_millis(1));
-        self.timer(interval, Timer::Checkpoint);
+        self.timer(period(self.config.broker.high_watermark_checkpoint_ms), Timer::Checkpoint);
         self.save_checkpoints(Which::Highs);
         self.save_checkpoints(Which::Starts);
         self.save_epochs_again();

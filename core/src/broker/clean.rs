@@ -5,7 +5,7 @@
 
 use super::boot::Phase;
 use super::stored::Pending;
-use super::{Broker, Timer};
+use super::{Broker, Timer, period};
 use crate::id::Offset;
 use crate::log::Log;
 use crate::log::clean::Dirt;
@@ -38,7 +38,7 @@ impl Broker {
     }
 
     pub(super) fn clean_interval(&self) -> Duration {
-        self.property_ms("log.cleaner.backoff.ms").max(Duration::from_millis(1))
+        period(self.property("log.cleaner.backoff.ms"))
     }
 
     /// The cleaner has rested.

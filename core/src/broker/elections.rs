@@ -2,7 +2,7 @@
 //! allowed (`auto.leader.rebalance.enable`, `unclean.leader.election.enable`). Source: the periodic tasks of Kafka's `QuorumController`.
 
 use super::admin::After;
-use super::{Broker, Timer, ms};
+use super::{Broker, Timer, ms, period};
 use crate::controller::Plan;
 use crate::time::Instant;
 use crate::{mutant, probe};
@@ -67,6 +67,6 @@ impl Broker {
             probe!("a partition that nobody led gets an unclean leader, since its topic allows it now");
             self.propose(records, After::Nothing);
         }
-        self.elect_unclean_in(if has_more { NEXT } else { ms(self.config.broker.unclean_election_interval_ms) });
+        self.elect_unclean_in(if has_more { NEXT } else { period(self.config.broker.unclean_election_interval_ms) });
     }
 }

@@ -2,7 +2,7 @@
 
 use super::calls::Asker;
 use super::io::{Lane, Unreachable};
-use super::{Broker, Timer, ms};
+use super::{Broker, Timer, period};
 use crate::controller::directory;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Uuid};
@@ -31,7 +31,7 @@ pub(super) struct Altering {
 impl Broker {
     /// `replica.lag.time.max.ms`
     pub(super) fn lag_max(&self) -> Duration {
-        ms(self.config.broker.replica_lag_max_ms)
+        period(self.config.broker.replica_lag_max_ms)
     }
 
     /// Whether a broker may be in an ISR under this registration (KIP-841, KIP-903).

@@ -5,7 +5,7 @@ use super::boot::Phase;
 use super::calls::Asker;
 use super::io::{Lane, Level, Unreachable};
 use super::refusals::{Refusal, Refusals};
-use super::{Broker, Timer, ms};
+use super::{Broker, Timer, period};
 use crate::controller::features::SUPPORTED;
 use crate::error::ErrorCode;
 use crate::id::{DirId, Uuid};
@@ -242,7 +242,7 @@ impl Broker {
         }
         self.life.backoff = Duration::ZERO;
         self.look_for_myself();
-        let interval = ms(self.config.broker.heartbeat_interval_ms.into());
+        let interval = period(self.config.broker.heartbeat_interval_ms.into());
         let is_due = std::mem::take(&mut self.life.is_due);
         self.beat_in(if is_due { Duration::ZERO } else { interval });
     }

@@ -4,7 +4,7 @@ use super::boot::Phase;
 use super::checkpoints::{Checkpoints, Which};
 use super::io::{Halt, Level};
 use super::stored::Pending;
-use super::{Broker, Timer};
+use super::{Broker, Timer, period};
 use crate::config::TopicConfig;
 use crate::error::ErrorCode;
 use crate::id::{DirId, Offset, PartitionIndex, Uuid};
@@ -299,7 +299,7 @@ impl Broker {
     }
 
     pub(super) fn retention_check(&self) -> Duration {
-        Duration::from_millis(u64::try_from(self.config.broker.retention_check_ms).unwrap_or(1).max(1))
+        period(self.config.broker.retention_check_ms)
     }
 
     fn retain_one(&mut self, id: PartitionId, wall: Timestamp) {

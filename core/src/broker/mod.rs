@@ -135,6 +135,11 @@ fn ms(ms: i64) -> Duration {
     Duration::from_millis(u64::try_from(ms).unwrap_or(0))
 }
 
+/// A property in milliseconds that says how often something is done. One at least: a timer that is set anew for now would never let go.
+fn period(every: i64) -> Duration {
+    ms(every.max(1))
+}
+
 /// What the store found at its start.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveredNode {

@@ -1368,3 +1368,15 @@ fn followers_get_on_though_they_may_fetch_no_bytes() {
         assert_eq!([1, 2, 3].map(|node| trio.ends(node, "t")), [[0, 3, 3, 3]; 3], "{limit}");
     }
 }
+
+#[test]
+fn what_is_to_be_done_all_the_time_leaves_time_for_other_things() {
+    let periods = ["unclean.leader.election.interval.ms", "broker.heartbeat.interval.ms"];
+    for period in periods {
+        let trio = with_records(&[(period, "0")], 1);
+        assert_eq!(trio.ends(trio.leader("t"), "t"), [0, 1, 1, 1], "{period}");
+    }
+    let mut trio = Trio::new(&[("replica.lag.time.max.ms", "0"), ("replica.fetch.wait.max.ms", "0")]);
+    trio.create("t", 1, &[]);
+    assert_eq!(trio.produce("t", 1, 1), E::NONE);
+}
