@@ -48,6 +48,8 @@ pub(super) struct Fetcher {
     busy: BTreeSet<PartitionId>,
     session: i32,
     epoch: i32,
+    /// The first partition that got records in the last answer without a session. Those behind it are asked for first, so that none starves.
+    served: Option<PartitionId>,
     is_open: bool,
     /// Not before.
     retry: Option<Instant>,
@@ -95,6 +97,13 @@ impl Fetcher {
         self.unsay(id);
         self.resting.insert(id);
     }
+}
+
+fn first_served(response: &FetchResponse) -> Option<PartitionId> {
+    response.responses.iter().find_map(|topic| {
+        let served = topic.partitions.iter().find(|answer| answer.records.as_ref().is_some_and(|records| !records.is_empty()))?;
+        Some(PartitionId { topic: topic.topic_id, index: served.partition_index })
+    })
 }
 
 impl Broker {
@@ -211,7 +220,7 @@ impl Broker {
     }
 
     fn replica_request(&self, fetcher: &mut Fetcher, broker_epoch: i64) -> FetchRequest {
-        let mut topics: BTreeMap<Uuid, Vec<FetchPartition>> = BTreeMap::new();
+        let mut asked: Vec<(PartitionId, FetchPartition)> = Vec::new();
         for (id, told) in &mut fetcher.wanted {
             let Some(partition) = self.partitions.get(id) else { continue };
             let Some(follower) = partition.follower() else { continue };
@@ -224,7 +233,7 @@ impl Broker {
             }
             // Also where the leader is to forget it: it does that first, and so tells everything anew.
             *told = Some(now);
-            topics.entry(id.topic).or_default().push(FetchPartition {
+            let partition = FetchPartition {
                 partition: id.index,
                 current_leader_epoch: follower.epoch,
                 fetch_offset: log.end(),
@@ -232,7 +241,17 @@ impl Broker {
                 log_start_offset: log.start(),
                 partition_max_bytes: if is_full { 0 } else { self.config.broker.replica_fetch_max_bytes.max(1) },
                 ..Default::default()
-            });
+            };
+            asked.push((*id, partition));
+        }
+        let served = asked.partition_point(|(id, _)| Some(*id) <= fetcher.served);
+        asked.rotate_left(served);
+        let mut topics: Vec<FetchTopic> = Vec::new();
+        for (id, partition) in asked {
+            match topics.last_mut().filter(|topic| topic.topic_id == id.topic) {
+                Some(topic) => topic.partitions.push(partition),
+                None => topics.push(FetchTopic { topic_id: id.topic, partitions: vec![partition], ..Default::default() }),
+            }
         }
         let mut forgotten: BTreeMap<Uuid, Vec<_>> = BTreeMap::new();
         for id in std::mem::take(&mut fetcher.forgotten) {
@@ -245,7 +264,7 @@ impl Broker {
             max_bytes: self.config.broker.replica_fetch_response_max_bytes,
             session_id: fetcher.session,
             session_epoch: fetcher.epoch,
-            topics: topics.into_iter().map(|(topic_id, partitions)| FetchTopic { topic_id, partitions, ..Default::default() }).collect(),
+            topics,
             forgotten_topics_data: forgotten
                 .into_iter()
                 .map(|(topic_id, partitions)| ForgottenTopic { topic_id, partitions, ..Default::default() })
@@ -273,6 +292,7 @@ impl Broker {
         fetcher.session = response.session_id;
         fetcher.epoch = if response.session_id == 0 { 0 } else { next_epoch(fetcher.epoch) };
         let has_session = response.session_id != 0;
+        fetcher.served = if has_session { None } else { first_served(&response).or(fetcher.served) };
         if !has_session && mutant!(SessionlessForgotten) {
             fetcher.forget_session();
         }

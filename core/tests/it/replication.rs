@@ -1380,3 +1380,18 @@ fn what_is_to_be_done_all_the_time_leaves_time_for_other_things() {
     trio.create("t", 1, &[]);
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
 }
+
+#[test]
+fn a_follower_without_a_session_serves_its_partitions_by_turns() {
+    let mut trio = Trio::new(&[("max.incremental.fetch.session.cache.slots", "0"), ("replica.fetch.response.max.bytes", "1")]);
+    let topics = ["a", "b", "c", "d"];
+    topics.iter().for_each(|topic| trio.create(topic, 3, &[]));
+    let led_by = |node| topics.into_iter().filter(|topic| trio.leader(topic) == node).collect::<Vec<_>>();
+    let alike = [1, 2, 3].map(led_by).into_iter().find(|led| led.len() > 1).expect("four topics on three nodes");
+    let follower = trio.followers(alike[0])[0];
+    trio.hold(follower, |op| matches!(op, StoreOp::Sync { .. }));
+    alike.iter().for_each(|topic| assert_eq!(trio.produce(topic, 10, 1), E::NONE));
+    (1..2 * alike.len()).for_each(|_| trio.let_some_go(follower));
+    let ends: Vec<i64> = alike.iter().map(|topic| trio.ends(follower, topic)[3]).collect();
+    assert_eq!(ends, vec![2; alike.len()]);
+}
