@@ -233,8 +233,9 @@ impl Broker {
         if wants_none || want.offset >= until || fetching.replica.is_some_and(|replica| self.holds_back(partition, replica.id)) {
             return Found::Empty;
         }
-        // What is no longer in memory is more than the memory holds: enough for any sensible minimum.
-        let bytes = self.tails.read(source.log.id(), want.offset, until, u64::from(want.max_bytes)).map_or(u64::MAX >> 16, |f| f.bytes);
+        // What is no longer in memory is more than the memory holds: enough for any sensible minimum. Nor would waiting add to an answer that is full.
+        let found = self.tails.read(source.log.id(), want.offset, until, u64::from(want.max_bytes));
+        let bytes = found.filter(|found| !found.is_full).map_or(u64::MAX >> 16, |found| found.bytes);
         Found::Some { bytes }
     }
 

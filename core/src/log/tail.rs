@@ -27,6 +27,8 @@ pub struct InMemory {
     pub pieces: Vec<Bytes>,
     /// How many bytes.
     pub bytes: u64,
+    /// The next batch was left out only for its size.
+    pub is_full: bool,
 }
 
 impl Tails {
@@ -98,10 +100,11 @@ impl Tails {
         if batches.get(at)?.header().base_offset > from {
             return None;
         }
-        let mut found = InMemory { pieces: Vec::new(), bytes: 0 };
-        for batch in batches.iter().skip(at) {
+        let mut found = InMemory { pieces: Vec::new(), bytes: 0, is_full: false };
+        for batch in batches.iter().skip(at).take_while(|batch| batch.header().next_offset() <= until) {
             let size = u64::from(batch.header().bytes);
-            if batch.header().next_offset() > until || ((found.bytes > 0 || mutant!(LargeBatchStuck)) && found.bytes + size > max_bytes) {
+            found.is_full = (found.bytes > 0 || mutant!(LargeBatchStuck)) && found.bytes + size > max_bytes;
+            if found.is_full {
                 break;
             }
             found.bytes += size;

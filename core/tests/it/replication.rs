@@ -1395,3 +1395,17 @@ fn a_follower_without_a_session_serves_its_partitions_by_turns() {
     let ends: Vec<i64> = alike.iter().map(|topic| trio.ends(follower, topic)[3]).collect();
     assert_eq!(ends, vec![2; alike.len()]);
 }
+
+#[test]
+fn a_fetch_does_not_wait_for_its_minimum_when_it_can_hold_no_more() {
+    let mut trio = with_records(&[], 8);
+    let leader = trio.leader("t");
+    let mut is_answered = |client, offset| {
+        let mut fetch = FetchRequest { min_bytes: 200, ..reading(offset, "", 5_000) };
+        fetch.topics[0].partitions[0].partition_max_bytes = 200;
+        let asked = trio.send_by(client, leader, 12, fetch, Vec::new());
+        trio.answer(asked).is_some()
+    };
+    assert!(is_answered(1, 0), "two batches fit, and more are there");
+    assert!(!is_answered(2, 6), "two batches are all");
+}
