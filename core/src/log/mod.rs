@@ -551,6 +551,21 @@ pub(crate) mod tests {
         assert_eq!(rolling("100", 900), 0);
     }
 
+    #[test]
+    fn an_index_is_not_full_before_it_has_as_many_batches_as_entries() {
+        let none = Properties::new();
+        let own = [("index.interval.bytes", "0"), ("segment.index.bytes", "24")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let config = TopicConfig::new(&Properties::from(own), Layers { broker: &none, cluster: &none, fixed: &none });
+        let mut segment = Segment::empty(Offset(0));
+        let rolls = [0, 1, 2, 3].map(|at| {
+            let next = BatchHeader { base_offset: Offset(at), ..*numbered(0).header() };
+            let rolls = segment.must_roll(&next, &config, Timestamp(1000));
+            segment.append(&next);
+            rolls
+        });
+        assert_eq!(rolls, [false, false, false, true]);
+    }
+
     /// KAFKA-4451: files name offsets by their distance from the segment's first, in 32 bits.
     #[test]
     fn behind_a_gap_of_billions_a_segment_begins() {

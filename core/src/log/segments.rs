@@ -50,8 +50,10 @@ impl Segment {
         let newest = if header.max_timestamp == Timestamp::NONE { wall } else { header.max_timestamp };
         let ages_until = config.segment_ms - self.jitter(config);
         let old = self.first_timestamp != Timestamp::NONE && newest.0.saturating_sub(self.first_timestamp.0) > ages_until;
-        // An index entry takes 8 bytes and is due once in `index_interval_bytes`.
-        let index_full = self.bytes / u64::from(config.index_interval_bytes.max(1)) >= u64::from(config.segment_index_bytes / 8);
+        // An index entry takes 8 bytes and is due once in `index_interval_bytes`; a batch has one at most, and one offset at least.
+        let offsets = u64::try_from(header.base_offset.since(self.base)).unwrap_or(0);
+        let entries = offsets.min(self.bytes / u64::from(config.index_interval_bytes.max(1)));
+        let index_full = entries >= u64::from(config.segment_index_bytes / 8);
         let far = header.last_offset().since(self.base) > i64::from(i32::MAX);
         full || old || index_full || far
     }
