@@ -5,6 +5,9 @@
 //!
 //! What is produced waits for its followers while it holds its part of the budget (Kafka gives that back once it is appended). So what followers
 //! ask has a reserve: else all might be held by those who wait for a fetch that is never read.
+//!
+//! Who joins a group waits for the other members, perhaps for minutes. That has room of its own, too: a frame that needs the whole budget would
+//! wait for it, and those members behind that frame.
 
 use klamm_core::time::Instant;
 use klamm_core::wire::ApiKey;
@@ -24,6 +27,8 @@ const OVERHEAD_BYTES: usize = 512;
 const RESERVE_BYTES: u32 = 16 << 20;
 /// A longer question waits with everything else, so that it holds up no other: that of a follower of all partitions that a broker may have is shorter.
 const QUESTION_BYTES_MAX: u32 = 1 << 20;
+/// What those may hold together who wait for the other members of their groups; beyond that they take of the budget.
+const LOBBY_BYTES: usize = 16 << 20;
 
 /// Bytes that all requests under way may hold together. A clone shares the bound.
 #[derive(Clone, Debug)]
@@ -31,17 +36,24 @@ pub(crate) struct Budget {
     bytes: Arc<Semaphore>,
     max: u32,
     reserve: Arc<Semaphore>,
+    lobby: Arc<Semaphore>,
 }
 
 impl Budget {
     pub(crate) fn new(bytes: usize) -> Self {
         let max = u32::try_from(bytes).unwrap_or(u32::MAX);
-        Self { bytes: Arc::new(Semaphore::new(max as usize)), max, reserve: Arc::new(Semaphore::new(RESERVE_BYTES as usize)) }
+        let room = |bytes| Arc::new(Semaphore::new(bytes));
+        Self { bytes: room(max as usize), max, reserve: room(RESERVE_BYTES as usize), lobby: room(LOBBY_BYTES) }
     }
 
     /// Waits until there is room for a frame of `len` bytes. One that is larger than the whole budget is let in alone.
     async fn take(&self, api: Option<ApiKey>, len: usize) -> OwnedSemaphorePermit {
         let bytes = u32::try_from(len + OVERHEAD_BYTES).unwrap_or(u32::MAX);
+        if matches!(api, Some(ApiKey::JoinGroup | ApiKey::SyncGroup))
+            && let Ok(permit) = Arc::clone(&self.lobby).try_acquire_many_owned(bytes)
+        {
+            return permit;
+        }
         let (from, most) = if is_of_followers(api) && bytes <= QUESTION_BYTES_MAX {
             // While others wait, nothing is left for this: it passes nobody.
             if let Ok(permit) = Arc::clone(&self.bytes).try_acquire_many_owned(bytes) {
@@ -154,5 +166,27 @@ impl Flow {
 
     fn queue(&self) -> std::sync::MutexGuard<'_, VecDeque<Arrived>> {
         self.under_way.lock().expect("nobody panics while holding it")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::{Context, Poll, Waker};
+
+    fn at_once(budget: &Budget, api: ApiKey, len: usize) -> Option<OwnedSemaphorePermit> {
+        match std::pin::pin!(budget.take(Some(api), len)).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(permit) => Some(permit),
+            Poll::Pending => None,
+        }
+    }
+
+    #[test]
+    fn a_frame_that_needs_the_whole_budget_waits_for_no_rebalance() {
+        let budget = Budget::new(1 << 20);
+        let _parked = [ApiKey::JoinGroup, ApiKey::SyncGroup].map(|api| at_once(&budget, api, 100).expect("there is room"));
+        let _large = at_once(&budget, ApiKey::Produce, 1 << 20).expect("it is let in alone");
+        assert!(at_once(&budget, ApiKey::JoinGroup, 100).is_some(), "the group need not wait for it either");
+        assert!(at_once(&budget, ApiKey::JoinGroup, LOBBY_BYTES).is_none(), "its room is bounded");
     }
 }
