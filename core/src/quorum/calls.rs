@@ -172,9 +172,12 @@ impl Quorum {
         Some(target)
     }
 
-    /// It grows when all have been asked in vain: that one is dead says nothing of the next.
+    /// It grows when all have been asked in vain: that one is dead says nothing of the next. A leader is asked well before it is doubted.
     fn pause(&mut self) -> Duration {
-        let round = if self.role.leader().is_some() { 1 } else { self.informants().len().max(1) };
+        if self.role.leader().is_some() {
+            return self.retry(self.pace.failed).min(self.config.fetch_timeout / 2);
+        }
+        let round = self.informants().len().max(1);
         self.retry(self.pace.failed / u32::try_from(round).unwrap_or(u32::MAX))
     }
 

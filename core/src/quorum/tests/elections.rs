@@ -375,3 +375,14 @@ fn who_looks_for_the_leader_asks_everybody_before_it_slows_down() {
     asked.sort_unstable();
     assert_eq!(asked, [1, 2, 3, 4, 5]);
 }
+
+/// Seed 87694: a broker was told who leads, paused for longer than it believed that, and began anew, for ever.
+#[test]
+fn who_knows_the_leader_asks_it_before_doubting_it() {
+    let mut solo = Solo::start(4, &[1, 2, 3], election(0, None, None), tail(0, 0));
+    solo.q.config.backoff_max = 10 * solo.q.config.fetch_timeout;
+    solo.follows_two(1);
+    (0..20).for_each(|_| solo.q.fetch_failed(solo.now));
+    solo.wait(solo.q.config.fetch_timeout / 2);
+    assert_eq!(solo.q.fetch_target(solo.now).map(|peer| peer.id), Some(BrokerId(2)));
+}
