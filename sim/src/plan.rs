@@ -4,6 +4,7 @@
 mod ambush;
 mod compaction;
 mod fault;
+mod fetchers;
 mod group;
 mod plain;
 mod profile;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 pub use compaction::CompactionKnobs;
 pub use fault::{DRIFT_MAX, Fault, Spoilt};
+pub use fetchers::FetcherKnobs;
 pub use group::{ConsumerKnobs, GroupKnobs};
 pub(crate) use plain::SIMPLER;
 pub use profile::Profile;
@@ -122,6 +124,9 @@ pub struct Plan {
     pub session_ms: u64,
     /// `replica.lag.time.max.ms`
     pub lag_ms: u64,
+    /// How followers fetch, if not as usual.
+    #[serde(default)]
+    pub fetchers: Option<FetcherKnobs>,
     /// `leader.imbalance.check.interval.seconds`
     pub imbalance_s: u64,
     /// In so many of a hundred cases, another node dies soon after one came back.
@@ -229,6 +234,7 @@ impl Plan {
             throttle: *pick(&mut rng::stream(seed, "throttle"), &[None, None, None, None, None, None, Some(300), Some(5_000)]),
             session_ms: 9_000,
             lag_ms: 30_000,
+            fetchers: None,
             imbalance_s: 300,
             relay: 0,
             recall: *pick(&mut rng::stream(seed, "recall"), &[0, 0, 40]),
@@ -427,6 +433,7 @@ impl Plan {
             min_isr: 2,
             session_ms,
             lag_ms,
+            fetchers: fetchers::fetchers(self.delay.1, &mut rng::stream(self.seed, "fetchers")),
             topics,
             racks: *pick(&mut rng::stream(self.seed, "near"), &[2, 3, 0, 0]),
             metadata,

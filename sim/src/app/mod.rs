@@ -162,7 +162,7 @@ impl World {
         (plan.groups, plan.idles) = (Vec::new(), false);
         plan.faults.retain(|(_, fault)| self.has_faults && !matches!(fault, Fault::WipeVoter { .. } | Fault::LoseSecondDisk { .. }));
         if !self.has_faults {
-            (plan.relay, plan.metadata, plan.compaction, plan.patience) = (0, None, None, None);
+            (plan.relay, plan.metadata, plan.compaction, plan.patience, plan.fetchers) = (0, None, None, None, None);
         }
         // Where it takes an operator to say who leads, records may be lost.
         if plan.may_strand() {

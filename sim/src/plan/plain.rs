@@ -14,6 +14,7 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| (plan.disks, plan.move_dirs) = (1, None),
     |plan| plan.quorum = None,
     |plan| plan.patience = None,
+    |plan| plan.fetchers = None,
     |plan| plan.reassign = None,
     |plan| plan.minimum = None,
     |plan| plan.throttle = None,

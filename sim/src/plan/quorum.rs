@@ -62,7 +62,7 @@ pub(super) fn patience(delay: u64, rng: &mut Rng) -> Option<PatienceKnobs> {
         fetch_ms: *pick(rng, if is_far { &[400, 2_000] } else { &[150, 400, 2_000] }),
         request_ms: *pick(rng, &[300, 2_000]),
         // One batch at a time, a new disk would take minutes to be filled from afar.
-        fetch_bytes: *pick(rng, if is_far { &[1 << 20] } else { &[1, 500, 1 << 20] }),
+        fetch_bytes: *pick(rng, if is_far { &[1 << 20] } else { &[0, 500, 1 << 20] }),
     };
     rng.random_ratio(1, 4).then_some(knobs)
 }

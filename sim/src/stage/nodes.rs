@@ -52,6 +52,12 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("controller.quorum.request.timeout.ms", knobs.request_ms.to_string()));
         all.push(("controller.quorum.fetch.max.bytes", knobs.fetch_bytes.to_string()));
     }
+    if let Some(knobs) = plan.fetchers {
+        all.push(("replica.fetch.max.bytes", knobs.partition_bytes.to_string()));
+        all.push(("replica.fetch.response.max.bytes", knobs.response_bytes.to_string()));
+        all.push(("replica.fetch.min.bytes", knobs.min_bytes.to_string()));
+        all.push(("replica.fetch.wait.max.ms", knobs.wait_ms.to_string()));
+    }
     if let Some(count) = plan.fetch_sessions {
         all.push(("max.incremental.fetch.session.cache.slots", count.to_string()));
     }

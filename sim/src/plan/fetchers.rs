@@ -1,0 +1,34 @@
+//! How followers fetch from their leaders.
+
+use super::{MS, pick};
+use klamm_core::rng::Rng;
+use rand::Rng as _;
+use serde::{Deserialize, Serialize};
+
+/// How much a follower asks for, and how long it waits for that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FetcherKnobs {
+    /// `replica.fetch.max.bytes`
+    pub partition_bytes: u64,
+    /// `replica.fetch.response.max.bytes`
+    pub response_bytes: u64,
+    /// `replica.fetch.min.bytes`
+    pub min_bytes: u64,
+    /// `replica.fetch.wait.max.ms`
+    pub wait_ms: u64,
+}
+
+/// In a quarter of the clusters followers take small steps, or few. One way through the network takes `delay` ns at most.
+pub(super) fn fetchers(delay: u64, rng: &mut Rng) -> Option<FetcherKnobs> {
+    // With one batch in a round trip, only a follower that is near keeps up with the producers.
+    let is_near = delay < MS;
+    let (min_bytes, wait_ms) = *pick(rng, &[(1, 500), (1, 100), (4_096, 50)]);
+    let knobs = FetcherKnobs {
+        partition_bytes: *pick(rng, if is_near { &[0, 500, 16_384] } else { &[16_384, 1 << 20] }),
+        response_bytes: *pick(rng, if is_near { &[0, 2_000, 10 << 20] } else { &[10 << 20] }),
+        min_bytes,
+        wait_ms,
+    };
+    rng.random_ratio(1, 4).then_some(knobs)
+}
