@@ -4,11 +4,11 @@ use crate::cluster::mesh::Counts;
 use crate::report::Witness;
 use crate::stage::SECOND;
 use crate::trace::Trace;
-use crate::workload::Shared;
 use crate::workload::gone::Gone;
+use crate::workload::{Shared, rewritten};
 use klamm_core::broker::io::Level;
 use klamm_jepsen::check::{self, Report, Verdict as Judgement};
-use klamm_jepsen::history::{Action, History, Mop, Op, Process, Stage};
+use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Process, Stage};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a run came to.
@@ -56,6 +56,8 @@ pub(crate) struct Ending {
     pub(crate) may_lose_unsynced: bool,
     /// Nobody read everything in the end.
     pub(crate) is_unread: bool,
+    /// Where replicas have begun anew, as far as somebody saw it.
+    pub(crate) restarts: BTreeSet<(Key, Offset)>,
     pub(crate) trace: Trace,
     pub(crate) virtual_ns: u64,
     pub(crate) failover_ns: Option<u64>,
@@ -74,6 +76,7 @@ impl Outcome {
             side,
             may_lose_unsynced,
             is_unread,
+            restarts,
             trace,
             virtual_ns,
             failover_ns,
@@ -89,7 +92,8 @@ impl Outcome {
             let mut allow: BTreeSet<check::Kind> = is_unread.then_some(check::Kind::Unseen).into_iter().collect();
             // Nor does anybody say then how much of a log is deleted.
             allow.extend(Some(check::Kind::LostWrite).filter(|_| is_unread && book.gone.may_delete()));
-            let mut found = judge(&without_gone(&history, &book.gone), &book.group_processes, allow);
+            let judged = rewritten::told_apart(without_gone(&history, &book.gone), &restarts);
+            let mut found = judge(&judged, &book.group_processes, allow);
             found.extend(judge_reads(&side.recorder.finish(), may_lose_unsynced));
             witness = found.first().map(|(_, witness)| witness.clone());
             violations.extend(found.into_iter().map(|(what, _)| what));

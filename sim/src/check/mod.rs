@@ -18,6 +18,7 @@ use crate::disk::Disk;
 use crate::reference::{Moment, Reference};
 use klamm_core::broker::View;
 use klamm_core::broker::io::{Effect, Halt};
+use klamm_core::client::TopicPartition;
 use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::controller::image::{Resource, ResourceKind};
@@ -117,6 +118,8 @@ pub struct Oracle {
     newest: (Offset, Image),
     /// The names of topics that were deleted.
     deleted: BTreeSet<String>,
+    /// Where replicas have begun anew, and so forgot the producers of all before.
+    restarts: Vec<(TopicPartition, Offset)>,
     reference: Reference,
     found: Vec<String>,
 }
@@ -142,6 +145,7 @@ impl Oracle {
             images: Given::new("metadata of offset"),
             newest: (Offset(-1), Image::default()),
             deleted: BTreeSet::new(),
+            restarts: Vec::new(),
             reference: Reference::default(),
             found: Vec::new(),
         }
@@ -193,6 +197,11 @@ impl Oracle {
     #[must_use]
     pub fn applied(&self) -> Offset {
         self.newest.0
+    }
+
+    /// Where replicas have begun anew.
+    pub(crate) fn restarts(&self) -> &[(TopicPartition, Offset)] {
+        &self.restarts
     }
 
     /// What is wrong, since the last time.
@@ -272,9 +281,10 @@ impl Oracle {
             StoreOp::Restart { log, at } => {
                 if let Some(replica) = view.by_log(*log).and_then(|partition| seen.replicas.get_mut(&partition.id)) {
                     replica.restart(*at);
-                    let id = view.by_log(*log).expect("found above").id;
-                    seen.stopped.remove(&id);
-                    seen.restarting.insert(ticket, id);
+                    let partition = view.by_log(*log).expect("found above");
+                    seen.stopped.remove(&partition.id);
+                    seen.restarting.insert(ticket, partition.id);
+                    self.restarts.push((TopicPartition::new(&*partition.topic, partition.id.index.0), *at));
                 }
             }
             StoreOp::Delete { log, .. } => {

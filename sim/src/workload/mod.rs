@@ -15,6 +15,7 @@ pub mod nearby;
 pub mod operator;
 pub mod producer;
 pub mod reader;
+pub(crate) mod rewritten;
 pub mod sequence;
 pub mod solo;
 pub mod throttle;
