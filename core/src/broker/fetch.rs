@@ -106,12 +106,13 @@ impl Broker {
             return self.reply(token, Response::Fetch(FetchResponse { error_code, ..Default::default() }));
         }
         let max_wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0));
-        let min_bytes = u64::try_from(body.min_bytes).unwrap_or(0);
         let committed = body.isolation_level == 1;
         let replica = Replica::of(version, &body);
         let of_clients = u64::try_from(self.config.broker.fetch_max_bytes).unwrap_or(0);
         let bound = if replica.is_some() { ANSWER_BYTES_MAX } else { of_clients.min(ANSWER_BYTES_MAX) };
         let max_bytes = u64::try_from(body.max_bytes).unwrap_or(0).min(bound);
+        // As in Kafka, nobody waits for more than an answer may hold. That is one batch at least.
+        let min_bytes = u64::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1));
         let rack = (version >= 11 && replica.is_none()).then(|| body.rack_id.clone());
         let (context, wants) = match self.sessions.open(version, body, replica.is_some(), self.now.at, &mut self.rng) {
             Ok(opened) => opened,

@@ -1400,12 +1400,13 @@ fn a_follower_without_a_session_serves_its_partitions_by_turns() {
 fn a_fetch_does_not_wait_for_its_minimum_when_it_can_hold_no_more() {
     let mut trio = with_records(&[], 8);
     let leader = trio.leader("t");
-    let mut is_answered = |client, offset| {
-        let mut fetch = FetchRequest { min_bytes: 200, ..reading(offset, "", 5_000) };
+    let mut is_answered = |client, offset, max_bytes| {
+        let mut fetch = FetchRequest { min_bytes: 200, max_bytes, ..reading(offset, "", 5_000) };
         fetch.topics[0].partitions[0].partition_max_bytes = 200;
         let asked = trio.send_by(client, leader, 12, fetch, Vec::new());
         trio.answer(asked).is_some()
     };
-    assert!(is_answered(1, 0), "two batches fit, and more are there");
-    assert!(!is_answered(2, 6), "two batches are all");
+    assert!(is_answered(1, 0, 1_000), "two batches fit, and more are there");
+    assert!(!is_answered(2, 6, 1_000), "two batches are all");
+    assert!(is_answered(3, 6, 100), "the whole answer may hold less than that");
 }
