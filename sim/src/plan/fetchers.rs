@@ -24,10 +24,12 @@ pub(super) fn fetchers(delay: u64, rng: &mut Rng) -> Option<FetcherKnobs> {
     // With one batch in a round trip, only a follower that is near keeps up with the producers.
     let is_near = delay < MS;
     let (min_bytes, wait_ms) = *pick(rng, &[(1, 500), (1, 100), (4_096, 50)]);
+    let partition_bytes = *pick(rng, if is_near { &[0, 500, 16_384] } else { &[16_384, 1 << 20] });
     let knobs = FetcherKnobs {
-        partition_bytes: *pick(rng, if is_near { &[0, 500, 16_384] } else { &[16_384, 1 << 20] }),
+        partition_bytes,
         response_bytes: *pick(rng, if is_near { &[0, 2_000, 10 << 20] } else { &[10 << 20] }),
-        min_bytes,
+        // A minimum that no partition can reach is waited for each time, as in Kafka: one batch in each wait is less than is produced.
+        min_bytes: u64::min(min_bytes, partition_bytes.max(1)),
         wait_ms,
     };
     rng.random_ratio(1, 4).then_some(knobs)

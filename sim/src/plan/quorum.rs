@@ -59,7 +59,8 @@ pub(super) fn patience(delay: u64, rng: &mut Rng) -> Option<PatienceKnobs> {
     let knobs = PatienceKnobs {
         election_ms: *pick(rng, if is_far { &[200, 1_000] } else { &[50, 200, 1_000] }),
         backoff_ms: *pick(rng, &[100, 1_000]),
-        fetch_ms: *pick(rng, if is_far { &[400, 2_000] } else { &[150, 400, 2_000] }),
+        // A healed network still sends a packet again now and then, after 200 ms: that must not depose a leader.
+        fetch_ms: *pick(rng, if is_far { &[400, 2_000] } else { &[300, 400, 2_000] }),
         request_ms: *pick(rng, &[300, 2_000]),
         // One batch at a time, a new disk would take minutes to be filled from afar.
         fetch_bytes: *pick(rng, if is_far { &[1 << 20] } else { &[0, 500, 1 << 20] }),
