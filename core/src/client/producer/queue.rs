@@ -90,13 +90,16 @@ pub(super) struct Queue {
     /// Whether a broker has acknowledged a batch of this identity. Until then it takes any sequence for the first one, so that a second batch
     /// could be taken where the first was refused: nothing may overlap.
     known: bool,
+    /// A batch with a sequence was given up, which may have left a gap. No more are given under this identity: a batch would learn of the gap only
+    /// when it may be in doubt itself, and be given up for it.
+    torn: bool,
     /// Sequences must start anew under another epoch, since a gap in them cannot be closed.
     broken: bool,
 }
 
 impl Queue {
     pub(super) fn new() -> Self {
-        Self { batches: VecDeque::new(), line: None, next: Sequence(0), count: 0, known: false, broken: false }
+        Self { batches: VecDeque::new(), line: None, next: Sequence(0), count: 0, known: false, torn: false, broken: false }
     }
 
     /// Whether a record fits the batch that is open.
@@ -177,7 +180,8 @@ impl Queue {
     /// The position of the batch to send next, if its time has come. `overlap`: whether others may be in flight before it.
     pub(super) fn candidate(&self, now: Instant, linger: Linger, overlap: bool) -> Option<usize> {
         let at = self.batches.iter().position(|batch| !matches!(batch.state, State::InFlight(_)))?;
-        let may = !self.broken && (at == 0 || (overlap && self.known && self.is_remembered_beside(at)));
+        let is_halted = self.broken || (self.torn && self.batches[at].numbered.is_none());
+        let may = !is_halted && (at == 0 || (overlap && self.known && self.is_remembered_beside(at)));
         (may && self.due(at, linger) <= now).then_some(at)
     }
 
@@ -262,7 +266,7 @@ impl Queue {
 
     /// A new identity counts from zero (KIP-360).
     fn restart(&mut self) {
-        (self.known, self.count) = (false, 0);
+        (self.known, self.torn, self.count) = (false, false, 0);
         if !mutant!(EpochBumpKeepsSeq) {
             self.next = Sequence(0);
         }
@@ -289,8 +293,14 @@ impl Queue {
         self.remove(no)
     }
 
-    /// Takes a batch out: it was written, or given up.
-    pub(super) fn remove(&mut self, no: BatchNo) -> Option<Pending> {
+    /// Takes a batch out that was refused for good.
+    pub(super) fn give_up(&mut self, no: BatchNo) -> Option<Pending> {
+        let batch = self.remove(no)?;
+        self.torn |= batch.numbered.is_some();
+        Some(batch)
+    }
+
+    fn remove(&mut self, no: BatchNo) -> Option<Pending> {
         let at = self.batches.iter().position(|batch| batch.no == no)?;
         self.batches.remove(at)
     }
@@ -318,13 +328,13 @@ impl Queue {
         {
             gone.extend(self.batches.remove(at));
         }
-        // A later batch would learn of the gap only when it may be in doubt itself.
-        self.broken |= gone.iter().any(|batch| batch.numbered.is_some()) && self.sent().next().is_none();
+        self.torn |= gone.iter().any(|batch| batch.numbered.is_some());
         gone
     }
 
     /// Everything that waits or is in flight is given up.
     pub(super) fn drain(&mut self) -> Vec<Pending> {
+        self.torn |= self.batches.iter().any(|batch| batch.numbered.is_some());
         std::mem::take(&mut self.batches).into()
     }
 
@@ -335,7 +345,7 @@ impl Queue {
 
     /// Whether it waits for a new identity, and nothing is in flight any more that carries the old one.
     pub(super) fn wants_mending(&self) -> bool {
-        self.broken && !self.is_in_flight()
+        (self.broken && !self.is_in_flight()) || (self.torn && self.sent().next().is_none())
     }
 
     /// The identity under which its sequences count.

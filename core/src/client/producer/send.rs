@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::queue::{BatchNo, Line, Pending};
+use super::queue::{BatchNo, Line};
 use super::{Acks, Failure, IN_FLIGHT_MAX, Identity, Note, Producer, Why, Written};
 use crate::client::TopicPartition;
 use crate::client::io::Address;
@@ -304,7 +304,7 @@ impl Producer {
     }
 
     fn failed(&mut self, part: &TopicPartition, no: BatchNo, error: ErrorCode) {
-        if let Some(batch) = self.take(part, no) {
+        if let Some(batch) = self.queues.get_mut(part).and_then(|queue| queue.give_up(no)) {
             let maybe_written = batch.unsure || is_unsure(error);
             self.settle(part.clone(), batch, Err(Failure { why: Why::Refused(error), maybe_written }));
         }
@@ -314,10 +314,6 @@ impl Producer {
         {
             queue.break_line();
         }
-    }
-
-    fn take(&mut self, part: &TopicPartition, no: BatchNo) -> Option<Pending> {
-        self.queues.get_mut(part)?.remove(no)
     }
 
     fn retry(&mut self, now: Instant, part: &TopicPartition, no: BatchNo, unsure: bool) {

@@ -284,6 +284,18 @@ fn a_record_is_not_given_up_for_a_gap_that_was_there_before_it() {
     assert_eq!(world.cluster.values("t", 0), ["warm", "next"]);
 }
 
+/// Seed 400962: it was numbered behind the gap, and went to a leader that had just been deposed.
+#[test]
+fn a_record_is_not_given_up_for_the_gap_that_a_refusal_has_left_before_it() {
+    let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
+    world.cluster.refuse.extend([ErrorCode::NONE, ErrorCode::INVALID_TIMESTAMP, ErrorCode::NOT_LEADER_OR_FOLLOWER]);
+    for (token, value) in [(0, "warm"), (1, "misdated"), (2, "next")] {
+        world.app(record(token, "t", None, value));
+        flush(&mut world, 5000);
+    }
+    assert_eq!(world.cluster.values("t", 0), ["warm", "next"]);
+}
+
 #[test]
 fn a_gap_in_the_last_epoch_is_closed_by_another_id() {
     passes!("producer: epochs are used up, another id is asked for");
