@@ -35,7 +35,7 @@ pub(super) struct Admin {
     /// Folders of logs that are gone, but whose high watermark a file still holds: a new log of that name waits.
     remembered: BTreeSet<String>,
     /// Partitions whose folder has not been given free yet.
-    blocked: BTreeMap<String, PartitionId>,
+    pub(super) blocked: BTreeMap<String, PartitionId>,
     /// Partitions whose name a log has that is another topic's, or that have left one directory for another and are found nowhere: settled when this node
     /// has read its metadata.
     clashing: BTreeMap<String, PartitionId>,
@@ -284,6 +284,7 @@ impl Broker {
     /// Makes a partition's log, or waits until an older log of that name is gone.
     pub(super) fn make_partition(&mut self, name: &Arc<str>, id: PartitionId, config: &Arc<TopicConfig>) {
         let folder = format!("{name}-{}", id.index);
+        self.delete_spared(&folder);
         if self.admin.deleting.contains_key(&folder) {
             probe!("a topic is created again while its old log is being deleted");
             self.admin.blocked.insert(folder, id);

@@ -89,12 +89,16 @@ impl Broker {
             Role::Offline { loss: Loss::Log, .. } => is_spare.then_some(directory::LOST),
             Role::Offline { loss: Loss::Given, .. } => None,
             // The controller hears only of directories that fail as a whole: it would have this replica lead. Nor is it told that a log lies in a
-            // directory that did not open: if none does, it would count on the empty one that is made there.
+            // directory that did not open: if none does, it would count on the empty one that is made there. But one that is known to have moved
+            // there is not given up: it may be the last copy, since who is to hold everything may have lost it and found nobody to yield to.
             Role::Offline { loss: Loss::Directory, .. }
                 if self.dirs[usize::from(partition.dir.0)].is_missing || self.dir_offline(partition.dir).is_none() =>
             {
                 let counts = self.image().brokers().get(&me).is_some_and(|known| known.has_directory(told));
-                (counts && is_spare && !self.offline_dir_ids().contains(&told)).then_some(directory::LOST)
+                // Without ELR the last member of an ISR stays, even with a new log: then only the note of the move keeps that from leading.
+                let went = self.went_away(partition).filter(|_| self.image().has_elr());
+                let lost = (is_spare && !self.offline_dir_ids().contains(&told)).then_some(directory::LOST);
+                went.or(lost).filter(|_| counts)
             }
             Role::Offline { loss: Loss::Directory, .. } | Role::Leader(_) | Role::Follower(_) => {
                 (lies != told && lies != Uuid::ZERO).then_some(lies)

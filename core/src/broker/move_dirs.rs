@@ -457,7 +457,7 @@ impl Broker {
         let (to, number) = (copy.to, copy.number);
         let [from, to] = [from, to].map(|dir| self.void_of(&folder, id.topic, dir));
         self.voids.remove(&to);
-        self.voids.insert(from);
+        self.voids.insert_moved(from, to.dir);
         self.save_voids(Some(Then::Switch { partition: id, number }));
     }
 

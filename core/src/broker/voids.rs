@@ -6,10 +6,12 @@
 //! directory that has gone offline stays void until the directory is back. (Kafka marks the copy by its folder's name instead.)
 //!
 //! Nor is a log forgotten that is gone, as long as the controller takes the replica to lie there: were the directory lost to which it has moved, nothing
-//! else would tell the next start that a new log in its place is without the replica's records, and the controller would count on them.
+//! else would tell the next start that a new log in its place is without the replica's records, and the controller would count on them. The file
+//! names that directory too, so that a start at which it does not open can tell the controller where the replica lies.
 
 use super::Broker;
 use super::stored::Pending;
+use crate::controller::directory;
 use crate::id::{DirId, LogId, PartitionIndex, Uuid};
 use crate::log::{FoundDir, FoundLog};
 use crate::partition::{Loss, Partition, PartitionId, Role};
@@ -46,8 +48,12 @@ pub(super) enum Then {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Voids {
     known: BTreeSet<Void>,
+    /// Those of them that a copy has replaced, and the id of that one's directory.
+    went: BTreeMap<Void, Uuid>,
     /// Those of them that are gone, and stay until the controller knows where the replicas lie.
     untold: BTreeSet<Void>,
+    /// Those that the start found and did not delete, since what counts may lie in a directory that is missing.
+    spared: Vec<(Void, LogId)>,
     /// How many deletions are under way: a copy that is made anew has the name of the one before it.
     deleting: BTreeMap<Void, usize>,
     /// Who waits for the file that is being written.
@@ -64,15 +70,23 @@ impl Voids {
         let void = |line: &str| {
             let mut parts = line.split(' ');
             let (folder, topic, dir) = (parts.next()?, parts.next()?, parts.next()?);
-            Some(Void { folder: folder.to_owned(), topic: uuid(topic)?, dir: uuid(dir)? })
+            Some((Void { folder: folder.to_owned(), topic: uuid(topic)?, dir: uuid(dir)? }, parts.next().and_then(uuid)))
         };
-        Self { known: text.lines().filter_map(void).collect(), ..Self::default() }
+        let mut voids = Self::default();
+        for (void, went) in text.lines().filter_map(void) {
+            match went {
+                Some(to) => voids.insert_moved(void, to),
+                None => voids.insert(void),
+            }
+        }
+        voids
     }
 
     fn text(&self) -> String {
         let hex = |uuid: Uuid| u128::from_be_bytes(uuid.0);
-        self.known.iter().fold(String::new(), |mut text, Void { folder, topic, dir }| {
-            let _ = writeln!(text, "{folder} {:032x} {:032x}", hex(*topic), hex(*dir));
+        self.known.iter().fold(String::new(), |mut text, void @ Void { folder, topic, dir }| {
+            let went = self.went.get(void).map(|to| format!(" {:032x}", hex(*to))).unwrap_or_default();
+            let _ = writeln!(text, "{folder} {:032x} {:032x}{went}", hex(*topic), hex(*dir));
             text
         })
     }
@@ -92,11 +106,19 @@ impl Voids {
     /// Counts from the next time that the file is saved.
     pub(super) fn insert(&mut self, void: Void) {
         self.untold.remove(&void);
+        self.went.remove(&void);
         self.known.insert(void);
+    }
+
+    /// As [`Self::insert`], of a log whose copy in the directory `to` takes its place.
+    pub(super) fn insert_moved(&mut self, void: Void, to: Uuid) {
+        self.insert(void.clone());
+        self.went.insert(void, to);
     }
 
     /// Counts from the next time that the file is saved.
     pub(super) fn remove(&mut self, void: &Void) {
+        self.went.remove(void);
         self.known.remove(void);
     }
 }
@@ -144,8 +166,16 @@ impl Broker {
             if is_nowhere_else || self.found.get(&void.folder).is_some_and(|found| holds(found, void.topic)) {
                 probe!("a void log is deleted at the start");
                 self.delete_void(void, log);
+            } else {
+                self.voids.spared.push((void, log));
             }
         }
+    }
+
+    /// A new log is to get that name: void ones that the start has spared go first.
+    pub(super) fn delete_spared(&mut self, folder: &str) {
+        let gone: Vec<(Void, LogId)> = self.voids.spared.extract_if(.., |(void, _)| void.folder == folder).collect();
+        gone.into_iter().for_each(|(void, log)| self.delete_void(void, log));
     }
 
     /// Has the file written as it is now.
@@ -211,11 +241,13 @@ impl Broker {
     /// still being deleted, or one that a directory keeps that is offline.
     pub(super) fn end_void(&mut self, void: &Void, is_gone: bool) {
         let is_gone = is_gone && !self.offline_dir_ids().contains(&void.dir);
+        // Of a replica that waits for a new log the controller names the place to come.
+        let is_untold = !self.has_caught_up() || (self.is_told_there(void) && !self.admin.blocked.contains_key(&void.folder));
         if self.is_copied_to(void) {
             probe!("a copy is made anew in the place of one that is gone");
         } else if self.voids.deleting.contains_key(void) {
             probe!("a copy is given up while the one before it is being deleted");
-        } else if is_gone && (!self.has_caught_up() || self.is_told_there(void)) && !mutant!(MoveUntold) {
+        } else if is_gone && is_untold && !mutant!(MoveUntold) {
             self.voids.untold.insert(void.clone());
         } else if is_gone || mutant!(VoidForgotten) {
             self.voids.remove(void);
@@ -259,6 +291,14 @@ impl Broker {
     /// of the metadata as any process before it.
     pub(super) fn left_behind(&self, folder: &str, topic: Uuid) -> Option<DirId> {
         self.voids_of(folder, topic).find(|(_, void)| self.is_told_there(void)).map(|(dir, _)| dir)
+    }
+
+    /// The directory, offline or gone, to which a replica without a log has moved from the one where the controller takes it to lie.
+    pub(super) fn went_away(&self, partition: &Partition) -> Option<Uuid> {
+        let folder = partition.folder();
+        let (_, void) = self.voids_of(&folder, partition.id.topic).find(|(_, void)| self.is_told_there(void))?;
+        let is_online = |to: &Uuid| self.config.broker.dirs().any(|(dir, known)| known.id == *to && self.dir_offline(dir).is_none());
+        self.voids.went.get(&void).copied().filter(|to| self.has_caught_up() && !directory::is_reserved(*to) && !is_online(to))
     }
 
     /// Whether that replica lay there once, and has no log at all until it gets a new one.
@@ -306,9 +346,9 @@ mod tests {
         let void = |folder: &str, topic, dir| Void { folder: folder.to_owned(), topic: Uuid([topic; 16]), dir: Uuid([dir; 16]) };
         let mut voids = Voids::default();
         voids.insert(void("t-0", 9, 1));
-        voids.insert(void("t-0", 9, 2));
+        voids.insert_moved(void("t-0", 9, 2), Uuid([3; 16]));
         let read = Voids::read(&voids.text());
-        assert_eq!(read.known, voids.known);
+        assert_eq!((&read.known, &read.went), (&voids.known, &voids.went));
         assert!(read.contains(&void("t-0", 9, 1)));
         assert!(!read.contains(&void("t-0", 8, 1)), "another topic had that name");
     }

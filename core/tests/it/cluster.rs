@@ -812,7 +812,7 @@ fn hold_switch(pair: &mut Pair, from: u16, to: u16) {
     assert_eq!(moved(&mut pair.bench, from), E::NONE);
     (0..3).for_each(|_| assert_eq!(pair.bench.produce("t", 0, 2), E::NONE));
     pair.bench.send(CLIENT, 2, move_to(to));
-    let void = format!("{:02x}\n", 7 + from);
+    let void = format!("{:02x} {}\n", 7 + from, format!("{:02x}", 7 + to).repeat(16));
     pair.bench.hold(|op| matches!(op, StoreOp::Save { name, bytes, .. } if name == "void-logs" && bytes.ends_with(void.as_bytes())));
 }
 

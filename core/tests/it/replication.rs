@@ -566,6 +566,58 @@ fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_
     assert_filled(&trio, follower, 8);
 }
 
+/// Seed 406865: it was given up in favour of one that had lost its log and could not yet say so, and nobody led with records ever again.
+#[test]
+fn a_replica_that_has_just_moved_to_a_directory_that_is_missing_counts_when_that_is_back() {
+    let mut trio = beside_the_controller(2, &[("min.insync.replicas", "2")]);
+    let [emptied, away] = others(controller(&trio))[..] else { panic!("two others") };
+    for node in [emptied, away] {
+        move_to(&mut trio, node, "/data-0");
+        trio.lose(node, ApiKey::AssignReplicasToDirs);
+        move_to(&mut trio, node, "/data-1");
+    }
+    [emptied, away].into_iter().for_each(|node| trio.kill(node));
+    trio.pass(Duration::from_secs(40));
+    trio.lose_nothing();
+    trio.replace_disk(emptied);
+    trio.start(emptied);
+    trio.pass(Duration::from_secs(20));
+    // Its word that it has no log must not be the first to arrive.
+    trio.lose(emptied, ApiKey::AssignReplicasToDirs);
+    trio.start_without_topics(away);
+    trio.pass(Duration::from_secs(20));
+    trio.lose_nothing();
+    trio.kill(away);
+    trio.start(away);
+    trio.pass(Duration::from_secs(60));
+    assert_eq!(trio.leader("t"), away);
+    assert_filled(&trio, emptied, 8);
+}
+
+/// The copy is kept at the start, since it may be all that is left of the replica.
+#[test]
+fn a_replica_that_returns_gets_a_new_log_where_a_copy_of_its_old_one_was_left() {
+    let mut trio = with_records(&[], 8);
+    let node = others(controller(&trio)).into_iter().find(|node| *node != trio.leader("t")).expect("one of two");
+    trio.hold(node, |op| matches!(op, StoreOp::Load { .. }));
+    ask_to_move(&mut trio, node, "/data-0");
+    assert_eq!(trio.copies(node, "t"), 2);
+    trio.kill(node);
+    trio.start_without_topics(node);
+    trio.let_go(node);
+    trio.pass(Duration::from_secs(20));
+    for replicas in [&others(node)[..], &[1, 2, 3]] {
+        trio.ask(controller(&trio), 0, reassigned(replicas));
+        trio.pass(Duration::from_secs(20));
+    }
+    assert_filled(&trio, node, 8);
+    trio.kill(node);
+    trio.start(node);
+    trio.pass(Duration::from_secs(20));
+    assert_eq!(trio.copies(node, "t"), 1);
+    assert_filled(&trio, node, 8);
+}
+
 /// Seed 110867 of five nodes: the controller took note of the first place when the replica had left it, and its broker had forgotten that one. The disk of
 /// the second place was lost, and an empty log in the first one counted as holding everything.
 #[test]
