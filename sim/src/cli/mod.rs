@@ -24,6 +24,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+/// So many violations of one run are printed: the later ones mostly follow from the first.
+const VIOLATIONS_MAX: usize = 20;
+
 /// Runs whole klamm nodes deterministically: the same seed and commit give the same run, byte for byte.
 #[derive(Parser)]
 #[command(
@@ -79,7 +82,7 @@ enum Command {
     /// Run many seeds on all cores. The last line is a summary; exit 1 on any violation.
     Sweep {
         /// From the first up to, not including, the last: `0..1000`.
-        #[arg(long, value_parser = seeds)]
+        #[arg(long, value_parser = seeds, default_value = "0..1000")]
         seeds: Range<u64>,
         #[command(flatten)]
         how: How,
@@ -151,7 +154,7 @@ struct How {
     #[arg(long, value_parser = mutant)]
     mutant: Option<Mutant>,
     /// How many nodes; on 0, the seed says how many.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 0)]
     nodes: u32,
     /// Look into one matter: of each 32 seeds, run the one that has most of it.
     #[arg(long, default_value = "general")]
@@ -212,9 +215,8 @@ struct Ran {
 /// The command that runs a seed again.
 fn replay_line(seed: u64, how: How) -> String {
     let mutant = how.mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
-    let nodes = if how.nodes == 1 { String::new() } else { format!(" --nodes {}", how.nodes) };
     let traffic = if how.traffic == Traffic::Mixed { String::new() } else { format!(" --traffic {}", word(&how.traffic)) };
-    format!("cargo sim run --seed {seed} --tier {}{nodes}{traffic}{mutant}", how.tier.name())
+    format!("cargo sim run --seed {seed} --tier {} --nodes {}{traffic}{mutant}", how.tier.name(), how.nodes)
 }
 
 /// As it is written on the command line.
@@ -368,10 +370,7 @@ pub(super) fn main() -> ExitCode {
         Command::Replay { file, clean, tier, keep } => tapes::replay_and_tell(&file, tier, clean, &keep),
         Command::Shrink { what, out, tries } => tapes::shrink_and_write(what, &out, tries),
         Command::Sweep { seeds, how, jobs, all, resume } => sweep::sweep(seeds, how, jobs, all, resume.as_deref()),
-        // What only a cluster can pass is passed nowhere else.
-        Command::Coverage { seeds, how, jobs } => {
-            coverage::coverage(seeds, How { nodes: if how.tier == Tier::Mesh { 0 } else { how.nodes }, ..how }, jobs)
-        }
+        Command::Coverage { seeds, how, jobs } => coverage::coverage(seeds, how, jobs),
         Command::Explore(how) => explore::explore(&how),
         Command::Mutants(search) => mutants::mutants(&search),
         Command::Meta { seeds, nodes, against } => meta::meta(seeds, nodes, against),
@@ -423,7 +422,10 @@ impl Keep {
 /// Tells what a run came to; the last line is the verdict.
 fn tell(job: &Job, ran: &Ran) -> ExitCode {
     let violations = ran.violations();
-    violations.iter().for_each(|violation| println!("violation: {violation}"));
+    violations.iter().take(VIOLATIONS_MAX).for_each(|violation| println!("violation: {violation}"));
+    if violations.len() > VIOLATIONS_MAX {
+        println!("and {} more: look at the first with --report", violations.len() - VIOLATIONS_MAX);
+    }
     // Apart from what two runs must have in common.
     ran.speed().iter().for_each(|speed| eprintln!("{speed}"));
     println!("{} wall {:.1}s", job.line(ran), ran.wall.as_secs_f64());

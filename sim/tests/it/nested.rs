@@ -65,7 +65,7 @@ fn twice(binary: &Path, words: &[&str], why: &str) -> String {
 #[test]
 fn whole_nodes_are_clean_and_the_same_in_another_process() {
     let binary = build();
-    let (output, clean) = sim(&binary, &["sweep", "--tier", "madsim", "--seeds", &format!("0..{SEEDS}"), "--all"]);
+    let (output, clean) = sim(&binary, &["sweep", "--tier", "madsim", "--nodes", "1", "--seeds", &format!("0..{SEEDS}"), "--all"]);
     assert!(clean, "{output}");
     let mut lines: Vec<String> = kept("madsim").into_iter().map(|(words, why)| twice(&binary, &words, why)).collect();
     let all = lines.len();
