@@ -1,10 +1,10 @@
-//! Makes a failing run smaller: what can be left out while the same rule is broken is left out – faults, clients, knobs, nodes, and what chance decides – by
+//! Makes a failing run smaller: what can be left out while the same rule is broken is left out – faults, clients, knobs, nodes, time, and what chance decides – by
 //! delta debugging (Zeller and Hildebrandt, 2002). What is left is what the bug takes.
 //!
 //! Whatever is left out shifts what comes behind it, and with that the moments that the bug needs. So what cannot be left out by itself is left out by another
 //! chance: the smaller plan is run with some more seeds.
 
-use crate::chance::Decisions;
+use crate::chance::{Decisions, Matter};
 use crate::plan::{Fault, Plan, SIMPLER};
 use crate::tape::Tape;
 use std::collections::BTreeSet;
@@ -35,6 +35,9 @@ pub struct Progress {
 
 /// With so many more seeds a smaller plan is tried, when nothing can be left out by its own.
 const MORE_SEEDS: u32 = 6;
+
+/// No time between faults is made shorter than this, in ns.
+const GAP_MIN: u64 = 500_000_000;
 
 /// What is usual of each kind of decision: nobody is late, and no disk is slow.
 const USUAL: &[(&str, u64)] = &[("delay", 200_000), ("pace", 1_000_000), ("slow", 0), ("moment", 0), ("door", 0), ("last-words", 0)];
@@ -86,6 +89,7 @@ impl Shrinker<'_> {
         self.drop_records();
         self.make_usual();
         self.drop_nodes();
+        self.drop_time();
     }
 
     /// Keeps the candidate if it breaks the same rule, by its own seed or by another one.
@@ -175,10 +179,37 @@ impl Shrinker<'_> {
 
     fn make_usual(&mut self) {
         for (kind, value) in USUAL {
-            let mut candidate = self.best.clone();
-            candidate.usual.insert((*kind).to_owned(), *value);
-            self.keeps(candidate);
+            self.keeps(self.best.clone().with_usual(kind, *value));
         }
+    }
+
+    /// The time before each fault, and behind the last one, is halved as often as will do.
+    fn drop_time(&mut self) {
+        for next in 0..=self.best.plan.faults.len() {
+            while self.sooner(next).is_some_and(|candidate| self.keeps(candidate)) {}
+        }
+    }
+
+    /// The best one, with half of the time before the fault `next`, or before the end of the load; `None` where that is short already.
+    fn sooner(&self, next: usize) -> Option<Tape> {
+        let Plan { faults, load, .. } = &self.best.plan;
+        let from = next.checked_sub(1).map_or(0, |before| faults[before].0);
+        let until = faults.get(next).map_or(*load, |(at, _)| *at);
+        let saved = Some(until.saturating_sub(from) / 2).filter(|half| *half >= GAP_MIN)?;
+        let sooner = |at: u64| if at >= until { at - saved } else { at };
+        let mut tape = self.best.clone();
+        tape.plan.load = sooner(*load);
+        tape.plan.quorum.iter_mut().for_each(|quorum| quorum.wipes_until = sooner(quorum.wipes_until));
+        for (at, _) in tape.plan.faults.iter_mut().filter(|(at, _)| *at >= until) {
+            // Whom and how a fault strikes goes by its time.
+            let matters = |at| [Matter::Victim { at }, Matter::Strike { at }].map(|matter| matter.to_string());
+            for (was, is) in matters(*at).into_iter().zip(matters(sooner(*at))) {
+                tape.decisions.remove(&was);
+                tape.decisions.extend(self.tried.decisions.get(&was).map(|made| (is, made.clone())));
+            }
+            *at = sooner(*at);
+        }
+        Some(tape)
     }
 
     fn drop_nodes(&mut self) {
@@ -255,6 +286,22 @@ mod tests {
         let breaks = |tape: &Tape| tape.plan.faults.contains(&needed) && (tape.plan.seed == first) == (tape.plan.faults.len() > 8);
         let small = shrink(tape, 2000, &|tape| tried(breaks(tape)), &mut |_, _| {}).expect("it breaks a rule");
         assert_eq!(small.plan.faults, [needed]);
+    }
+
+    #[test]
+    fn time_goes_but_for_what_the_bug_needs_and_a_fault_keeps_its_victim() {
+        const SECOND: u64 = 1_000_000_000;
+        let faults = vec![(16 * SECOND, Fault::Pause(1)), (24 * SECOND, Fault::Pause(2))];
+        let mut tape = Tape::of(Plan { load: 32 * SECOND, faults, ..Plan::plain(0, 1) }, None);
+        let victim = |at| Matter::Victim { at }.to_string();
+        tape.decisions.insert(victim(24 * SECOND), vec![Some(2)]);
+        let run = |tape: &Tape| {
+            let breaks = matches!(tape.plan.faults[..], [(one, _), (other, _)] if other - one >= 3 * SECOND);
+            Tried { decisions: tape.decisions.clone(), ..tried(breaks) }
+        };
+        let small = shrink(tape, 500, &run, &mut |_, _| {}).expect("it breaks a rule");
+        assert_eq!(small.plan.faults, [(SECOND / 2, Fault::Pause(1)), (9 * SECOND / 2, Fault::Pause(2))]);
+        assert_eq!((small.plan.load, small.decisions), (5 * SECOND, Decisions::from([(victim(9 * SECOND / 2), vec![Some(2)])])));
     }
 
     #[test]

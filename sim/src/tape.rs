@@ -46,9 +46,19 @@ impl Tape {
     /// The same with everything written down that a replay decided, but for what is as usual.
     #[must_use]
     pub fn with(self, decisions: Decisions) -> Self {
-        let is_usual = |name: &str| name.split(' ').next().is_some_and(|kind| self.usual.contains_key(kind));
-        let decisions = decisions.into_iter().filter(|(name, _)| !is_usual(name)).collect();
+        let is_usual = |name: &str, made: &[Option<u64>]| {
+            self.usual.get(kind_of(name)).is_some_and(|usual| made.iter().all(|decided| *decided == Some(*usual)))
+        };
+        let decisions = decisions.into_iter().filter(|(name, made)| !is_usual(name, made)).collect();
         Self { decisions, ..self }
+    }
+
+    /// The same with `value` for all decisions of a kind, whatever was written of them.
+    #[must_use]
+    pub fn with_usual(mut self, kind: &str, value: u64) -> Self {
+        self.decisions.retain(|name, _| kind_of(name) != kind);
+        self.usual.insert(kind.to_owned(), value);
+        self
     }
 
     /// The file's text: JSON, a fault a line, the decisions of a matter in one.
@@ -67,6 +77,11 @@ impl Tape {
     pub fn decode(text: &str) -> Result<Self, String> {
         serde_json::from_str(text).map_err(|error| format!("this is no tape: {error}"))
     }
+}
+
+/// The first word of a matter's name.
+fn kind_of(name: &str) -> &str {
+    name.split_once(' ').map_or(name, |(kind, _)| kind)
 }
 
 fn write_value(text: &mut String, value: &Value, depth: usize) {
@@ -114,6 +129,15 @@ mod tests {
             let faults = text.lines().filter(|line| line.trim_start().starts_with('[')).count();
             assert!(faults >= tape.plan.faults.len(), "one a line:\n{text}");
         }
+    }
+
+    #[test]
+    fn what_is_not_as_usual_stays_written() {
+        let made = |values: [u64; 2]| values.map(Some).to_vec();
+        let decisions = Decisions::from([("door node-1".to_owned(), made([0, 0])), ("door node-2".to_owned(), made([0, 7]))]);
+        let tape = Tape::of(Plan::general(1), None).with_usual("door", 0).with(decisions);
+        assert_eq!(tape.decisions.keys().collect::<Vec<_>>(), ["door node-2"]);
+        assert_eq!(tape.with_usual("door", 0).decisions, Decisions::new());
     }
 
     #[test]

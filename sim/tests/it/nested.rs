@@ -124,6 +124,25 @@ fn kept_tapes_show_their_bugs_and_nothing_else() {
     }
 }
 
+#[test]
+fn what_is_left_of_a_recorded_tape_breaks_the_same_rule() {
+    let (binary, file) = (build(), std::env::temp_dir().join(format!("klamm-shrink-{}.json", std::process::id())));
+    let name = file.to_str().expect("a path of ours");
+    let read = || Tape::decode(&std::fs::read_to_string(&file).expect("it was written")).expect("a tape");
+    let record =
+        |seed: u64| sim(&binary, &["run", "--nodes", "1", "--seed", &seed.to_string(), "--mutant", "torn-tail-kept", "--tape", name]);
+    assert!((0..50).any(|seed| !record(seed).1), "no seed shows the mutant");
+    let whole = read();
+    let (output, is_done) = sim(&binary, &["shrink", name, "--out", name, "--tries", "120"]);
+    assert!(is_done, "{output}");
+    let small = read();
+    assert!(small.plan.faults.len() < whole.plan.faults.len() && small.plan.load < whole.plan.load, "{output}");
+    let (output, _) = sim(&binary, &["replay", name]);
+    assert_eq!(output.lines().find_map(|line| line.strip_prefix("violation: ")).map(rule_of), whole.breaks, "{output}");
+    assert!(sim(&binary, &["replay", "--clean", name]).1, "without the bug it is clean");
+    std::fs::remove_file(&file).expect("it was written");
+}
+
 /// A run that fails, as a person would look at it.
 #[test]
 fn a_missing_guard_is_shown_in_a_report() {
