@@ -74,38 +74,39 @@ fn who_commits_before_the_work_is_done_skips_some() {
     assert!(found.is_some_and(|what| what.contains("the application is not done")));
 }
 
-/// Charges for a payment; `is_once`: unless that was done before, which the same transaction of the database tells.
-async fn charge(it: Process, charged: Table<BTreeMap<String, u32>>, is_once: bool) {
+/// Charges for each payment that is not noted as done, and notes it in the same transaction of the database.
+async fn charge(it: Process, charged: Table<BTreeMap<String, u32>>, done: Table<BTreeSet<String>>) {
     let mut consumer = it.consumer("bank");
     consumer.subscribe(&["payments"]);
     loop {
         for payment in consumer.poll().await.expect("the payments can be read") {
-            let mut charged = charged.borrow_mut();
-            let times = charged.entry(payment.text()).or_default();
-            *times = if is_once { 1 } else { *times + 1 };
+            if done.borrow_mut().insert(payment.text()) {
+                *charged.borrow_mut().entry(payment.text()).or_default() += 1;
+            }
         }
         consumer.commit().await.ok();
     }
 }
 
-/// How often the most charged payment was charged.
-fn charges(seed: u64, is_once: bool) -> u32 {
+/// How often the most charged payment was charged. `is_durable`: what is done is noted in the database, and not in the memory of the process.
+fn charges(seed: u64, is_durable: bool) -> u32 {
+    let done = Table::<BTreeSet<String>>::default();
     let (next, charged) = (Rc::new(Cell::new(0)), Table::<BTreeMap<String, u32>>::default());
     let (sent, kept) = (next.clone(), charged.clone());
     let world = World::new(seed)
         .topic("payments", 2)
         .process("outbox", move |it| publish(it, "payments", sent.clone()))
-        .process("bank", move |it| charge(it, kept.clone(), is_once));
+        .process("bank", move |it| charge(it, kept.clone(), if is_durable { done.clone() } else { Table::default() }));
     world.run_until(|| next.get() == COUNT && charged.borrow().len() == COUNT as usize).expect("all are charged");
     charged.borrow().values().copied().max().expect("something was charged")
 }
 
 #[test]
 fn an_outbox_sends_twice_and_only_who_remembers_charges_once() {
-    for seed in seeds(0..3) {
+    let twice = (0..20).find(|seed| charges(*seed, false) > 1).expect("a crash between charging and committing is nothing rare");
+    for seed in seeds(0..3).chain([twice]) {
         assert_eq!(charges(seed, true), 1);
     }
-    assert!((0..20).any(|seed| charges(seed, false) > 1), "a crash between sending and noting it down is nothing rare");
 }
 
 #[test]
