@@ -248,20 +248,24 @@ impl ReaderActor {
     }
 
     fn answered(&mut self, now: Now, response: FetchResponse) {
-        let mut polled = Polled::new();
+        let (mut polled, mut ends) = (Polled::new(), BTreeMap::new());
         let (mut elsewhere, mut nearer) = (false, None);
         for topic in response.responses {
             for partition in topic.partitions {
                 let Some(key) = self.key_of(&topic.topic, partition.partition_index) else { continue };
                 elsewhere |= partition.error_code != ErrorCode::NONE && self.options.from.len() > 1;
                 nearer = nearer.or(Some(partition.preferred_read_replica).filter(|replica| replica.0 >= 0));
+                // Of the only broker a client knows that it leads in the newest epoch.
+                if self.options.from.len() == 1 && partition.error_code == ErrorCode::NONE {
+                    ends.insert(key, history::Offset(partition.high_watermark.0));
+                }
                 let records = self.read(key, &partition);
                 if !records.is_empty() {
                     polled.insert(key, records);
                 }
             }
         }
-        self.book.borrow_mut().recorder.complete(now.at.0, self.process, Completion::ok(Action::polled(polled)));
+        self.book.borrow_mut().recorder.complete(now.at.0, self.process, Completion::ok(Action::polled(polled)).ends(ends));
         if self.doubted.is_some() {
             return self.ask(now);
         }

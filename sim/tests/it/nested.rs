@@ -98,6 +98,14 @@ fn a_sweep_goes_on_where_it_was_and_only_as_what_it_was() {
 }
 
 #[test]
+fn both_tiers_find_a_bug_that_clients_see() {
+    for tier in ["mesh", "madsim"] {
+        let (output, clean) = sim(&build(), &["sweep", "--tier", tier, "--nodes", "1", "--seeds", "0..10", "--mutant", "window-one"]);
+        assert!(!clean && output.contains("an idempotent producer"), "{tier}:\n{output}");
+    }
+}
+
+#[test]
 fn another_process_that_says_something_else_is_found_out() {
     let (output, is_same) = sim(&build(), &["meta", "--nodes", "1", "--seeds", "0..1", "--against", "echo"]);
     assert!(!is_same && output.contains("in another process"), "{output}");
