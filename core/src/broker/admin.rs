@@ -228,9 +228,12 @@ impl Broker {
             for (dir, found) in self.found.remove(&folder).unwrap_or_default() {
                 self.leave_stray(&folder, dir, &found);
             }
+            if self.miss_partition(&name, id, &config).is_some() {
+                continue;
+            }
             match self.left_behind(&folder, id.topic) {
                 Some(dir) => self.lack_moved(&name, id, &config, dir),
-                None => self.miss_partition(&name, id, &config).unwrap_or_else(|| self.make_partition(&name, id, &config)),
+                None => self.make_partition(&name, id, &config),
             }
         }
     }
@@ -363,6 +366,10 @@ impl Broker {
         let Some(topic) = self.image().topic_by_id(id.topic) else { return };
         if !self.is_mine(id) {
             probe!("a replica moves away again before its folder is free");
+            return self.partition_made(id);
+        }
+        // A directory has failed meanwhile, in which it is taken to lie.
+        if self.partitions.contains_key(&id) {
             return self.partition_made(id);
         }
         let name = topic.name.clone();

@@ -100,6 +100,7 @@ impl Broker {
                 let lost = (is_spare && !self.offline_dir_ids().contains(&told)).then_some(directory::LOST);
                 went.or(lost).filter(|_| counts)
             }
+            Role::Leader(_) | Role::Follower(_) if self.has_outlived(partition, told) => Some(directory::KEPT),
             Role::Offline { loss: Loss::Directory, .. } | Role::Leader(_) | Role::Follower(_) => {
                 (lies != told && lies != Uuid::ZERO).then_some(lies)
             }

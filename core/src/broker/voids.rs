@@ -247,7 +247,7 @@ impl Broker {
             probe!("a copy is made anew in the place of one that is gone");
         } else if self.voids.deleting.contains_key(void) {
             probe!("a copy is given up while the one before it is being deleted");
-        } else if is_gone && is_untold && !mutant!(MoveUntold) {
+        } else if is_gone && (is_untold || self.is_only_trace(void)) && !mutant!(MoveUntold) {
             self.voids.untold.insert(void.clone());
         } else if is_gone || mutant!(VoidForgotten) {
             self.voids.remove(void);
@@ -301,6 +301,19 @@ impl Broker {
         self.voids.went.get(&void).copied().filter(|to| self.has_caught_up() && !directory::is_reserved(*to) && !is_online(to))
     }
 
+    /// Whether a replica has moved to where it lies from the directory `from`, which this broker has no more.
+    pub(super) fn has_outlived(&self, partition: &Partition, from: Uuid) -> bool {
+        let lies = self.config.broker.dirs[usize::from(partition.dir.0)].id;
+        self.config.broker.dirs().all(|(_, known)| known.id != from)
+            && self.voids.went.get(&Void { folder: partition.folder(), topic: partition.id.topic, dir: from }) == Some(&lies)
+    }
+
+    /// Whether the note of that log is all that is known of its replica, which has no log until it gets a new one.
+    fn is_only_trace(&self, void: &Void) -> bool {
+        let mut of_topic = self.of_topic(void.topic).map(|id| &self.partitions[&id]);
+        of_topic.any(|partition| partition.folder() == void.folder && self.has_no_log(partition))
+    }
+
     /// Whether that replica lay there once, and has no log at all until it gets a new one.
     pub(super) fn has_no_log(&self, partition: &Partition) -> bool {
         matches!(partition.role, Role::Offline { loss: Loss::Log | Loss::Given, .. })
@@ -322,12 +335,8 @@ impl Broker {
             dead.iter().for_each(|void| self.voids.remove(void));
             self.save_voids(None);
         }
-        // What has no log is known by its note alone, until it gets one.
-        let is_needed = |void: &Void| {
-            let mut of_topic = self.of_topic(void.topic).map(|id| &self.partitions[&id]);
-            of_topic.any(|partition| partition.folder() == void.folder && self.has_no_log(partition))
-        };
-        let told: Vec<Void> = self.voids.untold.iter().filter(|void| !self.is_told_there(void) && !is_needed(void)).cloned().collect();
+        let told: Vec<Void> =
+            self.voids.untold.iter().filter(|void| !self.is_told_there(void) && !self.is_only_trace(void)).cloned().collect();
         for void in told {
             self.voids.untold.remove(&void);
             self.voids.remove(&void);

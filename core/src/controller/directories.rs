@@ -48,6 +48,13 @@ fn assign(draft: &mut Draft<'_>, broker: BrokerId, dir: Uuid, id: PartitionId) -
     if !partition.replicas.contains(&broker) {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
+    if dir == directory::KEPT {
+        // The place that is told next is then not taken for that of a new log.
+        let moved = partition.directory(broker).filter(|former| !directory::is_reserved(*former)).map(|_| (broker, directory::UNASSIGNED));
+        let target = Target { moved, election, ..Target::of(partition) };
+        draft.change(id, target);
+        return Ok(());
+    }
     let is_online = draft.broker(broker).is_some_and(|b| b.has_directory(dir));
     if dir == directory::LOST || dir == directory::UNOPENED {
         // The broker gives up what it holds there: whoever holds everything too must be left, and able to lead.

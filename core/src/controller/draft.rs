@@ -22,6 +22,9 @@ pub mod directory {
     /// As [`LOST`], and nothing of the log can be read: an unclean election loses nothing by it. klamm's own, and only in requests.
     pub const UNOPENED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 99]);
 
+    /// The replica has left, with all its records, a directory that its broker has no more. klamm's own, and only in requests.
+    pub const KEPT: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 98]);
+
     /// Whether no directory may have this identity.
     #[must_use]
     pub fn is_reserved(id: Uuid) -> bool {
