@@ -72,7 +72,9 @@ impl Broker {
     /// the others hold of it is void.
     pub(super) fn miss_partition(&mut self, topic: &Arc<str>, id: PartitionId, config: &Arc<TopicConfig>) -> Option<()> {
         let folder = format!("{topic}-{}", id.index);
-        let dir = self.offline_dirs().find(|dir| !self.voids.contains(&self.void_of(&folder, id.topic, *dir)))?;
+        // The note of a move must not be given up for a directory that was seen to be without the log before it failed.
+        let may_hold = |dir: &DirId| self.dirs[usize::from(dir.0)].is_missing || !self.has_void(&folder, id.topic);
+        let dir = self.offline_dirs().filter(may_hold).find(|dir| !self.voids.contains(&self.void_of(&folder, id.topic, *dir)))?;
         let why = format!("its log directory is offline: {}", self.dir_offline(dir)?);
         self.lack_partition(topic, id, config, dir, why, Loss::Directory);
         Some(())

@@ -73,8 +73,10 @@ impl Draft<'_> {
     }
 
     /// A broker comes with one directory in the place of another: a replica that lies nobody knows where may be empty, and is not even the last leader.
+    /// The only replica still is: it cuts nobody.
     pub(super) fn empty_untold(&mut self, broker: BrokerId) {
-        let untold = self.assigned(broker, |partition| partition.directory(broker).is_some_and(directory::is_reserved));
+        let is_untold = |partition: &Partition| partition.directory(broker).is_some_and(directory::is_reserved);
+        let untold = self.assigned(broker, |partition| is_untold(partition) && partition.replicas.len() > 1);
         self.aim(untold, |_, target| Target { lost: Some(broker), emptied: Some(broker), ..target.without(broker) });
     }
 
