@@ -23,6 +23,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use compaction::CompactionKnobs;
+pub(crate) use fault::STALL_BEYOND_LOAD;
 pub use fault::{DRIFT_MAX, Fault, Spoilt};
 pub use fetchers::FetcherKnobs;
 pub use group::{ConsumerKnobs, GroupKnobs};

@@ -5,7 +5,7 @@
 //! chance: the smaller plan is run with some more seeds.
 
 use crate::chance::{Decisions, Matter};
-use crate::plan::{Fault, Plan, SIMPLER};
+use crate::plan::{Fault, Plan, SIMPLER, STALL_BEYOND_LOAD};
 use crate::tape::Tape;
 use std::collections::BTreeSet;
 
@@ -208,6 +208,12 @@ impl Shrinker<'_> {
                 tape.decisions.extend(self.tried.decisions.get(&was).map(|made| (is, made.clone())));
             }
             *at = sooner(*at);
+        }
+        // Healing ends no stall: one that lasts into the calm would break a bound of liveness without any bug.
+        for (at, fault) in &mut tape.plan.faults {
+            if let Fault::Stall(lasts) = fault {
+                *lasts = (tape.plan.load + STALL_BEYOND_LOAD).saturating_sub(*at).min(*lasts);
+            }
         }
         Some(tape)
     }

@@ -420,10 +420,13 @@ pub(super) fn with_stalls(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(
     }
     for _ in 0..rng.random_range(1..=8) {
         let (at, lasts) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(SECOND..16 * SECOND));
-        faults.push((at, Fault::Stall(lasts.min(LOAD + 2 * SECOND - at))));
+        faults.push((at, Fault::Stall(lasts.min(LOAD + STALL_BEYOND_LOAD - at))));
     }
     faults
 }
+
+/// A stall ends so long after the load at the latest, in ns.
+pub(crate) const STALL_BEYOND_LOAD: u64 = 2 * SECOND;
 
 /// In half of the clusters nodes go on for a while by metadata that is no longer true.
 pub(super) fn with_late_metadata(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
