@@ -72,14 +72,6 @@ impl Draft<'_> {
         self.lose_what(broker, |partition| partition.directory(broker).is_some_and(directory::is_reserved));
     }
 
-    /// A broker comes with one directory in the place of another: a replica that lies nobody knows where may be empty, and is not even the last leader.
-    /// The only replica still is: it cuts nobody.
-    pub(super) fn empty_untold(&mut self, broker: BrokerId) {
-        let is_untold = |partition: &Partition| partition.directory(broker).is_some_and(directory::is_reserved);
-        let untold = self.assigned(broker, |partition| is_untold(partition) && partition.replicas.len() > 1);
-        self.aim(untold, |_, target| Target { lost: Some(broker), emptied: Some(broker), ..target.without(broker) });
-    }
-
     fn lose_what(&mut self, broker: BrokerId, is_lost: impl Fn(&Partition) -> bool) {
         let is_trusted = |partition: &Partition| partition.isr.contains(&broker) || partition.elr.contains(&broker);
         let trusted = self.assigned(broker, |partition| is_trusted(partition) && is_lost(partition));

@@ -115,10 +115,6 @@ impl Draft<'_> {
         let id = request.broker_id;
         if let Some(former) = former {
             self.count_as(id, Registration { is_fenced: true, ..former.clone() });
-            let has_more = |one: &[Uuid], other: &[Uuid]| one.iter().any(|dir| !other.contains(dir));
-            if has_more(&former.directories, &request.log_dirs) && has_more(&request.log_dirs, &former.directories) {
-                self.empty_untold(id);
-            }
         }
         let is_clean = former.is_some_and(|former| former.is_kept_by(request.previous_broker_epoch)) || mutant!(UncleanKeepsIsr);
         if is_clean {

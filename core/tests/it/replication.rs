@@ -556,30 +556,6 @@ fn the_only_replica_leads_though_it_has_just_left_a_disk_that_is_replaced_now() 
     assert_eq!(trio.ends(node, "t"), [0, 9, 9, 9]);
 }
 
-#[test]
-fn the_last_leader_cuts_nobody_with_a_new_disk_though_it_never_told_where_its_log_lay() {
-    let mut trio = Trio::new(&[]);
-    (1..=3).for_each(|node| trio.lose(node, ApiKey::AssignReplicasToDirs));
-    let controller = controller(&trio);
-    trio.create("t", 2, &[("min.insync.replicas", "1")]);
-    trio.ask(controller, 0, reassigned(&others(controller)));
-    trio.pass(Duration::from_secs(5));
-    assert_eq!(trio.produce("t", 8, -1), E::NONE);
-    let leader = trio.leader("t");
-    let follower = others(controller).into_iter().find(|node| *node != leader).expect("one of two");
-    for node in [follower, leader] {
-        trio.kill(node);
-        trio.pass(Duration::from_secs(40));
-    }
-    trio.lose_nothing();
-    trio.replace_disk(leader);
-    for node in [leader, follower] {
-        trio.start(node);
-        trio.pass(Duration::from_secs(20));
-    }
-    assert_eq!(trio.bases(follower, "t"), (0..8).collect::<Vec<_>>());
-}
-
 /// The controller has given it up, and the broker has yet to hear so.
 #[test]
 fn a_replica_without_a_log_is_filled_though_the_one_that_it_left_is_deleted_late() {
