@@ -191,11 +191,11 @@ impl Broker {
     pub(super) fn watch_brokers(&mut self) {
         loop {
             let Some(Plan { records, response }) = self.plan_lives(|lives, now, planner| lives.expire(now, planner)) else { return };
-            if response.is_none() && records.is_empty() {
+            if response.is_empty() {
                 break;
             }
             probe!("a silent broker is fenced");
-            if let Some(broker) = response {
+            for broker in response {
                 self.note(Level::Warn, format!("broker {broker} is fenced: nothing was heard of it for its session"));
             }
             self.propose(records, After::Nothing);

@@ -12,10 +12,10 @@ use crate::partition::PartitionId;
 use crate::wire::records::metadata::BrokerRegistrationChangeRecord;
 
 impl Planner<'_> {
-    /// The broker leaves every ISR, leads nothing, and is fenced.
-    pub fn fence_broker(&mut self, broker: BrokerId) -> Vec<Record> {
+    /// The brokers leave every ISR together, lead nothing, and are fenced.
+    pub fn fence_brokers(&mut self, brokers: &[BrokerId]) -> Vec<Record> {
         let mut draft = Draft::new(self);
-        draft.fence(broker);
+        draft.fence(brokers);
         draft.finish()
     }
 
@@ -28,13 +28,19 @@ impl Planner<'_> {
 }
 
 impl Draft<'_> {
-    /// Fences a broker that is not: first nobody counts on it, then it is told.
-    pub(super) fn fence(&mut self, broker: BrokerId) {
-        let Some(registration) = self.broker(broker).filter(|b| !b.is_fenced).cloned() else { return };
-        let change = BrokerRegistrationChangeRecord { fenced: 1, ..of(broker, &registration) };
-        self.count_as(broker, Registration { is_fenced: true, ..registration });
-        self.leave(broker);
-        self.push(Record::BrokerRegistrationChange(change));
+    /// Fences those of the brokers that are not: first nobody counts on them, then they are told.
+    pub(super) fn fence(&mut self, brokers: &[BrokerId]) {
+        let mut changes = Vec::new();
+        for broker in brokers.iter().copied() {
+            let Some(registration) = self.broker(broker).filter(|b| !b.is_fenced).cloned() else { continue };
+            changes.push(BrokerRegistrationChangeRecord { fenced: 1, ..of(broker, &registration) });
+            self.count_as(broker, Registration { is_fenced: true, ..registration });
+        }
+        for broker in changes.iter().map(|change| change.broker_id) {
+            let in_sync = self.assigned(broker, |partition| partition.isr.contains(&broker));
+            self.aim(in_sync, |_, target| changes.iter().fold(target, |target, change| target.without(change.broker_id)));
+        }
+        changes.into_iter().for_each(|change| self.push(Record::BrokerRegistrationChange(change)));
     }
 
     /// Unfences a broker that is fenced, and holds the elections that waited for one more.

@@ -140,7 +140,7 @@ impl Liveness {
         // First, so that nobody is elected for what lies there.
         draft.fail_directories(id, &request.offline_log_dirs);
         match next {
-            Standing::Fenced | Standing::Released => draft.fence(id),
+            Standing::Fenced | Standing::Released => draft.fence(&[id]),
             Standing::Unfenced => draft.unfence(id),
             Standing::Stopping => draft.stop(id),
         }
@@ -187,20 +187,22 @@ impl Liveness {
         metadata.all(|replayed| replayed >= handed_over)
     }
 
-    /// Fences the one broker that was silent for longest, if its session is over, and answers which. Called again until it answers
-    /// `None`, each time when the last plan is proposed: one broker's fencing must be seen by the next one's elections.
-    pub fn expire(&mut self, now: Instant, planner: &mut Planner<'_>) -> Plan<Option<BrokerId>> {
-        let silent = self.watched(planner.image).min().filter(|(heard, _)| now.since(*heard) >= self.session);
-        match silent {
-            Some((_, id)) => Plan { records: planner.fence_broker(id), response: Some(id) },
-            None => Plan { records: Vec::new(), response: None },
-        }
+    /// Fences brokers whose sessions are over, and answers which. Called again until it answers none, each time when the last plan is proposed.
+    ///
+    /// Kafka fences one after the other, which leaves only the last of an ISR eligible: after a change of controllers that may be the dead one, beside
+    /// one that is merely slow to find its successor. Here they go together, unless the cluster keeps no ELR: then one must stay in the ISR.
+    pub fn expire(&mut self, now: Instant, planner: &mut Planner<'_>) -> Plan<Vec<BrokerId>> {
+        let mut silent: Vec<_> = self.watched(planner.image).filter(|(heard, _)| now.since(*heard) >= self.session).collect();
+        silent.sort_unstable();
+        let most = if planner.image.has_elr() { silent.len() } else { 1 };
+        let silent: Vec<BrokerId> = silent.into_iter().map(|(_, id)| id).take(most).collect();
+        Plan { records: planner.fence_brokers(&silent), response: silent }
     }
 
     /// Fences a broker at once whose listener refuses connections, and answers whether it was not fenced already.
     /// Its next heartbeat unfences it, unless it was suspected often of late: then it has to wait, longer each time.
     pub fn suspect(&mut self, now: Instant, planner: &mut Planner<'_>, broker: BrokerId) -> Plan<bool> {
-        let records = planner.fence_broker(broker);
+        let records = planner.fence_brokers(&[broker]);
         if records.is_empty() {
             return Plan { records, response: false };
         }

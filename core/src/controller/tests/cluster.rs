@@ -149,7 +149,7 @@ impl Cluster {
         self.carry_out(|liveness, now, planner, _| liveness.suspect(now, planner, BrokerId(id))).response
     }
 
-    pub(super) fn expire(&mut self) -> Option<BrokerId> {
+    pub(super) fn expire(&mut self) -> Vec<BrokerId> {
         self.carry_out(|liveness, now, planner, _| liveness.expire(now, planner)).response
     }
 

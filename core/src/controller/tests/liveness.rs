@@ -117,23 +117,34 @@ fn a_broker_is_unfenced_when_it_has_replayed_its_registration() {
 }
 
 #[test]
-fn silent_brokers_are_fenced_one_by_one() {
+fn silent_brokers_are_fenced_when_their_sessions_are_over() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
     assert_eq!(c.liveness.deadline(c.bench.controller.planned()), Some(Instant(0).after(SESSION)));
     c.pass(Duration::from_secs(5));
     c.beat(3);
     c.pass(Duration::from_secs(4));
-    assert_eq!(c.expire(), Some(BrokerId(1)));
-    assert_eq!(c.state(t), (Some(2), vec![2, 3], vec![]));
-    assert_eq!(c.expire(), Some(BrokerId(2)));
-    assert_eq!(c.state(t), (Some(3), vec![3], vec![2]));
-    assert_eq!(c.expire(), None);
+    assert_eq!(c.expire(), [BrokerId(1), BrokerId(2)]);
+    assert_eq!(c.state(t), (Some(3), vec![3], vec![1, 2]));
+    assert_eq!(c.expire(), []);
     assert_eq!(c.liveness.deadline(c.bench.controller.planned()), Some(Instant(0).after(Duration::from_secs(14))));
     // A new controller has heard nobody, and grants each a whole session.
     c.pass(SESSION);
     c.liveness = Liveness::new(c.now, SESSION);
-    assert_eq!(c.expire(), None);
+    assert_eq!(c.expire(), []);
+}
+
+/// Seed 93476: the one that was fenced last was dead, and the other one was not eligible when it had found the new controller.
+#[test]
+fn of_those_who_are_fenced_together_whoever_comes_back_leads() {
+    for back in [1, 2] {
+        let mut c = Cluster::of(2);
+        let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "1")]);
+        c.pass(SESSION);
+        while !c.expire().is_empty() {}
+        c.beat(back);
+        assert_eq!(c.state(t), (Some(back), vec![back], vec![]));
+    }
 }
 
 #[test]
@@ -281,13 +292,13 @@ fn fencing_is_quick_among_many_partitions() {
         let records = c.bench.planner().create_topics(&request).records;
         c.bench.propose(records);
     }
-    let records = c.bench.planner().fence_broker(BrokerId(1));
+    let records = c.bench.planner().fence_brokers(&[BrokerId(1)]);
     assert_eq!(records.len(), 10_001);
     assert!(matches!(records.last(), Some(Record::BrokerRegistrationChange(_))));
     c.bench.propose(records);
     c.bench.commit();
     assert!(!c.bench.controller.image().leads(BrokerId(1)));
-    assert!(c.bench.planner().fence_broker(BrokerId(1)).is_empty());
+    assert!(c.bench.planner().fence_brokers(&[BrokerId(1)]).is_empty());
 }
 
 /// A broker tells in which directory its replica lies.

@@ -253,7 +253,7 @@ impl Model {
 
     fn pass(&mut self, detail: u8) {
         self.c.pass(Duration::from_secs(u64::from(detail) % 8));
-        while self.c.expire().is_some() {}
+        while !self.c.expire().is_empty() {}
         if detail == 255 {
             self.c.liveness = Liveness::new(self.c.now, SESSION);
         }
