@@ -14,6 +14,8 @@ const TOLD_APART: usize = 64;
 pub(super) struct Replicas {
     all: BTreeMap<PartitionId, Partition>,
     touched: Touched,
+    /// Those that have begun to lead since.
+    elected: Touched,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -81,10 +83,22 @@ impl Replicas {
         self.touched.all || self.touched.some.contains(&id)
     }
 
+    /// It begins to lead, which may be over before anybody looks.
+    pub(super) fn note_elected(&mut self, id: PartitionId) {
+        self.elected.note(id);
+    }
+
+    /// Whether it has begun to lead since `forget_touched`, as far as those are told apart.
+    pub(super) fn was_elected(&self, id: PartitionId) -> bool {
+        self.elected.some.contains(&id)
+    }
+
     /// Whoever looks has looked at all that were touched.
     pub(super) fn forget_touched(&mut self) {
-        self.touched.all = false;
-        self.touched.some.clear();
+        for noted in [&mut self.touched, &mut self.elected] {
+            noted.all = false;
+            noted.some.clear();
+        }
     }
 
     /// All are to be looked at, whether they have changed or not.
@@ -116,6 +130,15 @@ mod tests {
 
     fn touched(replicas: &Replicas) -> Vec<i32> {
         replicas.touched().map(|partition| partition.id.index.0).collect()
+    }
+
+    #[test]
+    fn who_was_elected_is_known_until_somebody_has_looked() {
+        let mut replicas = replicas(2);
+        replicas.note_elected(id(1));
+        assert_eq!([0, 1].map(|index| replicas.was_elected(id(index))), [false, true]);
+        replicas.forget_touched();
+        assert!(!replicas.was_elected(id(1)));
     }
 
     #[test]

@@ -93,6 +93,7 @@ impl Broker {
         isr.set_min(usize::try_from(partition.config.min_insync_replicas).unwrap_or(usize::MAX));
         let (owner, end) = (partition.owner, log.end());
         partition.role = Role::Leader(Box::new(Leader::new(decided.leader_epoch, log, high, Commit::Isr(isr))));
+        self.partitions.note_elected(id);
         self.led_anew(id, owner);
         self.advance(id);
         if is_asking {

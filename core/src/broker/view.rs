@@ -47,6 +47,12 @@ impl<'a> View<'a> {
         replicas.touched().chain(self.broker.moving().filter(|partition| !replicas.is_touched(partition.id)))
     }
 
+    /// Whether that replica has begun to lead since the last look, be it only for a moment.
+    #[must_use]
+    pub fn was_elected(&self, id: PartitionId) -> bool {
+        self.broker.partitions.was_elected(id)
+    }
+
     /// The replica whose log has this handle.
     #[must_use]
     pub fn by_log(&self, log: LogId) -> Option<&'a Partition> {

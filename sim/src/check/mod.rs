@@ -395,8 +395,9 @@ impl Oracle {
             let before = seen.glances.insert(partition.id, glance);
             if before != Some(glance) {
                 seen.logs.insert(partition.log, partition.id);
-                // It may have led, learned what is committed, and stepped down within one event.
-                let led = partition.leader().is_some() || before.is_some_and(|(.., leads)| leads.is_some());
+                // It may have led, learned what is committed, and stepped down within one event, and even have been elected in that one.
+                let led =
+                    partition.leader().is_some() || before.is_some_and(|(.., leads)| leads.is_some()) || view.was_elected(partition.id);
                 let verdict = self.see(node, view, partition, led);
                 self.judge(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
             }
