@@ -67,21 +67,11 @@ impl Nearby {
         self.replica.is_some()
     }
 
-    /// Who leads?
-    #[must_use]
-    pub fn question(&self) -> MetadataRequest {
-        let topic = MetadataRequestTopic { name: Some(place(self.key).0), ..Default::default() };
-        MetadataRequest { topics: Some(vec![topic]), allow_auto_topic_creation: false, ..Default::default() }
-    }
-
     /// A node tells who leads; what is older than what is known does not count.
     pub fn told(&mut self, response: &MetadataResponse) {
-        let (name, index) = place(self.key);
-        let topic = response.topics.iter().find(|topic| topic.name.as_ref() == Some(&name));
-        let partition = topic.and_then(|topic| topic.partitions.iter().find(|partition| partition.partition_index.0 == index));
-        let Some(partition) = partition.filter(|partition| partition.error_code == ErrorCode::NONE) else { return };
-        if partition.leader_epoch >= self.epoch && self.address_of(partition.leader_id).is_some() {
-            (self.leader, self.epoch) = (Some(partition.leader_id), partition.leader_epoch);
+        let Some((leader, epoch)) = leader_in(response, self.key) else { return };
+        if epoch >= self.epoch && self.address_of(leader).is_some() {
+            (self.leader, self.epoch) = (Some(leader), epoch);
         }
     }
 
@@ -122,6 +112,20 @@ impl Nearby {
     fn address_of(&self, broker: BrokerId) -> Option<usize> {
         self.racks.brokers.iter().position(|(id, _)| *id == broker)
     }
+}
+
+/// The question who leads a key.
+pub(super) fn who_leads(key: Key) -> MetadataRequest {
+    let topic = MetadataRequestTopic { name: Some(place(key).0), ..Default::default() };
+    MetadataRequest { topics: Some(vec![topic]), allow_auto_topic_creation: false, ..Default::default() }
+}
+
+/// Who does by the answer, and in which epoch.
+pub(super) fn leader_in(response: &MetadataResponse, key: Key) -> Option<(BrokerId, LeaderEpoch)> {
+    let (name, index) = place(key);
+    let topic = response.topics.iter().find(|topic| topic.name.as_ref() == Some(&name))?;
+    let partition = topic.partitions.iter().find(|partition| partition.partition_index.0 == index)?;
+    (partition.error_code == ErrorCode::NONE).then_some((partition.leader_id, partition.leader_epoch))
 }
 
 #[cfg(test)]

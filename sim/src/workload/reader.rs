@@ -1,7 +1,7 @@
 //! Readers that speak the wire by themselves, so that no verdict depends on the client machines: each polls its keys from the beginning, in order,
 //! and checks what a client can check of every answer.
 
-use super::nearby::{Nearby, Racks};
+use super::nearby::{Nearby, Racks, leader_in, who_leads};
 use super::{Book, decode, place};
 use crate::cluster::client::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
@@ -11,9 +11,6 @@ use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic};
 use klamm_core::wire::api::metadata::MetadataResponse;
-use klamm_core::wire::api::offset_for_leader_epoch::{
-    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Records;
 use klamm_core::wire::{Request, Response};
@@ -32,7 +29,7 @@ const BACKOFF: Duration = Duration::from_millis(200);
 pub struct Options {
     /// Where it reads: from the first of these that leads all its keys.
     pub from: Vec<Address>,
-    /// What it reads.
+    /// What it reads: in a cluster, one key.
     pub keys: Vec<Key>,
     /// It waits so long between polls.
     pub think: Duration,
@@ -62,8 +59,6 @@ struct Position {
     next: i64,
     high: i64,
     start: i64,
-    /// Of the last batch that was read.
-    epoch: Option<LeaderEpoch>,
     /// The end was seen since the run is draining.
     ended: bool,
 }
@@ -83,8 +78,10 @@ pub struct ReaderActor {
     positions: BTreeMap<Key, Position>,
     /// Keys whose position is no longer in the log: where it begins must be asked.
     lost: BTreeSet<Key>,
-    /// A key whose position this node does not hold: it must be asked whether it has heard of the epoch of that.
-    doubted: Option<Key>,
+    /// The newest leader epoch of its key that it was told, if it [names one](Self::names_epoch).
+    newest: Option<LeaderEpoch>,
+    /// The node that it speaks to has yet to be asked for that.
+    is_new_here: bool,
     started: bool,
     /// What it asked for last are records.
     is_polling: bool,
@@ -110,7 +107,8 @@ impl ReaderActor {
             nearby,
             positions,
             lost: BTreeSet::new(),
-            doubted: None,
+            newest: None,
+            is_new_here: false,
             started: false,
             is_polling: false,
             out: VecDeque::new(),
@@ -133,6 +131,7 @@ impl ReaderActor {
             // After a crash a log may begin earlier again: whoever is out of range now is told so anew.
             self.lost.clear();
         }
+        self.is_new_here = self.names_epoch();
         self.state = State::Connecting { since: now.at };
         self.out.push_back(FromClient::Connect { conn: self.conn, to: self.options.from[self.at].clone() });
     }
@@ -145,13 +144,9 @@ impl ReaderActor {
         let call = CallId(self.calls);
         self.state = State::Asked { call, since: now.at };
         self.is_polling = false;
-        if let Some(nearby) = self.nearby.as_ref().filter(|nearby| nearby.is_lost()) {
-            let request = Box::new(Request::Metadata(nearby.question()));
+        if std::mem::take(&mut self.is_new_here) || self.nearby.as_ref().is_some_and(Nearby::is_lost) {
+            let request = Box::new(Request::Metadata(who_leads(self.options.keys[0])));
             return self.out.push_back(FromClient::Send { conn: self.conn, call, version: 9, request, answered: true });
-        }
-        if let Some((key, epoch)) = self.doubted.and_then(|key| Some((key, self.positions[&key].epoch?))) {
-            let request = Box::new(Request::OffsetForLeaderEpoch(end_wanted(key, epoch)));
-            return self.out.push_back(FromClient::Send { conn: self.conn, call, version: 4, request, answered: true });
         }
         self.is_polling = self.lost.is_empty();
         if !self.lost.is_empty() {
@@ -195,7 +190,6 @@ impl ReaderActor {
             self.book.borrow_mut().recorder.complete(now.at.0, self.process, Completion::fail(why));
         }
         self.out.push_back(FromClient::Close { conn: self.conn });
-        self.doubted = None;
         let next = (self.at + 1) % self.options.from.len();
         self.at = match &mut self.nearby {
             Some(nearby) => {
@@ -225,13 +219,23 @@ impl ReaderActor {
         self.state = State::Ready { from: now.at };
         if let Some(nearby) = &mut self.nearby {
             nearby.told(response);
+            return self.go_where_it_reads(now);
         }
-        self.go_where_it_reads(now);
+        self.newest = self.newest.max(leader_in(response, self.options.keys[0]).map(|(_, epoch)| epoch));
+        if self.newest.is_some() { self.ask(now) } else { self.give_up(now, "nobody leads") }
+    }
+
+    /// Whether it goes from node to node, and holds each leader to all that it has read of its key. One that was deposed and does not know may lack
+    /// some of that, even of an epoch before its own, which a later leader has committed. So the reader names the newest epoch that it was told
+    /// (KIP-320), and that one refuses.
+    fn names_epoch(&self) -> bool {
+        let Options { from, retention, from_followers, racks, .. } = &self.options;
+        from.len() > 1 && !retention && !from_followers && racks.is_none()
     }
 
     /// The leader epoch that it names in a fetch.
     fn epoch(&self) -> LeaderEpoch {
-        self.nearby.as_ref().map_or(LeaderEpoch(-1), Nearby::epoch)
+        self.nearby.as_ref().map(Nearby::epoch).or(self.newest).unwrap_or(LeaderEpoch(-1))
     }
 
     fn is_at_replica(&self) -> bool {
@@ -266,9 +270,6 @@ impl ReaderActor {
             }
         }
         self.book.borrow_mut().recorder.complete(now.at.0, self.process, Completion::ok(Action::polled(polled)).ends(ends));
-        if self.doubted.is_some() {
-            return self.ask(now);
-        }
         if elsewhere {
             // The poll has ended already.
             self.state = State::Ready { from: now.at };
@@ -281,18 +282,6 @@ impl ReaderActor {
         let ended = self.positions.values().all(|position| position.ended);
         self.state =
             if self.options.until_end && ended { State::Finished } else { State::Ready { from: now.at.after(self.options.think) } };
-    }
-
-    /// KIP-320: a leader that was deposed, and does not know yet, lacks what its successor has shown, and knows no end of that one's epoch. Whoever knows
-    /// one had to hold the position.
-    fn found_end(&mut self, now: Now, response: &OffsetForLeaderEpochResponse) {
-        let answer = response.topics.iter().flat_map(|topic| &topic.partitions).next();
-        let known = answer.filter(|answer| answer.error_code.is_none() && answer.end_offset.0 >= 0);
-        if let Some((key, answer)) = self.doubted.zip(known) {
-            let (next, epoch, end) = (self.positions[&key].next, answer.leader_epoch, answer.end_offset);
-            self.violation(format!("{key:?}: offset {next} is out of range of a leader by which epoch {epoch} ends at {end}"));
-        }
-        self.give_up(now, "another node leads");
     }
 
     /// Goes on where the logs begin now. In the history it lets go of those keys, and takes them again.
@@ -349,10 +338,6 @@ impl ReaderActor {
                 Vec::new()
             }
             ErrorCode::OFFSET_OUT_OF_RANGE if self.options.from_followers && self.options.from.len() > 1 => Vec::new(),
-            ErrorCode::OFFSET_OUT_OF_RANGE if self.options.from.len() > 1 && self.nearby.is_none() && position.epoch.is_some() => {
-                self.doubted = Some(key);
-                Vec::new()
-            }
             ErrorCode::OFFSET_OUT_OF_RANGE => {
                 self.violation(format!(
                     "{key:?}: offset {} is out of range, the log is {}..{}",
@@ -430,7 +415,6 @@ impl ReaderActor {
             let (named, epoch) = (self.epoch(), batch.header().leader_epoch);
             self.violation(format!("{key:?}: asked in epoch {named}, and was sent a batch of epoch {epoch}"));
         }
-        position.epoch = batches.last().map(|batch| batch.header().leader_epoch).or(position.epoch);
         let mut found = Vec::new();
         let mut times = BTreeMap::new();
         for record in batches.iter().flat_map(|batch| Records::of(batch, 16 << 20).into_iter().flatten()) {
@@ -473,13 +457,6 @@ fn starts_wanted(keys: &BTreeSet<Key>) -> ListOffsetsRequest {
     ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() }
 }
 
-fn end_wanted(key: Key, leader_epoch: LeaderEpoch) -> OffsetForLeaderEpochRequest {
-    let (topic, partition) = place(key);
-    let partitions = vec![OffsetForLeaderPartition { partition: PartitionIndex(partition), leader_epoch, ..Default::default() }];
-    let topics = vec![OffsetForLeaderTopic { topic, partitions, ..Default::default() }];
-    OffsetForLeaderEpochRequest { replica_id: BrokerId(-1), topics, ..Default::default() }
-}
-
 fn offset_of(record: &Record) -> i64 {
     record.offset.expect("a polled record has its offset").0
 }
@@ -503,8 +480,6 @@ impl Actor for ReaderActor {
                     self.found_starts(now, &response);
                 } else if let Response::Metadata(response) = *response {
                     self.found_leader(now, &response);
-                } else if let Response::OffsetForLeaderEpoch(response) = *response {
-                    self.found_end(now, &response);
                 } else if let Response::Fetch(response) = *response {
                     self.answered(now, response);
                 } else {
@@ -538,14 +513,12 @@ mod tests {
     use super::*;
     use crate::cluster::mesh::Mesh;
     use klamm_core::wire::api::fetch::FetchableTopicResponse;
-    use klamm_core::wire::api::offset_for_leader_epoch::{EpochEndOffset, OffsetForLeaderTopicResult};
+    use klamm_core::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 
-    /// What a reader finds that has read up to 27 in epoch 17, is told by one of so many nodes that this is out of range, and then this of that epoch.
-    fn found(nodes: u32, error_code: ErrorCode, (epoch, end): (i32, i64)) -> Vec<String> {
-        let (key, book, now) = (Key(0), Book::default(), Now::default());
+    fn reader(nodes: u32, book: &Book) -> ReaderActor {
         let options = Options {
             from: (1..=nodes).map(Mesh::address).collect(),
-            keys: vec![key],
+            keys: vec![Key(0)],
             think: Duration::ZERO,
             max_wait: Duration::ZERO,
             until_end: false,
@@ -553,29 +526,76 @@ mod tests {
             from_followers: false,
             racks: None,
         };
-        let mut reader = ReaderActor::new(options, book.clone());
-        reader.positions.insert(key, Position { next: 27, epoch: Some(LeaderEpoch(17)), ..Position::default() });
+        ReaderActor::new(options, book.clone())
+    }
+
+    /// It comes to the next node, so many seconds into the run.
+    fn arrive(reader: &mut ReaderActor, second: u64) -> Now {
+        let now = Now { at: Instant::default().after(Duration::from_secs(second)), ..Now::default() };
         reader.handle(now, ToClient::Tick);
-        reader.handle(now, ToClient::Connected { conn: ConnId(1) });
-        let partitions = vec![PartitionData { error_code: ErrorCode::OFFSET_OUT_OF_RANGE, ..Default::default() }];
-        let responses = vec![FetchableTopicResponse { topic: place(key).0, partitions, ..Default::default() }];
-        let fetched = Response::Fetch(FetchResponse { responses, ..Default::default() });
-        reader.handle(now, ToClient::Answer { call: CallId(1), response: Box::new(fetched) });
-        let partitions =
-            vec![EpochEndOffset { error_code, leader_epoch: LeaderEpoch(epoch), end_offset: Offset(end), ..Default::default() }];
-        let topics = vec![OffsetForLeaderTopicResult { partitions, ..Default::default() }];
-        let ended = Response::OffsetForLeaderEpoch(OffsetForLeaderEpochResponse { topics, ..Default::default() });
-        reader.handle(now, ToClient::Answer { call: CallId(2), response: Box::new(ended) });
-        book.borrow().violations.clone()
+        reader.handle(now, ToClient::Connected { conn: reader.conn });
+        now
+    }
+
+    fn answer(reader: &mut ReaderActor, now: Now, response: Response) {
+        reader.handle(now, ToClient::Answer { call: CallId(reader.calls), response: Box::new(response) });
+    }
+
+    fn led_in(epoch: i32) -> Response {
+        let partition = MetadataResponsePartition { leader_id: BrokerId(1), leader_epoch: LeaderEpoch(epoch), ..Default::default() };
+        let topic = MetadataResponseTopic { name: Some(place(Key(0)).0), partitions: vec![partition], ..Default::default() };
+        Response::Metadata(MetadataResponse { topics: vec![topic], ..Default::default() })
+    }
+
+    fn refused(error_code: ErrorCode) -> Response {
+        let partitions = vec![PartitionData { error_code, ..Default::default() }];
+        let responses = vec![FetchableTopicResponse { topic: place(Key(0)).0, partitions, ..Default::default() }];
+        Response::Fetch(FetchResponse { responses, ..Default::default() })
+    }
+
+    /// The epochs that its fetches have named since this was last asked.
+    fn named(reader: &mut ReaderActor) -> Vec<i32> {
+        let epoch = |sent| {
+            let FromClient::Send { request, .. } = sent else { return None };
+            let Request::Fetch(fetch) = *request else { return None };
+            Some(fetch.topics[0].partitions[0].current_leader_epoch.0)
+        };
+        std::iter::from_fn(|| reader.poll()).filter_map(epoch).collect()
     }
 
     #[test]
-    fn only_a_leader_that_was_deposed_may_lack_what_was_read() {
-        assert_eq!(found(3, ErrorCode::NONE, (-1, -1)), [""; 0]);
-        assert_eq!(found(3, ErrorCode::NOT_LEADER_OR_FOLLOWER, (-1, -1)), [""; 0]);
-        for told in [(16, 25), (17, 26), (17, 27)] {
-            assert_eq!(found(3, ErrorCode::NONE, told).len(), 1, "{told:?}");
+    fn whoever_was_deposed_is_asked_in_the_newest_epoch_and_who_answers_in_that_must_hold_what_was_read() {
+        let book = Book::default();
+        let mut reader = reader(3, &book);
+        let visits = [
+            (11, ErrorCode::NOT_LEADER_OR_FOLLOWER, 11, 0),
+            (10, ErrorCode::UNKNOWN_LEADER_EPOCH, 11, 0),
+            (12, ErrorCode::OFFSET_OUT_OF_RANGE, 12, 1),
+        ];
+        for (second, (told, error_code, epoch, violations)) in (0..).zip(visits) {
+            let now = arrive(&mut reader, second);
+            answer(&mut reader, now, led_in(told));
+            assert_eq!(named(&mut reader), [epoch]);
+            answer(&mut reader, now, refused(error_code));
+            assert_eq!(book.borrow().violations.len(), violations, "{error_code:?}");
         }
-        assert_eq!(found(1, ErrorCode::NONE, (-1, -1)).len(), 1, "nobody else can lead");
+    }
+
+    #[test]
+    fn in_a_cluster_it_does_not_fetch_before_it_knows_an_epoch() {
+        let mut reader = reader(3, &Book::default());
+        let now = arrive(&mut reader, 0);
+        answer(&mut reader, now, Response::Metadata(MetadataResponse::default()));
+        assert_eq!((named(&mut reader), reader.at), (vec![], 1));
+    }
+
+    #[test]
+    fn the_only_node_must_hold_what_was_read() {
+        let book = Book::default();
+        let mut reader = reader(1, &book);
+        let now = arrive(&mut reader, 0);
+        assert_eq!(named(&mut reader), [-1]);
+        answer(&mut reader, now, refused(ErrorCode::OFFSET_OUT_OF_RANGE));
+        assert_eq!(book.borrow().violations.len(), 1);
     }
 }
