@@ -2,6 +2,7 @@
 //!
 //! What must hold of one broker is asserted by itself (`Broker::check`). Sources: Kafka's KRaft simulation and its TLA+ models of replication.
 
+use crate::controller::directory;
 use crate::controller::image::Partition;
 use crate::id::{BrokerId, Offset};
 use crate::quorum::Replica;
@@ -110,6 +111,15 @@ pub fn partition(p: &Partition, min: Option<usize>, may_lead: impl Fn(BrokerId) 
     ensure(p.isr.iter().all(|id| may_lead(*id)), || format!("the ISR holds a broker that is fenced or stops: {p:?}"))?;
     let is_full = min.is_some_and(|min| p.isr.len() >= p.min_isr(min));
     ensure(!is_full || p.elr.is_empty(), || format!("an ELR beside an ISR of at least {min:?}: {p:?}"))
+}
+
+/// A member of ISR or ELR of a partition in which everything below `high` is committed.
+///
+/// # Errors
+/// It is counted on for records, and the controller could not tell if they were lost with a disk.
+pub fn placed(p: &Partition, member: BrokerId, high: Offset) -> Verdict {
+    let is_told = p.directory(member) != Some(directory::UNASSIGNED);
+    ensure(is_told || high == Offset::ZERO, || format!("nobody knows in which directory it lies, and {high} is committed"))
 }
 
 /// One partition of committed metadata, and what a later one says of it.
@@ -227,6 +237,14 @@ pub(crate) mod tests {
         let mut bad = good();
         change(&mut bad);
         partition(&bad, Some(2), |id| id != BrokerId(3))
+    }
+
+    #[test]
+    fn who_is_counted_on_for_records_is_known_to_lie_somewhere() {
+        let p = Partition { directories: vec![Uuid([7; 16]), directory::UNASSIGNED, directory::UNASSIGNED], ..good() };
+        placed(&p, BrokerId(1), Offset(1)).unwrap();
+        placed(&p, BrokerId(2), Offset::ZERO).unwrap();
+        placed(&p, BrokerId(2), Offset(1)).unwrap_err();
     }
 
     #[test]

@@ -271,6 +271,8 @@ mutants! {
     SpoiltProducersNone = "spoilt-producers-none",
     /// A file of leader epochs that cannot be read counts as an empty one.
     SpoiltEpochsNone = "spoilt-epochs-none",
+    /// Records are committed on a replica before the controller knows in which directory it lies, as in Kafka: an empty log on a new disk may pass for it.
+    UntoldCounts = "untold-counts",
 }
 
 #[cfg(feature = "sim")]

@@ -72,7 +72,7 @@ impl Broker {
         let partition = self.partitions.get(&id).filter(|_| id != METADATA)?;
         let decided = self.decided(id)?;
         let told = decided.directory(me)?;
-        let lies = self.config.broker.dirs().find(|(dir, _)| *dir == partition.dir).map(|(_, dir)| dir.id)?;
+        let lies = self.lies_in(partition);
         // Where any replica may be elected, one that has no log to lead with must not stand in the way.
         let is_spare = decided.is_held_by_others(me) || (partition.config.unclean_election && decided.leader == Some(me));
         match &partition.role {
@@ -105,6 +105,10 @@ impl Broker {
                 (lies != told && lies != Uuid::ZERO).then_some(lies)
             }
         }
+    }
+
+    pub(super) fn lies_in(&self, partition: &Partition) -> Uuid {
+        self.config.broker.dirs[usize::from(partition.dir.0)].id
     }
 
     /// Whether the controller takes a replica to lie in `dir` that lies elsewhere, if only in a directory that has failed too, and is about to be told of that.
@@ -174,7 +178,10 @@ impl Broker {
             let yields_to_any = |p: &Partition| p.config.unclean_election && matches!(p.role, Role::Offline { .. });
             let dir =
                 if *dir == directory::LOST && self.partitions.get(id).is_some_and(yields_to_any) { directory::UNOPENED } else { *dir };
-            dirs.entry(dir).or_default().entry(id.topic).or_default().push(PartitionData { partition_index: id.index });
+            let kept_in = (dir == directory::KEPT).then(|| self.lies_in(&self.partitions[id]));
+            for dir in [dir].into_iter().chain(kept_in) {
+                dirs.entry(dir).or_default().entry(id.topic).or_default().push(PartitionData { partition_index: id.index });
+            }
         }
         let of_topic = |(topic_id, partitions)| TopicData { topic_id, partitions };
         let directories =

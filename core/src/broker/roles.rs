@@ -58,6 +58,10 @@ impl Broker {
         if decided.leader == Some(me) && !self.has_come_in() && !mutant!(FormerLifeLeads) {
             decided.leader = None;
         }
+        // It does not fetch, and so nothing is committed on its word.
+        if decided.leader != Some(me) && !is_placed(&decided, me) {
+            decided.leader = None;
+        }
         let Some(partition) = self.partitions.get(&id) else { return };
         if decided.directory(me) == Some(directory::LOST) && partition.holds_damage() && !mutant!(GivenUpFollows) {
             // Before the answer that says so. Did it follow with the log that is to be emptied, it would count as in sync.
@@ -91,6 +95,7 @@ impl Broker {
         };
         let is_asking = isr.proposed().is_some();
         isr.set_min(usize::try_from(partition.config.min_insync_replicas).unwrap_or(usize::MAX));
+        isr.set_placed(is_placed(decided, me));
         let (owner, end) = (partition.owner, log.end());
         partition.role = Role::Leader(Box::new(Leader::new(decided.leader_epoch, log, high, Commit::Isr(isr))));
         self.partitions.note_elected(id);
@@ -125,10 +130,11 @@ impl Broker {
 
     /// The controller has decided anew who is in sync.
     fn isr_decided(&mut self, id: PartitionId, decided: &image::Partition) {
-        let now = self.now.at;
+        let (now, me) = (self.now.at, self.config.broker.id);
         let Some(isr) = self.partitions.get_mut(&id).and_then(|p| p.leader_mut()).and_then(Leader::isr_mut) else { return };
         let before = isr.confirmed().clone();
         isr.decided(&decided.replicas, &decided.isr, decided.partition_epoch, now);
+        isr.set_placed(is_placed(decided, me));
         self.tell_isr(id, &before);
         // KAFKA-13091: who has left holds the high watermark back no longer, and nobody may fetch again to say so.
         if !mutant!(HwStuckAfterShrink) {
@@ -235,6 +241,12 @@ impl Broker {
         }
         self.shape(id, Shape::Truncate { to });
     }
+}
+
+/// Whether the controller was told in which directory a replica lies. Until then nothing may be committed on it: its disk might be replaced, and nobody
+/// could tell that the log there is a new one (ADR 0006).
+fn is_placed(decided: &image::Partition, replica: BrokerId) -> bool {
+    decided.directory(replica) != Some(directory::UNASSIGNED) || mutant!(UntoldCounts)
 }
 
 #[cfg(test)]

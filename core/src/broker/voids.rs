@@ -303,7 +303,7 @@ impl Broker {
 
     /// Whether a replica has moved to where it lies from the directory `from`, which this broker has no more.
     pub(super) fn has_outlived(&self, partition: &Partition, from: Uuid) -> bool {
-        let lies = self.config.broker.dirs[usize::from(partition.dir.0)].id;
+        let lies = self.lies_in(partition);
         self.config.broker.dirs().all(|(_, known)| known.id != from)
             && self.voids.went.get(&Void { folder: partition.folder(), topic: partition.id.topic, dir: from }) == Some(&lies)
     }

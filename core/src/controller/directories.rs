@@ -13,6 +13,14 @@ use crate::wire::api::assign_replicas_to_dirs::{
     TopicResult,
 };
 use crate::{mutant, probe};
+use std::collections::BTreeSet;
+
+/// Who tells of its replicas.
+struct Teller {
+    broker: BrokerId,
+    /// Those that have all their records, though the directory where they lay is gone.
+    kept: BTreeSet<PartitionId>,
+}
 
 impl Planner<'_> {
     /// Plans where the broker's replicas lie. One that lies in a directory that failed leaves its ISR.
@@ -21,38 +29,38 @@ impl Planner<'_> {
         if let Err(error_code) = self.check_broker_epoch(broker, request.broker_epoch) {
             return Plan { records: Vec::new(), response: AssignReplicasToDirsResponse { error_code, ..Default::default() } };
         }
+        let kept = request.directories.iter().filter(|dir| dir.id == directory::KEPT).flat_map(|dir| &dir.topics);
+        let kept = kept.flat_map(|topic| topic.partitions.iter().map(|p| PartitionId { topic: topic.topic_id, index: p.partition_index }));
+        let teller = Teller { broker, kept: kept.collect() };
         let mut draft = Draft::new(self);
-        let directories = request.directories.iter().map(|dir| assign_directory(&mut draft, broker, dir)).collect();
+        let directories = request.directories.iter().map(|dir| assign_directory(&mut draft, &teller, dir)).collect();
         Plan { records: draft.finish(), response: AssignReplicasToDirsResponse { directories, ..Default::default() } }
     }
 }
 
-fn assign_directory(draft: &mut Draft<'_>, broker: BrokerId, dir: &DirectoryData) -> DirectoryResult {
-    let topics = dir.topics.iter().map(|topic| assign_topic(draft, broker, dir.id, topic)).collect();
+fn assign_directory(draft: &mut Draft<'_>, teller: &Teller, dir: &DirectoryData) -> DirectoryResult {
+    let topics = dir.topics.iter().map(|topic| assign_topic(draft, teller, dir.id, topic)).collect();
     DirectoryResult { id: dir.id, topics }
 }
 
-fn assign_topic(draft: &mut Draft<'_>, broker: BrokerId, dir: Uuid, topic: &TopicData) -> TopicResult {
+fn assign_topic(draft: &mut Draft<'_>, teller: &Teller, dir: Uuid, topic: &TopicData) -> TopicResult {
     let is_known = draft.image().topic_by_id(topic.topic_id).is_some();
     let result = |asked: &PartitionData| {
         let id = PartitionId { topic: topic.topic_id, index: asked.partition_index };
-        let assigned = if is_known { assign(draft, broker, dir, id) } else { Err(ErrorCode::UNKNOWN_TOPIC_ID) };
+        let assigned = if is_known { assign(draft, teller, dir, id) } else { Err(ErrorCode::UNKNOWN_TOPIC_ID) };
         PartitionResult { partition_index: asked.partition_index, error_code: assigned.err().unwrap_or(ErrorCode::NONE) }
     };
     TopicResult { topic_id: topic.topic_id, partitions: topic.partitions.iter().map(result).collect() }
 }
 
-fn assign(draft: &mut Draft<'_>, broker: BrokerId, dir: Uuid, id: PartitionId) -> Result<(), ErrorCode> {
+fn assign(draft: &mut Draft<'_>, teller: &Teller, dir: Uuid, id: PartitionId) -> Result<(), ErrorCode> {
+    let broker = teller.broker;
     let (election, min) = (draft.election(id.topic), draft.min_isr(id.topic));
     let partition = draft.partition(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     if !partition.replicas.contains(&broker) {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
     if dir == directory::KEPT {
-        // The place that is told next is then not taken for that of a new log.
-        let moved = partition.directory(broker).filter(|former| !directory::is_reserved(*former)).map(|_| (broker, directory::UNASSIGNED));
-        let target = Target { moved, election, ..Target::of(partition) };
-        draft.change(id, target);
         return Ok(());
     }
     let is_online = draft.broker(broker).is_some_and(|b| b.has_directory(dir));
@@ -79,7 +87,7 @@ fn assign(draft: &mut Draft<'_>, broker: BrokerId, dir: Uuid, id: PartitionId) -
     }
     // Its log lies on another disk because the broker has no longer the one where it was: so it is a new log. A disk that is found again later may hold
     // the old one, which then counts for nothing.
-    let is_new = |former| former != dir && !draft.broker(broker).is_some_and(|b| b.has_directory(former));
+    let is_new = |former| former != dir && !teller.kept.contains(&id) && !draft.broker(broker).is_some_and(|b| b.has_directory(former));
     let emptied = partition.directory(broker).filter(|former| is_new(*former) && !mutant!(EmptiedLeads)).map(|_| broker);
     let target = Target { moved: Some((broker, dir)), lost: emptied, emptied, election, ..Target::of(partition) };
     draft.change(id, if is_online { target } else { target.without(broker) });

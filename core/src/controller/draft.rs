@@ -15,14 +15,15 @@ pub mod directory {
 
     /// The replica lies in a directory that nobody has told.
     pub const MIGRATING: Uuid = Uuid::ZERO;
-    /// The replica's broker has not chosen one yet.
+    /// The replica's broker has not told yet which one it chose. Until then nothing is committed on it.
     pub const UNASSIGNED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
     /// The replica lies in a directory that failed.
     pub const LOST: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
     /// As [`LOST`], and nothing of the log can be read: an unclean election loses nothing by it. klamm's own, and only in requests.
     pub const UNOPENED: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 99]);
 
-    /// The replica has left, with all its records, a directory that its broker has no more. klamm's own, and only in requests.
+    /// The replica has left, with all its records, a directory that its broker has no more; the same request says where it lies. klamm's own, and only in
+    /// requests.
     pub const KEPT: Uuid = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 98]);
 
     /// Whether no directory may have this identity.

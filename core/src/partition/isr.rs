@@ -50,6 +50,7 @@ pub struct Isr {
     proposed_epochs: BTreeMap<BrokerId, i64>,
     partition_epoch: i32,
     min: usize,
+    is_placed: bool,
 }
 
 impl Isr {
@@ -65,6 +66,7 @@ impl Isr {
             proposed_epochs: BTreeMap::new(),
             partition_epoch,
             min: 1,
+            is_placed: true,
         };
         new.assign(replicas, now);
         new
@@ -107,6 +109,11 @@ impl Isr {
         self.min = min;
     }
 
+    /// Whether the controller knows in which directory the leader's log lies: nothing is committed before.
+    pub fn set_placed(&mut self, is_placed: bool) {
+        self.is_placed = is_placed;
+    }
+
     /// How many must be in sync: what is configured, but no more than there are replicas, of which a reassignment may make more.
     fn least(&self) -> usize {
         self.min.clamp(1, self.replicas.len() + 1)
@@ -135,10 +142,10 @@ impl Isr {
     }
 
     /// Up to where every member of the maximal ISR has the log durable, the leader up to `own`; `None` while one of them has not been heard of,
-    /// or too few are in sync (KIP-966: what is committed then could be lost with an election from the ELR).
+    /// the leader is not [placed](Self::set_placed), or too few are in sync (KIP-966: what is committed then could be lost with an election from the ELR).
     #[must_use]
     pub fn committed(&self, own: Offset) -> Option<Offset> {
-        if self.is_under_min() && !mutant!(HwUnderMin) {
+        if !self.is_placed || (self.is_under_min() && !mutant!(HwUnderMin)) {
             return None;
         }
         let members = self.replicas.iter().filter(|(id, _)| self.is_maximal(**id));

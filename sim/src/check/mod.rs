@@ -599,7 +599,8 @@ impl Oracle {
                 continue;
             }
             let replica = seen.replicas.get(&id).unwrap_or(&none);
-            truth.is_held_by(replica).map_err(|what| format!("{member} may be elected (ISR {isr:?}, ELR {elr:?}): {what}"))?;
+            let held = truth.is_held_by(replica).and_then(|()| invariant::placed(decided, *member, truth.high));
+            held.map_err(|what| format!("{member} may be elected (ISR {isr:?}, ELR {elr:?}): {what}"))?;
         }
         Ok(())
     }

@@ -94,7 +94,7 @@ fn profile_of(mutant: Mutant) -> Profile {
         M::RenounceNoSnapshot | M::SnapshotAboveHigh | M::CommitOldEpoch | M::VoteForgotten | M::FencedInIsr => Profile::Elections,
         M::IsrStaleBroker | M::ProposalNamesNewest => Profile::Rejoins,
         M::LossForgotten | M::CleanWhileLoading => Profile::PageCache,
-        M::EmptiedLeads | M::VoidForgotten | M::MoveUntold | M::StoppedEarly => Profile::Directories,
+        M::EmptiedLeads | M::VoidForgotten | M::MoveUntold | M::StoppedEarly | M::UntoldCounts => Profile::Directories,
         M::ElrClearedUntold | M::TwoChangesAtOnce | M::WipedVotesTwice | M::HwNotVoters => Profile::Moves,
         M::StaleGenerationCommit | M::StaticNotFenced | M::OwnedOfOldGeneration | M::OffsetsExpireLive | M::LoadNotFinished => {
             Profile::Groups
@@ -163,7 +163,7 @@ fn nodes_of(mutant: Mutant) -> u32 {
         | M::HwStuckAfterShrink
         | M::IsrJoinBelowEpochStart
         | M::AckMinIsrOnly => 3,
-        M::GrownAhead | M::ElrOutlivesMinimum | M::CleanWhileLoading => 3,
+        M::GrownAhead | M::ElrOutlivesMinimum | M::CleanWhileLoading | M::UntoldCounts => 3,
         M::HwUnderMin | M::ElrClearedUntold | M::GrantedAhead | M::LedForgotten | M::ProposalNotTakenBack | M::ProposalNamesNewest => 3,
         M::DivergedForEver | M::RottenEpochTaken | M::FormerControllerAwaited => 3,
         M::AckBeforeHw | M::AckAfterStepdown | M::ElectServesLowHw | M::ReadAboveHw => 3,

@@ -1,6 +1,47 @@
 //! Where replicas lie (KIP-858): directories that fill up, fail, are missing or replaced, and moves between them.
 
 use super::*;
+use klamm_core::wire::api::create_topics::CreatableReplicaAssignment;
+
+/// The topic "t" on these nodes, of which the first is to lead.
+fn create_on(trio: &mut Trio, nodes: &[i32]) {
+    let broker_ids = nodes.iter().copied().map(BrokerId).collect();
+    let assignments = vec![CreatableReplicaAssignment { partition_index: PartitionIndex(0), broker_ids }];
+    let topic = CreatableTopic { name: "t".to_owned(), num_partitions: -1, replication_factor: -1, assignments, ..Default::default() };
+    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
+    assert_eq!(answer!(CreateTopics, trio.ask(1, 7, request)).topics[0].error_code, E::NONE);
+    trio.pass(Duration::from_secs(2));
+}
+
+/// Else its disk might be replaced, and it lead with an empty log as the last one that did: the others would be cut to that.
+#[test]
+fn a_leader_commits_nothing_before_the_controller_knows_where_its_log_lies() {
+    let mut trio = Trio::new(&[]);
+    let [leader, follower] = others(controller(&trio))[..] else { panic!("two others") };
+    trio.lose(leader, ApiKey::AssignReplicasToDirs);
+    create_on(&mut trio, &[leader, follower]);
+    let asked = trio.begin_produce(leader, "t", 1, -1);
+    trio.pass(Duration::from_millis(500));
+    assert!(trio.answer(asked).is_none());
+    assert_eq!([leader, follower].map(|node| trio.ends(node, "t")), [[0, 0, 1, 1]; 2]);
+    trio.lose_nothing();
+    trio.pass(Duration::from_secs(40));
+    [leader, follower].into_iter().for_each(|node| assert_filled(&trio, node, 1));
+}
+
+#[test]
+fn nobody_follows_before_the_controller_knows_where_its_log_lies() {
+    let mut trio = Trio::new(&[]);
+    let [leader, follower] = others(controller(&trio))[..] else { panic!("two others") };
+    trio.lose(follower, ApiKey::AssignReplicasToDirs);
+    create_on(&mut trio, &[leader, follower]);
+    assert_eq!(trio.produce("t", 8, 1), E::NONE);
+    trio.pass(Duration::from_secs(2));
+    assert_eq!([leader, follower].map(|node| trio.ends(node, "t")), [[0, 0, 8, 8], [0; 4]]);
+    trio.lose_nothing();
+    trio.pass(Duration::from_secs(40));
+    assert_filled(&trio, follower, 8);
+}
 
 /// A replica whose disk is full is offline, and says so once; it comes back when there is room, and has all that the others have.
 fn assert_comes_back(trio: &mut Trio, node: i32, ends: [i64; 4]) {
@@ -58,16 +99,13 @@ fn the_broker_epoch_is_written_down_once_a_full_disk_has_room() {
 fn a_replica_in_a_directory_that_is_missing_at_the_start_leads_nothing_whatever_was_told_of_its_place() {
     for (is_told, has_moved) in [(true, false), (false, false), (false, true)] {
         let mut trio = Trio::new(&[]);
-        if !is_told && !has_moved {
-            (1..=3).for_each(|node| trio.lose(node, ApiKey::AssignReplicasToDirs));
-        }
         let controller = controller(&trio);
-        trio.create("t", 2, &[]);
-        trio.ask(controller, 0, reassigned(&others(controller)));
-        trio.pass(Duration::from_secs(5));
-        assert_eq!(trio.produce("t", 8, -1), E::NONE);
-        let leader = trio.leader("t");
-        let follower = others(controller).into_iter().find(|node| *node != leader).expect("one of two");
+        let [leader, follower] = others(controller)[..] else { panic!("two others") };
+        if !is_told && !has_moved {
+            trio.lose(follower, ApiKey::AssignReplicasToDirs);
+        }
+        create_on(&mut trio, &[leader, follower]);
+        assert_eq!(trio.produce("t", 8, if is_told || has_moved { -1 } else { 1 }), E::NONE);
         if has_moved {
             move_to(&mut trio, follower, "/data-0");
             trio.lose(follower, ApiKey::AssignReplicasToDirs);
@@ -233,12 +271,12 @@ fn a_replica_that_returns_gets_a_new_log_where_a_copy_of_its_old_one_was_left() 
 fn a_replica_does_not_leave_a_place_before_the_controller_is_seen_to_know_it() {
     passes!("a copy waits until the controller knows where its log lies");
     let mut trio = Trio::new(&[]);
-    (1..=3).for_each(|node| trio.lose(node, ApiKey::AssignReplicasToDirs));
-    trio.create("t", 3, &[]);
-    let node = others(controller(&trio))[0];
-    assert_eq!(trio.produce("t", 8, -1), E::NONE);
+    let [node, follower] = others(controller(&trio))[..] else { panic!("two others") };
+    trio.lose(node, ApiKey::AssignReplicasToDirs);
+    create_on(&mut trio, &[node, follower]);
+    assert_eq!(trio.produce("t", 8, 1), E::NONE);
     ask_to_move(&mut trio, node, "/data-0");
-    assert_eq!(trio.produce("t", 8, -1), E::NONE);
+    assert_eq!(trio.produce("t", 8, 1), E::NONE);
     trio.pass(Duration::from_secs(5));
     assert!(!says(&trio, node, "t-0 lies in /data-0 now"), "{:?}", trio.notes);
     trio.lose_nothing();

@@ -645,6 +645,7 @@ fn a_leader_goes_by_members_and_minimum_of_the_same_moment() {
     trio.freeze(follower);
     assert_eq!(trio.produce("t", 1, 1), E::NONE, "what the other one has not got");
     trio.freeze(leader);
+    trio.starve(boss, true);
     // What is proposed first comes alone.
     let other = CreatableTopic { name: "other".to_owned(), num_partitions: 1, replication_factor: 1, ..Default::default() };
     trio.send_by(1, boss, 7, CreateTopicsRequest { topics: vec![other], timeout_ms: 1000, ..Default::default() }, Vec::new());
