@@ -545,7 +545,7 @@ impl Broker {
     /// Whether a whole copy is about to take the place of the log in `dir`.
     pub(super) fn is_switching_from(&self, id: PartitionId, dir: Uuid) -> bool {
         let copy = self.moves.copies.get(&id).filter(|copy| copy.replaced.is_some());
-        let lies = |partition: &Partition| self.config.broker.dirs[usize::from(partition.dir.0)].id == dir;
+        let lies = |partition: &Partition| self.lies_in(partition) == dir;
         copy.is_some() && self.partitions.get(&id).is_some_and(lies)
     }
 
