@@ -27,7 +27,7 @@ pub struct Region {
     pub log: LogId,
     /// The base offset of the segment.
     pub segment: Offset,
-    /// Which of its files: cleaning replaces them. Counted since the store was opened.
+    /// Which of the files that have had its name since the store was opened: a cleaning replaces them, and after a cut they are written anew.
     pub version: u32,
     /// The first byte in the segment's file.
     pub position: u64,

@@ -447,7 +447,7 @@ async fn put_in_place<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, swap: &
         swap::decide(fs, folder, base, end).await?;
         // Who was told where batches lie reads them there, and nobody takes one file for another: from now on their names may be those of others.
         former.into_iter().for_each(|(base, file)| shared.files.retire_as(log.id, base, file));
-        shared.files.renamed(log.id, base);
+        shared.files.renamed(log.id, base..end);
         io::Result::Ok(())
     };
     let done = match decided.await {
@@ -458,8 +458,7 @@ async fn put_in_place<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, swap: &
     };
     let mut state = lock(&log.state);
     if done.is_ok() {
-        bases[1..].iter().for_each(|joined| shared.files.forget(log.id, *joined));
-        shared.files.renamed(log.id, base);
+        shared.files.renamed(log.id, base..end);
         if let Some(body) = &mut state.body {
             body.sealed.retain(|base, _| !bases.contains(base));
             body.sealed.insert(base, swap.made);

@@ -7,6 +7,7 @@ use klamm_core::probe;
 use klamm_core::store::Region;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 /// How many unlinked segments stay open.
@@ -55,8 +56,10 @@ struct Inner<F: Fs> {
     by_use: BTreeMap<u64, Key>,
     uses: u64,
     limit: usize,
-    /// How often the files of a segment were replaced by others of the same names, where they were.
+    /// The version of all segments of a log from that offset on, up to the next entry; zero before the first. No name has one version for two files.
     versions: BTreeMap<(LogId, Offset), u32>,
+    /// The last version that was given.
+    newest: u32,
     /// The newest unlinked segments: so much disk space is freed only later.
     retired: VecDeque<(Former, F::File)>,
 }
@@ -83,6 +86,7 @@ impl<F: Fs> Files<F> {
             uses: 0,
             limit,
             versions: BTreeMap::new(),
+            newest: 0,
             retired: VecDeque::new(),
         };
         Self(Arc::new(Mutex::new(inner)))
@@ -111,14 +115,18 @@ impl<F: Fs> Files<F> {
         lock(&self.0).version(log, base)
     }
 
-    /// The names of a segment's files are, or may be, those of others from now on.
-    pub(crate) fn renamed(&self, log: LogId, base: Offset) {
-        self.forget(log, base);
-        *lock(&self.0).versions.entry((log, base)).or_default() += 1;
+    /// The names of the segments that begin within `bases` stand, or may stand, for other bytes from now on.
+    pub(crate) fn renamed(&self, log: LogId, bases: Range<Offset>) {
+        let inner = &mut *lock(&self.0);
+        inner.keys_of(log).into_iter().filter(|key| bases.contains(&key.1)).for_each(|key| inner.remove(key));
+        let behind = inner.version(log, bases.end);
+        inner.versions.extract_if((log, bases.start)..(log, bases.end), |_, _| true).for_each(drop);
+        inner.newest = inner.newest.wrapping_add(1);
+        inner.versions.extend([((log, bases.start), inner.newest), ((log, bases.end), behind)]);
     }
 
     /// Closes the files of a segment.
-    pub(crate) fn forget(&self, log: LogId, base: Offset) {
+    fn forget(&self, log: LogId, base: Offset) {
         let mut inner = lock(&self.0);
         Kind::ALL.into_iter().for_each(|kind| inner.remove((log, base, kind)));
     }
@@ -209,7 +217,7 @@ impl<F: Fs> Inner<F> {
     }
 
     fn version(&self, log: LogId, base: Offset) -> u32 {
-        self.versions.get(&(log, base)).copied().unwrap_or_default()
+        self.versions.range(..=(log, base)).next_back().filter(|((of, _), _)| *of == log).map_or(0, |(_, version)| *version)
     }
 
     fn former(&self, former: Former) -> Option<F::File> {

@@ -278,6 +278,8 @@ async fn recovered<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, how: How) 
     let mut state = lock(&log.state);
     match loaded {
         Ok(loaded) => {
+            // Its last segment may be cut or new, and those to come may have the names of some that are gone.
+            shared.files.renamed(log.id, loaded.body.active.base..Offset(i64::MAX));
             state.fault = None;
             state.body = Some(loaded.body);
             Ok(Stored::Reopened(Box::new(loaded.recovered)))

@@ -92,6 +92,23 @@ pub(super) async fn what_was_located_before_a_cleaning_is_read_there<F: Fs + Clo
     }
 }
 
+/// Seed 207075 of four nodes: a log was filled anew, and whoever fetched was sent bytes of a segment that a cleaning had joined to another before.
+pub(super) async fn a_segment_is_not_taken_for_a_former_one_of_its_name<F: Fs + Clone>(fs: &F, empty: StoreOp) {
+    let mut s = Subject::compactable(fs).await;
+    let joined = s.locate(LOG, 10, ALL, u32::MAX).await.expect("there");
+    let dropped = s.locate(LOG, 30, ALL, u32::MAX).await.expect("there");
+    s.cleaned(clean(0, 30, 1 << 20)).await;
+    assert_eq!(s.reopened(empty).await.end, Offset::ZERO);
+    for base in [0, 10, 20, 30] {
+        s.done(StoreOp::Roll { log: LOG, at: Offset(base) }).await;
+        s.fill(LOG, base, base + 10, 5).await;
+        let located = s.locate(LOG, base, ALL, u32::MAX).await.expect("there");
+        assert_eq!(s.bases(&located).await, [base, base + 5]);
+    }
+    assert_eq!(s.bases(&joined).await, [10, 12, 14, 16, 18], "nor the former one for it");
+    assert!(s.store.files().resolve(&dropped.region).await.is_err(), "what is no more is not read elsewhere");
+}
+
 /// What is left: of the sealed segments the last record of each key.
 const LEFT: [i64; 9] = [21, 23, 25, 27, 29, 30, 31, 32, 33];
 
