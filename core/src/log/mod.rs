@@ -244,7 +244,9 @@ impl Log {
     pub fn take_in(&mut self, stamped: &Batch, config: &TopicConfig, wall: Timestamp, ops: &mut Ops) {
         let header = *stamped.header();
         assert!(header.base_offset >= self.end, "a batch at {} at the end {} of {}", header.base_offset, self.end, self.name);
-        if header.base_offset > self.end {
+        // Behind a gap a new epoch is taken to begin with that: the one before may have ended anywhere in it.
+        let gap = self.end;
+        if header.base_offset > gap {
             probe!("a follower takes in a batch behind a gap");
             self.has_gaps = true;
         }
@@ -258,8 +260,8 @@ impl Log {
             self.roll(ops);
         }
         let before = self.epochs.latest();
-        self.epochs.assign(header.leader_epoch, self.end);
-        self.file_epochs.assign(header.leader_epoch, self.end);
+        self.epochs.assign(header.leader_epoch, gap);
+        self.file_epochs.assign(header.leader_epoch, gap);
         if self.epochs.latest() != before {
             ops.saves.push(self.epoch_checkpoint());
         }
@@ -579,7 +581,8 @@ pub(crate) mod tests {
             assert_eq!(log.end(), Offset(base + 1));
         }
         let mut ops = Ops::default();
-        log.take_in(&numbered(0).stamp(Offset(9_000_000_000), LeaderEpoch(0)), &config, Timestamp(1000), &mut ops);
+        log.take_in(&numbered(0).stamp(Offset(9_000_000_000), LeaderEpoch(1)), &config, Timestamp(1000), &mut ops);
+        assert_eq!(log.epochs().end_of(LeaderEpoch(0), log.end()), (LeaderEpoch(0), Offset(3_000_000_010)));
         assert!(matches!(
             ops.writes[..],
             [StoreOp::Roll { at: Offset(9_000_000_000), .. }, StoreOp::Append { at: Offset(9_000_000_000), .. }]

@@ -460,6 +460,7 @@ impl<F: Fs> Loader<'_, F> {
         let path = format!("{}/{EPOCHS_FILE}", self.folder);
         let text = read_text(&*self.dir.fs, &path).await.map_err(|error| self.offline("reading", &path, &error))?;
         let mut epochs = text.and_then(|text| Epochs::decode(&text).or_else(|| mutant!(SpoiltEpochsNone).then(Epochs::default)));
+        let noted = epochs.clone().unwrap_or_default();
         // What the checkpoint says of batches that are scanned anyway may be newer, or older, than what is there.
         if !mutant!(EpochCacheNotCut) {
             epochs.iter_mut().for_each(|epochs| self.cut_epochs(epochs, first, until));
@@ -482,7 +483,7 @@ impl<F: Fs> Loader<'_, F> {
                 first
             }
         };
-        Ok((Replay { epochs: epochs.unwrap_or_default(), snapshots, ..Replay::default() }, begin))
+        Ok((Replay { epochs: epochs.unwrap_or_default(), noted, next: begin, snapshots, ..Replay::default() }, begin))
     }
 
     /// The snapshots of the metadata log tell of which epoch it is when it is empty: whatever else its file says is of records that are no more.

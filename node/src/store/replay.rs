@@ -14,6 +14,10 @@ pub(crate) struct Replay {
     pub(crate) producers: Producers,
     /// The epochs up to where the replay is, and what the checkpoint says of later ones.
     pub(crate) epochs: Epochs,
+    /// All that the checkpoint says: it may be older than the log, or of what was cut since.
+    pub(crate) noted: Epochs,
+    /// Behind the last batch, or where the replay begins.
+    pub(crate) next: Offset,
     /// Valid snapshots ahead: each takes over where it was made, since it also knows producers of segments that were discarded.
     pub(crate) snapshots: BTreeMap<Offset, Producers>,
     /// The last one that took over.
@@ -31,9 +35,25 @@ impl Replay {
         if self.last.replace(header.leader_epoch) > Some(header.leader_epoch) {
             self.falls_back.get_or_insert(header.base_offset);
         }
-        self.epochs.assign(header.leader_epoch, header.base_offset);
+        if self.epochs.latest() < Some(header.leader_epoch) {
+            self.begin_epoch(header);
+        }
+        self.next = header.next_offset();
         if !mutant!(SnapshotLostNoReplay) {
             self.producers.replay(header);
+        }
+    }
+
+    /// Takes in the epoch of the first batch that is left of it. Behind a gap it may have begun anywhere in that, and others before it. A checkpoint that
+    /// knows it knows those too, since an epoch has one past. Else it is taken to begin with the gap: a follower that is told too early an end fetches
+    /// something again, one that is told too late an end keeps what was never committed.
+    fn begin_epoch(&mut self, header: &BatchHeader) {
+        let (gap, noted) = (self.next.min(header.base_offset), self.noted.entries());
+        let Some(known) = noted.iter().position(|(epoch, _)| *epoch == header.leader_epoch) else {
+            return self.epochs.assign(header.leader_epoch, gap);
+        };
+        for (epoch, start) in &noted[..=known] {
+            self.epochs.assign(*epoch, (*start).clamp(gap, header.base_offset));
         }
     }
 

@@ -203,3 +203,25 @@ pub(super) async fn gaps_are_damage_unless_they_were_noted<F: Fs + Clone>(fs: &F
     assert!(!state.has_gaps);
     assert_eq!(s.ask(StoreOp::Remove { dir: DIR, name: "t-0/x".into() }).await, Ok(Stored::Done));
 }
+
+/// Seed 209945 of four nodes: a leader told that an epoch had lasted until the first batch that was left of the next, and a follower kept a record
+/// that was never committed.
+pub(super) async fn no_epoch_is_taken_to_reach_across_a_gap<F: Fs + Clone>(fs: &F) {
+    let mut s = Subject::first(fs).await;
+    let batches = vec![keyed(0), keyed(20).stamp(Offset(20), LeaderEpoch(3))];
+    s.ask(StoreOp::Append { log: LOG, at: Offset::ZERO, batches }).await.expect("there is room");
+    s.sync(LOG).await;
+    for (file, found) in [
+        ("not what it should be", &[(0, 0), (3, 2)][..]),
+        ("0\n3\n0 0\n2 7\n3 11\n", &[(0, 0), (2, 7), (3, 11)]),
+        // Of a log that was cut since: nobody knows whether epoch 2 came before this epoch 3.
+        ("0\n2\n0 0\n2 7\n", &[(0, 0), (3, 2)]),
+    ] {
+        s.done(StoreOp::Save { dir: DIR, name: "t-0/leader-epoch-checkpoint".into(), bytes: file.into() }).await;
+        drop(s);
+        let (again, dir) = Subject::again(fs).await;
+        let epochs = &dir.logs[0].state.as_ref().expect("whole").epochs;
+        assert_eq!(epochs.entries().iter().map(|(epoch, start)| (epoch.0, start.0)).collect::<Vec<_>>(), found, "{file}");
+        s = again;
+    }
+}
