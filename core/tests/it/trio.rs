@@ -338,7 +338,10 @@ impl Trio {
 
     /// Everything that can happen now, happens.
     pub(crate) fn settle(&mut self) {
+        let mut steps = 0;
         while let Some((node, input)) = self.inputs.pop_front() {
+            steps += 1;
+            assert!(steps < 100_000, "the nodes never come to rest, though no time passes: node {node} gets {input:?}");
             let now = self.now;
             if let Some(later) = self.frozen.get_mut(&node) {
                 later.push(input);
