@@ -58,10 +58,8 @@ impl Broker {
         if decided.leader == Some(me) && !self.has_come_in() && !mutant!(FormerLifeLeads) {
             decided.leader = None;
         }
-        // It does not fetch, and so nothing is committed on its word.
-        if decided.leader != Some(me) && !is_placed(&decided, me) {
-            decided.leader = None;
-        }
+        // Before its place is known it does not fetch, and so nothing is committed on its word.
+        let followed = decided.leader.filter(|_| is_placed(&decided, me));
         let Some(partition) = self.partitions.get(&id) else { return };
         if decided.directory(me) == Some(directory::LOST) && partition.holds_damage() && !mutant!(GivenUpFollows) {
             // Before the answer that says so. Did it follow with the log that is to be emptied, it would count as in sync.
@@ -72,9 +70,9 @@ impl Broker {
             Role::Offline { loss: Loss::Given, .. } => self.fill_anew(id, &decided),
             Role::Opening | Role::Offline { loss: Loss::Log | Loss::Room | Loss::Directory, .. } => {}
             Role::Leader(leader) if leads && leader.epoch == decided.leader_epoch => self.isr_decided(id, &decided),
-            Role::Follower(follower) if !leads && (follower.epoch, follower.leader) == (decided.leader_epoch, decided.leader) => {}
+            Role::Follower(follower) if !leads && (follower.epoch, follower.leader) == (decided.leader_epoch, followed) => {}
             Role::Leader(_) | Role::Follower(_) if leads => self.lead(id, &decided),
-            Role::Leader(_) | Role::Follower(_) => self.follow_partition(id, decided.leader_epoch, decided.leader),
+            Role::Leader(_) | Role::Follower(_) => self.follow_partition(id, decided.leader_epoch, followed),
         }
         self.look_at_place(id);
     }

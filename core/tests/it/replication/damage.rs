@@ -233,3 +233,22 @@ fn whoever_holds_all_that_is_committed_is_enough_to_give_up_a_bad_copy() {
     assert_filled(&trio, leader, 8);
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
 }
+
+/// It would wait for the controller to know its place, and has none to tell.
+#[test]
+fn a_log_that_was_given_up_is_filled_anew_though_its_replica_has_left_and_come_back_meanwhile() {
+    let mut trio = with_records(&[], 8);
+    let node = trio.followers("t").into_iter().find(|node| *node != controller(&trio)).expect("one of two");
+    // It hears that it is given up while its metadata has it in sync, and of all that follows at once.
+    trio.hold(node, |op| matches!(op, StoreOp::Append { .. } | StoreOp::Sync { .. }));
+    trio.rot(node, "t", 0, false);
+    trio.pass(Duration::from_secs(20));
+    assert!(trio.state(node, "t").starts_with("offline"), "{}", trio.state(node, "t"));
+    for replicas in [&others(node)[..], &[1, 2, 3]] {
+        trio.ask(controller(&trio), 0, reassigned(replicas));
+        trio.pass(Duration::from_secs(1));
+    }
+    trio.let_go(node);
+    trio.pass(Duration::from_secs(40));
+    assert_filled(&trio, node, 8);
+}
