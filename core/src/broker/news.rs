@@ -170,7 +170,7 @@ impl Broker {
         let Some(log) = partition.follower().map(|follower| &follower.log).filter(|log| log.start() < log.end()) else { return };
         let (start, end) = (log.start(), log.end());
         let text = format!(
-            "{} is emptied, of {start} to {end}, and begins at {at}: its leader holds nothing of that any more",
+            "{} is emptied, of {start} to {end}, and begins at {at}: what its leader holds does not go on from there",
             partition.folder()
         );
         self.note(if at < start { Level::Warn } else { Level::Info }, text);

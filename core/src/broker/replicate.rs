@@ -528,6 +528,11 @@ mod tests {
 
     /// What the store is asked for when a log that holds 20..`last`, all of epoch 5, parts from its leader's, which begins at 3.
     fn parted(last: i64, epoch: i32, end: i64) -> StoreOp {
+        parted_as(last, epoch, end, |_| {})
+    }
+
+    /// The same of a partition that was changed before.
+    fn parted_as(last: i64, epoch: i32, end: i64, change: impl FnOnce(&mut Partition)) -> StoreOp {
         let (mut broker, [id, _]) = followers();
         let (start, mut epochs) = (Offset(20), Epochs::default());
         epochs.assign(LeaderEpoch(5), start);
@@ -535,10 +540,11 @@ mod tests {
         let partition = broker.partitions.get_mut(&id).expect("made");
         let log = Log::new(partition.log, partition.folder(), Durability::Fsync, found);
         partition.role = Role::Follower(Box::new(Follower::new(LeaderEpoch(7), Some(LEADER), log, start)));
+        change(partition);
         while broker.poll().is_some() {}
         broker.cut_diverged(id, LeaderEpoch(epoch), Offset(end), Offset(3));
         let op = |effect| if let Effect::Store { op, .. } = effect { Some(op) } else { None };
-        std::iter::from_fn(|| broker.poll()).find_map(op).expect("its log is to change")
+        std::iter::from_fn(|| broker.poll()).filter_map(op).find(|op| !matches!(op, StoreOp::Save { .. })).expect("its log is to change")
     }
 
     /// However far an unclean leader has come since: it was elected without what this log begins with.
@@ -552,6 +558,19 @@ mod tests {
         assert!(matches!(parted(25, 5, 22), StoreOp::Truncate { to: Offset(22), .. }));
         // All of it was deleted, and there is nothing to cut: it would part again and again.
         assert!(matches!(parted(20, 3, 25), StoreOp::Restart { at: Offset(3), .. }));
+    }
+
+    #[test]
+    fn a_compacted_log_begins_anew_rather_than_lose_committed_tombstones() {
+        let committed_to_23 = |compact| {
+            move |partition: &mut Partition| {
+                Arc::make_mut(&mut partition.config).cleanup.compact = compact;
+                partition.follower_mut().expect("it follows").told_high(Offset(23));
+            }
+        };
+        assert!(matches!(parted_as(25, 5, 22, committed_to_23(true)), StoreOp::Restart { at: Offset(3), .. }));
+        assert!(matches!(parted_as(25, 5, 23, committed_to_23(true)), StoreOp::Truncate { to: Offset(23), .. }));
+        assert!(matches!(parted_as(25, 5, 22, committed_to_23(false)), StoreOp::Truncate { to: Offset(22), .. }));
     }
 
     #[test]

@@ -186,11 +186,15 @@ impl Broker {
         let Some(follower) = self.partitions.get(&id).and_then(|p| p.follower()) else { return };
         let (_, ours) = follower.log.epochs().end_of(epoch, follower.log.end());
         let (to, start, last) = (ours.min(end), follower.log.start(), follower.log.end());
+        let me = self.config.broker.id;
+        let is_counted = self.decided(id).is_some_and(|decided| decided.isr.contains(&me) || decided.elr.contains(&me));
+        // The leader may have cleaned away tombstones that would be cut here, and what they delete would stay (ADR 0007).
+        if self.partitions[&id].config.cleanup.compact && to < follower.high() && !is_counted && id != METADATA {
+            return self.restart(id, begin);
+        }
         if id == METADATA || (to >= start && to < last) {
             return self.cut(id, to.clamp(start, last));
         }
-        let me = self.config.broker.id;
-        let is_counted = self.decided(id).is_some_and(|decided| decided.isr.contains(&me) || decided.elr.contains(&me));
         if to >= last && is_counted {
             return self.forget_epochs(id);
         }

@@ -1,7 +1,8 @@
 //! Compaction: what of a log goes, and which log is due. Sees records, which only the store reads; never a file.
 //!
 //! A record stays while no newer one has its key. A tombstone stays until its batch's delete horizon, which the first cleaning that finds it sets (KIP-534).
-//! A batch without records stays while its producer is remembered by it. What belongs to a transaction, and what cannot be decoded, stays as it is.
+//! A batch without records stays while its producer is remembered by it, or it is the last one that was cleaned. What belongs to a transaction, and what
+//! cannot be decoded, stays as it is.
 //! Source: Kafka's `LogCleaner`, `Cleaner` and `LogCleanerManager`.
 
 use super::producers::Producers;
@@ -131,7 +132,9 @@ pub fn left_of(batch: &Batch, newest: &Newest, terms: &Terms) -> Left {
     let kept: Vec<Record> = records.into_iter().filter(stays).collect();
     let has_tombstone = kept.iter().any(|record| record.payload.value.is_none());
     let fresh = (has_tombstone && horizon.is_none()).then(|| Timestamp(terms.wall.0.saturating_add(terms.delete_retention_ms)));
-    if kept.is_empty() && !is_remembered {
+    // So a committed batch stands behind each gap: whoever is in sync has that one's epoch, and is not told to cut within the gap.
+    let is_last = header.next_offset() == newest.end;
+    if kept.is_empty() && !is_remembered && !is_last {
         return Left::Nothing;
     }
     if kept.len() == found && fresh.is_none() {

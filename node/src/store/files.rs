@@ -56,7 +56,7 @@ struct Inner<F: Fs> {
     by_use: BTreeMap<u64, Key>,
     uses: u64,
     limit: usize,
-    /// The version of all segments of a log from that offset on, up to the next entry; zero before the first. No name has one version for two files.
+    /// The version of all segments of a log from that offset on, up to the next entry; zero before the first. A name that comes again has another.
     versions: BTreeMap<(LogId, Offset), u32>,
     /// The last version that was given.
     newest: u32,

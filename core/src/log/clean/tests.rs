@@ -113,6 +113,15 @@ fn a_producer_is_remembered_by_a_batch_without_records() {
 }
 
 #[test]
+fn the_last_batch_of_a_cleaning_stays_until_the_next_though_it_has_no_records() {
+    let last = plain(0, &[("", Some("no key"))]);
+    let Left::Some(empty) = left_of(&last, &newest(std::slice::from_ref(&last)), &terms(0, &[])) else { panic!("it ends the gap") };
+    assert_eq!((empty.header().records, empty.header().next_offset(), empty.header().leader_epoch), (0, Offset(1), LeaderEpoch(1)));
+    assert_eq!(left_of(&empty, &newest(std::slice::from_ref(&empty)), &terms(0, &[])), Left::Whole);
+    assert_eq!(left_of(&empty, &newest(&[empty.clone(), plain(1, &[("a", None)])]), &terms(0, &[])), Left::Nothing);
+}
+
+#[test]
 fn what_belongs_to_a_transaction_or_cannot_be_read_stays() {
     let old = plain(0, &[("a", Some("1"))]);
     let keys = newest(&[old.clone(), plain(1, &[("a", Some("2"))])]);
@@ -197,7 +206,7 @@ fn what_lies_below_the_start_is_not_dirty() {
 /// Seed 4355: a replica came back when the tombstones of a member were gone, and its coordinator loaded two owners of a partition.
 #[test]
 fn a_tombstone_outlives_its_time_while_a_replica_has_yet_to_fetch_it() {
-    let batches = [plain(0, &[("a", None)])];
+    let batches = [plain(0, &[("a", None)]), plain(1, &[("b", Some("1"))])];
     let newest = newest(&batches);
     let Left::Some(dated) = left_of(&batches[0], &newest, &terms(0, &[])) else { panic!("it gets a horizon") };
     assert_eq!(left_of(&dated, &newest, &Terms { keeps_tombstones: true, ..terms(RETENTION, &[]) }), Left::Whole);
