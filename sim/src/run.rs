@@ -130,7 +130,7 @@ pub fn run_by(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
             }
         },
         Runner::settle_replicas,
-        Runner::compare_indexes,
+        Runner::compare_derived,
         Runner::fail_over,
     ];
     for act in acts {
@@ -545,12 +545,12 @@ impl Runner {
     }
 
     /// Of a batch that has rotted nobody knows what its indexes ought to say.
-    fn compare_indexes(&mut self) {
+    fn compare_derived(&mut self) {
         if self.plan.rots() {
             return;
         }
         for node in self.plan.brokers().filter(|node| self.mesh.node(*node).broker().is_some()).collect::<Vec<_>>() {
-            let wrong: Vec<String> = self.mesh.node(node).disks().iter().flat_map(crate::indexes::wrong).collect();
+            let wrong: Vec<String> = self.mesh.node(node).disks().iter().flat_map(crate::derived::wrong).collect();
             self.violations.extend(wrong.into_iter().map(|what| format!("node {node}: {what}")));
             self.mesh.compare_files(node, None);
         }

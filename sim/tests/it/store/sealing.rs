@@ -110,10 +110,10 @@ fn an_index_that_cannot_be_rebuilt_on_a_full_disk_does_not_stay() {
         let index = disk.open("t-0/00000000000000000030.index", Open::Empty).await.expect("there is room");
         index.write_at(0, &[vec![7; 16].into()]).await.expect("there is room");
     });
-    assert_eq!(klamm_sim::indexes::wrong(&disk).len(), 1);
+    assert_eq!(klamm_sim::derived::wrong(&disk).len(), 1);
     disk.faults(|faults| faults.capacity = Some(0));
     let _store = started(&slow, &disk);
-    assert_eq!(klamm_sim::indexes::wrong(&disk), [""; 0]);
+    assert_eq!(klamm_sim::derived::wrong(&disk), [""; 0]);
 }
 
 /// The first thing that fails of all that is asked at once after a start.
