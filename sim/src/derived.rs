@@ -1,27 +1,61 @@
-//! What a log's indexes say must follow from the log: compared on the disks, when a run has ended. Source: FAULTS, "derived state ≡ replay of the log".
+//! What a log's indexes and producer snapshots say must follow from the log: compared on the disks, when a run has ended. Source: FAULTS, "derived state ≡ replay of the log".
 
 use crate::disk::Disk;
 use bytes::{Buf, Bytes};
-use klamm_core::wire::batch::Batch;
-use std::collections::BTreeSet;
+use klamm_core::id::Offset;
+use klamm_core::log::producers::{Producers, Remembered};
+use klamm_core::wire::batch::{Batch, BatchHeader};
+use std::collections::{BTreeMap, BTreeSet};
 
 const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
 
-/// What is wrong with the indexes of the segments on this disk.
+/// What is wrong with the indexes and the producer snapshots on this disk.
 #[must_use]
 pub fn wrong(disk: &Disk) -> Vec<String> {
     let paths: Vec<String> = disk.files().into_iter().map(|(path, _)| path).collect();
     // The indexes of a cleaned segment get their names before it does.
     let replaced: Vec<&str> = paths.iter().filter_map(|path| Some(path.strip_suffix(".swap")?.rsplit_once('.')?.0)).collect();
     let stays = |path: &&String| path.strip_suffix(".log").is_some_and(|stem| !replaced.contains(&stem));
-    paths.iter().filter(stays).filter_map(|path| wrong_of(disk, path)).collect()
+    let (mut wrong, mut logs) = (Vec::new(), BTreeMap::<&str, Vec<BatchHeader>>::new());
+    for path in paths.iter().filter(stays) {
+        let Some(Ok(batches)) = disk.content(path).map(|bytes| Batch::all(&bytes)) else { continue };
+        wrong.extend(wrong_index(disk, path, &batches));
+        let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
+        logs.entry(folder).or_default().extend(batches.iter().map(|batch| *batch.header()));
+    }
+    let of_snapshot = |path: &String| {
+        let (folder, at) = path.strip_suffix(".snapshot")?.rsplit_once('/')?;
+        let producers = Producers::decode(disk.content(path)?).ok()?;
+        Some(format!("{path} {}", wrong_producers(&producers, Offset(at.parse().ok()?), logs.get(folder)?)?))
+    };
+    wrong.extend(paths.iter().filter_map(of_snapshot));
+    wrong
 }
 
-fn wrong_of(disk: &Disk, path: &str) -> Option<String> {
+/// What `producers`, as of `at`, say that the `log` does not. They may know of batches that are gone, and may have forgotten a producer.
+fn wrong_producers(producers: &Producers, at: Offset, log: &[BatchHeader]) -> Option<String> {
+    producers.ids().find_map(|id| {
+        let producer = producers.get(id)?;
+        let is_contradicted = |batch: &&Remembered| {
+            let there = log.iter().find(|there| (there.base_offset..there.next_offset()).contains(&batch.last_offset));
+            there.is_some_and(|there| {
+                (there.producer_id, there.producer_epoch, there.last_sequence(), there.last_offset())
+                    != (id, producer.epoch, batch.last_sequence, batch.last_offset)
+            })
+        };
+        if let Some(batch) = producer.batches.iter().find(is_contradicted) {
+            return Some(format!("remembers a batch of producer {} at {}, where the log has another", id.0, batch.last_offset));
+        }
+        let newest = producer.batches.back()?.last_offset;
+        let later = log.iter().find(|there| there.producer_id == id && there.base_offset > newest && there.next_offset() <= at)?;
+        Some(format!("lacks the batch of producer {} that the log has at {}", id.0, later.base_offset))
+    })
+}
+
+fn wrong_index(disk: &Disk, path: &str, batches: &[Batch]) -> Option<String> {
     let stem = path.strip_suffix(".log")?;
     let base: i64 = stem.rsplit('/').next()?.parse().ok()?;
-    let batches = Batch::all(&disk.content(path)?).ok()?;
     let (mut positions, mut times) = (BTreeSet::new(), BTreeSet::new());
     let (mut position, mut youngest) = (0, i64::MIN);
     for header in batches.iter().map(Batch::header) {
@@ -60,5 +94,32 @@ fn stray(path: &str, kind: &str, entries: &[Entry], explained: &BTreeSet<Entry>)
         }
         None if !rises => Some(format!("the {kind} of {path} does not rise")),
         None => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_core::id::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence};
+    use klamm_core::time::Timestamp;
+    use klamm_core::wire::batch::Compression;
+    use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
+
+    fn header(offset: i64, producer: i64, sequence: i32) -> BatchHeader {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.push(Timestamp(0), &Payload { key: None, value: None, headers: Vec::new() });
+        let identity = Identity { id: ProducerId(producer), epoch: ProducerEpoch(0), sequence: Sequence(sequence) };
+        *builder.finish(identity).stamp(Offset(offset), LeaderEpoch(0)).header()
+    }
+
+    #[test]
+    fn a_snapshot_must_be_of_the_log_beside_it() {
+        let mut producers = Producers::default();
+        let (first, second) = (header(0, 7, 0), header(1, 7, 1));
+        [first, second].iter().for_each(|header| producers.replay(header));
+        let wrong = |log: &[BatchHeader]| wrong_producers(&producers, Offset(3), log).unwrap_or_default();
+        assert_eq!(wrong(&[second, header(2, 8, 0), header(3, 7, 2)]), "");
+        assert_eq!(wrong(&[first, header(1, 8, 0)]), "remembers a batch of producer 7 at 1, where the log has another");
+        assert_eq!(wrong(&[first, second, header(2, 7, 2)]), "lacks the batch of producer 7 that the log has at 2");
     }
 }
