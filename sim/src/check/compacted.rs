@@ -54,6 +54,17 @@ impl Keys {
         records_of(batch).into_iter().all(is_right) && left.next().is_none()
     }
 
+    /// In words, the first record of `whole` that is not in `left`, and may not go.
+    fn missed(&self, whole: &Held, left: Option<&Held>, expired: &BTreeSet<Offset>) -> Option<String> {
+        let left = left.and_then(|left| left.batch.as_ref()).map(records_of).unwrap_or_default();
+        let missed =
+            records_of(whole.batch.as_ref()?).into_iter().find(|record| !left.contains(record) && !self.may_go(record, expired))?;
+        Some(match missed.payload.value {
+            Some(_) => format!(": the record at {} is gone, the newest of its key", missed.offset),
+            None => format!(": the tombstone at {} is gone before its time, or while a replica was out of sync", missed.offset),
+        })
+    }
+
     fn is_remembered(&self, batch: &Batch) -> bool {
         let header = batch.header();
         let producer = self.producers.get(header.producer_id).filter(|producer| producer.epoch == header.producer_epoch);
@@ -204,7 +215,8 @@ impl Oracle {
             }
             let is_known = left.map_or_else(|| gone.contains(base), |left| left.is(given));
             if !is_known && (*base >= truth.high || !keys.allow(given, left, expired)) {
-                return Err(format!("at offset {base} it was given {given:?}, and holds {left:?}; it is committed below {}", truth.high));
+                let (high, missed) = (truth.high, keys.missed(given, left, expired).unwrap_or_default());
+                return Err(format!("at offset {base} it was given {given:?}, and holds {left:?}; it is committed below {high}{missed}"));
             }
         }
         match found.range(all).find(|(base, _)| !replica.content.contains_key(base)) {
@@ -260,7 +272,7 @@ mod tests {
         let whole = keyed(&[("a", "1"), ("b", "1"), ("a", "2")]);
         let (mut oracle, partition) = (compacting(&whole), following(3, 3));
         assert_eq!(oracle.compare_log(1, &partition, &without(&whole, 0)), Ok([Offset(0)].into()));
-        says("at offset 1 it was given", oracle.compare_log(1, &partition, &without(&whole, 1)));
+        says("the record at 1 is gone, the newest of its key", oracle.compare_log(1, &partition, &without(&whole, 1)));
         oracle.seen(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
         says("which it was never given", oracle.compare_log(1, &partition, &whole.content));
     }

@@ -147,7 +147,7 @@ impl Groups {
         {
             return Ok(());
         }
-        Err(format!("group {group_id}: a member is given what it does not have in generation {generation_id}: {member_id}"))
+        Err(format!("group {group_id}: a member is given what no committed record of generation {generation_id} has for it: {member_id}"))
     }
 
     /// A member of the newer protocol is told its epoch, and what it has in that.
