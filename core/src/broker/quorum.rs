@@ -245,7 +245,7 @@ impl Broker {
         self.heard_controller(epoch);
         if partition.diverging_epoch.epoch.0 >= 0 {
             let (epoch, end) = (partition.diverging_epoch.epoch, partition.diverging_epoch.end_offset);
-            return self.cut_diverged(METADATA, epoch, end, partition.log_start_offset);
+            return self.cut_diverged(METADATA, epoch, end, partition.log_start_offset..partition.high_watermark);
         }
         if partition.snapshot_id.epoch.0 >= 0 {
             let SnapshotId { end_offset: end, epoch: last } = partition.snapshot_id;

@@ -402,7 +402,7 @@ impl Broker {
                 return self.rest(leader, id);
             }
             let EpochEndOffset { epoch, end_offset } = answer.diverging_epoch;
-            return self.cut_diverged(id, epoch, end_offset, answer.log_start_offset);
+            return self.cut_diverged(id, epoch, end_offset, answer.log_start_offset..answer.high_watermark);
         }
         if !batches.is_empty() && self.is_held(id) {
             probe!("a follower waits for the end of a move to another directory");
@@ -528,11 +528,11 @@ mod tests {
 
     /// What the store is asked for when a log that holds 20..`last`, all of epoch 5, parts from its leader's, which begins at 3.
     fn parted(last: i64, epoch: i32, end: i64) -> StoreOp {
-        parted_as(last, epoch, end, |_| {})
+        parted_as(last, epoch, end, 30, |_| {})
     }
 
-    /// The same of a partition that was changed before.
-    fn parted_as(last: i64, epoch: i32, end: i64, change: impl FnOnce(&mut Partition)) -> StoreOp {
+    /// The same of a partition that was changed before, and a leader whose high watermark is `high`.
+    fn parted_as(last: i64, epoch: i32, end: i64, high: i64, change: impl FnOnce(&mut Partition)) -> StoreOp {
         let (mut broker, [id, _]) = followers();
         let (start, mut epochs) = (Offset(20), Epochs::default());
         epochs.assign(LeaderEpoch(5), start);
@@ -542,7 +542,7 @@ mod tests {
         partition.role = Role::Follower(Box::new(Follower::new(LeaderEpoch(7), Some(LEADER), log, start)));
         change(partition);
         while broker.poll().is_some() {}
-        broker.cut_diverged(id, LeaderEpoch(epoch), Offset(end), Offset(3));
+        broker.cut_diverged(id, LeaderEpoch(epoch), Offset(end), Offset(3)..Offset(high));
         let op = |effect| if let Effect::Store { op, .. } = effect { Some(op) } else { None };
         std::iter::from_fn(|| broker.poll()).filter_map(op).find(|op| !matches!(op, StoreOp::Save { .. })).expect("its log is to change")
     }
@@ -568,9 +568,11 @@ mod tests {
                 partition.follower_mut().expect("it follows").told_high(Offset(23));
             }
         };
-        assert!(matches!(parted_as(25, 5, 22, committed_to_23(true)), StoreOp::Restart { at: Offset(3), .. }));
-        assert!(matches!(parted_as(25, 5, 23, committed_to_23(true)), StoreOp::Truncate { to: Offset(23), .. }));
-        assert!(matches!(parted_as(25, 5, 22, committed_to_23(false)), StoreOp::Truncate { to: Offset(22), .. }));
+        assert!(matches!(parted_as(25, 5, 22, 23, committed_to_23(true)), StoreOp::Restart { at: Offset(3), .. }));
+        // After a loss of power everywhere, all followers would else drop their logs at once.
+        assert!(matches!(parted_as(25, 5, 22, 22, committed_to_23(true)), StoreOp::Truncate { to: Offset(22), .. }));
+        assert!(matches!(parted_as(25, 5, 23, 30, committed_to_23(true)), StoreOp::Truncate { to: Offset(23), .. }));
+        assert!(matches!(parted_as(25, 5, 22, 30, committed_to_23(false)), StoreOp::Truncate { to: Offset(22), .. }));
     }
 
     #[test]

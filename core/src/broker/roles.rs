@@ -13,6 +13,7 @@ use crate::partition::isr::Isr;
 use crate::partition::leader::{Commit, Leader, ProduceWait};
 use crate::partition::{Led, Loss, Owner, PartitionId, Role, Shape};
 use crate::{mutant, probe};
+use std::ops::Range;
 
 impl Broker {
     /// A partition's log is open: it plays its role from now on.
@@ -181,15 +182,18 @@ impl Broker {
         log
     }
 
-    /// The leader's log, which begins at `begin`, parts from ours within `epoch`, which ended there at `end`: what lies behind is cut (KIP-101, KIP-279).
-    pub(super) fn cut_diverged(&mut self, id: PartitionId, epoch: LeaderEpoch, end: Offset, begin: Offset) {
+    /// The leader's log, of which `committed` is, parts from ours within `epoch`, which ended there at `end`: what lies behind is cut (KIP-101, KIP-279).
+    pub(super) fn cut_diverged(&mut self, id: PartitionId, epoch: LeaderEpoch, end: Offset, committed: Range<Offset>) {
+        let begin = committed.start;
         let Some(follower) = self.partitions.get(&id).and_then(|p| p.follower()) else { return };
         let (_, ours) = follower.log.epochs().end_of(epoch, follower.log.end());
         let (to, start, last) = (ours.min(end), follower.log.start(), follower.log.end());
         let me = self.config.broker.id;
         let is_counted = self.decided(id).is_some_and(|decided| decided.isr.contains(&me) || decided.elr.contains(&me));
-        // The leader may have cleaned away tombstones that would be cut here, and what they delete would stay (ADR 0007).
-        if self.partitions[&id].config.cleanup.compact && to < follower.high() && !is_counted && id != METADATA {
+        // The leader may have cleaned away tombstones that would be cut here, and what they delete would stay (ADR 0007). Not one that has
+        // committed nothing behind: it has lost its end, and the rest of this log may be needed yet.
+        let is_below_both = to < follower.high().min(committed.end);
+        if self.partitions[&id].config.cleanup.compact && is_below_both && !is_counted && id != METADATA {
             return self.restart(id, begin);
         }
         if id == METADATA || (to >= start && to < last) {
