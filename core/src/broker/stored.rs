@@ -83,6 +83,9 @@ impl Broker {
             (Pending::Write { partition, life } | Pending::Sync { partition, life }, Err(fault)) if self.lives(partition, life) => {
                 self.write_failed(partition, &fault);
             }
+            (Pending::Producers { partition, life, at }, Ok(Stored::Superseded)) if self.lives(partition, life) => {
+                self.partitions.get_mut(&partition).and_then(|p| p.open_log_mut()).into_iter().for_each(|log| log.forget_snapshot(at));
+            }
             (Pending::Producers { partition, life, at }, outcome) if self.lives(partition, life) => {
                 self.producers_saved(partition, at, outcome.is_ok());
             }

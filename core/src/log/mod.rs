@@ -323,6 +323,11 @@ impl Log {
         }
     }
 
+    /// The store has passed over the snapshot as of `at`, for a later one.
+    pub fn forget_snapshot(&mut self, at: Offset) {
+        self.snapshots.remove(&at);
+    }
+
     /// Takes over what another copy of this log, of the same end, knows of the producers: it may have seen more.
     pub fn learn_producers(&mut self, producers: &Producers) {
         self.producers = producers.clone();

@@ -175,6 +175,7 @@ pub async fn suite<F: Fs + Clone>(mut fresh: impl FnMut(&str) -> F) {
     discarded_segments_stay_readable_for_a_while(&fresh("discard")).await;
     a_segment_may_go_before_its_sync(&fresh("early")).await;
     segments_below_the_start_stay_until_they_are_discarded(&fresh("below")).await;
+    snapshots_of_segments_that_are_to_go_hold_nothing_up(&fresh("superseded")).await;
     a_batch_astray_is_not_taken_for_the_next(&fresh("astray")).await;
     a_batch_that_does_not_fit_is_damage(&fresh("misfit")).await;
     truncation_cuts_to_a_batch(&fresh("truncate")).await;
@@ -461,6 +462,27 @@ async fn segments_below_the_start_stay_until_they_are_discarded<F: Fs + Clone>(f
     names.sort_unstable();
     let left = ["10.index", "10.log", "10.snapshot", "10.timeindex", "20.snapshot"].map(|end| "0".repeat(18) + end);
     assert_eq!(names, left);
+}
+
+/// Seed 523336 of five nodes: each batch began a segment, and minutes of snapshots stood before each deletion.
+async fn snapshots_of_segments_that_are_to_go_hold_nothing_up<F: Fs + Clone>(fs: &F) {
+    let mut s = Subject::first(fs).await;
+    s.fill(LOG, 0, 20, 2).await;
+    s.done(StoreOp::Discard { log: LOG, start: Offset(15), below: Offset::ZERO }).await;
+    let save = |at: i64| StoreOp::Save { dir: DIR, name: format!("t-0/{at:020}.snapshot"), bytes: Producers::default().encode() };
+    let issued: Vec<(i64, Ticket)> = (1..=10).map(|at| (at * 2, s.issue(save(at * 2)))).collect();
+    let mut saved = Vec::new();
+    for (at, ticket) in issued {
+        let (answered, outcome) = s.store.done().await;
+        assert_eq!(answered, ticket);
+        match outcome {
+            Ok(Stored::Done) => saved.push(at),
+            other => assert_eq!(other, Ok(Stored::Superseded)),
+        }
+    }
+    assert_eq!(saved, [14, 16, 18, 20], "whatever stays has its snapshot");
+    let names = fs.list("t-0").await.expect("its folder");
+    assert_eq!(names.iter().filter(|entry| entry.name.ends_with(".snapshot")).count(), saved.len());
 }
 
 /// No checksum covers the base offset of a batch.

@@ -27,6 +27,17 @@ pub(crate) enum Chore {
     Unlink { slip: Slip, folder: String, bases: Vec<Offset>, first: Offset },
 }
 
+impl Chore {
+    fn snapshot_at(&self) -> Option<Offset> {
+        if let Self::Save { path, .. } = self { snapshot_at(path) } else { None }
+    }
+}
+
+/// As of which offset that file holds a log's producers, if it does.
+fn snapshot_at(path: &str) -> Option<Offset> {
+    offset_of(path.strip_suffix(".snapshot")?.rsplit('/').next()?)
+}
+
 /// Whose chores.
 enum Owner<F: Fs> {
     Dir(Arc<Dir<F>>),
@@ -85,14 +96,19 @@ impl<F: Fs> Owner<F> {
 
     /// Recovery believes the file of the epochs as far as a snapshot reaches: one that was issued before a failure to save them was heard of fails, too.
     async fn save(&self, path: &str, bytes: Bytes) -> Outcome {
-        if let (Self::Log(log), Some(stem)) = (self, path.strip_suffix(".snapshot")) {
+        if let (Self::Log(log), Some(at)) = (self, snapshot_at(path)) {
             let state = &mut *lock(&log.state);
             if state.epochs_unsaved {
                 probe!("a snapshot shares the fate of the epochs before it");
                 return Err(StoreFault::Full);
             }
+            // A snapshot takes two syncs, and a roll may take none: else deletions would wait ever longer, behind snapshots of what they delete.
+            if state.chores.iter().find_map(Chore::snapshot_at).is_some_and(|next| at < next && next <= state.start) {
+                probe!("a snapshot below the log's start is passed over");
+                return Ok(Stored::Superseded);
+            }
             if let Some(body) = &mut state.body {
-                body.snapshots.extend(stem.rsplit('/').next().and_then(offset_of));
+                body.snapshots.insert(at);
             }
         }
         let saved = outcome(self.dir(), "replacing", path, replace(&*self.dir().fs, path, bytes).await);
