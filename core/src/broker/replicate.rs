@@ -571,6 +571,11 @@ mod tests {
         assert!(matches!(parted_as(25, 5, 22, 23, committed_to_23(true)), StoreOp::Restart { at: Offset(3), .. }));
         // After a loss of power everywhere, all followers would else drop their logs at once.
         assert!(matches!(parted_as(25, 5, 22, 22, committed_to_23(true)), StoreOp::Truncate { to: Offset(22), .. }));
+        let cleaned = |partition: &mut Partition| {
+            committed_to_23(true)(partition);
+            partition.open_log_mut().expect("it is open").expect_gaps();
+        };
+        assert!(matches!(parted_as(25, 5, 22, 22, cleaned), StoreOp::Restart { at: Offset(3), .. }));
         assert!(matches!(parted_as(25, 5, 23, 30, committed_to_23(true)), StoreOp::Truncate { to: Offset(23), .. }));
         assert!(matches!(parted_as(25, 5, 22, 30, committed_to_23(false)), StoreOp::Truncate { to: Offset(22), .. }));
     }

@@ -190,10 +190,10 @@ impl Broker {
         let (to, start, last) = (ours.min(end), follower.log.start(), follower.log.end());
         let me = self.config.broker.id;
         let is_counted = self.decided(id).is_some_and(|decided| decided.isr.contains(&me) || decided.elr.contains(&me));
-        // The leader may have cleaned away tombstones that would be cut here, and what they delete would stay (ADR 0007). Not one that has
-        // committed nothing behind: it has lost its end, and the rest of this log may be needed yet.
-        let is_below_both = to < follower.high().min(committed.end);
-        if self.partitions[&id].config.cleanup.compact && is_below_both && !is_counted && id != METADATA {
+        // The leader may have cleaned away tombstones that would be cut here, and what they delete would stay; and this log may have lost
+        // records to newer ones that would be cut (ADR 0007). Where neither can be, it is kept: a leader that has lost its end would hold the only copy.
+        let may_differ = to < follower.high() && (to < committed.end || follower.log.has_gaps());
+        if self.partitions[&id].config.cleanup.compact && may_differ && !is_counted && id != METADATA {
             return self.restart(id, begin);
         }
         if id == METADATA || (to >= start && to < last) {
