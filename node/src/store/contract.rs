@@ -467,7 +467,13 @@ async fn segments_below_the_start_stay_until_they_are_discarded<F: Fs + Clone>(f
 /// Seed 523336 of five nodes: each batch began a segment, and minutes of snapshots stood before each deletion.
 async fn snapshots_of_segments_that_are_to_go_hold_nothing_up<F: Fs + Clone>(fs: &F) {
     let mut s = Subject::first(fs).await;
-    s.fill(LOG, 0, 20, 2).await;
+    for at in (2..=20).step_by(2) {
+        s.fill(LOG, at - 2, at, 2).await;
+        // A clean stop leaves a snapshot within a segment.
+        if at != 14 {
+            s.done(StoreOp::Roll { log: LOG, at: Offset(at) }).await;
+        }
+    }
     s.done(StoreOp::Discard { log: LOG, start: Offset(15), below: Offset::ZERO }).await;
     let save = |at: i64| StoreOp::Save { dir: DIR, name: format!("t-0/{at:020}.snapshot"), bytes: Producers::default().encode() };
     let issued: Vec<(i64, Ticket)> = (1..=10).map(|at| (at * 2, s.issue(save(at * 2)))).collect();
@@ -480,7 +486,7 @@ async fn snapshots_of_segments_that_are_to_go_hold_nothing_up<F: Fs + Clone>(fs:
             other => assert_eq!(other, Ok(Stored::Superseded)),
         }
     }
-    assert_eq!(saved, [14, 16, 18, 20], "whatever stays has its snapshot");
+    assert_eq!(saved, [12, 14, 16, 18, 20], "whatever stays has its snapshot");
     let names = fs.list("t-0").await.expect("its folder");
     assert_eq!(names.iter().filter(|entry| entry.name.ends_with(".snapshot")).count(), saved.len());
 }

@@ -103,7 +103,9 @@ impl<F: Fs> Owner<F> {
                 return Err(StoreFault::Full);
             }
             // A snapshot takes two syncs, and a roll may take none: else deletions would wait ever longer, behind snapshots of what they delete.
-            if state.chores.iter().find_map(Chore::snapshot_at).is_some_and(|next| at < next && next <= state.start) {
+            let is_base =
+                |next: &Offset| state.body.as_ref().is_some_and(|body| body.active.base == *next || body.sealed.contains_key(next));
+            if state.chores.iter().find_map(Chore::snapshot_at).filter(is_base).is_some_and(|next| at < next && next <= state.start) {
                 probe!("a snapshot below the log's start is passed over");
                 return Ok(Stored::Superseded);
             }
