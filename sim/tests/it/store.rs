@@ -28,6 +28,7 @@ fn the_contract_holds_on_the_faulty_disk() {
     passes!("a producer snapshot was no good");
     passes!("a file that is none of the node's is passed over");
     passes!("a truncation went below what was cleaned");
+    passes!("a snapshot below the log's start is passed over");
     for seed in 0..8 {
         let slow = Slow::new(seed);
         slow.block_on(contract::suite(|name| Disk::new(Chance::of_seed(klamm_core::rng::stream(seed, name).random()), 1, 0, slow.pace())));
