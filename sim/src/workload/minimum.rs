@@ -65,9 +65,7 @@ impl Task for Minimum {
         if tide.is_none() {
             self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
         }
-        // Once all is healed no send may fail. A minimum above the ISR rightly fails them, and a follower that gets one tiny segment with each fetch
-        // may be outside for as long as producers go on.
-        if !self.book.borrow().topics_made || self.book.borrow().calm_from.is_some() {
+        if !self.book.borrow().topics_made {
             return;
         }
         let set = |topic: &String, value: i16| {
