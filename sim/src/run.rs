@@ -344,7 +344,10 @@ impl Runner {
 
     fn is_damaged(&mut self, brokers: &[u32]) -> bool {
         let is_rotten = brokers.iter().any(|node| self.mesh.node(*node).disks().iter().any(Disk::is_rotten));
-        is_rotten || !self.mesh.oracle().incomplete(brokers).is_empty()
+        // Of a read that went astray nothing is left on the disk, and the metadata tells of it only when the controller has given that replica up.
+        let holds_damage = |broker: &Broker| broker.view().partitions().any(|partition| partition.holds_damage());
+        let is_found = brokers.iter().any(|node| self.mesh.node(*node).broker().is_some_and(holds_damage));
+        is_rotten || is_found || !self.mesh.oracle().incomplete(brokers).is_empty()
     }
 
     fn are_down(&self) -> bool {
