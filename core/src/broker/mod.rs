@@ -278,6 +278,8 @@ pub struct Broker {
     /// From where on what was sent of the metadata log was damaged, as it was last told.
     bad_metadata: Option<Offset>,
     fetchers: BTreeMap<BrokerId, replicate::Fetcher>,
+    /// Followers whose logs are being cut or emptied, and from whom they fetched. Not with the fetchers: one that has nothing left to fetch is gone.
+    away: BTreeMap<PartitionId, BrokerId>,
     life: life::Life,
     duties: Option<active::Duties>,
     altering: isr::Altering,
@@ -346,6 +348,7 @@ impl Broker {
             metadata_asked: None,
             bad_metadata: None,
             fetchers: BTreeMap::new(),
+            away: BTreeMap::new(),
             life,
             duties: None,
             altering: isr::Altering::default(),

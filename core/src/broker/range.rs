@@ -42,6 +42,10 @@ impl Lost {
         self.waiting.contains(id) || self.asked.contains_key(id)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.asked.is_empty()
+    }
+
     pub(super) fn forget(&mut self, id: &PartitionId) {
         self.waiting.remove(id);
         self.asked.remove(id);
@@ -170,6 +174,7 @@ impl Broker {
     pub(super) fn restart(&mut self, id: PartitionId, at: Offset) {
         let Some(log) = self.partitions.get(&id).map(|p| p.log) else { return };
         self.tell_restart(id, at);
+        self.expect_back(id);
         if self.step_down(id).is_none() {
             return;
         }

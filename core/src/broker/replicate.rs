@@ -13,7 +13,7 @@ use crate::client::io::Address;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::log::{Log, Ops};
-use crate::partition::{Owner, Partition, PartitionId};
+use crate::partition::{Owner, Partition, PartitionId, Role};
 use crate::time::Instant;
 use crate::wire::Response;
 use crate::wire::api::fetch::{
@@ -28,6 +28,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// After a failure the leader, or the partition, is left alone for so long (`replica.fetch.backoff.ms` is a second; refusals are cheap here).
 const BACKOFF: Duration = Duration::from_millis(100);
+/// How long a fetch may wait at the leader while a partition is left out that will soon be asked for: that one waits as long, since one fetch is under way at a time.
+const SHORT_WAIT_MS: i32 = 10;
 /// For how long a leader that nobody answers for is told to nobody. The controller finds out in a round trip; if it does not agree by then, it is right.
 const DOUBT: Duration = Duration::from_secs(1);
 /// For how long it is told to nobody while a lost connection is made anew. Clients lose theirs in the same moment, and ask at once who leads: told of
@@ -145,6 +147,13 @@ impl Broker {
         }
     }
 
+    /// A follower's log is about to be cut or emptied, and will be fetched on when that is done.
+    pub(super) fn expect_back(&mut self, id: PartitionId) {
+        if let Some(leader) = self.fetcher_of(id) {
+            self.away.insert(id, leader);
+        }
+    }
+
     fn fetcher_of(&self, id: PartitionId) -> Option<BrokerId> {
         self.fetchers.iter().find(|(_, fetcher)| fetcher.wanted.contains_key(&id)).map(|(leader, _)| *leader)
     }
@@ -191,7 +200,7 @@ impl Broker {
             return self.fetch_later(leader);
         };
         let mut fetcher = self.fetchers.remove(&leader).expect("looked at above");
-        let request = self.replica_request(&mut fetcher, broker_epoch);
+        let request = self.replica_request(leader, &mut fetcher, broker_epoch);
         fetcher.is_open = true;
         self.fetchers.insert(leader, fetcher);
         self.call(peer, request.into(), Asker::Fetcher(leader), ms(self.config.broker.replica_fetch_wait_max_ms.into()) + TIMEOUT);
@@ -219,7 +228,22 @@ impl Broker {
         }
     }
 
-    fn replica_request(&self, fetcher: &mut Fetcher, broker_epoch: i64) -> FetchRequest {
+    /// How long the next fetch may wait for records, in milliseconds. A follower that retention has overtaken has only until the next segments are deleted
+    /// to catch up: were it to sit out the others' long poll each time that it begins anew, it might never.
+    fn fetch_wait_ms(&mut self, leader: BrokerId, fetcher: &Fetcher) -> i32 {
+        let mut away = std::mem::take(&mut self.away);
+        // On a full disk it may take until the operator has made room.
+        away.retain(|id, _| self.partitions.get(id).is_some_and(|p| matches!(p.role, Role::Opening) && !self.is_full(p.dir)));
+        self.away = away;
+        let wait_ms = self.config.broker.replica_fetch_wait_max_ms;
+        if fetcher.lost.is_empty() && self.away.values().all(|from| *from != leader) {
+            return wait_ms;
+        }
+        probe!("a fetch waits briefly, for a partition that is about to be asked for");
+        wait_ms.min(SHORT_WAIT_MS)
+    }
+
+    fn replica_request(&mut self, leader: BrokerId, fetcher: &mut Fetcher, broker_epoch: i64) -> FetchRequest {
         let mut asked: Vec<(PartitionId, FetchPartition)> = Vec::new();
         for (id, told) in &mut fetcher.wanted {
             let Some(partition) = self.partitions.get(id) else { continue };
@@ -259,7 +283,7 @@ impl Broker {
         }
         FetchRequest {
             replica_state: ReplicaState { replica_id: self.config.broker.id, replica_epoch: broker_epoch },
-            max_wait_ms: self.config.broker.replica_fetch_wait_max_ms,
+            max_wait_ms: self.fetch_wait_ms(leader, fetcher),
             min_bytes: self.config.broker.replica_fetch_min_bytes,
             max_bytes: self.config.broker.replica_fetch_response_max_bytes,
             session_id: fetcher.session,
@@ -494,10 +518,9 @@ mod tests {
     use crate::log::Recovered;
     use crate::log::epochs::Epochs;
     use crate::log::segments::Segment;
-    use crate::partition::Role;
     use crate::partition::follower::Follower;
     use crate::passes;
-    use crate::store::StoreOp;
+    use crate::store::{StoreFault, StoreOp};
     use crate::time::Timestamp;
     use crate::wire::api::fetch::FetchableTopicResponse;
     use crate::wire::batch::Compression;
@@ -590,6 +613,43 @@ mod tests {
         assert!(!tried(&mut broker));
         broker.fetch_no_more(ids[0]);
         assert!(tried(&mut broker));
+    }
+
+    /// For how long the next fetch would wait, and which partitions it would name in a new session.
+    fn next_fetch(broker: &mut Broker) -> (i32, Vec<PartitionIndex>) {
+        let mut fetcher = broker.fetchers.remove(&LEADER).expect("somebody follows");
+        fetcher.forget_session();
+        let request = broker.replica_request(LEADER, &mut fetcher, 1);
+        broker.fetchers.insert(LEADER, fetcher);
+        (request.max_wait_ms, request.topics.iter().flat_map(|topic| &topic.partitions).map(|asked| asked.partition).collect())
+    }
+
+    /// Seed 1007944: retention overtook a follower each second, of which it spent half behind a fetch of other partitions.
+    #[test]
+    fn a_follower_that_begins_anew_does_not_sit_out_the_long_poll_of_others() {
+        let (mut broker, [behind, other]) = followers();
+        [behind, other].into_iter().for_each(|id| broker.fetch_from(LEADER, id));
+        assert_eq!(next_fetch(&mut broker), (500, vec![behind.index, other.index]));
+        broker.out_of_range(LEADER, behind);
+        assert_eq!(next_fetch(&mut broker), (SHORT_WAIT_MS, vec![other.index]), "the leader is asked where its log begins");
+        broker.restart(behind, Offset(40));
+        assert_eq!(next_fetch(&mut broker), (SHORT_WAIT_MS, vec![other.index]), "the store empties the log");
+        broker.opened(behind, Recovered::empty());
+        broker.fetch_from(LEADER, behind);
+        assert_eq!(next_fetch(&mut broker), (500, vec![behind.index, other.index]));
+    }
+
+    #[test]
+    fn a_log_that_is_cut_shortens_the_wait_of_others_only_until_it_is_known_not_to_come_back() {
+        let (mut broker, [cut, other]) = followers();
+        [cut, other].into_iter().for_each(|id| broker.fetch_from(LEADER, id));
+        // Nothing is fetched from that leader for a moment.
+        [cut, other].into_iter().for_each(|id| broker.cut(id, Offset(0)));
+        broker.opened(other, Recovered::empty());
+        broker.fetch_from(LEADER, other);
+        assert_eq!(next_fetch(&mut broker), (SHORT_WAIT_MS, vec![other.index]));
+        broker.cannot_open(cut, &StoreFault::Gone);
+        assert_eq!(next_fetch(&mut broker), (500, vec![other.index]));
     }
 
     /// A batch of one record, as a leader in `epoch` wrote it.
@@ -692,14 +752,14 @@ mod tests {
         ids.into_iter().for_each(|id| broker.fetch_from(LEADER, id));
         let mut fetcher = broker.fetchers.remove(&LEADER).expect("somebody follows");
         (fetcher.session, fetcher.epoch, fetcher.retry) = (7, 3, None);
-        broker.replica_request(&mut fetcher, 1);
-        assert_eq!(broker.replica_request(&mut fetcher, 1).topics, [], "in a session nothing is said twice");
+        broker.replica_request(LEADER, &mut fetcher, 1);
+        assert_eq!(broker.replica_request(LEADER, &mut fetcher, 1).topics, [], "in a session nothing is said twice");
         broker.fetchers.insert(LEADER, fetcher);
         let refused = FetchResponse { error_code: ErrorCode::FETCH_SESSION_ID_NOT_FOUND, ..Default::default() };
         broker.replicas_fetched(LEADER, Ok(refused.into()), Vec::new());
         let mut fetcher = broker.fetchers.remove(&LEADER).expect("somebody follows");
         assert!(fetcher.retry.is_some_and(|at| at > broker.now.at));
-        let next = broker.replica_request(&mut fetcher, 1);
+        let next = broker.replica_request(LEADER, &mut fetcher, 1);
         assert_eq!((next.session_id, next.session_epoch, next.topics[0].partitions.len()), (0, 0, 2));
     }
 }

@@ -231,6 +231,7 @@ impl Broker {
             assert!(to >= self.admin.controller.applied(), "committed metadata would be cut at {to}");
         }
         self.tell_cut(id, to);
+        self.expect_back(id);
         if self.step_down(id).is_none() {
             return;
         }
