@@ -27,7 +27,7 @@ struct Arguments {
 enum Command {
     /// Judges a history. Exits with 0 if it is valid, 1 if invalid, 2 if that cannot be decided.
     Check(Check),
-    /// Tests a cluster of real processes under faults. Exits with 0 if it is valid, 1 if invalid, 2 if that cannot be decided.
+    /// Tests a cluster of real processes under faults. Exits with 0 if it is valid, 1 if invalid, 2 if that cannot be decided, 3 if the test could not run.
     Run(run::Run),
 }
 
@@ -68,11 +68,13 @@ enum SubVia {
 
 /// What a caller that only wants the exit code must be able to tell from "invalid".
 const UNDECIDED: u8 = 2;
+/// A test did not get as far as a verdict: a program is missing, the cluster did not start, or it was interrupted.
+const NOT_RUN: u8 = 3;
 
 fn main() -> ExitCode {
-    let verdict = match Arguments::parse().command {
-        Command::Check(arguments) => judge(&arguments).map_err(|why| format!("{}: {why}", arguments.file.display())),
-        Command::Run(arguments) => arguments.run(),
+    let (verdict, failure) = match Arguments::parse().command {
+        Command::Check(arguments) => (judge(&arguments).map_err(|why| format!("{}: {why}", arguments.file.display())), UNDECIDED),
+        Command::Run(arguments) => (arguments.run(), NOT_RUN),
     };
     match verdict {
         Ok(Verdict::Valid) => ExitCode::SUCCESS,
@@ -80,7 +82,7 @@ fn main() -> ExitCode {
         Ok(Verdict::Undecided) => ExitCode::from(UNDECIDED),
         Err(why) => {
             eprintln!("{why}");
-            ExitCode::from(UNDECIDED)
+            ExitCode::from(failure)
         }
     }
 }
@@ -101,7 +103,7 @@ fn read(file: &Path) -> io::Result<String> {
 
 /// A JSON line begins with `{` and a quoted name; no EDN operation does.
 fn history(text: &str) -> Result<History, String> {
-    let json = text.trim_start().strip_prefix('{').is_some_and(|rest| rest.trim_start().starts_with('"'));
+    let json = text.trim_start_matches('\u{feff}').trim_start().strip_prefix('{').is_some_and(|rest| rest.trim_start().starts_with('"'));
     let ops: Result<Vec<Op>, _> = if json { JsonLines::new(text.as_bytes()).collect() } else { EdnOps::new(text).collect() };
     History::new(ops.map_err(|e| e.to_string())?).map_err(|e| e.to_string())
 }

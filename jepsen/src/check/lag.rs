@@ -133,9 +133,9 @@ impl Reader {
 
 impl fmt::Display for Lag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "worst real-time lag: {:.3} s", self.lag as f64 / 1e9)?;
+        write!(f, "oldest record still unread after a poll: {:.3} s", self.lag as f64 / 1e9)?;
         match self.key {
-            Some(key) => write!(f, " on key {}, at {:.3} s", key.0, self.time as f64 / 1e9),
+            Some(key) => write!(f, " on key {}, at {:.3} s (includes rereading a key; not a latency)", key.0, self.time as f64 / 1e9),
             None => Ok(()),
         }
     }

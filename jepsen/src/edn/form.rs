@@ -115,6 +115,12 @@ impl<'a> Forms<'a> {
             b'"' => self.string().map(Edn::Text),
             b'\\' => self.character(),
             b'#' => self.dispatch(depth),
+            // Metadata.
+            b'^' => {
+                self.at += 1;
+                self.read(depth + 1)?;
+                self.read(depth + 1)
+            }
             b')' | b']' | b'}' => Err(self.malformed(format!("`{}` closes nothing", char::from(first)))),
             _ => self.atom(),
         }
@@ -151,7 +157,17 @@ impl<'a> Forms<'a> {
                 self.at += 2;
                 Ok(Edn::Number(format!("##{}", self.word())))
             }
-            Some(tag) if tag.is_ascii_alphabetic() => {
+            Some(b'"') => self.pattern(),
+            Some(b'\'' | b'=') => {
+                self.at += 2;
+                self.read(depth + 1)
+            }
+            Some(b':') => {
+                self.at += 2;
+                let namespace = self.word();
+                self.read(depth + 1).map(|form| qualified(namespace, form))
+            }
+            Some(tag) if tag.is_ascii_alphabetic() || !tag.is_ascii() => {
                 self.at += 1;
                 self.word();
                 self.read(depth + 1)
@@ -176,6 +192,19 @@ impl<'a> Forms<'a> {
         Err(self.malformed("a string does not end"))
     }
 
+    /// A regular expression as Clojure prints it, `#"\d+"`: its escapes stay as they are.
+    fn pattern(&mut self) -> Result<Edn, Malformed> {
+        let (source, mut is_escaped) = (&self.rest()[2..], false);
+        let end = source.find(|c| {
+            let is_end = c == '"' && !is_escaped;
+            is_escaped = c == '\\' && !is_escaped;
+            is_end
+        });
+        let end = end.ok_or_else(|| self.malformed("a regular expression does not end"))?;
+        self.at += end + 3;
+        Ok(Edn::Text(source[..end].to_owned()))
+    }
+
     fn character(&mut self) -> Result<Edn, Malformed> {
         self.at += 1;
         let Some(first) = self.rest().chars().next() else { return Err(self.malformed("the text ends within a character")) };
@@ -187,7 +216,10 @@ impl<'a> Forms<'a> {
             ('r', "eturn") => Some('\r'),
             ('s', "pace") => Some(' '),
             ('t', "ab") => Some('\t'),
-            ('u', hex) => u32::from_str_radix(hex, 16).ok().and_then(char::from_u32),
+            ('b', "ackspace") => Some('\u{8}'),
+            ('f', "ormfeed") => Some('\u{c}'),
+            ('o', octal) => u8::from_str_radix(octal, 8).ok().map(char::from),
+            ('u', hex) => u32::from_str_radix(hex, 16).ok().map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)),
             (_, _) => None,
         };
         c.map(Edn::Char).ok_or_else(|| self.malformed("an unknown character"))
@@ -223,7 +255,27 @@ impl<'a> Forms<'a> {
     }
 }
 
-fn escaped(chars: &mut impl Iterator<Item = (usize, char)>) -> Option<char> {
+/// `#:a{:b 1}` means `{:a/b 1}`.
+fn qualified(namespace: &str, mut form: Edn) -> Edn {
+    if let Edn::Map(pairs) = &mut form {
+        for (key, _) in pairs {
+            if let Edn::Keyword(name) | Edn::Symbol(name) = key
+                && !name.contains('/')
+            {
+                *name = format!("{namespace}/{name}");
+            }
+        }
+    }
+    form
+}
+
+/// The four digits of a `\u` escape.
+fn code_unit(chars: &mut impl Iterator<Item = (usize, char)>) -> Option<u16> {
+    let code = chars.take(4).try_fold(0, |code, (_, c)| Some(code * 16 + c.to_digit(16)?))?;
+    u16::try_from(code).ok()
+}
+
+fn escaped(chars: &mut (impl Iterator<Item = (usize, char)> + Clone)) -> Option<char> {
     match chars.next()?.1 {
         'n' => Some('\n'),
         't' => Some('\t'),
@@ -231,8 +283,14 @@ fn escaped(chars: &mut impl Iterator<Item = (usize, char)>) -> Option<char> {
         'b' => Some('\u{8}'),
         'f' => Some('\u{c}'),
         'u' => {
-            let digits = chars.by_ref().take(4).try_fold(0, |code, (_, c)| Some(code * 16 + c.to_digit(16)?));
-            digits.and_then(char::from_u32)
+            // Java writes UTF-16: a character may take two escapes, and half of such a pair may stand alone.
+            let (first, mut ahead) = (code_unit(chars)?, chars.clone());
+            let second = ahead.by_ref().take(2).map(|(_, c)| c).eq(['\\', 'u']).then(|| code_unit(&mut ahead)).flatten();
+            let c = char::decode_utf16([first].into_iter().chain(second)).next()?.unwrap_or(char::REPLACEMENT_CHARACTER);
+            if c.len_utf16() == 2 {
+                *chars = ahead;
+            }
+            Some(c)
         }
         c @ ('"' | '\\') => Some(c),
         _ => None,
@@ -331,6 +389,19 @@ mod tests {
     }
 
     #[test]
+    fn what_clojure_prints_is_read() {
+        for (text, same) in [
+            ("#:a{:b 1, :c/d 2}", "{:a/b 1, :c/d 2}"),
+            (r#"[#"\d\"" 1]"#, r#"["\\d\\\"" 1]"#),
+            ("^{:line 1} [#'a/b]", "[a/b]"),
+            (r"[\formfeed \backspace \o101]", r"[\u000c \u0008 \A]"),
+            (r#""\ud83d\ude00 \ud83d\u0041""#, "\"\u{1f600} \u{fffd}A\""),
+        ] {
+            assert_eq!(one(text).expect(text), one(same).expect(same));
+        }
+    }
+
+    #[test]
     fn what_is_no_form_is_refused_with_its_line() {
         let refused = |text: &str| one(text).expect_err("must be refused");
         assert_eq!(refused("\n\n[1 2"), "line 3: the text ends within a form");
@@ -342,7 +413,7 @@ mod tests {
         assert_eq!(refused(":"), "line 1: a keyword without a name");
         assert_eq!(refused("#"), "line 1: `#` begins nothing known");
         assert_eq!(refused("\\nothing"), "line 1: an unknown character");
-        for deep in ["[", "#_", "#a ", "{:a ", "#{"] {
+        for deep in ["[", "#_", "#a ", "{:a ", "#{", "^", "^a ", "#'", "#:a "] {
             assert_eq!(refused(&deep.repeat(100_000)), format!("line 1: forms nest deeper than {DEPTH_MAX}"));
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Edn, Forms};
-use crate::history::{Action, Holding, Key, Malformed, Micro, Mop, Offset, Op, Polled, Process, Record, Stage, Value};
+use crate::history::{Action, Holding, Key, Malformed, Micro, Mop, Offset, Op, Polled, Process, Record, Stage, Value, is_ignored};
 
 /// Reads operation after operation. Ends after the first error.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ impl<'a> EdnOps<'a> {
     /// Reads the operations of `text`. Those without an `:index` get the next one.
     #[must_use]
     pub fn new(text: &'a str) -> Self {
-        Self { forms: Forms::new(text), close: None, begun: false, failed: false, next: 0 }
+        Self { forms: Forms::new(text.trim_start_matches('\u{feff}')), close: None, begun: false, failed: false, next: 0 }
     }
 
     fn read(&mut self) -> Result<Option<Op>, Malformed> {
@@ -62,18 +62,32 @@ fn op(form: Edn, next: u64) -> Result<Op, Why> {
     let mut take = |name: &str| fields.remove(name).filter(|value| *value != Edn::Nil);
     let f = take("f").ok_or("an operation has no :f")?;
     let seek = take("seek-to-beginning?") == Some(Edn::Bool(true));
+    let (f, value) = (name(f), take("value"));
+    let process = process(&take("process").ok_or("an operation has no :process")?)?;
+    let is_ignored = is_ignored(process, &f);
+    let action = if is_ignored {
+        action(&f, value.clone(), seek).unwrap_or_else(|_| Action::ignored(f, value.map_or_else(String::new, plain)))
+    } else {
+        action(&f, value, seek)?
+    };
     Ok(Op {
         index: take("index").map_or(Ok(next), |form| natural(&form))?,
         time: take("time").map_or(Ok(0), |form| natural(&form))?,
-        process: process(&take("process").ok_or("an operation has no :process")?)?,
+        process,
         stage: stage(&take("type").ok_or("an operation has no :type")?)?,
-        action: action(&name(f), take("value"), seek)?,
+        action,
         error: take("error").map(name),
-        rebalances: take("rebalance-log").map_or(Ok(Vec::new()), rebalances)?,
-        ends: take("ends").map_or(Ok(BTreeMap::new()), offsets)?,
-        holds: take("holds").map_or(Ok(Vec::new()), holds)?,
-        commits: take("commits").map_or(Ok(BTreeMap::new()), offsets)?,
+        rebalances: optional(take("rebalance-log"), rebalances, is_ignored)?,
+        ends: optional(take("ends"), offsets, is_ignored)?,
+        holds: optional(take("holds"), holds, is_ignored)?,
+        commits: optional(take("commits"), offsets, is_ignored)?,
     })
+}
+
+/// Reads a field that may be missing. In an operation that the checker ignores, it may also have any other shape.
+fn optional<T: Default>(form: Option<Edn>, read: fn(Edn) -> Result<T, Why>, is_ignored: bool) -> Result<T, Why> {
+    let value = form.map_or_else(|| Ok(T::default()), read);
+    if is_ignored { Ok(value.unwrap_or_default()) } else { value }
 }
 
 /// The entries of a map by their keywords.

@@ -8,7 +8,7 @@ use serde::de::{self, Deserializer, SeqAccess, Visitor};
 use serde::ser::{SerializeMap, SerializeTuple, Serializer};
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Holding, Key, Micro, Mop, Offset, Op, Polled, Process, Stage, Value};
+use super::{Action, Holding, Key, Micro, Mop, Offset, Op, Polled, Process, Stage, Value, is_ignored};
 
 /// A line that is no operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,12 +50,29 @@ impl<R: BufRead> JsonLines<R> {
             if self.from.read_line(&mut self.buffer).map_err(|e| e.to_string())? == 0 {
                 return Ok(None);
             }
-            let text = self.buffer.trim();
+            let text = self.buffer.trim_start_matches('\u{feff}').trim();
             if !text.is_empty() {
-                return serde_json::from_str(text).map(Some).map_err(|e| e.to_string());
+                return serde_json::from_str(text).or_else(|e| foreign(text).ok_or(e)).map(Some).map_err(|e| e.to_string());
             }
         }
     }
+}
+
+/// Reads an operation of another tool, whose error may be any JSON, and so may its contents if the checker ignores them.
+fn foreign(text: &str) -> Option<Op> {
+    let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(text).ok()?;
+    if let Some(error) = fields.get_mut("error").filter(|error| !error.is_string() && !error.is_null()) {
+        *error = error.to_string().into();
+    }
+    let f = fields.get("f")?.as_str()?.to_owned();
+    if !is_ignored(Process::deserialize(fields.get("process")?).ok()?, &f) {
+        return serde_json::from_value(fields.into()).ok();
+    }
+    let value = fields.get("value").map(ToString::to_string).unwrap_or_default();
+    fields.retain(|name, _| matches!(name.as_str(), "index" | "time" | "process" | "type" | "error"));
+    // An operation without a value, whose action is then replaced.
+    fields.insert("f".to_owned(), "crash".into());
+    Some(Op { action: Action::ignored(f, value), ..serde_json::from_value(fields.into()).ok()? })
 }
 
 impl<R: BufRead> Iterator for JsonLines<R> {

@@ -202,7 +202,21 @@ impl Key {
     }
 }
 
+/// Whether the checker ignores the contents of an operation, so that a reader must accept any value in it.
+pub(crate) fn is_ignored(process: Process, f: &str) -> bool {
+    process == Process::Nemesis || !matches!(f, "send" | "poll" | "txn" | "assign" | "subscribe")
+}
+
 impl Action {
+    /// An ignored operation whose value, given as text, does not have the shape that our own histories give it.
+    pub(crate) fn ignored(f: String, value: String) -> Self {
+        match f.as_str() {
+            "debug-topic-partitions" => Self::DebugTopicPartitions { keys: Vec::new() },
+            "crash" => Self::Crash,
+            _ => Self::Other { f, value },
+        }
+    }
+
     /// A single send.
     #[must_use]
     pub fn send(key: Key, value: Value) -> Self {

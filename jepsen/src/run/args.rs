@@ -206,17 +206,18 @@ impl Run {
         let nemesis: Vec<String> = self.nemesis.iter().map(|nemesis| name(nemesis.to_possible_value())).collect();
         let target = name(self.target.to_possible_value());
         let protocol = if self.subscribes() && self.protocol == Protocol::Consumer { ", KIP-848" } else { "" };
-        vec![
+        let mut words = vec![
             ("target", if self.r#unsafe { format!("{target}, unsafe") } else { target }),
             ("nodes", self.nodes.to_string()),
             ("partitions by", name(self.sub_via.to_possible_value()) + protocol),
             ("nemesis", nemesis.join(",")),
-            ("upgrade to", self.upgrade_to.as_ref().map_or("nothing".to_owned(), |path| path.display().to_string())),
             ("client", name(self.client.to_possible_value())),
             ("concurrency", self.concurrency.to_string()),
             ("seconds", self.time.as_secs().to_string()),
             ("seed", self.seed().to_string()),
-        ]
+        ];
+        words.extend(self.upgrade_to.as_ref().map(|path| ("upgrade to", path.display().to_string())));
+        words
     }
 }
 
@@ -239,4 +240,26 @@ fn duration(text: &str) -> Result<Duration, String> {
     };
     let number: u64 = number.parse().map_err(|_| "write it as 90s or 10m".to_owned())?;
     if number == 0 { Err("at least a second".to_owned()) } else { Ok(Duration::from_secs(number * seconds)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Arguments {
+        #[command(flatten)]
+        run: Run,
+    }
+
+    #[test]
+    fn the_page_names_an_upgrade_only_if_there_is_one() {
+        let upgrade = |more: &[&str]| {
+            let words = Arguments::parse_from(["run", "--seed", "1"].iter().chain(more)).run.words();
+            words.into_iter().find(|(name, _)| *name == "upgrade to").map(|(_, path)| path)
+        };
+        assert_eq!(upgrade(&[]), None);
+        assert_eq!(upgrade(&["--upgrade-to", "new"]).as_deref(), Some("new"));
+    }
 }

@@ -37,6 +37,13 @@ impl Run {
     pub(crate) fn run(mut self) -> Result<Verdict, String> {
         let program = self.program()?;
         self.check()?;
+        world::require(&["setpriv"])?;
+        if self.nemesis.iter().any(|nemesis| nemesis.needs_disks()) {
+            world::require(&["mkfs.ext4", "mount", "umount"])?;
+        }
+        if self.nemesis.contains(&nemesis::Nemesis::PowerLoss) {
+            world::require(&["python3"])?;
+        }
         if !self.no_namespaces && !world::is_inside() {
             return Err(world::enter());
         }

@@ -39,15 +39,31 @@ fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|me| me.uid() == 0)
 }
 
+/// Checks that programs are on the `PATH`. The error names the missing ones and their Debian packages.
+pub(super) fn require(programs: &[&str]) -> Result<(), String> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let is_missing = |program: &&str| !env::split_paths(&path).any(|folder| folder.join(program).is_file());
+    let missing: Vec<&str> = programs.iter().copied().filter(is_missing).collect();
+    let packages = missing.iter().map(|program| match *program {
+        "unshare" | "nsenter" | "setpriv" => "util-linux",
+        "ip" | "tc" => "iproute2",
+        "nft" => "nftables",
+        "mkfs.ext4" => "e2fsprogs",
+        "umount" => "mount",
+        other => other,
+    });
+    let packages = Vec::from_iter(packages.collect::<BTreeSet<_>>()).join(" ");
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("cannot find {} on the PATH: run `apt-get install {packages}`", missing.join(", ")))
+    }
+}
+
 /// Becomes the same command in namespaces of its own; returns only if that fails, with the reason.
 pub(super) fn enter() -> String {
-    for tool in ["unshare", "ip", "nft", "tc"] {
-        if Command::new(tool).arg("--help").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
-            return format!(
-                "`{tool}` is missing, without which no node can be cut off: install util-linux, iproute2 and nftables, \
-                 or take --no-namespaces with --nemesis kill,pause,restart"
-            );
-        }
+    if let Err(why) = require(&["unshare", "nsenter", "mount", "ip", "nft", "tc"]) {
+        return format!("{why}, or use --no-namespaces with --nemesis kill,pause,restart");
     }
     let apart = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
     let as_root = if is_root() { &[][..] } else { &["--user", "--map-root-user"][..] };

@@ -76,3 +76,36 @@ fn what_is_no_history_is_undecided_with_its_line() {
         assert!(output.stdout.is_empty());
     }
 }
+
+#[test]
+fn operations_that_the_checker_ignores_may_hold_any_value() {
+    let edn = r#"
+{:time 3, :process 2, :type :invoke, :f :debug-topic-partitions, :value (1)}
+{:time 3, :process 2, :type :ok, :f :debug-topic-partitions, :value {1 {:leader #object[Node 0x5f "n1"], :isr #{1 2}}}, :ends :unknown}
+{:time 3, :process :nemesis, :type :info, :f :assign, :value #:fault{:match #"n\d", :ratio 1/3}}"#;
+    let json = r#"
+{"index":5,"time":3,"process":2,"type":"invoke","f":"debug-topic-partitions","value":[1]}
+{"index":6,"time":3,"process":2,"type":"ok","f":"debug-topic-partitions","value":{"1":{"leader":"n1"}},"ends":"unknown"}
+{"index":7,"time":3,"process":"nemesis","type":"info","f":"kill","value":["n1",{"a":1.5}],"error":["timeout",3]}"#;
+    for (history, more) in [(SEEN, edn), (UNSEEN, json)] {
+        let output = check(&[], &format!("\u{feff}{history}{more}"));
+        assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+        assert_eq!(output.stdout, check(&[], history).stdout);
+    }
+    let output = check(&[], "{:process 0, :type :invoke, :f :assign, :value {1 2}}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("a sequence was expected"), "other operations are still checked");
+}
+
+#[test]
+fn a_missing_program_is_exit_code_3_and_names_its_package() {
+    let me = env!("CARGO_BIN_EXE_klamm-jepsen");
+    let output = Command::new(me).args(["run", "--klamm", me]).env("PATH", "/nonexistent").output().expect("the binary starts");
+    assert_eq!(output.status.code(), Some(3));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("apt-get install util-linux"), "{output:?}");
+}
+
+#[test]
+fn the_report_does_not_present_a_backlog_as_latency() {
+    let report = String::from_utf8(check(&[], include_str!("real/three-nodes.jsonl")).stdout).expect("text");
+    assert!(report.contains("oldest record still unread after a poll") && !report.contains("real-time lag"), "{report}");
+}

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 /// The width of all drawings, and of the words to the left of them.
 const WIDTH: u32 = 1200;
-const LEFT: u32 = 70;
+const LEFT: u32 = 100;
 const LANE: u32 = 16;
 const HEIGHT: u32 = 240;
 /// Operations that would be drawn within so much of each other are one dot: a page shows a hundred thousand.
@@ -164,4 +164,20 @@ fn x(time: u64, until: u64) -> f64 {
 fn high(nanos: f64) -> f64 {
     let (low, top) = (DECADES[0].1.log10(), DECADES[DECADES.len() - 1].1.log10());
     f64::from(HEIGHT) * (1.0 - (nanos.max(1.0).log10().clamp(low, top) - low) / (top - low))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::run::nemesis::Nemesis;
+    use clap::ValueEnum as _;
+
+    #[test]
+    fn the_name_of_every_fault_fits_left_of_its_lane() {
+        // The mean width of a lowercase letter in DejaVu Sans, the widest common font, at the page's 11 px.
+        const LETTER: usize = 7;
+        for name in Nemesis::value_variants().iter().filter_map(Nemesis::to_possible_value) {
+            assert!(name.get_name().len() * LETTER + 8 <= LEFT as usize, "{}", name.get_name());
+        }
+    }
 }
