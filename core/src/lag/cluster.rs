@@ -75,6 +75,8 @@ pub(super) struct Ends {
     /// The last ones, the newest last; Burrow's ring.
     recent: Vec<Offset>,
     pub(super) curve: Curve,
+    /// The log start offset, once it is known.
+    start: Option<Offset>,
 }
 
 /// A group.
@@ -149,6 +151,19 @@ impl Cluster {
         }
         ends.recent.push(end);
         ends.curve.add(now, end);
+    }
+
+    /// Records a partition's log start offset. Ignored until the partition's end is known.
+    pub fn saw_start(&mut self, part: &TopicPartition, start: Offset) {
+        if let Some(ends) = self.topics.get_mut(&part.topic).and_then(|watched| watched.ends.get_mut(&part.partition)) {
+            ends.start = Some(start);
+        }
+    }
+
+    /// The first offset at or after `committed` that has not been deleted.
+    pub(super) fn first_readable(&self, part: &TopicPartition, committed: Offset) -> Offset {
+        let start = self.ends_of(part).and_then(|ends| Some(ends.start?.min(*ends.recent.last()?)));
+        start.map_or(committed, |start| start.max(committed))
     }
 
     /// A group committed. Nothing is made of it when it is too old, or the partition's end is not known yet.
@@ -239,8 +254,9 @@ impl Cluster {
     }
 
     fn total_lag(&self, group: &Group) -> u64 {
-        let behind =
-            |(part, consumed): (TopicPartition, &Consumed)| Some(lag(*self.recent_ends(&part).last()?, consumed.commits().last()?.offset));
+        let behind = |(part, consumed): (TopicPartition, &Consumed)| {
+            Some(lag(*self.recent_ends(&part).last()?, self.first_readable(&part, consumed.commits().last()?.offset)))
+        };
         group.parts().filter_map(behind).fold(0, u64::saturating_add)
     }
 

@@ -34,7 +34,7 @@ pub enum Status {
     NotFound = 0,
     /// All is well.
     Ok = 1,
-    /// Commits go forward, but the lag never falls.
+    /// Commits go forward, but the lag never falls; or records were deleted before they were consumed.
     Warn = 2,
     /// Of a group: at least one partition is stopped, stalled or rewound.
     Err = 3,

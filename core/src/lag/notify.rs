@@ -30,7 +30,7 @@ impl Default for Rules {
 /// Something to tell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// The incident; each has another one.
+    /// The incident; each has another one. 0 for a group that is OK and has no incident, which only a threshold of OK reports.
     pub id: u64,
     /// When it began.
     pub start: Timestamp,
@@ -51,6 +51,16 @@ struct Incident {
 struct Known {
     incident: Option<Incident>,
     told: Option<Timestamp>,
+    /// When it was last reported as OK, since its last incident. Separate from `told`, so that such a report never delays an alert.
+    reported_ok: Option<Timestamp>,
+}
+
+impl Rules {
+    /// Whether less than `send_interval` has passed since `sent`.
+    fn is_too_soon(&self, sent: Option<Timestamp>, now: Timestamp) -> bool {
+        let interval = i64::try_from(self.send_interval.as_millis()).unwrap_or(i64::MAX);
+        sent.is_some_and(|sent| now.0.saturating_sub(sent.0) < interval)
+    }
 }
 
 /// What one receiver was told.
@@ -73,10 +83,18 @@ impl Notifier {
         let known = self.groups.entry(group.to_owned()).or_default();
         if status > Status::Ok && known.incident.is_none() {
             known.incident = Some(Incident { id: self.next, start: now, is_told: false });
+            known.reported_ok = None;
             self.next = self.next.wrapping_add(1);
         }
         if status <= Status::Ok {
-            let over = known.incident.take()?;
+            let Some(over) = known.incident.take() else {
+                let is_repeated = self.rules.send_once && known.reported_ok.is_some();
+                if status < self.rules.threshold || is_repeated || self.rules.is_too_soon(known.reported_ok, now) {
+                    return None;
+                }
+                known.reported_ok = Some(now);
+                return Some(Notice { id: 0, start: now, is_close: false });
+            };
             // Whoever was not told of the beginning is not told of the end.
             let is_due = self.rules.send_close && over.is_told;
             if is_due {
@@ -86,9 +104,7 @@ impl Notifier {
         }
         let incident = known.incident.as_mut()?;
         let is_repeated = self.rules.send_once && incident.is_told;
-        let rest = i64::try_from(self.rules.send_interval.as_millis()).unwrap_or(i64::MAX);
-        let is_soon = known.told.is_some_and(|told| now.0.saturating_sub(told.0) < rest);
-        if status < self.rules.threshold || is_repeated || is_soon {
+        if status < self.rules.threshold || is_repeated || self.rules.is_too_soon(known.told, now) {
             return None;
         }
         incident.is_told = true;
@@ -96,11 +112,13 @@ impl Notifier {
         Some(Notice { id: incident.id, start: incident.start, is_close: false })
     }
 
-    /// What was to be told did not arrive: it is due again as soon as the group is judged. An end is not, since by then there is nothing to tell of.
+    /// A notice was not delivered: it is due again the next time the group is judged. An incident stays open until its close is delivered.
     pub fn untold(&mut self, group: &str, notice: &Notice) {
-        let Some(known) = self.groups.get_mut(group).filter(|_| !notice.is_close) else { return };
-        known.told = None;
-        if let Some(incident) = &mut known.incident {
+        let Some(known) = self.groups.get_mut(group) else { return };
+        (known.told, known.reported_ok) = (None, None);
+        if notice.is_close {
+            known.incident.get_or_insert(Incident { id: notice.id, start: notice.start, is_told: true });
+        } else if let Some(incident) = &mut known.incident {
             incident.is_told = false;
         }
     }
@@ -139,6 +157,25 @@ mod tests {
         let rules = Rules { send_close: true, ..Rules::default() };
         assert_eq!(told(rules, &TROUBLE), ".!.!.x!x");
         assert_eq!(told(Rules { threshold: Status::Err, ..rules }, &[Status::Warn, Status::Ok]), "..");
+    }
+
+    #[test]
+    fn a_threshold_of_ok_reports_healthy_groups_without_delaying_alerts() {
+        let rules = Rules { threshold: Status::Ok, ..Rules::default() };
+        assert_eq!(told(rules, &[Status::Ok; 5]), "!.!.!");
+        let statuses = [Status::Ok, Status::Err, Status::Err, Status::Ok, Status::Ok, Status::Ok, Status::Ok];
+        assert_eq!(told(Rules { send_close: true, ..rules }, &statuses), "!!.x!.!");
+        assert_eq!(told(Rules { send_close: true, send_once: true, ..rules }, &statuses), "!!.x!..");
+    }
+
+    #[test]
+    fn an_undelivered_close_is_retried() {
+        let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
+        notifier.judged(Timestamp(1), "g", Status::Err);
+        let close = notifier.judged(Timestamp(2), "g", Status::Ok).expect("the incident is over");
+        notifier.untold("g", &close);
+        assert_eq!(notifier.judged(Timestamp(3), "g", Status::Ok), Some(close));
+        assert_eq!(notifier.judged(Timestamp(4), "g", Status::Ok), None);
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub struct PartitionReport {
     pub status: Status,
     /// The commits in its window, in order; none where nothing was committed.
     pub commits: Vec<Commit>,
-    /// How many messages it is behind now; 0 where nothing was committed, as in Burrow.
+    /// How many messages it is behind now; 0 where nothing was committed, as in Burrow. Deleted messages do not count.
     pub current_lag: u64,
     /// How far it is behind in time.
     pub time_lag: Option<TimeLag>,
@@ -87,6 +87,12 @@ impl Cluster {
         self.group(group).filter(|group| group.last_commit.is_none()).map(|group| self.judge_group(group, now))
     }
 
+    /// How many records of a partition were deleted, by retention or DeleteRecords, before the group had consumed them.
+    #[must_use]
+    pub fn deleted_unread(&self, partition: &PartitionReport) -> u64 {
+        partition.end().map_or(0, |commit| lag(self.first_readable(&partition.part, commit.offset), commit.offset))
+    }
+
     fn judge_group(&self, group: &Group, now: Timestamp) -> GroupReport {
         let mut partitions = group.parts().map(|(part, consumed)| self.judge_partition(part, consumed, now)).collect::<Vec<_>>();
         // A stable sort: ties stay in the order of topics and partitions.
@@ -105,12 +111,18 @@ impl Cluster {
         let complete = consumed.window.as_ref().map_or(0.0, Window::complete);
         let newest = commits.last().copied();
         let is_judged = newest.is_some() && complete >= self.settings().minimum_complete;
+        let position = newest.map(|newest| self.first_readable(&part, newest.offset));
+        let current_lag = position.zip(ends.last()).map_or(0, |(position, end)| lag(*end, position));
+        let deleted = position.zip(newest).map_or(0, |(position, newest)| lag(position, newest.offset));
+        let allowed_lag = self.settings().allowed_lag;
+        let status = if is_judged && current_lag > allowed_lag { judge(commits, ends, now, allowed_lag) } else { Status::Ok };
         PartitionReport {
             owner: consumed.owner.clone(),
-            status: if is_judged { judge(commits, ends, now, self.settings().allowed_lag) } else { Status::Ok },
+            // Deleted records are not lag, but losing them must not close an alert.
+            status: if is_judged && deleted > allowed_lag { status.max(Status::Warn) } else { status },
             commits: commits.to_vec(),
-            current_lag: newest.zip(ends.last()).map_or(0, |(newest, end)| lag(*end, newest.offset)),
-            time_lag: newest.and_then(|newest| self.time_lag(&part, newest.offset, now)),
+            current_lag,
+            time_lag: position.and_then(|position| self.time_lag(&part, position, now)),
             complete,
             part,
         }

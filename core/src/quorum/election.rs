@@ -1,8 +1,8 @@
 //! What a voter must not forget: the newest epoch it knows, who leads it, and whom it voted for. Kafka's file `quorum-state`.
 
-use super::json;
 use super::voters::Replica;
 use crate::id::{BrokerId, LeaderEpoch, Uuid};
+use serde_json::{Map, Value};
 use std::fmt::Write as _;
 
 /// The durable state of elections.
@@ -43,17 +43,20 @@ impl Election {
 
     /// Reads the file, of version 0 or 1. Unknown keys are passed over.
     pub fn decode(text: &str) -> Result<Self, BadElection> {
-        let fields = json::fields(text).map_err(|why| BadElection { why })?;
+        let fields: Map<String, Value> = serde_json::from_str(text).map_err(|e| BadElection { why: e.to_string() })?;
         let number = |key: &str, missing: i32| match fields.get(key) {
             None => Ok(missing),
-            Some(value) => value.parse::<i32>().map_err(|_| BadElection { why: format!("{key} is {value}, not a number") }),
+            Some(value) => {
+                let number = value.as_i64().or_else(|| value.as_str()?.parse().ok()).and_then(|number| i32::try_from(number).ok());
+                number.ok_or_else(|| BadElection { why: format!("{key} is {value}, not a number") })
+            }
         };
         let id = |key| number(key, -1).map(|id| (id >= 0).then_some(BrokerId(id)));
         let epoch = number("leaderEpoch", -1)?;
         if epoch < 0 {
             return Err(BadElection { why: format!("leaderEpoch is {epoch}") });
         }
-        let directory = fields.get("votedDirectoryId").map_or(Some(Uuid::ZERO), |text| Uuid::parse(text));
+        let directory = fields.get("votedDirectoryId").map_or(Some(Uuid::ZERO), |value| Uuid::parse(value.as_str()?));
         let directory = directory.ok_or_else(|| BadElection { why: "votedDirectoryId is not an id".into() })?;
         Ok(Self { epoch: LeaderEpoch(epoch), leader: id("leaderId")?, voted: id("votedId")?.map(|id| (id, directory)) })
     }

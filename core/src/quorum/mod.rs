@@ -25,7 +25,6 @@ mod election;
 mod epoch;
 mod facts;
 mod io;
-mod json;
 mod lead;
 mod replies;
 mod role;

@@ -88,7 +88,7 @@ async fn list(admin: &mut Admin) -> Result<(), String> {
             response
                 .groups
                 .into_iter()
-                .map(|g| vec![g.group_id, g.group_state, if g.group_type.is_empty() { g.protocol_type } else { g.group_type }]),
+                .map(|g| vec![printable(&g.group_id), g.group_state, if g.group_type.is_empty() { g.protocol_type } else { g.group_type }]),
         );
     }
     rows[1..].sort();
@@ -172,21 +172,26 @@ async fn describe(admin: &mut Admin, name: &str) -> Result<(), String> {
     let committed = committed(admin, &at, name).await?;
     let parts =
         committed.keys().chain(group.owners.keys()).cloned().collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>();
-    let ends = offsets_at(admin, &parts, Timestamp(-1)).await?;
+    let (starts, ends) = (offsets_at(admin, &parts, Timestamp(-2)).await?, offsets_at(admin, &parts, Timestamp(-1)).await?);
     println!(
-        "{name}: {}, {} member(s), assignor {}, coordinator {at}",
+        "{}: {}, {} member(s), assignor {}, coordinator {at}",
+        printable(name),
         group.state,
         group.members,
         if group.assignor.is_empty() { "-" } else { &group.assignor }
     );
     let mut rows = vec![["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"].map(str::to_owned).to_vec()];
-    let mut total = 0;
+    let (mut total, mut deleted) = (0, Vec::new());
     for part in parts {
         let end = ends.get(&part).copied().unwrap_or(Offset::UNKNOWN);
-        let lag = committed.get(&part).map(|at| end.since(*at).max(0));
+        let start = starts.get(&part).copied().unwrap_or(Offset::ZERO);
+        let lag = committed.get(&part).map(|at| end.since(start.max(*at)).max(0));
+        if let Some(count) = committed.get(&part).filter(|at| **at < start).map(|at| start.since(*at)) {
+            deleted.push(format!("{part}: {count} records are gone, deleted before the group consumed them; the log starts at {start}"));
+        }
         total += lag.unwrap_or(0);
         let or_dash = |value: Option<i64>| value.map_or_else(|| "-".to_owned(), |v| v.to_string());
-        let owner = group.owners.get(&part).cloned().unwrap_or_else(|| "-".to_owned());
+        let owner = group.owners.get(&part).map_or_else(|| "-".to_owned(), |owner| printable(owner));
         rows.push(vec![
             part.topic.to_string(),
             part.partition.to_string(),
@@ -198,7 +203,13 @@ async fn describe(admin: &mut Admin, name: &str) -> Result<(), String> {
     }
     table(&rows);
     println!("lag in all: {total}");
+    deleted.iter().for_each(|line| println!("{line}"));
     Ok(())
+}
+
+/// A name that a client chose, with its control characters escaped.
+fn printable(name: &str) -> String {
+    name.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }
 
 /// The partitions that `TOPIC` or `TOPIC:PARTITION` names.

@@ -5,7 +5,7 @@ use super::logging::Logging;
 use clap::{Args, Subcommand};
 use klamm::clock::Clock;
 use klamm::http;
-use klamm::lag::{Bell, Config, Monitor, monitor};
+use klamm::lag::{Bell, ConfigFile, Monitor};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,11 +52,13 @@ impl Lag {
     pub(super) fn run(self) -> Result<(), Failure> {
         let Action::Serve { config: file, logging } = self.action;
         let cannot = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
-        let text = std::fs::read_to_string(&file).map_err(|e| vec![cannot(&e)])?;
-        let config = Config::parse(&text).map_err(|why| cannot(&why).lines().map(str::to_owned).collect::<Vec<_>>())?;
+        let config = ConfigFile::read(&file).map_err(|why| cannot(&why).lines().map(str::to_owned).collect::<Vec<_>>())?;
         logging.start()?;
-        if !config.ignored.is_empty() {
-            warn!("{}: without effect here: {}", file.display(), config.ignored.join(", "));
+        for warning in config.warnings() {
+            warn!("{}: {warning}", file.display());
+        }
+        if !config.config().ignored.is_empty() {
+            warn!("{}: without effect here: {}", file.display(), config.config().ignored.join(", "));
         }
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|e| vec![format!("cannot start threads: {e}")])?;
@@ -65,11 +67,12 @@ impl Lag {
 }
 
 /// Serves until a signal.
-async fn serve(config: Config) -> Result<(), String> {
+async fn serve(file: ConfigFile) -> Result<(), String> {
     let signals = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
     let (mut term, mut int) = (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
+    let config = file.config();
     let (listen, folder, hooks) = (config.listen.clone(), config.folder.clone(), config.hooks.clone());
-    let (monitor, watchers) = monitor(config, Clock::new());
+    let (monitor, watchers) = file.into_monitor(Clock::new());
     if let Some(folder) = &folder {
         monitor.recall(folder)?;
     }

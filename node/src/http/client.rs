@@ -1,60 +1,110 @@
-//! One HTTP request, over a connection of its own. Without TLS.
+//! Outgoing HTTP and HTTPS requests. Errors name only the scheme, host and port of a URL: its login, path and query may be secrets.
 
-use http_body_util::Full;
-use hyper::body::Bytes;
-use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Method, Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use super::tls::Trust;
+use super::{Method, StatusCode};
+use reqwest::Url;
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use reqwest::redirect::Policy;
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 
-/// What is asked.
+/// A request.
 #[derive(Debug)]
 pub struct Question<'a> {
-    /// How.
+    /// The method.
     pub method: &'a Method,
-    /// Where: `http://host:port/path`.
+    /// An `http` or `https` URL. A login in it is sent as basic authentication.
     pub url: &'a str,
-    /// Headers, over those that are sent anyway.
+    /// Headers, which replace the default ones.
     pub headers: &'a BTreeMap<String, String>,
     /// JSON, unless a header says otherwise.
     pub body: String,
 }
 
-/// Asks, and says how that went; what else is answered is not read.
+/// Sends a request, trusting the system's certificate authorities, and returns the status. The response body is not read.
 ///
 /// # Errors
-/// One line: the address is none, nobody is there, or there is no answer in time.
+/// One line: the URL is invalid, the connection failed, or there was no response within `wait`.
 pub async fn ask(question: Question<'_>, wait: Duration) -> Result<StatusCode, String> {
-    let url = question.url.to_owned();
-    let answer = tokio::time::timeout(wait, exchange(question)).await;
-    answer.map_err(|_| format!("{url} does not answer within {} s", wait.as_secs()))?.map_err(|why| format!("{url}: {why}"))
+    Client::new(Trust::new(None, false)?)?.send(question, wait).await
 }
 
-async fn exchange(Question { method, url, headers, body }: Question<'_>) -> Result<StatusCode, String> {
-    let uri: Uri = url.parse().map_err(|e| format!("it is no address: {e}"))?;
-    let host = uri.host().filter(|_| uri.scheme_str() == Some("http")).ok_or("want http://HOST/PATH")?;
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let mut request = Request::builder().method(method).uri(path);
+/// Sends requests, each on a new connection. Redirects are not followed: most would turn a POST into a GET without a body.
+#[derive(Debug)]
+pub(crate) struct Client {
+    /// Obeys `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+    remote: reqwest::Client,
+    loopback: reqwest::Client,
+}
+
+impl Client {
+    pub(crate) fn new(trust: Trust) -> Result<Self, String> {
+        let tls = Arc::new(trust).client_config();
+        let builder = || {
+            let builder = reqwest::Client::builder().tls_backend_preconfigured(tls.clone());
+            builder.user_agent(concat!("klamm/", env!("CARGO_PKG_VERSION"))).redirect(Policy::none()).pool_max_idle_per_host(0)
+        };
+        let failed = |e| format!("cannot create an HTTP client: {}", cause(e));
+        Ok(Self { remote: builder().build().map_err(failed)?, loopback: builder().no_proxy().build().map_err(failed)? })
+    }
+
+    pub(crate) async fn send(&self, question: Question<'_>, wait: Duration) -> Result<StatusCode, String> {
+        let url = Url::parse(question.url).map_err(|e| format!("invalid URL: {e}"))?;
+        let target = origin(question.url);
+        if has_login(question.url) && is_exposed(question.url) {
+            return Err(format!("{target}: refusing to send a login without TLS; use https://"));
+        }
+        let client = if is_loopback(&url) { &self.loopback } else { &self.remote };
+        let request = client.request(question.method.clone(), url).headers(header_map(question.headers)?).body(question.body);
+        match request.timeout(wait).send().await {
+            Ok(response) => Ok(response.status()),
+            Err(e) if e.is_timeout() => Err(format!("{target}: no response within {} s", wait.as_secs())),
+            Err(e) => Err(format!("{target}: {}", cause(e))),
+        }
+    }
+}
+
+/// The headers of a request. An error names the header, never its value.
+pub(crate) fn header_map(headers: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
+    let mut map = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
     for (name, value) in headers {
-        request = request.header(name, value);
+        let name = HeaderName::try_from(name).map_err(|_| format!("{name:?} is not a valid header name"))?;
+        let mut value = HeaderValue::try_from(value).map_err(|_| format!("the value of header `{name}` has a control character"))?;
+        value.set_sensitive(true);
+        map.insert(name, value);
     }
-    let has = |request: &hyper::http::request::Builder, name| request.headers_ref().is_some_and(|headers| headers.contains_key(name));
-    if !has(&request, CONTENT_TYPE) {
-        request = request.header(CONTENT_TYPE, "application/json");
+    Ok(map)
+}
+
+/// The part of a URL that is safe to show: scheme, host and port.
+pub(crate) fn origin(url: &str) -> String {
+    Url::parse(url).map_or_else(|_| "[hidden]".to_owned(), |url| url.origin().ascii_serialization())
+}
+
+pub(crate) fn has_login(url: &str) -> bool {
+    Url::parse(url).is_ok_and(|url| !url.username().is_empty() || url.password().is_some())
+}
+
+/// Whether a request to this URL may leave the machine unencrypted.
+pub(crate) fn is_exposed(url: &str) -> bool {
+    let is_https = url.get(..8).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https://"));
+    !is_https && !Url::parse(url).is_ok_and(|url| is_loopback(&url))
+}
+
+fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default();
+    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// The innermost cause: the outer ones only say that the request failed.
+fn cause(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let mut cause: &dyn Error = &error;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
-    if !has(&request, HOST) {
-        request = request.header(HOST, uri.authority().map_or(host, |authority| authority.as_str()));
-    }
-    let request = request.body(Full::<Bytes>::from(body)).map_err(|e| e.to_string())?;
-    let port = uri.port_u16().unwrap_or(80);
-    let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await.map_err(|e| e.to_string())?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
-    let asked = async { sender.send_request(request).await.map(|answer| answer.status()) };
-    tokio::select! {
-        biased;
-        status = asked => status.map_err(|e| e.to_string()),
-        ended = connection => Err(ended.map_or_else(|e| e.to_string(), |()| "it closed the connection".to_owned())),
-    }
+    cause.to_string()
 }

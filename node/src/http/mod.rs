@@ -4,14 +4,19 @@
 
 pub mod client;
 pub mod metrics;
+pub(crate) mod tls;
 
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE};
+use axum::Router;
+use axum::body::{Body, Bytes, to_bytes};
+use axum::extract::DefaultBodyLimit;
+use axum::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE};
+use axum::http::{HeaderValue, Uri};
+use axum::middleware::map_response;
+use axum::response::{IntoResponse, Response};
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
+use hyper::service::Service as _;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use std::convert::Infallible;
+use hyper_util::service::TowerToHyperService;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +27,7 @@ use tracing::{debug, warn};
 
 pub use hyper::{Method, StatusCode};
 
+const TEXT: &str = "text/plain; charset=utf-8";
 /// Connections at once; who comes later waits to be accepted.
 const CONNECTIONS_MAX: usize = 256;
 /// A connection is closed after so long, between two requests if it can be.
@@ -65,9 +71,21 @@ impl Answer {
     /// Words for people.
     #[must_use]
     pub fn text(status: StatusCode, body: impl Into<String>) -> Self {
-        Self { status, content_type: "text/plain; charset=utf-8", body: body.into() }
+        Self { status, content_type: TEXT, body: body.into() }
     }
 }
+
+impl IntoResponse for Answer {
+    fn into_response(self) -> Response {
+        let mut response = (self.status, [(CONTENT_TYPE, self.content_type)], self.body).into_response();
+        response.extensions_mut().insert(MediaType(self.content_type));
+        response
+    }
+}
+
+/// Keeps the content type of an [`Answer`] with its response, so that it can be converted back.
+#[derive(Clone, Copy)]
+struct MediaType(&'static str);
 
 /// Who answers.
 pub trait Site: Send + Sync + 'static {
@@ -78,10 +96,29 @@ pub trait Site: Send + Sync + 'static {
     fn allowed_origin(&self) -> Option<&str> {
         None
     }
+
+    /// The routes that [`serve`] serves. By default every request goes to [`Site::answer`].
+    fn router(self: Arc<Self>) -> Router
+    where
+        Self: Sized,
+    {
+        Router::new().fallback(move |method: Method, uri: Uri, body: Body| async move {
+            let Some(parts) = parts(uri.path()) else { return Answer::text(StatusCode::BAD_REQUEST, "the path is not UTF-8\n") };
+            let method = if method == Method::HEAD { Method::GET } else { method };
+            let body = to_bytes(body, BODY_BYTES_MAX).await.unwrap_or_default();
+            self.answer(&Request { method, path: uri.path().to_owned(), parts, body }).await
+        })
+    }
 }
 
-/// Serves `site` for ever.
+/// Serves `site` for ever. Unlike `axum::serve`, this limits the number of connections and how long each may stay open.
 pub async fn serve(listener: TcpListener, site: Arc<impl Site>) {
+    let origin = site.allowed_origin().and_then(|origin| HeaderValue::try_from(origin).ok());
+    let allow_origin = map_response(move |mut response: Response| {
+        response.headers_mut().extend(origin.clone().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)));
+        async { response }
+    });
+    let router = site.router().layer(DefaultBodyLimit::max(BODY_BYTES_MAX)).layer(allow_origin);
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let slot = slots.clone().acquire_owned().await.expect("it is never closed");
@@ -93,16 +130,16 @@ pub async fn serve(listener: TcpListener, site: Arc<impl Site>) {
                 continue;
             }
         };
-        let site = site.clone();
+        let router = router.clone();
         tokio::spawn(async move {
-            connection(stream, site).await;
+            connection(stream, router).await;
             drop(slot);
         });
     }
 }
 
-async fn connection(stream: tokio::net::TcpStream, site: Arc<impl Site>) {
-    let service = service_fn(move |request| answer(site.clone(), request));
+async fn connection(stream: tokio::net::TcpStream, router: Router) {
+    let service = TowerToHyperService::new(router);
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX).max_buf_size(HEAD_BYTES_MAX);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
@@ -116,28 +153,22 @@ async fn connection(stream: tokio::net::TcpStream, site: Arc<impl Site>) {
     }
 }
 
-async fn answer(site: Arc<impl Site>, request: hyper::Request<Incoming>) -> Result<hyper::Response<Full<Bytes>>, Infallible> {
-    let (head, body) = request.into_parts();
-    // Taken in also where nobody looks at it, so that the next question can be read.
-    let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map(http_body_util::Collected::to_bytes).unwrap_or_default();
-    let path = head.uri.path().to_owned();
-    let answer = match parts(&path) {
-        // Of what answers HEAD only the head is sent.
-        Some(parts) => {
-            let method = if head.method == Method::HEAD { Method::GET } else { head.method };
-            site.answer(&Request { method, path, parts, body }).await
-        }
-        None => Answer { status: StatusCode::BAD_REQUEST, content_type: "text/plain", body: "the path is not UTF-8\n".to_owned() },
+/// Passes a request to a router.
+pub(crate) async fn forward(router: Router, request: axum::extract::Request) -> Response {
+    let pending = TowerToHyperService::new(router).call(request);
+    let Ok(response) = pending.await;
+    response
+}
+
+/// Implements [`Site::answer`] for a site that has its own router.
+pub(crate) async fn answer_with(router: Router, request: &Request) -> Answer {
+    let builder = axum::http::Request::builder().method(&request.method).uri(&request.path);
+    let Ok(request) = builder.body(Body::from(request.body.clone())) else {
+        return Answer::text(StatusCode::BAD_REQUEST, "invalid path\n");
     };
-    let mut response = hyper::Response::builder().status(answer.status).header(CONTENT_TYPE, answer.content_type);
-    if let Some(origin) = site.allowed_origin() {
-        response = response.header(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    }
-    let response = response.body(Full::from(answer.body)).unwrap_or_else(|e| {
-        warn!("an answer's head is malformed: {e}");
-        hyper::Response::new(Full::default())
-    });
-    Ok(response)
+    let (head, body) = forward(router, request).await.into_parts();
+    let body = String::from_utf8_lossy(&to_bytes(body, usize::MAX).await.unwrap_or_default()).into_owned();
+    Answer { status: head.status, content_type: head.extensions.get().map_or(TEXT, |MediaType(name)| name), body }
 }
 
 /// The decoded parts of a path; a slash at its end makes no difference. `None` where they are no text.

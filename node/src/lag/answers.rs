@@ -1,8 +1,9 @@
 //! What is answered, in Burrow's names (`core/internal/httpserver/structs.go`, `core/protocol`), and what klamm adds.
 
-use klamm_core::lag::{Commit, GroupReport, Owner, PartitionReport, Point, Status, TimeLag};
+use klamm_core::lag::{Cluster, Commit, GroupReport, Owner, PartitionReport, Point, Status, TimeLag};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 /// A body: what every answer has, around what this one has.
 #[derive(Debug, Serialize)]
@@ -176,6 +177,9 @@ pub(super) struct PartitionStatus<'a> {
     end: Option<ShownCommit>,
     current_lag: u64,
     complete: f32,
+    /// Not in Burrow's responses, so absent unless records were lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted_unread: Option<NonZeroU64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -211,6 +215,7 @@ pub(super) struct GroupSeen {
     complete: f32,
     has_committed: bool,
     total_lag: u64,
+    deleted_unread: u64,
     max_time_lag: Option<ShownTimeLag>,
     partitions: Vec<PartitionSeen>,
 }
@@ -224,6 +229,7 @@ pub(super) struct GroupSummary {
     /// The status of its worst partition.
     worst: &'static str,
     total_lag: u64,
+    deleted_unread: u64,
     max_time_lag: Option<ShownTimeLag>,
     partitions: usize,
     /// Of those, the ones that are not OK.
@@ -256,6 +262,8 @@ struct PartitionSeen {
     /// Null where nothing is committed.
     committed: Option<i64>,
     lag: Option<u64>,
+    /// Records that were deleted before the group consumed them.
+    deleted_unread: u64,
     time_lag: Option<ShownTimeLag>,
     complete: f32,
 }
@@ -269,16 +277,16 @@ struct ShownTimeLag {
 
 impl<'a> GroupStatus<'a> {
     /// A group's report; only of partitions that are not well, or of all.
-    pub(super) fn new(cluster: &'a str, group: &'a str, report: &'a GroupReport, all: bool) -> Self {
+    pub(super) fn new(cluster: &'a str, group: &'a str, report: &'a GroupReport, logs: &Cluster, all: bool) -> Self {
         let shown = report.partitions.iter().filter(|partition| all || partition.status > Status::Ok);
         Self {
             cluster,
             group,
             status: report.status.name(),
             complete: report.complete,
-            partitions: shown.map(PartitionStatus::new).collect(),
+            partitions: shown.map(|partition| PartitionStatus::new(partition, logs)).collect(),
             partition_count: report.partitions.len(),
-            maxlag: report.max_lag().map(PartitionStatus::new),
+            maxlag: report.max_lag().map(|partition| PartitionStatus::new(partition, logs)),
             totallag: report.total_lag,
         }
     }
@@ -299,7 +307,7 @@ impl<'a> GroupStatus<'a> {
 }
 
 impl<'a> PartitionStatus<'a> {
-    fn new(report: &'a PartitionReport) -> Self {
+    fn new(report: &'a PartitionReport, logs: &Cluster) -> Self {
         Self {
             topic: &report.part.topic,
             partition: report.part.partition.0,
@@ -309,6 +317,7 @@ impl<'a> PartitionStatus<'a> {
             start: report.start().map(ShownCommit::new),
             end: report.end().map(ShownCommit::new),
             current_lag: report.current_lag,
+            deleted_unread: NonZeroU64::new(logs.deleted_unread(report)),
             complete: report.complete,
         }
     }
@@ -321,7 +330,7 @@ impl ShownCommit {
 }
 
 impl GroupSeen {
-    pub(super) fn new(cluster: &str, group: &str, report: GroupReport, has_committed: bool) -> Self {
+    pub(super) fn new(cluster: &str, group: &str, report: GroupReport, logs: &Cluster, has_committed: bool) -> Self {
         Self {
             cluster: cluster.to_owned(),
             group: group.to_owned(),
@@ -329,20 +338,22 @@ impl GroupSeen {
             complete: report.complete,
             has_committed,
             total_lag: report.total_lag,
+            deleted_unread: deleted_unread(&report, logs),
             max_time_lag: report.max_time_lag().map(ShownTimeLag::new),
-            partitions: report.partitions.into_iter().map(PartitionSeen::new).collect(),
+            partitions: report.partitions.into_iter().map(|partition| PartitionSeen::new(partition, logs)).collect(),
         }
     }
 }
 
 impl GroupSummary {
-    pub(super) fn new(cluster: &str, group: &str, report: GroupReport, has_committed: bool) -> Self {
+    pub(super) fn new(cluster: &str, group: &str, report: GroupReport, logs: &Cluster, has_committed: bool) -> Self {
         Self {
             cluster: cluster.to_owned(),
             group: group.to_owned(),
             has_committed,
             worst: report.worst().name(),
             total_lag: report.total_lag,
+            deleted_unread: deleted_unread(&report, logs),
             max_time_lag: report.max_time_lag().map(ShownTimeLag::new),
             partitions: report.partitions.len(),
             bad: report.partitions.iter().filter(|partition| partition.status > Status::Ok).count(),
@@ -363,8 +374,8 @@ impl GroupCurve {
 }
 
 impl PartitionSeen {
-    fn new(report: PartitionReport) -> Self {
-        let end = report.end();
+    fn new(report: PartitionReport, logs: &Cluster) -> Self {
+        let (end, deleted_unread) = (report.end(), logs.deleted_unread(&report));
         let Owner { host, client_id } = report.owner.unwrap_or_default();
         Self {
             topic: report.part.topic.to_string(),
@@ -374,10 +385,15 @@ impl PartitionSeen {
             status: report.status.name(),
             committed: end.map(|commit| commit.offset.0),
             lag: end.map(|_| report.current_lag),
+            deleted_unread,
             time_lag: report.time_lag.map(ShownTimeLag::new),
             complete: report.complete,
         }
     }
+}
+
+fn deleted_unread(report: &GroupReport, logs: &Cluster) -> u64 {
+    report.partitions.iter().fold(0, |sum, partition| sum.saturating_add(logs.deleted_unread(partition)))
 }
 
 impl ShownTimeLag {

@@ -1,4 +1,4 @@
-//! Burrow's HTTP API, version 3, and klamm's own page of all groups.
+//! The handlers of the monitor's HTTP routes.
 
 use super::answers::{
     Asked, Body, ClusterModule, ClusterSeen, Clusters, Consumers, Curves, Detail, EvaluatorModule, Everything, General, GroupCurve,
@@ -6,10 +6,11 @@ use super::answers::{
     ShownCommit, StorageModule, Topics, Zookeeper,
 };
 use super::metrics;
+use super::routes::Call;
 use super::watch::Monitor;
-use crate::http::{Answer, LIFE_MAX, Method, Request, Site, StatusCode};
+use crate::http::{Answer, LIFE_MAX, Site as _, StatusCode};
 use crate::logging;
-use klamm_core::lag::{Commit, GroupReport, Owner};
+use klamm_core::lag::{Cluster, Commit, GroupReport, Owner};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,72 +25,49 @@ const CURVES_MAX: usize = 300;
 /// What modules there are of Burrow's kinds is fixed here, but for clusters.
 const MODULE: &str = "default";
 
-impl Site for Monitor {
-    async fn answer(&self, request: &Request) -> Answer {
-        let parts = request.parts.iter().map(String::as_str).collect::<Vec<_>>();
-        match request.method {
-            Method::GET => self.get(request, &parts),
-            Method::DELETE => self.delete(request, &parts),
-            Method::POST if parts == ["v3", "admin", "loglevel"] => self.log(request),
-            _ => unknown(),
-        }
-    }
-
-    fn allowed_origin(&self) -> Option<&str> {
-        self.config.allowed_origin.as_deref()
-    }
-}
-
 impl Monitor {
-    fn get(&self, request: &Request, parts: &[&str]) -> Answer {
-        match *parts {
-            ["burrow", "admin"] => Answer::text(StatusCode::OK, "GOOD"),
-            ["burrow", "admin", "ready"] if self.is_ready() => Answer::text(StatusCode::OK, "READY"),
-            ["burrow", "admin", "ready"] => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "STARTING"),
-            ["metrics"] | ["lag", "metrics"] => metrics::page(self).answer(),
-            [""] => Answer { status: StatusCode::OK, content_type: HTML, body: PAGE.to_owned() },
-            ["klamm", "v1", "lag"] => self.ok(request, "all groups returned", self.everything(GroupSeen::new)),
-            ["klamm", "v1", "groups"] => self.ok(request, "all groups returned", self.everything(GroupSummary::new)),
-            ["klamm", "v1", "lag", cluster, group] => self.whole(request, cluster, group),
-            ["klamm", "v1", "history"] => self.ok(request, "history returned", self.history()),
-            ["v3", "kafka"] => self.ok(request, "cluster list returned", Clusters { clusters: self.names().collect() }),
-            ["v3", "kafka", cluster] | ["v3", "config", "cluster", cluster] => self.cluster(request, cluster),
-            ["v3", "kafka", cluster, "topic"] => self.topics(request, cluster),
-            ["v3", "kafka", cluster, "topic", topic] => self.topic(request, cluster, topic),
-            ["v3", "kafka", cluster, "topic", topic, "consumers"] => self.consumers_of(request, cluster, topic),
-            ["v3", "kafka", cluster, "consumer"] => self.consumers(request, cluster),
-            ["v3", "kafka", cluster, "consumer", group] => self.detail(request, cluster, group),
-            ["v3", "kafka", cluster, "consumer", group, "status"] => self.status(request, cluster, group, false),
-            ["v3", "kafka", cluster, "consumer", group, "lag"] => self.status(request, cluster, group, true),
-            ["v3", "admin", "loglevel"] => self.ok(request, "log level returned", LogLevel { level: log_level() }),
-            ["v3", "config"] => self.ok(request, "main config returned", self.main()),
-            ["v3", "config", "cluster"] => self.modules(request, "cluster", self.names().collect()),
-            ["v3", "config", kind @ ("storage" | "evaluator")] => self.modules(request, kind, vec![MODULE]),
-            ["v3", "config", kind @ ("consumer" | "notifier")] => self.modules(request, kind, Vec::new()),
-            ["v3", "config", "storage", MODULE] => self.storage(request),
-            ["v3", "config", "evaluator", MODULE] => self.evaluator(request),
-            ["v3", "config", kind @ ("storage" | "evaluator" | "consumer" | "notifier"), _] => {
-                self.not_found(request, &format!("{kind} module not found"))
-            }
-            _ => unknown(),
-        }
+    pub(super) fn page(&self, _: &Call) -> Answer {
+        Answer { status: StatusCode::OK, content_type: HTML, body: PAGE.to_owned() }
     }
 
-    fn delete(&self, request: &Request, parts: &[&str]) -> Answer {
-        let (cluster, group, topic) = match *parts {
-            ["v3", "kafka", cluster, "consumer", group] => (cluster, group, None),
-            ["v3", "kafka", cluster, "consumer", group, "topic", topic] => (cluster, group, Some(topic)),
-            _ => return unknown(),
-        };
-        if let Some(mut seen) = self.seen(cluster) {
-            seen.cluster.forget_group(group, topic);
+    pub(super) fn metrics(&self, _: &Call) -> Answer {
+        metrics::page(self).answer()
+    }
+
+    pub(super) fn health(&self, _: &Call) -> Answer {
+        Answer::text(StatusCode::OK, "GOOD")
+    }
+
+    pub(super) fn readiness(&self, _: &Call) -> Answer {
+        if self.is_ready() { Answer::text(StatusCode::OK, "READY") } else { Answer::text(StatusCode::SERVICE_UNAVAILABLE, "STARTING") }
+    }
+
+    pub(super) fn all_groups(&self, request: &Call) -> Answer {
+        self.ok(request, "all groups returned", self.everything(GroupSeen::new))
+    }
+
+    pub(super) fn summaries(&self, request: &Call) -> Answer {
+        self.ok(request, "all groups returned", self.everything(GroupSummary::new))
+    }
+
+    pub(super) fn clusters(&self, request: &Call) -> Answer {
+        self.ok(request, "cluster list returned", Clusters { clusters: self.names().collect() })
+    }
+
+    pub(super) fn log_level(&self, request: &Call) -> Answer {
+        self.ok(request, "log level returned", LogLevel { level: log_level() })
+    }
+
+    pub(super) fn delete(&self, request: &Call, topic: Option<&str>) -> Answer {
+        if let Some(mut seen) = self.seen(&request.cluster) {
+            seen.cluster.forget_group(&request.group, topic);
         }
         // As Burrow says, whether there was one or not.
         self.ok(request, "consumer group removed", Nothing {})
     }
 
     /// Logs another level from now on.
-    fn log(&self, request: &Request) -> Answer {
+    pub(super) fn set_log_level(&self, request: &Call) -> Answer {
         let Ok(LogLevel { level }) = serde_json::from_slice(&request.body) else {
             return self.json(request, StatusCode::BAD_REQUEST, true, "could not decode message body", Nothing {});
         };
@@ -106,17 +84,18 @@ impl Monitor {
         self.ok(request, "set log level", Nothing {})
     }
 
-    fn main(&self) -> Main<'_> {
+    pub(super) fn main(&self, request: &Call) -> Answer {
         let server = |address| HttpServer { address, tls: "", timeout: LIFE_MAX.as_secs() };
-        Main {
+        let main = Main {
             general: General { access_control_allow_origin: self.allowed_origin().unwrap_or_default(), ..General::default() },
             logging: Logging { level: log_level(), ..Logging::default() },
             zookeeper: Zookeeper::default(),
             httpserver: self.config.listen.iter().map(|(name, address)| (&**name, server(&**address))).collect(),
-        }
+        };
+        self.ok(request, "main config returned", main)
     }
 
-    fn cluster(&self, request: &Request, cluster: &str) -> Answer {
+    pub(super) fn cluster(&self, request @ Call { cluster, .. }: &Call) -> Answer {
         let Some(watched) = self.config.clusters.get(cluster) else { return self.not_found(request, "cluster module not found") };
         let module = ClusterModule {
             class_name: "kafka",
@@ -126,7 +105,7 @@ impl Monitor {
         self.ok(request, "cluster module detail returned", Module { module })
     }
 
-    fn topics(&self, request: &Request, cluster: &str) -> Answer {
+    pub(super) fn topics(&self, request @ Call { cluster, .. }: &Call) -> Answer {
         let topics = self.seen(cluster).map(|seen| seen.cluster.topics().map(ToString::to_string).collect());
         match topics {
             Some(topics) => self.ok(request, "topic list returned", Topics { topics }),
@@ -134,7 +113,7 @@ impl Monitor {
         }
     }
 
-    fn topic(&self, request: &Request, cluster: &str, topic: &str) -> Answer {
+    pub(super) fn topic(&self, request @ Call { cluster, topic, .. }: &Call) -> Answer {
         let ends = self.seen(cluster).and_then(|seen| seen.cluster.ends(topic));
         match ends {
             Some(ends) => self.ok(request, "topic offsets returned", Offsets { offsets: ends.into_iter().map(|(_, end)| end.0).collect() }),
@@ -142,7 +121,7 @@ impl Monitor {
         }
     }
 
-    fn consumers_of(&self, request: &Request, cluster: &str, topic: &str) -> Answer {
+    pub(super) fn consumers_of(&self, request @ Call { cluster, topic, .. }: &Call) -> Answer {
         let consumers = self.seen(cluster).map(|seen| seen.cluster.groups_of(topic).map(str::to_owned).collect());
         match consumers {
             Some(consumers) => self.ok(request, "consumers of topic returned", Consumers { consumers }),
@@ -150,7 +129,7 @@ impl Monitor {
         }
     }
 
-    fn consumers(&self, request: &Request, cluster: &str) -> Answer {
+    pub(super) fn consumers(&self, request @ Call { cluster, .. }: &Call) -> Answer {
         let consumers = self.seen(cluster).map(|seen| seen.cluster.groups().map(str::to_owned).collect());
         match consumers {
             Some(consumers) => self.ok(request, "consumer list returned", Consumers { consumers }),
@@ -158,7 +137,7 @@ impl Monitor {
         }
     }
 
-    fn detail(&self, request: &Request, cluster: &str, group: &str) -> Answer {
+    pub(super) fn detail(&self, request @ Call { cluster, group, .. }: &Call) -> Answer {
         let Some(report) = self.seen(cluster).and_then(|seen| seen.cluster.report(group, self.now())) else {
             return self.not_found(request, "cluster or consumer not found");
         };
@@ -181,20 +160,43 @@ impl Monitor {
         std::iter::repeat_with(|| None).take(free).chain(commits).collect()
     }
 
-    fn status(&self, request: &Request, cluster: &str, group: &str, all: bool) -> Answer {
-        let report = self.seen(cluster).and_then(|seen| seen.cluster.report(group, self.now()));
-        let (status, judged) = match &report {
-            Some(report) => (StatusCode::OK, GroupStatus::new(cluster, group, report, all)),
+    pub(super) fn status(&self, request @ Call { cluster, group, .. }: &Call, all: bool) -> Answer {
+        let seen = self.seen(cluster);
+        let report = seen.as_ref().and_then(|seen| seen.cluster.report(group, self.now()));
+        let (status, judged) = match report.as_ref().zip(seen) {
+            Some((report, seen)) => (StatusCode::OK, GroupStatus::new(cluster, group, report, &seen.cluster, all)),
             None => (StatusCode::NOT_FOUND, GroupStatus::not_found(cluster, group)),
         };
         self.json(request, status, false, "consumer status returned", Judged { status: judged })
     }
 
-    fn modules(&self, request: &Request, coordinator: &str, modules: Vec<&str>) -> Answer {
+    pub(super) fn modules(&self, request: &Call, coordinator: &str) -> Answer {
+        let modules = match coordinator {
+            "cluster" => self.names().collect(),
+            "consumer" => self.details.consumers.keys().map(String::as_str).collect(),
+            "notifier" => self.config.hooks.iter().map(|hook| hook.name.as_str()).collect(),
+            _ => vec![MODULE],
+        };
         self.ok(request, "module list returned", Modules { coordinator, modules })
     }
 
-    fn storage(&self, request: &Request) -> Answer {
+    pub(super) fn consumer(&self, request: &Call) -> Answer {
+        let Some(module) = self.details.consumers.get(&request.module) else { return self.not_found(request, "consumer module not found") };
+        self.ok(request, "consumer module detail returned", Module { module })
+    }
+
+    pub(super) fn notifier(&self, request: &Call) -> Answer {
+        let Some(hook) = self.config.hooks.iter().find(|hook| hook.name == request.module) else {
+            return self.not_found(request, "notifier module not found");
+        };
+        let module = hook.shown(&self.details.notifiers.get(&hook.name).cloned().unwrap_or_default());
+        self.ok(request, "notifier module detail returned", Module { module })
+    }
+
+    pub(super) fn storage(&self, request: &Call) -> Answer {
+        if request.module != MODULE {
+            return self.not_found(request, "storage module not found");
+        }
         let settings = &self.config.settings;
         let module = StorageModule {
             class_name: "inmemory",
@@ -205,7 +207,10 @@ impl Monitor {
         self.ok(request, "storage module detail returned", Module { module })
     }
 
-    fn evaluator(&self, request: &Request) -> Answer {
+    pub(super) fn evaluator(&self, request: &Call) -> Answer {
+        if request.module != MODULE {
+            return self.not_found(request, "evaluator module not found");
+        }
         let settings = &self.config.settings;
         let module =
             EvaluatorModule { class_name: "caching", allowed_lag: settings.allowed_lag, minimum_complete: settings.minimum_complete };
@@ -213,7 +218,7 @@ impl Monitor {
     }
 
     /// All groups, those that never committed too, the worst first, each as `show` makes it.
-    fn everything<G>(&self, show: impl Fn(&str, &str, GroupReport, bool) -> G) -> Everything<G> {
+    fn everything<G>(&self, show: impl Fn(&str, &str, GroupReport, &Cluster, bool) -> G) -> Everything<G> {
         let now = self.now();
         let (mut clusters, mut groups) = (Vec::new(), Vec::new());
         for name in self.names() {
@@ -226,26 +231,28 @@ impl Monitor {
             let committed = seen.cluster.groups().filter_map(|group| Some((group, seen.cluster.report(group, now)?, true)));
             let silent = seen.cluster.silent_groups().filter_map(|group| Some((group, seen.cluster.silent_report(group, now)?, false)));
             let rank = |report: &GroupReport| Reverse((report.worst(), report.total_lag));
-            groups.extend(committed.chain(silent).map(|(group, report, has)| (rank(&report), show(name, group, report, has))));
+            groups
+                .extend(committed.chain(silent).map(|(group, report, has)| (rank(&report), show(name, group, report, &seen.cluster, has))));
         }
         groups.sort_by_key(|(rank, _)| *rank);
         Everything { clusters, groups: groups.into_iter().map(|(_, group)| group).collect() }
     }
 
     /// One group with its partitions.
-    fn whole(&self, request: &Request, cluster: &str, group: &str) -> Answer {
+    pub(super) fn whole(&self, request @ Call { cluster, group, .. }: &Call) -> Answer {
         let now = self.now();
         let seen = self.seen(cluster).and_then(|seen| {
             let committed = seen.cluster.report(group, now).map(|report| (report, true));
-            committed.or_else(|| Some((seen.cluster.silent_report(group, now)?, false)))
+            let (report, has_committed) = committed.or_else(|| Some((seen.cluster.silent_report(group, now)?, false)))?;
+            Some(GroupSeen::new(cluster, group, report, &seen.cluster, has_committed))
         });
         match seen {
-            Some((report, has_committed)) => self.ok(request, "group returned", GroupSeen::new(cluster, group, report, has_committed)),
+            Some(group) => self.ok(request, "group returned", group),
             None => self.not_found(request, "cluster or group not found"),
         }
     }
 
-    fn history(&self) -> Curves {
+    pub(super) fn history(&self, request: &Call) -> Answer {
         let mut groups = Vec::new();
         for cluster in self.names() {
             let seen = self.seen(cluster).expect("it is one of its names");
@@ -253,18 +260,18 @@ impl Monitor {
         }
         groups.sort_by_key(|curve| Reverse(curve.newest()));
         groups.truncate(CURVES_MAX);
-        Curves { groups }
+        self.ok(request, "history returned", Curves { groups })
     }
 
-    fn ok(&self, request: &Request, message: &str, content: impl Serialize) -> Answer {
+    fn ok(&self, request: &Call, message: &str, content: impl Serialize) -> Answer {
         self.json(request, StatusCode::OK, false, message, content)
     }
 
-    fn not_found(&self, request: &Request, message: &str) -> Answer {
+    fn not_found(&self, request: &Call, message: &str) -> Answer {
         self.json(request, StatusCode::NOT_FOUND, true, message, Nothing {})
     }
 
-    fn json(&self, request: &Request, status: StatusCode, error: bool, message: &str, content: impl Serialize) -> Answer {
+    fn json(&self, request: &Call, status: StatusCode, error: bool, message: &str, content: impl Serialize) -> Answer {
         let request = Asked { url: &request.path, host: &self.host };
         let body = serde_json::to_string(&Body { error, message, content, request }).expect("names and numbers can be written");
         Answer { status, content_type: JSON, body }
@@ -275,7 +282,7 @@ fn log_level() -> String {
     logging::level().unwrap_or_else(|| "off".to_owned())
 }
 
-fn unknown() -> Answer {
+pub(super) fn unknown() -> Answer {
     let body = r#"{"error":true,"message":"invalid request type","result":{}}"#.to_owned();
     Answer { status: StatusCode::NOT_FOUND, content_type: JSON, body }
 }

@@ -34,11 +34,15 @@ const MANY_GROUPS: i16 = 8;
 const NEW_PROTOCOL: &str = "consumer";
 /// Asks for the end of a log.
 const LATEST: Timestamp = Timestamp(-1);
+/// Asks for the start of a log.
+const EARLIEST: Timestamp = Timestamp(-2);
 
 /// What was seen, and what could not be.
 #[derive(Debug, Default)]
 pub(super) struct Looked {
     pub(super) look: Look,
+    /// Log start offsets.
+    pub(super) starts: Vec<(TopicPartition, Offset)>,
     pub(super) failures: Vec<String>,
 }
 
@@ -79,9 +83,8 @@ impl Looker {
         self.hides_groups = offsets.flat_map(|topic| &topic.partitions).any(|partition| partition.leader_id.0 < 0);
         for (leader, parts) in parts_by_leader(&metadata) {
             for parts in parts.chunks(PARTITIONS_AT_ONCE) {
-                match self.ends(&leader, parts).await {
-                    Ok(ends) => looked.look.ends.extend(ends),
-                    Err(why) => looked.failures.push(why),
+                if let Err(why) = self.bounds(&leader, parts, &mut looked).await {
+                    looked.failures.push(why);
                 }
             }
         }
@@ -100,10 +103,21 @@ impl Looker {
         looked
     }
 
-    async fn ends(&mut self, leader: &Address, parts: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>, String> {
+    async fn bounds(&mut self, leader: &Address, parts: &[TopicPartition], looked: &mut Looked) -> Result<(), String> {
+        looked.look.ends.extend(self.list_offsets(leader, parts, LATEST).await?);
+        looked.starts.extend(self.list_offsets(leader, parts, EARLIEST).await?);
+        Ok(())
+    }
+
+    async fn list_offsets(
+        &mut self,
+        leader: &Address,
+        parts: &[TopicPartition],
+        timestamp: Timestamp,
+    ) -> Result<Vec<(TopicPartition, Offset)>, String> {
         let mut topics = BTreeMap::<&Topic, Vec<ListOffsetsPartition>>::new();
         for part in parts {
-            let partition = ListOffsetsPartition { partition_index: part.partition, timestamp: LATEST, ..ListOffsetsPartition::default() };
+            let partition = ListOffsetsPartition { partition_index: part.partition, timestamp, ..ListOffsetsPartition::default() };
             topics.entry(&part.topic).or_default().push(partition);
         }
         let topics = topics.into_iter().map(|(name, partitions)| ListOffsetsTopic { name: name.to_string(), partitions }).collect();

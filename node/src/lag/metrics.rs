@@ -2,7 +2,7 @@
 
 use super::watch::{Monitor, Seen};
 use crate::http::metrics::{Family, Page, seconds};
-use klamm_core::lag::GroupReport;
+use klamm_core::lag::{Cluster, GroupReport};
 use klamm_core::time::Timestamp;
 use std::time::Duration;
 
@@ -18,6 +18,10 @@ const TOPIC_OFFSET: Family = Family::gauge("burrow_kafka_topic_partition_offset"
 const TIME_LAG: Family = Family::gauge(
     "klamm_lag_consumer_partition_seconds",
     "How long ago the record was written that the group reads next; at least, where it is older than what was watched",
+);
+const DELETED_UNREAD: Family = Family::gauge(
+    "klamm_lag_consumer_partition_deleted_unread",
+    "Records between the committed offset and the log start offset, deleted before the group consumed them; absent if there are none",
 );
 const NEVER_COMMITTED: Family = Family::gauge("klamm_lag_consumer_never_committed", "1 for a group that exists and has never committed");
 const CLUSTER_UP: Family = Family::gauge("klamm_lag_cluster_up", "Whether the cluster could be looked at as a whole the last time");
@@ -43,7 +47,7 @@ fn add_cluster(page: &mut Page, name: &str, seen: &Seen, now: Timestamp) {
     }
     for group in seen.cluster.groups() {
         if let Some(report) = seen.cluster.report(group, now) {
-            add_group(page, name, group, &report);
+            add_group(page, name, group, &report, &seen.cluster);
         }
     }
     for group in seen.cluster.silent_groups() {
@@ -56,7 +60,7 @@ fn add_cluster(page: &mut Page, name: &str, seen: &Seen, now: Timestamp) {
     }
 }
 
-fn add_group(page: &mut Page, cluster: &str, group: &str, report: &GroupReport) {
+fn add_group(page: &mut Page, cluster: &str, group: &str, report: &GroupReport, logs: &Cluster) {
     let of_group = [("cluster", cluster), ("consumer_group", group)];
     page.add(&LAG_TOTAL, &of_group, report.total_lag);
     page.add(&GROUP_STATUS, &of_group, report.status.number());
@@ -64,6 +68,9 @@ fn add_group(page: &mut Page, cluster: &str, group: &str, report: &GroupReport) 
         let number = partition.part.partition.to_string();
         let labels = [of_group[0], of_group[1], ("topic", &*partition.part.topic), ("partition", &number)];
         page.add(&PARTITION_LAG, &labels, partition.current_lag);
+        if let deleted @ 1.. = logs.deleted_unread(partition) {
+            page.add(&DELETED_UNREAD, &labels, deleted);
+        }
         if let Some(lag) = partition.time_lag {
             page.add(&TIME_LAG, &labels, seconds(lag.duration()));
         }

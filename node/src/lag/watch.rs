@@ -2,13 +2,14 @@
 
 use super::commits::{Commits, Committed};
 use super::config::{Config, Watched};
-use super::look::Looker;
+use super::file::Details;
+use super::look::{Looked, Looker};
 use crate::clock::Clock;
 use klamm_core::lag::{Cluster, Look};
 use klamm_core::partition::OFFSETS_TOPIC;
 use klamm_core::time::{Instant, Timestamp};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tracing::{info, warn};
 
@@ -21,7 +22,9 @@ const UNREAD_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct Monitor {
     pub(super) config: Config,
+    pub(super) details: Details,
     pub(super) host: String,
+    this: Weak<Self>,
     clock: Clock,
     clusters: BTreeMap<String, Mutex<Seen>>,
 }
@@ -51,10 +54,14 @@ pub struct Watcher {
 /// A monitor of the clusters in `config`, and for each of them who looks at it.
 #[must_use]
 pub fn monitor(config: Config, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
+    monitor_with(config, Details::default(), clock)
+}
+
+pub(super) fn monitor_with(config: Config, details: Details, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
     let unseen = || Mutex::new(Seen { cluster: Cluster::new(config.settings.clone()), looked: None, failed: None });
     let clusters = config.clusters.keys().map(|name| (name.clone(), unseen())).collect();
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let monitor = Arc::new(Monitor { config, host, clock, clusters });
+    let monitor = Arc::new_cyclic(|this| Monitor { config, details, host, this: this.clone(), clock, clusters });
     let watcher = |(name, watched): (&String, &Watched)| Watcher {
         name: name.clone(),
         monitor: monitor.clone(),
@@ -71,6 +78,10 @@ impl Monitor {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.names().all(|name| self.seen(name).is_some_and(|seen| seen.looked.is_some()))
+    }
+
+    pub(super) fn shared(&self) -> Arc<Self> {
+        self.this.upgrade().expect("a monitor exists only inside its Arc")
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
@@ -124,7 +135,7 @@ impl Watcher {
     /// Looks once. Ends come first: what is committed meanwhile is then ahead of them, which is no lag.
     pub async fn look(&mut self) {
         let topics = reading(&mut self.commits, &self.monitor, &self.name, self.looker.look_at_topics()).await;
-        self.saw(&topics.look);
+        self.saw(&topics);
         if self.commits.is_none() {
             self.find_commits(&topics.look).await;
         }
@@ -134,7 +145,7 @@ impl Watcher {
         } else {
             self.reads_until = None;
         }
-        self.saw(&groups.look);
+        self.saw(&groups);
         self.looked(topics.failures.into_iter().chain(groups.failures).collect::<Vec<_>>().join("; "));
     }
 
@@ -167,8 +178,10 @@ impl Watcher {
         self.read_for(COMMITS_WAIT, Self::has_read_all).await;
     }
 
-    fn saw(&self, look: &Look) {
-        self.monitor.seen(&self.name).expect("it is watched").cluster.saw(self.monitor.now(), look);
+    fn saw(&self, looked: &Looked) {
+        let mut seen = self.monitor.seen(&self.name).expect("it is watched");
+        seen.cluster.saw(self.monitor.now(), &looked.look);
+        looked.starts.iter().for_each(|(part, start)| seen.cluster.saw_start(part, *start));
     }
 
     /// A look is over; `failed` is empty if nothing did.

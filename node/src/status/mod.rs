@@ -8,12 +8,17 @@ mod process;
 use crate::clock::Clock;
 use crate::fs::Disk;
 use crate::http::metrics::Page;
-use crate::http::{Answer, Method, Request, Site, StatusCode};
-use crate::lag::{self, Monitor, Watcher, monitor};
+use crate::http::{self, Answer, Method, Request, Site, StatusCode};
+use crate::lag::{self, Watcher, monitor};
 use crate::meter::Histogram;
 use crate::node::Viewer;
+use axum::Router;
+use axum::extract::State;
+use axum::response::IntoResponse as _;
+use axum::routing::get;
 use klamm_core::broker::View;
 use klamm_core::client::io::Address;
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -45,7 +50,7 @@ struct Running {
 /// The lag of the own cluster's consumers.
 #[derive(Debug)]
 struct Lag {
-    monitor: Arc<Monitor>,
+    routes: AssertUnwindSafe<Router>,
     /// Until somebody asks: it looks at the whole cluster, which not each of its nodes need do.
     idle: Mutex<Option<Watcher>>,
 }
@@ -62,7 +67,7 @@ impl Status {
     pub fn started(&self, viewer: Viewer, broker: Option<Address>) {
         let lag = broker.map(|address| {
             let (monitor, mut watchers) = monitor(lag::Config::of(OWN_CLUSTER, address), Clock::new());
-            Lag { monitor, idle: Mutex::new(watchers.pop()) }
+            Lag { routes: AssertUnwindSafe(monitor.router()), idle: Mutex::new(watchers.pop()) }
         });
         drop(self.running.set(Running { viewer, lag }));
     }
@@ -107,13 +112,14 @@ impl Status {
         answer
     }
 
-    async fn lag(&self, request: &Request) -> Answer {
-        let Some(running) = self.running.get() else { return unavailable("it opens its logs") };
-        let Some(lag) = &running.lag else { return Answer::text(StatusCode::NOT_FOUND, "this node is no broker: ask one\n") };
+    /// The lag monitor's routes. The first call starts its watcher.
+    fn lag(&self) -> Result<Router, Answer> {
+        let running = self.running.get().ok_or_else(|| unavailable("it opens its logs"))?;
+        let lag = running.lag.as_ref().ok_or_else(|| Answer::text(StatusCode::NOT_FOUND, "this node is no broker: ask one\n"))?;
         if let Some(watcher) = lag.idle.lock().expect("nobody panics while holding it").take() {
             tokio::spawn(watcher.run());
         }
-        lag.monitor.answer(request).await
+        Ok(lag.routes.0.clone())
     }
 }
 
@@ -127,7 +133,26 @@ impl Site for Status {
             (&Method::GET, "/healthz") => self.health().await,
             (&Method::GET, "/readyz") => self.readiness().await,
             (&Method::GET, "/metrics") => self.metrics().await,
-            _ => self.lag(request).await,
+            _ => match self.lag() {
+                Ok(routes) => http::answer_with(routes, request).await,
+                Err(answer) => answer,
+            },
         }
+    }
+
+    fn router(self: Arc<Self>) -> Router {
+        let lag = |State(status): State<Arc<Self>>, request: axum::extract::Request| async move {
+            match status.lag() {
+                Ok(routes) => http::forward(routes, request).await,
+                Err(answer) => answer.into_response(),
+            }
+        };
+        Router::new()
+            .route("/healthz", get(|State(status): State<Arc<Self>>| async move { status.health().await }))
+            .route("/readyz", get(|State(status): State<Arc<Self>>| async move { status.readiness().await }))
+            .route("/metrics", get(|State(status): State<Arc<Self>>| async move { status.metrics().await }))
+            .fallback(lag)
+            .method_not_allowed_fallback(lag)
+            .with_state(self)
     }
 }

@@ -254,3 +254,28 @@ async fn commits_are_read_with_the_times_at_which_they_were_made() {
     leave(member).await;
     stop(node).await;
 }
+
+/// A site that implements only `answer`.
+struct Echo;
+
+impl http::Site for Echo {
+    async fn answer(&self, request: &http::Request) -> http::Answer {
+        http::Answer::text(http::StatusCode::OK, format!("{} {}", request.method, request.parts.join("|")))
+    }
+}
+
+#[tokio::test]
+async fn sites_can_be_served_and_asked_without_a_router() {
+    use http::Site as _;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    tokio::spawn(http::serve(listener, Arc::new(Echo)));
+    assert_eq!(http_ask(&address, "PUT", "/a%2Fb/c").await, (200, "PUT a/b|c".to_owned()));
+
+    let watch = Watch::new("127.0.0.1:1").await;
+    let request = http::Request { method: http::Method::GET, path: "/v3/kafka".to_owned(), parts: Vec::new(), body: bytes::Bytes::new() };
+    let answer = watch.monitor.answer(&request).await;
+    assert_eq!((answer.content_type, answer.body), ("application/json", watch.ask("GET", "/v3/kafka").await.1));
+    assert_eq!(watch.ask("HEAD", "/v3/kafka/").await, (200, String::new()));
+    assert!(watch.ask("GET", "/v3/kafka/local/consumer//lag").await.1.contains("NOTFOUND"), "a group's name may be empty");
+}

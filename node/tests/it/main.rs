@@ -5,5 +5,6 @@ mod dirs;
 mod disk;
 mod lag;
 mod node;
+mod notifiers;
 mod status;
 mod store;

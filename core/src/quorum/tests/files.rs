@@ -23,6 +23,8 @@ fn kafkas_files_are_read_whatever_their_order_and_spaces() {
     assert_eq!(Election::decode(version_0), Ok(election(4, Some(1), None)));
     let version_1 = r#"{"data_version":1,"votedDirectoryId":"AgICAgICAgICAgICAgICAg","votedId":2,"leaderEpoch":9,"leaderId":-1}"#;
     assert_eq!(Election::decode(version_1), Ok(election(9, None, Some(2))));
+    let escaped = r#"{"note":"a \"b\" \\","voters":[{"host":"]"}],"leaderEpoch":3}"#;
+    assert_eq!(Election::decode(escaped), Ok(election(3, None, None)));
 }
 
 #[test]
