@@ -240,6 +240,6 @@ mod tests {
         leads_for_a_while(&mut broker, 1);
         assert_eq!(doubts_after(&mut broker, Duration::from_secs(3)), [1]);
         assert_eq!(doubts_after(&mut broker, Duration::from_secs(6)), [1]);
-        assert_eq!(doubts_after(&mut broker, Duration::from_secs(1)), []);
+        assert_eq!(doubts_after(&mut broker, Duration::from_secs(1)), [0_u64; 0]);
     }
 }
