@@ -3,6 +3,7 @@
 //! Never waits for an effect: connections, calls to other nodes and the store have tasks of their own, and say when they are done.
 
 use crate::clock::Clock;
+use crate::connection_limits::DynamicLimits;
 use crate::peer::{News, Peers};
 use bytes::Bytes;
 use klamm_core::broker::io::{Effect, Halt, Input, Level};
@@ -70,6 +71,7 @@ pub(crate) struct Inbox {
     pub(crate) stored: mpsc::UnboundedReceiver<StoreDone>,
     pub(crate) news: mpsc::UnboundedReceiver<News>,
     pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) limits: DynamicLimits,
 }
 
 pub(crate) struct Driver {
@@ -104,6 +106,7 @@ impl Driver {
             return halt;
         }
         loop {
+            inbox.limits.refresh(self.broker.view());
             alarm.set(&self.clock, self.broker.deadline().map(|(at, _)| at));
             let turn = wait(&mut inbox, &mut alarm, &mut stored, &mut news, &mut events).await;
             let halt = match turn {

@@ -3,7 +3,7 @@
 //! Source: Kafka's `StorageTool` and `Formatter` (KIP-853). Pure: `identity` writes what is planned here.
 
 use crate::config::Config;
-use crate::identity::{Plan, Voter, new_uuid};
+use crate::identity::{Plan, Voter, kernel_host_name, new_uuid};
 use crate::store::Identity;
 use klamm_core::client::io::Address;
 use klamm_core::config::{Endpoint, quorum};
@@ -76,7 +76,10 @@ fn voters(config: &Config, said: Founders) -> Result<Founders, String> {
 /// Whether no key speaks of another controller.
 #[must_use]
 pub fn is_alone(config: &Config) -> bool {
-    let own: Vec<Address> = config.controllers().into_iter().map(|e| Address { host: e.host, port: e.port }).collect();
+    let mut own: Vec<Address> = config.controllers().into_iter().map(|e| Address { host: e.host, port: e.port }).collect();
+    // A listener without a host is advertised under the canonical name, but the short name reaches it too.
+    let hostless = config.listeners.advertised_controllers.iter().filter(|e| e.host.is_empty());
+    own.extend(hostless.map(|e| Address { host: kernel_host_name(), port: e.port }));
     servers(config).iter().all(|server| own.contains(server))
 }
 
@@ -84,6 +87,16 @@ pub fn is_alone(config: &Config) -> bool {
 #[must_use]
 pub fn servers(config: &Config) -> Vec<Address> {
     quorum::addresses(config.given.get("controller.quorum.bootstrap.servers").unwrap_or_default()).expect("judged with the configuration")
+}
+
+/// The controllers that the configuration names, as bootstrap servers or as voters, without this node.
+#[must_use]
+pub fn other_controllers(config: &Config) -> Vec<Address> {
+    let voters = quorum::voters(config.given.get("controller.quorum.voters").unwrap_or_default()).expect("judged with the configuration");
+    let voters = voters.into_iter().filter(|(id, _)| *id != config.node).map(|(_, address)| address);
+    let servers = if is_alone(config) { Vec::new() } else { servers(config) };
+    let own = config.controllers();
+    voters.chain(servers).filter(|other| !own.iter().any(|e| e.host == other.host && e.port == other.port)).collect()
 }
 
 fn entry(config: &Config, voter: &Voter) -> klamm_core::wire::records::raft::VotersRecordVoter {

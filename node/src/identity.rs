@@ -3,12 +3,14 @@
 //! The file itself is the store's. Source: Kafka's `MetaPropertiesEnsemble` and `Formatter`.
 
 use crate::fs::Fs;
+use crate::net;
 use crate::store::{self, Identity, MetaProperties, OpenError};
 use bytes::Bytes;
 use klamm_core::client::io::Address;
 use klamm_core::config::quorum;
 use klamm_core::id::{BrokerId, DirId, Uuid};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 /// One of the first controllers: `id@host:port:directory-id`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,9 +67,19 @@ pub fn new_uuid() -> Uuid {
     }
 }
 
-/// This machine's name, for others to dial; `localhost` where it has none.
+/// This machine's canonical name, for others to dial; the kernel's host name where the resolver knows no better.
 #[must_use]
 pub fn host_name() -> String {
+    static NAME: OnceLock<String> = OnceLock::new();
+    let canonical = || {
+        let short = kernel_host_name();
+        net::canonical_name(&short).unwrap_or(short)
+    };
+    NAME.get_or_init(canonical).clone()
+}
+
+/// The kernel's host name; `localhost` where it has none.
+pub(crate) fn kernel_host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     if name.is_empty() { "localhost".to_owned() } else { name }
 }

@@ -9,6 +9,7 @@ pub mod client;
 pub mod clock;
 pub mod config;
 mod conn;
+mod connection_limits;
 mod driver;
 pub mod founding;
 mod frames;
@@ -25,6 +26,7 @@ pub mod net;
 mod node;
 mod peer;
 mod pool;
+pub mod preflight;
 #[cfg(feature = "http")]
 pub mod status;
 pub mod store;

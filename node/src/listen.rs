@@ -1,38 +1,48 @@
 //! Takes in connections, and keeps their number within bounds. Knows nothing of what they say.
 
 use crate::conn::{self, Name, Shared};
+use crate::connection_limits::Limits;
 use crate::fs::Fs;
 use crate::net::{Listener, Sendable};
+use klamm_core::config::connections::{MAX, MAX_PER_IP, OVERRIDES};
 use klamm_core::id::{ConnId, ListenerId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 /// How long to wait when the system has no descriptors left.
 const BREATH: Duration = Duration::from_millis(100);
 /// Addresses of which the log says at a time that they have too many connections.
 const TOLD_MAX: usize = 100;
+/// The name of the limit that comes from the process and not from a property.
+const DESCRIPTORS: &str = "their share of the open file limit, ulimit -n";
 
 /// How many connections there are, from where, and how many there may be.
 #[derive(Debug)]
 pub(crate) struct Doors {
-    max: usize,
-    per_ip_max: usize,
-    /// Whoever comes in here is let in above `max`, but is counted.
+    /// The connections that the process has file descriptors for, whatever `max.connections` says.
+    descriptors_max: usize,
+    /// Whoever comes in here is let in above the total and the creation rate, but is counted.
     protected: Option<ListenerId>,
     open: Mutex<Open>,
     /// No two connections of a node have the same name, whatever doors they come by.
     next: Arc<AtomicU64>,
 }
 
-/// Who is inside, and what the log was told.
-#[derive(Debug, Default)]
+/// Who is inside, the limits in effect, and what the log was told.
+#[derive(Debug)]
 struct Open {
     from: BTreeMap<IpAddr, usize>,
+    limits: Limits,
+    /// `max.connections.per.ip.overrides`, resolved.
+    overrides: BTreeMap<IpAddr, usize>,
+    /// When the connections accepted so far would all have been accepted at exactly the creation rate.
+    rate_paid_until: Option<Instant>,
     /// Somebody was turned away since there were too many in all, and they have not halved since: who is about the bound goes to and fro across it.
     is_told: bool,
     /// The same of single addresses.
@@ -42,6 +52,7 @@ struct Open {
 /// Why a connection was not let in.
 #[derive(Debug, PartialEq, Eq)]
 struct Refusal {
+    /// The name of the limit that was reached.
     key: &'static str,
     max: usize,
     /// The log does not know of it yet.
@@ -51,6 +62,11 @@ struct Refusal {
 impl Open {
     fn total(&self) -> usize {
         self.from.values().sum()
+    }
+
+    /// The name and value of the limit on connections from `ip`.
+    fn limit_of(&self, ip: IpAddr) -> (&'static str, usize) {
+        self.overrides.get(&ip).map_or((MAX_PER_IP, self.limits.per_ip), |max| (OVERRIDES, *max))
     }
 }
 
@@ -63,25 +79,63 @@ struct Guest<'a> {
 impl Doors {
     /// Clients must not keep brokers out: `protected` is where those come in, if clients have listeners beside it (Kafka's
     /// `ConnectionQuotas.protectedListener`). What one address may have holds there as well.
-    pub(crate) fn new(max: usize, per_ip_max: usize, protected: Option<ListenerId>) -> Self {
-        Self { max, per_ip_max, protected, open: Mutex::default(), next: Arc::default() }
+    pub(crate) fn new(descriptors_max: usize, protected: Option<ListenerId>) -> Self {
+        let open = Open {
+            from: BTreeMap::new(),
+            limits: Limits::NONE,
+            overrides: BTreeMap::new(),
+            rate_paid_until: None,
+            is_told: false,
+            told: BTreeSet::new(),
+        };
+        Self { descriptors_max, protected, open: Mutex::new(open), next: Arc::default() }
     }
 
     /// Other doors of the same node, without bounds.
     pub(crate) fn unbounded(&self) -> Self {
-        Self { next: Arc::clone(&self.next), ..Self::new(usize::MAX, usize::MAX, None) }
+        Self { next: Arc::clone(&self.next), ..Self::new(usize::MAX, None) }
+    }
+
+    /// Applies to new connections; as in Kafka, those that are open stay.
+    pub(crate) fn set_limits(&self, limits: Limits) {
+        self.open().limits = limits;
+    }
+
+    pub(crate) fn set_overrides(&self, overrides: BTreeMap<IpAddr, usize>) {
+        self.open().overrides = overrides;
+    }
+
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().expect("nobody panics while holding it")
+    }
+
+    /// The name and value of the lower limit on all connections.
+    fn total_limit(&self, open: &Open) -> (&'static str, usize) {
+        if self.descriptors_max < open.limits.total { (DESCRIPTORS, self.descriptors_max) } else { (MAX, open.limits.total) }
+    }
+
+    /// Counts a new connection against `max.connection.creation.rate`, and returns how long it must wait. A second's worth may come at once.
+    fn throttle(&self, listener: ListenerId, now: Instant) -> Duration {
+        const SECOND: Duration = Duration::from_secs(1);
+        let mut open = self.open();
+        let Some(rate) = open.limits.per_second.filter(|_| self.protected != Some(listener)) else { return Duration::ZERO };
+        let paid_until = open.rate_paid_until.map_or(now, |until| until.max(now)) + SECOND / rate.max(1);
+        open.rate_paid_until = Some(paid_until);
+        paid_until.duration_since(now).saturating_sub(SECOND)
     }
 
     fn enter(&self, listener: ListenerId, ip: IpAddr) -> Result<Guest<'_>, Refusal> {
-        let mut open = self.open.lock().expect("nobody panics while holding it");
-        if open.total() >= self.max && self.protected != Some(listener) {
+        let mut open = self.open();
+        let (key, max) = self.total_limit(&open);
+        if open.total() >= max && self.protected != Some(listener) {
             let is_news = !std::mem::replace(&mut open.is_told, true);
-            return Err(Refusal { key: "max.connections", max: self.max, is_news });
+            return Err(Refusal { key, max, is_news });
         }
         let from_there = open.from.get(&ip).copied().unwrap_or(0);
-        if from_there >= self.per_ip_max {
+        let (key, max) = open.limit_of(ip);
+        if from_there >= max {
             let is_news = open.told.len() < TOLD_MAX && open.told.insert(ip);
-            return Err(Refusal { key: "max.connections.per.ip", max: self.per_ip_max, is_news });
+            return Err(Refusal { key, max, is_news });
         }
         open.from.insert(ip, from_there + 1);
         Ok(Guest { doors: self, ip })
@@ -90,17 +144,18 @@ impl Doors {
 
 impl Drop for Guest<'_> {
     fn drop(&mut self) {
-        let mut open = self.doors.open.lock().expect("nobody panics while holding it");
+        let mut open = self.doors.open();
         let Some(count) = open.from.get_mut(&self.ip) else { unreachable!("a guest was counted") };
         *count -= 1;
         let left = *count;
         if left == 0 {
             open.from.remove(&self.ip);
         }
-        if left <= self.doors.per_ip_max / 2 {
+        if left <= open.limit_of(self.ip).1 / 2 {
             open.told.remove(&self.ip);
         }
-        open.is_told &= open.total() > self.doors.max / 2;
+        let is_busy = open.total() > self.doors.total_limit(&open).1 / 2;
+        open.is_told &= is_busy;
     }
 }
 
@@ -126,14 +181,18 @@ pub(crate) async fn accept<F: Fs<File: Sendable>>(
                 continue;
             }
         };
+        let delay = doors.throttle(id, Instant::now());
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
         let (shared, doors) = (Arc::clone(&shared), Arc::clone(&doors));
         tokio::spawn(async move {
             let _guest = match doors.enter(id, peer.ip()) {
                 Ok(guest) => guest,
                 Err(Refusal { key, max, is_news: true }) => {
-                    return warn!(%peer, "turned away, as others after it: `{key}={max}` is reached; raise it if so many are to come");
+                    return warn!(%peer, "rejecting new connections: {key} ({max}) reached");
                 }
-                Err(Refusal { key, max, is_news: false }) => return debug!(%peer, "turned away: `{key}={max}` is reached"),
+                Err(Refusal { key, max, is_news: false }) => return debug!(%peer, "rejected a connection: {key} ({max}) reached"),
             };
             let conn = ConnId(doors.next.fetch_add(1, Ordering::Relaxed));
             conn::serve(&shared, Name { conn, listener: id, peer }, reader, writer).await;
@@ -145,9 +204,31 @@ pub(crate) async fn accept<F: Fs<File: Sendable>>(
 mod tests {
     use super::*;
 
+    fn limited(total: usize, per_ip: usize, protected: Option<ListenerId>) -> Doors {
+        let doors = Doors::new(usize::MAX, protected);
+        doors.set_limits(Limits { total, per_ip, ..Limits::NONE });
+        doors
+    }
+
+    #[test]
+    fn a_refusal_at_the_descriptor_limit_names_that_limit() {
+        let doors = Doors::new(0, None);
+        let refusal = doors.enter(ListenerId(0), IpAddr::from([10, 0, 0, 1])).err().expect("no descriptors");
+        assert!(refusal.key.contains("ulimit -n"), "{refusal:?}");
+    }
+
+    #[test]
+    fn connections_above_the_creation_rate_wait_except_those_of_brokers() {
+        let (clients, brokers, now) = (ListenerId(0), ListenerId(1), Instant::now());
+        let doors = Doors::new(usize::MAX, Some(brokers));
+        doors.set_limits(Limits { per_second: Some(2), ..Limits::NONE });
+        assert_eq!([clients, clients, clients, brokers, clients].map(|id| doors.throttle(id, now).as_millis()), [0, 0, 500, 0, 1000]);
+        assert_eq!(doors.throttle(clients, now + Duration::from_secs(2)), Duration::ZERO);
+    }
+
     #[test]
     fn doors_count_in_all_and_for_each_address() {
-        let doors = Doors::new(3, 2, None);
+        let doors = limited(3, 2, None);
         let enter = |ip| doors.enter(ListenerId(0), ip);
         let (a, b) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let first = enter(a);
@@ -162,7 +243,7 @@ mod tests {
     #[test]
     fn clients_do_not_keep_brokers_out() {
         let (clients, brokers) = (ListenerId(0), ListenerId(1));
-        let doors = Doors::new(1, 2, Some(brokers));
+        let doors = limited(1, 2, Some(brokers));
         let (a, b) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let first = doors.enter(clients, a);
         assert!(doors.enter(clients, b).is_err(), "one in all");
@@ -177,7 +258,7 @@ mod tests {
     #[test]
     fn who_is_turned_away_is_said_once_until_half_are_gone() {
         let ip = |n| IpAddr::from([10, 0, 0, n]);
-        let doors = Doors::new(4, 3, None);
+        let doors = limited(4, 3, None);
         let enter = |n| doors.enter(ListenerId(0), ip(n));
         let refused = |key, max, is_news| Some(Refusal { key, max, is_news });
         let mut from_one: Vec<_> = (0..3).map(|_| enter(1).expect("room")).collect();
@@ -195,7 +276,7 @@ mod tests {
 
     #[test]
     fn what_the_log_was_told_is_bounded() {
-        let doors = Doors::new(10, 0, None);
+        let doors = limited(10, 0, None);
         let news = (0..200).filter(|n| doors.enter(ListenerId(0), IpAddr::from([10, 0, 0, *n])).is_err_and(|refusal| refusal.is_news));
         assert_eq!(news.count(), TOLD_MAX);
     }

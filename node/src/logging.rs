@@ -16,6 +16,8 @@ static FILTER: OnceLock<Exchange> = OnceLock::new();
 /// If something logs already.
 pub fn start(filter: EnvFilter, is_json: bool) {
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
+    // Reporting a failed write would panic on the same stream, as after a terminal has hung up.
+    let lines = lines.log_internal_errors(false);
     if is_json {
         let lines = lines.json().flatten_event(true).with_filter_reloading();
         keep(lines.reload_handle());

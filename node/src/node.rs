@@ -3,13 +3,14 @@
 use crate::clock::Clock;
 use crate::config::{Config, Durability};
 use crate::conn::{Budget, Shared};
+use crate::connection_limits::{DynamicLimits, Limits};
 use crate::driver::{Driver, EVENTS_MAX, Event, Inbox, Look, StoreDone};
 use crate::founding;
 use crate::fs::Fs;
 use crate::listen::{Doors, accept};
 use crate::meter::Meter;
 use crate::net::{self, Listener, Sendable};
-use crate::peer::Peers;
+use crate::peer::{Peers, SetupTimeout};
 use crate::pool::Pool;
 use crate::store::{self, OpenError, Store};
 use bytes::Bytes;
@@ -121,11 +122,21 @@ impl Node {
     /// # Errors
     /// One line: an address that cannot be bound, a directory that cannot be used.
     pub async fn start<F: Fs<File: Sendable>>(config: &Config, world: World<F>) -> Result<Self, String> {
+        Self::start_within(config, world, usize::MAX).await
+    }
+
+    /// As [`Node::start`], in a process that has file descriptors for only `connections` clients, whatever `max.connections` is set to.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub async fn start_within<F: Fs<File: Sendable>>(config: &Config, world: World<F>, connections: usize) -> Result<Self, String> {
         // An address that cannot be had, and a setting that cannot be, are told before the logs are touched: their marks of a clean shutdown are used up by that.
         drop(bind(config).await?);
         let (nowhere, nameless) =
             (vec![0; config.listeners.clients.len() + config.listeners.controllers.len()], vec![Uuid::ZERO; config.log_dirs.len()]);
         drop(config.broker(&world.cluster, &nameless, &nowhere)?);
+        let doors = Arc::new(Doors::new(connections, config.listeners.protected()));
+        let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&doors)).await;
         let (store, recovered) = open(config, &world.cluster, world.disks, world.sizes.store).await?;
         let (listeners, addresses) = bind(config).await?;
         let ports = listeners.iter().map(|l| l.local_addr().map(|a| a.port())).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
@@ -146,7 +157,7 @@ impl Node {
         (world.run_store)(Box::pin(keep_store(store, ops, done, end))).map_err(|e| format!("cannot start the store: {e}"))?;
 
         let (news, from_peers) = mpsc::unbounded_channel();
-        let inbox = Inbox { _events: events.clone(), events: from_conns, stored, news: from_peers, stop: stopping };
+        let inbox = Inbox { _events: events.clone(), events: from_conns, stored, news: from_peers, stop: stopping, limits };
         // A node that hands over still votes, and may be elected: were it to refuse connections, several that stop at once would keep each other waiting.
         // A channel for each listener: tokio wakes several receivers of one in an order that no seed decides.
         let shut_doors: Vec<_> = listeners.iter().map(|_| watch::Sender::new(false)).collect();
@@ -169,7 +180,6 @@ impl Node {
         };
         // The quorum has memory and doors of its own: however many clients come, it must be heard.
         let (of_clients, of_quorum) = (shared(config.held_bytes_max), shared(QUORUM_HELD_BYTES));
-        let doors = Arc::new(Doors::new(config.connections_max, config.connections_per_ip_max, config.listeners.protected()));
         let side_doors = Arc::new(doors.unbounded());
         for (index, listener) in listeners.into_iter().enumerate() {
             let id = ListenerId(u16::try_from(index).expect("few listeners"));
@@ -178,7 +188,7 @@ impl Node {
             tokio::spawn(accept(listener, id, Arc::clone(shared), Arc::clone(doors), shut_doors[index].subscribe()));
         }
         drop((of_clients, of_quorum, leave, events));
-        let mut driver = Driver::new(broker, world.clock, Peers::new(config.node, news), to_store);
+        let mut driver = Driver::new(broker, world.clock, Peers::new(config.node, SetupTimeout::of(&config.given), news), to_store);
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;
@@ -278,6 +288,13 @@ async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>), String> {
             };
             format!("cannot listen at {}://{}: {e}; {remedy}", endpoint.name, endpoint.address())
         };
+        if endpoint.host.is_empty() {
+            let listener = net::bind_all(endpoint.port, config.sockets).await.map_err(cannot)?;
+            // Reported as IPv4, which local programs can dial even where the loopback interface has no IPv6 address.
+            addresses.push(format!("{}://0.0.0.0:{}", endpoint.name, listener.local_addr().map_err(cannot)?.port()));
+            listeners.push(listener);
+            continue;
+        }
         let at = net::resolve(&endpoint.address()).await.map_err(cannot)?;
         let at = at.first().ok_or_else(|| cannot(std::io::ErrorKind::AddrNotAvailable.into()))?;
         let listener = net::bind(*at, config.sockets).await.map_err(cannot)?;

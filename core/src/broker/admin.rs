@@ -475,6 +475,7 @@ impl Broker {
     }
 
     fn configured(&mut self, resource: &Resource) {
+        self.warn_of_ineffective_settings(resource);
         match resource.kind {
             ResourceKind::Topic => {
                 let Some(topic) = self.image().topic(&resource.name) else { return };

@@ -142,6 +142,7 @@ impl Broker {
     }
 
     fn hand_over(&mut self, asker: Asker, outcome: Result<Response, Unreachable>, fetched: Fetched) {
+        self.warn_of_cluster_mismatch(&outcome);
         match asker {
             Asker::Quorum(number) => self.quorum_answered(number, outcome),
             Asker::Metadata => self.metadata_fetched(outcome, fetched),

@@ -125,12 +125,23 @@ impl Broker {
         // What is set and klamm does not need is shown too: it is what the operator wrote.
         let mut unneeded = BTreeMap::new();
         for (source, properties) in self.layers().each() {
-            for (name, value) in properties.iter().filter(|(name, _)| known::class(name) == Some(Class::Ignored)) {
+            for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none() && *name != broker::HIDDEN_PROPERTIES) {
                 unneeded.entry(name).or_insert((value, source));
             }
         }
         let unneeded = unneeded.into_iter().map(|(name, (value, source))| describe_unneeded(name, value, source));
-        Ok(used.chain(unneeded).collect())
+        Ok(used.chain(unneeded).map(|config| self.hide_static_secrets(config)).collect())
+    }
+
+    /// Removes the static values that the node marked as hidden, such as those from config providers.
+    fn hide_static_secrets(&self, mut config: DescribeConfigsResourceResult) -> DescribeConfigsResourceResult {
+        let Some(hidden) = self.config.broker.fixed.get(broker::HIDDEN_PROPERTIES) else { return config };
+        let is_hidden = |name: &str, source: i8| source == Source::Static.wire() && hidden.split(',').any(|hidden| hidden == name);
+        if is_hidden(&config.name, config.config_source) {
+            (config.value, config.is_sensitive) = (None, true);
+        }
+        config.synonyms.iter_mut().filter(|synonym| is_hidden(&synonym.name, synonym.source)).for_each(|synonym| synonym.value = None);
+        config
     }
 
     fn describe_broker_key(&self, key: &Key) -> DescribeConfigsResourceResult {
@@ -141,15 +152,17 @@ impl Broker {
     }
 }
 
-/// A property that Kafka knows and klamm does not need.
+/// A property that klamm does not use. As in Kafka, the value of an unknown one may be a secret and is hidden.
 fn describe_unneeded(name: &str, value: &str, source: Source) -> DescribeConfigsResourceResult {
+    let is_sensitive = known::class(name) != Some(Class::Ignored);
     DescribeConfigsResourceResult {
         name: name.to_owned(),
-        value: Some(value.to_owned()),
+        value: (!is_sensitive).then(|| value.to_owned()),
+        is_sensitive,
         read_only: !dynamic::is_dynamic(name),
         config_source: source.wire(),
         config_type: Kind::String.wire(),
-        documentation: Some("Known to Kafka, not needed by klamm.".to_owned()),
+        documentation: Some("Has no effect: klamm does not use this key.".to_owned()),
         ..Default::default()
     }
 }

@@ -3,6 +3,7 @@
 
 use super::boot::Phase;
 use super::calls::Asker;
+use super::config_warnings::ConfigWarnings;
 use super::io::{Lane, Level, Unreachable};
 use super::refusals::{Refusal, Refusals};
 use super::{Broker, Timer, period};
@@ -46,6 +47,7 @@ pub(super) struct Life {
     /// It wants to stop, and the controller has not let it yet.
     pub(super) is_leaving: bool,
     pub(super) refusals: Refusals,
+    pub(super) config_warnings: ConfigWarnings,
 }
 
 impl Life {

@@ -12,6 +12,7 @@ mod calls;
 mod chase;
 mod checkpoints;
 mod clean;
+mod config_warnings;
 mod configs;
 mod conn;
 mod counts;

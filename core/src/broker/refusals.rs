@@ -85,11 +85,8 @@ impl Broker {
                 "{code}: the controller holds another process to be broker {id}. If two have node.id={id}, stop one; \
                  if the former one was killed, its session is soon over"
             ),
-            Refusal::Code(code @ ErrorCode::INCONSISTENT_CLUSTER_ID) => format!(
-                "{code}: these folders were formatted for cluster {}, and the controller is of another one: \
-                 look at controller.quorum.bootstrap.servers and at cluster.id in meta.properties",
-                config.cluster
-            ),
+            Refusal::Code(ErrorCode::INCONSISTENT_CLUSTER_ID) => self.cluster_mismatch(),
+            Refusal::NoController if self.life.config_warnings.has_cluster_mismatch() => self.cluster_mismatch(),
             Refusal::Code(code @ ErrorCode::INVALID_REGISTRATION) => format!(
                 "{code}: another broker has registered one of these log directories. A copied folder keeps its directory.id: \
                  empty the copy and format it"

@@ -20,6 +20,9 @@ pub fn keys() -> &'static [Key] {
     KEYS
 }
 
+/// An entry of [`BrokerConfig::fixed`] that lists, separated by commas, the properties whose values DescribeConfigs must hide.
+pub const HIDDEN_PROPERTIES: &str = "klamm.hidden.properties";
+
 /// Where clients find a listener.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {

@@ -55,7 +55,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Int,
         default: Some("9"),
         valid: Valid::Between(1, 17),
-        doc: "How hard lz4 compresses, where the broker recompresses.",
+        doc: "Has no effect: klamm always compresses LZ4 at its fast level.",
     },
     Key {
         name: "compression.type",
@@ -70,6 +70,13 @@ pub(super) const KEYS: &[Key] = &[
         default: Some("3"),
         valid: Valid::Between(-131072, 22),
         doc: "How hard zstd compresses, where the broker recompresses.",
+    },
+    Key {
+        name: "config.providers",
+        kind: Kind::List,
+        default: Some(""),
+        valid: Valid::Any,
+        doc: "The config providers that resolve `${provider:path:key}` in the static configuration.",
     },
     Key {
         name: "connections.max.idle.ms",
@@ -414,7 +421,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Int,
         default: Some("4096"),
         valid: Valid::AtLeast(0),
-        doc: "About how many bytes of log lie between two index entries.",
+        doc: "Only affects when a segment rolls: klamm writes an index entry about every 4096 bytes.",
     },
     Key {
         name: "log.index.size.max.bytes",
@@ -449,7 +456,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Boolean,
         default: Some("false"),
         valid: Valid::Any,
-        doc: "Whether the space of a new segment is taken at once.",
+        doc: "Has no effect: klamm never preallocates segments.",
     },
     Key {
         name: "log.retention.bytes",
@@ -518,6 +525,13 @@ pub(super) const KEYS: &[Key] = &[
         doc: "How long a deleted file stays on disk before it is unlinked.",
     },
     Key {
+        name: "max.connection.creation.rate",
+        kind: Kind::Int,
+        default: Some("2147483647"),
+        valid: Valid::AtLeast(0),
+        doc: "How many connections a broker accepts per second; further ones are delayed.",
+    },
+    Key {
         name: "max.connections",
         kind: Kind::Int,
         default: Some("2147483647"),
@@ -530,6 +544,13 @@ pub(super) const KEYS: &[Key] = &[
         default: Some("2147483647"),
         valid: Valid::AtLeast(0),
         doc: "How many connections one address may have.",
+    },
+    Key {
+        name: "max.connections.per.ip.overrides",
+        kind: Kind::String,
+        default: Some(""),
+        valid: Valid::Any,
+        doc: "Hosts with their own limit in place of `max.connections.per.ip`, as `host:count,...`.",
     },
     Key {
         name: "max.incremental.fetch.session.cache.slots",
@@ -744,6 +765,20 @@ pub(super) const KEYS: &[Key] = &[
             "org.apache.kafka.common.replica.RackAwareReplicaSelector",
         ]),
         doc: "Which replica a client is sent to: the leader, or one in its own rack.",
+    },
+    Key {
+        name: "socket.connection.setup.timeout.max.ms",
+        kind: Kind::Long,
+        default: Some("30000"),
+        valid: Valid::Any,
+        doc: "The most that `socket.connection.setup.timeout.ms` grows to after consecutive failures.",
+    },
+    Key {
+        name: "socket.connection.setup.timeout.ms",
+        kind: Kind::Long,
+        default: Some("10000"),
+        valid: Valid::Any,
+        doc: "How long resolving another node's name and connecting to it may take.",
     },
     Key {
         name: "socket.listen.backlog.size",

@@ -4,7 +4,7 @@
 
 use super::known::{self, Class};
 use super::topic::keys;
-use super::{Properties, broker};
+use super::{Key, Kind, Properties, Valid, broker, connections};
 
 /// What else than the defaults of topics is read anew each time. The throttles are no properties of a file in Kafka; here they may be.
 const OTHERS: &[&str] = &[
@@ -13,47 +13,98 @@ const OTHERS: &[&str] = &[
     "log.cleaner.backoff.ms",
     "log.cleaner.dedupe.buffer.size",
     "log.cleaner.io.max.bytes.per.second",
+    connections::CREATION_RATE,
+    connections::MAX,
+    connections::MAX_PER_IP,
+    connections::OVERRIDES,
     "producer.id.expiration.ms",
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 
-/// What may change in Kafka, all of it numbers, and means nothing here: tools set it together with what does, and one refusal would refuse it all.
+/// Dynamic in Kafka and unused by klamm. They are stored and described, because tools set them together with properties that matter.
 const WITHOUT_EFFECT: &[&str] = &[
     "background.threads",
+    "cordoned.log.dirs",
+    "follower.fetch.last.tiered.offset.enable",
+    "group.consumer.assignment.interval.ms",
+    "group.coordinator.cached.buffer.max.bytes",
+    "group.share.assignment.interval.ms",
+    "group.streams.assignment.interval.ms",
     "log.cleaner.io.buffer.load.factor",
     "log.cleaner.io.buffer.size",
     "log.cleaner.threads",
+    "log.local.retention.bytes",
+    "log.local.retention.ms",
+    "metric.reporters",
     "num.io.threads",
     "num.network.threads",
     "num.recovery.threads.per.data.dir",
     "num.replica.fetchers",
+    "remote.fetch.max.wait.ms",
+    "remote.list.offsets.request.timeout.ms",
+    "remote.log.index.file.cache.total.size.bytes",
+    "remote.log.manager.copier.thread.pool.size",
+    "remote.log.manager.copy.max.bytes.per.second",
+    "remote.log.manager.expiration.thread.pool.size",
+    "remote.log.manager.fetch.max.bytes.per.second",
+    "remote.log.manager.follower.thread.pool.size",
+    "remote.log.reader.threads",
+    "share.coordinator.cached.buffer.max.bytes",
+    "transaction.partition.verification.enable",
 ];
 
-/// Whether `name` may be set while the broker runs: the broker-wide defaults of topics, what else klamm reads anew each time, and what it does not need.
+/// The number of properties that klamm does not use which one broker, or the cluster default, may store.
+const UNUSED_MAX: usize = 256;
+/// The longest name of such a property.
+const NAME_BYTES_MAX: usize = 255;
+
+/// The one list among the properties without effect that tools append to.
+pub(crate) const METRIC_REPORTERS: Key =
+    Key { name: "metric.reporters", kind: Kind::List, default: None, valid: Valid::Any, doc: "Has no effect: klamm loads no classes." };
+
+/// Whether the known property `name` may be set while the broker runs: the broker-wide defaults of topics, what else klamm rereads,
+/// and what is dynamic in Kafka but unused here.
 #[must_use]
 pub fn is_dynamic(name: &str) -> bool {
     let is_topic_default = keys().iter().any(|k| k.server.first().is_some_and(|(first, _)| *first == name));
     let is_used = (is_topic_default || OTHERS.contains(&name)) && broker::key(name).is_some();
-    is_used || (WITHOUT_EFFECT.contains(&name) && known::class(name) == Some(Class::Ignored))
+    let is_of_listener = known::without_listener(name) != name;
+    is_used || ((WITHOUT_EFFECT.contains(&name) || is_of_listener) && known::class(name) == Some(Class::Ignored))
 }
 
-/// Judges the dynamic properties that a broker, or all brokers, would have.
+/// Validates the dynamic properties that a broker, or all brokers, would have. As in Kafka, unknown names are accepted.
 ///
 /// # Errors
 /// What is wrong, in Kafka's words; answered as INVALID_REQUEST, as Kafka does (KAFKA-13609).
 pub fn validate(properties: &Properties) -> Result<(), String> {
-    let fixed: Vec<&str> = properties.keys().map(String::as_str).filter(|name| !is_dynamic(name)).collect();
+    let names = || properties.keys().map(String::as_str);
+    let unused = || names().filter(|name| broker::key(name).is_none());
+    if unused().count() > UNUSED_MAX || unused().any(|name| name.len() > NAME_BYTES_MAX) {
+        return Err(format!("At most {UNUSED_MAX} configs that klamm does not use are stored, with names of up to {NAME_BYTES_MAX} bytes"));
+    }
+    let fixed: Vec<&str> = names().filter(|name| known::class(name).is_some() && !is_dynamic(name)).collect();
     if !fixed.is_empty() {
         return Err(format!("Cannot update these configs dynamically: [{}]", fixed.join(", ")));
     }
     for (name, text) in properties {
-        if let Some(key) = broker::key(name) {
-            key.parse(text)?;
-        } else if text.trim().parse::<f64>().is_err() {
-            return Err(format!("Invalid value {text} for configuration {name}: Not a number"));
+        match broker::key(known::without_listener(name)) {
+            Some(key) => drop(key.parse(text)?),
+            None => check_type(name, text)?,
         }
     }
     Ok(())
+}
+
+/// A property that klamm does not use must have the type of its default.
+fn check_type(name: &str, text: &str) -> Result<(), String> {
+    let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
+    let is_flag = |text: &str| ["true", "false"].iter().any(|flag| text.trim().eq_ignore_ascii_case(flag));
+    let why = match known::default_of(name) {
+        Some(default) if is_number(default) && !is_number(text) => "Not a number",
+        Some(default) if is_flag(default) && !is_flag(text) => "Expected value to be either true or false",
+        Some(_) | None => return Ok(()),
+    };
+    Err(format!("Invalid value {text} for configuration {name}: {why}"))
 }
 
 #[cfg(test)]
@@ -77,6 +128,14 @@ mod tests {
             validate(&Properties::from(word)).expect_err("a number"),
             "Invalid value many for configuration num.io.threads: Not a number"
         );
+    }
+
+    #[test]
+    fn unknown_properties_are_stored_up_to_a_limit() {
+        let unknown = |count: usize| (0..count).map(|n| (format!("vendor.key.{n}"), "text".to_owned())).collect::<Properties>();
+        assert_eq!(validate(&unknown(UNUSED_MAX)), Ok(()));
+        assert!(validate(&unknown(UNUSED_MAX + 1)).expect_err("too many").starts_with("At most 256 configs"));
+        assert!(validate(&Properties::from([("k".repeat(NAME_BYTES_MAX + 1), String::new())])).is_err());
     }
 
     #[test]

@@ -9,7 +9,7 @@ pub enum Class {
     Used,
     /// Accepts it and needs it not: said once in the log.
     Ignored,
-    /// Refuses any value but Kafka's default: to be silent about it would weaken safety or security.
+    /// Belongs to a safety or security feature that klamm lacks. A value that asks for the feature is refused, and none is ignored silently.
     Refused,
 }
 
@@ -18,23 +18,29 @@ pub enum Class {
 /// `listener.name.<listener>.<property>` is judged by its property.
 #[must_use]
 pub fn class(name: &str) -> Option<Class> {
-    if let Some(rest) = name.strip_prefix("listener.name.") {
-        let (_, property) = rest.split_once('.')?;
-        // Kafka also knows `<mechanism>.sasl.jaas.config` behind the listener's name.
-        let property = property.find("sasl.").map_or(property, |at| &property[at..]);
-        return class(property).map(|class| if class == Class::Used { Class::Ignored } else { class });
-    }
-    find(name).map(|(_, class, _)| *class)
+    let property = without_listener(name);
+    let (_, class, _) = find(property)?;
+    Some(if *class == Class::Used && property != name { Class::Ignored } else { *class })
 }
 
-/// Whether klamm may run with `value` for `name`: it is not refused, or it is what holds anyway.
+/// The property that `listener.name.<listener>.<property>` overrides; any other name unchanged.
+#[must_use]
+pub fn without_listener(name: &str) -> &str {
+    let Some((_, property)) = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')) else { return name };
+    // These may have a SASL mechanism between the listener and the property.
+    ["sasl.", "connections.max.reauth.ms"].iter().find_map(|start| property.find(start)).map_or(property, |at| &property[at..])
+}
+
+/// Kafka's default for the property `name`.
+pub(super) fn default_of(name: &str) -> Option<&'static str> {
+    find(without_listener(name)).and_then(|(_, _, default)| *default)
+}
+
+/// Whether `value` asks for nothing that klamm lacks: `name` is not of a refused class, or the value is empty or Kafka's default.
 #[must_use]
 pub fn is_allowed(name: &str, value: &str) -> bool {
-    match (class(name), find(name)) {
-        (Some(Class::Refused), Some((_, _, default))) => *default == Some(value.trim()) || (default.is_none() && value.trim().is_empty()),
-        (Some(Class::Refused), None) => false,
-        (_, _) => true,
-    }
+    let value = value.trim();
+    class(name) != Some(Class::Refused) || value.is_empty() || default_of(name).is_some_and(|default| default.eq_ignore_ascii_case(value))
 }
 
 /// All names, in order: to find the nearest one to a misspelt one.
@@ -68,7 +74,7 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("compression.lz4.level", Class::Used, Some("9")),
     ("compression.type", Class::Used, Some("producer")),
     ("compression.zstd.level", Class::Used, Some("3")),
-    ("config.providers", Class::Refused, Some("")),
+    ("config.providers", Class::Used, Some("")),
     ("connection.failed.authentication.delay.ms", Class::Ignored, Some("100")),
     ("connections.max.idle.ms", Class::Used, Some("600000")),
     ("connections.max.reauth.ms", Class::Refused, Some("0")),
@@ -216,10 +222,10 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("log.scrub.max.bytes.per.second", Class::Used, Some("1048576")),
     ("log.segment.bytes", Class::Used, Some("1073741824")),
     ("log.segment.delete.delay.ms", Class::Used, Some("60000")),
-    ("max.connection.creation.rate", Class::Ignored, Some("2147483647")),
+    ("max.connection.creation.rate", Class::Used, Some("2147483647")),
     ("max.connections", Class::Used, Some("2147483647")),
     ("max.connections.per.ip", Class::Used, Some("2147483647")),
-    ("max.connections.per.ip.overrides", Class::Ignored, Some("")),
+    ("max.connections.per.ip.overrides", Class::Used, Some("")),
     ("max.incremental.fetch.session.cache.slots", Class::Used, Some("1000")),
     ("max.request.partition.size.limit", Class::Used, Some("2000")),
     ("message.max.bytes", Class::Used, Some("1048588")),
@@ -370,8 +376,8 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("share.coordinator.threads", Class::Ignored, Some("1")),
     ("share.coordinator.write.timeout.ms", Class::Ignored, Some("5000")),
     ("share.fetch.purgatory.purge.interval.requests", Class::Ignored, Some("1000")),
-    ("socket.connection.setup.timeout.max.ms", Class::Ignored, Some("30000")),
-    ("socket.connection.setup.timeout.ms", Class::Ignored, Some("10000")),
+    ("socket.connection.setup.timeout.max.ms", Class::Used, Some("30000")),
+    ("socket.connection.setup.timeout.ms", Class::Used, Some("10000")),
     ("socket.listen.backlog.size", Class::Used, Some("50")),
     ("socket.receive.buffer.bytes", Class::Used, Some("102400")),
     ("socket.request.max.bytes", Class::Used, Some("104857600")),

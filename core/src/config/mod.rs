@@ -4,9 +4,11 @@
 
 pub mod broker;
 mod broker_keys;
+pub mod connections;
 pub mod consumer_groups;
 pub mod dynamic;
 pub mod group;
+pub mod ineffective;
 pub mod key;
 pub mod known;
 pub mod layers;

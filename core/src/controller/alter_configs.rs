@@ -7,7 +7,7 @@ use super::image::{Resource, ResourceKind};
 use super::name;
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
-use crate::config::{Durability, Key, Kind, Properties, broker, dynamic, group, topic};
+use crate::config::{Durability, Key, Kind, Properties, broker, connections, dynamic, group, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::mutant;
@@ -228,6 +228,12 @@ impl Planner<'_> {
         } else {
             layers.broker = after;
         }
+        if [connections::MAX_PER_IP, connections::OVERRIDES, connections::CREATION_RATE]
+            .iter()
+            .any(|name| before.get(*name) != after.get(*name))
+        {
+            connections::validate(layers).map_err(invalid)?;
+        }
         topic::validate(&Properties::new(), layers).map_err(invalid)
     }
 }
@@ -290,7 +296,7 @@ fn judge_values<'a>(null: impl Iterator<Item = &'a str>) -> Result<(), Refusal> 
 fn list_now(resource: &Resource, name: &str, before: &Properties, op: &str) -> Result<Vec<String>, Refusal> {
     let (key, words): (Option<&Key>, String) = match resource.kind {
         ResourceKind::Broker => {
-            let known = broker::key(name);
+            let known = broker::key(name).or((name == dynamic::METRIC_REPORTERS.name).then_some(&dynamic::METRIC_REPORTERS));
             let words = match known {
                 Some(_) => format!("Config value {} is not allowed for config key: {name}", op.to_lowercase()),
                 None => format!("Unknown config name: {name}"),

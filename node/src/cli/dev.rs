@@ -5,21 +5,21 @@ use super::descriptors;
 use super::http::Pages;
 use super::logging::Logging;
 use super::serve::{disks, world};
+use super::signals::StopSignals;
 use clap::Args;
 use klamm::clock::Clock;
 use klamm::config::given::Given;
-use klamm::config::{self, Config};
+use klamm::config::{self, Config, Loaded};
 use klamm::founding::{self, Founders};
 use klamm::identity::{self, Found, Voter};
 use klamm::store::Identity;
-use klamm::{Node, Stopped};
+use klamm::{Node, Stopped, preflight};
 use klamm_core::client::io::Address;
 use klamm_core::id::BrokerId;
 use std::future::poll_fn;
 use std::path::PathBuf;
 use std::task::Poll;
-use tokio::signal::unix::{SignalKind, signal};
-use tracing::info;
+use tracing::{info, warn};
 
 /// Controllers' ports begin so far above those of clients.
 const CONTROLLERS_ABOVE: u16 = 100;
@@ -56,8 +56,11 @@ pub(super) struct Dev {
 
 impl Dev {
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let configs = (1..=self.brokers).map(|node| self.config(node)).collect::<Result<Vec<_>, _>>()?;
+        let loaded = (1..=self.brokers).map(|node| self.config(node)).collect::<Result<Vec<_>, _>>()?;
         self.logging.start()?;
+        loaded.iter().take(1).flat_map(|first| &first.warnings).for_each(|line| warn!("{line}"));
+        let configs: Vec<Config> = loaded.into_iter().map(|loaded| loaded.config).collect();
+        configs.iter().try_for_each(|config| preflight::check(&config.log_dirs)).map_err(|e| vec![e])?;
         descriptors::raise();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|e| vec![format!("cannot start threads: {e}")])?;
@@ -76,7 +79,7 @@ impl Dev {
         (1..=nodes).map(|node| self.address(node, above)).collect::<Vec<_>>().join(",")
     }
 
-    fn config(&self, node: i32) -> Result<Config, Failure> {
+    fn config(&self, node: i32) -> Result<Loaded, Failure> {
         let is_controller = node <= self.controllers();
         let mut listeners = format!("PLAINTEXT://{}", self.address(node, 0));
         if is_controller {
@@ -87,10 +90,8 @@ impl Dev {
         let mut given = Given::default();
         for (key, value) in [
             ("default.replication.factor", replicas.clone()),
-            ("min.insync.replicas", min_isr.clone()),
-            ("offsets.topic.replication.factor", replicas.clone()),
-            ("transaction.state.log.replication.factor", replicas),
-            ("transaction.state.log.min.isr", min_isr),
+            ("min.insync.replicas", min_isr),
+            ("offsets.topic.replication.factor", replicas),
             ("group.initial.rebalance.delay.ms", "0".to_owned()),
         ] {
             given.option(&format!("{key}={value}")).expect("it has an equals sign");
@@ -111,12 +112,11 @@ impl Dev {
         if let Some(own) = given.get("http.listen").and_then(|first| later_port(first, node - 1)) {
             given.option(&format!("http.listen={own}")).expect("it has an equals sign");
         }
-        Ok(config::read(given)?.config)
+        config::read(given)
     }
 
     async fn serve(&self, configs: &[Config]) -> Result<(), String> {
-        let signals = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
-        let (mut term, mut int) = (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
+        let mut signals = StopSignals::listen()?;
         let cluster = self.identity(configs).await?;
         let mut nodes = Vec::new();
         for config in configs {
@@ -138,15 +138,13 @@ impl Dev {
         let ended = tokio::select! {
             biased;
             ended = first_to_end(&mut nodes) => Some(ended),
-            _ = term.recv() => None,
-            _ = int.recv() => None,
+            _ = signals.next() => None,
         };
         info!("all nodes finish what is under way");
         let asked = tokio::select! {
             biased;
             stopped = stop(nodes) => stopped,
-            _ = term.recv() => Err("stopped at once by a second signal: the next start scans the logs".to_owned()),
-            _ = int.recv() => Err("stopped at once by a second signal: the next start scans the logs".to_owned()),
+            _ = signals.next() => Err("stopped at once by a second signal: the next start scans the logs".to_owned()),
         };
         ended.map_or(asked, Err)
     }

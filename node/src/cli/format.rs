@@ -4,9 +4,10 @@ use super::Failure;
 use clap::Args;
 use klamm::clock::Clock;
 use klamm::config::given::Given;
-use klamm::config::{self, judge};
+use klamm::config::{self, Loaded, judge};
 use klamm::founding::{self, Founders};
 use klamm::identity::{self, Plan};
+use klamm::preflight;
 use std::path::PathBuf;
 
 /// Prepare the folders of `log.dirs` for a node's first start
@@ -42,6 +43,9 @@ pub(super) struct Format {
     /// Set a property over the file's
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
+    /// Refuse unknown keys and unresolved variables instead of warning about them
+    #[arg(long)]
+    strict: bool,
     /// Kafka's server.properties
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -49,7 +53,9 @@ pub(super) struct Format {
 
 impl Format {
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let config = load(Some(&self.file), &self.options, |_| {})?.config;
+        let Loaded { config, warnings } = load(Some(&self.file), &self.options, self.strict, |_| {})?;
+        warnings.iter().for_each(|line| eprintln!("klamm: warning: {line}"));
+        preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
         let mut founders = self.founders().map_err(|e| vec![format!("--initial-controllers: {e}")])?;
         let disks = super::serve::disks(&config).map_err(|e| vec![e])?;
         let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(|e| vec![format!("cannot start a thread: {e}")])?;
@@ -84,6 +90,14 @@ impl Format {
         if done.is_empty() {
             println!("every folder was formatted already");
         }
+        if self.cluster_id.is_none() && before.is_none() && !founding::other_controllers(&config).is_empty() {
+            eprintln!(
+                "klamm: warning: generated a new cluster id, but all nodes of a cluster need the same --cluster-id. Format the other nodes \
+                 with `--cluster-id {}`; or, if the cluster exists already, empty these folders and format them with the cluster.id in its \
+                 meta.properties",
+                plan.owner.cluster
+            );
+        }
         Ok(())
     }
 
@@ -98,19 +112,38 @@ impl Format {
 }
 
 /// Reads file, environment and options, in this order of precedence; `fallbacks` come last.
-pub(super) fn load(file: Option<&PathBuf>, options: &[String], fallbacks: impl FnOnce(&mut Given)) -> Result<config::Loaded, Failure> {
+pub(super) fn load(
+    file: Option<&PathBuf>,
+    options: &[String],
+    is_strict: bool,
+    fallbacks: impl FnOnce(&mut Given),
+) -> Result<Loaded, Failure> {
     let mut given = Given::default();
     if let Some(file) = file {
         given.file(file).map_err(|e| vec![e])?;
     }
-    let unknown = given.environment(std::env::vars(), judge::is_known);
+    let unknown = given.environment(variables()?, judge::is_known);
     for option in options {
         given.option(option).map_err(|e| vec![e])?;
     }
     fallbacks(&mut given);
-    let mut loaded = config::read(given)?;
+    let mut loaded = if is_strict { config::read_strictly(given) } else { config::read(given) }?;
     if !unknown.is_empty() {
-        loaded.warnings.push(format!("environment variables that name no key: {}", unknown.join(", ")));
+        loaded.warnings.push(format!("ignoring environment variables that name no key: {}", unknown.join(", ").escape_debug()));
     }
     Ok(loaded)
+}
+
+/// The environment. A value that is not UTF-8 is an error only where it would set a property.
+fn variables() -> Result<Vec<(String, String)>, Failure> {
+    let mut variables = Vec::new();
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy().into_owned();
+        let sets_property = name.strip_prefix("KLAMM_").is_some_and(|key| judge::is_known(&key.to_ascii_lowercase().replace('_', ".")));
+        if sets_property && value.to_str().is_none() {
+            return Err(vec![format!("the value of the environment variable {name} is not valid UTF-8")]);
+        }
+        variables.push((name, value.to_string_lossy().into_owned()));
+    }
+    Ok(variables)
 }

@@ -12,6 +12,7 @@ mod lag;
 mod logging;
 mod produce;
 mod serve;
+mod signals;
 mod time;
 mod topic;
 

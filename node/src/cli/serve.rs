@@ -5,23 +5,23 @@ use super::descriptors;
 use super::format::load;
 use super::http::Pages;
 use super::logging::Logging;
+use super::signals::StopSignals;
 use clap::Args;
 use klamm::client::admin::Admin;
 use klamm::clock::Clock;
-use klamm::config::Config;
+use klamm::config::{Config, secrets};
 use klamm::founding::{self, Founders};
 use klamm::fs::Disk;
 use klamm::identity::{self, Found, NamedDisk};
 use klamm::store::CLEAN_FILE;
 use klamm::store::Identity;
-use klamm::{Node, Sizes, Stopped, World};
+use klamm::{Node, Sizes, Stopped, World, preflight};
 use klamm_core::client::io::Address;
 use klamm_core::wire::Response;
 use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 /// Threads that may wait for the disk at once: enough to keep it busy, few enough to cost no memory.
 const BLOCKING_THREADS: usize = 32;
@@ -31,6 +31,8 @@ const SCANS_AGAIN: &str = "stopped while it opened its logs: the next start scan
 const START_MAX: Duration = Duration::from_secs(3);
 /// How long to look for the cluster of a folder that is empty.
 const LOOK_MAX: Duration = Duration::from_secs(3);
+/// How often a starting node asks a controller that does not answer for its cluster id.
+const COMPARISONS_MAX: usize = 20;
 /// The newest version of `DescribeCluster` that is asked with, and its number for controllers (KIP-919).
 const DESCRIBE_CLUSTER: i16 = 1;
 const OF_CONTROLLERS: i8 = 2;
@@ -55,6 +57,9 @@ pub(super) struct Serve {
     /// Where data goes if there is no FILE [default: ./klamm-data]
     #[arg(long, value_name = "FOLDER", conflicts_with = "file")]
     data: Option<PathBuf>,
+    /// Refuse unknown keys and unresolved variables instead of warning about them
+    #[arg(long)]
+    strict: bool,
     #[command(flatten)]
     logging: Logging,
     /// Kafka's server.properties; its folders must be formatted
@@ -64,7 +69,7 @@ pub(super) struct Serve {
 
 impl Serve {
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let loaded = load(self.file.as_ref(), &self.options, |given| {
+        let loaded = load(self.file.as_ref(), &self.options, self.strict, |given| {
             if self.file.is_none() {
                 let data = self.data.clone().unwrap_or_else(|| PathBuf::from("klamm-data"));
                 given.fallback("log.dirs", data.display().to_string());
@@ -72,8 +77,9 @@ impl Serve {
         })?;
         self.logging.start()?;
         loaded.warnings.iter().for_each(|line| warn!("{line}"));
-        let mut config = loaded.config;
-        config.connections_max = config.connections_max.min(descriptors::raise());
+        let config = loaded.config;
+        preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
+        let connections = descriptors::raise();
         take_guard_away();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .on_thread_start(take_guard_away)
@@ -82,22 +88,20 @@ impl Serve {
             .enable_all()
             .build()
             .map_err(|e| vec![format!("cannot start threads: {e}")])?;
-        runtime.block_on(self.serve(&config)).map_err(|e| vec![e])
+        runtime.block_on(self.serve(&config, connections)).map_err(|e| vec![e])
     }
 
-    async fn serve(&self, config: &Config) -> Result<(), String> {
-        let signals = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
-        let (mut term, mut int) = (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
+    async fn serve(&self, config: &Config, connections: usize) -> Result<(), String> {
+        let mut signals = StopSignals::listen()?;
         let disks = disks_to_serve(config)?;
         let cluster = self.identity(config, &disks).await?.cluster;
         let pages = Pages::open(config, &disks).await?;
         let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).exists());
-        let mut starting = std::pin::pin!(Node::start(config, world(cluster.clone(), disks)));
+        let mut starting = std::pin::pin!(Node::start_within(config, world(cluster.clone(), disks), connections));
         let started = tokio::select! {
             biased;
             started = &mut starting => Some(started?),
-            _ = term.recv() => None,
-            _ = int.recv() => None,
+            _ = signals.next() => None,
         };
         let mut asked = started.is_none();
         let mut node = match started {
@@ -107,8 +111,7 @@ impl Serve {
                 biased;
                 started = &mut starting => started?,
                 () = tokio::time::sleep(START_MAX), if !was_closed => return Err(SCANS_AGAIN.to_owned()),
-                _ = term.recv() => return Err(SCANS_AGAIN.to_owned()),
-                _ = int.recv() => return Err(SCANS_AGAIN.to_owned()),
+                _ = signals.next() => return Err(SCANS_AGAIN.to_owned()),
             },
         };
         if asked {
@@ -117,12 +120,14 @@ impl Serve {
         pages.iter().for_each(|pages| pages.show(config, &node));
         let addresses = node.addresses().iter().map(String::as_str).chain(pages.iter().map(Pages::address)).collect::<Vec<_>>();
         println!("klamm is ready: {} (cluster {cluster}, node {})", addresses.join(", "), config.node);
+        for controller in founding::other_controllers(config) {
+            tokio::spawn(compare_cluster_ids(controller, cluster.clone()));
+        }
         let stopped = loop {
             let signal = tokio::select! {
                 biased;
                 stopped = node.stopped() => break stopped,
-                _ = term.recv() => "SIGTERM",
-                _ = int.recv() => "SIGINT",
+                signal = signals.next() => signal,
             };
             if asked {
                 return Err(format!("stopped at once by a second signal, {signal}: the next start scans the logs"));
@@ -141,7 +146,7 @@ impl Serve {
         let identity = match (identity::read(disks).await?, &self.file) {
             (Found::Formatted(identity), _) => identity,
             (Found::Empty, Some(file)) => {
-                let remedy = self.remedy(config, file, cluster_there_is(config).await);
+                let remedy = self.remedy(config, file, cluster_there_is(founding::servers(config)).await);
                 return Err(format!("{} is not formatted; {remedy}", config.log_dirs[0].display()));
             }
             (Found::Empty, None) => first_start(config, disks).await?,
@@ -160,7 +165,9 @@ impl Serve {
 impl Serve {
     /// How to format the folders, for the cluster that answers where the quorum should be, or for a new one.
     fn remedy(&self, config: &Config, file: &Path, there_is: Option<String>) -> String {
-        let options: String = self.options.iter().map(|option| format!("-o '{option}' ")).collect();
+        // A format needs no secret, so such options are left out of the printed command.
+        let is_secret = |option: &str| option.split_once('=').is_none_or(|(key, value)| secrets::is_secret(key.trim(), value));
+        let options: String = self.options.iter().filter(|option| !is_secret(option)).map(|option| format!("-o '{option}' ")).collect();
         let line =
             |cluster: &str, founders: &str| format!("\n\n    klamm format --cluster-id {cluster} {founders}{options}{}\n", file.display());
         if let Some(cluster) = there_is {
@@ -189,10 +196,27 @@ impl Serve {
     }
 }
 
-/// The id of the cluster whose controllers answer at `controller.quorum.bootstrap.servers`.
-async fn cluster_there_is(config: &Config) -> Option<String> {
+/// Logs both ids if the controller belongs to another cluster. The quorum's own error response carries neither.
+async fn compare_cluster_ids(controller: Address, ours: String) {
+    for _ in 0..COMPARISONS_MAX {
+        match cluster_there_is(vec![controller.clone()]).await {
+            Some(theirs) if theirs == ours => return,
+            Some(theirs) => {
+                let theirs = theirs.escape_debug();
+                return error!(
+                    "cluster id mismatch: this node was formatted for cluster {ours}, but the controller at {controller} belongs to cluster \
+                     {theirs}. All nodes must be formatted with the same --cluster-id"
+                );
+            }
+            None => tokio::time::sleep(LOOK_MAX).await,
+        }
+    }
+}
+
+/// The id of the cluster whose controllers answer at `servers`.
+async fn cluster_there_is(servers: Vec<Address>) -> Option<String> {
     let ask = DescribeClusterRequest { endpoint_type: OF_CONTROLLERS, ..Default::default() };
-    let mut quorum = Admin::new(founding::servers(config));
+    let mut quorum = Admin::new(servers);
     let answer = tokio::time::timeout(LOOK_MAX, quorum.ask(ask.into(), DESCRIBE_CLUSTER)).await.ok()?.ok()?;
     if let Response::DescribeCluster(told) = answer { told.error_code.is_none().then_some(told.cluster_id) } else { None }
 }

@@ -141,16 +141,8 @@ pub fn unexpected(response: &Response) -> String {
 impl Line {
     async fn open(address: &Address, patience: Duration) -> Result<Self, String> {
         let resolved = net::resolve(&address.to_string()).await.map_err(|e| e.to_string())?;
-        let mut failed = "the name has no address".to_owned();
-        for addr in resolved {
-            match net::connect(addr).await {
-                Ok((reader, writer)) => {
-                    return Self { reader: Some(reader), writer, next: 0, versions: BTreeMap::new(), patience }.introduce().await;
-                }
-                Err(e) => failed = format!("{e}; is a broker running there?"),
-            }
-        }
-        Err(failed)
+        let (reader, writer) = net::connect_any(&resolved).await.map_err(|e| format!("{e}; is a broker running there?"))?;
+        Self { reader: Some(reader), writer, next: 0, versions: BTreeMap::new(), patience }.introduce().await
     }
 
     async fn introduce(self) -> Result<Self, String> {

@@ -61,14 +61,7 @@ pub(super) async fn run(
 }
 
 async fn connect(to: &Address) -> io::Result<(Reader, Writer)> {
-    let mut failed = io::ErrorKind::AddrNotAvailable.into();
-    for addr in net::resolve(&to.to_string()).await? {
-        match net::connect(addr).await {
-            Ok(halves) => return Ok(halves),
-            Err(error) => failed = error,
-        }
-    }
-    Err(failed)
+    net::connect_any(&net::resolve(&to.to_string()).await?).await
 }
 
 async fn read(mut frames: Frames<'_>, opens: &Opens, news: &mpsc::UnboundedSender<News>) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! What the operator gave: properties from a file, the environment and the command line, each over the one before. Knows no key's meaning.
 
-use super::properties;
+use super::secrets::{self, HIDDEN};
+use super::{encoding, properties};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -32,9 +33,20 @@ impl fmt::Display for Origin {
 }
 
 /// All properties given, by key.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Given {
     entries: BTreeMap<String, (String, Origin)>,
+    /// For each value that came from a config provider, the text with the variables.
+    written: BTreeMap<String, String>,
+}
+
+/// Shows no secrets.
+impl fmt::Debug for Given {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list()
+            .entries(self.iter().filter(|(key, value)| secrets::is_property_name(key, value)).map(|(key, _)| self.cite(key)))
+            .finish()
+    }
 }
 
 impl Given {
@@ -43,11 +55,9 @@ impl Given {
     /// # Errors
     /// One line: the file cannot be read, or where its syntax is wrong.
     pub fn file(&mut self, path: &Path) -> Result<(), String> {
-        let bytes = std::fs::read(path).map_err(|e| {
+        let text = encoding::read(path).map_err(|e| {
             format!("cannot read {}: {e}; without a FILE `klamm serve` starts a node with its data in ./klamm-data", path.display())
         })?;
-        // Java reads Latin-1; a file in UTF-8 is what people write.
-        let text = String::from_utf8(bytes).unwrap_or_else(|e| e.into_bytes().into_iter().map(char::from).collect());
         let entries = properties::parse(&text).map_err(|line| {
             format!("{}:{line}: `\\u` wants four hexadecimal digits behind it; write `\\\\u` for a backslash", path.display())
         })?;
@@ -78,7 +88,11 @@ impl Given {
     /// # Errors
     /// One line, if there is no `=`.
     pub fn option(&mut self, text: &str) -> Result<(), String> {
-        let (key, value) = text.split_once('=').ok_or_else(|| format!("`-o {text}` has no `=`: write `-o {text}=VALUE`"))?;
+        let Some((key, value)) = text.split_once('=') else {
+            // Whatever follows the key may be a secret.
+            let key = text.split([':', ' ']).next().filter(|key| secrets::is_property_name(key, "")).unwrap_or("KEY");
+            return Err(format!("an option -o has no `=`: write `-o {key}=VALUE`"));
+        };
         self.put(key.trim().to_owned(), value.trim().to_owned(), Origin::Option);
         Ok(())
     }
@@ -96,12 +110,50 @@ impl Given {
         self.entries.get(key).map(|(value, _)| value.as_str())
     }
 
-    /// `key=value` and where it comes from, for messages.
+    /// `key=value` and where it comes from, for messages. A secret is hidden, and a value from a config provider is shown as its variable.
     #[must_use]
     pub fn cite(&self, key: &str) -> String {
         match self.entries.get(key) {
-            Some((value, origin)) => format!("`{key}={value}` ({origin})"),
+            Some((value, origin)) => {
+                let value = self.written.get(key).unwrap_or(value);
+                format!("`{key}={}` ({origin})", if secrets::is_secret(key, value) { HIDDEN } else { value })
+            }
             None => format!("`{key}`"),
+        }
+    }
+
+    /// Makes a message about these properties safe to print: one line, without the parts of hidden values that it quotes.
+    pub(super) fn redact(&self, message: &str) -> String {
+        let hidden = self.iter().filter(|(key, value)| super::judge::is_needed(key) && self.is_hidden(key, value));
+        let redacted = hidden.fold(message.to_owned(), |message, (key, value)| {
+            let cited = self.cite(key);
+            let Some((before, after)) = message.split_once(&cited) else { return message };
+            let before = if before.is_empty() { String::new() } else { secrets::redact(before, value) };
+            format!("{before}{cited}{}", secrets::redact(after, value))
+        });
+        secrets::one_line(&redacted)
+    }
+
+    /// Whether the value is a secret or came from a config provider.
+    pub(super) fn is_hidden(&self, key: &str, value: &str) -> bool {
+        self.written.contains_key(key) || secrets::is_secret(key, value)
+    }
+
+    pub(super) fn origin(&self, key: &str) -> Option<&Origin> {
+        self.entries.get(key).map(|(_, origin)| origin)
+    }
+
+    /// Replaces the value of `key` by what its variables resolved to.
+    pub(super) fn provide(&mut self, key: &str, resolved: String) {
+        if let Some((value, _)) = self.entries.get_mut(key) {
+            self.written.insert(key.to_owned(), std::mem::replace(value, resolved));
+        }
+    }
+
+    /// Replaces the value of `key`, if there is one, by another spelling of it.
+    pub(super) fn respell(&mut self, key: &str, respell: impl FnOnce(&str) -> String) {
+        if let Some((value, _)) = self.entries.get_mut(key) {
+            *value = respell(value);
         }
     }
 
@@ -111,6 +163,7 @@ impl Given {
     }
 
     fn put(&mut self, key: String, value: String, origin: Origin) {
+        self.written.remove(&key);
         self.entries.insert(key, (value, origin));
     }
 }

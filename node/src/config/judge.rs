@@ -1,85 +1,158 @@
-//! Judges the keys that were given: unknown ones and those that must not be passed over become problems, those without use are named once.
+//! Sorts the given keys into errors and warnings. Like Kafka, klamm starts despite keys that it does not know or use. It refuses a setting
+//! that asks for protection it cannot give, and a likely misspelling of a durability or security key.
 //!
 //! Which keys there are is core's table. Listeners that ask for TLS or SASL are refused beside `listeners`.
 
 use super::given::Given;
+use super::providers::PROVIDERS;
+use super::secrets;
+use klamm_core::config::ineffective;
 use klamm_core::config::known::{self, Class};
 
-/// What an operator may do about a refused key, where more can be said than "take it out".
-const REMEDIES: &[(&str, &str)] = &[
-    ("authorizer.class.name", "klamm does not serve authorization yet, so every client may do everything"),
-    ("create.topic.policy.class.name", "klamm cannot load a policy class, so topics could be made that it would forbid"),
-    ("alter.config.policy.class.name", "klamm cannot load a policy class, so settings could be made that it would forbid"),
-    ("client.quota.callback.class", "klamm cannot load a quota class, so clients would not be held back"),
-    ("principal.builder.class", "klamm does not serve authentication yet, so every client may do everything"),
+/// The keys that ask for protection, and what would be missing. The other security keys only parameterize these, or a TLS or SASL listener.
+const PROTECTIONS: &[(&str, &str)] = &[
+    ("alter.config.policy.class.name", "klamm cannot load a policy class, so it would accept settings that the policy forbids"),
+    ("authorizer.class.name", "klamm does not support authorization, so every client may do everything"),
+    ("client.quota.callback.class", "klamm cannot load a quota class, so clients would not be throttled"),
+    ("create.topic.policy.class.name", "klamm cannot load a policy class, so it would create topics that the policy forbids"),
+    ("principal.builder.class", "klamm does not support authentication, so every client may do everything"),
     ("remote.log.storage.system.enable", "klamm has no tiered storage, so old segments would stay on this disk"),
+    ("sasl.enabled.mechanisms", "klamm does not support SASL, so clients would not be authenticated"),
+    ("security.inter.broker.protocol", "klamm supports only PLAINTEXT, so traffic between brokers would be unprotected"),
+    ("ssl.client.auth", "klamm does not support TLS, so clients would not be authenticated"),
+    ("transaction.two.phase.commit.enable", "klamm does not support transactions"),
 ];
+
+/// Besides the security keys that klamm lacks, these must not fall back to their defaults because of a typo.
+const CRITICAL: &[&str] = &[
+    "default.replication.factor",
+    "listener.security.protocol.map",
+    "log.durability",
+    "log.flush.interval.messages",
+    "log.flush.interval.ms",
+    "min.insync.replicas",
+    "offsets.topic.replication.factor",
+    "unclean.leader.election.enable",
+];
+
+/// The number of edits within which an unknown key counts as a misspelling of a critical one.
+const NEAR_MISS: usize = 2;
 
 /// Whether a `KLAMM_` variable of this key means something.
 #[must_use]
 pub fn is_known(key: &str) -> bool {
-    known::class(key).is_some()
+    known::class(key).is_some() || is_provider_setting(key)
 }
 
-/// One line for each key that is unknown or must not be passed over.
-pub(super) fn problems(given: &Given) -> Vec<String> {
-    let mut problems = Vec::new();
-    for (key, value) in given.iter() {
-        if known::class(key).is_none() {
-            problems.push(unknown(given, key));
-        } else if !known::is_allowed(key, value) {
-            problems.push(refused(given, key));
+fn is_provider_setting(key: &str) -> bool {
+    let setting = key.strip_prefix(PROVIDERS).and_then(|rest| rest.strip_prefix('.'));
+    setting.is_some_and(|setting| setting.ends_with(".class") || setting.contains(".param."))
+}
+
+/// Whether the value of `key` decides anything.
+pub(super) fn is_needed(key: &str) -> bool {
+    known::class(key) == Some(Class::Used) || asks_for_protection(key)
+}
+
+pub(super) fn asks_for_protection(key: &str) -> bool {
+    missing_protection(key).is_some()
+}
+
+fn missing_protection(key: &str) -> Option<&'static str> {
+    PROTECTIONS.iter().find(|(name, _)| *name == known::without_listener(key)).map(|(_, missing)| *missing)
+}
+
+/// One line for each finding.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// These stop the start.
+    pub(super) errors: Vec<String>,
+    /// Unknown keys: warnings, or errors in strict mode.
+    pub(super) unknown: Vec<String>,
+    /// Known keys that have no effect.
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) fn check(given: &Given) -> Findings {
+    let mut findings = Findings::default();
+    let (mut unused, mut security) = (Vec::new(), Vec::new());
+    for (key, value) in given.iter().filter(|(key, _)| !is_provider_setting(key)) {
+        match known::class(key) {
+            None => findings.unknown_key(given, key, value),
+            Some(Class::Ignored) => unused.push(key),
+            Some(Class::Refused) if known::is_allowed(key, value) => {}
+            Some(Class::Refused) => match missing_protection(key) {
+                Some(missing) => findings.errors.push(format!("{}: {missing}; remove the key if that is acceptable", given.cite(key))),
+                None => security.push(key),
+            },
+            Some(Class::Used) => {
+                findings.warnings.extend(ineffective::reason(key, value).map(|why| format!("{} has no effect: {why}", given.cite(key))));
+            }
         }
     }
-    if given.get("log.durability") == Some("page-cache") {
-        let flushes = ["log.flush.interval.messages", "log.flush.interval.ms"];
-        for key in flushes.into_iter().filter(|key| given.get(key).is_some_and(|value| !value.is_empty() && value != "9223372036854775807"))
-        {
-            problems.push(format!(
-                "{}: klamm syncs every append with `log.durability=fsync` and none with `page-cache`; use fsync, or take the key out",
+    if !unused.is_empty() {
+        findings.warnings.push(format!("ignoring Kafka configuration keys that klamm does not use: {}", unused.join(", ")));
+    }
+    if !security.is_empty() {
+        let keys = security.join(", ");
+        findings.warnings.push(format!("ignoring security keys, because connections are neither encrypted nor authenticated: {keys}"));
+    }
+    findings.check_flushes(given);
+    findings
+}
+
+impl Findings {
+    fn unknown_key(&mut self, given: &Given, key: &str, value: &str) {
+        let nearest = nearest(key);
+        let origin = given.origin(key).map(ToString::to_string).unwrap_or_default();
+        let mut line = if nearest.is_some() || secrets::is_property_name(key, value) {
+            format!("unknown configuration key `{key}` ({origin})")
+        } else {
+            format!("unknown configuration key {} ({origin}); is a `\\` missing at the end of the previous line?", secrets::HIDDEN)
+        };
+        let mut is_error = false;
+        if key.starts_with("zookeeper.") {
+            line.push_str("; klamm does not use ZooKeeper");
+            // Each broker of such a cluster would silently become a cluster of its own.
+            if key == "zookeeper.connect" && given.get("process.roles").is_none() {
+                line.push_str(": set `process.roles` and the controller quorum, as for Kafka 4");
+                is_error = true;
+            }
+        } else if let Some((name, edits)) = nearest {
+            line.push_str(&format!("; did you mean `{name}`?"));
+            if edits <= NEAR_MISS && is_critical(given, name) {
+                line.push_str(" Correct or remove it: that key affects durability or security");
+                is_error = true;
+            }
+        }
+        if is_error { self.errors.push(line) } else { self.unknown.push(line) }
+    }
+
+    fn check_flushes(&mut self, given: &Given) {
+        if given.get("log.durability") != Some("page-cache") {
+            return;
+        }
+        let asks_for_flush = |key: &&str| given.get(key).is_some_and(|value| !value.is_empty() && value != "9223372036854775807");
+        for key in ["log.flush.interval.messages", "log.flush.interval.ms"].into_iter().filter(asks_for_flush) {
+            self.errors.push(format!(
+                "{}: klamm syncs every append with `log.durability=fsync` and none with `page-cache`; use fsync, or remove the key",
                 given.cite(key)
             ));
         }
     }
-    problems
 }
 
-/// The keys that klamm accepts and does not need.
-pub(super) fn unneeded(given: &Given) -> Vec<&str> {
-    given.iter().map(|(key, _)| key).filter(|key| known::class(key) == Some(Class::Ignored)).collect()
+fn is_critical(given: &Given, name: &str) -> bool {
+    // Without either key the data would go to /tmp.
+    let directories = ["log.dir", "log.dirs"];
+    let is_missing_directory = directories.contains(&name) && directories.iter().all(|key| given.get(key).is_none());
+    is_missing_directory || CRITICAL.contains(&name) || known::class(name) == Some(Class::Refused)
 }
 
-fn refused(given: &Given, key: &str) -> String {
-    let why = REMEDIES
-        .iter()
-        .find(|(name, _)| *name == key)
-        .map_or("klamm does not serve this yet, and to be silent about it would weaken what it guards", |(_, why)| why);
-    format!("{}: {why}; take the key out if that is acceptable", given.cite(key))
-}
-
-fn unknown(given: &Given, key: &str) -> String {
-    let cited = given.cite(key);
-    if key.starts_with("zookeeper.") {
-        return format!("{cited}: there is no ZooKeeper here, as in Kafka 4; take it out and set `process.roles=broker,controller`");
-    }
-    let nearest = known::names().min_by_key(|name| distance(key, name)).expect("there are known keys");
-    let near = distance(key, nearest) <= key.len().div_ceil(3);
-    let remedy = if near { format!("did you mean `{nearest}`?") } else { "take it out".to_owned() };
-    format!("{cited}: nobody knows this key; {remedy}")
-}
-
-/// Levenshtein's distance: insertions, deletions and replacements.
-fn distance(a: &str, b: &str) -> usize {
-    let b = b.as_bytes();
-    let mut row = (0..=b.len()).collect::<Vec<_>>();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
+/// The known key that `key` most resembles, and the edits between them. Case and the kind of separator do not count.
+fn nearest(key: &str) -> Option<(&'static str, usize)> {
+    let key = known::without_listener(key).to_ascii_lowercase().replace(['_', '-'], ".");
+    let candidates = known::names().filter(|name| name.len().abs_diff(key.len()) <= name.len() / 2);
+    let (name, edits) = candidates.map(|name| (name, strsim::osa_distance(&key, name))).min_by_key(|(_, edits)| *edits)?;
+    (edits <= key.len().div_ceil(3)).then_some((name, edits))
 }

@@ -3,6 +3,7 @@
 //! Source: `kafka.server.KafkaConfig` and `SocketServerConfigs`. Only PLAINTEXT is served yet; any other protocol is refused, never ignored.
 
 use super::given::Given;
+use klamm_core::config::quorum;
 use klamm_core::id::ListenerId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -98,7 +99,8 @@ pub fn read(given: &Given, controller_role: bool, broker_role: bool, problems: &
     let open: Vec<Endpoint> = clients.iter().filter(is_told).cloned().collect();
     let told = told.as_deref().unwrap_or_default();
     let advertised = advertise(&open, told, given, problems);
-    let advertised_controllers = advertise(&controllers, told, given, problems);
+    let dialable: Vec<Endpoint> = controllers.iter().map(|endpoint| dialable_controller(given, endpoint)).collect();
+    let advertised_controllers = advertise(&dialable, told, given, problems);
     let inter_broker = inter_broker(given, &advertised, problems);
     Listeners { clients, controllers, advertised, advertised_controllers, inter_broker }
 }
@@ -209,10 +211,26 @@ fn check_advertised(given: &Given, told: &[Endpoint], clients: &[Endpoint], cont
     }
 }
 
+/// Kafka lets a controller listen on `0.0.0.0` without advertising an address. Its entry in `controller.quorum.voters` is used then, or else
+/// this machine's name.
+fn dialable_controller(given: &Given, endpoint: &Endpoint) -> Endpoint {
+    if !is_wildcard(&endpoint.host) {
+        return endpoint.clone();
+    }
+    let node = given.get("node.id").or(given.get("broker.id")).map_or(Some(1), |id| id.parse().ok());
+    let voters = quorum::voters(given.get("controller.quorum.voters").unwrap_or_default()).unwrap_or_default();
+    let own = voters.into_iter().find(|(id, address)| Some(id.0) == node && !is_wildcard(&address.host));
+    Endpoint { host: own.map(|(_, address)| address.host).unwrap_or_default(), ..endpoint.clone() }
+}
+
+fn is_wildcard(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+}
+
 fn advertise(bound: &[Endpoint], told: &[Endpoint], given: &Given, problems: &mut Vec<String>) -> Vec<Endpoint> {
     let told = bound.iter().map(|endpoint| told.iter().find(|t| t.name == endpoint.name).unwrap_or(endpoint).clone()).collect::<Vec<_>>();
     for endpoint in &told {
-        if endpoint.host == "0.0.0.0" || endpoint.host == "::" {
+        if is_wildcard(&endpoint.host) {
             problems.push(format!(
                 "{}: others cannot dial `{}`; set `advertised.listeners={}://HOST:{}` with a name or address that reaches this machine",
                 given.cite(if given.get("advertised.listeners").is_some() { "advertised.listeners" } else { "listeners" }),
@@ -227,7 +245,7 @@ fn advertise(bound: &[Endpoint], told: &[Endpoint], given: &Given, problems: &mu
 
 fn inter_broker(given: &Given, advertised: &[Endpoint], problems: &mut Vec<String>) -> String {
     for key in ["inter.broker.listener.name", "security.inter.broker.protocol"] {
-        let Some(name) = given.get(key) else { continue };
+        let Some(name) = given.get(key).filter(|name| !name.is_empty()) else { continue };
         let name = name.to_ascii_uppercase();
         if !advertised.is_empty() && !advertised.iter().any(|e| e.name == name) {
             let among =

@@ -1,19 +1,22 @@
 //! Kafka's configuration: which keys there are, which are refused, and what the node itself needs of them.
 //!
-//! Precedence: file, then environment, then `-o`. A known key that klamm does not need is named once in the log; one whose silence would weaken
-//! safety or security is refused; one that nobody knows is an error. Never decides what a topic's or group's settings mean: core does.
+//! Precedence: file, then environment, then `-o`. A key that klamm does not know or use gets a warning; one that asks for
+//! protection that klamm cannot give is refused. Never decides what a topic's or group's settings mean: core does.
 
+mod encoding;
 pub mod given;
 pub mod judge;
 pub mod listeners;
 pub mod properties;
+mod providers;
+pub mod secrets;
 mod take;
 
 use crate::identity;
 use crate::net::Sockets;
 use given::Given;
 pub use klamm_core::config::broker::Durability;
-use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties, Roles, Valid, broker, quorum};
+use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties, Roles, Valid, broker, connections, known, quorum};
 use klamm_core::id::{BrokerId, DirId, Uuid};
 use listeners::Listeners;
 use std::path::{Path, PathBuf};
@@ -87,9 +90,19 @@ impl Config {
         let names = clients.iter().map(|endpoint| &endpoint.name);
         let unadvertised = names.filter(|name| !advertised.iter().any(|told| told.name == **name)).cloned().collect();
         let dirs = self.log_dirs.iter().zip(dirs).map(|(path, id)| LogDir { path: absolute(path), id: *id });
-        let fixed: Properties = self.given.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-        let config = BrokerConfig::new(self.node, cluster, endpoints, dirs.collect(), fixed)?;
+        let config = BrokerConfig::new(self.node, cluster, endpoints, dirs.collect(), self.core_properties())?;
         Ok(BrokerConfig { controllers, unadvertised, inter_broker: inter_broker.clone(), ..config })
+    }
+
+    /// The properties that the core gets. Unknown keys and security keys stay here: their values may be secrets.
+    fn core_properties(&self) -> Properties {
+        // Metadata responses tell these to every client anyway.
+        const PUBLISHED: [&str; 4] = ["advertised.listeners", "broker.id", "broker.rack", "node.id"];
+        let known = || self.given.iter().filter(|(key, _)| known::class(key).is_some_and(|class| class != known::Class::Refused));
+        let hidden = known().filter(|(key, value)| self.given.is_hidden(key, value) && !PUBLISHED.contains(key));
+        let hidden: Vec<&str> = hidden.map(|(key, _)| key).collect();
+        let hidden = (!hidden.is_empty()).then(|| (broker::HIDDEN_PROPERTIES.to_owned(), hidden.join(",")));
+        known().map(|(key, value)| (key.to_owned(), value.to_owned())).chain(hidden).collect()
     }
 
     /// Where the quorum is told to dial this node.
@@ -115,25 +128,47 @@ fn absolute(path: &Path) -> String {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).components().collect::<PathBuf>().display().to_string()
 }
 
-/// Checks every key, and reads what the node needs.
+/// Resolves config providers, checks every key, and reads what the node needs. An unknown key is a warning.
 ///
 /// # Errors
 /// One line for each problem: key, value, origin, and what would be right.
 pub fn read(given: Given) -> Result<Loaded, Vec<String>> {
-    let mut problems = judge::problems(&given);
-    if !problems.is_empty() {
-        return Err(problems);
+    check_and_take(given, false)
+}
+
+/// As [`read`], but an unknown key or an unresolved variable is an error.
+///
+/// # Errors
+/// One line for each problem.
+pub fn read_strictly(given: Given) -> Result<Loaded, Vec<String>> {
+    check_and_take(given, true)
+}
+
+fn check_and_take(mut given: Given, is_strict: bool) -> Result<Loaded, Vec<String>> {
+    let mut problems = Vec::new();
+    let mut warnings = providers::resolve(&mut given, &mut problems);
+    respell(&mut given);
+    let findings = judge::check(&given);
+    problems.extend(findings.errors);
+    warnings.extend(findings.unknown);
+    if is_strict {
+        problems.append(&mut warnings);
     }
-    let config = take(&given, &mut problems);
-    if !problems.is_empty() {
-        return Err(problems);
-    }
-    let unneeded = judge::unneeded(&given);
-    let mut warnings = Vec::new();
-    if !unneeded.is_empty() {
-        warnings.push(format!("klamm knows these keys and needs none of them: {}", unneeded.join(", ")));
-    }
+    let config = problems.is_empty().then(|| take(&given, &mut problems)).filter(|_| problems.is_empty());
+    let printable = |lines: &[String]| lines.iter().map(|line| given.redact(line)).collect::<Vec<_>>();
+    // A misspelt key or an unset variable is often the cause of the error.
+    let Some(config) = config else { return Err(printable(&[problems, warnings].concat())) };
+    let warnings = printable(&[warnings, findings.warnings].concat());
     Ok(Loaded { config: Config { given, ..config }, warnings })
+}
+
+/// Rewrites the other spellings that Kafka accepts to those of core's table.
+fn respell(given: &mut Given) {
+    const ASSIGNORS: &str = "org.apache.kafka.coordinator.group.assignor.";
+    given.respell("group.consumer.migration.policy", str::to_ascii_lowercase);
+    given.respell("group.consumer.assignors", |list| {
+        list.replace(&format!("{ASSIGNORS}UniformAssignor"), "uniform").replace(&format!("{ASSIGNORS}RangeAssignor"), "range")
+    });
 }
 
 /// Every key that klamm acts upon has a type and a range in core's table.
@@ -142,7 +177,7 @@ fn check_values(given: &Given, problems: &mut Vec<String>) {
         let Some(key) = broker::key(name) else { continue };
         let Err(wrong) = key.parse(value) else { continue };
         // Kafka's words begin with the value and the name, which the citation has said.
-        let why = wrong.split_once(&format!(" for configuration {name}: ")).map_or(wrong.as_str(), |(_, why)| why);
+        let why = wrong.rsplit_once(&format!(" for configuration {name}: ")).map_or(wrong.as_str(), |(_, why)| why);
         let remedy = match (key.default, key.valid) {
             (Some(default), _) => format!("; the default is `{default}`"),
             // Kafka's words have named them.
@@ -167,6 +202,9 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
     }
     let metadata_dir = metadata_dir(&mut t, &dirs);
     check_quorum(&mut t, roles, node);
+    if let Err(why) = connections::overrides(given.get(connections::OVERRIDES).unwrap_or_default()) {
+        t.wrong(connections::OVERRIDES, &why);
+    }
     let idle = t.number("connections.max.idle.ms", 600_000, -1, i64::MAX);
     let held = t.number("queued.max.request.bytes", HELD_BYTES_DEFAULT, -1, i64::MAX);
     Config {
@@ -208,7 +246,7 @@ fn sockets(t: &mut Taker<'_>) -> Sockets {
 /// The metadata log lies in the first of `log.dirs`, unless the operator chose another.
 fn metadata_dir(t: &mut Taker<'_>, dirs: &[String]) -> DirId {
     let Some(own) = t.given.get("metadata.log.dir").filter(|dir| !dir.is_empty()) else { return DirId(0) };
-    let at = dirs.iter().position(|dir| dir == own);
+    let at = dirs.iter().position(|dir| absolute(Path::new(dir)) == absolute(Path::new(own)));
     if at.is_none() {
         t.wrong("metadata.log.dir", "want one of the folders of `log.dirs`; klamm keeps the metadata log in no folder of its own");
     }
@@ -321,7 +359,8 @@ mod tests {
 
     #[test]
     fn an_unknown_key_names_its_neighbour() {
-        assert_eq!(problem(&["num.partitons=3"]), "`num.partitons=3` (option -o): nobody knows this key; did you mean `num.partitions`?");
+        let warnings = load(&["num.partitons=3"]).expect("only a warning").warnings;
+        assert_eq!(warnings, ["unknown configuration key `num.partitons` (option -o); did you mean `num.partitions`?"]);
         assert!(problem(&["zookeeper.connect=localhost:2181"]).contains("ZooKeeper"));
     }
 
@@ -338,6 +377,6 @@ mod tests {
     #[test]
     fn a_known_key_without_use_is_named_once() {
         let loaded = load(&["num.network.threads=3", "num.io.threads=8"]).expect("valid");
-        assert_eq!(loaded.warnings, ["klamm knows these keys and needs none of them: num.io.threads, num.network.threads"]);
+        assert_eq!(loaded.warnings, ["ignoring Kafka configuration keys that klamm does not use: num.io.threads, num.network.threads"]);
     }
 }

@@ -1,6 +1,6 @@
 //! Reads Java's properties syntax, as `server.properties` uses it. Knows no key.
 //!
-//! Source: `java.util.Properties.load`. Unlike Java the file is UTF-8, and values lose trailing blanks (Kafka trims them anyway).
+//! Source: `java.util.Properties.load`. Unlike in Java, values lose trailing blanks (Kafka trims them anyway), and a byte order mark is skipped.
 
 /// One `key = value` of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,9 +19,11 @@ pub struct Entry {
 /// The line of a `\u` that four hexadecimal digits do not follow.
 pub fn parse(text: &str) -> Result<Vec<Entry>, usize> {
     let mut entries = Vec::new();
-    let mut lines = text.lines().enumerate();
+    let text = text.replace("\r\n", "\n");
+    let mut lines = text.split(['\n', '\r']).enumerate();
     while let Some((index, first)) = lines.next() {
-        let mut logical = first.trim_start().to_owned();
+        // Concatenated files have byte order marks in the middle.
+        let mut logical = first.trim_start_matches('\u{feff}').trim_start().to_owned();
         if logical.is_empty() || logical.starts_with(['#', '!']) {
             continue;
         }
@@ -29,6 +31,9 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, usize> {
             logical.pop();
             let Some((_, next)) = lines.next() else { break };
             logical.push_str(next.trim_start());
+        }
+        if logical.is_empty() {
+            continue;
         }
         let (key, value) = halves(&logical);
         let line = index + 1;
@@ -71,10 +76,15 @@ fn unescape(text: &str) -> Option<String> {
             Some('r') => out.push('\r'),
             Some('f') => out.push('\u{c}'),
             Some('u') => {
-                let digits = chars.as_str().get(..4)?;
-                let code = u32::from_str_radix(digits, 16).ok()?;
-                out.push(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
-                chars = chars.as_str()[4..].chars();
+                // Consecutive escapes are decoded together: two of them may be a surrogate pair.
+                let mut units = Vec::new();
+                let mut next = Some(chars.as_str());
+                while let Some(escape) = next {
+                    let (digits, rest) = escape.split_at_checked(4)?;
+                    units.push(u16::from_str_radix(digits, 16).ok()?);
+                    (chars, next) = (rest.chars(), rest.strip_prefix("\\u"));
+                }
+                out.push_str(&String::from_utf16_lossy(&units));
             }
             Some(other) => out.push(other),
             None => {}
@@ -129,6 +139,7 @@ mod tests {
     #[test]
     fn escapes() {
         check("a\\ b\\=c=\\u0041\\t\\q", &[("a b=c", "A\tq")]);
+        check("a=\\ud83d\\ude00\\u00fc!", &[("a", "\u{1f600}\u{fc}!")]);
         assert_eq!(parse("ok=1\nbad=\\u00g1"), Err(2));
         assert_eq!(parse("bad=\\u0"), Err(1));
     }

@@ -4,6 +4,7 @@
 //! `--cfg madsim` bytes leave on a flush only and a region is read piece by piece as the connection drains, so that truncation and deletion
 //! under a sender are seen.
 
+mod race;
 #[cfg(not(madsim))]
 mod real;
 #[cfg(madsim)]
@@ -14,8 +15,10 @@ use real as system;
 #[cfg(madsim)]
 use simulated as system;
 
+pub(crate) use race::connect_any;
 use std::io;
 use std::net::SocketAddr;
+pub(crate) use system::canonical_name;
 use system::{Door, split};
 pub use system::{Reader, Sendable, Writer};
 use tokio::net::TcpListener;
@@ -51,6 +54,13 @@ pub async fn bind(addr: SocketAddr, sockets: Sockets) -> io::Result<Listener> {
     Ok(Listener { listener, _door: door })
 }
 
+/// Listens on every address of IPv4 and, where the system has it, IPv6.
+pub(crate) async fn bind_all(port: u16, sockets: Sockets) -> io::Result<Listener> {
+    let listener = system::listen_all(port, sockets).await?;
+    let door = Door::open(listener.local_addr()?);
+    Ok(Listener { listener, _door: door })
+}
+
 /// Resolves `host:port` to its addresses.
 ///
 /// # Errors
@@ -78,7 +88,8 @@ impl Listener {
         let (stream, peer) = self.listener.accept().await?;
         stream.set_nodelay(true)?;
         let (reader, writer) = split(stream);
-        Ok((reader, writer, peer))
+        // A listener of both families sees an IPv4 client as `::ffff:a.b.c.d`.
+        Ok((reader, writer, SocketAddr::new(peer.ip().to_canonical(), peer.port())))
     }
 
     /// Where it listens.

@@ -1,17 +1,21 @@
 //! Real sockets.
 
+mod late;
+
 use super::Sockets;
 use crate::fs;
 use bytes::BufMut;
-use rustix::net::{SendAncillaryBuffer, SendFlags};
+use late::LateResults;
+use rustix::net::{SendAncillaryBuffer, SendFlags, sockopt};
 use std::io::{self, IoSlice};
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::os::fd::AsFd;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, Interest};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::Instant;
 
 /// The receiving half of a connection.
 #[derive(Debug)]
@@ -43,6 +47,7 @@ const LOOKUPS_OF_ONE: usize = 2;
 const PLACE: Duration = Duration::from_millis(10);
 /// Names that are looked up now.
 static LOOKUPS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static LATE: Mutex<LateResults> = Mutex::new(LateResults::new());
 
 /// One look-up that is under way.
 struct Lookup(String);
@@ -71,19 +76,50 @@ pub(super) async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(known) = address.parse() {
         return Ok(vec![known]);
     }
+    let late = || LATE.lock().unwrap_or_else(PoisonError::into_inner);
     let lookup = loop {
+        if let Some(addresses) = late().get(address, Instant::now()) {
+            return Ok(addresses);
+        }
         match Lookup::begin(address) {
             Some(lookup) => break lookup,
             None => tokio::time::sleep(PLACE).await,
         }
     };
-    let found = tokio::task::spawn_blocking(move || lookup.0.to_socket_addrs().map(Iterator::collect));
+    let found = tokio::task::spawn_blocking(move || {
+        let began = Instant::now();
+        let addresses: Vec<SocketAddr> = lookup.0.to_socket_addrs()?.collect();
+        late().insert(&lookup.0, &addresses, began, Instant::now());
+        Ok(addresses)
+    });
     found.await.map_err(io::Error::other)?
+}
+
+/// The fully qualified name of `host`, as Java's `getCanonicalHostName` finds it: a reverse lookup that a forward lookup confirms. Blocks.
+pub(crate) fn canonical_name(host: &str) -> Option<String> {
+    dns_lookup::lookup_host(host).ok()?.find_map(|ip| {
+        let name = dns_lookup::lookup_addr(&ip).ok().filter(|name| name.contains('.') && !name.starts_with("localhost"))?;
+        dns_lookup::lookup_host(&name).ok()?.any(|confirmed| confirmed == ip).then_some(name)
+    })
 }
 
 #[expect(clippy::unused_async, reason = "the simulated one waits")]
 pub(super) async fn listen(addr: SocketAddr, sockets: Sockets) -> io::Result<TcpListener> {
-    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    listen_on(if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?, addr, sockets)
+}
+
+pub(super) async fn listen_all(port: u16, sockets: Sockets) -> io::Result<TcpListener> {
+    let both_families = TcpSocket::new_v6().and_then(|socket| {
+        sockopt::set_ipv6_v6only(&socket, false)?;
+        listen_on(socket, (Ipv6Addr::UNSPECIFIED, port).into(), sockets)
+    });
+    match both_families {
+        Err(error) if error.kind() != io::ErrorKind::AddrInUse => listen((Ipv4Addr::UNSPECIFIED, port).into(), sockets).await,
+        outcome => outcome,
+    }
+}
+
+fn listen_on(socket: TcpSocket, addr: SocketAddr, sockets: Sockets) -> io::Result<TcpListener> {
     // The port of a process that has just ended can be had at once.
     socket.set_reuseaddr(true)?;
     // Connections inherit both, and agree on a window while they are made: later would be too late.
@@ -102,6 +138,8 @@ pub(super) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
 }
 
 pub(super) fn split(stream: TcpStream) -> (Reader, Writer) {
+    // Detects a peer that vanished without closing. It can fail only on a connection that is broken already.
+    let _ = sockopt::set_socket_keepalive(&stream, true);
     let (reader, writer) = stream.into_split();
     (Reader(reader), Writer(writer))
 }
@@ -188,6 +226,31 @@ mod tests {
         assert!([20_000, 40_000].contains(&send) && [30_000, 60_000].contains(&receive), "{send} {receive}");
         let (send, receive) = sizes(None, None).await;
         assert!(send > 40_000 && receive > 60_000, "{send} {receive}");
+    }
+
+    #[tokio::test]
+    async fn both_ends_of_a_connection_use_keep_alive() {
+        let (listener, at) = bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 5 }).await;
+        let (dialled, _writer) = super::super::connect(at).await.expect("it listens");
+        let (accepted, ..) = listener.accept().await.expect("a connection");
+        for reader in [dialled, accepted] {
+            let stream: &TcpStream = reader.0.as_ref();
+            assert!(sockopt::socket_keepalive(stream).expect("a socket"));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_silent_first_address_does_not_hold_up_the_second() {
+        // A listener whose backlog is full drops further connection requests.
+        let (_full, silent) = bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 1 }).await;
+        let mut waiting = Vec::new();
+        while let Ok(stream) = tokio::time::timeout(Duration::from_millis(200), TcpStream::connect(silent)).await {
+            waiting.push(stream);
+        }
+        let (_listener, working) = bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 5 }).await;
+        let connected = tokio::time::timeout(Duration::from_secs(60), super::super::connect_any(&[silent, working])).await;
+        let (reader, _) = connected.expect("the second address is tried").expect("it listens");
+        assert_eq!(reader.0.peer_addr().expect("connected"), working);
     }
 
     #[tokio::test]

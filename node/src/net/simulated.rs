@@ -120,6 +120,15 @@ pub(super) async fn listen(addr: SocketAddr, _: Sockets) -> io::Result<TcpListen
     TcpListener::bind(addr).await
 }
 
+pub(super) async fn listen_all(port: u16, sockets: Sockets) -> io::Result<TcpListener> {
+    listen(([0, 0, 0, 0], port).into(), sockets).await
+}
+
+/// Simulated hosts have one name.
+pub(crate) fn canonical_name(_: &str) -> Option<String> {
+    None
+}
+
 pub(super) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
     let mut wait = DIAL_AGAIN;
     for _ in 0..DIALS_MAX {

@@ -17,8 +17,6 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tracing::{debug, warn};
 
-/// How long making a connection may take: long enough for one lost packet.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// A connection without a call for so long is closed: before the peer closes it, whose `connections.max.idle.ms` is ten minutes by default.
 const IDLE_MAX: Duration = Duration::from_mins(5);
 /// How often a connection is looked at for idleness.
@@ -34,6 +32,8 @@ pub(super) struct Way {
     pub(super) client_id: String,
     /// Not before this time has passed.
     pub(super) pause: Duration,
+    /// How long resolving the name and connecting may take.
+    pub(super) setup_timeout: Duration,
 }
 
 /// What has happened on a connection.
@@ -67,10 +67,12 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
     if !way.pause.is_zero() {
         tokio::time::sleep(way.pause).await;
     }
-    let (reader, writer) = match tokio::time::timeout(CONNECT_MAX, connect(&way.to)).await {
+    let (reader, writer) = match tokio::time::timeout(way.setup_timeout, connect(&way.to)).await {
         Ok(Ok(halves)) => halves,
         Ok(Err(end)) => return end,
-        Err(_) => return (Unreachable::TimedOut, format!("no word within {CONNECT_MAX:?}")),
+        Err(_) => {
+            return (Unreachable::TimedOut, format!("no connection within {:?} (socket.connection.setup.timeout.ms)", way.setup_timeout));
+        }
     };
     debug!(to = %way.to, "connected");
     let (opens, moves) = (Opens::default(), AtomicU64::new(0));
@@ -100,13 +102,8 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
 /// Tries every address of the peer's name. It is refused only if every one refuses: one that is not reached may have somebody behind it.
 async fn connect(to: &Address) -> Result<(Reader, Writer), End> {
     let addresses =
-        net::resolve(&to.to_string()).await.map_err(|error| (Unreachable::Lost, format!("its name means nothing here: {error}")))?;
-    let mut failed: Option<End> = None;
-    for address in addresses {
-        let error = match net::connect(address).await {
-            Ok(halves) => return Ok(halves),
-            Err(error) => error,
-        };
+        net::resolve(&to.to_string()).await.map_err(|error| (Unreachable::Lost, format!("cannot resolve its name: {error}")))?;
+    net::connect_any(&addresses).await.map_err(|error| {
         let why = if error.kind() == io::ErrorKind::ConnectionRefused {
             Unreachable::Refused
         } else if error.kind() == io::ErrorKind::TimedOut {
@@ -114,10 +111,8 @@ async fn connect(to: &Address) -> Result<(Reader, Writer), End> {
         } else {
             Unreachable::Lost
         };
-        let is_other = failed.is_some_and(|(before, _)| before != why);
-        failed = Some((if is_other { Unreachable::Lost } else { why }, error.to_string()));
-    }
-    Err(failed.unwrap_or_else(|| (Unreachable::Lost, "its name has no address".to_owned())))
+        (why, error.to_string())
+    })
 }
 
 async fn read(mut frames: Frames<'_>, opens: &Opens, room: Arc<Semaphore>, tell: impl Fn(What)) -> io::Result<()> {

@@ -8,8 +8,10 @@ mod link;
 mod tests;
 
 use crate::asks::Ask;
+use crate::config::given::Given;
 use klamm_core::broker::io::{Input, Peer, Unreachable};
 use klamm_core::client::io::Address;
+use klamm_core::config::broker;
 use klamm_core::id::{BrokerId, CallId};
 use klamm_core::time::Instant;
 use klamm_core::wire::Request;
@@ -63,9 +65,31 @@ struct Failures {
     until: Instant,
 }
 
+/// How long setting up a connection may take. It doubles with each consecutive failure (KIP-601).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SetupTimeout {
+    first: Duration,
+    max: Duration,
+}
+
+impl SetupTimeout {
+    pub(crate) fn of(given: &Given) -> Self {
+        let duration = |name: &str| {
+            let ms = given.get(name).or_else(|| broker::key(name)?.default).and_then(|ms| ms.parse().ok());
+            Duration::from_millis(ms.unwrap_or(0))
+        };
+        Self { first: duration("socket.connection.setup.timeout.ms"), max: duration("socket.connection.setup.timeout.max.ms") }
+    }
+
+    fn after(self, failures: u32) -> Duration {
+        self.first.saturating_mul(1 << failures.min(20)).min(self.max).max(self.first)
+    }
+}
+
 /// All calls to other nodes.
 pub(crate) struct Peers {
     client_id: String,
+    setup_timeout: SetupTimeout,
     links: BTreeMap<LinkId, Link>,
     by_peer: BTreeMap<Peer, LinkId>,
     calls: BTreeMap<CallId, LinkId>,
@@ -80,9 +104,10 @@ pub(crate) struct Peers {
 
 impl Peers {
     /// For `node`; its connections tell their news to `news`, which has at most one answer for each call.
-    pub(crate) fn new(node: BrokerId, news: mpsc::UnboundedSender<News>) -> Self {
+    pub(crate) fn new(node: BrokerId, setup_timeout: SetupTimeout, news: mpsc::UnboundedSender<News>) -> Self {
         Self {
             client_id: format!("klamm-node-{node}"),
+            setup_timeout,
             links: BTreeMap::new(),
             by_peer: BTreeMap::new(),
             calls: BTreeMap::new(),
@@ -175,7 +200,8 @@ impl Peers {
         let id = LinkId(self.next_link);
         self.next_link += 1;
         let pause = self.failures.get(&to).map_or(Duration::ZERO, |failures| failures.until.since(now));
-        let way = Way { link: id, to: to.address.clone(), client_id: self.client_id.clone(), pause };
+        let setup_timeout = self.setup_timeout.after(self.failures.get(&to).map_or(0, |failures| failures.count));
+        let way = Way { link: id, to: to.address.clone(), client_id: self.client_id.clone(), pause, setup_timeout };
         let (asks, asked) = mpsc::unbounded_channel();
         let (hold, gone) = oneshot::channel();
         tokio::spawn(link::run(way, asked, gone, self.news.clone(), Arc::clone(&self.room)));

@@ -30,7 +30,8 @@ type Outcome = (u64, Result<Response, Unreachable>, Fetched);
 impl Caller {
     fn new() -> Self {
         let (teller, news) = mpsc::unbounded_channel();
-        Self { peers: Peers::new(BrokerId(1), teller), news, now: Instant(0) }
+        let setup_timeout = SetupTimeout { first: Duration::from_secs(2), max: Duration::from_secs(2) };
+        Self { peers: Peers::new(BrokerId(1), setup_timeout, teller), news, now: Instant(0) }
     }
 
     fn vote(&mut self, call: u64, to: &Peer) {
@@ -352,6 +353,14 @@ async fn what_is_no_answer_breaks_the_connection() {
         let mut rest = Vec::new();
         drop(tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await.expect("it was closed"));
     }
+}
+
+#[test]
+fn the_setup_timeout_is_configurable_and_grows_with_failures() {
+    let mut given = Given::default();
+    assert_eq!([0, 1, 2, 99].map(|failures| SetupTimeout::of(&given).after(failures).as_secs()), [10, 20, 30, 30]);
+    given.option("socket.connection.setup.timeout.ms=45000").expect("key=value");
+    assert_eq!(SetupTimeout::of(&given).after(3), Duration::from_secs(45));
 }
 
 /// The system completes so many connections as the listener's queue takes; of more it hears nothing.

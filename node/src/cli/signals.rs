@@ -1,0 +1,44 @@
+//! The signals that ask a node to shut down cleanly.
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// SIGTERM, SIGINT and SIGHUP.
+pub(super) struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+    /// `None` under `nohup`, and after the first signal: a closing terminal sends SIGHUP more than once.
+    hangup: Option<Signal>,
+}
+
+impl StopSignals {
+    pub(super) fn listen() -> Result<Self, String> {
+        let listen = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
+        Ok(Self {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+            hangup: if is_hangup_ignored() { None } else { Some(listen(SignalKind::hangup())?) },
+        })
+    }
+
+    /// Waits for the next signal and returns its name. Cancel-safe.
+    pub(super) async fn next(&mut self) -> &'static str {
+        let hangup = async { self.hangup.as_mut()?.recv().await };
+        let name = tokio::select! {
+            biased;
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+            Some(()) = hangup => "SIGHUP",
+        };
+        // The handler stays installed, so further hang-ups have no effect.
+        self.hangup = None;
+        name
+    }
+}
+
+/// Whether the process was started with SIGHUP ignored. Installing a handler would undo that.
+fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    // The lowest bit stands for signal 1, SIGHUP.
+    mask.is_some_and(|mask| mask & 1 == 1)
+}

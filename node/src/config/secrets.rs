@@ -1,0 +1,48 @@
+//! Decides which of the operator's text may appear in a message.
+
+use klamm_core::config::known::{self, Class};
+
+/// Printed in place of a secret, as in Kafka.
+pub(super) const HIDDEN: &str = "[hidden]";
+
+/// Whether the value must not be printed. Any unknown key may hold a secret, and so may a value that swallowed the next line.
+#[must_use]
+pub fn is_secret(key: &str, value: &str) -> bool {
+    let value = value.to_ascii_lowercase();
+    let has_assignment = ["password", "passphrase", "secret", "jaas.config", "keystore.key"].iter().any(|word| {
+        value
+            .split(word)
+            .skip(1)
+            .any(|after| after.trim_start_matches(|c: char| c.is_ascii_alphabetic() || c == '.' || c == ' ').starts_with('='))
+    });
+    has_assignment
+        || match known::class(key) {
+            Some(Class::Used | Class::Ignored) => false,
+            Some(Class::Refused) => !super::judge::asks_for_protection(key),
+            None => !(key.starts_with("config.providers.") && key.ends_with(".class")),
+        }
+}
+
+/// Whether an unknown key looks like the name of a property. A line of a certificate or a password that lost its key does not.
+pub(super) fn is_property_name(key: &str, value: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_lowercase() || "._-".contains(c);
+    let is_dotted = key.contains('.') && key.chars().all(|c| is_plain(c) || c.is_ascii_alphanumeric());
+    let is_variable = key.contains('_') && key.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+    key.len() <= 255 && (is_dotted || (!value.is_empty() && (is_variable || key.chars().all(is_plain))))
+}
+
+/// Hides the parts of `secret` that `message` quotes between backticks.
+pub(super) fn redact(message: &str, secret: &str) -> String {
+    if secret.contains('`') {
+        return format!(" invalid value {HIDDEN}");
+    }
+    let secret = secret.to_lowercase();
+    let pieces = message.split('`').enumerate();
+    let pieces = pieces.map(|(at, piece)| if at % 2 == 1 && secret.contains(&piece.to_lowercase()) { HIDDEN } else { piece });
+    pieces.collect::<Vec<_>>().join("`")
+}
+
+/// Escapes control characters, so that a message stays on one line.
+pub(super) fn one_line(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+}
