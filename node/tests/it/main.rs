@@ -3,8 +3,12 @@
 mod clients;
 mod dirs;
 mod disk;
+mod dynamic_config;
 mod lag;
 mod node;
 mod notifiers;
+mod preflight;
+mod process;
+mod properties;
 mod status;
 mod store;
