@@ -37,3 +37,19 @@ pub struct Now {
     /// For record times and retention only.
     pub wall: Timestamp,
 }
+
+/// Lets a warning that clients can trigger at will through once a minute.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Throttle {
+    next: Instant,
+}
+
+impl Throttle {
+    pub(crate) fn allows(&mut self, now: Instant) -> bool {
+        let is_due = self.next <= now;
+        if is_due {
+            self.next = now.after(Duration::from_secs(60));
+        }
+        is_due
+    }
+}

@@ -398,6 +398,7 @@ impl Broker {
             self.groups.topics_changed();
         }
         let are_settings_kept = !changes.iter().any(|change| matches!(change, Change::Configured { .. }));
+        let mut configured = BTreeSet::new();
         for change in changes {
             match change {
                 Change::PartitionCreated { topic, index } | Change::PartitionChanged { topic, index } => {
@@ -422,13 +423,14 @@ impl Broker {
                     self.uncount(*topic);
                     self.groups_forget(name, *topic);
                 }
-                Change::Configured { resource } => self.configured(resource),
+                // The image already has all changes, and a change of a broker's config is applied to every topic: once is enough.
+                Change::Configured { resource } if configured.insert(resource) => self.configured(resource),
                 Change::TopicCreated { topic } => {
                     if let Some(name) = self.image().topic_by_id(*topic).map(|topic| topic.name.clone()) {
                         self.admin.unmade.forget(&name);
                     }
                 }
-                Change::Other => {}
+                Change::Configured { .. } | Change::Other => {}
             }
         }
         self.forget_voids();

@@ -29,6 +29,7 @@ pub(super) struct Placed {
 impl Broker {
     /// Appends a checked batch to a partition that this broker leads.
     pub(super) fn append(&mut self, id: PartitionId, batch: &Batch) -> Result<Placed, ErrorCode> {
+        self.admit_producer(id, batch.header())?;
         let wall = self.now.wall;
         let partition = self.partitions.get_mut(&id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let (config, dir) = (partition.config.clone(), partition.dir);

@@ -18,6 +18,9 @@ use crate::wire::api::incremental_alter_configs::IncrementalAlterConfigsRequest;
 use crate::wire::api::list_config_resources::ListConfigResourcesRequest;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Groups described by one request. Unlike topics, they need not exist to have a description.
+const GROUPS_MAX: usize = 2_000;
+
 type Described = Vec<DescribeConfigsResourceResult>;
 
 impl Broker {
@@ -35,16 +38,23 @@ impl Broker {
     }
 
     pub(super) fn describe_configs(&mut self, token: Token, body: &DescribeConfigsRequest) {
-        let mut seen = BTreeSet::new();
+        let (mut seen, mut groups) = (BTreeSet::new(), 0);
         let describe = |asked: &DescribeConfigsResource| {
             let is_first = seen.insert((asked.resource_type, asked.resource_name.as_str().to_owned()));
-            self.describe_resource(asked, body, is_first)
+            groups += usize::from(ResourceKind::of(asked.resource_type) == Some(ResourceKind::Group));
+            self.describe_resource(asked, body, is_first, groups)
         };
         let results = body.resources.iter().map(describe).collect();
         self.reply(token, DescribeConfigsResponse { results, ..Default::default() }.into());
     }
 
-    fn describe_resource(&self, asked: &DescribeConfigsResource, body: &DescribeConfigsRequest, is_first: bool) -> DescribeConfigsResult {
+    fn describe_resource(
+        &self,
+        asked: &DescribeConfigsResource,
+        body: &DescribeConfigsRequest,
+        is_first: bool,
+        groups: usize,
+    ) -> DescribeConfigsResult {
         let wanted = |name: &str| match &asked.configuration_keys {
             Some(keys) if !keys.is_empty() => keys.iter().any(|key| key == name),
             Some(_) | None => true,
@@ -57,6 +67,9 @@ impl Broker {
             Some(ResourceKind::BrokerLogger) => Err(invalid("klamm has no log levels that can be changed while it runs.")),
             Some(ResourceKind::ClientMetrics) => Err(invalid("klamm takes no client metrics.")),
             Some(ResourceKind::Group) if asked.resource_name.is_empty() => Err(invalid("Group name must not be empty.")),
+            Some(ResourceKind::Group) if groups > GROUPS_MAX => {
+                Err(invalid(format!("At most {GROUPS_MAX} groups can be described at once.")))
+            }
             Some(ResourceKind::Group) => Ok(self.describe_group_settings(&asked.resource_name)),
             None => Err(invalid(format!("Unexpected resource type {} for resource {}", asked.resource_type, asked.resource_name))),
         };

@@ -1,5 +1,6 @@
 //! Fetch sessions (KIP-227): the broker remembers what a client asks for, and both sides say only what has changed.
 
+use crate::controller::name::LENGTH_MAX;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::probe;
@@ -8,17 +9,24 @@ use crate::time::Instant;
 use crate::wire::api::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use rand::Rng as _;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A session that was silent for so long gives its place to a new one (Kafka's `min.incremental.fetch.session.eviction.ms`). That of a client gives it to a
 /// follower's at any time, as in Kafka.
 const EVICTION: Duration = Duration::from_secs(120);
 
+/// Partitions that all sessions remember together. A fetch that does not fit is served without a session.
+const PARTITIONS_MAX: usize = 200_000;
+/// A session with more unknown partitions is closed: each of its short incremental requests would be answered with all their errors.
+const UNKNOWN_MAX: usize = 1_000;
+
 /// One partition that a client wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Want {
-    /// Empty from version 13 on.
-    pub(super) topic: String,
+    /// Empty from version 13 on. Shared by all partitions of the topic.
+    pub(super) topic: Arc<str>,
     /// Zero before version 13.
     pub(super) topic_id: Uuid,
     pub(super) partition: PartitionIndex,
@@ -47,7 +55,7 @@ pub(super) enum Context {
     Incremental(i32),
 }
 
-type Key = (Uuid, String, PartitionIndex);
+type Key = (Uuid, Arc<str>, PartitionIndex);
 
 #[derive(Clone, Debug)]
 struct Cached {
@@ -106,7 +114,7 @@ impl Sessions {
     }
 
     fn begin(&mut self, version: i16, is_replicas: bool, wants: &mut [Want], now: Instant, rng: &mut Rng) -> Context {
-        if wants.is_empty() || !self.make_room(is_replicas, now) {
+        if wants.is_empty() || !is_cacheable(wants) || !self.make_room(wants.len(), is_replicas, now) {
             return Context::Sessionless;
         }
         let id = loop {
@@ -122,17 +130,28 @@ impl Sessions {
         Context::New(id)
     }
 
-    fn make_room(&mut self, for_replica: bool, now: Instant) -> bool {
-        if self.sessions.len() < self.limit {
+    /// Evicts sessions, the least recently used first, until one of `partitions` fits. Evicts none if that is not possible.
+    fn make_room(&mut self, partitions: usize, for_replica: bool, now: Instant) -> bool {
+        let (mut sessions, mut total) = (self.sessions.len(), self.partitions() + partitions);
+        let fits = |sessions: usize, total: usize| sessions < self.limit && total <= PARTITIONS_MAX;
+        if fits(sessions, total) {
             return true;
         }
         let is_silent = |session: &Session| now.since(session.used) >= EVICTION;
         let gives_way = self.sessions.iter().filter(|(_, session)| is_silent(session) || (for_replica && !session.is_replicas));
-        let Some(id) = gives_way.min_by_key(|(_, session)| session.used).map(|(id, _)| *id) else {
+        let mut evictable: Vec<_> = gives_way.map(|(id, session)| (session.used, *id, session.cached.len())).collect();
+        evictable.sort_unstable();
+        let last = evictable.iter().position(|(_, _, cached)| {
+            (sessions, total) = (sessions - 1, total - cached);
+            fits(sessions, total)
+        });
+        let Some(last) = last else {
             probe!("no room for another fetch session");
             return false;
         };
-        self.sessions.remove(&id);
+        for (_, id, _) in &evictable[..=last] {
+            self.sessions.remove(id);
+        }
         true
     }
 
@@ -154,18 +173,37 @@ impl Sessions {
         session.epoch = if epoch == i32::MAX { 1 } else { epoch + 1 };
         session.used = now;
         for topic in &request.forgotten_topics_data {
+            let name: Arc<str> = topic.topic.as_str().into();
             for partition in &topic.partitions {
-                session.forget(&(topic.topic_id, topic.topic.clone(), PartitionIndex(partition.0)));
+                session.forget(&(topic.topic_id, Arc::clone(&name), PartitionIndex(partition.0)));
             }
         }
-        for want in wants_of(request) {
+        let (added, before) = (wants_of(request), session.cached.len());
+        if !is_cacheable(&added) {
+            return Err(self.evict(id));
+        }
+        for want in added {
             session.put(want);
         }
+        if session.cached.len() > before && self.partitions() > PARTITIONS_MAX {
+            return Err(self.evict(id));
+        }
+        let session = &self.sessions[&id];
         let wants = session.cached.values().map(|cached| cached.want.clone()).collect();
         if session.cached.is_empty() {
             self.sessions.remove(&id);
         }
         Ok((Context::Incremental(id), wants))
+    }
+
+    /// Closes a session. On the returned error its client starts again with a full fetch.
+    fn evict(&mut self, id: i32) -> ErrorCode {
+        self.sessions.remove(&id);
+        ErrorCode::FETCH_SESSION_ID_NOT_FOUND
+    }
+
+    fn partitions(&self) -> usize {
+        self.sessions.values().map(|session| session.cached.len()).sum()
     }
 
     /// The high watermark that was last told in answer to `want`, if its session remembers.
@@ -176,19 +214,27 @@ impl Sessions {
 
     /// Writes the answer: all of it, or what the client does not know yet.
     pub(super) fn answer(&mut self, version: i16, context: Context, wants: Vec<Want>, answers: Vec<PartitionData>) -> FetchResponse {
+        let is_unknown =
+            |answer: &&PartitionData| matches!(answer.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
         let session_id = match context {
             Context::Sessionless => 0,
+            // Id 0 tells the client that the session is closed.
+            Context::New(id) | Context::Incremental(id) if answers.iter().filter(is_unknown).count() > UNKNOWN_MAX => {
+                self.sessions.remove(&id);
+                0
+            }
             Context::New(id) | Context::Incremental(id) => id,
         };
         let mut session = self.sessions.get_mut(&session_id);
         let incremental = matches!(context, Context::Incremental(_));
         let mut response = FetchResponse { session_id, ..Default::default() };
+        let mut previous = None;
         for (want, answer) in wants.into_iter().zip(answers) {
             let news = session.as_mut().is_none_or(|session| session.note(&want, &answer));
             if incremental && !news {
                 continue;
             }
-            push(&mut response.responses, version, want, answer);
+            push(&mut response.responses, &mut previous, version, want, answer);
         }
         response
     }
@@ -252,12 +298,21 @@ fn key_of(want: &Want) -> Key {
     (want.topic_id, want.topic.clone(), want.partition)
 }
 
+/// Whether all names are short enough to be those of topics. Sessions compare and keep them.
+fn is_cacheable(wants: &[Want]) -> bool {
+    wants.iter().all(|want| want.topic.len() <= LENGTH_MAX)
+}
+
+/// As in Kafka, a partition that is named twice is read once: at its first position, with its last values.
 fn wants_of(request: &FetchRequest) -> Vec<Want> {
-    let mut wants = Vec::new();
-    for topic in &request.topics {
+    let mut wants = Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
+    let (mut topics, mut positions) = (BTreeMap::new(), BTreeMap::new());
+    for (at, topic) in request.topics.iter().enumerate() {
+        let first = *topics.entry((topic.topic_id, topic.topic.as_str())).or_insert(at);
+        let name: Arc<str> = topic.topic.as_str().into();
         for partition in &topic.partitions {
-            wants.push(Want {
-                topic: topic.topic.clone(),
+            let want = Want {
+                topic: Arc::clone(&name),
                 topic_id: topic.topic_id,
                 partition: partition.partition,
                 offset: partition.fetch_offset,
@@ -269,18 +324,27 @@ fn wants_of(request: &FetchRequest) -> Vec<Want> {
                 high: partition.high_watermark,
                 directory: partition.replica_directory_id,
                 turn: 0,
-            });
+            };
+            match positions.entry((first, partition.partition)) {
+                Entry::Occupied(position) => wants[*position.get()] = want,
+                Entry::Vacant(position) => {
+                    position.insert(wants.len());
+                    wants.push(want);
+                }
+            }
         }
     }
     wants
 }
 
-fn push(topics: &mut Vec<FetchableTopicResponse>, version: i16, want: Want, answer: PartitionData) {
-    let same = |topic: &FetchableTopicResponse| if version >= 13 { topic.topic_id == want.topic_id } else { topic.topic == want.topic };
-    match topics.last_mut().filter(|topic| same(topic)) {
+/// Adds a partition to the response; `previous` is the topic name of the one added before.
+fn push(topics: &mut Vec<FetchableTopicResponse>, previous: &mut Option<Arc<str>>, version: i16, want: Want, answer: PartitionData) {
+    let same_name = |previous: &Arc<str>| Arc::ptr_eq(previous, &want.topic) || *previous == want.topic;
+    let is_same_name = previous.replace(Arc::clone(&want.topic)).as_ref().is_some_and(same_name);
+    match topics.last_mut().filter(|topic| if version >= 13 { topic.topic_id == want.topic_id } else { is_same_name }) {
         Some(topic) => topic.partitions.push(answer),
         None => topics.push(FetchableTopicResponse {
-            topic: want.topic,
+            topic: want.topic.to_string(),
             topic_id: want.topic_id,
             partitions: vec![answer],
             ..Default::default()

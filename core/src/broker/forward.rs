@@ -168,7 +168,7 @@ fn wrap(request: &Undecided) -> EnvelopeRequest {
 
 /// A refusal of everything that an admin request asks for. `None` for what is not forwarded.
 #[expect(clippy::wildcard_enum_match_arm, reason = "what is not forwarded is not refused here")]
-fn refused(request: &Request, error_code: ErrorCode) -> Option<Response> {
+pub(super) fn refused(request: &Request, error_code: ErrorCode) -> Option<Response> {
     use crate::wire::api as a;
     Some(match request {
         Request::CreateTopics(body) => {

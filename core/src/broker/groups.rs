@@ -214,6 +214,10 @@ impl Broker {
     pub(super) fn find_coordinator(&mut self, token: Token, version: i16, body: FindCoordinatorRequest) {
         let kind = if version == 0 { KEY_GROUP } else { body.key_type };
         let keys = if version < 4 { vec![body.key] } else { body.coordinator_keys };
+        let is_missing = self.image().topic(name::CONSUMER_OFFSETS).is_none();
+        if kind == KEY_GROUP && is_missing && !keys.is_empty() {
+            self.want_topics([name::CONSUMER_OFFSETS].into_iter());
+        }
         let mut found: Vec<Found> = keys.into_iter().map(|key| self.coordinator_of(token, kind, key)).collect();
         let answer = if version < 4 {
             let Found { node_id, host, port, error_code, error_message, .. } = found.remove(0);
@@ -236,10 +240,6 @@ impl Broker {
             error_message: Some(words.to_owned()),
         };
         let found = match kind {
-            KEY_GROUP if self.image().topic(name::CONSUMER_OFFSETS).is_none() => {
-                self.want_topics([name::CONSUMER_OFFSETS].into_iter());
-                none(ErrorCode::COORDINATOR_NOT_AVAILABLE, "The coordinator is not available.")
-            }
             KEY_GROUP => match self.group_leader(&key).and_then(|leader| self.address_of(token, leader)) {
                 Some((node_id, host, port)) => Found { node_id, host, port, ..none(ErrorCode::NONE, "") },
                 None => none(ErrorCode::COORDINATOR_NOT_AVAILABLE, "The coordinator is not available."),

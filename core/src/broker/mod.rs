@@ -4,6 +4,7 @@
 
 mod active;
 mod admin;
+mod admission;
 pub mod apis;
 mod append;
 mod assign;
@@ -245,6 +246,7 @@ pub struct Broker {
     partitions: Replicas,
     names: BTreeMap<Arc<str>, Uuid>,
     admin: admin::Admin,
+    admission: admission::Admission,
     groups: Coordinator,
     dirs: Vec<local::Dir>,
     /// Files of offsets that are out of date: written when the step is over, since each holds those of all logs of its directory.
@@ -328,7 +330,8 @@ impl Broker {
             partitions: Replicas::default(),
             names: BTreeMap::new(),
             admin: admin::Admin::default(),
-            groups: Coordinator::new(GroupConfig::of(&config.broker), seed),
+            admission: admission::Admission::new(&config.broker.fixed),
+            groups: Coordinator::new(GroupConfig::of(&config.broker), seed).with_limits(&config.broker.fixed),
             dirs,
             tails: Tails::new(config.tail_bytes_max),
             producing: BTreeMap::new(),
@@ -480,6 +483,9 @@ impl Broker {
             {
                 return self.reply(token, body);
             }
+        }
+        if let Some(refusal) = self.refuse_excess(&request.body) {
+            return self.reply(token, refusal);
         }
         let Undecided { header, body, batches } = request;
         let at = self.now.at;

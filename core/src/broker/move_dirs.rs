@@ -125,7 +125,7 @@ impl Broker {
         let partition = match self.hosted(self.named(topic, index), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) {
             Ok(partition) => partition,
             Err(code) => {
-                if self.moves.wishes.len() < WISHES_MAX {
+                if self.moves.wishes.len() < WISHES_MAX && crate::controller::name::validate(topic).is_ok() {
                     self.moves.wishes.insert((topic.to_owned(), index), to);
                 }
                 // Kafka keeps to the older code here.

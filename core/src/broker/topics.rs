@@ -16,6 +16,8 @@ use crate::wire::api::list_partition_reassignments::ListPartitionReassignmentsRe
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// Topics that one request creates automatically. The client asks again for the rest, as it does for these.
+const AUTO_CREATE_MAX: usize = 250;
 /// So many topics that cannot be created are told of; clients make up their names.
 const UNMADE_MAX: usize = 100;
 /// After so long those that filled the list are forgotten.
@@ -72,7 +74,8 @@ impl Broker {
     /// Creates topics that clients or coordinators want, if they are not there or on their way.
     /// Whoever wants one asks again: nobody is told when it is there.
     pub(super) fn want_topics<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
-        let missing: Vec<&str> = names.filter(|name| self.planned().topic(name).is_none() && name::validate(name).is_ok()).collect();
+        let missing: Vec<&str> =
+            names.filter(|name| self.planned().topic(name).is_none() && name::validate(name).is_ok()).take(AUTO_CREATE_MAX).collect();
         if missing.is_empty() {
             return;
         }

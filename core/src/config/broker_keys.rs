@@ -241,11 +241,32 @@ pub(super) const KEYS: &[Key] = &[
         doc: "After how long without a heartbeat a member of a consumer group is taken out.",
     },
     Key {
+        name: "group.coordinator.max.bytes",
+        kind: Kind::Long,
+        default: Some("134217728"),
+        valid: Valid::AtLeast(1),
+        doc: "The estimated memory of all groups and committed offsets that this broker coordinates.",
+    },
+    Key {
+        name: "group.coordinator.max.groups",
+        kind: Kind::Int,
+        default: Some("25000"),
+        valid: Valid::AtLeast(1),
+        doc: "How many groups this broker coordinates at most.",
+    },
+    Key {
         name: "group.initial.rebalance.delay.ms",
         kind: Kind::Int,
         default: Some("3000"),
         valid: Valid::Any,
         doc: "How long the first rebalance of an empty group waits for more members.",
+    },
+    Key {
+        name: "group.max.bytes",
+        kind: Kind::Long,
+        default: Some("16777216"),
+        valid: Valid::AtLeast(1),
+        doc: "The estimated memory of one group's members, and separately of its committed offsets.",
     },
     Key {
         name: "group.max.session.timeout.ms",
@@ -560,6 +581,13 @@ pub(super) const KEYS: &[Key] = &[
         doc: "How many fetch sessions are remembered.",
     },
     Key {
+        name: "max.partitions",
+        kind: Kind::Int,
+        default: Some("100000"),
+        valid: Valid::AtLeast(1),
+        doc: "How many partitions the cluster may have; read by the active controller.",
+    },
+    Key {
         name: "max.request.partition.size.limit",
         kind: Kind::Int,
         default: Some("2000"),
@@ -699,6 +727,20 @@ pub(super) const KEYS: &[Key] = &[
         default: Some("86400000"),
         valid: Valid::AtLeast(1),
         doc: "After how long an idle producer's sequences are forgotten.",
+    },
+    Key {
+        name: "producer.id.max.per.broker",
+        kind: Kind::Int,
+        default: Some("500000"),
+        valid: Valid::AtLeast(1),
+        doc: "How many producer ids all replicas of this broker remember together.",
+    },
+    Key {
+        name: "producer.id.max.per.partition",
+        kind: Kind::Int,
+        default: Some("100000"),
+        valid: Valid::AtLeast(1),
+        doc: "How many producer ids one partition remembers.",
     },
     Key {
         name: "queued.max.request.bytes",

@@ -315,13 +315,9 @@ fn list_now(resource: &Resource, name: &str, before: &Properties, op: &str) -> R
 }
 
 fn append(now: &[String], items: &str) -> String {
-    let mut all = now.to_vec();
-    for item in items.split(',') {
-        if !all.iter().any(|one| one == item) {
-            all.push(item.to_owned());
-        }
-    }
-    all.join(",")
+    let mut seen: BTreeSet<&str> = now.iter().map(String::as_str).collect();
+    let added = items.split(',').filter(|item| seen.insert(item));
+    now.iter().map(String::as_str).chain(added).collect::<Vec<_>>().join(",")
 }
 
 fn subtract(now: &[String], items: &str) -> String {

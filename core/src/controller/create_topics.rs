@@ -7,6 +7,7 @@ use super::image::{Image, Resource};
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
 use super::{name, place};
+use crate::config::limits::Limits;
 use crate::config::topic::{self, TopicKey};
 use crate::config::{Properties, Source};
 use crate::error::ErrorCode;
@@ -21,6 +22,31 @@ use std::collections::{BTreeMap, BTreeSet};
 /// New partitions that one request may ask for (Kafka's `MAX_PARTITIONS_PER_BATCH`).
 pub const PARTITIONS_MAX: i64 = 10_000;
 
+/// How many more partitions the cluster may have (KIP-578).
+pub(super) struct PartitionRoom {
+    left: usize,
+    limit: usize,
+}
+
+impl PartitionRoom {
+    pub(super) fn of(planner: &Planner<'_>) -> Self {
+        let limit = Limits::of(&planner.config.fixed).partitions;
+        Self { left: limit.saturating_sub(planner.image.topics().map(|topic| topic.partitions.len()).sum()), limit }
+    }
+
+    pub(super) fn check(&self, partitions: usize) -> Result<(), Refusal> {
+        if partitions <= self.left {
+            return Ok(());
+        }
+        let message = format!("Unable to create {partitions} partition(s): the cluster would exceed max.partitions ({}).", self.limit);
+        Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message))
+    }
+
+    pub(super) fn take(&mut self, partitions: usize) -> Result<(), Refusal> {
+        self.check(partitions).map(|()| self.left -= partitions)
+    }
+}
+
 impl Planner<'_> {
     /// Plans the topics that are sound; the others are refused one by one.
     pub fn create_topics(&mut self, request: &CreateTopicsRequest) -> Plan<CreateTopicsResponse> {
@@ -29,11 +55,12 @@ impl Planner<'_> {
         let too_many = wanted_partitions(request, self.config.num_partitions) > PARTITIONS_MAX;
         let (unique, twice) = split_duplicates(request);
         let mut taken = collisions(self.image);
+        let mut room = PartitionRoom::of(self);
         for asked in unique {
             let result = if too_many {
                 Err(Refusal::new(ErrorCode::POLICY_VIOLATION, "Excessively large number of partitions per request."))
             } else {
-                self.create_topic(asked, &mut taken, &mut records)
+                self.create_topic(asked, &mut taken, &mut room, &mut records)
             };
             topics.push(result.unwrap_or_else(|refusal| refused(&asked.name, refusal)));
         }
@@ -50,11 +77,16 @@ impl Planner<'_> {
         &mut self,
         asked: &CreatableTopic,
         taken: &mut BTreeMap<String, String>,
+        room: &mut PartitionRoom,
         records: &mut Vec<Record>,
     ) -> Result<CreatableTopicResult, Refusal> {
         self.judge_name(&asked.name, taken)?;
         let own = self.judge_settings(asked)?;
         let replicas = if asked.assignments.is_empty() { self.place_new(asked)? } else { self.judge_assignments(asked)? };
+        // Groups must work in a cluster that is at its limit.
+        if asked.name != name::CONSUMER_OFFSETS {
+            room.take(replicas.len())?;
+        }
         let id = fresh_id(self.image, self.rng);
         taken.insert(name::unified(&asked.name), asked.name.clone());
         records.push(Record::Topic(TopicRecord { name: asked.name.clone(), topic_id: id }));

@@ -1,6 +1,6 @@
 //! Plans CreatePartitions: topics only grow. Source: Kafka's `ReplicationControlManager.createPartitions`; messages confirmed on 4.3.1.
 
-use super::create_topics::{PARTITIONS_MAX, judge_active, partition_record};
+use super::create_topics::{PARTITIONS_MAX, PartitionRoom, judge_active, partition_record};
 use super::image::Topic;
 use super::place;
 use super::plan::{Plan, Planner, Refusal, outcome};
@@ -20,8 +20,9 @@ impl Planner<'_> {
         let twice: BTreeSet<&str> = request.topics.iter().map(|t| t.name.as_str()).filter(|name| !seen.insert(*name)).collect();
         let mut records = Vec::new();
         let mut results = Vec::new();
+        let mut room = PartitionRoom::of(self);
         for asked in request.topics.iter().filter(|t| !twice.contains(t.name.as_str())) {
-            let grown = self.grow(asked, &mut records);
+            let grown = self.grow(asked, &mut room, &mut records);
             results.push(result(&asked.name, grown));
         }
         for name in twice {
@@ -33,7 +34,7 @@ impl Planner<'_> {
         Plan { records, response: CreatePartitionsResponse { results, ..Default::default() } }
     }
 
-    fn grow(&mut self, asked: &CreatePartitionsTopic, records: &mut Vec<Record>) -> Result<(), Refusal> {
+    fn grow(&mut self, asked: &CreatePartitionsTopic, room: &mut PartitionRoom, records: &mut Vec<Record>) -> Result<(), Refusal> {
         let Some(topic) = self.image.topic(&asked.name) else {
             return Err(Refusal::plain(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         };
@@ -43,6 +44,7 @@ impl Planner<'_> {
             let words = "Excessively large number of partitions per request.";
             return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, words));
         }
+        room.check(more)?;
         let replicas = match &asked.assignments {
             Some(assignments) => {
                 let assigned: Vec<&[BrokerId]> = assignments.iter().map(|a| a.broker_ids.as_slice()).collect();
@@ -50,6 +52,7 @@ impl Planner<'_> {
             }
             None => self.place_more(topic, more)?,
         };
+        room.take(more)?;
         for (at, assigned) in replicas.iter().enumerate() {
             records.push(partition_record(self.image, topic.id, topic.partitions.len() + at, assigned));
         }

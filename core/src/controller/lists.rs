@@ -14,12 +14,9 @@ use std::collections::BTreeSet;
 pub fn reassignments(image: &Image, request: &ListPartitionReassignmentsRequest) -> ListPartitionReassignmentsResponse {
     let under_way = |name: &str, wanted: Option<&[PartitionIndex]>| {
         let topic = image.topic(name)?;
-        let partitions: Vec<_> = topic
-            .partitions
-            .iter()
-            .filter(|(index, p)| p.is_moving() && wanted.is_none_or(|w| w.contains(index)))
-            .map(|(index, p)| ongoing(*index, p))
-            .collect();
+        let indexes: BTreeSet<&PartitionIndex> = wanted.map_or_else(|| topic.partitions.keys().collect(), |wanted| wanted.iter().collect());
+        let found = indexes.into_iter().filter_map(|index| topic.partitions.get_key_value(index));
+        let partitions: Vec<_> = found.filter(|(_, p)| p.is_moving()).map(|(index, p)| ongoing(*index, p)).collect();
         (!partitions.is_empty()).then(|| OngoingTopicReassignment { name: name.to_owned(), partitions })
     };
     let topics = match &request.topics {

@@ -9,7 +9,7 @@ pub const SHARE_GROUP_STATE: &str = "__share_group_state";
 /// The metadata log; no topic that a client sees.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
 /// Characters that a topic's name may have.
-const LENGTH_MAX: usize = 249;
+pub(crate) const LENGTH_MAX: usize = 249;
 
 /// Whether Kafka calls it internal: tools leave it alone.
 #[must_use]

@@ -1,5 +1,6 @@
 //! Requests of operators: describe, list and delete groups. Never changes a group that has members.
 
+use super::capacity::Allowance;
 use super::consumers::tombstones;
 use super::group::{Group, Member, MemberId, State};
 use super::held::Body;
@@ -24,8 +25,9 @@ impl Coordinator {
     pub fn describe(&mut self, now: Now, caller: &Caller, body: DescribeGroupsRequest) {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
+        let mut allowance = self.allowance();
         for group_id in not_too_often(body.groups) {
-            let found = self.ready(&group_id);
+            let found = self.ready(&group_id).and_then(|at| self.allow_description(at, &group_id, &mut allowance));
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group_id))));
             let mut described = match found.map(|at| self.kept(at, &group_id)) {
                 Ok(Some(Kept { group: AnyGroup::Classic(group), .. })) => describe_group(group),
@@ -42,6 +44,16 @@ impl Coordinator {
         }
         let answer = DescribeGroupsResponse { groups, ..DescribeGroupsResponse::default() };
         self.hold(now, caller.token, Body::Describe(answer), needs);
+    }
+
+    /// Charges the description of a group to a response's allowance.
+    pub(super) fn allow_description(
+        &self,
+        at: PartitionIndex,
+        group: &str,
+        allowance: &mut Allowance,
+    ) -> Result<PartitionIndex, ErrorCode> {
+        allowance.take(self.kept(at, group).map_or(0, |kept| kept.group.bytes(group))).map(|()| at)
     }
 
     /// `ListGroups`. It is a look at a moment, and promises nothing: so it does not wait.

@@ -1,6 +1,7 @@
 //! Requests of the consumer group protocol (KIP-848): heartbeat and describe. Translates, finds the group, and says what must be safe; the group decides.
 
 use super::admin::{ALL_OPERATIONS, not_too_often};
+use super::capacity::Growth;
 use super::consumer::{self, Beat, Beaten, Change, Leave, Member, Parts, Refused};
 use super::group::{Group as ClassicGroup, MemberId};
 use super::held::Body;
@@ -79,7 +80,7 @@ impl Coordinator {
             self.on_consumers((now, topics), at, &group_id, |group, _| group.confirm_subscription(&beat))?;
         }
         let turn = self.turn_of(now, &group_id, topics);
-        let (mut events, mut is_new_here) = (Vec::new(), false);
+        let (mut events, mut upgraded) = (Vec::new(), None);
         let (changes, beaten) = match self.kept(at, &group_id) {
             Some(Kept { group: AnyGroup::Consumer(group), .. }) => group.plan_heartbeat(&beat, turn)?,
             Some(kept) if beat.epoch == JOIN && kept.group.is_empty() => {
@@ -92,17 +93,24 @@ impl Coordinator {
             Some(Kept { group: AnyGroup::Classic(classic), .. }) if beat.epoch == JOIN => {
                 let (consumers, converted) = self.plan_upgrade(&group_id, classic, topics)?;
                 events.extend(converted);
-                is_new_here = true;
-                consumers.plan_heartbeat(&beat, turn)?
+                // Each member gets records of its own, and its subscription and assignment are parsed.
+                let more = consumers.bytes(&group_id).saturating_sub(classic.bytes());
+                self.room_for(at, &group_id, Growth::Members(more))?;
+                upgraded.insert(consumers).plan_heartbeat(&beat, turn)?
             }
             Some(_) => return Err(is_no_consumer_group(&group_id)),
             None => return Err(is_not_there(&group_id)),
         };
+        let growth = match (&upgraded, self.kept(at, &group_id).and_then(Kept::consumer)) {
+            (Some(group), _) | (None, Some(group)) => group.growth(&group_id, &changes),
+            (None, None) => consumer::Group::default().growth(&group_id, &changes),
+        };
+        self.admit(now, at, &group_id, growth)?;
         let is_told = beat.epoch == JOIN || changes.iter().any(|change| matches!(change, Change::Current(..)));
         events.extend(consumer_events(&group_id, changes));
         self.write(now, at, &events);
         self.on_consumers((now, topics), at, &group_id, |group, turn| {
-            if is_new_here {
+            if upgraded.is_some() {
                 group.resume(turn.now.at, turn.config);
             }
             group.beaten(&beaten, is_told, turn);
@@ -193,8 +201,10 @@ impl Coordinator {
     pub fn describe_consumers(&mut self, now: Now, caller: &Caller, body: describe::ConsumerGroupDescribeRequest, topics: &dyn Topics) {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
+        let mut allowance = self.allowance();
         for group_id in not_too_often(body.group_ids) {
             let found = if group_id.is_empty() { Err(ErrorCode::INVALID_GROUP_ID) } else { self.ready(&group_id) };
+            let found = found.and_then(|at| self.allow_description(at, &group_id, &mut allowance));
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group_id))));
             let described = match found.map(|at| self.kept(at, &group_id)) {
                 Ok(Some(Kept { group: AnyGroup::Consumer(group), .. })) => Ok(self.describe_one(group, topics)),

@@ -1,11 +1,13 @@
 //! A group with its offsets, of whichever type: what does not depend on the protocol that its members speak.
 
+use super::capacity::GROUP_BYTES;
 use super::consumer;
 use super::group::{Age, CONSUMER, Group, State};
 use super::offsets::Offsets;
 use super::{Mark, Token};
 use crate::coordinator::group::Answer;
 use crate::time::{Instant, Timestamp};
+use std::collections::BTreeSet;
 
 /// A group with its offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +33,11 @@ pub(super) enum AnyGroup {
 impl Kept {
     pub(super) fn new(now: Timestamp) -> Self {
         Self { group: AnyGroup::Classic(Group::new(now)), offsets: Offsets::default(), touched: Mark::LOADED, due: None, empty_since: None }
+    }
+
+    /// Estimated memory of the group named `group`. The name is also in the coordinator's timers.
+    pub(super) fn bytes(&self, group: &str) -> usize {
+        GROUP_BYTES + 2 * group.len() + self.group.bytes(group) + self.offsets.bytes(group)
     }
 
     /// Takes note of whether anybody is there, as a look for expired offsets finds it.
@@ -116,11 +123,22 @@ impl AnyGroup {
         }
     }
 
-    /// Whether it reads `topic` now, or may do so.
-    pub(super) fn reads(&self, topic: &str) -> bool {
+    /// Those of `topics` that it reads now, or may read.
+    pub(super) fn read_among<'a>(&self, mut topics: BTreeSet<&'a str>) -> BTreeSet<&'a str> {
         match self {
-            Self::Classic(group) => group.reads(topic),
-            Self::Consumer(group) => group.reads(topic),
+            Self::Classic(group) => {
+                topics.retain(|topic| group.reads(topic));
+                topics
+            }
+            Self::Consumer(group) => group.read_among(&topics),
+        }
+    }
+
+    /// Estimated memory of the members of the group named `group`.
+    pub(super) fn bytes(&self, group: &str) -> usize {
+        match self {
+            Self::Classic(classic) => classic.bytes(),
+            Self::Consumer(consumers) => consumers.bytes(group),
         }
     }
 

@@ -1,10 +1,11 @@
 //! Requests of members: join, sync, heartbeat, leave. Translates, finds the group, and says what must be safe; the group decides.
 
+use super::capacity::Growth;
 use super::consumer::Speaker;
 use super::consumers::consumer_events;
 use super::group::{Group, Join, Protocol, Refused, Snapshot, Sync};
 use super::held::{Body, refusal};
-use super::kept::{AnyGroup, Kept};
+use super::kept::Kept;
 use super::records::Event;
 use super::{Caller, Coordinator, Topics};
 use crate::error::ErrorCode;
@@ -15,6 +16,9 @@ use crate::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use crate::wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
 use crate::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use std::time::Duration;
+
+/// Protocols that one member may offer. Members' lists are compared with each other.
+const PROTOCOLS_MAX: usize = 32;
 
 impl Coordinator {
     /// `JoinGroup`
@@ -37,6 +41,9 @@ impl Coordinator {
         if !(self.config.session_min_ms..=self.config.session_max_ms).contains(&body.session_timeout_ms) {
             return Err(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
+        if body.protocols.len() > PROTOCOLS_MAX {
+            return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        }
         let at = self.ready(&body.group_id)?;
         let kept = self.kept(at, &body.group_id);
         if kept.is_none_or(|kept| kept.classic().is_none() && kept.group.is_empty()) {
@@ -53,6 +60,14 @@ impl Coordinator {
 
     fn join_at(&mut self, now: Now, at: PartitionIndex, caller: Caller, body: JoinGroupRequest) {
         let group = body.group_id.clone();
+        let join = to_join(caller, body);
+        let more = match self.kept(at, &group).and_then(Kept::classic) {
+            Some(classic) => classic.growth_by_join(&join),
+            None => Group::new(now.wall).growth_by_join(&join) + 2 * group.len(),
+        };
+        if self.admit(now, at, &group, Growth::Members(more)).is_err() {
+            return self.reply(join.token, refusal(Refused { error: ErrorCode::GROUP_MAX_SIZE_REACHED, member: join.member }).into());
+        }
         let former = self.kept(at, &group).and_then(Kept::consumer).map(|group| (group.epoch(), group.tombstones()));
         if former.is_some() || self.kept(at, &group).is_none() {
             // Its members have gone: now it is of whoever comes. Nobody of before is taken for one of them, since it goes on counting.
@@ -61,9 +76,8 @@ impl Coordinator {
             let mut events = consumer_events(&group, tombstones);
             events.push(Event::Group { group: group.clone(), value: Some(snapshot.clone()) });
             self.write(now, at, &events);
-            self.shard_mut(at).group_or_new(&group, now.wall).group = AnyGroup::Classic(Group::restore(&snapshot));
+            self.shard_mut(at).restore(&group, &snapshot);
         }
-        let join = to_join(caller, body);
         self.on_group(now, at, &group, |group, turn| group.join(join, turn));
     }
 
@@ -80,6 +94,12 @@ impl Coordinator {
             Ok(at) if self.kept(at, &group).and_then(Kept::consumer).is_some() => self.sync_consumers(now, at, &caller, &body, topics),
             Ok(at) => {
                 let sync = to_sync(&caller, body);
+                let more = self.kept(at, &group).and_then(Kept::classic).map_or(0, |classic| classic.growth_by_sync(&sync));
+                if self.admit(now, at, &group, Growth::Assignments(more)).is_err() {
+                    // Kafka's code for an assignment that is too large to be stored.
+                    let error_code = ErrorCode::UNKNOWN_SERVER_ERROR;
+                    return self.reply(caller.token, SyncGroupResponse { error_code, ..SyncGroupResponse::default() }.into());
+                }
                 self.on_group(now, at, &group, |group, turn| group.sync(sync, turn));
             }
             Err(error_code) => self.reply(caller.token, SyncGroupResponse { error_code, ..SyncGroupResponse::default() }.into()),
@@ -145,7 +165,7 @@ impl Coordinator {
 fn to_join(caller: Caller, body: JoinGroupRequest) -> Join {
     let ms = |ms: i32| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
     let rebalance_ms = if caller.version == 0 { body.session_timeout_ms } else { body.rebalance_timeout_ms };
-    let protocol = |JoinGroupRequestProtocol { name, metadata }| Protocol { name, metadata };
+    let protocol = |JoinGroupRequestProtocol { name, metadata }| Protocol::detached(name, &metadata);
     Join {
         token: caller.token,
         version: caller.version,

@@ -7,7 +7,7 @@ use super::consumer::{self, Beat, Beaten, Change, Classic, Refused, Speaker, con
 use super::consumers::{consumer_events, is_no_consumer_group};
 use super::group::{self, Answer, CONSUMER, Joined, MemberId, Protocol, Refused as Unjoined, State, Synced};
 use super::held::{Body, refusal};
-use super::kept::{AnyGroup, Kept};
+use super::kept::Kept;
 use super::records::Event;
 use super::{Caller, Coordinator, Topics};
 use crate::error::ErrorCode;
@@ -18,6 +18,10 @@ use crate::wire::api::join_group::JoinGroupRequest;
 use crate::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::wire::records::consumer::ConsumerProtocolSubscription;
 use rand::Rng as _;
+use std::collections::BTreeSet;
+
+/// Metadata of a classic member of a consumer group. Kafka does not write a larger record with its default `message.max.bytes`.
+const SUBSCRIPTION_BYTES_MAX: usize = 1 << 20;
 
 impl Coordinator {
     /// The consumer group that a classic one is to become for a member that joins by the newer protocol, and the records of that.
@@ -57,7 +61,7 @@ impl Coordinator {
         let mut events = consumer_events(id, consumers.end());
         events.push(Event::Group { group: id.to_owned(), value: Some(snapshot.clone()) });
         self.write(now, at, &events);
-        self.shard_mut(at).group_or_new(id, now.wall).group = AnyGroup::Classic(group::Group::restore(&snapshot));
+        self.shard_mut(at).restore(id, &snapshot);
         self.on_group(now, at, id, |group, turn| group.take_over(epochs, turn));
         true
     }
@@ -83,11 +87,15 @@ impl Coordinator {
         topics: &dyn Topics,
     ) -> Result<Joined, Unjoined> {
         let refuse = |error| Unjoined { error, member: String::new() };
+        // Checked before the metadata is parsed, which multiplies its size.
+        if body.protocols.iter().map(|protocol| protocol.metadata.len()).sum::<usize>() > SUBSCRIPTION_BYTES_MAX {
+            return Err(refuse(ErrorCode::GROUP_MAX_SIZE_REACHED));
+        }
         let said = body.protocols.first().and_then(|protocol| ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok());
         let (Some(said), CONSUMER) = (said, &*body.protocol_type) else { return Err(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)) };
         let is_nameless = body.member_id.is_empty();
         let id = if is_nameless { Uuid(self.rng.random()).to_string() } else { body.member_id };
-        let protocols: Vec<Protocol> = body.protocols.into_iter().map(|one| Protocol { name: one.name, metadata: one.metadata }).collect();
+        let protocols: Vec<Protocol> = body.protocols.into_iter().map(|one| Protocol::detached(one.name, &one.metadata)).collect();
         let protocol = protocols.first().map(|protocol| protocol.name.clone());
         let member = MemberId::new(&id);
         let classic = Classic { session_ms: body.session_timeout_ms, protocols };
@@ -114,6 +122,8 @@ impl Coordinator {
         };
         let turn = self.turn_of(now, &body.group_id, topics);
         let (changes, Beaten { member, epoch, .. }) = consumers.plan_heartbeat(&beat, turn).map_err(|no| refuse(no.error))?;
+        let growth = consumers.growth(&body.group_id, &changes);
+        self.admit(now, at, &body.group_id, growth).map_err(|_| refuse(ErrorCode::GROUP_MAX_SIZE_REACHED))?;
         self.write(now, at, &consumer_events(&body.group_id, changes));
         self.on_consumers((now, topics), at, &body.group_id, |group, turn| group.classic_joined(&member, turn.now.at));
         let leader = MemberId::new("");
@@ -171,12 +181,12 @@ impl Coordinator {
         leavers: &[(String, Option<String>)],
         topics: &dyn Topics,
     ) -> Vec<Result<(), ErrorCode>> {
-        let mut gone: Vec<MemberId> = Vec::new();
+        let (mut gone, mut seen) = (Vec::new(), BTreeSet::new());
         let mut outcomes = Vec::new();
         let consumers = self.kept(at, group).and_then(Kept::consumer).expect("the caller found it");
         for (member, instance) in leavers {
             let found = consumers.id_of(member, instance.as_deref());
-            outcomes.push(found.map(|id| gone.extend((!gone.contains(&id)).then_some(id))));
+            outcomes.push(found.map(|id| gone.extend(seen.insert(id.clone()).then_some(id))));
         }
         let changes: Vec<Change> = consumers.plan_removal(&gone, self.turn_of(now, group, topics));
         self.write(now, at, &consumer_events(group, changes));

@@ -7,6 +7,7 @@
 //! Pure: decisions come out of `poll`, and nothing happens but by a call. Never touches a log: it does not even know offsets but those it is told.
 
 mod admin;
+mod capacity;
 pub mod consumer;
 mod consumers;
 pub mod group;
@@ -27,12 +28,13 @@ pub use shard::Mark;
 
 use crate::config::Properties;
 use crate::config::consumer_groups::{Migration, Pace};
+use crate::config::limits::Limits;
 use crate::error::ErrorCode;
 use crate::id::{Offset, PartitionIndex, Uuid};
 use crate::probe;
 use crate::request::Token;
 use crate::rng::{self, Rng};
-use crate::time::{Instant, Now};
+use crate::time::{Instant, Now, Throttle};
 use crate::wire::Response;
 use crate::wire::batch::{Batch, Compression};
 use crate::wire::record::{BatchBuilder, Identity};
@@ -197,6 +199,9 @@ enum Slot {
 #[derive(Clone, Debug)]
 pub struct Coordinator {
     config: GroupConfig,
+    limits: Limits,
+    /// Of limits that were reached.
+    warnings: Throttle,
     rng: Rng,
     slots: BTreeMap<PartitionIndex, Slot>,
     /// Grows whenever topics change.
@@ -214,6 +219,8 @@ impl Coordinator {
     pub fn new(config: GroupConfig, seed: u64) -> Self {
         Self {
             config,
+            limits: Limits::of(&Properties::new()),
+            warnings: Throttle::default(),
             rng: rng::stream(seed, "groups"),
             slots: BTreeMap::new(),
             topics_version: 0,
@@ -223,6 +230,11 @@ impl Coordinator {
             timers: BTreeSet::new(),
             decisions: VecDeque::new(),
         }
+    }
+
+    /// Replaces the default limits on groups with those of a broker's properties.
+    pub(crate) fn with_limits(self, fixed: &Properties) -> Self {
+        Self { limits: Limits::of(fixed), ..self }
     }
 
     /// The next thing to do; drain to `None` after each call.
@@ -290,10 +302,12 @@ impl Coordinator {
         let kept = shard.groups.get_mut(group).expect("the caller found it");
         let AnyGroup::Classic(called) = &mut kept.group else { unreachable!("the caller found a classic one") };
         let mut turn = Turn { now, config: &self.config, rng: &mut self.rng, out: &mut out };
+        let before = called.bytes();
         let result = call(called, &mut turn);
         called.check();
-        if out.store {
-            let value = Some(called.snapshot());
+        let (after, value) = (called.bytes(), out.store.then(|| called.snapshot()));
+        shard.resized(before, after);
+        if value.is_some() {
             self.write(now, at, &[Event::Group { group: group.to_owned(), value }]);
         }
         self.schedule(at, group);

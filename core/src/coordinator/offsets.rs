@@ -1,5 +1,6 @@
 //! The offsets that one group has committed. Never decides who may commit.
 
+use super::capacity::{OFFSET_BYTES, TOPIC_BYTES};
 use super::group::Age;
 use super::kept::AnyGroup;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
@@ -45,10 +46,18 @@ impl Committed {
     }
 }
 
+/// Estimated memory of an offset, without the group id.
+fn offset_bytes(topic: &str, metadata: &str) -> usize {
+    OFFSET_BYTES + topic.len() + metadata.len()
+}
+
 /// All offsets of a group, by topic and partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Offsets {
     topics: BTreeMap<String, BTreeMap<PartitionIndex, Committed>>,
+    count: usize,
+    /// Estimated memory of the offsets, without the group id.
+    bytes: usize,
 }
 
 impl Offsets {
@@ -61,7 +70,25 @@ impl Offsets {
     /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.topics.values().map(BTreeMap::len).sum()
+        self.count
+    }
+
+    /// Estimated memory of the offsets of the group named `group`.
+    pub(super) fn bytes(&self, group: &str) -> usize {
+        self.bytes + self.count * group.len() + self.topics.len() * TOPIC_BYTES
+    }
+
+    /// By how many bytes a commit with `metadata` grows them, not counting the map of a new topic.
+    pub(super) fn growth(&self, group: &str, topic: &str, partition: PartitionIndex, metadata: &str) -> usize {
+        match self.get(topic, partition) {
+            Some(old) => metadata.len().saturating_sub(old.metadata.len()),
+            None => offset_bytes(topic, metadata) + group.len(),
+        }
+    }
+
+    /// Whether there is an offset of `topic`.
+    pub(super) fn has_topic(&self, topic: &str) -> bool {
+        self.topics.contains_key(topic)
     }
 
     /// The offset of one partition.
@@ -91,16 +118,28 @@ impl Offsets {
 
     /// Takes a commit over, or a deletion (`None`).
     pub fn set(&mut self, topic: &str, partition: PartitionIndex, committed: Option<Committed>) {
-        match (committed, self.topics.get_mut(topic)) {
-            (Some(committed), Some(partitions)) => drop(partitions.insert(partition, committed)),
-            (Some(committed), None) => drop(self.topics.insert(topic.to_owned(), BTreeMap::from([(partition, committed)]))),
+        if let Some(new) = &committed {
+            self.count += 1;
+            self.bytes += offset_bytes(topic, &new.metadata);
+        }
+        let old = match (committed, self.topics.get_mut(topic)) {
+            (Some(committed), Some(partitions)) => partitions.insert(partition, committed),
+            (Some(committed), None) => {
+                self.topics.insert(topic.to_owned(), BTreeMap::from([(partition, committed)]));
+                None
+            }
             (None, Some(partitions)) => {
-                partitions.remove(&partition);
+                let old = partitions.remove(&partition);
                 if partitions.is_empty() {
                     self.topics.remove(topic);
                 }
+                old
             }
-            (None, None) => {}
+            (None, None) => None,
+        };
+        if let Some(old) = old {
+            self.count -= 1;
+            self.bytes -= offset_bytes(topic, &old.metadata);
         }
     }
 
@@ -110,7 +149,8 @@ impl Offsets {
         // A group that rebalances, or whose members may read anything, keeps all (KAFKA-8069, KAFKA-13636).
         let Some(age) = age else { return Vec::new() };
         let mut expired = Vec::new();
-        for (topic, partitions) in self.topics.iter().filter(|(topic, _)| mutant!(OffsetsExpireLive) || !group.reads(topic)) {
+        let read = group.read_among(self.topics.keys().map(String::as_str).collect());
+        for (topic, partitions) in self.topics.iter().filter(|(topic, _)| mutant!(OffsetsExpireLive) || !read.contains(topic.as_str())) {
             let gone = partitions.iter().filter(|(_, committed)| committed.has_expired(age, retention, now));
             expired.extend(gone.map(|(partition, _)| (topic.clone(), *partition)));
         }

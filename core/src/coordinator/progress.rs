@@ -1,8 +1,9 @@
 //! Requests about offsets: commit, fetch, delete. Says which may be written and what is known; never who is a member, the group does.
 
+use super::capacity::{Allowance, Full, Growth, OFFSET_BYTES, TOPIC_BYTES};
 use super::held::{Body, spoil_fetch};
 use super::kept::{AnyGroup, Kept};
-use super::offsets::Committed;
+use super::offsets::{Committed, Offsets};
 use super::records::Event;
 use super::{Caller, Coordinator, Mark, Topics};
 use crate::error::ErrorCode;
@@ -20,6 +21,15 @@ use crate::wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse, OffsetFetchResponseGroup,
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
+use std::collections::BTreeSet;
+
+/// What the offsets of one request that were accepted so far add to their group.
+#[derive(Default)]
+struct Grown {
+    bytes: usize,
+    /// Why one was refused.
+    full: Option<Full>,
+}
 
 impl Coordinator {
     /// `OffsetCommit`
@@ -29,6 +39,7 @@ impl Coordinator {
         let mut events = Vec::new();
         let mut answer = OffsetCommitResponse::default();
         let mut written = false;
+        let mut grown = Grown::default();
         for topic in &body.topics {
             let known = if caller.version >= 10 {
                 topics.by_id(topic.topic_id).map(|(name, partitions)| (name, topic.topic_id, partitions)).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
@@ -39,7 +50,12 @@ impl Coordinator {
             let decide = |partition: &OffsetCommitRequestPartition| {
                 let event = known.and_then(|known| self.plan_commit(now, body, known, partition));
                 let covered = |at| self.covers(at, body, known.ok().map(|(_, id, _)| id), partition.partition_index);
-                let outcome = event.and_then(|event| may.and_then(covered).map(|()| events.push(event)));
+                let outcome = event.and_then(|event| {
+                    may.and_then(covered)?;
+                    self.fit_offset(may?, &event, events.last(), &mut grown)?;
+                    events.push(event);
+                    Ok(())
+                });
                 written |= outcome.is_ok();
                 OffsetCommitResponsePartition {
                     partition_index: partition.partition_index,
@@ -47,8 +63,10 @@ impl Coordinator {
                 }
             };
             let partitions = topic.partitions.iter().map(decide).collect();
-            let OffsetCommitRequestTopic { name, topic_id, .. } = topic.clone();
-            answer.topics.push(OffsetCommitResponseTopic { name, topic_id, partitions });
+            answer.topics.push(OffsetCommitResponseTopic { name: topic.name.clone(), topic_id: topic.topic_id, partitions });
+        }
+        if let Some(full) = grown.full {
+            self.warn_of(now, &body.group_id, full);
         }
         let shows = may.ok().filter(|_| written).map(|at| {
             self.write(now, at, &events);
@@ -58,6 +76,26 @@ impl Coordinator {
             (at, self.shard(at).touched(&body.group_id))
         });
         self.hold(now, caller.token, Body::Commit(answer), shows);
+    }
+
+    /// Whether there is room for the offset of `event`, which follows `previous` in its request. One that replaces another always fits.
+    fn fit_offset(&self, at: PartitionIndex, event: &Event, previous: Option<&Event>, grown: &mut Grown) -> Result<(), ErrorCode> {
+        let Event::Offset { group, topic, partition, value: Some(value) } = event else { return Ok(()) };
+        let none = Offsets::default();
+        let offsets = self.kept(at, group).map_or(&none, |kept| &kept.offsets);
+        let mut more = offsets.growth(group, topic, *partition, &value.metadata);
+        if more == 0 {
+            return Ok(());
+        }
+        if !offsets.has_topic(topic) && !matches!(previous, Some(Event::Offset { topic: before, .. }) if before == topic) {
+            more += TOPIC_BYTES;
+        }
+        if let Err(full) = self.room_for(at, group, Growth::Offsets(grown.bytes + more)) {
+            grown.full = Some(full);
+            return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+        }
+        grown.bytes += more;
+        Ok(())
     }
 
     fn may_commit(&self, version: i16, body: &OffsetCommitRequest) -> Result<PartitionIndex, ErrorCode> {
@@ -119,11 +157,12 @@ impl Coordinator {
         let asked = if version >= 8 { body.groups } else { vec![widen(body.group_id, body.topics)] };
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
+        let mut allowance = self.allowance();
         for group in asked {
             let found = self.ready(&group.group_id);
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group.group_id))));
             groups.push(match found {
-                Ok(at) => self.fetch_group(at, version, group, topics),
+                Ok(at) => self.fetch_group(at, version, group, topics, &mut allowance),
                 Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) if mutant!(LoadNotFinished) => {
                     OffsetFetchResponseGroup { group_id: group.group_id, error_code: ErrorCode::NONE, topics: refuse_all(group.topics) }
                 }
@@ -140,6 +179,7 @@ impl Coordinator {
         version: i16,
         asked: OffsetFetchRequestGroup,
         topics: &dyn Topics,
+        allowance: &mut Allowance,
     ) -> OffsetFetchResponseGroup {
         let OffsetFetchRequestGroup { group_id, topics: wanted, member_id, member_epoch } = asked;
         if let Some(group) = self.kept(at, &group_id).and_then(Kept::consumer)
@@ -148,8 +188,11 @@ impl Coordinator {
             return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code };
         }
         let topics = match wanted {
-            Some(wanted) => wanted.into_iter().map(|topic| self.fetch_topic(at, version, &group_id, topic, topics)).collect(),
-            None => self.fetch_all(at, version, &group_id, topics),
+            Some(wanted) => wanted.into_iter().map(|topic| self.fetch_topic(at, version, &group_id, topic, topics, allowance)).collect(),
+            None => match allowance.take(self.kept(at, &group_id).map_or(0, |kept| kept.offsets.bytes(&group_id))) {
+                Ok(()) => self.fetch_all(at, version, &group_id, topics),
+                Err(error_code) => return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code },
+            },
         };
         OffsetFetchResponseGroup { group_id, topics, error_code: ErrorCode::NONE }
     }
@@ -161,6 +204,7 @@ impl Coordinator {
         group: &str,
         asked: OffsetFetchRequestTopics,
         topics: &dyn Topics,
+        allowance: &mut Allowance,
     ) -> OffsetFetchResponseTopics {
         let OffsetFetchRequestTopics { name, topic_id, partition_indexes } = asked;
         let known = if version >= 10 {
@@ -174,7 +218,11 @@ impl Coordinator {
                 Err(error) => return OffsetFetchResponsePartitions { error_code: *error, ..none(index) },
             };
             let committed = self.kept(at, group).and_then(|kept| kept.offsets.get(name, index));
-            committed.filter(|committed| committed.is_of(*id)).map_or_else(|| none(index), |committed| some(index, committed))
+            let Some(committed) = committed.filter(|committed| committed.is_of(*id)) else { return none(index) };
+            match allowance.take(OFFSET_BYTES + committed.metadata.len()) {
+                Ok(()) => some(index, committed),
+                Err(error_code) => OffsetFetchResponsePartitions { error_code, ..none(index) },
+            }
         };
         let partitions = partition_indexes.into_iter().map(look).collect();
         OffsetFetchResponseTopics { name, topic_id, partitions }
@@ -210,7 +258,9 @@ impl Coordinator {
             }
         };
         let mut events = Vec::new();
-        let delete = |topic: &OffsetDeleteRequestTopic| self.plan_delete(at, &body.group_id, topic, topics, &mut events);
+        let named = body.topics.iter().map(|topic| topic.name.as_str()).filter(|name| topics.by_name(name).is_some()).collect();
+        let read = self.kept(at, &body.group_id).expect("found above").group.read_among(named);
+        let delete = |topic: &OffsetDeleteRequestTopic| self.plan_delete(at, &body.group_id, topic, &read, topics, &mut events);
         let answer = OffsetDeleteResponse { topics: body.topics.iter().map(delete).collect(), ..OffsetDeleteResponse::default() };
         self.write(now, at, &events);
         let touched = self.shard(at).touched(&body.group_id);
@@ -222,6 +272,7 @@ impl Coordinator {
         at: PartitionIndex,
         group: &str,
         asked: &OffsetDeleteRequestTopic,
+        read: &BTreeSet<&str>,
         topics: &dyn Topics,
         events: &mut Vec<Event>,
     ) -> OffsetDeleteResponseTopic {
@@ -231,7 +282,7 @@ impl Coordinator {
         for partition in asked.partitions.iter().map(|partition| partition.partition_index) {
             let error_code = if !(0..known).contains(&partition.0) {
                 ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-            } else if kept.group.reads(&asked.name) {
+            } else if read.contains(asked.name.as_str()) {
                 ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC
             } else {
                 ErrorCode::NONE

@@ -1,7 +1,7 @@
 //! The groups of one partition of `__consumer_offsets`: plan, replay, and what is safe. Never waits, and never sees a request.
 
 use super::consumer::{self, Change};
-use super::group::Group;
+use super::group::{Group, Snapshot};
 use super::kept::{AnyGroup, Kept};
 use super::records::Event;
 use crate::id::Offset;
@@ -21,6 +21,8 @@ impl Mark {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shard {
     pub(super) groups: BTreeMap<String, Kept>,
+    /// Estimated memory of `groups`.
+    bytes: usize,
     /// The newest append that deleted a group.
     pub(super) vanished: Mark,
     planned: Mark,
@@ -34,8 +36,31 @@ pub(super) struct Shard {
 }
 
 impl Shard {
+    /// Estimated memory of all groups.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Accounts for a group whose estimated size has changed.
+    pub(super) fn resized(&mut self, before: usize, after: usize) {
+        self.bytes = self.bytes + after - before;
+    }
+
+    /// Runs `change`, which may create, change or remove `group` only, and accounts for its new size.
+    fn resizing(&mut self, group: &str, change: impl FnOnce(&mut Self)) {
+        let size = |shard: &Self| shard.groups.get(group).map_or(0, |kept| kept.bytes(group));
+        let before = size(self);
+        change(self);
+        self.resized(before, size(self));
+    }
+
+    /// Makes `group` the classic group of `snapshot`. Its offsets stay.
+    pub(super) fn restore(&mut self, group: &str, snapshot: &Snapshot) {
+        self.resizing(group, |shard| shard.group_or_new(group, snapshot.since).group = AnyGroup::Classic(Group::restore(snapshot)));
+    }
+
     /// The group, made empty if it is not there.
-    pub(super) fn group_or_new(&mut self, group: &str, now: Timestamp) -> &mut Kept {
+    fn group_or_new(&mut self, group: &str, now: Timestamp) -> &mut Kept {
         if !self.groups.contains_key(group) {
             self.groups.insert(group.to_owned(), Kept::new(now));
         }
@@ -56,8 +81,8 @@ impl Shard {
     pub(super) fn replay_planned(&mut self, events: &[Event]) -> Mark {
         self.planned = Mark(self.planned.0 + 1);
         self.flights.push_back((self.planned, None));
-        for event in events {
-            self.replay(event, self.planned);
+        for events in events.chunk_by(|a, b| a.group() == b.group()) {
+            self.resizing(events[0].group(), |shard| events.iter().for_each(|event| shard.replay(event, shard.planned)));
         }
         self.planned
     }
@@ -65,11 +90,9 @@ impl Shard {
     /// Takes over what a record of the log says.
     pub(super) fn replay_loaded(&mut self, event: &Event) {
         if let Event::Group { group, value: Some(snapshot) } = event {
-            let kept = self.group_or_new(group, snapshot.since);
-            kept.group = AnyGroup::Classic(Group::restore(snapshot));
-            return;
+            return self.restore(group, snapshot);
         }
-        self.replay(event, Mark::LOADED);
+        self.resizing(event.group(), |shard| shard.replay(event, Mark::LOADED));
     }
 
     fn replay(&mut self, event: &Event, mark: Mark) {

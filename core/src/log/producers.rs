@@ -77,6 +77,8 @@ impl Producers {
         if producer.batches.len() == BATCHES_REMEMBERED {
             producer.batches.pop_front();
         }
+        // Most producers of a flood send one batch, and doubling would reserve eight for the others.
+        producer.batches.reserve_exact(1);
         producer.batches.push_back(Remembered {
             last_sequence: header.last_sequence(),
             last_offset: header.last_offset(),

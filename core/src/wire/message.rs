@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::apis::{ApiKey, Request, Response};
 use super::frame::{Frame, Writer};
+use super::limits::Limits;
 use super::primitive::{Malformed, Reader, Shape};
 use super::value::Wire;
 use crate::id::CorrelationId;
@@ -67,7 +68,7 @@ fn response_header(api: ApiKey, version: i16) -> Shape {
 
 /// Reads a request from a frame without its length prefix.
 ///
-/// Bytes after the body are ignored, as in Kafka.
+/// Bytes after the body are ignored, as in Kafka. A request with far more entries or text than any client sends is refused as malformed.
 pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), Refused> {
     let mut r = Reader::new(frame, header(false));
     let unnamed = |error| Refused::Malformed { api: None, error };
@@ -80,6 +81,7 @@ pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), Refused>
         return Err(Refused::UnsupportedVersion(header));
     }
     r.set_shape(api.shape(version));
+    r.set_limits(Limits::of(api));
     let body = Request::read(api, &mut r).map_err(malformed)?;
     Ok((header, body))
 }

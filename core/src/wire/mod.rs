@@ -7,6 +7,7 @@ pub(crate) mod arbitrary;
 pub mod batch;
 pub mod compress;
 pub mod frame;
+mod limits;
 mod macros;
 mod message;
 #[cfg(test)]

@@ -3,6 +3,8 @@
 
 use bytes::Bytes;
 
+use super::limits::Limits;
+
 /// How many bytes of memory one byte of a frame can justify. An honest frame never needs more: the densest array is one of empty strings, which take
 /// 24 bytes for 1. Arrays of tables are checked against it at their first use (see [`Reader::reserve`]).
 pub const BUDGET_PER_BYTE: usize = 32;
@@ -47,6 +49,7 @@ pub struct Reader {
     /// Where reading must stop: the frame's end, or that of a tagged field.
     end: usize,
     budget: usize,
+    limits: Limits,
     shape: Shape,
 }
 
@@ -55,7 +58,13 @@ impl Reader {
     #[must_use]
     pub fn new(frame: Bytes, shape: Shape) -> Self {
         let end = frame.len();
-        Self { budget: end.saturating_mul(BUDGET_PER_BYTE).saturating_add(BUDGET_BASE), frame, at: 0, end, shape }
+        let budget = end.saturating_mul(BUDGET_PER_BYTE).saturating_add(BUDGET_BASE);
+        Self { budget, limits: Limits::NONE, frame, at: 0, end, shape }
+    }
+
+    /// Applies `limits` to what is read from here on.
+    pub(super) fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
     }
 
     /// The form that is read now.
@@ -115,6 +124,7 @@ impl Reader {
         if text.len() > STRING_MAX {
             return Err(self.malformed("a string is not UTF-8, and longer than 32767 bytes when mended"));
         }
+        self.limits.string(text.len()).map_err(|why| self.malformed(why))?;
         self.at += len;
         Ok(text)
     }
@@ -160,6 +170,26 @@ impl Reader {
         let Some(left) = self.budget.checked_sub(bytes) else { return Err(self.malformed("a frame asks for too much memory")) };
         self.budget = left;
         Ok(Vec::with_capacity(count))
+    }
+
+    /// An array of `count` entries, each at least `least` bytes on the wire.
+    pub(super) fn entries<T>(
+        &mut self,
+        count: usize,
+        least: usize,
+        read: impl Fn(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<Vec<T>, Malformed> {
+        if count > self.remaining() {
+            return Err(self.malformed("an array is longer than its frame"));
+        }
+        let array = self.limits.begin_array(count).map_err(|why| self.malformed(why))?;
+        let mut entries = self.reserve(count, least)?;
+        for _ in 0..count {
+            self.limits.begin_entry(array);
+            entries.push(read(self)?);
+        }
+        self.limits.end_array(array);
+        Ok(entries)
     }
 
     /// Room for the one chunk of a field of records.

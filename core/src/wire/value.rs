@@ -302,12 +302,7 @@ impl Content for Records {
 
 impl<T: Wire> Content for Vec<T> {
     fn read_content(r: &mut Reader, len: usize) -> Result<Self, Malformed> {
-        let least = T::least(r.shape());
-        let mut out = r.reserve(len, least)?;
-        for _ in 0..len {
-            out.push(T::read(r)?);
-        }
-        Ok(out)
+        r.entries(len, T::least(r.shape()), T::read)
     }
 
     fn room(&self, _: &Writer) -> usize {

@@ -60,7 +60,7 @@ impl MemoryLog {
 /// A broker, its store, and one client.
 pub(crate) struct Bench {
     pub(crate) broker: Broker,
-    config: BrokerConfig,
+    pub(crate) config: BrokerConfig,
     logs: BTreeMap<LogId, MemoryLog>,
     ops: VecDeque<(Ticket, StoreOp)>,
     /// An operation that takes long: those behind it are done meanwhile.
@@ -162,7 +162,7 @@ impl Bench {
         self.input(Input::Opened { conn, listener: ListenerId(0), peer: ([127, 0, 0, 1], 5).into() });
     }
 
-    fn input(&mut self, input: Input) {
+    pub(crate) fn input(&mut self, input: Input) {
         self.broker.handle(self.now, input);
         while let Some(effect) = self.broker.poll() {
             match effect {

@@ -50,6 +50,13 @@ impl Change {
 impl Group {
     /// Takes over what a record says. In a compacted log a member's records may come in any order.
     pub fn replay(&mut self, change: &Change) {
+        let (Change::Member(id, _) | Change::Target(id, _) | Change::Current(id, _)) = change else { return self.apply(change) };
+        let before = self.bytes_of(id);
+        self.apply(change);
+        self.bytes = self.bytes + self.bytes_of(id) - before;
+    }
+
+    fn apply(&mut self, change: &Change) {
         match change {
             Change::Epoch(epoch) => self.epoch = epoch.unwrap_or_default(),
             Change::Topics(topics) => self.has_topics_record = topics.is_some(),

@@ -3,7 +3,7 @@
 use super::assign::metadata_hash;
 use super::member::{AWAY, Classic, Current, Member, Parts, Progress, Subscription, is_within, parts};
 use super::reconcile::{MustRejoin, Target, reconcile};
-use super::wanted::{compile, wanted};
+use super::wanted::{validate, wanted};
 use super::{Change, Epoch, Group, Refused, Turn, preferred};
 use crate::coordinator::Client;
 use crate::coordinator::group::MemberId;
@@ -106,7 +106,10 @@ impl Group {
     /// # Errors
     /// Where it is not let in, or fenced.
     pub fn plan_heartbeat(&self, beat: &Beat, turn: Turn<'_>) -> Result<(Vec<Change>, Beaten), Refused> {
-        if let Some(bad) = beat.regex.as_deref().filter(|regex| !regex.is_empty()).and_then(|regex| compile(regex).err()) {
+        let others = self.subscriptions(None, Some(&beat.member)).map(|(_, subscription)| subscription);
+        let is_new = |regex: &&str| self.members.get(&beat.member).is_none_or(|member| member.subscription.regex.as_deref() != Some(regex));
+        let new_regex = beat.regex.as_deref().filter(|regex| !regex.is_empty()).filter(is_new);
+        if let Some(bad) = new_regex.and_then(|regex| validate(regex, others, turn.topics).err()) {
             let words =
                 format!("SubscribedTopicRegex `{}` is not a valid regular expression: {bad}.", beat.regex.as_deref().unwrap_or_default());
             return Err(Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, words));

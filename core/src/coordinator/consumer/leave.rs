@@ -8,6 +8,7 @@ use super::{Change, Epoch, Group, Refused, Turn};
 use crate::coordinator::group::MemberId;
 use crate::error::ErrorCode;
 use crate::probe;
+use std::collections::BTreeSet;
 
 /// A member says that it goes.
 #[derive(Clone, Debug)]
@@ -48,6 +49,7 @@ impl Group {
             return Vec::new();
         }
         let mut changes: Vec<Change> = gone.iter().flat_map(removal).collect();
+        let gone: BTreeSet<&MemberId> = gone.iter().collect();
         let left = self.subscriptions(None, None).filter(|(id, _)| !gone.contains(id));
         let metadata_hash = metadata_hash(wanted(left.map(|(_, subscription)| subscription), turn.topics), turn.topics);
         let epoch = self.epoch.epoch.saturating_add(1);

@@ -20,6 +20,7 @@ mod leave;
 mod member;
 mod reconcile;
 pub mod records;
+mod size;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -109,6 +110,8 @@ pub struct Group {
     statics: BTreeMap<String, MemberId>,
     targets: BTreeMap<MemberId, Parts>,
     holders: Holders,
+    /// Estimated memory of members and targets, without the group id.
+    bytes: usize,
     /// Kafka before 4.1 has written what the topics were.
     has_topics_record: bool,
     /// The version of the topics that the epoch's hash was last compared with; `None` after loading.
@@ -180,7 +183,12 @@ impl Group {
     /// Whether a member wants `topic`.
     #[must_use]
     pub fn reads(&self, topic: &str) -> bool {
-        self.members.values().any(|member| wanted::covers(&member.subscription, topic))
+        !self.read_among(&BTreeSet::from([topic])).is_empty()
+    }
+
+    /// Those of `topics` that a member wants.
+    pub(super) fn read_among<'a>(&self, topics: &BTreeSet<&'a str>) -> BTreeSet<&'a str> {
+        wanted::covered(self.members.values().map(|member| &member.subscription), topics)
     }
 
     /// Whether a member may commit at all. Where its epoch is an older one, `may_commit_of` says of which partitions.

@@ -106,7 +106,7 @@ fn classic_value(Classic { session_ms, protocols }: Classic) -> wire::ClassicMem
 }
 
 fn read_classic(value: wire::ClassicMemberMetadata) -> Classic {
-    let protocol = |wire::ClassicProtocol { name, metadata }| Protocol { name, metadata };
+    let protocol = |wire::ClassicProtocol { name, metadata }| Protocol::detached(name, &metadata);
     Classic { session_ms: value.session_timeout_ms, protocols: value.supported_protocols.into_iter().map(protocol).collect() }
 }
 

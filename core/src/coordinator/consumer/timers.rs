@@ -35,13 +35,12 @@ impl Group {
         let mut over = Vec::new();
         while let Some(id) = self.sessions.pop(now) {
             probe!("a consumer's session ended");
+            self.revocations.cancel(&id.0);
             over.push(id);
         }
         while let Some(id) = self.revocations.pop(now) {
-            if !over.contains(&id) {
-                probe!("a consumer did not give up its partitions in time");
-                over.push(id);
-            }
+            probe!("a consumer did not give up its partitions in time");
+            over.push(id);
         }
         over
     }

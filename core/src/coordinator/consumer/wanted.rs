@@ -1,25 +1,80 @@
 //! Which topics members want: those that they name, and those whose whole names match their expression.
 //!
-//! Kafka's expressions are those of RE2. These are the same but for Unicode classes, which say nothing of a topic's name, and take time in proportion
-//! to the name, too. Never remembers a match: whoever asks has the topics of now.
+//! Kafka's expressions are those of RE2. These are the same but for Unicode classes, which say nothing of a topic's name. They are matched by a lazy DFA
+//! of bounded size, so a name takes one step per character whatever the expression. Never remembers a match: whoever asks has the topics of now.
 
 use super::member::Subscription;
 use crate::coordinator::Topics;
-use regex_lite::{Regex, RegexBuilder};
+use regex_automata::hybrid::dfa::{Cache, DFA};
+use regex_automata::nfa::thompson::{self, WhichCaptures};
+use regex_automata::{Anchored, Input};
+use regex_syntax::hir::{Hir, Look};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bytes of a compiled expression. What a name takes grows with them, and whoever matches decides everything else, too.
-const SIZE_MAX: usize = 1 << 20;
+/// Bytes of DFA states that the different expressions of one group share equally. Building states is all the work that is not linear in the names.
+const STATE_BYTES: usize = 4 << 20;
+/// Different expressions in one group.
+const EXPRESSIONS_MAX: usize = 64;
+/// Their lengths together.
+const TEXT_BYTES_MAX: usize = 64 << 10;
+const TOO_COMPLEX: &str = "it is too complex, alone or together with the other expressions of the group";
 
-/// An expression for whole names.
+/// A compiled expression for whole names.
+struct Matcher {
+    dfa: DFA,
+    cache: Cache,
+}
+
+impl Matcher {
+    /// Compiles one of a group's `count` different expressions.
+    fn new(expression: &str, count: usize) -> Result<Self, String> {
+        let share = STATE_BYTES / count.clamp(1, EXPRESSIONS_MAX);
+        // No topic name has a character beyond ASCII, or DEL; without Unicode the parser accepts only the latter in a class.
+        let ascii = unquoted(expression).replace(|c: char| !c.is_ascii(), "\x7f");
+        let parsed = regex_syntax::ParserBuilder::new().unicode(false).utf8(false).build().parse(&ascii);
+        // The last line has the reason; those before it repeat the expression.
+        let hir = parsed.map_err(|bad| bad.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())?;
+        let config = thompson::Config::new().utf8(false).which_captures(WhichCaptures::None).nfa_size_limit(Some(share.min(1 << 20)));
+        let nfa = thompson::Compiler::new().configure(config).build_from_hir(&Hir::concat(vec![hir, Hir::look(Look::End)]));
+        // A full cache ends the search instead of being cleared.
+        let config = DFA::config().cache_capacity(share).minimum_cache_clear_count(Some(0));
+        let dfa = nfa.ok().and_then(|nfa| DFA::builder().configure(config).build_from_nfa(nfa).ok()).ok_or(TOO_COMPLEX)?;
+        Ok(Self { cache: dfa.create_cache(), dfa })
+    }
+
+    /// `None` if the expression needs more states than its share.
+    fn is_match(&mut self, name: &str) -> Option<bool> {
+        self.dfa.try_search_fwd(&mut self.cache, &Input::new(name).anchored(Anchored::Yes)).ok().map(|found| found.is_some())
+    }
+}
+
+/// Whether a member may subscribe to `expression` in a group with the subscriptions `others`.
 ///
 /// # Errors
-/// What is wrong with it.
-pub(super) fn compile(expression: &str) -> Result<Regex, String> {
-    let expression = unquoted(expression);
-    // Alone first: what closes a group that it never opened must not be mended by ours.
-    let compile = |expression: &str| RegexBuilder::new(expression).size_limit(SIZE_MAX).build();
-    compile(&expression).and_then(|_| compile(&format!("^(?:{expression})$"))).map_err(|bad| bad.to_string())
+/// Why not.
+pub(super) fn validate<'a>(expression: &'a str, others: impl Iterator<Item = &'a Subscription>, topics: &dyn Topics) -> Result<(), String> {
+    let mut all = expressions(others);
+    if !all.insert(expression) {
+        return Ok(());
+    }
+    if all.len() > EXPRESSIONS_MAX || all.iter().map(|one| one.len()).sum::<usize>() > TEXT_BYTES_MAX {
+        return Err(format!("a group can have at most {EXPRESSIONS_MAX} different expressions, of {TEXT_BYTES_MAX} bytes together"));
+    }
+    let fits = |mut matcher: Matcher| topics.names().all(|name| matcher.is_match(name).is_some());
+    // The others get a smaller share, and must still fit into it.
+    let other_fits = |other: &&str| *other == expression || Matcher::new(other, all.len()).is_ok_and(fits);
+    if fits(Matcher::new(expression, all.len())?) && all.iter().all(other_fits) { Ok(()) } else { Err(TOO_COMPLEX.to_owned()) }
+}
+
+fn expressions<'a>(subscriptions: impl Iterator<Item = &'a Subscription>) -> BTreeSet<&'a str> {
+    subscriptions.filter_map(|subscription| subscription.regex.as_deref()).collect()
+}
+
+/// Those of `names` that match one of a group's `count` expressions. A stored expression that this version cannot compile matches none; one that has
+/// outgrown its share since it was validated matches none after the name at which it does.
+fn matching<'a>(expression: &str, count: usize, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let Ok(mut matcher) = Matcher::new(expression, count) else { return Vec::new() };
+    names.map_while(|name| matcher.is_match(name).map(|is_match| is_match.then_some(name))).flatten().collect()
 }
 
 /// Writes `\Q…\E` out, which is what Java's `Pattern.quote` makes of a name.
@@ -31,7 +86,7 @@ fn unquoted(expression: &str) -> String {
         plain.push_str(before);
         if let Some(quoted) = escape.strip_prefix("\\Q") {
             let (text, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
-            plain.push_str(&regex_lite::escape(text));
+            plain.push_str(&regex_syntax::escape(text));
             rest = after;
         } else {
             // The next character belongs to it, be it another backslash.
@@ -43,10 +98,17 @@ fn unquoted(expression: &str) -> String {
     plain + rest
 }
 
-/// Whether one subscription covers a topic.
-pub(super) fn covers(subscription: &Subscription, topic: &str) -> bool {
-    let matches = |regex: &str| compile(regex).is_ok_and(|regex| regex.is_match(topic));
-    subscription.topics.contains(topic) || subscription.regex.as_deref().is_some_and(matches)
+/// Those of `topics` that any of the subscriptions covers.
+pub(super) fn covered<'a, 't>(
+    subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
+    topics: &BTreeSet<&'t str>,
+) -> BTreeSet<&'t str> {
+    if topics.is_empty() {
+        return BTreeSet::new();
+    }
+    let all = expressions(subscriptions.clone());
+    let named = subscriptions.flat_map(|subscription| &subscription.topics).filter_map(|name| topics.get(name.as_str()).copied());
+    named.chain(all.iter().flat_map(|expression| matching(expression, all.len(), topics.iter().copied()))).collect()
 }
 
 /// The topics that match each expression of some subscriptions.
@@ -54,13 +116,8 @@ pub(super) struct Matches<'a>(BTreeMap<&'a str, Vec<&'a str>>);
 
 impl<'a> Matches<'a> {
     pub(super) fn of(subscriptions: impl Iterator<Item = &'a Subscription>, topics: &'a dyn Topics) -> Self {
-        let expressions: BTreeSet<&str> = subscriptions.filter_map(|subscription| subscription.regex.as_deref()).collect();
-        let found = |expression: &'a str| {
-            // A record that another version wrote may hold what this one cannot read: it matches nothing.
-            let matching = compile(expression).map(|regex| topics.names().filter(|name| regex.is_match(name)).collect());
-            (expression, matching.unwrap_or_default())
-        };
-        Self(expressions.into_iter().map(found).collect())
+        let all = expressions(subscriptions);
+        Self(all.iter().map(|expression| (*expression, matching(expression, all.len(), topics.names()))).collect())
     }
 
     /// What one member wants, whether it is there or not.
@@ -73,16 +130,44 @@ impl<'a> Matches<'a> {
 /// What any of them wants.
 pub(super) fn wanted<'a>(subscriptions: impl Iterator<Item = &'a Subscription> + Clone, topics: &'a dyn Topics) -> BTreeSet<&'a str> {
     let matches = Matches::of(subscriptions.clone(), topics);
-    subscriptions.flat_map(|subscription| matches.wanted(subscription)).collect()
+    let named = subscriptions.flat_map(|subscription| &subscription.topics).map(String::as_str);
+    named.chain(matches.0.into_values().flatten()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn compile(expression: &str) -> Result<Matcher, String> {
+        Matcher::new(expression, 1)
+    }
+
+    fn is_match(expression: &str, name: &str) -> bool {
+        compile(expression).expect("it is one").is_match(name).expect("it is simple")
+    }
+
+    #[test]
+    fn the_syntax_is_re2_without_unicode_classes() {
+        for good in ["a{1000}", "(?i)a", "(?P<n>a)", "[[:alpha:]]+", r"\z", r"\bx\w\d", "[^ä]+"] {
+            assert!(compile(good).is_ok(), "{good}");
+        }
+        for bad in ["*", "(?=a)", r"(a)\1", r"\p{Foo}", r"\p{L}+", r"\C", r"\Z", "((a{1000}){1000}){1000}"] {
+            assert!(compile(bad).is_err(), "{bad}");
+        }
+        assert!(is_match("a|ab", "ab") && is_match("^a.*?$", "abc") && is_match("[^ä]+", "ab"));
+    }
+
+    #[test]
+    fn a_long_list_of_names_fits_and_an_exponential_expression_does_not() {
+        let names: Vec<String> = (0..300_u64).map(|n| format!("{:064b}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
+        let all = || names.iter().map(String::as_str);
+        assert_eq!(matching(&names.join("|"), 1, all()).len(), names.len());
+        let mut matcher = Matcher::new(".*1.{20}", EXPRESSIONS_MAX).expect("it is one");
+        assert!(all().any(|name| matcher.is_match(name).is_none()));
+    }
+
     #[test]
     fn an_expression_is_of_the_whole_name() {
-        let is_match = |expression: &str, name: &str| compile(expression).expect("it is one").is_match(name);
         assert!(is_match("ba.*", "bar") && !is_match("ba.*", "a.bar") && !is_match("ba", "bar"));
         assert!(is_match("a|b", "b") && !is_match("a|b", "ab"));
         assert!(is_match("(?i)ORDERS-[0-9]+", "orders-12"));
@@ -90,7 +175,6 @@ mod tests {
 
     #[test]
     fn a_quoted_name_stands_for_itself() {
-        let is_match = |expression: &str, name: &str| compile(expression).expect("it is one").is_match(name);
         assert!(is_match(r"\Qa.b\E.*", "a.b-c") && !is_match(r"\Qa.b\E.*", "axb-c"));
         assert!(is_match(r"x|\Qa.b", "a.b") && is_match(r"a\.b\Q\E", "a.b"));
         assert_eq!(unquoted(r"\\Qa\\E\d"), r"\\Qa\\E\d", "a backslash, and letters");

@@ -1,5 +1,6 @@
 //! One member of a classic group, and all members with what is counted over them. Never decides when a rebalance begins or ends.
 
+use super::size::Size;
 use crate::coordinator::Client;
 use crate::coordinator::group::SnapshotMember;
 use crate::request::Token;
@@ -95,6 +96,9 @@ pub struct Members {
     support: BTreeMap<String, usize>,
     /// How many have a join waiting.
     joining: usize,
+    size: Size,
+    /// How many ids have each length; none is zero.
+    id_lengths: BTreeMap<usize, usize>,
 }
 
 impl Members {
@@ -114,6 +118,15 @@ impl Members {
     #[must_use]
     pub fn joining(&self) -> usize {
         self.joining
+    }
+
+    pub(super) fn size(&self) -> Size {
+        self.size
+    }
+
+    /// The length of the longest member id.
+    pub(super) fn longest_id(&self) -> usize {
+        self.id_lengths.last_key_value().map_or(0, |(length, _)| *length)
     }
 
     /// The member of that id.
@@ -148,29 +161,32 @@ impl Members {
             let before = self.statics.insert(instance.clone(), id.clone());
             assert!(before.is_none(), "instance {instance} is held by {before:?}");
         }
-        self.count(&member);
+        self.count(&id, &member);
+        *self.id_lengths.entry(id.0.len()).or_default() += 1;
         let before = self.all.insert(id, member);
         assert!(before.is_none(), "a member is added once");
     }
 
     /// Takes a member away, with whatever waits for it.
     pub fn remove(&mut self, id: &str) -> Option<Member> {
-        let member = self.all.remove(id)?;
+        let (id, member) = self.all.remove_entry(id)?;
         if let Some(instance) = &member.instance {
             self.statics.remove(instance);
         }
-        self.discount(&member);
+        self.discount(&id, &member);
+        self.id_lengths.entry(id.0.len()).and_modify(|count| *count -= 1);
+        self.id_lengths.retain(|_, count| *count > 0);
         Some(member)
     }
 
     /// Changes a member in place, keeping the counts right. `None` if there is no such member.
     pub fn change<T>(&mut self, id: &str, change: impl FnOnce(&mut Member) -> T) -> Option<T> {
         let mut member = self.all.remove_entry(id)?;
-        self.discount(&member.1);
+        self.discount(&member.0, &member.1);
         let instance = member.1.instance.clone();
         let result = change(&mut member.1);
         assert!(member.1.instance == instance, "a member keeps its instance id");
-        self.count(&member.1);
+        self.count(&member.0, &member.1);
         self.all.insert(member.0, member.1);
         Some(result)
     }
@@ -204,7 +220,8 @@ impl Members {
         winner.to_owned()
     }
 
-    fn count(&mut self, member: &Member) {
+    fn count(&mut self, id: &MemberId, member: &Member) {
+        self.size.add(Size::of(id, member));
         self.joining += usize::from(member.joining.is_some());
         for name in member.names() {
             match self.support.get_mut(name) {
@@ -214,7 +231,8 @@ impl Members {
         }
     }
 
-    fn discount(&mut self, member: &Member) {
+    fn discount(&mut self, id: &MemberId, member: &Member) {
+        self.size.subtract(Size::of(id, member));
         self.joining -= usize::from(member.joining.is_some());
         for name in member.names() {
             let count = self.support.get_mut(name).expect("counted when it was added");
@@ -230,14 +248,14 @@ impl Member {
     pub(super) fn restore(member: &SnapshotMember, protocol: Option<&str>) -> Self {
         let ms = |ms: i32| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
         let rebalance_ms = if member.rebalance_ms < 0 { member.session_ms } else { member.rebalance_ms };
-        let protocol = protocol.map(|name| Protocol { name: name.to_owned(), metadata: member.subscription.clone() });
+        let protocol = protocol.map(|name| Protocol::detached(name.to_owned(), &member.subscription));
         Self {
             instance: member.instance.clone(),
             client: member.client.clone(),
             session: ms(member.session_ms),
             rebalance: ms(rebalance_ms),
             protocols: protocol.into_iter().collect(),
-            assignment: member.assignment.clone(),
+            assignment: Bytes::copy_from_slice(&member.assignment),
             joining: None,
             syncing: None,
             new: false,

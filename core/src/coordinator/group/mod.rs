@@ -17,6 +17,7 @@ mod join;
 mod leave;
 mod member;
 mod rebalance;
+mod size;
 mod sync;
 #[cfg(test)]
 mod tests;

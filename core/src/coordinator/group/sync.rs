@@ -76,7 +76,8 @@ impl Group {
     /// Whom the leader left out gets an empty assignment.
     fn assign(&mut self, assignments: &mut BTreeMap<String, Bytes>) {
         for id in self.members.ids() {
-            let assignment = assignments.remove(&*id.0).unwrap_or_default();
+            // A slice would keep the whole request alive.
+            let assignment = Bytes::copy_from_slice(&assignments.remove(&*id.0).unwrap_or_default());
             self.members.change(&id.0, |member| member.assignment = assignment);
         }
     }

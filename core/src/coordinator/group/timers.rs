@@ -2,6 +2,7 @@
 
 use super::rebalance::NEW_MEMBER_JOIN;
 use super::{Group, MemberId, State, Turn};
+use crate::coordinator::capacity::ENTRY_BYTES;
 use crate::probe;
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,18 +13,22 @@ use std::time::Duration;
 pub(in crate::coordinator) struct Sessions {
     by_member: BTreeMap<MemberId, Instant>,
     by_time: BTreeSet<(Instant, MemberId)>,
+    id_bytes: usize,
 }
 
 impl Sessions {
     pub(in crate::coordinator) fn set(&mut self, member: MemberId, until: Instant) {
         if let Some(before) = self.by_member.insert(member.clone(), until) {
             self.by_time.remove(&(before, member.clone()));
+        } else {
+            self.id_bytes += member.0.len();
         }
         self.by_time.insert((until, member));
     }
 
     pub(in crate::coordinator) fn cancel(&mut self, member: &str) {
         if let Some((member, until)) = self.by_member.remove_entry(member) {
+            self.id_bytes -= member.0.len();
             self.by_time.remove(&(until, member));
         }
     }
@@ -42,7 +47,13 @@ impl Sessions {
         }
         let (_, member) = self.by_time.pop_first().expect("looked at above");
         self.by_member.remove(&member);
+        self.id_bytes -= member.0.len();
         Some(member)
+    }
+
+    /// Estimated memory: each id is in both collections here, and in the group's members or pending ids.
+    pub(super) fn bytes(&self) -> usize {
+        self.by_member.len() * 3 * ENTRY_BYTES + self.id_bytes
     }
 }
 

@@ -1,0 +1,292 @@
+//! Random requests of every API with long names, long lists, repeated entries and the largest numbers.
+
+use crate::node::frame;
+use bytes::Bytes;
+use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_core::rng::{self, Rng};
+use klamm_core::time::Timestamp;
+use klamm_core::wire::{ApiKey, Request};
+use rand::Rng as _;
+
+/// Entries and bytes of one request. Small enough for an unoptimized build; their product is a gigabyte and more.
+const ENTRIES: usize = 6_000;
+const BYTES: usize = 1 << 20;
+
+pub(crate) struct Generator {
+    rng: Rng,
+    topic: Uuid,
+    entries: usize,
+    bytes: usize,
+    /// Whether the names and indexes within a list are all the same.
+    repeats: bool,
+    next: i32,
+}
+
+impl Generator {
+    /// `topic` is the id of the topic `t`.
+    pub(crate) fn new(seed: u64, topic: Uuid) -> Self {
+        Self { rng: rng::stream(seed, "extreme requests"), topic, entries: 0, bytes: 0, repeats: false, next: 0 }
+    }
+
+    /// A request of `api` in one of its versions, as a frame.
+    pub(crate) fn frame(&mut self, api: ApiKey) -> Bytes {
+        (self.entries, self.bytes, self.repeats, self.next) = (ENTRIES, BYTES, self.rng.random(), 0);
+        let version = self.rng.random_range(api.versions());
+        let mut request = empty(api);
+        self.fill_request(&mut request);
+        frame(version, &request)
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.rng.random_range(0..choices.len())]
+    }
+
+    fn number(&mut self) -> i32 {
+        self.pick(&[i32::MIN, -1, 0, 1, 1, 10_001, i32::MAX, i32::MAX])
+    }
+
+    fn index(&mut self) -> PartitionIndex {
+        self.next += i32::from(!self.repeats);
+        PartitionIndex(self.next)
+    }
+
+    fn length(&mut self, most: usize) -> usize {
+        let length = self.pick(&[0, 249, most, most]).min(self.bytes);
+        self.bytes -= length;
+        length
+    }
+
+    /// `known`, or a name that nothing has.
+    fn name(&mut self, known: &str) -> String {
+        if self.rng.random() { known.to_owned() } else { format!("{}{}", "x".repeat(self.length(32_000)), self.index().0 % 16) }
+    }
+
+    fn topic_id(&mut self) -> Uuid {
+        self.pick(&[self.topic, self.topic, Uuid::ZERO, Uuid([9; 16])])
+    }
+
+    /// Opaque bytes that also parse as a consumer's subscription to as many topics as fit.
+    fn metadata(&mut self) -> Bytes {
+        let count = u32::try_from(self.length(BYTES / 4) / 2).expect("small");
+        [&[0, 0][..], &count.to_be_bytes(), &vec![0; count as usize * 2], &[0xff; 4]].concat().into()
+    }
+
+    fn list<T: Default>(&mut self, list: &mut Vec<T>, mut fill: impl FnMut(&mut Self, &mut T)) {
+        let count = self.pick(&[1, 1, 2, 20, 400, ENTRIES - 100]).min(self.entries);
+        self.entries -= count;
+        list.resize_with(count, T::default);
+        list.iter_mut().for_each(|entry| fill(self, entry));
+    }
+
+    fn indexes(&mut self, list: &mut Vec<PartitionIndex>) {
+        self.list(list, |g, index| *index = g.index());
+    }
+
+    fn brokers(&mut self, list: &mut Vec<BrokerId>) {
+        self.list(list, |_, id| *id = BrokerId(1));
+    }
+
+    fn config(&mut self) -> (String, Option<String>) {
+        (self.name("leader.replication.throttled.replicas"), Some("0:1,".repeat(self.length(32_000) / 4) + "0:1"))
+    }
+
+    #[rustfmt::skip]
+    fn fill_request(&mut self, request: &mut Request) {
+        let g = self;
+        match request {
+            Request::Produce(r) => {
+                r.acks = 1;
+                g.list(&mut r.topic_data, |g, t| {
+                    (t.name, t.topic_id) = (g.name("t"), g.topic_id());
+                    g.list(&mut t.partition_data, |g, p| p.index = g.index());
+                });
+            }
+            Request::Fetch(r) => {
+                (r.min_bytes, r.max_bytes, r.session_epoch, r.rack_id) = (g.number(), g.number(), g.pick(&[-1, 0]), g.name(""));
+                g.list(&mut r.topics, |g, t| {
+                    (t.topic, t.topic_id) = (g.name("t"), g.topic_id());
+                    g.list(&mut t.partitions, |g, p| (p.partition, p.partition_max_bytes) = (g.index(), g.number()));
+                });
+            }
+            Request::ListOffsets(r) => g.list(&mut r.topics, |g, t| {
+                t.name = g.name("t");
+                g.list(&mut t.partitions, |g, p| (p.partition_index, p.timestamp) = (g.index(), Timestamp(g.number().into())));
+            }),
+            Request::Metadata(r) => g.list(r.topics.insert(Vec::new()), |g, t| t.name = Some(g.name("t"))),
+            Request::OffsetCommit(r) => {
+                (r.group_id, r.generation_id_or_member_epoch) = (g.name("offsets"), -1);
+                g.list(&mut r.topics, |g, t| {
+                    (t.name, t.topic_id) = (g.name("t"), g.topic_id());
+                    g.list(&mut t.partitions, |g, p| (p.partition_index, p.committed_metadata) = (g.index(), Some("m".repeat(g.length(4096)))));
+                });
+            }
+            Request::OffsetFetch(r) => {
+                r.group_id = g.name("offsets");
+                g.list(r.topics.insert(Vec::new()), |g, t| { t.name = g.name("t"); g.indexes(&mut t.partition_indexes) });
+                g.entries = ENTRIES;
+                g.list(&mut r.groups, |g, group| {
+                    (group.group_id, group.topics) = (g.name("offsets"), g.rng.random::<bool>().then(Vec::new));
+                    let Some(topics) = &mut group.topics else { return };
+                    g.list(topics, |g, t| { (t.name, t.topic_id) = (g.name("t"), g.topic_id()); g.indexes(&mut t.partition_indexes) });
+                });
+            }
+            Request::FindCoordinator(r) => { r.key = g.name("g"); g.list(&mut r.coordinator_keys, |g, key| *key = g.name("g")) }
+            Request::JoinGroup(r) => {
+                (r.group_id, r.protocol_type, r.group_instance_id) = (g.name("g"), g.name("consumer"), Some(g.name("i")));
+                (r.session_timeout_ms, r.rebalance_timeout_ms) = (10_000, g.number());
+                g.list(&mut r.protocols, |g, p| (p.name, p.metadata) = (g.name("range"), g.metadata()));
+            }
+            Request::Heartbeat(r) => (r.group_id, r.member_id, r.generation_id) = (g.name("g"), g.name("m"), g.number()),
+            Request::LeaveGroup(r) => {
+                r.group_id = g.name("g");
+                g.list(&mut r.members, |g, m| m.group_instance_id = Some(g.name("i")));
+            }
+            Request::SyncGroup(r) => {
+                r.group_id = g.name("g");
+                g.list(&mut r.assignments, |g, a| (a.member_id, a.assignment) = (g.name("m"), g.metadata()));
+            }
+            Request::DescribeGroups(r) => g.list(&mut r.groups, |g, id| *id = g.name("g")),
+            Request::ListGroups(r) => g.list(&mut r.states_filter, |g, state| *state = g.name("Empty")),
+            Request::ApiVersions(r) => (r.client_software_name, r.client_software_version) = (g.name("a"), g.name("1")),
+            Request::CreateTopics(r) => {
+                r.validate_only = g.rng.random();
+                g.list(&mut r.topics, |g, t| {
+                    (t.name, t.num_partitions, t.replication_factor) = (g.name("new"), g.number(), g.pick(&[-1, 1, i16::MAX]));
+                    g.list(&mut t.configs, |g, c| (c.name, c.value) = g.config());
+                    g.list(&mut t.assignments, |g, a| { a.partition_index = g.index(); g.brokers(&mut a.broker_ids) });
+                });
+            }
+            Request::DeleteTopics(r) => {
+                g.list(&mut r.topic_names, |g, name| *name = g.name("new"));
+                g.entries = ENTRIES;
+                g.list(&mut r.topics, |g, t| t.name = Some(g.name("new")));
+            }
+            Request::DeleteRecords(r) => g.list(&mut r.topics, |g, t| {
+                t.name = g.name("t");
+                g.list(&mut t.partitions, |g, p| (p.partition_index, p.offset) = (g.index(), Offset(g.number().into())));
+            }),
+            Request::InitProducerId(r) => (r.transactional_id, r.transaction_timeout_ms) = (Some(g.name("")), g.number()),
+            Request::OffsetForLeaderEpoch(r) => g.list(&mut r.topics, |g, t| {
+                t.topic = g.name("t");
+                g.list(&mut t.partitions, |g, p| (p.partition, p.leader_epoch.0) = (g.index(), g.number()));
+            }),
+            Request::DescribeConfigs(r) => {
+                (r.include_synonyms, r.include_documentation) = (true, true);
+                g.list(&mut r.resources, |g, resource| {
+                    (resource.resource_type, resource.resource_name) = g.resource();
+                    g.list(resource.configuration_keys.insert(Vec::new()), |g, key| *key = g.name("retention.ms"));
+                });
+            }
+            Request::AlterConfigs(r) => g.list(&mut r.resources, |g, resource| {
+                (resource.resource_type, resource.resource_name) = g.resource();
+                g.list(&mut resource.configs, |g, c| (c.name, c.value) = g.config());
+            }),
+            Request::IncrementalAlterConfigs(r) => g.list(&mut r.resources, |g, resource| {
+                (resource.resource_type, resource.resource_name) = g.resource();
+                g.list(&mut resource.configs, |g, c| ((c.name, c.value), c.config_operation) = (g.config(), g.pick(&[0, 1, 2, 3])));
+            }),
+            Request::AlterReplicaLogDirs(r) => g.list(&mut r.dirs, |g, dir| {
+                dir.path = g.name("/data");
+                g.list(&mut dir.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partitions) });
+            }),
+            Request::DescribeLogDirs(r) => g.list(r.topics.insert(Vec::new()), |g, t| { t.topic = g.name("t"); g.indexes(&mut t.partitions) }),
+            Request::CreatePartitions(r) => {
+                r.validate_only = true;
+                g.list(&mut r.topics, |g, t| {
+                    (t.name, t.count) = (g.name("t"), g.number());
+                    g.list(t.assignments.insert(Vec::new()), |g, a| g.brokers(&mut a.broker_ids));
+                });
+            }
+            Request::DeleteGroups(r) => g.list(&mut r.groups_names, |g, id| *id = g.name("g")),
+            Request::ElectLeaders(r) => g.list(r.topic_partitions.insert(Vec::new()), |g, t| { t.topic = g.name("t"); g.indexes(&mut t.partitions) }),
+            Request::AlterPartitionReassignments(r) => g.list(&mut r.topics, |g, t| {
+                t.name = g.name("t");
+                g.list(&mut t.partitions, |g, p| { p.partition_index = g.index(); g.brokers(p.replicas.insert(Vec::new())) });
+            }),
+            Request::ListPartitionReassignments(r) => {
+                g.list(r.topics.insert(Vec::new()), |g, t| { t.name = g.name("t"); g.indexes(&mut t.partition_indexes) });
+            }
+            Request::OffsetDelete(r) => {
+                r.group_id = g.name("offsets");
+                g.list(&mut r.topics, |g, t| { t.name = g.name("t"); g.list(&mut t.partitions, |g, p| p.partition_index = g.index()) });
+            }
+            Request::Vote(r) => g.list(&mut r.topics, |g, t| { t.topic_name = g.name(METADATA); g.list(&mut t.partitions, |_, _| {}) }),
+            Request::BeginQuorumEpoch(r) => g.list(&mut r.topics, |g, t| { t.topic_name = g.name(METADATA); g.list(&mut t.partitions, |_, _| {}) }),
+            Request::EndQuorumEpoch(r) => g.list(&mut r.topics, |g, t| {
+                t.topic_name = g.name(METADATA);
+                g.list(&mut t.partitions, |g, p| g.brokers(&mut p.preferred_successors));
+            }),
+            Request::DescribeQuorum(r) => g.list(&mut r.topics, |g, t| { t.topic_name = g.name(METADATA); g.list(&mut t.partitions, |_, _| {}) }),
+            Request::FetchSnapshot(r) => {
+                r.max_bytes = g.number();
+                g.list(&mut r.topics, |g, t| { t.name = g.name(METADATA); g.list(&mut t.partitions, |g, p| p.position = g.number().into()) });
+            }
+            Request::AlterPartition(r) => {
+                (r.broker_id, r.broker_epoch) = (BrokerId(1), g.rng.random_range(0..8));
+                g.list(&mut r.topics, |g, t| {
+                    t.topic_id = g.topic_id();
+                    g.list(&mut t.partitions, |g, p| { p.partition_index = g.index(); g.brokers(&mut p.new_isr) });
+                });
+            }
+            Request::AssignReplicasToDirs(r) => {
+                (r.broker_id, r.broker_epoch) = (BrokerId(1), g.rng.random_range(0..8));
+                g.list(&mut r.directories, |g, dir| {
+                    dir.id = Uuid([7; 16]);
+                    g.list(&mut dir.topics, |g, t| { t.topic_id = g.topic_id(); g.list(&mut t.partitions, |g, p| p.partition_index = g.index()) });
+                });
+            }
+            Request::UpdateFeatures(r) => g.list(&mut r.feature_updates, |g, u| (u.feature, u.max_version_level) = (g.name("group.version"), 1)),
+            Request::Envelope(r) => {
+                let inner = g.pick(&[ApiKey::CreateTopics, ApiKey::ElectLeaders, ApiKey::AlterPartitionReassignments, ApiKey::Envelope]);
+                r.request_data = g.frame(inner);
+            }
+            Request::DescribeCluster(r) => r.endpoint_type = g.pick(&[1, 2, i8::MAX]),
+            Request::BrokerRegistration(r) => {
+                (r.broker_id, r.cluster_id, r.rack) = (BrokerId(2), "the-cluster".to_owned(), Some(g.name("a")));
+                g.list(&mut r.log_dirs, |g, dir| *dir = Uuid(g.rng.random()));
+                g.list(&mut r.listeners, |g, l| (l.name, l.host) = (g.name("PLAINTEXT"), g.name("localhost")));
+            }
+            Request::BrokerHeartbeat(r) => { r.broker_id = BrokerId(2); g.list(&mut r.offline_log_dirs, |g, dir| *dir = Uuid(g.rng.random())) }
+            Request::UnregisterBroker(r) => r.broker_id = BrokerId(g.pick(&[i32::MIN, 2, i32::MAX])),
+            Request::AllocateProducerIds(r) => (r.broker_id, r.broker_epoch) = (BrokerId(g.number()), g.number().into()),
+            Request::ConsumerGroupHeartbeat(r) => {
+                (r.group_id, r.member_id, r.rebalance_timeout_ms) = (g.name("consumers"), g.name("m"), i32::MAX);
+                let regexes = ["t".to_owned(), "(.*){1000}".to_owned(), "()".repeat(2_000), "((a{1000}){1000}){1000}".to_owned()];
+                r.subscribed_topic_regex = Some(regexes[g.rng.random_range(0..regexes.len())].clone());
+                r.topic_partitions = Some(Vec::new());
+                g.list(r.subscribed_topic_names.insert(Vec::new()), |g, name| *name = g.name("t"));
+            }
+            Request::ConsumerGroupDescribe(r) => g.list(&mut r.group_ids, |g, id| *id = g.name("consumers")),
+            Request::ControllerRegistration(r) => { r.controller_id = BrokerId(2); g.list(&mut r.features, |g, f| f.name = g.name("f")) }
+            Request::ListConfigResources(r) => g.list(&mut r.resource_types, |g, kind| *kind = g.resource().0),
+            Request::DescribeTopicPartitions(r) => { r.response_partition_limit = g.number(); g.list(&mut r.topics, |g, t| t.name = g.name("t")) }
+            Request::AddRaftVoter(r) => { r.voter_id = BrokerId(2); g.list(&mut r.listeners, |g, l| (l.name, l.host) = (g.name("CONTROLLER"), g.name("localhost"))) }
+            Request::RemoveRaftVoter(r) => (r.cluster_id, r.voter_id) = (Some(g.name("the-cluster")), BrokerId(g.number())),
+            Request::UpdateRaftVoter(r) => g.list(&mut r.listeners, |g, l| (l.name, l.host) = (g.name("CONTROLLER"), g.name("localhost"))),
+        }
+    }
+
+    /// The type and name of a topic, broker or group.
+    fn resource(&mut self) -> (i8, String) {
+        let (kind, name) = self.pick(&[(2, "t"), (4, "1"), (32, "g")]);
+        (kind, self.name(name))
+    }
+}
+
+const METADATA: &str = "__cluster_metadata";
+
+/// A request of `api` with default values.
+fn empty(api: ApiKey) -> Request {
+    macro_rules! defaults {
+        ($($api:ident)*) => { match api { $(ApiKey::$api => Request::$api(Default::default()),)* } };
+    }
+    defaults! {
+        Produce Fetch ListOffsets Metadata OffsetCommit OffsetFetch FindCoordinator JoinGroup Heartbeat LeaveGroup SyncGroup
+        DescribeGroups ListGroups ApiVersions CreateTopics DeleteTopics DeleteRecords InitProducerId OffsetForLeaderEpoch
+        DescribeConfigs AlterConfigs AlterReplicaLogDirs DescribeLogDirs CreatePartitions DeleteGroups ElectLeaders
+        IncrementalAlterConfigs AlterPartitionReassignments ListPartitionReassignments OffsetDelete Vote BeginQuorumEpoch EndQuorumEpoch
+        DescribeQuorum AlterPartition UpdateFeatures Envelope FetchSnapshot DescribeCluster BrokerRegistration BrokerHeartbeat
+        UnregisterBroker AllocateProducerIds ConsumerGroupHeartbeat ConsumerGroupDescribe ControllerRegistration AssignReplicasToDirs
+        ListConfigResources DescribeTopicPartitions AddRaftVoter RemoveRaftVoter UpdateRaftVoter
+    }
+}
