@@ -5,6 +5,7 @@ mod by_hand;
 mod cli;
 mod dice;
 mod dsl;
+mod fuzz;
 mod generated;
 mod model;
 mod original;
