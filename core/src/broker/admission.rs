@@ -81,7 +81,7 @@ impl Broker {
         } else {
             return None;
         };
-        self.warn_of_limit(format!("rejecting a {} request: {why}", request.api().name()));
+        self.warn_of_limit(format!("rejecting {} request: {why}", request.api().name()));
         forward::refused(request, ErrorCode::POLICY_VIOLATION)
     }
 

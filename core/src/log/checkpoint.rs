@@ -35,6 +35,10 @@ pub fn decode(text: &str) -> Option<BTreeMap<String, Offset>> {
     for line in lines {
         let mut words = line.split_whitespace();
         let (topic, partition, offset) = (words.next()?, words.next()?, words.next()?);
+        // It would be read as the end of the topic's name, and be written back as a line that cannot be read.
+        if partition.contains('-') {
+            return None;
+        }
         offsets.insert(format!("{topic}-{partition}"), Offset(offset.parse().ok()?));
     }
     (offsets.len() == count).then_some(offsets)
@@ -48,7 +52,7 @@ mod tests {
     fn checkpoints_read_back_and_refuse_nonsense() {
         let offsets = BTreeMap::from([("a-b-0".to_owned(), Offset(7)), ("t-12".to_owned(), Offset(1 << 40))]);
         assert_eq!(decode(&encode(&offsets)), Some(offsets));
-        for text in ["", "1\n0\n", "0\n2\na 0 1\n", "0\n1\na 0\n", "0\n1\na 0 x\n"] {
+        for text in ["", "1\n0\n", "0\n2\na 0 1\n", "0\n1\na 0\n", "0\n1\na 0 x\n", "0\n1\na - 7\n"] {
             assert_eq!(decode(text), None, "{text:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! The one integration-test binary of `klamm-core`.
+//! The integration tests of `klamm-core`, except those that count allocations (`extreme`).
 
 mod admin;
 mod bench;

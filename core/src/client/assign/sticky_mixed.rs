@@ -15,6 +15,8 @@ struct Builder<'a> {
     /// The members who take part in balancing, poorest first.
     poorest: BTreeSet<(usize, Who)>,
     moves: Moves,
+    /// The last member and partition that showed an imbalance. They mostly still do after a move, which saves a search of all partitions.
+    imbalance: Option<(Who, Part)>,
 }
 
 pub(super) fn solve(problem: &Problem) -> Solution {
@@ -38,6 +40,7 @@ impl<'a> Builder<'a> {
             owner: BTreeMap::new(),
             poorest: BTreeSet::new(),
             moves: Moves::default(),
+            imbalance: None,
         }
     }
 
@@ -174,20 +177,21 @@ impl<'a> Builder<'a> {
     }
 
     /// Whether nobody could get a partition from someone who has at least two more.
-    fn is_balanced(&self) -> bool {
+    fn is_balanced(&mut self) -> bool {
         let (Some((min, _)), Some((max, _))) = (self.poorest.first(), self.poorest.last()) else { return true };
         if *min + 1 >= *max {
             return true;
         }
-        self.poorest.iter().all(|(size, who)| {
-            let gains = |topic: &usize| {
-                (0..self.problem.counts[*topic]).any(|number| {
-                    let owner = self.owner[&(*topic, number)];
-                    owner != *who && size + 1 < self.parts[owner].len()
-                })
-            };
-            !self.problem.wants[*who].iter().any(gains)
-        })
+        let gains = |(who, part): &(Who, Part)| self.parts[*who].len() + 1 < self.parts[self.owner[part]].len();
+        // From the last partition down: moves begin with the first.
+        let problem = self.problem;
+        let wanted = |who: Who| {
+            let topics = problem.wants[who].iter().rev();
+            topics.flat_map(move |topic| (0..problem.counts[*topic]).rev().map(move |number| (who, (*topic, number))))
+        };
+        let found = self.imbalance.filter(gains).or_else(|| self.poorest.iter().flat_map(|(_, who)| wanted(*who)).find(gains));
+        self.imbalance = found;
+        found.is_none()
     }
 }
 
