@@ -34,7 +34,7 @@ impl Matcher {
         let parsed = regex_syntax::ParserBuilder::new().unicode(false).utf8(false).build().parse(&ascii);
         // The last line has the reason; those before it repeat the expression.
         let hir = parsed.map_err(|bad| bad.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())?;
-        let config = thompson::Config::new().utf8(false).which_captures(WhichCaptures::None).nfa_size_limit(Some(share.min(1 << 20)));
+        let config = thompson::Config::new().utf8(false).which_captures(WhichCaptures::None).nfa_size_limit(Some(share));
         let nfa = thompson::Compiler::new().configure(config).build_from_hir(&Hir::concat(vec![hir, Hir::look(Look::End)]));
         // A full cache ends the search instead of being cleared.
         let config = DFA::config().cache_capacity(share).minimum_cache_clear_count(Some(0));
