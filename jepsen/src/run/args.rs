@@ -129,7 +129,13 @@ impl Run {
         let beside = me.with_file_name("klamm");
         // Cargo names itself to what it runs. What it finds up to date costs nothing.
         if let Some(cargo) = env::var_os("CARGO").filter(|_| !super::world::is_inside()) {
-            let built = Command::new(cargo).args(["build", "--quiet", "--release", "--bin", "klamm"]).current_dir(workspace()).status();
+            let mut command = Command::new(cargo);
+            // Cargo describes this package in the environment. Build scripts that watch these variables would rebuild the node on every run.
+            let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+            for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_package)) {
+                command.env_remove(name);
+            }
+            let built = command.args(["build", "--quiet", "--release", "--bin", "klamm"]).current_dir(workspace()).status();
             if !built.is_ok_and(|status| status.success()) {
                 return Err("klamm does not build; name a binary with --klamm PATH".to_owned());
             }
