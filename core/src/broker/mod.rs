@@ -34,6 +34,7 @@ mod leaders;
 mod life;
 mod lists;
 mod local;
+mod metadata_recovery;
 mod move_dirs;
 mod news;
 mod owners;
@@ -272,6 +273,7 @@ pub struct Broker {
     /// And those that the snapshot names from which this node started.
     first_voters: Option<Voters>,
     snapshots: snapshots::Snapshots,
+    metadata_recovery: metadata_recovery::MetadataRecovery,
     metadata_fetch_open: bool,
     /// In which epoch whom.
     metadata_asked: Option<(LeaderEpoch, BrokerId)>,
@@ -338,6 +340,7 @@ impl Broker {
             deleting: BTreeMap::new(),
             doubting: BTreeMap::new(),
             phase: boot::Phase::Loading,
+            metadata_recovery: metadata_recovery::MetadataRecovery::new(&saved),
             saved,
             calls: calls::Calls::default(),
             quorum: None,

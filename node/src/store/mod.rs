@@ -14,9 +14,13 @@
 //! | `clean` `swap` | compaction: copying what is left · putting it in the place of what was there |
 //! | `index` `window` `files` | offset and time index · walking batches · the cache of open files |
 //! | `open` `recover` `inventory` `walk` `replay` | a start: directories · one log from its files · their names · their batches · epochs and producers |
+//! | `bound` `bounds` `reconcile` | the synced range of a log · the file that records it · checking a start against it |
+//! | `repair` `salvage` | offline repair of a corrupt log · finding its intact batches |
 //! | `meta` | small text files, and how one is replaced |
 
 mod anew;
+mod bound;
+mod bounds;
 mod clean;
 #[doc(hidden)]
 pub mod contract;
@@ -28,8 +32,11 @@ mod log;
 mod meta;
 mod open;
 mod read;
+mod reconcile;
 mod recover;
+pub mod repair;
 mod replay;
+mod salvage;
 mod shape;
 mod side;
 mod swap;
@@ -38,6 +45,7 @@ mod walk;
 mod window;
 mod write;
 
+pub use bounds::{BOUNDS_FILE, synced_ends};
 pub use files::Files;
 pub use meta::{Identity, MetaProperties};
 pub use open::{CLEAN_FILE, OpenError, Opened, format, open, properties, put_checkpoint};
@@ -333,6 +341,8 @@ fn space<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId) {
     let shared = Arc::clone(shared);
     let spawner = shared.spawner.clone();
     spawner.spawn(async move {
+        // The core asks once a second. A failure takes the directory offline, which `finish` reports.
+        let _ = dir.flush_bounds().await;
         let space = dir.fs.space().await.map_err(|error| dir.take_offline(format!("asking for free space: {error}")));
         shared.finish(slip, &dir, space.map(|Space { total, free }| Stored::Space { total, free }));
     });
