@@ -23,8 +23,10 @@ pub mod logging;
 pub mod meter;
 pub mod net;
 mod node;
+mod offload;
 mod peer;
 mod pool;
+mod quota;
 #[cfg(feature = "http")]
 pub mod status;
 pub mod store;

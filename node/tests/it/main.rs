@@ -3,6 +3,7 @@
 mod clients;
 mod dirs;
 mod disk;
+mod heavy_clients;
 mod lag;
 mod node;
 mod status;
