@@ -19,6 +19,7 @@ mod delete_records;
 mod describe;
 mod describe_topics;
 mod dir_ids;
+mod disk_space;
 mod doubts;
 mod elections;
 mod fetch;
@@ -44,6 +45,7 @@ mod range;
 mod refusals;
 mod replicas;
 mod replicate;
+mod retention;
 mod roles;
 mod scrub;
 mod snapshot_fetch;
@@ -145,7 +147,7 @@ fn period(every: i64) -> Duration {
 pub struct RecoveredNode {
     /// The log directories that could be opened.
     pub dirs: Vec<FoundDir>,
-    /// The others, and why: what lies there is offline. The first directory, with the metadata log, is never among them.
+    /// The others, and why: what lies there is offline. The directory of the metadata log is never among them.
     pub offline: Vec<(DirId, String)>,
 }
 
@@ -286,6 +288,7 @@ pub struct Broker {
     assigning: assign::Assigning,
     scrub: scrub::Scrub,
     cleaner: clean::Cleaner,
+    write_times: retention::WriteTimes,
     forwarding: BTreeMap<Token, forward::Forwarding>,
     wrapped: BTreeMap<Token, forward::Wrapped>,
     throttles: throttle::Throttles,
@@ -355,6 +358,7 @@ impl Broker {
             assigning: assign::Assigning::default(),
             scrub: scrub::Scrub::default(),
             cleaner: clean::Cleaner::default(),
+            write_times: retention::WriteTimes::default(),
             forwarding: BTreeMap::new(),
             wrapped: BTreeMap::new(),
             throttles: throttle::Throttles::default(),
