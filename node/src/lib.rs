@@ -9,6 +9,7 @@ pub mod client;
 pub mod clock;
 pub mod config;
 mod conn;
+pub mod descriptors;
 mod driver;
 pub mod founding;
 mod frames;

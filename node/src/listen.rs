@@ -1,6 +1,7 @@
 //! Takes in connections, and keeps their number within bounds. Knows nothing of what they say.
 
 use crate::conn::{self, Name, Shared};
+use crate::descriptors;
 use crate::fs::Fs;
 use crate::net::{Listener, Sendable};
 use klamm_core::id::{ConnId, ListenerId};
@@ -108,6 +109,7 @@ impl Drop for Guest<'_> {
 pub(crate) async fn accept<F: Fs<File: Sendable>>(
     listener: Listener,
     id: ListenerId,
+    is_for_nodes: bool,
     shared: Arc<Shared<F>>,
     doors: Arc<Doors>,
     mut stop: watch::Receiver<bool>,
@@ -126,8 +128,10 @@ pub(crate) async fn accept<F: Fs<File: Sendable>>(
                 continue;
             }
         };
+        let Some(slot) = descriptors::admit(is_for_nodes) else { continue };
         let (shared, doors) = (Arc::clone(&shared), Arc::clone(&doors));
         tokio::spawn(async move {
+            let _slot = slot;
             let _guest = match doors.enter(id, peer.ip()) {
                 Ok(guest) => guest,
                 Err(Refusal { key, max, is_news: true }) => {

@@ -5,5 +5,6 @@ mod dirs;
 mod disk;
 mod lag;
 mod node;
+mod resources;
 mod status;
 mod store;
