@@ -27,7 +27,7 @@ const DESCRIPTORS: &str = "their share of the open file limit, ulimit -n";
 pub(crate) struct Doors {
     /// The connections that the process has file descriptors for, whatever `max.connections` says.
     descriptors_max: usize,
-    /// Whoever comes in here is let in above the total and the creation rate, but is counted.
+    /// Connections on this listener are counted, but exempt from the total limit and the creation rate.
     protected: Option<ListenerId>,
     open: Mutex<Open>,
     /// No two connections of a node have the same name, whatever doors they come by.

@@ -24,7 +24,7 @@ pub(super) fn resolve(given: &mut Given, problems: &mut Vec<String>) -> Vec<Stri
         let mut unresolved = Vec::new();
         let resolved = substitute(given, &written, &mut unresolved);
         let cited = given.cite(&key);
-        // A literal `${...}` as a directory name would put the data where nobody looks for it.
+        // A literal `${...}` as a directory name would put the data in an unintended directory.
         let notes = if key.ends_with(".dir") || key.ends_with(".dirs") { &mut *problems } else { &mut warnings };
         notes.extend(unresolved.iter().map(|why| format!("{cited}: unresolved variable: {why}")));
         match resolved {

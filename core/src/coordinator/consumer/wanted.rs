@@ -1,7 +1,7 @@
 //! Which topics members want: those that they name, and those whose whole names match their expression.
 //!
 //! Kafka's expressions are those of RE2. These are the same but for Unicode classes, which say nothing of a topic's name. They are matched by a lazy DFA
-//! of bounded size, so a name takes one step per character whatever the expression. Never remembers a match: whoever asks has the topics of now.
+//! of bounded size, so a name takes one step per character whatever the expression. Matches are not cached: the caller passes the current topics.
 
 use super::member::Subscription;
 use crate::coordinator::Topics;
