@@ -1,0 +1,133 @@
+"""Upgrades three nodes one by one under load, and checks that nothing acknowledged is lost.
+
+Two idempotent librdkafka producers write with acks=all while one group of each protocol consumes and commits. After each restart the ISR
+must fill and preferred leaders are elected, so that old nodes follow new ones and new nodes follow old ones.
+"""
+
+import signal
+import threading
+import time
+from collections import defaultdict
+from functools import partial
+
+from confluent_kafka import Consumer, KafkaException, TopicPartition
+
+import acked
+import harness
+from harness import CheckError, Cluster, require, retry
+
+TOPIC = "events"
+TOPICS = {TOPIC: len(harness.SPREAD)}
+
+
+class Member(threading.Thread):
+    """The only member of a group: remembers the offsets that it has read and the commits that were acknowledged."""
+
+    def __init__(self, bootstrap: str, protocol: str) -> None:
+        super().__init__(daemon=True)
+        self.group, self.stop = protocol, threading.Event()
+        self.seen: dict[int, set[int]] = defaultdict(set)
+        self.committed: dict[int, int] = {}
+        # With `error`, an offset that the cluster has lost stops the member instead of being reset silently.
+        config = {"group.id": protocol, "group.protocol": protocol, "enable.auto.commit": False, "auto.offset.reset": "error"}
+        self.consumer = Consumer({"bootstrap.servers": bootstrap, "log_level": 0, **config})
+
+    def run(self) -> None:
+        self.consumer.subscribe([TOPIC])
+        while not self.stop.is_set():
+            for message in self.consumer.consume(10000, 0.2):
+                partition, offset = message.partition(), message.offset()
+                if not message.error() and partition is not None and offset is not None:
+                    self.seen[partition].add(offset)
+            try:
+                results = self.consumer.commit(asynchronous=False) or []
+            except KafkaException:
+                continue
+            self.committed |= {result.partition: result.offset for result in results if not result.error and result.offset >= 0}
+        self.consumer.close()
+
+    def require_caught_up(self, ends: dict[int, int]) -> None:
+        counts = {partition: len(self.seen[partition]) for partition in ends}
+        require(counts == ends == self.committed, f"read {counts} and committed {self.committed} of {ends} records")
+
+
+def committed(cluster: Cluster, group: str) -> dict[int, int]:
+    response = harness.accepted(cluster.ask(cluster.coordinator(group), "OffsetFetch", 7, groupId=group, topics=None))
+    return {partition["partitionIndex"]: partition["committedOffset"] for topic in response["topics"] for partition in topic["partitions"]}
+
+
+def join(cluster: Cluster, protocol: str) -> Member:
+    member = Member(cluster.bootstrap, protocol)
+    start = [TopicPartition(TOPIC, partition, 0) for partition in range(TOPICS[TOPIC])]
+    retry("finding the coordinator", lambda: committed(cluster, member.group))
+    member.consumer.commit(offsets=start, asynchronous=False)
+    member.start()
+    return member
+
+
+def elect_preferred(cluster: Cluster) -> None:
+    cluster.ask(None, "ElectLeaders", 2, electionType=0, topicPartitions=None, timeoutMs=5000)
+    leaders = [partition["leaderId"] for partition in cluster.partitions(TOPIC)]
+    require(leaders == [replicas[0] for replicas in harness.SPREAD], f"the leaders are {leaders}")
+
+
+def run_load(cluster: Cluster, loads: list[acked.Load], members: list[Member], seconds: float) -> None:
+    """Lets the clients run for a while. Each of them must make progress in every partition."""
+
+    def progress() -> list[int]:
+        produced = [len(load.acked[TOPIC, partition]) for load in loads for partition in range(TOPICS[TOPIC])]
+        return produced + [member.committed.get(partition, 0) for member in members for partition in range(TOPICS[TOPIC])]
+
+    before = progress()
+    time.sleep(seconds)
+    retry("client progress", lambda: require(all(now > then for now, then in zip(progress(), before, strict=True)), "a client is stuck"))
+    if exited := cluster.exited():
+        raise CheckError(f"nodes exited (node: exit code): {exited}")
+
+
+def main() -> None:
+    parser = harness.arguments(__doc__)
+    parser.add_argument("old", type=harness.binary)
+    parser.add_argument("new", type=harness.binary)
+    parser.add_argument("--seconds", type=float, default=5, help="of load between two restarts (default: %(default)s)")
+    parser.add_argument("--kill", action="store_true", help="stop the old nodes with SIGKILL instead of SIGTERM")
+    args = parser.parse_args()
+
+    with harness.workspace() as folder, Cluster(args.old, folder, args.port, {"offsets.topic.num.partitions": 3}) as cluster:
+        cluster.start_brokers()
+        cluster.create(TOPIC, harness.SPREAD, {"segment.bytes": 1 << 20})
+        members = [join(cluster, protocol) for protocol in ("classic", "consumer")]
+        loads = [acked.Load(codec, cluster.bootstrap, TOPICS, 0.002, **{"compression.type": codec}) for codec in ("none", "zstd")]
+        for load in loads:
+            load.start()
+        run_load(cluster, loads, members, args.seconds)
+
+        cluster.klamm = str(args.new)
+        for node in cluster.ids:
+            code = cluster.signal(node, signal.SIGKILL if args.kill else signal.SIGTERM)
+            if code and not args.kill:
+                raise CheckError(f"node {node} stopped with exit code {code}")
+            cluster.start_brokers(node)
+            cluster.wait_in_sync(TOPIC, "__consumer_offsets")
+            retry("electing preferred leaders", lambda: elect_preferred(cluster))
+            run_load(cluster, loads, members, args.seconds)
+            print(f"node {node} upgraded; {sum(load.count() for load in loads)} records acknowledged", flush=True)
+
+        for load in loads:
+            load.finish()
+        found = acked.read_back(cluster.bootstrap, TOPICS)
+        faults, total = acked.judge(loads, found)
+        if faults:
+            raise CheckError("; ".join(faults))
+        ends = {partition: len(values) for (_, partition), values in found.items()}
+        for member in members:
+            retry(f"group {member.group}", partial(member.require_caught_up, ends))
+            member.stop.set()
+            member.join(30)
+            if (offsets := retry("fetching offsets", partial(committed, cluster, member.group))) != ends:
+                raise CheckError(f"group {member.group} has offsets {offsets}, but committed {ends}")
+    print(f"3 nodes upgraded; all {total} acknowledged records are there, once and in order, and both groups read them")
+
+
+if __name__ == "__main__":
+    main()
