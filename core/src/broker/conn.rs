@@ -2,10 +2,11 @@
 //!
 //! Only `Produce` overlaps: several may wait for their acks at once. Whatever else stands next is decided when everything before it is answered.
 
+use super::record_check::Submitted;
 use crate::broker::io::Effect;
 use crate::id::{ConnId, CorrelationId, ListenerId};
 use crate::request::Token;
-use crate::wire::batch::{BadBatch, Batch};
+use crate::time::Instant;
 use crate::wire::{Request, RequestHeader, Response};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ pub(super) const OVERLAP_MAX: usize = 64;
 pub(super) struct Undecided {
     pub(super) header: RequestHeader,
     pub(super) body: Request,
-    pub(super) batches: Vec<Result<Batch, BadBatch>>,
+    pub(super) batches: Vec<Submitted>,
 }
 
 #[derive(Clone, Debug)]
@@ -41,7 +42,8 @@ struct Slot {
 pub(super) struct Conn {
     pub(super) listener: ListenerId,
     pub(super) peer: SocketAddr,
-    undecided: VecDeque<Undecided>,
+    /// Each with the time it arrived.
+    undecided: VecDeque<(Undecided, Instant)>,
     /// Decided, unanswered; the first one's number is `answered`.
     slots: VecDeque<Slot>,
     answered: u64,
@@ -52,23 +54,32 @@ impl Conn {
         Self { listener, peer, undecided: VecDeque::new(), slots: VecDeque::new(), answered: 0 }
     }
 
-    pub(super) fn push(&mut self, request: Undecided) {
-        self.undecided.push_back(request);
+    pub(super) fn push(&mut self, request: Undecided, now: Instant) {
+        self.undecided.push_back((request, now));
+    }
+
+    /// The first undecided request, and the time it arrived.
+    pub(super) fn front_mut(&mut self) -> Option<&mut (Undecided, Instant)> {
+        self.undecided.front_mut()
     }
 
     /// Whether the next request waits for nothing before it, and is none of those that `may` be decided.
     pub(super) fn waits_in_vain(&self, may: impl Fn(&Request) -> bool) -> bool {
-        self.slots.is_empty() && self.undecided.front().is_some_and(|request| !may(&request.body))
+        self.slots.is_empty() && self.undecided.front().is_some_and(|(request, _)| !may(&request.body))
     }
 
-    /// The next request to decide, if its turn has come.
-    pub(super) fn next(&mut self, conn: ConnId, may: impl Fn(&Undecided) -> bool) -> Option<(Token, Undecided)> {
-        let produce = matches!(self.undecided.front()?.body, Request::Produce(_));
+    /// The next request to decide and the time it arrived, if its turn has come.
+    pub(super) fn due(&self) -> Option<&(Undecided, Instant)> {
+        let front = self.undecided.front()?;
+        let produce = matches!(front.0.body, Request::Produce(_));
         let is_due = self.slots.is_empty() || (produce && self.slots.len() < OVERLAP_MAX && self.slots.iter().all(|slot| slot.produce));
-        if !is_due || !self.undecided.front().is_some_and(may) {
-            return None;
-        }
-        let request = self.undecided.pop_front().expect("looked at above");
+        is_due.then_some(front)
+    }
+
+    /// Takes the request that is due.
+    pub(super) fn next(&mut self, conn: ConnId) -> Option<(Token, Undecided)> {
+        let (request, _) = self.undecided.pop_front()?;
+        let produce = matches!(request.body, Request::Produce(_));
         let token = Token { conn, seq: self.answered + self.slots.len() as u64 };
         self.slots.push_back(Slot {
             correlation: request.header.correlation,

@@ -433,7 +433,7 @@ impl Broker {
     ) -> (PartitionData, Option<StoreOp>) {
         let (log, from) = (source.log.id(), want.offset);
         let limit = u64::from(want.max_bytes).min(*left);
-        let Some(found) = self.tails.read(log, from, until, limit) else {
+        let Some(found) = self.tails.share(log, from, until, limit) else {
             *left -= limit;
             let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX);
             return (answer, Some(StoreOp::Locate { log, from, until, max_bytes }));

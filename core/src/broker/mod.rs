@@ -40,9 +40,11 @@ mod move_dirs;
 mod news;
 mod owners;
 mod produce;
+mod produce_gate;
 mod producer_ids;
 mod quorum;
 mod range;
+mod record_check;
 mod refusals;
 mod replicas;
 mod replicate;
@@ -61,6 +63,8 @@ mod voids;
 
 pub use counts::Traffic;
 pub use gauges::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges};
+pub use produce_gate::ProduceEvent;
+pub use record_check::{ProduceBatches, RecordCheck};
 pub use view::View;
 
 use crate::config::{BrokerConfig, QuorumConfig};
@@ -155,6 +159,7 @@ pub struct RecoveredNode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Timer {
     Produce(Token),
+    Opening(ConnId),
     Fetch(Token),
     Retention,
     Clean,
@@ -193,6 +198,7 @@ impl Timer {
     fn reason(self) -> &'static str {
         match self {
             Self::Produce(_) => "a produce request's time-out",
+            Self::Opening(_) => "a produce request that waits for a log to open",
             Self::Fetch(_) => "a fetch request's max wait",
             Self::Retention => "retention",
             Self::Clean => "a look for dirty logs",
@@ -255,6 +261,7 @@ pub struct Broker {
     restarting: BTreeMap<PartitionId, Offset>,
     tails: Tails,
     producing: BTreeMap<Token, produce::Producing>,
+    gate: produce_gate::Gate,
     fetching: BTreeMap<Token, fetch::Fetching>,
     /// Fetches that may have something to read now. They look when the step is over: in the midst of it, what was committed is taken up in part only.
     stirred: BTreeSet<Token>,
@@ -335,6 +342,7 @@ impl Broker {
             dirs,
             tails: Tails::new(config.tail_bytes_max),
             producing: BTreeMap::new(),
+            gate: produce_gate::Gate::default(),
             fetching: BTreeMap::new(),
             stirred: BTreeSet::new(),
             sessions: fetch_session::Sessions::new(usize::try_from(config.broker.fetch_sessions_max).unwrap_or(0)),
@@ -390,9 +398,10 @@ impl Broker {
             }
             Input::Request { conn, header, body, batches } => {
                 // A request may cross our own Close on its way in.
-                let Some(known) = self.conns.get_mut(&conn) else { return };
-                known.push(Undecided { header, body, batches });
-                self.to_pump.insert(conn);
+                if !self.conns.contains_key(&conn) {
+                    return;
+                }
+                self.enqueue(conn, Undecided { header, body, batches: batches.into_iter().map(record_check::checked_before).collect() });
             }
             Input::Closed { conn } => self.closed(conn),
             Input::Answer { call, outcome, batches } => self.answered(call, outcome, batches),
@@ -424,6 +433,7 @@ impl Broker {
             any = true;
             self.look(token);
         }
+        self.release_opened();
         while let Some(conn) = self.to_pump.pop_first() {
             any = true;
             self.pump(conn);
@@ -465,7 +475,10 @@ impl Broker {
         // The quorum's listeners serve controllers, which need not be brokers too.
         let is_of_quorum = self.is_of_quorum(Token { conn, seq: 0 });
         let may = |request: &Undecided| phase != boot::Phase::Joining || is_of_quorum || boot::is_of_cluster(&request.body);
-        while let Some((token, request)) = self.conns.get_mut(&conn).and_then(|known| known.next(conn, may)) {
+        while self.conns.get(&conn).and_then(Conn::due).is_some_and(|(request, _)| may(request))
+            && self.passes_gate(conn)
+            && let Some((token, request)) = self.conns.get_mut(&conn).and_then(|known| known.next(conn))
+        {
             self.decide(token, request);
         }
     }
@@ -598,6 +611,7 @@ impl Broker {
     fn closed(&mut self, conn: ConnId) {
         self.conns.remove(&conn);
         self.voice_gone(conn);
+        self.leave_gate(conn);
         let tokens = Token { conn, seq: 0 }..=Token { conn, seq: u64::MAX };
         let fetches: Vec<Token> = self.fetching.range(tokens.clone()).map(|(token, _)| *token).collect();
         fetches.into_iter().for_each(|token| self.drop_fetch(token));
@@ -624,6 +638,7 @@ impl Broker {
             self.timers.pop_first();
             match timer {
                 Timer::Produce(token) => self.produce_timed_out(token),
+                Timer::Opening(conn) => self.stop_waiting_for_log(conn),
                 Timer::Fetch(token) => self.look_again(token),
                 Timer::Retention => self.retain(),
                 Timer::Clean => self.clean(),

@@ -1,7 +1,8 @@
 //! Produce: check what a client sent, append it, and answer when its acks are met.
 
 use super::boot::METADATA;
-use super::validate::{self, Faults, Refused, refused};
+use super::record_check::{Progress, Submitted};
+use super::validate::{self, Faults, Refused, Rules, refused};
 use super::{Broker, Timer, Token};
 use crate::config::TopicConfig;
 use crate::error::ErrorCode;
@@ -11,7 +12,7 @@ use crate::partition::{Owner, Partition, PartitionId};
 use crate::probe;
 use crate::time::{Instant, Timestamp};
 use crate::wire::Response;
-use crate::wire::api::produce::{PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse};
+use crate::wire::api::produce::{PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse};
 use crate::wire::batch::{BadBatch, Batch, Compression};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,8 +30,8 @@ pub(super) struct Producing {
 }
 
 impl Broker {
-    pub(super) fn produce(&mut self, token: Token, version: i16, mut body: ProduceRequest, mut batches: Vec<Result<Batch, BadBatch>>) {
-        keep_last(&mut body, &mut batches);
+    pub(super) fn produce(&mut self, token: Token, version: i16, body: ProduceRequest, batches: Vec<Submitted>) {
+        self.gate.decided(token.conn);
         let acks = body.acks;
         let mut producing = Producing { answers: Vec::new(), topics: Vec::new(), open: Vec::new(), deadline: self.now.at, acks };
         let mut batches = batches.into_iter();
@@ -40,9 +41,7 @@ impl Broker {
             for partition in &topic.partition_data {
                 let at = producing.answers.len();
                 let batch = batches.next().expect("the edge checks one batch for each partition");
-                let by_id = PartitionId { topic: topic.topic_id, index: partition.index };
-                let id = if version >= 13 { Some(by_id) } else { self.named(&topic.name, partition.index) };
-                let outcome = self.produce_one(acks, version, id, batch);
+                let outcome = self.produce_one(acks, version, self.produced_to(version, topic, partition.index), batch);
                 let (answer, wait) = self.placed(partition.index, outcome);
                 producing.answers.push(answer);
                 producing.open.push(wait.is_some());
@@ -73,20 +72,44 @@ impl Broker {
         self.answer(token, None);
     }
 
+    /// The partition that a request means; from version 13 on it names topics by id.
+    pub(super) fn produced_to(&self, version: i16, topic: &TopicProduceData, index: PartitionIndex) -> Option<PartitionId> {
+        if version >= 13 { Some(PartitionId { topic: topic.topic_id, index }) } else { self.named(&topic.name, index) }
+    }
+
     fn produce_one(
         &mut self,
         acks: i16,
         version: i16,
         id: Option<PartitionId>,
-        batch: Result<Batch, BadBatch>,
+        submitted: Submitted,
     ) -> Result<(PartitionId, super::append::Placed, Offset), Refused> {
+        let (partition, start) = self.admit(acks, version, id, &submitted)?;
+        let (id, rules) = (partition.id, Rules { config: &partition.config, wall: self.now.wall });
+        let at_start = |refused: Refused| Refused { start, ..refused };
+        // Reads records only for a driver that runs no `RecordCheck`.
+        let batch = submitted?.complete(rules, start)?;
+        check_size(&batch, &partition.config).map_err(at_start)?;
+        let placed = self.append(id, &batch).map_err(|code| at_start(code.into()))?;
+        Ok((id, placed, start))
+    }
+
+    /// All checks that need no records. Returns the partition and its log start offset.
+    pub(super) fn admit(
+        &self,
+        acks: i16,
+        version: i16,
+        id: Option<PartitionId>,
+        submitted: &Submitted,
+    ) -> Result<(&Partition, Offset), Refused> {
         if !(-1..=1).contains(&acks) {
             return Err(ErrorCode::INVALID_REQUIRED_ACKS.into());
         }
         let unknown = if version >= 13 { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
         let partition = self.open_to_clients(id.filter(|id| *id != METADATA), unknown)?;
         let id = partition.id;
-        let batch = batch.map_err(of_bad_batch)?;
+        let candidate = submitted.as_ref().map_err(Refused::clone)?;
+        let (batch, is_as_sent) = (&candidate.batch, !matches!(candidate.progress, Progress::Done));
         let leader = partition.leader().ok_or_else(|| not_led(partition))?;
         if self.is_held(id) {
             probe!("a producer waits for the end of a move to another directory");
@@ -99,16 +122,12 @@ impl Broker {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS.into());
         }
         // KIP-110: whoever speaks such a version may not know the codec.
-        if version < 7 && batch.header().compression() == Some(Compression::Zstd) {
+        if is_as_sent && version < 7 && batch.header().compression() == Some(Compression::Zstd) {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
-        self.check_batch(partition, &batch)?;
-        let at_start = |refused: Refused| Refused { start, ..refused };
-        validate::records(&batch, &partition.config, self.now.wall).map_err(at_start)?;
-        let batch = validate::recompressed(batch, &partition.config).map_err(at_start)?;
-        check_size(&batch, &partition.config).map_err(at_start)?;
-        let placed = self.append(id, &batch).map_err(|code| at_start(code.into()))?;
-        Ok((id, placed, start))
+        self.check_batch(partition, batch)?;
+        validate::header(batch.header()).map_err(|refused| Refused { start, ..refused })?;
+        Ok((partition, start))
     }
 
     /// Coordinators alone write what they read back: that is said wherever their partitions lie.
@@ -203,7 +222,7 @@ impl Broker {
 }
 
 /// Of a partition that a request names more than once the last batch counts, and it is answered once (Kafka keeps them in a map).
-fn keep_last(body: &mut ProduceRequest, batches: &mut Vec<Result<Batch, BadBatch>>) {
+pub(super) fn keep_last(body: &mut ProduceRequest, batches: &mut Vec<Submitted>) {
     if batches.len() < 2 {
         return;
     }
@@ -236,7 +255,7 @@ fn not_led(partition: &Partition) -> Refused {
 }
 
 /// The codes are Kafka's, which tells what it cannot delimit from what it delimits and finds wrong.
-fn of_bad_batch(bad: BadBatch) -> Refused {
+pub(super) fn of_bad_batch(bad: BadBatch) -> Refused {
     match bad {
         BadBatch::Crc { stored, actual } => {
             refused(ErrorCode::CORRUPT_MESSAGE, format!("the checksum is {actual:#x}, the batch says {stored:#x}"))
@@ -250,9 +269,7 @@ fn of_bad_batch(bad: BadBatch) -> Refused {
         BadBatch::NotOne => refused(ErrorCode::INVALID_RECORD, "exactly one record batch is sent for a partition"),
         BadBatch::Count => refused(ErrorCode::INVALID_RECORD, "the record count does not fit the batch"),
         BadBatch::Codec => refused(ErrorCode::INVALID_RECORD, "an unknown compression codec"),
-        BadBatch::Records => {
-            refused(ErrorCode::INVALID_RECORD, "the records are not what the batch's header says: another codec, cut, or miscounted")
-        }
+        BadBatch::Records => refused(ErrorCode::INVALID_RECORD, validate::MISMATCH),
     }
 }
 

@@ -4,15 +4,19 @@
 use crate::config::TopicConfig;
 use crate::config::topic::TimestampType;
 use crate::error::ErrorCode;
-use crate::id::Offset;
+use crate::id::{LeaderEpoch, Offset};
 use crate::probe;
 use crate::time::Timestamp;
 use crate::wire::api::produce::BatchIndexAndErrorMessage;
-use crate::wire::batch::{Batch, Compression};
-use crate::wire::record::{BadRecords, BatchBuilder, Identity, Record, Records};
-use crate::wire::structure::PLAIN_BYTES_MAX;
+use crate::wire::batch::{self, Batch, BatchHeader, Compression};
+use crate::wire::compress::BadCompression;
+use crate::wire::record::BadRecords;
+use crate::wire::scan::{self, Body, Head, Origin, Output, ScanError, finished};
+use crate::wire::structure::{PLAIN_BYTES_MAX, Summary};
+use crate::wire::work::{OverBudget, Work};
 
 /// A refusal of one partition's batch.
+#[derive(Clone, Debug)]
 pub(super) struct Refused {
     pub(super) code: ErrorCode,
     pub(super) why: Option<String>,
@@ -35,6 +39,7 @@ pub(super) fn refused(code: ErrorCode, why: impl Into<String>) -> Refused {
 const FAULTS_MAX: usize = 1_000;
 
 /// Which records of a batch are wrong, by their place in it, and all for this reason.
+#[derive(Clone, Debug)]
 pub(super) struct Faults {
     records: Vec<i32>,
     why: &'static str,
@@ -51,9 +56,8 @@ impl Faults {
     }
 }
 
-/// Whether a topic takes these records.
-pub(super) fn records(batch: &Batch, config: &TopicConfig, wall: Timestamp) -> Result<(), Refused> {
-    let header = batch.header();
+/// Whether a client may write a batch with this header.
+pub(super) fn header(header: &BatchHeader) -> Result<(), Refused> {
     if header.is_control() {
         return Err(refused(ErrorCode::INVALID_RECORD, "clients do not write control records"));
     }
@@ -63,72 +67,138 @@ pub(super) fn records(batch: &Batch, config: &TopicConfig, wall: Timestamp) -> R
     if header.base_offset != Offset::ZERO {
         return Err(refused(ErrorCode::INVALID_RECORD, "a producer's batch begins at offset 0"));
     }
-    if config.cleanup.compact {
-        probe!("keys of a batch for a compacted topic are looked at");
-        fault(batch, ErrorCode::INVALID_RECORD, "a record in a compacted topic needs a key", |record| record.payload.key.is_none())?;
-    }
-    let untimely = |time: Timestamp| {
-        let early = wall.0.saturating_sub(time.0) > config.timestamp_before_max_ms;
-        let late = time.0.saturating_sub(wall.0) > config.timestamp_after_max_ms;
-        time != Timestamp::NONE && (early || late)
-    };
-    // The header knows the latest time, but not the earliest.
-    let look = untimely(header.base_timestamp) || untimely(header.max_timestamp) || config.timestamp_before_max_ms < i64::MAX;
-    if config.timestamp_type == TimestampType::Create && look {
-        fault(batch, ErrorCode::INVALID_TIMESTAMP, "the time is out of the range that the topic allows", |record| {
-            untimely(record.timestamp)
-        })?;
-    }
     Ok(())
 }
 
-fn fault(batch: &Batch, code: ErrorCode, why: &'static str, wrong: impl Fn(&Record) -> bool) -> Result<(), Refused> {
-    let mut records = Vec::new();
-    for (at, record) in (0..).zip(Records::of(batch, PLAIN_BYTES_MAX).map_err(unreadable)?) {
-        if wrong(&record.map_err(unreadable)?) && records.len() < FAULTS_MAX {
-            records.push(at);
+/// A topic's rules for records at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct Rules<'a> {
+    pub(super) config: &'a TopicConfig,
+    pub(super) wall: Timestamp,
+}
+
+impl Rules<'_> {
+    /// Whether `apply` has to read the records. Without a summary only the header can rule that out.
+    pub(super) fn reads_records(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
+        self.may_lack_keys(summary) || self.may_be_untimely(header, summary) || self.target_codec(header).is_some()
+    }
+
+    /// The batch as the topic stores it, or why the topic rejects it.
+    pub(super) fn apply(self, batch: &Batch, summary: Option<&Summary>, work: &mut Work) -> Result<Result<Batch, Refused>, OverBudget> {
+        if self.may_lack_keys(summary) {
+            probe!("keys of a batch for a compacted topic are looked at");
+            let why = "a record in a compacted topic needs a key";
+            if let Some(refusal) = fault(batch, ErrorCode::INVALID_RECORD, why, work, |_, body| !body.has_key)? {
+                return Ok(Err(refusal));
+            }
         }
+        if self.may_be_untimely(batch.header(), summary) {
+            let why = "the time is out of the range that the topic allows";
+            let is_wrong = |head: Head, _| self.is_untimely(head.timestamp(batch.header()));
+            if let Some(refusal) = fault(batch, ErrorCode::INVALID_TIMESTAMP, why, work, is_wrong)? {
+                return Ok(Err(refusal));
+            }
+        }
+        let Some(codec) = self.target_codec(batch.header()) else { return Ok(Ok(batch.clone())) };
+        Ok(finished(self.recompress(batch, codec, work))?.map_err(unreadable))
     }
-    if records.is_empty() {
-        return Ok(());
+
+    fn may_lack_keys(self, summary: Option<&Summary>) -> bool {
+        self.config.cleanup.compact && summary.is_none_or(|summary| summary.has_null_key)
     }
-    Err(Refused { faults: Some(Faults { records, why }), ..refused(code, format!("records were refused: {why}")) })
+
+    fn may_be_untimely(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
+        let any_untimely = |times: [Timestamp; 2]| times.into_iter().any(|time| self.is_untimely(time));
+        // The header knows the latest time, but not the earliest.
+        self.config.timestamp_type == TimestampType::Create
+            && (any_untimely([header.base_timestamp, header.max_timestamp]) || self.config.timestamp_before_max_ms < i64::MAX)
+            && summary.is_none_or(|summary| any_untimely([summary.earliest, summary.latest]))
+    }
+
+    fn is_untimely(self, time: Timestamp) -> bool {
+        let early = self.wall.0.saturating_sub(time.0) > self.config.timestamp_before_max_ms;
+        let late = time.0.saturating_sub(self.wall.0) > self.config.timestamp_after_max_ms;
+        time != Timestamp::NONE && (early || late)
+    }
+
+    /// The codec that the topic asks for, if the batch has another.
+    fn target_codec(self, header: &BatchHeader) -> Option<Compression> {
+        self.config.compression.filter(|codec| Some(*codec) != header.compression())
+    }
+
+    fn recompress(self, batch: &Batch, codec: Compression, work: &mut Work) -> Result<Batch, ScanError> {
+        probe!("a batch is compressed anew");
+        let level = match codec {
+            Compression::Gzip => Some(self.config.gzip_level),
+            Compression::Lz4 => Some(self.config.lz4_level),
+            Compression::Zstd => Some(self.config.zstd_level),
+            Compression::None | Compression::Snappy => None,
+        };
+        let output = Output { codec, level, bytes_max: self.config.max_message_bytes as usize };
+        let sent = batch.header();
+        let mut header = BatchHeader { attributes: codec.bits(), leader_epoch: LeaderEpoch(-1), max_timestamp: Timestamp::NONE, ..*sent };
+        let records = scan::rewrite(batch, output, work, |head| {
+            let time = head.timestamp(sent);
+            if head.index == 0 {
+                header.base_timestamp = time;
+            }
+            header.max_timestamp = header.max_timestamp.max(time);
+            Some((time.0.wrapping_sub(header.base_timestamp.0), head.index))
+        })?;
+        Ok(batch::build(header, &records))
+    }
 }
 
-/// The batch in the codec that the topic asks for; as it is, where it asks for none.
-pub(super) fn recompressed(batch: Batch, config: &TopicConfig) -> Result<Batch, Refused> {
-    let header = *batch.header();
-    let Some(codec) = config.compression.filter(|codec| Some(*codec) != header.compression()) else { return Ok(batch) };
-    probe!("a batch is compressed anew");
-    let level = match codec {
-        Compression::Gzip => Some(config.gzip_level),
-        Compression::Lz4 => Some(config.lz4_level),
-        Compression::Zstd => Some(config.zstd_level),
-        Compression::None | Compression::Snappy => None,
-    };
-    let mut builder = BatchBuilder::new(codec, level);
-    for record in Records::of(&batch, PLAIN_BYTES_MAX).map_err(unreadable)? {
-        let record = record.map_err(unreadable)?;
-        builder.push(record.timestamp, &record.payload);
-    }
-    Ok(builder.finish(Identity { id: header.producer_id, epoch: header.producer_epoch, sequence: header.base_sequence }))
+/// The refusal that names the records that are `wrong`, if there are any.
+fn fault(
+    batch: &Batch,
+    code: ErrorCode,
+    why: &'static str,
+    work: &mut Work,
+    wrong: impl Fn(Head, Body) -> bool,
+) -> Result<Option<Refused>, OverBudget> {
+    let found = finished(scan::scan(batch, Origin::Log, work, |scanner| {
+        let mut records = Vec::new();
+        while let Some(head) = scanner.next_record()?.filter(|_| records.len() < FAULTS_MAX) {
+            if wrong(head, scanner.body(|_| {})?) {
+                records.push(head.index);
+            }
+        }
+        Ok(records)
+    }))?;
+    Ok(match found {
+        Ok(records) if records.is_empty() => None,
+        Ok(records) => Some(Refused { faults: Some(Faults { records, why }), ..refused(code, format!("records were refused: {why}")) }),
+        Err(error) => Some(unreadable(error)),
+    })
 }
 
-fn unreadable(bad: BadRecords) -> Refused {
-    let why = match bad {
-        BadRecords::Codec => "an unknown compression codec",
-        BadRecords::Compression(_) => "the records cannot be decompressed",
-        BadRecords::Malformed => "the records cannot be read",
-    };
-    refused(ErrorCode::INVALID_RECORD, why)
+/// What a producer is told of a scan that failed.
+pub(super) fn unreadable(error: ScanError) -> Refused {
+    match error {
+        ScanError::Bad(BadRecords::Compression(BadCompression::TooLarge)) => refused(
+            ErrorCode::MESSAGE_TOO_LARGE,
+            format!("the batch decompresses to more than {PLAIN_BYTES_MAX} bytes, the limit for one batch"),
+        ),
+        ScanError::OutputTooLarge => {
+            refused(ErrorCode::MESSAGE_TOO_LARGE, "the batch exceeds `max.message.bytes` when converted to the topic's `compression.type`")
+        }
+        ScanError::Unsupported(why) => refused(ErrorCode::INVALID_RECORD, why),
+        ScanError::Bad(_) => refused(ErrorCode::INVALID_RECORD, MISMATCH),
+        ScanError::OverBudget => unreachable!("an unfinished scan is repeated, not reported"),
+    }
 }
+
+/// The message for records that cannot be decoded.
+pub(super) const MISMATCH: &str = "the records are not what the batch's header says: another codec, cut, or miscounted";
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::Properties;
     use crate::config::layers::Layers;
-    use crate::wire::record::Payload;
+    use crate::wire::record::{BatchBuilder, Identity, Payload, Records};
+    use crate::wire::structure::summarize;
     use bytes::Bytes;
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000);
@@ -146,6 +216,18 @@ mod tests {
             builder.push(Timestamp(NOW.0 + later), &Payload { key, value: Some(Bytes::from_static(b"v")), headers: Vec::new() });
         }
         builder.finish(Identity::NONE)
+    }
+
+    /// The outcome must not depend on whether the records were summarized before.
+    fn records(batch: &Batch, config: &TopicConfig, wall: Timestamp) -> Result<Batch, Refused> {
+        let summary = summarize(batch, PLAIN_BYTES_MAX, &mut Work::unlimited()).expect("a valid batch");
+        let apply = |summary| Rules { config, wall }.apply(batch, summary, &mut Work::unlimited()).expect("the budget is unlimited");
+        assert_eq!(apply(Some(&summary)).map_err(|r| r.code), apply(None).map_err(|r| r.code));
+        apply(None)
+    }
+
+    fn recompressed(batch: Batch, config: &TopicConfig) -> Result<Batch, Refused> {
+        records(&batch, config, NOW)
     }
 
     fn refusal(batch: &Batch, config: &TopicConfig) -> (ErrorCode, Vec<i32>) {

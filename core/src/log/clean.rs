@@ -5,6 +5,8 @@
 //! cannot be decoded, stays as it is.
 //! Source: Kafka's `LogCleaner`, `Cleaner` and `LogCleanerManager`.
 
+mod key;
+
 use super::producers::Producers;
 use super::segments::Segments;
 use crate::config::TopicConfig;
@@ -12,12 +14,12 @@ use crate::id::{Offset, ProducerId};
 use crate::mutant;
 use crate::time::Timestamp;
 use crate::wire::batch::{Batch, BatchHeader};
-use crate::wire::record::{BadRecords, Record, Records};
-use crate::wire::reduce::reduce;
+use crate::wire::reduce::retain;
+use crate::wire::scan::{Body, Head, Origin, ScanError, finished, scan};
+use crate::wire::work::{OverBudget, Work};
+use key::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A cleaning decompresses at most so much of one batch.
-const RECORDS_BYTES_MAX: usize = 1 << 30;
 /// Memory that a key takes beside its own bytes: offset, length, pointer, its share of a node and of the allocator's book-keeping.
 const KEY_OVERHEAD: u64 = 64;
 
@@ -70,18 +72,34 @@ impl Newest {
 
     /// Takes in the batch that follows, with its keys.
     pub fn take_in(&mut self, batch: &Batch) {
-        self.pass(batch.header());
-        if is_exempt(batch.header()) {
-            return;
-        }
-        for record in records_of(batch).unwrap_or_default() {
-            let Some(key) = record.payload.key else { continue };
-            match self.offsets.get_mut(&key[..]) {
-                Some(offset) => *offset = record.offset,
-                None => {
-                    self.room = self.room.saturating_sub(key.len() as u64 + KEY_OVERHEAD);
-                    self.offsets.insert(key[..].into(), record.offset);
+        self.take_in_within(batch, &mut Work::unlimited()).expect("the budget is unlimited");
+    }
+
+    /// As [`take_in`](Self::take_in), under a CPU budget.
+    ///
+    /// # Errors
+    /// The budget ran out; nothing was taken in.
+    pub fn take_in_within(&mut self, batch: &Batch, work: &mut Work) -> Result<(), OverBudget> {
+        let header = batch.header();
+        // A batch that cannot be decoded to its end supersedes no record, so it is checked first.
+        if !is_exempt(header) && finished(each_record(batch, work, |_, _, _| {}))?.is_ok() {
+            let read = each_record(batch, &mut Work::unlimited(), |head, body, key| {
+                if body.has_key {
+                    self.note(key, head.offset(header));
                 }
+            });
+            read.expect("the batch was just decoded");
+        }
+        self.pass(header);
+        Ok(())
+    }
+
+    fn note(&mut self, key: &[u8], offset: Offset) {
+        match self.offsets.get_mut(key) {
+            Some(newest) => *newest = offset,
+            None => {
+                self.room = self.room.saturating_sub(key.len() as u64 + KEY_OVERHEAD);
+                self.offsets.insert(key.into(), offset);
             }
         }
     }
@@ -114,41 +132,63 @@ pub enum Left {
 /// What is left of a batch in a log that holds `newest`.
 #[must_use]
 pub fn left_of(batch: &Batch, newest: &Newest, terms: &Terms) -> Left {
+    left_of_within(batch, newest, terms, &mut Work::unlimited()).expect("the budget is unlimited")
+}
+
+/// As [`left_of`], under a CPU budget.
+///
+/// # Errors
+/// The budget ran out.
+pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut Work) -> Result<Left, OverBudget> {
     let header = batch.header();
     // Of what stands behind the keys that were read no older record has gone, so that no tombstone may.
     if is_exempt(header) || header.base_offset >= newest.end {
-        return Left::Whole;
+        return Ok(Left::Whole);
     }
-    let Ok(records) = records_of(batch) else { return Left::Whole };
-    let is_remembered = newest.needs(header, terms);
-    let found = records.len();
     let horizon = header.delete_horizon();
     let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon && !terms.keeps_tombstones) || mutant!(TombstoneEarly);
-    let stays = |record: &Record| {
+    let (mut kept, mut latest, mut has_tombstone) = (Vec::new(), None, false);
+    let read = each_record(batch, work, |head, body, key| {
         // Compacted topics take none without a key; this one was not always compacted.
-        let Some(key) = &record.payload.key else { return false };
-        !newest.has_newer(key, record.offset) && (record.payload.value.is_some() || !is_over)
-    };
-    let kept: Vec<Record> = records.into_iter().filter(stays).collect();
-    let has_tombstone = kept.iter().any(|record| record.payload.value.is_none());
+        let stays = body.has_key && !newest.has_newer(key, head.offset(header)) && (body.has_value || !is_over);
+        kept.push(stays);
+        if stays {
+            latest = latest.max(Some(head.timestamp(header)));
+            has_tombstone |= !body.has_value;
+        }
+    });
+    if finished(read)?.is_err() {
+        return Ok(Left::Whole);
+    }
+    let is_remembered = newest.needs(header, terms);
     let fresh = (has_tombstone && horizon.is_none()).then(|| Timestamp(terms.wall.0.saturating_add(terms.delete_retention_ms)));
     // So a committed batch stands behind each gap: whoever is in sync has that one's epoch, and is not told to cut within the gap.
     let is_last = header.next_offset() == newest.end;
-    if kept.is_empty() && !is_remembered && !is_last {
-        return Left::Nothing;
+    if !kept.contains(&true) && !is_remembered && !is_last {
+        return Ok(Left::Nothing);
     }
-    if kept.len() == found && fresh.is_none() {
-        return Left::Whole;
+    if !kept.contains(&false) && fresh.is_none() {
+        return Ok(Left::Whole);
     }
-    Left::Some(reduce(batch, &kept, fresh, is_remembered))
+    let reduced = finished(retain(batch, &kept, latest.filter(|_| !is_remembered), fresh, work))?;
+    Ok(Left::Some(reduced.expect("the batch was just decoded")))
 }
 
 fn is_exempt(header: &BatchHeader) -> bool {
     header.is_control() || header.is_transactional()
 }
 
-fn records_of(batch: &Batch) -> Result<Vec<Record>, BadRecords> {
-    Records::of(batch, RECORDS_BYTES_MAX)?.collect()
+/// Shows `visit` each record with its key, in the form that [`Key`] gives it.
+fn each_record(batch: &Batch, work: &mut Work, mut visit: impl FnMut(Head, Body, &[u8])) -> Result<(), ScanError> {
+    let mut key = Key::default();
+    scan(batch, Origin::Log, work, |scanner| {
+        while let Some(head) = scanner.next_record()? {
+            key.clear();
+            let body = scanner.body(|piece| key.push(piece))?;
+            visit(head, body, key.finish());
+        }
+        Ok(())
+    })
 }
 
 /// What of a log may be cleaned.

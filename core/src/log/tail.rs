@@ -18,6 +18,7 @@ pub struct Tails {
     held: u64,
     order: VecDeque<LogId>,
     logs: BTreeMap<LogId, VecDeque<Batch>>,
+    is_bypassed: bool,
 }
 
 /// Batches found in memory.
@@ -35,7 +36,7 @@ impl Tails {
     /// Holds at most `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        Self { limit, held: 0, order: VecDeque::new(), logs: BTreeMap::new() }
+        Self { limit, held: 0, order: VecDeque::new(), logs: BTreeMap::new(), is_bypassed: false }
     }
 
     /// Remembers a batch that was appended at the end of `log`.
@@ -87,6 +88,16 @@ impl Tails {
             gone -= usize::from(goes);
             !goes
         });
+    }
+
+    /// While set, `share` finds nothing.
+    pub(crate) fn bypass(&mut self, is_bypassed: bool) {
+        self.is_bypassed = is_bypassed;
+    }
+
+    /// As `read`, for a response, which keeps the batches in memory until it has been sent.
+    pub(crate) fn share(&self, log: LogId, from: Offset, until: Offset, max_bytes: u64) -> Option<InMemory> {
+        if self.is_bypassed { None } else { self.read(log, from, until, max_bytes) }
     }
 
     /// Whole batches from the one that holds `from`, all below `until`, at most `max_bytes` but at least one. `None` where `from` is not in memory.

@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 use std::io::{Read as _, Write as _};
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes};
 
 use super::batch::Compression;
 
@@ -25,6 +25,18 @@ const XERIAL_MAGIC_BYTES: usize = 8;
 const XERIAL_BLOCK: usize = 32 * 1024;
 /// No snappy element yields more plain bytes than this per compressed byte.
 const SNAPPY_MAX_RATIO: usize = 32;
+const LZ4_MAGIC: &[u8; 4] = b"\x04\x22\x4d\x18";
+const LZ4_LEGACY_MAGIC: &[u8; 4] = b"\x02\x21\x4c\x18";
+/// The bit in an LZ4 frame's flags that says that no block refers to an earlier one.
+const LZ4_INDEPENDENT_BLOCKS: u8 = 0x20;
+/// Kafka's default.
+const ZSTD_LEVEL: i32 = 3;
+/// For input of unknown size, higher levels allocate up to 800 MiB.
+const ZSTD_STREAM_LEVEL_MAX: i32 = 9;
+/// A thread does not keep a zstd context that has grown beyond this.
+const CONTEXT_BYTES_MAX: usize = 4 << 20;
+/// Records up to this size are compressed in one call, which lets zstd size its tables and write the content size.
+const PENDING_BYTES_MAX: usize = 2 << 20;
 
 /// Compresses a batch's records; `level` where the codec has levels, otherwise Kafka's default (gzip −1, zstd 3; lz4 knows only its fast
 /// level here).
@@ -32,10 +44,8 @@ const SNAPPY_MAX_RATIO: usize = 32;
 pub fn compress(codec: Compression, level: Option<i32>, plain: &Bytes) -> Bytes {
     match codec {
         Compression::None => plain.clone(),
-        Compression::Gzip => gzip(level, plain),
-        Compression::Snappy => snappy(plain),
-        Compression::Lz4 => lz4(plain),
-        Compression::Zstd => zstd(level.unwrap_or(3), plain),
+        Compression::Gzip | Compression::Snappy | Compression::Lz4 => Stream::new(codec, level).finish(plain),
+        Compression::Zstd => zstd(level.unwrap_or(ZSTD_LEVEL), plain),
     }
 }
 
@@ -49,37 +59,155 @@ fn zstd(level: i32, plain: &[u8]) -> Bytes {
     PACKER.with_borrow_mut(|kept| {
         let packer = kept.get_or_insert_with(|| zstd::bulk::Compressor::new(level).expect("zstd takes every level"));
         packer.set_compression_level(level).expect("zstd takes every level");
-        packer.compress(plain).expect("zstd compresses anything into memory").into()
+        let packed = packer.compress(plain).expect("zstd compresses anything into memory");
+        if packer.context_mut().sizeof() > CONTEXT_BYTES_MAX {
+            *kept = None;
+        }
+        packed.into()
     })
 }
 
-fn gzip(level: Option<i32>, plain: &[u8]) -> Bytes {
+fn gzip(level: Option<i32>) -> flate2::write::GzEncoder<Vec<u8>> {
     let level =
         level.and_then(|level| u32::try_from(level).ok()).map_or(flate2::Compression::default(), |l| flate2::Compression::new(l.min(9)));
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), level);
-    encoder.write_all(plain).and_then(|()| encoder.finish()).expect("a vector takes all bytes").into()
+    flate2::write::GzEncoder::new(Vec::new(), level)
 }
 
-fn snappy(plain: &[u8]) -> Bytes {
-    let mut out = BytesMut::with_capacity(XERIAL_HEADER.len() + plain.len() / 2);
-    out.put_slice(XERIAL_HEADER);
+fn lz4() -> lz4_flex::frame::FrameEncoder<Vec<u8>> {
+    // As Kafka: blocks of 64 KiB, independent of each other, without block or content checksums.
+    let frame = lz4_flex::frame::FrameInfo::new()
+        .block_size(lz4_flex::frame::BlockSize::Max64KB)
+        .block_mode(lz4_flex::frame::BlockMode::Independent);
+    lz4_flex::frame::FrameEncoder::with_frame_info(frame, Vec::new())
+}
+
+/// Appends `plain` to `out` as blocks of the Java clients' framing.
+fn put_snappy_blocks(plain: &[u8], out: &mut Vec<u8>) {
     let mut encoder = snap::raw::Encoder::new();
     for block in plain.chunks(XERIAL_BLOCK) {
         let compressed = encoder.compress_vec(block).expect("a block is far below snappy's 4 GiB");
         out.put_u32(u32::try_from(compressed.len()).expect("a compressed block is small"));
         out.put_slice(&compressed);
     }
-    out.freeze()
 }
 
-fn lz4(plain: &[u8]) -> Bytes {
-    // As Kafka: blocks of 64 KiB, independent of each other, without block or content checksums.
-    let frame = lz4_flex::frame::FrameInfo::new()
-        .block_size(lz4_flex::frame::BlockSize::Max64KB)
-        .block_mode(lz4_flex::frame::BlockMode::Independent);
-    let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(frame, Vec::new());
-    encoder.write_all(plain).expect("a vector takes all bytes");
-    encoder.finish().expect("a vector takes all bytes").into()
+/// Compresses records that arrive in pieces, holding at most [`PENDING_BYTES_MAX`] of them uncompressed.
+pub(super) struct Encoder {
+    codec: Compression,
+    level: Option<i32>,
+    pending: Vec<u8>,
+    /// Started only for records that do not fit `pending`.
+    stream: Option<Stream>,
+}
+
+impl Encoder {
+    pub(super) fn new(codec: Compression, level: Option<i32>) -> Self {
+        Self { codec, level, pending: Vec::new(), stream: None }
+    }
+
+    pub(super) fn write(&mut self, piece: &[u8]) {
+        for part in piece.chunks(PENDING_BYTES_MAX) {
+            if self.pending.len() + part.len() > PENDING_BYTES_MAX {
+                self.stream.get_or_insert_with(|| Stream::new(self.codec, self.level)).write(&self.pending);
+                self.pending.clear();
+            }
+            self.pending.extend_from_slice(part);
+        }
+    }
+
+    /// A lower bound of the final size.
+    pub(super) fn written(&self) -> usize {
+        self.stream.as_ref().map_or(0, Stream::written)
+    }
+
+    pub(super) fn finish(self) -> Bytes {
+        match self.stream {
+            Some(stream) => stream.finish(&self.pending),
+            None => compress(self.codec, self.level, &self.pending.into()),
+        }
+    }
+}
+
+/// A streaming encoder that writes to memory.
+enum Stream {
+    Plain(Vec<u8>),
+    Gzip(Box<flate2::write::GzEncoder<Vec<u8>>>),
+    Snappy(Vec<u8>),
+    Lz4(Box<lz4_flex::frame::FrameEncoder<Vec<u8>>>),
+    Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
+}
+
+impl Stream {
+    fn new(codec: Compression, level: Option<i32>) -> Self {
+        match codec {
+            Compression::None => Self::Plain(Vec::new()),
+            Compression::Gzip => Self::Gzip(Box::new(gzip(level))),
+            Compression::Snappy => Self::Snappy(XERIAL_HEADER.to_vec()),
+            Compression::Lz4 => Self::Lz4(Box::new(lz4())),
+            Compression::Zstd => {
+                let level = level.unwrap_or(ZSTD_LEVEL).min(ZSTD_STREAM_LEVEL_MAX);
+                Self::Zstd(zstd::stream::write::Encoder::new(Vec::new(), level).expect("zstd takes every level"))
+            }
+        }
+    }
+
+    fn write(&mut self, plain: &[u8]) {
+        let written = match self {
+            Self::Plain(out) => out.write_all(plain),
+            Self::Gzip(encoder) => encoder.write_all(plain),
+            Self::Snappy(out) => return put_snappy_blocks(plain, out),
+            Self::Lz4(encoder) => encoder.write_all(plain),
+            Self::Zstd(encoder) => encoder.write_all(plain),
+        };
+        written.expect("a vector takes all bytes");
+    }
+
+    fn written(&self) -> usize {
+        match self {
+            Self::Plain(out) | Self::Snappy(out) => out.len(),
+            Self::Gzip(encoder) => encoder.get_ref().len(),
+            Self::Lz4(encoder) => encoder.get_ref().len(),
+            Self::Zstd(encoder) => encoder.get_ref().len(),
+        }
+    }
+
+    fn finish(mut self, last: &[u8]) -> Bytes {
+        self.write(last);
+        let out = match self {
+            Self::Plain(out) | Self::Snappy(out) => Some(out),
+            Self::Gzip(encoder) => encoder.finish().ok(),
+            Self::Lz4(encoder) => encoder.finish().ok(),
+            Self::Zstd(encoder) => encoder.finish().ok(),
+        };
+        out.expect("a vector takes all bytes").into()
+    }
+}
+
+/// Why Kafka's Java client cannot read this framing although our decoders can (`Lz4BlockInputStream`, `SnappyInputStream`).
+pub(super) fn unsupported_by_kafka(codec: Compression, packed: &[u8]) -> Option<&'static str> {
+    match codec {
+        Compression::Lz4 if packed.starts_with(LZ4_LEGACY_MAGIC) => Some("the legacy LZ4 frame format is not supported"),
+        Compression::Lz4 => {
+            let flags = packed.strip_prefix(LZ4_MAGIC)?.first()?;
+            (flags & LZ4_INDEPENDENT_BLOCKS == 0).then_some("LZ4 frames with linked blocks are not supported; use independent blocks")
+        }
+        Compression::Snappy => {
+            let version = packed.strip_prefix(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES])?.first_chunk()?;
+            (i32::from_be_bytes(*version) < 1).then_some("the version in the snappy stream header is below 1")
+        }
+        Compression::None | Compression::Gzip | Compression::Zstd => None,
+    }
+}
+
+/// What a decoder may spend on one block before it yields a byte, in the units of [`Work`](super::work::Work).
+pub(super) fn block_cost(codec: Compression, packed: &[u8]) -> u64 {
+    let cost = match codec {
+        Compression::Snappy => SnappyBlocks::of(packed).map_while(Result::ok).map(|(_, length)| length).max().unwrap_or(0),
+        // The decoder zeroes a buffer of the declared block size, which is much cheaper than filling it.
+        Compression::Lz4 => packed.get(LZ4_MAGIC.len() + 1).map_or(0, |descriptor| 1 << (8 + 2 * (descriptor >> 4 & 7))) / 8,
+        Compression::None | Compression::Gzip | Compression::Zstd => 0,
+    };
+    cost as u64
 }
 
 /// Decompresses a batch's records into at most `limit` bytes.
@@ -90,8 +218,7 @@ pub fn decompress(codec: Compression, packed: &Bytes, limit: usize) -> Result<By
     match codec {
         Compression::None if packed.len() > limit => Err(BadCompression::TooLarge),
         Compression::None => Ok(packed.clone()),
-        Compression::Snappy => unsnappy(packed, limit),
-        Compression::Gzip | Compression::Lz4 | Compression::Zstd => unpacked(codec, packed, limit, |plain| {
+        Compression::Gzip | Compression::Snappy | Compression::Lz4 | Compression::Zstd => unpacked(codec, packed, limit, |plain| {
             let mut all = Vec::new();
             plain.read_to_end(&mut all).map_err(|_| BadCompression::Corrupt)?;
             if all.len() > limit { Err(BadCompression::TooLarge) } else { Ok(all.into()) }
@@ -113,9 +240,15 @@ pub fn unpacked<T, E: From<BadCompression>>(
     match codec {
         Compression::None => with(&mut packed.take(most)),
         Compression::Gzip => with(&mut flate2::bufread::MultiGzDecoder::new(packed).take(most)),
-        Compression::Snappy => with(&mut &unsnappy(packed, limit)?[..]),
+        Compression::Snappy => with(&mut SnappyReader::new(packed, limit)?),
         Compression::Lz4 => with(&mut lz4_flex::frame::FrameDecoder::new(packed.chain(Beyond)).take(most)),
-        Compression::Zstd => UNPACKER.with_borrow_mut(|context| with(&mut unzstd(context, packed, limit)?.take(most))),
+        Compression::Zstd => UNPACKER.with_borrow_mut(|context| {
+            let outcome = with(&mut unzstd(context, packed, limit)?.take(most));
+            if context.sizeof() > CONTEXT_BYTES_MAX {
+                *context = zstd::zstd_safe::DCtx::create();
+            }
+            outcome
+        }),
     }
 }
 
@@ -142,37 +275,72 @@ fn unzstd<'a>(
     Ok(decoder)
 }
 
-/// Both framings in use: the Java clients' blocks, and one raw block as librdkafka and others write.
-fn unsnappy(packed: &[u8], limit: usize) -> Result<Bytes, BadCompression> {
-    if !packed.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES]) {
-        let mut plain = Vec::new();
-        unsnappy_block(packed, limit, &mut plain)?;
-        return Ok(plain.into());
-    }
-    let mut rest = packed.get(XERIAL_HEADER.len()..).ok_or(BadCompression::Corrupt)?;
-    let mut plain = Vec::new();
-    while let Some((length, after)) = rest.split_first_chunk::<4>() {
-        let length = u32::from_be_bytes(*length) as usize;
-        let block = after.get(..length).ok_or(BadCompression::Corrupt)?;
-        unsnappy_block(block, limit, &mut plain)?;
-        rest = &after[length..];
-    }
-    if rest.is_empty() { Ok(plain.into()) } else { Err(BadCompression::Corrupt) }
+/// The blocks of both snappy framings in use, each with its declared decompressed length: the Java clients' many blocks, or one raw block as
+/// librdkafka and others write.
+#[derive(Clone)]
+struct SnappyBlocks<'a> {
+    /// `None` after the last block, and after an error.
+    rest: Option<&'a [u8]>,
+    is_framed: bool,
 }
 
-fn unsnappy_block(block: &[u8], limit: usize, plain: &mut Vec<u8>) -> Result<(), BadCompression> {
-    let length = snap::raw::decompress_len(block).map_err(|_| BadCompression::Corrupt)?;
-    if length > limit - plain.len() {
-        return Err(BadCompression::TooLarge);
+impl<'a> SnappyBlocks<'a> {
+    fn of(packed: &'a [u8]) -> Self {
+        match packed.split_at_checked(XERIAL_HEADER.len()) {
+            Some((header, rest)) if header.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES]) => Self { rest: Some(rest), is_framed: true },
+            Some(_) | None => Self { rest: Some(packed), is_framed: false },
+        }
     }
-    // The length is the sender's word; do not allocate what so few bytes cannot hold.
-    if length > block.len().saturating_mul(SNAPPY_MAX_RATIO) {
-        return Err(BadCompression::Corrupt);
+
+    fn split(&mut self, bytes: &'a [u8]) -> Option<(&'a [u8], usize)> {
+        let (block, rest) = if self.is_framed {
+            let (length, after) = bytes.split_first_chunk()?;
+            after.split_at_checked(u32::from_be_bytes(*length) as usize)?
+        } else {
+            (bytes, &[][..])
+        };
+        // The sender declares the length: do not allocate more than the block can hold.
+        let length = snap::raw::decompress_len(block).ok().filter(|length| *length <= block.len().saturating_mul(SNAPPY_MAX_RATIO))?;
+        self.rest = self.is_framed.then_some(rest);
+        Some((block, length))
     }
-    let from = plain.len();
-    plain.resize(from + length, 0);
-    let written = snap::raw::Decoder::new().decompress(block, &mut plain[from..]).map_err(|_| BadCompression::Corrupt)?;
-    if written == length { Ok(()) } else { Err(BadCompression::Corrupt) }
+}
+
+impl<'a> Iterator for SnappyBlocks<'a> {
+    type Item = Result<(&'a [u8], usize), BadCompression>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let bytes = self.rest.take().filter(|rest| !(self.is_framed && rest.is_empty()))?;
+        Some(self.split(bytes).ok_or(BadCompression::Corrupt))
+    }
+}
+
+/// Decompresses snappy one block at a time.
+struct SnappyReader<'a> {
+    blocks: SnappyBlocks<'a>,
+    block: std::io::Cursor<Vec<u8>>,
+}
+
+impl<'a> SnappyReader<'a> {
+    fn new(packed: &'a [u8], limit: usize) -> Result<Self, BadCompression> {
+        let blocks = SnappyBlocks::of(packed);
+        blocks.clone().try_fold(limit, |left, block| left.checked_sub(block?.1).ok_or(BadCompression::TooLarge))?;
+        Ok(Self { blocks, block: std::io::Cursor::default() })
+    }
+}
+
+impl std::io::Read for SnappyReader<'_> {
+    fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
+        while self.block.position() == self.block.get_ref().len() as u64 {
+            let Some(Ok((packed, length))) = self.blocks.next() else { return Ok(0) };
+            self.block.set_position(0);
+            self.block.get_mut().resize(length, 0);
+            if snap::raw::Decoder::new().decompress(packed, self.block.get_mut())? != length {
+                return Err(std::io::ErrorKind::InvalidData.into());
+            }
+        }
+        self.block.read(out)
+    }
 }
 
 #[cfg(test)]

@@ -18,8 +18,10 @@ pub mod record;
 mod recorded;
 pub mod records;
 pub mod reduce;
+pub mod scan;
 pub mod structure;
 pub mod value;
+pub mod work;
 
 pub use apis::{ApiKey, Request, Response};
 pub use frame::{Chunk, Frame, Records};

@@ -196,7 +196,7 @@ fn signed(length: usize) -> i64 {
 }
 
 /// Kafka's signed varint: zigzag, seven bits a byte, lowest first.
-fn put_varint(out: &mut BytesMut, value: i64) {
+pub(super) fn put_varint(out: &mut BytesMut, value: i64) {
     let mut rest = ((value << 1) ^ (value >> 63)).cast_unsigned();
     while rest >= 0x80 {
         out.put_u8(rest as u8 | 0x80);

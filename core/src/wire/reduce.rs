@@ -4,6 +4,8 @@
 use super::batch::{self, Batch, BatchHeader};
 use super::compress;
 use super::record::{Record, put_record};
+use super::scan::{self, Output, ScanError};
+use super::work::Work;
 use crate::time::Timestamp;
 use bytes::BytesMut;
 
@@ -11,19 +13,42 @@ use bytes::BytesMut;
 /// `keeps_time`: its largest time stays, though the record that has it may go.
 #[must_use]
 pub fn reduce(batch: &Batch, kept: &[Record], horizon: Option<Timestamp>, keeps_time: bool) -> Batch {
-    let mut header = *batch.header();
-    if !keeps_time && !header.is_log_append_time() {
-        header.max_timestamp = kept.iter().map(|record| record.timestamp).max().unwrap_or(header.max_timestamp);
-    }
-    if kept.is_empty() {
-        return batch::build(header.without_records(), &[]);
-    }
-    if let Some(horizon) = horizon {
-        header = header.with_delete_horizon(horizon);
-    }
-    header.records = i32::try_from(kept.len()).expect("no more than there were");
+    let latest = kept.iter().map(|record| record.timestamp).max();
+    let records = i32::try_from(kept.len()).expect("no more than there were");
+    let header = reduced_header(batch.header(), records, latest.filter(|_| !keeps_time), horizon);
     let codec = header.compression().expect("its records were read");
     batch::build(header, &compress::compress(codec, None, &encode(&header, kept).freeze()))
+}
+
+/// As [`reduce`], without holding the records in memory. `kept` has an entry for each record; `latest` replaces the batch's largest time.
+pub(crate) fn retain(
+    batch: &Batch,
+    kept: &[bool],
+    latest: Option<Timestamp>,
+    horizon: Option<Timestamp>,
+    work: &mut Work,
+) -> Result<Batch, ScanError> {
+    let records = i32::try_from(kept.iter().filter(|kept| **kept).count()).expect("no more than there were");
+    let header = reduced_header(batch.header(), records, latest, horizon);
+    if records == 0 {
+        return Ok(batch::build(header, &[]));
+    }
+    let output = Output { codec: header.compression().expect("its records were read"), level: None, bytes_max: usize::MAX };
+    let mut kept = kept.iter();
+    let bytes = scan::rewrite(batch, output, work, |head| {
+        let timestamp_delta = head.timestamp(batch.header()).0.wrapping_sub(header.base_timestamp.0);
+        (kept.next() == Some(&true)).then_some((timestamp_delta, head.offset_delta))
+    })?;
+    Ok(batch::build(header, &bytes))
+}
+
+fn reduced_header(original: &BatchHeader, records: i32, latest: Option<Timestamp>, horizon: Option<Timestamp>) -> BatchHeader {
+    let max_timestamp = latest.filter(|_| !original.is_log_append_time()).unwrap_or(original.max_timestamp);
+    let header = BatchHeader { records, max_timestamp, ..*original };
+    if records == 0 {
+        return header.without_records();
+    }
+    horizon.map_or(header, |horizon| header.with_delete_horizon(horizon))
 }
 
 fn encode(header: &BatchHeader, records: &[Record]) -> BytesMut {

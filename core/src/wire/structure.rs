@@ -1,160 +1,63 @@
 //! Whether a batch's records are what its header claims: they can be read, there are as many, and none is later.
 //!
-//! Runs at the edge, for every produced batch, as Kafka's `LogValidator` does. Records are walked field by field, out of the decompressor where they are
-//! compressed, without keeping or copying a key or a value. So what no consumer could get past never enters a log, and no header says that its
-//! records are older than they are.
+//! Runs for every produced batch, as Kafka's `LogValidator` does. So records that a consumer could not read never enter a log, and no header says
+//! that its records are older than they are.
 
 use super::batch::{BadBatch, Batch, Compression};
-use super::compress::{self, BadCompression};
+use super::scan::{MALFORMED, Origin, ScanError, scan};
+use super::work::Work;
 use crate::time::Timestamp;
-use std::io::{self, BufRead, BufReader};
 
 /// Bytes that a batch's records may have when decompressed: a small batch must cost neither much memory nor much time.
 pub const PLAIN_BYTES_MAX: usize = 128 << 20;
-/// So much is decompressed at once.
-const WINDOW_BYTES: usize = 16 << 10;
 
 /// Passes on a batch whose records have the structure that its header claims, with the largest of their times in its header.
 ///
 /// # Errors
 /// `Records` if they have not, `Codec` for a codec that nobody assigned.
 pub fn checked(batch: Batch) -> Result<Batch, BadBatch> {
-    let header = batch.header();
-    let codec = header.compression().ok_or(BadBatch::Codec)?;
-    let bytes = batch.records();
-    let latest = if codec == Compression::None {
-        walk(&bytes[..], &batch)?
-    } else {
-        compress::unpacked(codec, &bytes, PLAIN_BYTES_MAX, |plain| walk(BufReader::with_capacity(WINDOW_BYTES, plain), &batch))?
-    };
-    Ok(batch.create_time(latest))
+    batch.header().compression().ok_or(BadBatch::Codec)?;
+    let summary = summarize(&batch, PLAIN_BYTES_MAX, &mut Work::unlimited()).map_err(|_| BadBatch::Records)?;
+    Ok(summary.correct(batch))
 }
 
-/// Why records are not walked to their end; all the same to the one who sent them.
-struct Stuck;
+/// What a topic's rules need to know of a batch's records, so that they need not be read again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Summary {
+    pub(crate) has_null_key: bool,
+    /// The earliest create time other than `Timestamp::NONE`; `NONE` if there is none.
+    pub(crate) earliest: Timestamp,
+    pub(crate) latest: Timestamp,
+}
 
-impl From<io::Error> for Stuck {
-    fn from(_: io::Error) -> Self {
-        Self
+impl Summary {
+    /// The summarized batch with the largest of its records' times in its header.
+    pub(crate) fn correct(&self, batch: Batch) -> Batch {
+        let header = batch.header();
+        let latest = if header.is_log_append_time() { header.max_timestamp } else { self.latest };
+        batch.create_time(latest)
     }
 }
 
-impl From<BadCompression> for Stuck {
-    fn from(_: BadCompression) -> Self {
-        Self
-    }
-}
-
-impl From<Stuck> for BadBatch {
-    fn from(_: Stuck) -> Self {
-        Self::Records
-    }
-}
-
-/// Walks all records; returns the largest of their times.
-fn walk(mut from: impl BufRead, batch: &Batch) -> Result<Timestamp, Stuck> {
-    let header = batch.header();
-    let is_packed = header.compression() != Some(Compression::None);
-    let mut latest = i64::MIN;
-    for at in 0..i64::from(header.records) {
-        let mut record = Fields { left: usize::MAX, from: &mut from };
-        record.left = record.length()?;
-        // Attributes, of which none is in use.
-        record.byte()?;
-        latest = latest.max(header.base_timestamp.0.wrapping_add(record.varint()?));
-        // Whoever compresses counts anew; a plain record may lie anywhere within its batch.
-        let first = if is_packed { at } else { 0 };
-        let last = if is_packed { at } else { i64::from(header.last_offset_delta) };
-        fits((first..=last).contains(&record.varint()?))?;
-        record.rest()?;
-    }
-    fits(from.fill_buf()?.is_empty())?;
-    let is_append_time = header.is_log_append_time();
-    Ok(if is_append_time { header.max_timestamp } else { Timestamp(latest) })
-}
-
-fn fits(what: bool) -> Result<(), Stuck> {
-    if what { Ok(()) } else { Err(Stuck) }
-}
-
-/// The fields of a record, of which `left` bytes have not been walked yet.
-struct Fields<'a, R> {
-    from: &'a mut R,
-    left: usize,
-}
-
-impl<R: BufRead> Fields<'_, R> {
-    #[inline]
-    fn spend(&mut self, bytes: usize) -> Result<(), Stuck> {
-        self.left = self.left.checked_sub(bytes).ok_or(Stuck)?;
-        Ok(())
-    }
-
-    #[inline]
-    fn byte(&mut self) -> Result<u8, Stuck> {
-        self.spend(1)?;
-        let byte = *self.from.fill_buf()?.first().ok_or(Stuck)?;
-        self.from.consume(1);
-        Ok(byte)
-    }
-
-    #[inline]
-    fn skip(&mut self, mut bytes: usize) -> Result<(), Stuck> {
-        self.spend(bytes)?;
-        while bytes > 0 {
-            let there = self.from.fill_buf()?.len().min(bytes);
-            fits(there > 0)?;
-            self.from.consume(there);
-            bytes -= there;
-        }
-        Ok(())
-    }
-
-    /// Kafka's signed varint.
-    #[inline]
-    fn varint(&mut self) -> Result<i64, Stuck> {
-        let mut value = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok((value >> 1).cast_signed() ^ -(value & 1).cast_signed());
+/// Checks all records of a produced batch, which may decompress to `limit` bytes.
+pub(crate) fn summarize(batch: &Batch, limit: usize, work: &mut Work) -> Result<Summary, ScanError> {
+    let is_compressed = batch.header().compression() != Some(Compression::None);
+    scan(batch, Origin::Producer { limit }, work, |scanner| {
+        let mut summary = Summary { has_null_key: false, earliest: Timestamp::NONE, latest: Timestamp(i64::MIN) };
+        while let Some(head) = scanner.next_record()? {
+            // Kafka requires consecutive offsets only in compressed batches.
+            if is_compressed && head.offset_delta != head.index {
+                return Err(MALFORMED);
             }
+            let time = head.create_time;
+            if time != Timestamp::NONE && (summary.earliest == Timestamp::NONE || time < summary.earliest) {
+                summary.earliest = time;
+            }
+            summary.latest = summary.latest.max(time);
+            summary.has_null_key |= !scanner.body(|_| {})?.has_key;
         }
-        Err(Stuck)
-    }
-
-    #[inline]
-    fn length(&mut self) -> Result<usize, Stuck> {
-        usize::try_from(self.varint()?).map_err(|_| Stuck)
-    }
-
-    /// Bytes behind their own length.
-    #[inline]
-    fn sized(&mut self) -> Result<(), Stuck> {
-        let length = self.length()?;
-        self.skip(length)
-    }
-
-    /// As `sized`, but null is allowed.
-    #[inline]
-    fn nullable(&mut self) -> Result<(), Stuck> {
-        match self.varint()? {
-            -1 => Ok(()),
-            length => self.skip(usize::try_from(length).map_err(|_| Stuck)?),
-        }
-    }
-
-    /// Key, value, headers; and nothing behind them.
-    fn rest(&mut self) -> Result<(), Stuck> {
-        self.nullable()?;
-        self.nullable()?;
-        for _ in 0..self.length()? {
-            self.sized()?;
-            self.nullable()?;
-        }
-        fits(self.left == 0)
-    }
+        Ok(summary)
+    })
 }
 
 #[cfg(test)]
@@ -162,6 +65,7 @@ mod tests {
     use super::*;
     use crate::time::Timestamp;
     use crate::wire::batch::{self, BatchHeader};
+    use crate::wire::compress;
     use crate::wire::record::{BatchBuilder, Header, Identity, Payload, Records};
     use bytes::Bytes;
     use proptest::prelude::*;

@@ -4,9 +4,13 @@ use crate::config::layers::Layers;
 use crate::id::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence};
 use crate::log::segments::Segment;
 use crate::wire::batch::Compression;
-use crate::wire::record::{BatchBuilder, Identity, Payload};
+use crate::wire::record::{BadRecords, BatchBuilder, Identity, Payload, Record, Records};
 
 const RETENTION: i64 = 1000;
+
+fn records_of(batch: &Batch) -> Result<Vec<Record>, BadRecords> {
+    Records::of(batch, 1 << 20)?.collect()
+}
 
 /// A batch at `base`: a key and a value each, at the time that its offset says.
 fn batch(base: i64, records: &[(&str, Option<&str>)], producer: Identity) -> Batch {
