@@ -5,17 +5,21 @@
 use crate::clock::Clock;
 use crate::connection_limits::DynamicLimits;
 use crate::peer::{News, Peers};
+use crate::quota::{Charge, Quota};
 use bytes::Bytes;
 use klamm_core::broker::io::{Effect, Halt, Input, Level};
-use klamm_core::broker::{Broker, View};
+use klamm_core::broker::{Broker, ProduceBatches, ProduceEvent, RecordCheck, View};
 use klamm_core::id::{ConnId, CorrelationId, ListenerId, Ticket};
 use klamm_core::store::{StoreFault, StoreOp, Stored};
-use klamm_core::time::Instant;
-use klamm_core::wire::Response;
-use std::collections::BTreeMap;
+use klamm_core::time::{Instant, Now};
+use klamm_core::wire::api::produce::ProduceRequest;
+use klamm_core::wire::{RequestHeader, Response};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tracing::{error, info, warn};
 
@@ -23,17 +27,38 @@ use tracing::{error, info, warn};
 pub(crate) const EVENTS_MAX: usize = 1024;
 /// Inputs taken at once, before the clock is read again.
 const AT_ONCE: usize = 256;
+/// How long requests are decided without a break, in which connections on the same thread encode and send the responses.
+const SLICE: Duration = Duration::from_millis(2);
 
 /// What connections tell the driver.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most events are inputs, and a box for each would cost more than the room in the queue")]
 pub(crate) enum Event {
-    /// A connection is there; `out` takes what is for it.
-    Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, out: mpsc::UnboundedSender<Out> },
+    /// A connection is there.
+    Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, link: Link },
+    /// A produce request. `charge` is held until the store has written its batches.
+    Produce { conn: ConnId, header: RequestHeader, body: ProduceRequest, batches: ProduceBatches, charge: Charge },
+    /// A connection has run the check that the core asked for.
+    Checked { conn: ConnId, check: Box<RecordCheck> },
     /// Something for the core.
     Input(Input),
     /// Somebody wants to see the core.
     Look(Look),
+}
+
+/// The driver's end of a connection.
+#[derive(Debug)]
+pub(crate) struct Link {
+    out: mpsc::UnboundedSender<Out>,
+    checks: mpsc::UnboundedSender<Box<RecordCheck>>,
+    /// The memory of its undecided produce requests, oldest first.
+    undecided: VecDeque<Charge>,
+}
+
+impl Link {
+    pub(crate) fn new(out: mpsc::UnboundedSender<Out>, checks: mpsc::UnboundedSender<Box<RecordCheck>>) -> Self {
+        Self { out, checks, undecided: VecDeque::new() }
+    }
 }
 
 /// What is to be done with a look at the core: it holds up everybody, so it takes what it needs and goes.
@@ -77,9 +102,14 @@ pub(crate) struct Inbox {
 pub(crate) struct Driver {
     broker: Broker,
     clock: Clock,
-    conns: BTreeMap<ConnId, mpsc::UnboundedSender<Out>>,
+    conns: BTreeMap<ConnId, Link>,
     peers: Peers,
     store: mpsc::UnboundedSender<(Ticket, StoreOp)>,
+    /// The memory of the produce requests whose batches the store is writing, by append.
+    appending: BTreeMap<Ticket, Arc<Vec<Charge>>>,
+    unsent_records: Quota,
+    /// When the core was last given an input.
+    last_input: Instant,
 }
 
 /// What made the driver turn.
@@ -92,8 +122,14 @@ enum Turn {
 }
 
 impl Driver {
-    pub(crate) fn new(broker: Broker, clock: Clock, peers: Peers, store: mpsc::UnboundedSender<(Ticket, StoreOp)>) -> Self {
-        Self { broker, clock, conns: BTreeMap::new(), peers, store }
+    pub(crate) fn new(
+        broker: Broker,
+        clock: Clock,
+        peers: Peers,
+        store: mpsc::UnboundedSender<(Ticket, StoreOp)>,
+        unsent_records: Quota,
+    ) -> Self {
+        Self { broker, clock, conns: BTreeMap::new(), peers, store, appending: BTreeMap::new(), unsent_records, last_input: Instant(0) }
     }
 
     /// Runs until the core says halt; says why.
@@ -109,10 +145,14 @@ impl Driver {
             inbox.limits.refresh(self.broker.view());
             alarm.set(&self.clock, self.broker.deadline().map(|(at, _)| at));
             let turn = wait(&mut inbox, &mut alarm, &mut stored, &mut news, &mut events).await;
+            self.broker.fetch_from_files(self.unsent_records.is_exceeded());
             let halt = match turn {
-                Turn::Stored => stored.drain(..).find_map(|(ticket, outcome)| self.input(Input::Stored { ticket, outcome })),
+                Turn::Stored => stored.drain(..).find_map(|(ticket, outcome)| {
+                    self.appending.remove(&ticket);
+                    self.input(Input::Stored { ticket, outcome })
+                }),
                 Turn::News => news.drain(..).find_map(|news| self.news(news)),
-                Turn::Events => events.drain(..).find_map(|event| self.event(event)),
+                Turn::Events => self.events(&mut events).await,
                 Turn::Deadline => self.input(Input::Tick),
                 Turn::Stop => self.input(Input::Stop),
             };
@@ -122,11 +162,34 @@ impl Driver {
         }
     }
 
+    async fn events(&mut self, events: &mut Vec<Event>) -> Option<Halt> {
+        let mut slice_start = self.clock.at();
+        for event in events.drain(..) {
+            if let Some(halt) = self.event(event) {
+                return Some(halt);
+            }
+            if self.last_input.since(slice_start) >= SLICE {
+                tokio::task::yield_now().await;
+                slice_start = self.clock.at();
+            }
+        }
+        None
+    }
+
     fn event(&mut self, event: Event) -> Option<Halt> {
         match event {
-            Event::Opened { conn, listener, peer, out } => {
-                self.conns.insert(conn, out);
+            Event::Opened { conn, listener, peer, link } => {
+                self.conns.insert(conn, link);
                 self.input(Input::Opened { conn, listener, peer })
+            }
+            Event::Produce { conn, header, body, batches, charge } => {
+                self.conns.get_mut(&conn)?.undecided.push_back(charge);
+                self.step(|broker, now| broker.handle_produce(now, conn, header, body, batches));
+                self.settle()
+            }
+            Event::Checked { conn, check } => {
+                self.step(|broker, now| broker.handle_checked(now, conn, *check));
+                self.settle()
             }
             Event::Input(input) => {
                 if let Input::Closed { conn } = input {
@@ -152,7 +215,13 @@ impl Driver {
     }
 
     fn decide(&mut self, input: Input) {
-        self.broker.handle(self.clock.now(), input);
+        self.step(|broker, now| broker.handle(now, input));
+    }
+
+    fn step(&mut self, handle: impl FnOnce(&mut Broker, Now)) {
+        let now = self.clock.now();
+        self.last_input = now.at;
+        handle(&mut self.broker, now);
         if cfg!(feature = "sim") {
             self.broker.check();
             self.broker.forget_touched();
@@ -174,7 +243,20 @@ impl Driver {
         None
     }
 
+    /// Starts the record checks that the core asks for. Returns the memory of the produce requests that it has decided.
+    fn drain_produce(&mut self) -> Option<Arc<Vec<Charge>>> {
+        let mut decided = Vec::new();
+        while let Some(event) = self.broker.poll_produce() {
+            match event {
+                ProduceEvent::Check { conn, check } => drop(self.conns.get(&conn).map(|link| link.checks.send(check))),
+                ProduceEvent::Decided { conn } => decided.extend(self.conns.get_mut(&conn).and_then(|link| link.undecided.pop_front())),
+            }
+        }
+        (!decided.is_empty()).then(|| Arc::new(decided))
+    }
+
     fn drain(&mut self) -> Option<Halt> {
+        let decided = self.drain_produce();
         while let Some(effect) = self.broker.poll() {
             match effect {
                 Effect::Reply { conn, correlation, version, body } => {
@@ -184,7 +266,12 @@ impl Driver {
                 Effect::Mute { conn } => self.tell(conn, Out::Mute { muted: true }),
                 Effect::Unmute { conn } => self.tell(conn, Out::Mute { muted: false }),
                 Effect::Close { conn, why } => self.tell(conn, Out::Close { why }),
-                Effect::Store { ticket, op } => self.store.send((ticket, op)).expect("the store outlives the driver"),
+                Effect::Store { ticket, op } => {
+                    if let (Some(decided), StoreOp::Append { .. }) = (&decided, &op) {
+                        self.appending.insert(ticket, Arc::clone(decided));
+                    }
+                    self.store.send((ticket, op)).expect("the store outlives the driver");
+                }
                 Effect::Call { call, to, version, body } => self.peers.call(self.clock.now().at, call, to, version, body),
                 Effect::HangUp { call } => self.peers.hang_up(self.clock.now().at, call),
                 Effect::Note { level: Level::Info, text } => info!("{text}"),
@@ -199,7 +286,7 @@ impl Driver {
     /// A connection that is gone meanwhile misses it.
     fn tell(&self, conn: ConnId, out: Out) {
         if let Some(to) = self.conns.get(&conn) {
-            drop(to.send(out));
+            drop(to.out.send(out));
         }
     }
 }

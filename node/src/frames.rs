@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes of a frame's length.
 const LENGTH_BYTES: usize = 4;
-/// How much of a frame is looked at before there is room for it: a request begins with its API's key.
-const PEEK_BYTES: usize = 2;
 /// The room that an idle connection keeps.
 const ROOM_MIN: usize = 4 << 10;
 /// A smaller rest of memory is not worth a read.
 const REST_MIN: usize = 512;
 /// The room that a busy connection reads into, unless a frame is longer.
 const ROOM_MAX: usize = 64 << 10;
+/// The longest frame that is read into that room.
+pub(crate) const SHORT_BYTES_MAX: usize = ROOM_MAX - LENGTH_BYTES;
 
 /// How much memory a frame of `len` bytes may keep, as long as any part of it is kept.
 pub(crate) fn held_by(len: usize) -> usize {
@@ -49,50 +49,49 @@ impl<'a> Frames<'a> {
         Ok(Some(i32::from_be_bytes(self.buf[..LENGTH_BYTES].try_into().expect("four bytes"))))
     }
 
-    /// The first two bytes of the frame of `len` bytes that `length` announced; they stay a part of it. `None` where it is shorter.
-    pub(crate) async fn peek(&mut self, len: usize) -> io::Result<Option<[u8; PEEK_BYTES]>> {
-        if len < PEEK_BYTES {
-            return Ok(None);
-        }
-        let begun = LENGTH_BYTES + PEEK_BYTES;
-        while self.buf.len() < begun {
-            if self.fill(begun).await? == 0 {
+    /// What has arrived after the length that `length` returned. It may reach into later frames.
+    pub(crate) fn buffered(&self) -> &[u8] {
+        &self.buf[LENGTH_BYTES..]
+    }
+
+    /// Reads until `buffered` has at least `bytes`.
+    pub(crate) async fn buffer(&mut self, bytes: usize) -> io::Result<()> {
+        while self.buffered().len() < bytes {
+            if self.fill(LENGTH_BYTES + bytes).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        Ok(self.buf[LENGTH_BYTES..].first_chunk().copied())
+        Ok(())
     }
 
-    /// The frame of `len` bytes that `length` announced, without its length. It shares its memory with frames that came in with it.
+    /// The frame of `len` bytes that `length` announced, without its length. A short one shares its memory with frames that came in with it.
     pub(crate) async fn body(&mut self, len: usize) -> io::Result<Bytes> {
-        let whole = LENGTH_BYTES + len;
-        if whole > ROOM_MAX {
-            return self.long_body(len).await;
+        if len <= SHORT_BYTES_MAX {
+            self.buffer(len).await?;
+            return Ok(self.buf.split_to(LENGTH_BYTES + len).split_off(LENGTH_BYTES).freeze());
         }
-        while self.buf.len() < whole {
-            if self.fill(whole).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-        Ok(self.buf.split_to(whole).split_off(LENGTH_BYTES).freeze())
-    }
-
-    /// A long frame has memory of its own, into which nothing is read that follows it.
-    async fn long_body(&mut self, len: usize) -> io::Result<Bytes> {
         let mut frame = self.pool.lend(len);
-        self.buf.advance(LENGTH_BYTES);
-        let begun = self.buf.split_to(self.buf.len().min(len));
-        frame.buffer().extend_from_slice(&begun);
-        // What is read of the next one before its length is known is copied as well.
-        self.room = ROOM_MIN;
+        frame.buffer().extend_from_slice(&self.take_start(len));
         while frame.as_ref().len() < len {
             let left = len - frame.as_ref().len();
-            if self.reader.read(&mut frame.buffer().limit(left)).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            self.moves.fetch_add(1, Ordering::Relaxed);
+            self.read_into(frame.buffer(), left).await?;
         }
         Ok(frame.freeze())
+    }
+
+    /// Takes what has arrived of a long frame of `len` bytes. The caller gives it memory of its own, and gets the rest with `read_into`.
+    pub(crate) fn take_start(&mut self, len: usize) -> BytesMut {
+        self.buf.advance(LENGTH_BYTES);
+        // What is read of the next one before its length is known is copied as well.
+        self.room = ROOM_MIN;
+        self.buf.split_to(self.buf.len().min(len))
+    }
+
+    /// Appends at least one and at most `bytes` more bytes of a long frame to `frame`; returns how many.
+    pub(crate) async fn read_into(&mut self, frame: &mut Vec<u8>, bytes: usize) -> io::Result<usize> {
+        let got = self.reader.read(&mut frame.limit(bytes)).await?;
+        self.moves.fetch_add(1, Ordering::Relaxed);
+        if got == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(got) }
     }
 
     /// The reader, once the peer is known to have sent nothing more.

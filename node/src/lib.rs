@@ -24,9 +24,11 @@ pub mod logging;
 pub mod meter;
 pub mod net;
 mod node;
+mod offload;
 mod peer;
 mod pool;
 pub mod preflight;
+mod quota;
 #[cfg(feature = "http")]
 pub mod status;
 pub mod store;

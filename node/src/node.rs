@@ -137,6 +137,7 @@ impl Node {
         drop(config.broker(&world.cluster, &nameless, &nowhere)?);
         let doors = Arc::new(Doors::new(connections, config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&doors)).await;
+        let fs = world.disks[0].clone();
         let (store, recovered) = open(config, &world.cluster, world.disks, world.sizes.store).await?;
         let (listeners, addresses) = bind(config).await?;
         let ports = listeners.iter().map(|l| l.local_addr().map(|a| a.port())).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
@@ -150,7 +151,7 @@ impl Node {
         let (to_store, ops) = mpsc::unbounded_channel();
         let (done, stored) = mpsc::unbounded_channel();
         let (stop, stopping) = watch::channel(false);
-        let files = store.files();
+        let (files, offload) = (store.files(), store.offload());
         let (close_cleanly, cleanly) = oneshot::channel();
         let (closed, store_closed) = oneshot::channel();
         let end = StoreEnd { mark: clean_mark(config), cleanly, closed };
@@ -170,6 +171,8 @@ impl Node {
                 files: files.clone(),
                 budget: Budget::new(held_bytes_max),
                 pool: pool.clone(),
+                offload: offload.clone(),
+                fs: fs.clone(),
                 cold: Arc::clone(&cold),
                 frame_bytes_max: config.frame_bytes_max,
                 idle_max: config.idle_max,
@@ -187,8 +190,9 @@ impl Node {
             let (shared, doors) = if is_client { (&of_clients, &doors) } else { (&of_quorum, &side_doors) };
             tokio::spawn(accept(listener, id, Arc::clone(shared), Arc::clone(doors), shut_doors[index].subscribe()));
         }
+        let unsent_records = of_clients.budget.unsent_records();
         drop((of_clients, of_quorum, leave, events));
-        let mut driver = Driver::new(broker, world.clock, Peers::new(config.node, SetupTimeout::of(&config.given), news), to_store);
+        let mut driver = Driver::new(broker, world.clock, Peers::new(config.node, SetupTimeout::of(&config.given), news), to_store, unsent_records);
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;

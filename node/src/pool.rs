@@ -35,6 +35,11 @@ impl Pool {
         Lent { buffer: idle.unwrap_or_else(|| Vec::with_capacity(room)), pool: self.clone() }
     }
 
+    /// A new buffer with room for `len` bytes and no more, for a frame that grows as it arrives.
+    pub(crate) fn lend_exactly(&self, len: usize) -> Lent {
+        Lent { buffer: Vec::with_capacity(len), pool: self.clone() }
+    }
+
     fn idle(&self) -> MutexGuard<'_, Idle> {
         self.0.lock().expect("nobody panics while holding it")
     }
@@ -84,7 +89,9 @@ impl AsRef<[u8]> for Lent {
 impl Drop for Lent {
     fn drop(&mut self) {
         let buffer = std::mem::take(&mut self.buffer);
-        self.pool.idle().put(buffer);
+        if buffer.capacity() >= GRAIN_BYTES {
+            self.pool.idle().put(buffer);
+        }
     }
 }
 

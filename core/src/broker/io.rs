@@ -11,6 +11,8 @@ use crate::wire::{Records, Request, RequestHeader, Response, structure};
 use std::net::SocketAddr;
 
 /// What the edge makes of a request before the broker decides it: for `Produce` one checked batch for each partition, for all others nothing.
+///
+/// Takes as long as decompressing them takes. A driver that serves many clients uses [`ProduceBatches`](super::ProduceBatches) instead.
 #[must_use]
 pub fn batches_of(body: &Request) -> Vec<Result<Batch, BadBatch>> {
     let Request::Produce(produce) = body else { return Vec::new() };

@@ -344,3 +344,6 @@ pub fn find_time(
     }))?;
     Ok(found.map_err(|error| if let ScanError::Bad(bad) = error { bad } else { BadRecords::Malformed }))
 }
+
+#[cfg(test)]
+mod tests;

@@ -211,6 +211,11 @@ impl Bench {
         from < log.base() || self.unreadable.is_some_and(|topic| log.name.starts_with(topic))
     }
 
+    /// The time that the broker is told.
+    pub(crate) fn now(&self) -> Now {
+        self.now
+    }
+
     /// How much the store has to do.
     pub(crate) fn outstanding(&self) -> usize {
         self.ops.len()

@@ -8,6 +8,7 @@ mod gauges;
 mod groups;
 mod log;
 mod news;
+mod produce_gate;
 mod replication;
 mod snapshots;
 mod trio;

@@ -40,7 +40,7 @@ pub struct Config {
     pub durability: Durability,
     /// `socket.request.max.bytes`: a longer frame closes its connection.
     pub frame_bytes_max: usize,
-    /// `queued.max.request.bytes`: what all requests in work may hold together. A single larger one is let in alone.
+    /// `queued.max.request.bytes`: the memory for long requests; see `conn/budget.rs`.
     pub held_bytes_max: usize,
     /// `socket.send.buffer.bytes`, `socket.receive.buffer.bytes`, `socket.listen.backlog.size`
     pub sockets: Sockets,

@@ -1,32 +1,40 @@
 //! One client connection: cuts frames, decodes, checks batches, hands requests to the core, and sends the answers that come back.
 //!
-//! Decides nothing about a request. Closes the connection itself where the peer breaks the wire, stalls within a frame, or is idle for too long;
-//! each reason is logged.
+//! Decides nothing about a request. Closes the connection itself if the peer breaks the protocol, sends or reads too slowly, or is idle for too
+//! long; each reason is logged.
 
+mod budget;
 mod flow;
+mod receive;
+mod respond;
 mod send;
 
 use crate::clock::Clock;
-use crate::driver::{Event, Out};
+use crate::driver::{Event, Link, Out};
 use crate::frames::{self, Frames};
 use crate::fs::Fs;
 use crate::meter::Meter;
 use crate::net::{Reader, Sendable, Writer};
+use crate::offload::{INLINE_WORK, Lane, Offload, SHORT_WORK};
 use crate::pool::Pool;
 use crate::store::Files;
+pub(crate) use budget::Budget;
+use budget::{Announced, ORDINARY_BYTES_MAX};
 use bytes::Bytes;
-pub(crate) use flow::Budget;
-use flow::{Arrived, Flow};
-use klamm_core::broker::io::{Input, batches_of};
+use flow::{Arrived, Flow, OWN_BYTES};
+use klamm_core::broker::io::Input;
+use klamm_core::broker::{ProduceBatches, RecordCheck};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{ConnId, ListenerId};
 use klamm_core::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
-use klamm_core::wire::batch::Batch;
-use klamm_core::wire::{ApiKey, Chunk, Refused, RequestHeader, Response, decode_request, encode_response};
+use klamm_core::wire::api::produce::ProduceRequest;
+use klamm_core::wire::work::Work;
+use klamm_core::wire::{ApiKey, Refused, Request, RequestHeader, Response, decode_request, encode_response};
+use receive::{Received, receive};
+use respond::respond;
 use send::Sender;
 pub(crate) use send::write_memory;
 use std::borrow::Cow;
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,12 +42,15 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tracing::{debug, warn};
 
-/// How often a connection is looked at for stalling.
+/// How often a connection is checked for idleness and hoarding.
 const LOOK: Duration = Duration::from_secs(15);
-/// How long a peer may pause within a frame.
-const STALL_MAX: Duration = Duration::from_secs(30);
-/// Answers taken from the core at once.
-const ANSWERS_AT_ONCE: usize = 64;
+/// How long a request may hold memory that other connections are waiting for.
+const HOARD_MAX: Duration = Duration::from_secs(30);
+/// How long requests with acks=0 are still served after their sender has closed the connection.
+const LINGER_MAX: Duration = Duration::from_secs(30);
+/// The inline budget of a produce request is at most a base plus a multiple of its size, so that tiny requests cannot take much time.
+const INLINE_WORK_BASE: u64 = 256 << 10;
+const INLINE_WORK_PER_BYTE: u64 = 1 << 10;
 
 /// What all connections of a node share.
 pub(crate) struct Shared<F: Fs> {
@@ -47,6 +58,9 @@ pub(crate) struct Shared<F: Fs> {
     pub(crate) files: Files<F>,
     pub(crate) budget: Budget,
     pub(crate) pool: Pool,
+    pub(crate) offload: Offload,
+    /// Provides the threads for `offload`.
+    pub(crate) fs: F,
     /// Places to wait for the disk while sending: the other threads that may wait are for the store.
     pub(crate) cold: Arc<Semaphore>,
     pub(crate) frame_bytes_max: usize,
@@ -93,17 +107,19 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
     // The driver alone keeps the channel open: when it lets go, the last answers leave and the connection ends.
     let aside = out.downgrade();
     let Name { conn, listener, peer } = name;
-    if shared.events.send(Event::Opened { conn, listener, peer, out }).await.is_err() {
+    let (checks, to_check) = mpsc::unbounded_channel();
+    if shared.events.send(Event::Opened { conn, listener, peer, link: Link::new(out, checks) }).await.is_err() {
         return;
     }
     debug!(%conn, %peer, "connected");
-    let flow = Flow::new(shared.budget.clone());
+    let flow = Flow::new();
     // Both halves in one task: neither outlives the other, and a wake-up serves both.
     let end = tokio::select! {
         biased;
-        end = answer(shared, &flow, Sender::new(writer, shared.files.clone(), Arc::clone(&shared.cold)), answers) => end,
+        end = respond(shared, &flow, Sender::new(writer, shared.files.clone(), Arc::clone(&shared.cold)), answers) => end,
         end = ask(shared, &flow, conn, Frames::new(reader, flow.moves(), shared.pool.clone()), &aside) => end,
-        end = watch(&flow, shared.idle_max) => end,
+        end = run_checks(shared, &flow, conn, to_check) => end,
+        end = watch(shared, &flow) => end,
     };
     if end.fault {
         warn!(%conn, %peer, "closed: {}", end.why);
@@ -113,115 +129,121 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
     drop(shared.events.send(Event::Input(Input::Closed { conn })).await);
 }
 
-/// The writing half: sends answers in the order they come.
-async fn answer<F: Fs<File: Sendable>>(
-    shared: &Shared<F>,
-    flow: &Flow,
-    mut sender: Sender<F>,
-    mut answers: mpsc::UnboundedReceiver<Out>,
-) -> End {
-    let mut batch = Vec::with_capacity(ANSWERS_AT_ONCE);
-    let mut chunks = VecDeque::new();
-    loop {
-        if answers.recv_many(&mut batch, ANSWERS_AT_ONCE).await == 0 {
-            return End::quiet("the node stops");
-        }
-        let mut answered = 0;
-        let mut close = None;
-        for out in batch.drain(..) {
-            match out {
-                Out::Reply { correlation, version, body } => {
-                    let frame = encode_response(correlation, version, &body);
-                    shared.meter.failed(body.api(), &frame.errors);
-                    chunks.extend(frame.chunks);
-                    answered += 1;
-                }
-                Out::Done => answered += 1,
-                Out::Aside { frame } => {
-                    chunks.push_back(Chunk::Bytes(frame));
-                    answered += 1;
-                }
-                Out::Mute { muted } => flow.mute(muted),
-                Out::Close { why } => close = Some(why),
-            }
-        }
-        if let Err(error) = sender.send(&mut chunks, flow).await {
-            return End::quiet(format!("sending: {error}"));
-        }
-        let now = shared.clock.at();
-        flow.answered(answered, |request| {
-            if let Some(api) = request.api {
-                shared.meter.answered(api, now.since(request.at));
-            }
-        });
-        if let Some(why) = close {
-            return End::quiet(why);
-        }
-    }
-}
-
 /// The reading half: hands on requests in the order of their bytes.
 async fn ask<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut frames: Frames<'_>, aside: &mpsc::WeakUnboundedSender<Out>) -> End {
+    let mut reading = Reading { shared, flow, conn, aside, work: 0, is_unacknowledged: false };
     loop {
-        let length = match frames.length().await {
-            Ok(Some(length)) => length,
-            Ok(None) => return End::quiet("by the peer"),
-            Err(error) => return error.into(),
+        let handed_on = match receive(shared, flow, &mut frames).await {
+            Ok(Some(received)) => reading.hand_on(received).await,
+            Ok(None) => Err(End::quiet("by the peer")),
+            Err(end) => Err(end),
         };
-        let Some(len) = usize::try_from(length).ok().filter(|len| *len <= shared.frame_bytes_max) else {
-            return End::fault(format!("a frame of {length} bytes; `socket.request.max.bytes` is {}", shared.frame_bytes_max));
-        };
-        let api = match frames.peek(len).await {
-            Ok(first) => first.and_then(|first| ApiKey::from_number(i16::from_be_bytes(first))),
-            Err(error) => return error.into(),
-        };
-        let bytes = flow.admit(api, len).await;
-        flow.set_within(true);
-        let frame = match frames.body(len).await {
-            Ok(frame) => frame,
-            Err(error) => return error.into(),
-        };
-        flow.set_within(false);
-        let arrived = Arrived { api, at: shared.clock.at(), _bytes: bytes };
-        if let Err(end) = hand_on(shared, flow, conn, arrived, frame, aside).await {
-            return end;
+        let Err(end) = handed_on else { continue };
+        if reading.is_unacknowledged {
+            // Closing would drop requests that still wait for a check or a log, and their sender expects no response.
+            drop(tokio::time::timeout(LINGER_MAX, flow.quiet()).await);
         }
+        return end;
     }
 }
 
-async fn hand_on<F: Fs>(
-    shared: &Shared<F>,
-    flow: &Flow,
+/// The state of the reading half.
+struct Reading<'a, F: Fs> {
+    shared: &'a Shared<F>,
+    flow: &'a Flow,
     conn: ConnId,
-    arrived: Arrived,
-    frame: Bytes,
-    aside: &mpsc::WeakUnboundedSender<Out>,
-) -> Result<(), End> {
-    let len = frame.len();
-    // Only Produce keeps slices of what was received. Whatever else keeps some must not keep the whole buffer with it.
-    let frame = if arrived.api == Some(ApiKey::Produce) { frame } else { Bytes::copy_from_slice(&frame) };
-    let (header, body) = match decode_request(frame) {
-        Ok(request) => request,
-        Err(Refused::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
-            flow.quiet().await;
-            // Who does not read the answers is read from no more.
-            flow.take_place(arrived).await;
-            if let Some(out) = aside.upgrade() {
-                drop(out.send(Out::Aside { frame: unsupported(&header) }));
+    aside: &'a mpsc::WeakUnboundedSender<Out>,
+    /// Spent on records since this task last yielded.
+    work: u64,
+    /// The last request was a produce request with acks=0.
+    is_unacknowledged: bool,
+}
+
+/// A decoded request.
+enum Decoded {
+    Produce(ProduceRequest, ProduceBatches, Work),
+    Other(Request),
+}
+
+impl<F: Fs> Reading<'_, F> {
+    async fn hand_on(&mut self, received: Received<'_>) -> Result<(), End> {
+        let Self { shared, flow, conn, .. } = *self;
+        let Received { announced, frame, mut charge, place, is_expensive } = received;
+        let (api, at) = (announced.api, shared.clock.at());
+        let decoded = if announced.len > ORDINARY_BYTES_MAX {
+            shared.offload.run(&shared.fs, Lane::Long, move || decode(&announced, frame, is_expensive)).await?
+        } else {
+            decode(&announced, frame, is_expensive)
+        };
+        self.is_unacknowledged = matches!(&decoded, Ok((_, Decoded::Produce(body, ..))) if body.acks == 0);
+        let event = match decoded {
+            Ok((header, Decoded::Produce(body, batches, work))) => {
+                if !is_expensive {
+                    self.work += work.spent();
+                    if work.is_exceeded() {
+                        flow.mark_expensive();
+                    }
+                }
+                // The records' memory is released once they are appended. The rest of the request lives until it is answered, but is
+                // worth counting only if it is large.
+                let rest = announced.len.saturating_sub(batches.bytes());
+                flow.begin(place, Arrived { api, at, charge: (rest > OWN_BYTES).then(|| charge.split(rest)) });
+                Event::Produce { conn, header, body, batches, charge }
             }
-            return Ok(());
+            Ok((header, Decoded::Other(body))) => {
+                flow.begin(place, Arrived { api, at, charge: Some(charge) });
+                Event::Input(Input::Request { conn, header, body, batches: Vec::new() })
+            }
+            Err(Refused::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
+                drop((place, charge));
+                flow.quiet().await;
+                // A peer that does not read these responses is not read from either.
+                flow.begin(flow.place(api).await, Arrived { api, at, charge: None });
+                if let Some(out) = self.aside.upgrade() {
+                    drop(out.send(Out::Aside { frame: unsupported(&header) }));
+                }
+                return Ok(());
+            }
+            Err(refused) => return Err(End::fault(refused.to_string())),
+        };
+        shared.events.send(event).await.map_err(|_| End::quiet("the node stops"))?;
+        if self.work >= INLINE_WORK {
+            self.work = 0;
+            tokio::task::yield_now().await;
         }
-        Err(refused) => return Err(End::fault(refused.to_string())),
-    };
-    // A short frame is a part of what was read together with it.
-    let held = frames::held_by(len);
-    let is_small_part = |batch: &Batch| (batch.header().bytes as usize).saturating_mul(16) < held;
-    // The newest batches of a log are kept in memory: what is a small part of a request must not keep all of it there.
-    let keep = |batch: Batch| if is_small_part(&batch) { batch.detached() } else { batch };
-    let batches = batches_of(&body).into_iter().map(|batch| batch.map(keep)).collect();
-    flow.take_place(arrived).await;
-    let input = Input::Request { conn, header, body, batches };
-    shared.events.send(Event::Input(input)).await.map_err(|_| End::quiet("the node stops"))
+        Ok(())
+    }
+}
+
+/// Decodes a frame and, unless `is_expensive`, checks its records as far as the inline budget reaches.
+fn decode(announced: &Announced, frame: Bytes, is_expensive: bool) -> Result<(RequestHeader, Decoded), Refused> {
+    // Only Produce keeps slices of what was received. Whatever else keeps some must not keep a shared or pooled buffer with it.
+    let frame = if announced.is_produce() || announced.len > ORDINARY_BYTES_MAX { frame } else { Bytes::copy_from_slice(&frame) };
+    let (header, body) = decode_request(frame)?;
+    let Request::Produce(mut body) = body else { return Ok((header, Decoded::Other(body))) };
+    let units = INLINE_WORK.min(INLINE_WORK_BASE + announced.len as u64 * INLINE_WORK_PER_BYTE);
+    let mut work = Work::new(if is_expensive { 0 } else { units });
+    let batches = ProduceBatches::take(&mut body, frames::held_by(announced.len), &mut work);
+    Ok((header, Decoded::Produce(body, batches, work)))
+}
+
+/// Runs the record checks that the core asks for. Ends only if that is impossible.
+async fn run_checks<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut checks: mpsc::UnboundedReceiver<Box<RecordCheck>>) -> End {
+    let mut lane = Lane::Short;
+    while let Some(check) = checks.recv().await {
+        let (check, (), spent) = match shared.offload.complete(&shared.fs, lane, check, |check, work| check.run(work)).await {
+            Ok(done) => done,
+            Err(error) => return End::fault(format!("cannot check records: {error}")),
+        };
+        // The next request probably resembles this one.
+        lane = if spent > SHORT_WORK { Lane::Long } else { Lane::Short };
+        if spent > INLINE_WORK {
+            flow.mark_expensive();
+        }
+        drop(shared.events.send(Event::Checked { conn, check }).await);
+    }
+    // The driver is gone: the writing half ends the connection after its last responses.
+    std::future::pending().await
 }
 
 /// KIP-511: a client that asks in a version from the future is told, in version 0, which ones there are.
@@ -232,9 +254,9 @@ fn unsupported(header: &RequestHeader) -> Bytes {
     encode_response(header.correlation, 0, &Response::ApiVersions(body)).bytes().expect("it refers to no file")
 }
 
-/// Ends when the connection is idle for too long, or stalls within a frame, which keeps a part of everybody's memory.
-async fn watch(flow: &Flow, idle_max: Option<Duration>) -> End {
-    let pause = idle_max.map_or(LOOK, |idle| idle.min(LOOK));
+/// Ends when the connection is idle for too long, or a parked request keeps memory from other connections for too long.
+async fn watch<F: Fs>(shared: &Shared<F>, flow: &Flow) -> End {
+    let pause = shared.idle_max.map_or(LOOK, |idle| idle.min(LOOK));
     let mut seen = flow.moves().load(Ordering::Relaxed);
     let mut idle = Duration::ZERO;
     loop {
@@ -242,10 +264,11 @@ async fn watch(flow: &Flow, idle_max: Option<Duration>) -> End {
         let moves = flow.moves().load(Ordering::Relaxed);
         idle = if moves == seen { idle + pause } else { Duration::ZERO };
         seen = moves;
-        if flow.is_within() && idle >= STALL_MAX {
-            return End::fault("stalled within a frame");
+        if flow.hoards(shared.clock.at(), HOARD_MAX) {
+            let seconds = HOARD_MAX.as_secs();
+            return End::fault(format!("a request has held memory for over {seconds} s that other connections are waiting for"));
         }
-        if idle_max.is_some_and(|max| idle >= max) {
+        if shared.idle_max.is_some_and(|max| idle >= max) {
             return End::quiet("idle for longer than `connections.max.idle.ms`");
         }
     }

@@ -35,7 +35,7 @@ impl<F: Fs<File: Sendable>> Sender<F> {
     ///
     /// # Errors
     /// The connection broke, or a file was gone or shorter than promised: then the peer cannot tell where the answer ends, so close.
-    pub(crate) async fn send(&mut self, chunks: &mut VecDeque<Chunk>, flow: &Flow) -> io::Result<()> {
+    pub(super) async fn send(&mut self, chunks: &mut VecDeque<Chunk>, flow: &Flow) -> io::Result<()> {
         while let Some(first) = chunks.front() {
             if let Chunk::Region(region) = *first {
                 chunks.pop_front();

@@ -24,6 +24,8 @@ use tracing::{debug, info, warn};
 
 /// Calls that may wait on one connection; one more, and it is given up: whoever answers so slowly does not answer.
 const CALLS_MAX: usize = 1024;
+/// How the client id of a node's requests begins. Its peers reserve memory for them.
+pub(crate) const CLIENT_ID_PREFIX: &str = "klamm-node-";
 /// Bytes of answers that may be on their way to the core, for all connections together.
 const ANSWERS_BYTES_MAX: usize = 64 << 20;
 /// The pause after a connection that brought no answer, and the longest after many.
@@ -106,7 +108,7 @@ impl Peers {
     /// For `node`; its connections tell their news to `news`, which has at most one answer for each call.
     pub(crate) fn new(node: BrokerId, setup_timeout: SetupTimeout, news: mpsc::UnboundedSender<News>) -> Self {
         Self {
-            client_id: format!("klamm-node-{node}"),
+            client_id: format!("{CLIENT_ID_PREFIX}{node}"),
             setup_timeout,
             links: BTreeMap::new(),
             by_peer: BTreeMap::new(),

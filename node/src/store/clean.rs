@@ -3,6 +3,7 @@
 //! Sealed segments never change, so that nothing has to wait; only the swap is a write like the others. What cuts or closes a log, or takes segments away, ends
 //! the cleaning. Which record stays is the core's to say (`klamm_core::log::clean`).
 
+use super::decode::Decoder;
 use super::files::{Kind, RETIRED_FILES};
 use super::index::Tail;
 use super::log::{Job, Log, enqueue};
@@ -14,7 +15,7 @@ use super::{Outcome, Shared, Slip};
 use crate::fs::{File, Fs, Open, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
-use klamm_core::log::clean::{Left, Newest, Terms, left_of};
+use klamm_core::log::clean::{Left, Newest, Terms};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::{Cleaned, StoreFault, Stored};
 use klamm_core::wire::batch::Batch;
@@ -91,7 +92,8 @@ pub(crate) fn clean<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Sli
     let (shared, log) = (Arc::clone(shared), Arc::clone(log));
     let spawner = shared.spawner.clone();
     spawner.spawn(async move {
-        let outcome = Cleaner { shared: &shared, log: &log, order: &order, bytes: 0 }.run().await;
+        let outcome =
+            Cleaner { shared: &shared, log: &log, order: &order, bytes: 0, decoder: Decoder::for_cleaning(&shared, &log) }.run().await;
         lock(&log.state).cleaning = None;
         log.idle.ring();
         shared.finish(slip, &log.dir, outcome);
@@ -104,6 +106,7 @@ struct Cleaner<'a, F: Fs> {
     order: &'a Order,
     /// Read and written so far.
     bytes: u64,
+    decoder: Decoder<'a, F>,
 }
 
 impl<F: Fs> Cleaner<'_, F> {
@@ -124,6 +127,7 @@ impl<F: Fs> Cleaner<'_, F> {
     async fn clean(&mut self, segments: Vec<(Segment, Offset)>) -> Result<Offset, StoreFault> {
         let mut newest = Newest::new(self.order.terms.key_bytes);
         let dirty = self.read_keys(&segments, &mut newest).await?;
+        let newest = Arc::new(newest);
         let segments: Vec<_> = segments.into_iter().filter(|(segment, _)| segment.base < dirty).collect();
         let end = segments.last().map_or(Offset::ZERO, |(_, end)| *end);
         for group in groups(segments, u64::from(self.order.terms.segment_bytes)) {
@@ -164,7 +168,7 @@ impl<F: Fs> Cleaner<'_, F> {
                     probe!("a cleaning has no memory for all that is dirty");
                     return Ok(reached);
                 }
-                newest.take_in(&batch);
+                self.decoder.take_in(newest, batch).await?;
                 reached = next;
             }
             reached = reached.max(*end);
@@ -173,7 +177,7 @@ impl<F: Fs> Cleaner<'_, F> {
     }
 
     /// Copies what is left of a group, and puts it in the group's place.
-    async fn replace(&mut self, group: Group, newest: &Newest, end: Offset) -> Result<(), StoreFault> {
+    async fn replace(&mut self, group: Group, newest: &Arc<Newest>, end: Offset) -> Result<(), StoreFault> {
         let copied = self.copy(&group, newest).await;
         let outcome = match copied {
             Ok(Some(made)) => self.swap_in(&group, made, end).await,
@@ -189,7 +193,7 @@ impl<F: Fs> Cleaner<'_, F> {
     }
 
     /// The copy, durable under names that say that it is one; `None` where it would be the same.
-    async fn copy(&mut self, group: &Group, newest: &Newest) -> Result<Option<Segment>, StoreFault> {
+    async fn copy(&mut self, group: &Group, newest: &Arc<Newest>) -> Result<Option<Segment>, StoreFault> {
         let base = group.base();
         let mut output = Output::begin(self, base).await?;
         let mut is_same = group.segments.len() == 1;
@@ -197,7 +201,7 @@ impl<F: Fs> Cleaner<'_, F> {
         for (segment, end) in group.segments.iter().zip(ends) {
             let mut source = self.source(segment, end).await?;
             while let Some(batch) = source.next(self).await? {
-                match left_of(&batch, newest, &self.order.terms) {
+                match self.decoder.left_of(&batch, newest, &self.order.terms).await? {
                     Left::Whole => output.push(self, batch).await?,
                     Left::Nothing => is_same = false,
                     Left::Some(reduced) => {

@@ -14,12 +14,14 @@
 //! | `clean` `swap` | compaction: copying what is left · putting it in the place of what was there |
 //! | `index` `window` `files` | offset and time index · walking batches · the cache of open files |
 //! | `open` `recover` `inventory` `walk` `replay` | a start: directories · one log from its files · their names · their batches · epochs and producers |
+//! | `decode` | reading records for the cleaner and for searches by time, mostly on other threads |
 //! | `meta` | small text files, and how one is replaced |
 
 mod anew;
 mod clean;
 #[doc(hidden)]
 pub mod contract;
+mod decode;
 mod dir;
 mod files;
 mod index;
@@ -107,6 +109,7 @@ pub(crate) struct Shared<F: Fs> {
     desk: Mutex<Desk>,
     spawner: Spawner,
     options: Options,
+    decoding: decode::Decoding,
 }
 
 struct Logs<F: Fs> {
@@ -191,6 +194,11 @@ impl<F: Fs> Store<F> {
     #[must_use]
     pub fn files(&self) -> Files<F> {
         self.shared.files.clone()
+    }
+
+    /// The lanes for decompression, which connections share with the store.
+    pub(crate) fn offload(&self) -> crate::offload::Offload {
+        self.shared.decoding.offload()
     }
 }
 

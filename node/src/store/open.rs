@@ -156,7 +156,8 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
     }
     let tasks = Tasks::default();
     let spawner = tasks.spawner();
-    let shared = Shared { dirs: store_dirs, logs: Mutex::new(logs), files, desk: Mutex::new(Desk::default()), spawner, options };
+    let decoding = super::decode::Decoding::default();
+    let shared = Shared { dirs: store_dirs, logs: Mutex::new(logs), files, desk: Mutex::new(Desk::default()), spawner, options, decoding };
     Opened { store: Store { shared: Arc::new(shared), tasks }, dirs: reports }
 }
 

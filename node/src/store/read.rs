@@ -2,6 +2,7 @@
 //!
 //! A read that saw a file while it was cut begins again.
 
+use super::decode::Decoder;
 use super::files::Kind;
 use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, TimeEntry, fits, search};
 use super::log::{Body, Log};
@@ -16,14 +17,12 @@ use klamm_core::probe;
 use klamm_core::store::{FoundTime, Located, Region, StoreFault, Stored};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, BatchHeader};
-use klamm_core::wire::record::{BadRecords, Records};
+use klamm_core::wire::record::BadRecords;
 use std::io;
 use std::sync::Arc;
 
 /// A walk over headers reads so much at a time: an index interval and a bit.
 const WALK_BYTES: usize = 8 << 10;
-/// A search by time decompresses at most so much of one batch.
-const RECORDS_BYTES_MAX: usize = 1 << 30;
 
 /// A read that did not succeed.
 enum Failed {
@@ -340,6 +339,7 @@ async fn find_time_in<F: Fs>(
 ) -> Result<Option<FoundTime>, Failed> {
     let older = floor_time(shared, log, view, time).await?;
     let offset = older.max(from);
+    let mut decoder = Decoder::for_search(shared, log);
     let mut position = floor(shared, log, view, offset).await?;
     let mut window = open(shared, log, view).await?;
     while position < view.segment.bytes {
@@ -349,9 +349,11 @@ async fn find_time_in<F: Fs>(
         }
         if header.max_timestamp >= time && header.next_offset() > from {
             let region = Region { log: log.id, segment: view.segment.base, version: view.version, position, len: header.bytes };
+            let _memory = shared.decoding.admit_search(header.bytes).await;
             let batches = load_region(shared, &Located { region, first: header.base_offset, next: header.next_offset() }).await?;
-            let found = find_in_batch(batches.first().ok_or(StoreFault::Gone)?, time, from).map_err(|why| unreadable(&header, why))?;
-            if let Some(found) = found {
+            let found = decoder.find_time(batches.first().ok_or(StoreFault::Gone)?, time, from).await?;
+            if let Some((at, time)) = found.map_err(|why| unreadable(&header, why))? {
+                let found = FoundTime { offset: at, time, epoch: header.leader_epoch };
                 check_place(&mut window, view, position, &header).await.map_err(|why| Failed::Unreadable { at: offset, why })?;
                 return Ok((found.offset < until).then_some(found));
             }
@@ -383,15 +385,4 @@ async fn floor_time<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, time: 
 
 fn unreadable(header: &BatchHeader, why: BadRecords) -> Failed {
     StoreFault::Damaged { at: header.base_offset, why: format!("its records cannot be decoded: {why:?}") }.into()
-}
-
-/// The batch's first record from `from` on that is young enough.
-fn find_in_batch(batch: &Batch, time: Timestamp, from: Offset) -> Result<Option<FoundTime>, BadRecords> {
-    for record in Records::of(batch, RECORDS_BYTES_MAX)? {
-        let record = record?;
-        if record.timestamp >= time && record.offset >= from {
-            return Ok(Some(FoundTime { offset: record.offset, time: record.timestamp, epoch: batch.header().leader_epoch }));
-        }
-    }
-    Ok(None)
 }

@@ -4,6 +4,7 @@ mod clients;
 mod dirs;
 mod disk;
 mod dynamic_config;
+mod heavy_clients;
 mod lag;
 mod node;
 mod notifiers;

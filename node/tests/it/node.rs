@@ -62,7 +62,7 @@ pub(crate) async fn start(folder: &Folder, options: &[&str]) -> (Node, String) {
 }
 
 /// Where the listener of this name is.
-fn at(node: &Node, listener: &str) -> String {
+pub(crate) fn at(node: &Node, listener: &str) -> String {
     let prefix = format!("{listener}://");
     node.addresses().iter().find_map(|address| address.strip_prefix(&prefix)).expect("it listens there").to_owned()
 }
@@ -112,7 +112,7 @@ pub(crate) async fn stop(mut node: Node) {
     assert_eq!(node.stopped().await, Stopped::Clean);
 }
 
-async fn frame(stream: &mut TcpStream) -> Option<bytes::Bytes> {
+pub(crate) async fn frame(stream: &mut TcpStream) -> Option<bytes::Bytes> {
     let len = stream.read_i32().await.ok()?;
     let mut frame = vec![0; usize::try_from(len).expect("a length")];
     stream.read_exact(&mut frame).await.ok()?;
@@ -124,7 +124,7 @@ fn hello(correlation: i32) -> Vec<u8> {
     question(correlation, 4, &ListOffsetsRequest::default().into())
 }
 
-fn question(correlation: i32, version: i16, body: &Request) -> Vec<u8> {
+pub(crate) fn question(correlation: i32, version: i16, body: &Request) -> Vec<u8> {
     let header = RequestHeader { api: body.api(), version, correlation: CorrelationId(correlation), client_id: None };
     encode_request(&header, body).bytes().expect("in memory").to_vec()
 }
@@ -220,7 +220,7 @@ fn fetch(max_wait_ms: i32) -> Request {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn producers_that_hold_all_memory_do_not_keep_out_a_fetch() {
+async fn requests_queued_behind_a_long_poll_keep_nobody_out() {
     let folder = Folder::new("memory");
     let (node, address) = start(&folder, &["queued.max.request.bytes=65536"]).await;
     let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 1, replication_factor: 1, ..CreatableTopic::default() };
@@ -231,26 +231,17 @@ async fn producers_that_hold_all_memory_do_not_keep_out_a_fetch() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
-    // They wait for what stands before them on the connection, as others do for a follower.
     let mut producer = TcpStream::connect(&address).await.expect("it listens");
     producer.write_all(&question(1, FETCH, &fetch(60_000))).await.expect("connected");
     for _ in 0..2 {
         producer.write_all(&question(2, PRODUCE, &produce(60_000))).await.expect("connected");
     }
-    // Until the node has read so far there is room.
-    let mut tries = 0;
-    loop {
-        let mut other = TcpStream::connect(&address).await.expect("it listens");
-        other.write_all(&question(1, 0, &ApiVersionsRequest::default().into())).await.expect("connected");
-        if tokio::time::timeout(Duration::from_millis(500), frame(&mut other)).await.is_err() {
-            break;
+    // Many rounds, so that the node has read the queued requests before the last.
+    for _ in 0..20 {
+        for (version, request) in [(0, ApiVersionsRequest::default().into()), (FETCH, fetch(0)), (PRODUCE, produce(60_000))] {
+            tokio::time::timeout(Duration::from_secs(30), ask(&address, version, request)).await.expect("it is answered");
         }
-        tries += 1;
-        assert!(tries < 1000, "there is room left: this proves nothing");
     }
-
-    let answer = tokio::time::timeout(Duration::from_secs(10), ask(&address, FETCH, fetch(0))).await;
-    assert!(matches!(answer.expect("a follower is heard"), Response::Fetch(_)));
     stop(node).await;
 }
 

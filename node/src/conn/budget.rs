@@ -1,0 +1,124 @@
+//! The memory that the requests and responses of a listener's connections may hold, divided so that one kind of traffic cannot starve another.
+
+use crate::frames::SHORT_BYTES_MAX;
+use crate::peer::CLIENT_ID_PREFIX;
+use crate::quota::Quota;
+use klamm_core::wire::ApiKey;
+
+/// Frames above this size are bulk, whatever they are. Clients' default limits keep produce requests near half of it.
+pub(super) const ORDINARY_BYTES_MAX: usize = 2 << 20;
+/// The size of each reserve beside `queued.max.request.bytes`.
+const RESERVE_BYTES: usize = 16 << 20;
+/// Bytes of responses, other than records, that may wait for slow readers.
+const UNSENT_BYTES_MAX: usize = 64 << 20;
+/// Bytes of in-memory records that unsent fetch responses may refer to.
+const UNSENT_RECORDS_BYTES_MAX: usize = 32 << 20;
+/// Where a request's client id begins: after API key, version, correlation id and the id's length.
+const CLIENT_ID_AT: usize = 10;
+
+/// The quotas. A clone shares them.
+#[derive(Clone, Debug)]
+pub(crate) struct Budget {
+    /// Frames that are charged only once they are complete, so that a slow sender holds none of it.
+    short: Quota,
+    ordinary: Quota,
+    /// Very large frames, and those of connections whose records are expensive to check.
+    bulk: Quota,
+    /// Requests of other nodes.
+    replication: Quota,
+    /// Consumers' fetches, which wait for records.
+    fetches: Quota,
+    /// Group members that wait for each other, perhaps for minutes.
+    rebalances: Quota,
+    pub(super) unsent: Quota,
+    pub(super) unsent_records: Quota,
+}
+
+/// What is known of a frame from its first bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Announced {
+    pub(super) len: usize,
+    pub(super) api: Option<ApiKey>,
+    pub(super) is_from_node: bool,
+}
+
+impl Announced {
+    pub(super) fn new(len: usize, start: &[u8]) -> Self {
+        let api = start.first_chunk().and_then(|key| ApiKey::from_number(i16::from_be_bytes(*key)));
+        let is_from_node = start.get(CLIENT_ID_AT..).is_some_and(|id| id.starts_with(CLIENT_ID_PREFIX.as_bytes()));
+        Self { len, api, is_from_node }
+    }
+
+    pub(super) fn is_produce(&self) -> bool {
+        self.api == Some(ApiKey::Produce)
+    }
+}
+
+impl Budget {
+    /// `bytes` is `queued.max.request.bytes`.
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self {
+            short: Quota::new(RESERVE_BYTES),
+            ordinary: Quota::new(bytes - bytes / 3),
+            bulk: Quota::new(bytes / 3),
+            replication: Quota::new(RESERVE_BYTES),
+            fetches: Quota::new(RESERVE_BYTES),
+            rebalances: Quota::new(bytes.max(RESERVE_BYTES)),
+            unsent: Quota::new(UNSENT_BYTES_MAX),
+            unsent_records: Quota::new(UNSENT_RECORDS_BYTES_MAX),
+        }
+    }
+
+    /// While this is exceeded, fetch responses should refer to files only.
+    pub(crate) fn unsent_records(&self) -> Quota {
+        self.unsent_records.clone()
+    }
+
+    /// The quota that a frame is charged to. `is_expensive`: recent records of its connection took long to check.
+    pub(super) fn quota(&self, frame: &Announced, is_expensive: bool) -> &Quota {
+        if frame.len > ORDINARY_BYTES_MAX || (is_expensive && frame.is_produce()) {
+            &self.bulk
+        } else if frame.is_from_node {
+            &self.replication
+        } else if frame.api == Some(ApiKey::Fetch) {
+            &self.fetches
+        } else if matches!(frame.api, Some(ApiKey::JoinGroup | ApiKey::SyncGroup)) {
+            &self.rebalances
+        } else if frame.len <= SHORT_BYTES_MAX {
+            &self.short
+        } else {
+            &self.ordinary
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quota::tests::poll;
+    use klamm_core::id::CorrelationId;
+    use klamm_core::wire::api::fetch::FetchRequest;
+    use klamm_core::wire::{RequestHeader, encode_request};
+    use std::pin::pin;
+
+    #[test]
+    fn no_kind_of_request_takes_the_memory_of_another() {
+        let header =
+            RequestHeader { api: ApiKey::Fetch, version: 15, correlation: CorrelationId(1), client_id: Some("klamm-node-2".into()) };
+        let of_follower = encode_request(&header, &FetchRequest::default().into()).bytes().expect("in memory");
+        let frame = |api: ApiKey, len| Announced::new(len, &api.number().to_be_bytes());
+        let kinds = [
+            frame(ApiKey::Produce, 50 << 20),
+            frame(ApiKey::Produce, 1 << 20),
+            frame(ApiKey::OffsetCommit, 50_000),
+            frame(ApiKey::Fetch, 50_000),
+            frame(ApiKey::JoinGroup, 50_000),
+            Announced::new(50_000, &of_follower[4..]),
+        ];
+        let budget = Budget::new(1 << 20);
+        let take = |kind| poll(pin!(budget.quota(kind, false).take(100 << 20)));
+        let held: Vec<_> = kinds.iter().map(take).collect();
+        assert!(held.iter().all(Option::is_some));
+        assert!(kinds.iter().all(|kind| take(kind).is_none()), "each is bounded");
+    }
+}

@@ -1,0 +1,105 @@
+//! Reads records for the store, in the cleaner and in searches by time, without holding up its thread: that thread does a bounded amount of the
+//! work itself and offloads the rest.
+
+use super::Shared;
+use super::log::Log;
+use crate::fs::Fs;
+use crate::offload::{INLINE_WORK, Lane, Offload, Step};
+use crate::quota::{Charge, Quota};
+use klamm_core::id::Offset;
+use klamm_core::log::clean::{Left, Newest, Terms, left_of_within};
+use klamm_core::store::StoreFault;
+use klamm_core::time::Timestamp;
+use klamm_core::wire::batch::Batch;
+use klamm_core::wire::record::BadRecords;
+use klamm_core::wire::scan::find_time;
+use klamm_core::wire::work::Work;
+use std::sync::Arc;
+
+/// Bytes of batches that searches by time may hold together.
+const SEARCHED_BYTES_MAX: usize = 16 << 20;
+/// What one search may spend on the store's thread. Clients can start many at once.
+const SEARCH_WORK: u64 = 64 << 10;
+
+/// What all decoding of a store shares.
+pub(super) struct Decoding {
+    offload: Offload,
+    searched: Quota,
+}
+
+impl Default for Decoding {
+    fn default() -> Self {
+        Self { offload: Offload::default(), searched: Quota::new(SEARCHED_BYTES_MAX) }
+    }
+}
+
+impl Decoding {
+    pub(super) fn offload(&self) -> Offload {
+        self.offload.clone()
+    }
+
+    /// Waits until a search may load a batch of this size.
+    pub(super) async fn admit_search(&self, bytes: u32) -> Charge {
+        self.searched.take(bytes as usize).await
+    }
+}
+
+/// Decodes batches of one log, one after the other.
+pub(super) struct Decoder<'a, F: Fs> {
+    offload: &'a Offload,
+    fs: &'a F,
+    /// What the store's thread may still spend. Renewed by each hand-over, during which that thread does other work.
+    inline: Work,
+    units: u64,
+}
+
+impl<'a, F: Fs> Decoder<'a, F> {
+    pub(super) fn for_cleaning(shared: &'a Shared<F>, log: &'a Log<F>) -> Self {
+        Self::new(shared, log, INLINE_WORK)
+    }
+
+    pub(super) fn for_search(shared: &'a Shared<F>, log: &'a Log<F>) -> Self {
+        Self::new(shared, log, SEARCH_WORK)
+    }
+
+    fn new(shared: &'a Shared<F>, log: &'a Log<F>, units: u64) -> Self {
+        Self { offload: &shared.decoding.offload, fs: &log.dir.fs, inline: Work::new(units), units }
+    }
+
+    /// [`Newest::take_in`].
+    pub(super) async fn take_in(&mut self, newest: &mut Newest, batch: Batch) -> Result<(), StoreFault> {
+        if newest.take_in_within(&batch, &mut self.inline).is_err() {
+            let state = (std::mem::replace(newest, Newest::new(0)), batch);
+            ((*newest, _), ()) = self.hand_over(state, |(newest, batch), work| newest.take_in_within(batch, work)).await?;
+        }
+        Ok(())
+    }
+
+    /// [`left_of`](klamm_core::log::clean::left_of).
+    pub(super) async fn left_of(&mut self, batch: &Batch, newest: &Arc<Newest>, terms: &Terms) -> Result<Left, StoreFault> {
+        if let Ok(left) = left_of_within(batch, newest, terms, &mut self.inline) {
+            return Ok(left);
+        }
+        let state = (batch.clone(), Arc::clone(newest), terms.clone());
+        Ok(self.hand_over(state, |(batch, newest, terms), work| left_of_within(batch, newest, terms, work)).await?.1)
+    }
+
+    /// [`find_time`].
+    pub(super) async fn find_time(
+        &mut self,
+        batch: &Batch,
+        time: Timestamp,
+        from: Offset,
+    ) -> Result<Result<Option<(Offset, Timestamp)>, BadRecords>, StoreFault> {
+        if let Ok(found) = find_time(batch, time, from, &mut self.inline) {
+            return Ok(found);
+        }
+        Ok(self.hand_over((batch.clone(), time, from), |(batch, time, from), work| find_time(batch, *time, *from, work)).await?.1)
+    }
+
+    async fn hand_over<S: Send + 'static, T: Send + 'static>(&mut self, state: S, step: Step<S, T>) -> Result<(S, T), StoreFault> {
+        self.inline = Work::new(self.units);
+        let (state, outcome, _) = self.offload.complete(self.fs, Lane::Short, state, step).await.map_err(|_| StoreFault::Gone)?;
+        Ok((state, outcome))
+    }
+}
