@@ -68,6 +68,7 @@ impl Broker {
     /// Hands a log's operations to the store, and a sync where one is due.
     pub(super) fn carry_out(&mut self, id: PartitionId, dir: crate::id::DirId, ops: Ops) {
         let life = self.partitions.get(&id).map_or(0, |partition| partition.life);
+        self.count_appends(dir, &ops.writes);
         for op in ops.writes {
             self.store(op, Pending::Write { partition: id, life });
         }

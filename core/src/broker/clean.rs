@@ -4,6 +4,7 @@
 //! cleaner rests until what it has read and written fits `log.cleaner.io.max.bytes.per.second`. Source: Kafka's `LogCleaner`, `LogCleanerManager`.
 
 use super::boot::Phase;
+use super::io::Level;
 use super::stored::Pending;
 use super::{Broker, Timer, period};
 use crate::id::Offset;
@@ -27,6 +28,8 @@ pub(super) struct Cleaner {
     is_resting: bool,
     /// Logs that could not be cleaned to any avail, until the cleaner looks at all of them anew.
     failed: BTreeSet<PartitionId>,
+    /// Logs that are due but lack the disk space for their copy. Each is logged once.
+    short_of_space: BTreeSet<PartitionId>,
 }
 
 impl Broker {
@@ -66,7 +69,7 @@ impl Broker {
         self.store(op, Pending::Clean { partition: id, life, dirty: dirt.from });
     }
 
-    fn dirtiest(&self) -> Option<(PartitionId, Dirt)> {
+    fn dirtiest(&mut self) -> Option<(PartitionId, Dirt)> {
         let candidates = self.partitions.values().filter(|partition| self.may_clean(partition));
         let due = candidates.filter_map(|partition| {
             let log = partition.open_log()?;
@@ -75,10 +78,29 @@ impl Broker {
             let dirt = log.dirt(limit, &partition.config, self.now.wall)?;
             dirt.is_due(&partition.config).then_some((partition.id, dirt))
         });
-        due.max_by_key(|(_, dirt)| dirt.ppm())
+        let due: Vec<(PartitionId, Dirt)> = due.collect();
+        let logged = std::mem::take(&mut self.cleaner.short_of_space);
+        due.into_iter().filter(|(id, dirt)| self.has_room_to_clean(*id, dirt, logged.contains(id))).max_by_key(|(_, dirt)| dirt.ppm())
     }
 
-    /// A copy takes room until it is swapped in: of what the reserve is for nothing may be taken.
+    /// A copy takes space until it is swapped in, and must not reach into the reserve.
+    fn has_room_to_clean(&mut self, id: PartitionId, dirt: &Dirt, is_logged: bool) -> bool {
+        let (partition, reserve) = (&self.partitions[&id], self.config.reserve_bytes);
+        let copy = partition.open_log().map_or(0, |log| log.segments().largest_group(dirt.until, partition.config.segment_bytes.into()));
+        let Some(free) = self.free_bytes(partition.dir).filter(|free| *free < reserve.saturating_add(copy)) else { return true };
+        if !is_logged {
+            let text = format!(
+                "{}: compaction is paused: it needs {copy} bytes above the reserve of {reserve}, and log directory {} has {free} bytes free. \
+                 Free disk space to resume it",
+                partition.folder(),
+                partition.dir.0
+            );
+            self.note(Level::Warn, text);
+        }
+        self.cleaner.short_of_space.insert(id);
+        false
+    }
+
     fn may_clean(&self, partition: &Partition) -> bool {
         let is_free = match partition.owner {
             Owner::Clients => true,
@@ -86,12 +108,7 @@ impl Broker {
             Owner::Groups => !self.groups.is_loading(partition.id.index),
             Owner::Controller => false,
         };
-        if !is_free || !partition.config.cleanup.compact || self.cleaner.failed.contains(&partition.id) || partition.holds_damage() {
-            return false;
-        }
-        let largest = partition.open_log().and_then(|log| log.segments().all().iter().map(|segment| segment.bytes).max());
-        let needed = self.config.reserve_bytes.saturating_add(largest.unwrap_or(0).max(partition.config.segment_bytes.into()));
-        self.free_bytes(partition.dir).is_none_or(|free| free >= needed)
+        is_free && partition.config.cleanup.compact && !self.cleaner.failed.contains(&partition.id) && !partition.holds_damage()
     }
 
     /// The store has cleaned a log from `dirty` on, or could not.
@@ -260,11 +277,15 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_of_the_reserve() {
+    fn compaction_needs_only_the_size_of_its_copy_above_the_reserve_and_logs_a_refusal_once() {
         let mut broker = follower("compact", 40);
-        broker.space(DirId(0), broker.config.reserve_bytes + 1000);
-        assert_eq!(begun(&mut broker), None);
-        broker.space(DirId(0), 1 << 40);
+        broker.space(DirId(0), broker.config.reserve_bytes + 299);
+        broker.clean_dirtiest();
+        broker.clean_dirtiest();
+        let effects: Vec<Effect> = std::iter::from_fn(|| broker.poll()).collect();
+        let [Effect::Note { text, .. }] = &effects[..] else { panic!("{effects:?}") };
+        assert!(text.starts_with("t-0: compaction is paused: it needs 300 bytes"), "{text}");
+        broker.space(DirId(0), broker.config.reserve_bytes + 300);
         assert!(begun(&mut broker).is_some());
     }
 }

@@ -1,7 +1,8 @@
-//! What lives on this broker: its log directories and its partitions' logs; retention, free space, stop.
+//! What lives on this broker: its log directories and its partitions' logs; log starts, stop.
 
 use super::boot::Phase;
 use super::checkpoints::{Checkpoints, Which};
+use super::disk_space::DiskSpace;
 use super::io::{Halt, Level};
 use super::stored::Pending;
 use super::{Broker, Timer, period};
@@ -17,8 +18,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often free space is looked at; oftener while a directory is full.
-const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a broker that wants to stop waits for others to take over.
 const LEAVE_MAX: Duration = Duration::from_secs(10);
 
@@ -29,10 +28,7 @@ pub(super) struct Dir {
     pub(super) offline: Option<String>,
     /// It did not open: what lies there is a guess.
     pub(super) is_missing: bool,
-    /// Bytes of its file system, when it was last looked at.
-    total: Option<u64>,
-    free: Option<u64>,
-    full: bool,
+    pub(super) space: DiskSpace,
     pub(super) checkpoints: Checkpoints,
 }
 
@@ -58,7 +54,7 @@ impl Broker {
 
     /// A log directory could not be opened.
     pub(super) fn miss_dir(&mut self, dir: DirId, why: String) {
-        assert!(dir != DirId(0), "without the metadata log there is nothing to start");
+        assert!(dir != self.config.quorum.dir, "without the metadata log there is nothing to start");
         probe!("a log directory is missing at the start");
         let path = self.config.broker.dirs().find(|(id, _)| *id == dir).map_or_else(String::new, |(_, known)| known.path.clone());
         let text = format!("log directory {path} is offline, and so is every partition in it: {why}. Mend it, then start the node again");
@@ -99,7 +95,10 @@ impl Broker {
     pub(super) fn adopt_partition(&mut self, topic: &Arc<str>, id: PartitionId, config: &Arc<TopicConfig>, dir: DirId, found: FoundLog) {
         self.add_partition(topic, id, config, dir, found.log);
         match found.state {
-            Ok(recovered) => self.opened(id, recovered),
+            Ok(recovered) => {
+                self.opened(id, recovered);
+                self.apply_write_times(id);
+            }
             Err(fault) => self.cannot_open(id, &fault),
         }
     }
@@ -235,6 +234,10 @@ impl Broker {
             // No producer writes to it.
             log.discard_below(log.start(), &mut ops);
         } else {
+            // Leader or follower: an active segment whose records are all deleted must be rolled before it can go.
+            if log.start() == log.end() && log.segments().active().bytes > 0 {
+                log.roll(&mut ops);
+            }
             log.discard(high, &mut ops);
         }
         self.carry_out(id, dir, ops);
@@ -302,85 +305,6 @@ impl Broker {
 
     pub(super) fn retention_check(&self) -> Duration {
         period(self.config.broker.retention_check_ms)
-    }
-
-    fn retain_one(&mut self, id: PartitionId, wall: Timestamp) {
-        let Some(partition) = self.partitions.get_mut(&id) else { return };
-        let (config, dir) = (partition.config.clone(), partition.dir);
-        let Role::Leader(leader) = &mut partition.role else { return };
-        if !config.cleanup.delete {
-            return;
-        }
-        let mut ops = Ops::default();
-        if leader.log.segments().active_aged(&config, wall) {
-            leader.log.roll(&mut ops);
-        }
-        let (start, high) = (leader.log.start(), leader.high());
-        let limit = if mutant!(RetentionPastHw) { leader.log.end() } else { high };
-        let from = leader.log.segments().retained_from(start, limit, &config, wall);
-        self.carry_out(id, dir, ops);
-        if from > start {
-            probe!("retention moves a log's start");
-            self.advance_start(id, from);
-        }
-    }
-
-    pub(super) fn is_full(&self, dir: DirId) -> bool {
-        self.dirs.get(usize::from(dir.0)).is_some_and(|d| d.full)
-    }
-
-    /// Free bytes, when the directory was last looked at.
-    pub(super) fn free_bytes(&self, dir: DirId) -> Option<u64> {
-        self.dirs.get(usize::from(dir.0)).and_then(|d| d.free)
-    }
-
-    /// All bytes of its file system, when the directory was last looked at.
-    pub(super) fn total_bytes(&self, dir: DirId) -> Option<u64> {
-        self.dirs.get(usize::from(dir.0)).and_then(|d| d.total)
-    }
-
-    pub(super) fn sized(&mut self, dir: DirId, total: u64) {
-        if let Some(known) = self.dirs.get_mut(usize::from(dir.0)) {
-            known.total = Some(total);
-        }
-    }
-
-    pub(super) fn mark_full(&mut self, dir: DirId) {
-        self.space(dir, 0);
-    }
-
-    pub(super) fn ask_space(&mut self) {
-        self.timer(SPACE_INTERVAL, Timer::Space);
-        for at in 0..self.dirs.len() {
-            let dir = DirId(u16::try_from(at).expect("few directories"));
-            if self.dir_offline(dir).is_none() {
-                self.store(StoreOp::Space { dir }, Pending::Space { dir });
-            }
-        }
-    }
-
-    pub(super) fn space(&mut self, dir: DirId, free: u64) {
-        let reserve = self.config.reserve_bytes;
-        let Some(known) = self.dirs.get_mut(usize::from(dir.0)) else { return };
-        known.free = Some(free);
-        let full = free < reserve;
-        let was_full = std::mem::replace(&mut known.full, full);
-        // Replicas take little, and clients' records none of the reserve.
-        if free > 0 {
-            self.shape_again(dir);
-        }
-        if full == was_full {
-            return;
-        }
-        if full {
-            let text = format!("log directory {} has {free} bytes free, fewer than its reserve of {reserve}: produce is refused", dir.0);
-            self.note(Level::Error, text);
-        } else {
-            probe!("produce resumes when the disk has room again");
-            self.note(Level::Info, format!("log directory {} has room again: produce resumes", dir.0));
-            self.keep_epoch_at_last();
-            self.keep_dir_ids();
-        }
     }
 
     /// The operator wants this node to stop. A broker whose replicas others have hands over first (KIP-841's controlled shutdown).

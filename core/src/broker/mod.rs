@@ -21,6 +21,7 @@ mod delete_records;
 mod describe;
 mod describe_topics;
 mod dir_ids;
+mod disk_space;
 mod doubts;
 mod elections;
 mod fetch;
@@ -48,6 +49,7 @@ mod record_check;
 mod refusals;
 mod replicas;
 mod replicate;
+mod retention;
 mod roles;
 mod scrub;
 mod snapshot_fetch;
@@ -151,7 +153,7 @@ fn period(every: i64) -> Duration {
 pub struct RecoveredNode {
     /// The log directories that could be opened.
     pub dirs: Vec<FoundDir>,
-    /// The others, and why: what lies there is offline. The first directory, with the metadata log, is never among them.
+    /// The others, and why: what lies there is offline. The directory of the metadata log is never among them.
     pub offline: Vec<(DirId, String)>,
 }
 
@@ -296,6 +298,7 @@ pub struct Broker {
     assigning: assign::Assigning,
     scrub: scrub::Scrub,
     cleaner: clean::Cleaner,
+    write_times: retention::WriteTimes,
     forwarding: BTreeMap<Token, forward::Forwarding>,
     wrapped: BTreeMap<Token, forward::Wrapped>,
     throttles: throttle::Throttles,
@@ -367,6 +370,7 @@ impl Broker {
             assigning: assign::Assigning::default(),
             scrub: scrub::Scrub::default(),
             cleaner: clean::Cleaner::default(),
+            write_times: retention::WriteTimes::default(),
             forwarding: BTreeMap::new(),
             wrapped: BTreeMap::new(),
             throttles: throttle::Throttles::default(),

@@ -384,6 +384,7 @@ impl Broker {
             return self.copy_failed(id, number, &StoreFault::Gone);
         }
         let bytes = batches.iter().flat_map(Batch::pieces).map(|piece| u64::try_from(piece.len()).unwrap_or(u64::MAX)).sum();
+        self.count_appends(dir, &ops.writes);
         for op in ops.writes {
             self.store(op, Pending::Copy { partition: id, number, step: Step::Written });
         }

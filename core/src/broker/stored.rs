@@ -52,8 +52,8 @@ pub(super) enum Pending {
     Groups { partition: PartitionId, run: u64 },
     /// A step of a replica's move to another directory.
     Copy { partition: PartitionId, number: u64, step: super::move_dirs::Step },
-    /// Free space of a directory.
-    Space { dir: DirId },
+    /// Free space of a directory, requested when `appended` bytes had been appended to it.
+    Space { dir: DirId, appended: u64 },
     /// An election of the metadata quorum.
     Election { number: u64 },
     /// A snapshot that this node made.
@@ -117,10 +117,7 @@ impl Broker {
             (Pending::Voids, outcome) => self.voids_saved(&outcome),
             (Pending::Checkpoint { dir, which }, outcome) => self.checkpoint_saved(dir, which, outcome.is_ok()),
             (Pending::Copy { partition, number, step }, outcome) => self.copied(partition, number, step, outcome),
-            (Pending::Space { dir }, Ok(Stored::Space { total, free })) => {
-                self.sized(dir, total);
-                self.space(dir, free);
-            }
+            (Pending::Space { dir, appended }, Ok(Stored::Space { total, free })) => self.space_measured(dir, total, free, appended),
             (
                 Pending::Write { .. }
                 | Pending::Sync { .. }

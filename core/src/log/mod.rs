@@ -215,6 +215,16 @@ impl Log {
         &self.segments
     }
 
+    /// Notes when segments without record timestamps were last written, by base offset.
+    pub(crate) fn note_write_times(&mut self, times: &[(Offset, Timestamp)]) {
+        times.iter().for_each(|(base, time)| self.segments.note_written(*base, *time));
+    }
+
+    /// Starts the retention period at `wall` for segments whose age is unknown.
+    pub(crate) fn date_segments(&mut self, wall: Timestamp) {
+        self.segments.date_unknown(wall);
+    }
+
     /// Its leader epochs.
     #[must_use]
     pub fn epochs(&self) -> &Epochs {
@@ -256,7 +266,8 @@ impl Log {
             probe!("a segment begins behind a gap of billions");
             self.end = header.base_offset;
         }
-        if is_far(self.segments.active().base) || self.segments.active().must_roll(&header, config, wall) {
+        let active = self.segments.active();
+        if is_far(active.base) || active.must_roll(&header, config, wall) || self.segments.must_roll_untimed(config, wall) {
             self.roll(ops);
         }
         let before = self.epochs.latest();
@@ -266,6 +277,7 @@ impl Log {
             ops.saves.push(self.epoch_checkpoint());
         }
         self.segments.append(&header);
+        self.segments.note_append(wall);
         self.producers.replay(&header);
         ops.writes.push(StoreOp::Append { log: self.id, at: self.end, batches: vec![stamped.clone()] });
         self.end = header.next_offset();

@@ -4,6 +4,7 @@ use crate::config::TopicConfig;
 use crate::id::Offset;
 use crate::time::Timestamp;
 use crate::wire::batch::BatchHeader;
+use std::collections::BTreeMap;
 
 /// One segment of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -78,6 +79,10 @@ pub struct Segments {
     all: Vec<Segment>,
     /// Segments that end at or below here are forgotten, whoever may still know of them.
     gone: Offset,
+    /// When the segments without record timestamps were last written, by base offset. Retention goes by this time, as Kafka's goes by the file's.
+    written: BTreeMap<Offset, Timestamp>,
+    /// When this process first appended to the active segment, if that began without a timestamp.
+    active_since: Option<Timestamp>,
 }
 
 impl Segments {
@@ -85,7 +90,7 @@ impl Segments {
     #[must_use]
     pub fn new(segments: Vec<Segment>) -> Self {
         assert!(!segments.is_empty(), "a log has at least its active segment");
-        Self { all: segments, gone: Offset::ZERO }
+        Self { all: segments, gone: Offset::ZERO, written: BTreeMap::new(), active_since: None }
     }
 
     /// All of them, oldest first.
@@ -105,10 +110,66 @@ impl Segments {
         self.all.last_mut().expect("never empty").append(header);
     }
 
+    /// Notes that the active segment was appended to at `wall`.
+    pub(crate) fn note_append(&mut self, wall: Timestamp) {
+        let active = *self.active();
+        if active.first_timestamp == Timestamp::NONE {
+            self.active_since.get_or_insert(wall);
+        }
+        if active.max_timestamp == Timestamp::NONE {
+            self.written.insert(active.base, wall);
+        }
+    }
+
+    /// Notes when a segment was last written, unless that is known already.
+    pub(crate) fn note_written(&mut self, base: Offset, time: Timestamp) {
+        self.written.entry(base).or_insert(time);
+    }
+
+    /// Starts the retention period at `wall` for segments whose age is unknown, as after a truncation.
+    pub(crate) fn date_unknown(&mut self, wall: Timestamp) {
+        for at in (0..self.all.len()).rev() {
+            if self.all[at].bytes > 0 && self.last_time(at).is_none() {
+                self.written.insert(self.all[at].base, wall);
+            }
+        }
+    }
+
+    /// The time from which the retention of the segment at index `at` is counted.
+    fn last_time(&self, at: usize) -> Option<Timestamp> {
+        let (segment, later) = (&self.all[at], &self.all[at + 1..]);
+        let is_set = |time: &Timestamp| *time != Timestamp::NONE;
+        // Compaction may have joined several segments into this one.
+        let end = later.first().map_or(Offset(i64::MAX), |next| next.base);
+        let written = || self.written.range(segment.base..end).map(|(_, time)| *time).max();
+        // A segment is at least as old as what was written after it.
+        let following = || later.iter().map(|next| next.first_timestamp).find(is_set);
+        Some(segment.max_timestamp).filter(is_set).or_else(written).or_else(following)
+    }
+
+    fn is_aged(&self, at: usize, config: &TopicConfig, wall: Timestamp) -> bool {
+        config.retention_ms.is_some_and(|keep| self.last_time(at).is_some_and(|time| wall.0.saturating_sub(time.0) > keep))
+    }
+
+    /// Whether the active segment began without a timestamp more than `segment.ms` ago. [`Segment::must_roll`] cannot tell its age.
+    pub(crate) fn must_roll_untimed(&self, config: &TopicConfig, wall: Timestamp) -> bool {
+        self.active_since.is_some_and(|since| wall.0.saturating_sub(since.0) > config.segment_ms)
+    }
+
+    /// The bytes of the largest group of segments below `until` that compaction copies into one segment of at most `segment_bytes`.
+    pub(crate) fn largest_group(&self, until: Offset, segment_bytes: u64) -> u64 {
+        let groups = self.all.iter().take_while(|segment| segment.base < until).scan(0, |group, segment| {
+            *group = if *group + segment.bytes <= segment_bytes { *group + segment.bytes } else { segment.bytes };
+            Some(*group)
+        });
+        groups.max().unwrap_or(0)
+    }
+
     /// Begins a new segment at `base`.
     pub fn roll(&mut self, base: Offset) {
         assert!(self.active().base < base, "a roll at {base} does not pass {}", self.active().base);
         self.all.push(Segment::empty(base));
+        self.active_since = None;
     }
 
     /// Bytes of all segments.
@@ -136,12 +197,7 @@ impl Segments {
         let mut from = start;
         for (at, segment) in self.all.iter().enumerate() {
             let Some(next) = self.all.get(at + 1).map(|s| s.base) else { break };
-            let aged = config.retention_ms.is_some_and(|keep| {
-                // What has no time is as old as what was written behind it, at least.
-                let behind = || self.all[at + 1..].iter().map(|next| next.first_timestamp).find(|time| *time != Timestamp::NONE);
-                let newest = Some(segment.max_timestamp).filter(|time| *time != Timestamp::NONE).or_else(behind);
-                segment.bytes == 0 || newest.is_some_and(|newest| wall.0.saturating_sub(newest.0) > keep)
-            });
+            let aged = (segment.bytes == 0 && config.retention_ms.is_some()) || self.is_aged(at, config, wall);
             let too_big = excess >= i128::from(segment.bytes);
             if next > limit || !(aged || too_big || next <= start) {
                 break;
@@ -155,10 +211,7 @@ impl Segments {
     /// Whether the active segment holds only records older than retention allows: it is rolled, so that it can go.
     #[must_use]
     pub fn active_aged(&self, config: &TopicConfig, wall: Timestamp) -> bool {
-        let active = self.active();
-        active.bytes > 0
-            && active.max_timestamp != Timestamp::NONE
-            && config.retention_ms.is_some_and(|keep| wall.0.saturating_sub(active.max_timestamp.0) > keep)
+        self.active().bytes > 0 && self.is_aged(self.all.len() - 1, config, wall)
     }
 
     /// Forgets the segments that end at or below `below`. Returns whether any did.
@@ -166,6 +219,7 @@ impl Segments {
         self.gone = self.gone.max(below);
         let gone = self.all.windows(2).take_while(|pair| pair[1].base <= below).count();
         self.all.drain(..gone);
+        self.written = self.written.split_off(&self.all[0].base);
         gone > 0
     }
 

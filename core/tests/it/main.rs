@@ -3,6 +3,7 @@
 mod admin;
 mod bench;
 mod cluster;
+mod disk_space;
 mod frames;
 mod gauges;
 mod groups;
