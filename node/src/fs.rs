@@ -2,9 +2,18 @@
 //!
 //! Paths are relative to the root of one log directory, with `/` between folder and file, and never contain `..`.
 //! Nothing is durable until it was synced: a file's bytes and length by `File::sync`, the names in a folder (created, renamed, removed) by `Fs::sync_dir`.
-//! Decides nothing: it neither retries nor remembers errors.
+//! The real disk retries two errors that are no failure of the disk: a lack of file descriptors (`shortage`), and a full disk where the write may use
+//! the spare space (`spare`). It remembers none.
+
+#[cfg(not(madsim))]
+mod lock;
+#[cfg(not(madsim))]
+mod shortage;
+#[cfg(not(madsim))]
+mod spare;
 
 use bytes::Bytes;
+use klamm_core::time::Timestamp;
 use std::future::Future;
 use std::io;
 
@@ -64,9 +73,9 @@ pub trait Fs: Clone + Send + Sync + 'static {
     fn remove_file(&self, path: &str) -> impl Future<Output = io::Result<()>> + Send;
     /// Makes a folder (`AlreadyExists` if it is there).
     fn create_dir(&self, path: &str) -> impl Future<Output = io::Result<()>> + Send;
-    /// Removes an empty folder.
+    /// Removes an empty folder. Of a symbolic link to a folder, only the link is removed.
     fn remove_dir(&self, path: &str) -> impl Future<Output = io::Result<()>> + Send;
-    /// The names in a folder, sorted; the root is `""`.
+    /// The files and folders in a folder, sorted; the root is `""`. Symbolic links are followed.
     fn list(&self, path: &str) -> impl Future<Output = io::Result<Vec<Entry>>> + Send;
     /// Makes the names in a folder durable; the root is `""`.
     fn sync_dir(&self, path: &str) -> impl Future<Output = io::Result<()>> + Send;
@@ -74,6 +83,14 @@ pub trait Fs: Clone + Send + Sync + 'static {
     fn space(&self) -> impl Future<Output = io::Result<Space>> + Send;
     /// Makes the file `path` if need be and locks it against other processes, until the last handle of it is dropped. `WouldBlock` if another holds it.
     fn lock(&self, path: &str) -> impl Future<Output = io::Result<Self::File>> + Send;
+    /// When a file was last written, if that is known.
+    fn modified(&self, _path: &str) -> impl Future<Output = Option<Timestamp>> + Send {
+        async { None }
+    }
+    /// Sets some space aside, if there is enough, for the writes that a node needs to recover from a full disk.
+    fn keep_spare(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 }
 
 /// A handle of an open file; the file is closed with its last clone.
@@ -109,20 +126,25 @@ pub use real::{Disk, DiskFile};
 
 #[cfg(not(madsim))]
 mod real {
-    use super::{Entry, File, Fs, Open, Space};
+    use super::lock::Lock;
+    use super::spare::{Claim, SPARE_FILE, Spare};
+    use super::{Entry, File, Fs, Open, Space, shortage};
     use crate::meter::Histogram;
     use bytes::Bytes;
+    use klamm_core::time::Timestamp;
     use rustix::buffer::spare_capacity;
     use rustix::io::{ReadWriteFlags, pread, preadv2, pwritev};
     use std::fs::{self, OpenOptions};
     use std::io::{self, IoSlice, IoSliceMut};
     use std::num::NonZeroU64;
+    use std::ops::ControlFlow;
     use std::os::fd::{AsFd, BorrowedFd};
-    use std::path::PathBuf;
+    use std::path::{Path, PathBuf};
     use std::pin::pin;
     use std::sync::Arc;
     use std::task::{Context, Poll, Waker};
-    use std::time::Instant;
+    use std::time::{Instant, UNIX_EPOCH};
+    use tokio::sync::Semaphore;
 
     /// Reads up to this size are tried in place, if the page cache has them; larger ones go to a thread at once.
     const READ_IN_PLACE_BYTES: usize = 64 << 10;
@@ -133,6 +155,10 @@ mod real {
     /// How many pieces one `pwritev` takes (`IOV_MAX`).
     const PIECES_PER_WRITE: usize = 1024;
 
+    /// Bounds the concurrent calls of `together` to fewer than there are blocking threads. Such a call keeps its thread while it waits for a
+    /// descriptor, and the operations that hold descriptors need a thread to finish.
+    static TOGETHER: Semaphore = Semaphore::const_new(24);
+
     /// A folder of the real file system. Its futures must be polled within a tokio runtime: what may wait for the disk runs on its blocking threads.
     /// Writes into the page cache run in place, since the store has a thread of its own.
     #[derive(Clone, Debug)]
@@ -140,6 +166,7 @@ mod real {
         root: PathBuf,
         from: Thread,
         syncs: Arc<Histogram>,
+        spare: Arc<Spare>,
     }
 
     /// A file of the real file system.
@@ -148,6 +175,10 @@ mod real {
         file: Arc<fs::File>,
         from: Thread,
         syncs: Arc<Histogram>,
+        spare: Arc<Spare>,
+        claim: Claim,
+        /// Declared after `file`, so that it is dropped last.
+        _lock: Option<Arc<Lock>>,
     }
 
     /// What kind of thread asks.
@@ -173,7 +204,8 @@ mod real {
         /// The folder `root` as it is, which may be nothing: then every use of it fails.
         #[must_use]
         pub fn as_is(root: impl Into<PathBuf>) -> Self {
-            Self { root: root.into(), from: Thread::Shared, syncs: Arc::default() }
+            let root = root.into();
+            Self { spare: Arc::new(Spare::new(&root)), root, from: Thread::Shared, syncs: Arc::default() }
         }
 
         /// How long the syncs of its files took.
@@ -185,6 +217,10 @@ mod real {
         fn path(&self, path: &str) -> PathBuf {
             assert!(!path.split('/').any(|part| part == ".."), "{path:?} leaves its log directory");
             self.root.join(path)
+        }
+
+        fn handle(&self, file: Arc<fs::File>, claim: Claim, lock: Option<Arc<Lock>>) -> DiskFile {
+            DiskFile { file, from: self.from, syncs: self.syncs(), spare: Arc::clone(&self.spare), claim, _lock: lock }
         }
     }
 
@@ -206,6 +242,20 @@ mod real {
             }
             tokio::task::unconstrained(tokio::task::spawn_blocking(work)).await.unwrap_or_else(|lost| Err(io::Error::other(lost)))
         }
+
+        /// Like `wait`, for work that opens a file: it is retried until a descriptor is available. The thread is released between attempts.
+        async fn wait_to_open<T: Send + 'static>(self, mut work: impl Fn() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+            loop {
+                let attempt = move || match work() {
+                    Err(error) if shortage::relieve(&error) => Ok(ControlFlow::Continue(work)),
+                    outcome => outcome.map(ControlFlow::Break),
+                };
+                match self.wait(attempt).await? {
+                    ControlFlow::Continue(again) => work = again,
+                    ControlFlow::Break(done) => return Ok(done),
+                }
+            }
+        }
     }
 
     /// The outcome of what never waits for another thread.
@@ -225,22 +275,30 @@ mod real {
             W: Future<Output = io::Result<T>> + Send,
         {
             let here = Self { from: Thread::Waiting, ..self.clone() };
-            self.from.wait(move || at_once(work(here))).await
+            let permit = match self.from {
+                Thread::Shared => tokio::task::unconstrained(TOGETHER.acquire()).await.ok(),
+                Thread::Waiting => None,
+            };
+            let run = move || {
+                let _permit = permit;
+                at_once(work(here))
+            };
+            self.from.wait(run).await
         }
 
         async fn open(&self, path: &str, how: Open) -> io::Result<DiskFile> {
-            let (path, from, syncs) = (self.path(path), self.from, self.syncs());
-            from.wait(move || {
-                let mut options = OpenOptions::new();
-                options.read(true).write(true).create_new(how == Open::New).create(how == Open::Empty).truncate(how == Open::Empty);
-                Ok(DiskFile { file: Arc::new(options.open(path)?), from, syncs })
-            })
-            .await
+            let (claim, path, spare) = (Claim::of(path), self.path(path), Arc::clone(&self.spare));
+            let mut options = OpenOptions::new();
+            options.read(true).write(true).create_new(how == Open::New).create(how == Open::Empty).truncate(how == Open::Empty);
+            // Deleting the records of an active segment needs a new, empty one.
+            let claim_to_create = if claim == Claim::Nothing { Claim::Half } else { claim };
+            let file = self.from.wait_to_open(move || spare.retry(claim_to_create, || options.open(&path))).await?;
+            Ok(self.handle(Arc::new(file), claim, None))
         }
 
         async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-            let (from, to) = (self.path(from), self.path(to));
-            self.from.wait(move || fs::rename(from, to)).await
+            let (from, to, spare) = (self.path(from), self.path(to), Arc::clone(&self.spare));
+            self.from.wait(move || spare.retry(Claim::All, || fs::rename(&from, &to))).await
         }
 
         async fn remove_file(&self, path: &str) -> io::Result<()> {
@@ -255,57 +313,49 @@ mod real {
 
         async fn remove_dir(&self, path: &str) -> io::Result<()> {
             let path = self.path(path);
-            self.from.wait(move || fs::remove_dir(path)).await
+            self.from.wait(move || if path.is_symlink() { fs::remove_file(path) } else { fs::remove_dir(path) }).await
         }
 
-        async fn list(&self, path: &str) -> io::Result<Vec<Entry>> {
-            let path = self.path(path);
-            self.from
-                .wait(move || {
-                    let mut entries = Vec::new();
-                    for entry in fs::read_dir(path)? {
-                        let entry = entry?;
-                        // A name that is not UTF-8 is none of ours.
-                        let Ok(name) = entry.file_name().into_string() else { continue };
-                        let meta = entry.metadata()?;
-                        entries.push(Entry { name, is_dir: meta.is_dir(), len: if meta.is_dir() { 0 } else { meta.len() } });
-                    }
-                    entries.sort();
-                    Ok(entries)
-                })
-                .await
+        async fn list(&self, folder: &str) -> io::Result<Vec<Entry>> {
+            let (path, is_root) = (self.path(folder), folder.is_empty());
+            let entries = self.from.wait_to_open(move || list(&path, is_root)).await;
+            entries.map_err(|error| if is_root { error } else { io::Error::new(error.kind(), format!("cannot list {folder}: {error}")) })
         }
 
         async fn sync_dir(&self, path: &str) -> io::Result<()> {
             let path = self.path(path);
-            self.from.wait(move || fs::File::open(path)?.sync_all()).await
+            self.from.wait_to_open(move || fs::File::open(&path)?.sync_all()).await
         }
 
         async fn space(&self) -> io::Result<Space> {
             let root = self.root.clone();
-            self.from
-                .wait(move || {
-                    let stat = rustix::fs::statvfs(&root)?;
-                    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-                    Ok(Space { total: bytes(stat.f_blocks), free: bytes(stat.f_bavail) })
-                })
-                .await
+            self.from.wait(move || space(&root)).await
         }
 
         async fn lock(&self, path: &str) -> io::Result<DiskFile> {
-            let (path, from, syncs) = (self.path(path), self.from, self.syncs());
-            from.wait(move || {
-                let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-                file.try_lock()?;
-                Ok(DiskFile { file: Arc::new(file), from, syncs })
-            })
-            .await
+            let (path, spare) = (self.path(path), Arc::clone(&self.spare));
+            let lock = self.from.wait_to_open(move || spare.retry(Claim::All, || Lock::acquire(&path))).await?;
+            Ok(self.handle(lock.file(), Claim::All, Some(Arc::new(lock))))
+        }
+
+        async fn modified(&self, path: &str) -> Option<Timestamp> {
+            let path = self.path(path);
+            let time = self.from.wait(move || fs::metadata(path)?.modified()).await.ok()?;
+            time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok().map(Timestamp)
+        }
+
+        async fn keep_spare(&self) {
+            if !self.spare.is_complete() {
+                let (root, spare) = (self.root.clone(), Arc::clone(&self.spare));
+                // The next call tries again; a failing disk is reported by the writes that matter.
+                let _ = self.from.wait(move || spare.replenish(space(&root)?.free)).await;
+            }
         }
     }
 
     impl File for DiskFile {
         async fn write_at(&self, at: u64, pieces: &[Bytes]) -> io::Result<()> {
-            write_all(&self.file, at, pieces)
+            self.spare.retry(self.claim, || write_all(&self.file, at, pieces))
         }
 
         async fn read_at(&self, at: u64, len: usize) -> io::Result<Bytes> {
@@ -349,6 +399,35 @@ mod real {
         async fn size(&self) -> io::Result<u64> {
             Ok(self.file.metadata()?.len())
         }
+    }
+
+    fn list(path: &Path, is_root: bool) -> io::Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        for entry in fs::read_dir(path)? {
+            let entry = entry?;
+            // A name that is not UTF-8 is none of ours.
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            let meta = match entry.metadata() {
+                // Deleted since the folder was read.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                meta => meta?,
+            };
+            match if meta.is_symlink() { fs::metadata(entry.path()) } else { Ok(meta) } {
+                Ok(meta) if meta.is_dir() => entries.push(Entry { name, is_dir: true, len: 0 }),
+                Ok(meta) if meta.is_file() && name != SPARE_FILE => entries.push(Entry { name, is_dir: false, len: meta.len() }),
+                Ok(_) => {}
+                // A broken link may stand for a partition or a segment on a disk that is not mounted. It is listed as one, so that using it fails.
+                Err(_) => entries.push(Entry { name, is_dir: is_root, len: 0 }),
+            }
+        }
+        entries.sort();
+        Ok(entries)
+    }
+
+    fn space(root: &Path) -> io::Result<Space> {
+        let stat = rustix::fs::statvfs(root)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+        Ok(Space { total: bytes(stat.f_blocks), free: bytes(stat.f_bavail) })
     }
 
     fn write_all(file: &fs::File, mut at: u64, pieces: &[Bytes]) -> io::Result<()> {

@@ -101,11 +101,19 @@ pub type NamedDisk<F> = (PathBuf, F);
 /// # Errors
 /// One line: some are formatted and some are not, they belong to different nodes, or one cannot be read.
 pub async fn read<F: Fs>(disks: &[NamedDisk<F>]) -> Result<Found, String> {
+    read_with(disks, DirId(0)).await
+}
+
+/// Like [`read`], with the metadata log in `metadata_dir`.
+///
+/// # Errors
+/// As for [`read`].
+pub async fn read_with<F: Fs>(disks: &[NamedDisk<F>], metadata_dir: DirId) -> Result<Found, String> {
     let mut metas = Vec::new();
-    for (path, fs) in disks {
+    for (index, (path, fs)) in disks.iter().enumerate() {
         match store::properties(fs).await {
             Ok(meta) => metas.push((path, meta)),
-            Err(OpenError::Disk(_)) if !metas.is_empty() => {}
+            Err(OpenError::Disk(_)) if index != usize::from(metadata_dir.0) => {}
             Err(why) => return Err(format!("cannot use {}: {why}", path.display())),
         }
     }
@@ -210,6 +218,13 @@ pub async fn format<F: Fs>(plan: &Plan, disks: &[NamedDisk<F>]) -> Result<Vec<(P
                 ));
             }
             Some(_) => {}
+        }
+    }
+    let mut locks = Vec::new();
+    for (path, fs, ..) in &todo {
+        locks.push(store::lock_dir(*fs).await.map_err(|why| format!("cannot format {}: {why}", path.display()))?);
+        if meta(path, *fs).await?.is_some() {
+            return Err(format!("cannot format {}: another process has just formatted it", path.display()));
         }
     }
     // A format that is broken off may be made again as it was: as long as the metadata have no folder, no other one is this node's.

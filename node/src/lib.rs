@@ -10,6 +10,7 @@ pub mod clock;
 pub mod config;
 mod conn;
 mod connection_limits;
+pub mod descriptors;
 mod driver;
 pub mod founding;
 mod frames;

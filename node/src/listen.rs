@@ -2,6 +2,7 @@
 
 use crate::conn::{self, Name, Shared};
 use crate::connection_limits::Limits;
+use crate::descriptors;
 use crate::fs::Fs;
 use crate::net::{Listener, Sendable};
 use klamm_core::config::connections::{MAX, MAX_PER_IP, OVERRIDES};
@@ -163,6 +164,7 @@ impl Drop for Guest<'_> {
 pub(crate) async fn accept<F: Fs<File: Sendable>>(
     listener: Listener,
     id: ListenerId,
+    is_for_nodes: bool,
     shared: Arc<Shared<F>>,
     doors: Arc<Doors>,
     mut stop: watch::Receiver<bool>,
@@ -185,8 +187,10 @@ pub(crate) async fn accept<F: Fs<File: Sendable>>(
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
+        let Some(slot) = descriptors::admit(is_for_nodes) else { continue };
         let (shared, doors) = (Arc::clone(&shared), Arc::clone(&doors));
         tokio::spawn(async move {
+            let _slot = slot;
             let _guest = match doors.enter(id, peer.ip()) {
                 Ok(guest) => guest,
                 Err(Refusal { key, max, is_news: true }) => {

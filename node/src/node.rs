@@ -12,7 +12,7 @@ use crate::meter::Meter;
 use crate::net::{self, Listener, Sendable};
 use crate::peer::{Peers, SetupTimeout};
 use crate::pool::Pool;
-use crate::store::{self, OpenError, Store};
+use crate::store::{self, OpenError, SpacePolicy, Store};
 use bytes::Bytes;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{self, Broker, RecoveredNode, View};
@@ -138,14 +138,17 @@ impl Node {
         let doors = Arc::new(Doors::new(connections, config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&doors)).await;
         let fs = world.disks[0].clone();
-        let (store, recovered) = open(config, &world.cluster, world.disks, world.sizes.store).await?;
+        let (store, recovered) = open(config, &world.cluster, world.disks.clone(), world.sizes.store).await?;
+        let write_times = store::write_times(&world.disks, &recovered.dirs).await;
         let (listeners, addresses) = bind(config).await?;
         let ports = listeners.iter().map(|l| l.local_addr().map(|a| a.port())).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
         let told = config.broker(&world.cluster, &directory_ids(config, &recovered), &ports)?;
         let Sizes { tail_bytes: tail_bytes_max, reserve_bytes, store: _ } = world.sizes;
         let told = broker::Config { tail_bytes_max, reserve_bytes, ..broker::Config::of(told, config.metadata_dir, &recovered.dirs)? };
         let remedy = metadata_remedy(config, &world.cluster, told.quorum.dir);
-        let broker = Broker::new(told, world.seed, recovered);
+        store.files().set_policy(SpacePolicy::new(reserve_bytes, told.broker.topic_defaults().file_delete_delay_ms));
+        let mut broker = Broker::new(told, world.seed, recovered);
+        broker.set_write_times(write_times);
 
         let (events, from_conns) = mpsc::channel(EVENTS_MAX);
         let (to_store, ops) = mpsc::unbounded_channel();
@@ -188,7 +191,8 @@ impl Node {
             let id = ListenerId(u16::try_from(index).expect("few listeners"));
             let is_client = index < config.listeners.clients.len();
             let (shared, doors) = if is_client { (&of_clients, &doors) } else { (&of_quorum, &side_doors) };
-            tokio::spawn(accept(listener, id, Arc::clone(shared), Arc::clone(doors), shut_doors[index].subscribe()));
+            let is_for_nodes = !is_client || config.listeners.protected() == Some(id);
+            tokio::spawn(accept(listener, id, is_for_nodes, Arc::clone(shared), Arc::clone(doors), shut_doors[index].subscribe()));
         }
         let unsent_records = of_clients.budget.unsent_records();
         drop((of_clients, of_quorum, leave, events));
@@ -239,6 +243,13 @@ impl Node {
 /// Opens the log directories. The node does without those whose disks fail, but not without the first, which holds the metadata log; and a folder
 /// that is another's, in use, or not formatted is a mistake that only the operator can mend.
 async fn open<F: Fs>(config: &Config, cluster: &str, disks: Vec<F>, options: store::Options) -> Result<(Store<F>, RecoveredNode), String> {
+    // Opening a directory changes it, so none is opened while another one is in use.
+    for (disk, path) in disks.iter().zip(&config.log_dirs).filter(|_| config.log_dirs.len() > 1) {
+        if let Err(why @ OpenError::Locked) = store::lock_dir(disk).await {
+            return Err(format!("cannot use {}: {why}{}", path.display(), remedy(&why)));
+        }
+    }
+    let spares = disks.clone();
     let disks = disks.into_iter().enumerate().map(|(index, disk)| (DirId(u16::try_from(index).expect("few directories")), disk));
     let identity = store::Identity { cluster: cluster.to_owned(), node: config.node };
     let opened = store::open(disks.collect(), &identity, options).await;
@@ -256,6 +267,9 @@ async fn open<F: Fs>(config: &Config, cluster: &str, disks: Vec<F>, options: sto
             Err(OpenError::Disk(why)) if id != config.metadata_dir => recovered.offline.push((id, why)),
             Err(why) => return Err(format!("cannot use {}: {why}{}", path.display(), remedy(&why))),
         }
+    }
+    for found in &recovered.dirs {
+        spares[usize::from(found.dir.0)].keep_spare().await;
     }
     Ok((opened.store, recovered))
 }

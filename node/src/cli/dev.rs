@@ -122,7 +122,7 @@ impl Dev {
         for config in configs {
             let disks = disks(config)?;
             let pages = Pages::open(config, &disks).await?;
-            match Node::start(config, world(cluster.clone(), disks)).await {
+            match Node::start(config, world(cluster.clone(), disks, configs.len())).await {
                 Ok(node) => {
                     pages.iter().for_each(|pages| pages.show(config, &node));
                     nodes.push(node);

@@ -79,7 +79,7 @@ impl Serve {
         loaded.warnings.iter().for_each(|line| warn!("{line}"));
         let config = loaded.config;
         preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
-        let connections = descriptors::raise();
+        descriptors::raise();
         take_guard_away();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .on_thread_start(take_guard_away)
@@ -97,7 +97,7 @@ impl Serve {
         let cluster = self.identity(config, &disks).await?.cluster;
         let pages = Pages::open(config, &disks).await?;
         let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).exists());
-        let mut starting = std::pin::pin!(Node::start_within(config, world(cluster.clone(), disks), connections));
+        let mut starting = std::pin::pin!(Node::start(config, world(cluster.clone(), disks, 1)));
         let started = tokio::select! {
             biased;
             started = &mut starting => Some(started?),
@@ -143,7 +143,7 @@ impl Serve {
     }
 
     async fn identity(&self, config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Identity, String> {
-        let identity = match (identity::read(disks).await?, &self.file) {
+        let identity = match (identity::read_with(disks, config.metadata_dir).await?, &self.file) {
             (Found::Formatted(identity), _) => identity,
             (Found::Empty, Some(file)) => {
                 let remedy = self.remedy(config, file, cluster_there_is(founding::servers(config)).await);
@@ -152,7 +152,7 @@ impl Serve {
             (Found::Empty, None) => first_start(config, disks).await?,
         };
         if identity.node != config.node {
-            let first = config.log_dirs[0].display();
+            let first = config.log_dirs[usize::from(config.metadata_dir.0)].display();
             return Err(format!(
                 "{first} belongs to node {}, but `node.id` is {}: correct `node.id`, or name another folder",
                 identity.node, config.node
@@ -246,11 +246,11 @@ async fn first_start(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Ident
     Ok(plan.owner)
 }
 
-/// The folders of `log.dirs`, made if need be. The node can do without all but the first.
+/// The folders of `log.dirs`, made if need be. The node can do without all but the one that holds the metadata log.
 fn disks_to_serve(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
     let open = |(at, dir): (usize, &PathBuf)| match Disk::new(dir) {
         Ok(disk) => Ok((dir.clone(), disk)),
-        Err(_) if at > 0 => Ok((dir.clone(), Disk::as_is(dir))),
+        Err(_) if at != usize::from(config.metadata_dir.0) => Ok((dir.clone(), Disk::as_is(dir))),
         Err(e) => {
             Err(format!("cannot make {}: {e}; it holds the metadata log: mend it, or put a good folder first in `log.dirs`", dir.display()))
         }
@@ -268,7 +268,10 @@ pub(super) fn disks(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
     config.log_dirs.iter().map(open).collect()
 }
 
-pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>) -> World<Disk> {
+/// The environment of one of the `nodes` that run in this process.
+pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) -> World<Disk> {
+    let mut sizes = Sizes::default();
+    sizes.store.open_files = klamm::descriptors::cached_files_max() / nodes;
     let handle = tokio::runtime::Handle::current();
     let mut seed = [0; 8];
     getrandom::fill(&mut seed).expect("the system gives random bytes");
@@ -277,7 +280,7 @@ pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>) -> World<Disk>
         cluster,
         clock: Clock::new(),
         seed: u64::from_le_bytes(seed),
-        sizes: Sizes::default(),
+        sizes,
         // The store writes into the page cache in place: a thread of its own keeps that from the tasks of the connections.
         run_store: Box::new(move |store| {
             let thread = std::thread::Builder::new().name("store".to_owned());

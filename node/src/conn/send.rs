@@ -3,7 +3,7 @@
 use super::flow::Flow;
 use crate::fs::{File, Fs};
 use crate::net::{Sendable, Writer};
-use crate::store::Files;
+use crate::store::{Awaited, Files};
 use bytes::{Buf as _, Bytes};
 use klamm_core::probe;
 use klamm_core::store::Region;
@@ -36,10 +36,11 @@ impl<F: Fs<File: Sendable>> Sender<F> {
     /// # Errors
     /// The connection broke, or a file was gone or shorter than promised: then the peer cannot tell where the answer ends, so close.
     pub(super) async fn send(&mut self, chunks: &mut VecDeque<Chunk>, flow: &Flow) -> io::Result<()> {
+        let mut awaited = None;
         while let Some(first) = chunks.front() {
             if let Chunk::Region(region) = *first {
+                self.send_region(region, flow, chunks, &mut awaited).await?;
                 chunks.pop_front();
-                self.send_region(region, flow).await?;
             } else {
                 write_memory(&mut self.writer, chunks).await?;
                 flow.moved();
@@ -48,8 +49,16 @@ impl<F: Fs<File: Sendable>> Sender<F> {
         self.writer.flush().await
     }
 
-    async fn send_region(&mut self, region: Region, flow: &Flow) -> io::Result<()> {
-        let file = self.files.resolve(&region).await?;
+    /// Holds no file while it waits for the reader: a stalled consumer must keep neither a descriptor nor a deleted segment's disk space. The first
+    /// wait marks all regions of `unsent` as `awaited`.
+    async fn send_region(
+        &mut self,
+        region: Region,
+        flow: &Flow,
+        unsent: &VecDeque<Chunk>,
+        awaited: &mut Option<Awaited<F>>,
+    ) -> io::Result<()> {
+        let mut file = self.files.resolve(&region).await?;
         let mut at = region.position;
         let end = region.position + u64::from(region.len);
         // Each part is looked at once, however many sends the socket makes of it.
@@ -59,7 +68,14 @@ impl<F: Fs<File: Sendable>> Sender<F> {
                 seen = end.min(at + TURN_BYTES as u64);
                 warm(&self.cold, &file, at, part(at, seen)).await?;
             }
-            at += self.writer.send_file(&file, at, part(at, seen)).await? as u64;
+            let Some(sent) = self.writer.try_send_file(&file, at, part(at, seen)).await? else {
+                drop(file);
+                awaited.get_or_insert_with(|| self.files.await_regions(unsent.iter().filter_map(in_file)));
+                self.writer.writable().await?;
+                file = self.files.resolve(&region).await?;
+                continue;
+            };
+            at += sent as u64;
             flow.moved();
             if at < end {
                 tokio::task::yield_now().await;
@@ -99,6 +115,13 @@ pub(crate) async fn write_memory(writer: &mut Writer, chunks: &mut VecDeque<Chun
         }
     }
     Ok(())
+}
+
+fn in_file(chunk: &Chunk) -> Option<Region> {
+    match chunk {
+        Chunk::Bytes(_) => None,
+        Chunk::Region(region) => Some(*region),
+    }
 }
 
 fn in_memory(chunk: &Chunk) -> Option<&Bytes> {

@@ -187,16 +187,28 @@ impl Writer {
     /// # Errors
     /// `UnexpectedEof` if the file ends at or before `position`; else the connection broke.
     pub async fn send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<usize> {
-        let socket: &TcpStream = self.0.as_ref();
         loop {
-            let mut at = position;
-            let sent = socket.try_io(Interest::WRITABLE, || Ok(rustix::fs::sendfile(socket.as_fd(), file.as_fd(), Some(&mut at), len)?));
-            match sent {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Err(full) if full.kind() == io::ErrorKind::WouldBlock => socket.writable().await?,
-                done => return done,
+            match self.try_send_file(file, position, len).await? {
+                Some(sent) => return Ok(sent),
+                None => self.writable().await?,
             }
         }
+    }
+
+    /// Like `send_file`, but returns `None` instead of waiting when the socket is full.
+    #[expect(clippy::unused_async, reason = "the simulated one waits")]
+    pub(crate) async fn try_send_file(&mut self, file: &impl Sendable, mut position: u64, len: usize) -> io::Result<Option<usize>> {
+        let socket: &TcpStream = self.0.as_ref();
+        match socket.try_io(Interest::WRITABLE, || Ok(rustix::fs::sendfile(socket.as_fd(), file.as_fd(), Some(&mut position), len)?)) {
+            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Err(full) if full.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            sent => sent.map(Some),
+        }
+    }
+
+    /// Waits until the socket may have room.
+    pub(crate) async fn writable(&mut self) -> io::Result<()> {
+        self.0.writable().await
     }
 }
 

@@ -215,6 +215,16 @@ impl Writer {
         Ok(piece.len())
     }
 
+    /// A simulated socket never reports that it is full: this waits like `send_file`.
+    pub(crate) async fn try_send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<Option<usize>> {
+        self.send_file(file, position, len).await.map(Some)
+    }
+
+    /// Waits until what was written has left.
+    pub(crate) async fn writable(&mut self) -> io::Result<()> {
+        self.flush().await
+    }
+
     /// Writes the first `len` bytes of `pieces`, unless the connection breaks within them: then what is before the break still arrives.
     async fn send(&mut self, pieces: &[IoSlice<'_>], len: usize) -> io::Result<()> {
         let torn = weather::torn_within(len);

@@ -4,14 +4,15 @@
 //! the cleaning. Which record stays is the core's to say (`klamm_core::log::clean`).
 
 use super::decode::Decoder;
-use super::files::{Kind, RETIRED_FILES};
+use super::files::Kind;
 use super::index::Tail;
 use super::log::{Job, Log, enqueue};
 use super::meta::{remove_if_there, sync_file};
+use super::retired::RETIRED_FILES;
 use super::swap::{self, Compacted, cleaned_path};
 use super::tasks::lock;
 use super::window::{Unreadable, Window};
-use super::{Outcome, Shared, Slip};
+use super::{Outcome, Shared, Slip, space};
 use crate::fs::{File, Fs, Open, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
@@ -66,6 +67,10 @@ struct Group {
 impl Group {
     fn base(&self) -> Offset {
         self.segments[0].base
+    }
+
+    fn bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
     fn bases(&self) -> Vec<Offset> {
@@ -178,6 +183,8 @@ impl<F: Fs> Cleaner<'_, F> {
 
     /// Copies what is left of a group, and puts it in the group's place.
     async fn replace(&mut self, group: Group, newest: &Arc<Newest>, end: Offset) -> Result<(), StoreFault> {
+        // The segments that earlier groups replaced may still be open.
+        space::make_room(&self.shared.files, &self.log.dir, group.bytes()).await;
         let copied = self.copy(&group, newest).await;
         let outcome = match copied {
             Ok(Some(made)) => self.swap_in(&group, made, end).await,
@@ -297,10 +304,7 @@ pub(crate) async fn note_compacted<F: Fs>(log: &Log<F>, compacted: Compacted) ->
 fn groups(segments: impl IntoIterator<Item = (Segment, Offset)>, segment_bytes: u64) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for (segment, end) in segments {
-        let joins = |group: &&mut Group| {
-            let bytes: u64 = group.segments.iter().map(|segment| segment.bytes).sum();
-            bytes + segment.bytes <= segment_bytes && end.since(group.base()) <= i64::from(i32::MAX)
-        };
+        let joins = |group: &&mut Group| group.bytes() + segment.bytes <= segment_bytes && end.since(group.base()) <= i64::from(i32::MAX);
         match groups.last_mut().filter(joins) {
             Some(group) => {
                 group.segments.push(segment);

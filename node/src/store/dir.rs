@@ -3,6 +3,7 @@
 use super::files::Kind;
 use super::log::Log;
 use super::meta::{replace, sync_dir, sync_file};
+use super::permits::Activity;
 use super::tasks::{Signal, at_most, lock};
 use super::{Shared, Slip};
 use crate::fs::{Fs, is_full};
@@ -58,8 +59,6 @@ pub(crate) struct DirState<F: Fs> {
     /// Small files of the directory itself that wait to be saved or removed, in order.
     pub(crate) chores: VecDeque<super::side::Chore>,
     pub(crate) chores_running: bool,
-    /// Logs that keep unsynced files open.
-    pub(crate) pinned: BTreeMap<LogId, Arc<Log<F>>>,
     names: Names,
 }
 
@@ -99,7 +98,6 @@ impl<F: Fs> Dir<F> {
             forgotten: BTreeSet::new(),
             chores: VecDeque::new(),
             chores_running: false,
-            pinned: BTreeMap::new(),
             names: Names::default(),
         };
         let (saved, named) = (Signal::default(), Signal::default());
@@ -109,7 +107,7 @@ impl<F: Fs> Dir<F> {
     /// Lets go of the logs that hold on to it, and of the lock.
     pub(crate) fn clear(&self) {
         let mut state = lock(&self.state);
-        let logs = [std::mem::take(&mut state.waiting), std::mem::take(&mut state.sealed), std::mem::take(&mut state.pinned)];
+        let logs = [std::mem::take(&mut state.waiting), std::mem::take(&mut state.sealed)];
         state.held = None;
         drop(state);
         drop(logs);
@@ -347,7 +345,7 @@ async fn pass_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
 }
 
 /// Moves the recovery point to the active segment, when all sealed ones are durable.
-fn advance_point<F: Fs>(log: &Log<F>, round: &Round<F>) {
+fn advance_point<F: Fs>(log: &Log<F>, round: &Round) {
     if round.sealed && log.dir.point(&log.folder).is_none_or(|point| point < round.active) {
         log.dir.set_point(&log.folder, round.active);
     }
@@ -363,7 +361,6 @@ async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
         }
         (std::mem::take(&mut state.sync_slips), state.begin_sync())
     };
-    lock(&log.dir.state).pinned.remove(&log.id);
     let asked = slips.len();
     let outcome = match &round {
         Some(round) => {
@@ -395,7 +392,7 @@ async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
 
 /// Has the recovery point follow a round before that is answered. Behind the point that a start finds, rot looks like a torn tail, and is cut with all that
 /// follows.
-async fn conclude<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round<F>) -> Result<(), StoreFault> {
+async fn conclude<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round) -> Result<(), StoreFault> {
     advance_point(log, round);
     // Once for each segment.
     log.dir.save_point(&log.folder).await;
@@ -413,7 +410,7 @@ async fn conclude<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Rou
 }
 
 /// What one sync of a log covers.
-pub(crate) struct Round<F: Fs> {
+pub(crate) struct Round {
     /// The written end when it began.
     pub(crate) end: Offset,
     /// The active segment when it began.
@@ -421,17 +418,16 @@ pub(crate) struct Round<F: Fs> {
     /// Whether files of sealed segments are among them.
     pub(crate) sealed: bool,
     /// What is to be synced.
-    pub(crate) files: BTreeMap<(Offset, Kind), Option<F::File>>,
+    pub(crate) files: BTreeSet<(Offset, Kind)>,
     /// Whether names in the folder changed.
     pub(crate) names: bool,
 }
 
-pub(crate) async fn make_durable<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round<F>) -> Result<(), StoreFault> {
+pub(crate) async fn make_durable<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round) -> Result<(), StoreFault> {
     if let Some(fault) = log.dir.offline() {
         return Err(fault);
     }
-    let files: Vec<_> = round.files.iter().map(|((base, kind), file)| (*base, *kind, file.clone())).collect();
-    let syncing = files.into_iter().map(|(base, kind, file)| sync_one(Arc::clone(shared), Arc::clone(log), base, kind, file));
+    let syncing = round.files.clone().into_iter().map(|(base, kind)| sync_one(Arc::clone(shared), Arc::clone(log), base, kind));
     at_most(FILES_AT_ONCE, syncing).await.into_iter().collect::<Result<Vec<()>, StoreFault>>()?;
     if round.names
         && let Err(error) = sync_dir(&*log.dir.fs, &log.folder).await
@@ -442,20 +438,12 @@ pub(crate) async fn make_durable<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F
 }
 
 /// Syncs one file of a log. Once that has failed nothing may count on a later one: the kernel forgets what it could not write.
-async fn sync_one<F: Fs>(
-    shared: Arc<Shared<F>>,
-    log: Arc<Log<F>>,
-    base: Offset,
-    kind: Kind,
-    file: Option<F::File>,
-) -> Result<(), StoreFault> {
+async fn sync_one<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>, base: Offset, kind: Kind) -> Result<(), StoreFault> {
     let cuts = lock(&log.state).cuts;
-    let synced = match file {
-        Some(file) => sync_file(&file).await,
-        None => match shared.files.get(log.id, base, kind).await {
-            Ok(file) => sync_file(&file).await,
-            Err(error) => Err(error),
-        },
+    let _permit = shared.files.permit(Activity::Sync).await;
+    let synced = match shared.files.get(log.id, base, kind).await {
+        Ok(file) => sync_file(&file).await,
+        Err(error) => Err(error),
     };
     match synced {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !lock(&log.state).holds(base) => {

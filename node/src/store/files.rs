@@ -1,17 +1,19 @@
 //! The open files of all logs, bounded: thousands of partitions do not need thousands of descriptors.
 
+use super::permits::{Activity, Permits};
+use super::retired::{Retired, SegmentId, segment_of};
+use super::space::SpacePolicy;
 use super::tasks::lock;
+use crate::descriptors::{self, FileCache};
 use crate::fs::{Fs, Open};
 use klamm_core::id::{LogId, Offset};
 use klamm_core::probe;
 use klamm_core::store::Region;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
-
-/// How many unlinked segments stay open.
-pub(crate) const RETIRED_FILES: usize = 16;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// Which of a segment's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +50,8 @@ type Key = (LogId, Offset, Kind);
 struct Place<F: Fs> {
     fs: Arc<F>,
     folder: String,
+    /// Segments below are being deleted. They are not cached, since that would keep their disk space in use.
+    first: Offset,
 }
 
 struct Inner<F: Fs> {
@@ -60,14 +64,27 @@ struct Inner<F: Fs> {
     versions: BTreeMap<(LogId, Offset), u32>,
     /// The last version that was given.
     newest: u32,
-    /// The newest unlinked segments: so much disk space is freed only later.
-    retired: VecDeque<(Former, F::File)>,
+    retired: Retired<F>,
+    permits: Permits,
+    policy: SpacePolicy,
 }
 
-/// Which segment, and which version of it.
-type Former = (LogId, Offset, u32);
+/// Marks segments as awaited by a slow reader, until it is dropped: if one is deleted, it stays open for the whole delete delay.
+pub(crate) struct Awaited<F: Fs> {
+    files: Files<F>,
+    segments: Vec<SegmentId>,
+}
 
-/// Resolves segments to open files; the least recently used are closed beyond the limit. A file that is not yet synced is kept open by its log.
+impl<F: Fs> Drop for Awaited<F> {
+    fn drop(&mut self) {
+        if let Ok(mut inner) = self.files.0.lock() {
+            inner.retired.remove_awaited(&self.segments);
+        }
+    }
+}
+
+/// Resolves segments to open files; the least recently used are closed beyond the limit. A file that is closed before its sync is reopened
+/// for it: Linux reports a write-back error that nobody has seen yet on a new descriptor too, as long as the inode stays cached.
 /// Handles are cheap clones of one cache; connections hold one to send regions.
 pub struct Files<F: Fs>(Arc<Mutex<Inner<F>>>);
 
@@ -87,9 +104,13 @@ impl<F: Fs> Files<F> {
             limit,
             versions: BTreeMap::new(),
             newest: 0,
-            retired: VecDeque::new(),
+            retired: Retired::new(),
+            permits: Permits::new(limit),
+            policy: SpacePolicy::default(),
         };
-        Self(Arc::new(Mutex::new(inner)))
+        let inner = Arc::new(Mutex::new(inner));
+        descriptors::register(Arc::<Mutex<Inner<F>>>::downgrade(&inner));
+        Self(inner)
     }
 
     /// The file that holds a region. Stays readable while the handle lives, even when the segment is removed.
@@ -97,8 +118,8 @@ impl<F: Fs> Files<F> {
     /// # Errors
     /// `NotFound` where log or segment is gone; what the disk says.
     pub async fn resolve(&self, region: &Region) -> io::Result<F::File> {
-        let former = (region.log, region.segment, region.version);
-        if let Some(file) = lock(&self.0).former(former) {
+        let former = segment_of(region);
+        if let Some(file) = lock(&self.0).retired.get(former) {
             return Ok(file);
         }
         let file = self.get(region.log, region.segment, Kind::Log).await?;
@@ -107,7 +128,36 @@ impl<F: Fs> Files<F> {
             return Ok(file);
         }
         // It was replaced before, or while it was being opened.
-        inner.former(former).ok_or_else(|| io::ErrorKind::NotFound.into())
+        inner.retired.get(former).ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    /// Notes that a response with these regions waits for its reader.
+    pub(crate) fn await_regions(&self, regions: impl Iterator<Item = Region>) -> Awaited<F> {
+        let segments: Vec<SegmentId> = regions.map(|region| segment_of(&region)).collect();
+        lock(&self.0).retired.add_awaited(&segments);
+        Awaited { files: self.clone(), segments }
+    }
+
+    /// Waits until one more operation of that kind may hold files open.
+    pub(crate) fn permit(&self, activity: Activity) -> impl Future<Output = OwnedSemaphorePermit> + Send + use<F> {
+        lock(&self.0).permits.acquire(activity)
+    }
+
+    pub(crate) fn set_policy(&self, policy: SpacePolicy) {
+        lock(&self.0).policy = policy;
+    }
+
+    pub(super) fn policy(&self) -> SpacePolicy {
+        lock(&self.0).policy
+    }
+
+    pub(super) fn has_retired(&self, fs: &Arc<F>) -> bool {
+        lock(&self.0).retired.has_any_in(fs)
+    }
+
+    /// See [`Retired::expire`].
+    pub(super) fn expire_retired(&self, fs: &Arc<F>, max_checks: u64) -> Vec<F::File> {
+        lock(&self.0).retired.expire(fs, max_checks)
     }
 
     /// Which version of a segment's files is the current one.
@@ -132,7 +182,14 @@ impl<F: Fs> Files<F> {
     }
 
     pub(crate) fn place(&self, log: LogId, fs: &Arc<F>, folder: &str) {
-        lock(&self.0).places.insert(log, Place { fs: Arc::clone(fs), folder: folder.to_owned() });
+        lock(&self.0).places.insert(log, Place { fs: Arc::clone(fs), folder: folder.to_owned(), first: Offset::ZERO });
+    }
+
+    /// Notes the base offset of a log's first segment.
+    pub(crate) fn set_first(&self, log: LogId, first: Offset) {
+        if let Some(place) = lock(&self.0).places.get_mut(&log) {
+            place.first = first;
+        }
     }
 
     /// Opens an existing file, or takes it from the cache.
@@ -146,6 +203,7 @@ impl<F: Fs> Files<F> {
                 let place = inner.places.get(&log).ok_or(io::ErrorKind::NotFound)?;
                 (Arc::clone(&place.fs), kind.path(&place.folder, base), inner.version(log, base))
             };
+            let _permit = self.permit(Activity::Open).await;
             let file = fs.open(&path, Open::Existing).await?;
             let mut inner = lock(&self.0);
             // Else it may be the one that was replaced meanwhile.
@@ -156,9 +214,17 @@ impl<F: Fs> Files<F> {
         }
     }
 
-    /// Takes in a file that was just opened.
-    pub(crate) fn keep(&self, log: LogId, base: Offset, kind: Kind, file: &F::File) {
+    /// Creates a file that must not exist yet, and caches it.
+    pub(crate) async fn create(&self, log: LogId, base: Offset, kind: Kind) -> io::Result<F::File> {
+        let (fs, path) = {
+            let inner = lock(&self.0);
+            let place = inner.places.get(&log).ok_or(io::ErrorKind::NotFound)?;
+            (Arc::clone(&place.fs), kind.path(&place.folder, base))
+        };
+        let _permit = self.permit(Activity::Open).await;
+        let file = fs.open(&path, Open::New).await?;
         lock(&self.0).insert((log, base, kind), file.clone());
+        Ok(file)
     }
 
     /// Closes the files of a segment that is being unlinked; its batches stay readable for a while, for regions that were located before.
@@ -173,11 +239,10 @@ impl<F: Fs> Files<F> {
     /// The same, where the file is at hand, whether it is kept open or not.
     pub(crate) fn retire_as(&self, log: LogId, base: Offset, file: F::File) {
         {
-            let mut inner = lock(&self.0);
+            let inner = &mut *lock(&self.0);
             let version = inner.version(log, base);
-            inner.retired.push_back(((log, base, version), file));
-            if inner.retired.len() > RETIRED_FILES {
-                inner.retired.pop_front();
+            if let Some(place) = inner.places.get(&log) {
+                inner.retired.push((log, base, version), file, Arc::clone(&place.fs));
             }
         }
         self.forget(log, base);
@@ -211,6 +276,17 @@ impl<F: Fs> Files<F> {
     }
 }
 
+impl<F: Fs> FileCache for Mutex<Inner<F>> {
+    fn close_all(&self) -> usize {
+        let (open, retired) = {
+            let mut inner = lock(self);
+            inner.by_use.clear();
+            (std::mem::take(&mut inner.open), inner.retired.take_all())
+        };
+        open.len() + retired.len()
+    }
+}
+
 impl<F: Fs> Inner<F> {
     fn keys_of(&self, log: LogId) -> Vec<Key> {
         self.open.range((log, Offset(i64::MIN), Kind::Log)..).map(|(key, _)| *key).take_while(|key| key.0 == log).collect()
@@ -218,10 +294,6 @@ impl<F: Fs> Inner<F> {
 
     fn version(&self, log: LogId, base: Offset) -> u32 {
         self.versions.range(..=(log, base)).next_back().filter(|((of, _), _)| *of == log).map_or(0, |(_, version)| *version)
-    }
-
-    fn former(&self, former: Former) -> Option<F::File> {
-        self.retired.iter().rev().find(|(retired, _)| *retired == former).map(|(_, file)| file.clone())
     }
 
     fn touch(&mut self, key: Key) -> Option<F::File> {
@@ -236,6 +308,10 @@ impl<F: Fs> Inner<F> {
     }
 
     fn insert(&mut self, key: Key, file: F::File) {
+        // The log or the segment may have been deleted while the file was being opened.
+        if self.places.get(&key.0).is_none_or(|place| key.1 < place.first) {
+            return;
+        }
         self.remove(key);
         self.uses += 1;
         self.open.insert(key, (file, self.uses));

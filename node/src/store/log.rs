@@ -62,11 +62,11 @@ pub(crate) struct State<F: Fs> {
     /// Why writes are refused.
     pub(crate) fault: Option<StoreFault>,
     /// `None` while the log is not there, or damaged.
-    pub(crate) body: Option<Body<F>>,
+    pub(crate) body: Option<Body>,
 }
 
 /// A log's segments.
-pub(crate) struct Body<F: Fs> {
+pub(crate) struct Body {
     /// All but the active one.
     pub(crate) sealed: BTreeMap<Offset, Segment>,
     /// Where appends go.
@@ -79,10 +79,8 @@ pub(crate) struct Body<F: Fs> {
     pub(crate) synced: Offset,
     /// Where producer snapshots may lie.
     pub(crate) snapshots: BTreeSet<Offset>,
-    /// Files with bytes that no sync has covered yet. Kept open while they are not too many: a reopened file may not tell of an earlier write's failure.
-    pub(crate) dirty: BTreeMap<(Offset, Kind), Option<F::File>>,
-    /// Whether the directory counts this log among those that keep dirty files open.
-    pub(crate) pinned: bool,
+    /// Files with bytes that no sync has covered yet.
+    pub(crate) dirty: BTreeSet<(Offset, Kind)>,
     /// Whether names in the folder changed since its last sync.
     pub(crate) names_dirty: bool,
     /// What compaction has done to it; `None` where it has no gaps.
@@ -113,7 +111,7 @@ pub(crate) struct Append {
 }
 
 impl<F: Fs> Log<F> {
-    pub(crate) fn new(id: LogId, dir: Arc<Dir<F>>, folder: String, body: Option<Body<F>>, fault: Option<StoreFault>) -> Self {
+    pub(crate) fn new(id: LogId, dir: Arc<Dir<F>>, folder: String, body: Option<Body>, fault: Option<StoreFault>) -> Self {
         let state = State {
             queue: VecDeque::new(),
             writing: false,
@@ -221,22 +219,21 @@ impl<F: Fs> State<F> {
     }
 
     /// What a sync that begins now must cover.
-    pub(crate) fn begin_sync(&mut self) -> Option<Round<F>> {
+    pub(crate) fn begin_sync(&mut self) -> Option<Round> {
         let body = self.body.as_mut()?;
         let active = body.active.base;
-        let sealed = body.dirty.keys().any(|(base, _)| *base != active);
+        let sealed = body.dirty.iter().any(|(base, _)| *base != active);
         let files = std::mem::take(&mut body.dirty);
-        body.pinned = false;
         self.in_round = true;
         Some(Round { end: body.end, active, sealed, files, names: std::mem::take(&mut body.names_dirty) })
     }
 
     /// What must be synced before the recovery point may move to the active segment; `None` where nothing must.
-    pub(crate) fn begin_sealed(&mut self) -> Option<Round<F>> {
+    pub(crate) fn begin_sealed(&mut self) -> Option<Round> {
         let body = self.body.as_mut()?;
         let active = body.active.base;
         // No file is synced twice at once: where the first sync fails, the second one finds nothing left to write, and succeeds.
-        let (files, rest) = std::mem::take(&mut body.dirty).into_iter().partition(|((base, _), _)| *base != active);
+        let (files, rest) = std::mem::take(&mut body.dirty).into_iter().partition(|(base, _)| *base != active);
         body.dirty = rest;
         let round = Round { end: active, active, sealed: true, files, names: body.names_dirty };
         self.is_sealing = !round.files.is_empty();

@@ -13,8 +13,10 @@
 //! | `write` `shape` `side` `read` | appends and rolls · create, truncate, delete · small files and unlinking · locate, load, find by time |
 //! | `clean` `swap` | compaction: copying what is left · putting it in the place of what was there |
 //! | `index` `window` `files` | offset and time index · walking batches · the cache of open files |
+//! | `permits` `retired` `space` | bounds on operations that hold files · deleted segments that are still open · free-space checks |
 //! | `open` `recover` `inventory` `walk` `replay` | a start: directories · one log from its files · their names · their batches · epochs and producers |
 //! | `decode` | reading records for the cleaner and for searches by time, mostly on other threads |
+//! | `write_times` | file times of segments whose records have no timestamps |
 //! | `meta` | small text files, and how one is replaced |
 
 mod anew;
@@ -29,22 +31,31 @@ mod inventory;
 mod log;
 mod meta;
 mod open;
+mod permits;
 mod read;
 mod recover;
 mod replay;
+mod retired;
 mod shape;
 mod side;
+mod space;
 mod swap;
 mod tasks;
 mod walk;
 mod window;
 mod write;
+mod write_times;
 
 pub use files::Files;
 pub use meta::{Identity, MetaProperties};
 pub use open::{CLEAN_FILE, OpenError, Opened, format, open, properties, put_checkpoint};
 
-use crate::fs::{Fs, Space};
+pub(crate) use files::Awaited;
+pub(crate) use open::lock_dir;
+pub(crate) use space::SpacePolicy;
+pub(crate) use write_times::write_times;
+
+use crate::fs::Fs;
 use clean::Order;
 use dir::Dir;
 use klamm_core::id::{DirId, LogId, Ticket, Uuid};
@@ -68,7 +79,7 @@ pub struct Options {
     pub index_interval_bytes: u64,
     /// The index files of the active segment are written when so many entries wait: a reader of the files lags behind, nothing else does.
     pub index_run: usize,
-    /// How many files are kept open without need. Unsynced files come on top, at most half as many logs.
+    /// How many files are cached, synced or not. The bounds on concurrent reads, syncs and truncations follow from it.
     pub open_files: usize,
     /// How many logs are recovered at once.
     pub recoveries: usize,
@@ -144,7 +155,6 @@ impl<F: Fs> Shared<F> {
             logs.leaving.retain(|_, leaving| leaving.id != log.id);
         }
         self.files.forget_log(log.id);
-        lock(&log.dir.state).pinned.remove(&log.id);
     }
 }
 
@@ -341,8 +351,8 @@ fn space<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId) {
     let shared = Arc::clone(shared);
     let spawner = shared.spawner.clone();
     spawner.spawn(async move {
-        let space = dir.fs.space().await.map_err(|error| dir.take_offline(format!("asking for free space: {error}")));
-        shared.finish(slip, &dir, space.map(|Space { total, free }| Stored::Space { total, free }));
+        let outcome = space::check(&shared.files, &dir).await;
+        shared.finish(slip, &dir, outcome);
     });
 }
 

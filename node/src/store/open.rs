@@ -7,7 +7,7 @@ use super::meta::{
     sync_dir,
 };
 use super::recover::{self, EPOCHS_FILE, How};
-use super::shape::remove_folder;
+use super::shape::{is_deleted_folder, remove_folder};
 use super::swap::{CLEANED, COMPACTED_FILE, SWAP};
 use super::tasks::{Tasks, at_most, lock};
 use super::{Desk, Files, Logs, Options, Shared, Store, dir, write};
@@ -161,19 +161,21 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
     Opened { store: Store { shared: Arc::new(shared), tasks }, dirs: reports }
 }
 
+/// Locks a directory until the handle is dropped.
+pub(crate) async fn lock_dir<F: Fs>(fs: &F) -> Result<F::File, OpenError> {
+    fs.lock(LOCK_FILE).await.map_err(|error| if error.kind() == io::ErrorKind::WouldBlock { OpenError::Locked } else { disk(error) })
+}
+
 /// Locks a directory and reads its small files.
 async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>, OpenError> {
-    let held = match fs.lock(LOCK_FILE).await {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(OpenError::Locked),
-        outcome => outcome.map_err(disk)?,
-    };
+    let held = lock_dir(&fs).await?;
     let properties = properties(&fs).await?.ok_or(OpenError::Unformatted)?;
     check(&properties, identity)?;
     let clean = take_mark(&fs).await.map_err(disk)?;
     let mut ready_logs = Vec::new();
     let mut saved = BTreeMap::new();
     for entry in fs.list("").await.map_err(disk)? {
-        if entry.is_dir && entry.name.ends_with("-delete") {
+        if entry.is_dir && is_deleted_folder(&entry.name) {
             probe!("recovery removed a folder that was half made or half removed");
             remove_folder(&fs, &entry.name).await.map_err(disk)?;
         } else if entry.is_dir && is_log_folder(&entry.name) {

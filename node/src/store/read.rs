@@ -6,6 +6,7 @@ use super::decode::Decoder;
 use super::files::Kind;
 use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, TimeEntry, fits, search};
 use super::log::{Body, Log};
+use super::permits::Activity;
 use super::tasks::lock;
 use super::window::{Unreadable, Window};
 use super::{Outcome, Shared};
@@ -66,8 +67,12 @@ pub(crate) enum Query {
 pub(crate) async fn read<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, query: Query) -> Outcome {
     loop {
         log.idle.until(|| !lock(&log.state).reshaping).await;
+        let _permit = shared.files.permit(Activity::Read).await;
         let (cuts, swaps) = {
             let state = lock(&log.state);
+            if state.reshaping {
+                continue;
+            }
             (state.cuts, state.swaps)
         };
         let (at, why) = match read_once(shared, log, query).await {
@@ -80,11 +85,20 @@ pub(crate) async fn read<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, quer
             Err(Failed::Unreadable { at, why }) => (at, why),
         };
         if lock(&log.state).cuts == cuts {
+            if is_deleted(shared, log, at) {
+                return Err(StoreFault::Gone);
+            }
             probe!("a read found damage");
             return Err(StoreFault::Damaged { at, why: why.to_string() });
         }
         probe!("a read saw both sides of a cut");
     }
+}
+
+/// Whether the log, or the segment that held `offset`, was deleted during a read.
+fn is_deleted<F: Fs>(shared: &Shared<F>, log: &Log<F>, offset: Offset) -> bool {
+    let is_listed = lock(&shared.logs).by_name.get(&(log.dir.id, log.folder.clone())) == Some(&log.id);
+    !is_listed || lock(&log.state).body.as_ref().is_some_and(|body| view_of(shared, log, body, offset).is_none())
 }
 
 async fn read_once<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, query: Query) -> Result<Stored, Failed> {
@@ -124,7 +138,7 @@ fn views<F: Fs>(shared: &Shared<F>, log: &Log<F>) -> Result<Vec<View>, StoreFaul
 }
 
 /// The segment that may hold `offset`: the last one that begins at or below it.
-fn view_of<F: Fs>(shared: &Shared<F>, log: &Log<F>, body: &Body<F>, offset: Offset) -> Option<View> {
+fn view_of<F: Fs>(shared: &Shared<F>, log: &Log<F>, body: &Body, offset: Offset) -> Option<View> {
     let (segment, end, active) = if offset >= body.active.base {
         (body.active, body.end, true)
     } else {
@@ -282,7 +296,7 @@ async fn ceiling<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, view: &View,
 }
 
 /// Asks the indexes in memory, if the segment is still the active one.
-fn in_tail<F: Fs, T>(log: &Log<F>, view: &View, ask: impl FnOnce(&Body<F>) -> T) -> Option<T> {
+fn in_tail<F: Fs, T>(log: &Log<F>, view: &View, ask: impl FnOnce(&Body) -> T) -> Option<T> {
     let state = lock(&log.state);
     let body = state.body.as_ref()?;
     (body.active.base == view.segment.base).then(|| ask(body))

@@ -35,6 +35,8 @@ pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 const SCAN_BYTES: usize = 1 << 20;
 /// A walk over headers reads so much at a time.
 const WALK_BYTES: usize = 64 << 10;
+/// A log may have thousands of segments to scan: their files are synced and closed in groups of about this many.
+const UNSYNCED_FILES_MAX: usize = 8;
 
 /// How far the files are believed.
 #[derive(Clone, Copy, Debug)]
@@ -52,9 +54,9 @@ pub(crate) enum How {
 }
 
 /// A log as it was found.
-pub(crate) struct Loaded<F: Fs> {
+pub(crate) struct Loaded {
     /// For the store.
-    pub(crate) body: Body<F>,
+    pub(crate) body: Body,
     /// For the core.
     pub(crate) recovered: Recovered,
 }
@@ -63,7 +65,7 @@ pub(crate) struct Loaded<F: Fs> {
 ///
 /// # Errors
 /// `Damaged`; `Offline` where the directory cannot be worked with; `Full` where the log has no segment, and there is no room for one.
-pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded<F>, StoreFault> {
+pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
     let how = match how {
         How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
         how @ (How::Scan { .. } | How::Trust { .. }) => how,
@@ -87,7 +89,7 @@ struct Loader<'a, F: Fs> {
 }
 
 impl<F: Fs> Loader<'_, F> {
-    async fn run(&mut self, start: Offset) -> Result<Loaded<F>, StoreFault> {
+    async fn run(&mut self, start: Offset) -> Result<Loaded, StoreFault> {
         let mut inventory = self.inventory().await?;
         self.compacted = self.read_compacted(start).await?;
         if inventory.logs.is_empty() {
@@ -291,6 +293,9 @@ impl<F: Fs> Loader<'_, F> {
 
     /// Writes both index files of a segment whole. What does not fit a full disk is left out: that makes reads slow, not wrong.
     async fn write_indexes(&mut self, walk: &mut Walk) -> Result<(), StoreFault> {
+        if self.unsynced.len() >= UNSYNCED_FILES_MAX {
+            self.sync_files().await?;
+        }
         walk.tail.note_time(&walk.segment);
         if mutant!(TimeIndexStale) {
             self.keep_stale_times(walk).await;
@@ -554,7 +559,7 @@ impl<F: Fs> Loader<'_, F> {
         replay: Replay,
         start: Offset,
         end: Offset,
-    ) -> Result<Loaded<F>, StoreFault> {
+    ) -> Result<Loaded, StoreFault> {
         let start = if mutant!(StartForgotten) { walks[0].segment.base } else { start.max(walks[0].segment.base) };
         for offset in inventory.snapshots.iter().filter(|offset| **offset > end) {
             probe!("a producer snapshot lay beyond the log's end");
@@ -573,9 +578,7 @@ impl<F: Fs> Loader<'_, F> {
         // The file covers all segments that are there: until its checkpoint is saved, the log start may still go back.
         epochs.cut_start(walks[0].segment.base);
         let epochs_saved = self.save_epochs(&epochs).await?;
-        for file in std::mem::take(&mut self.unsynced) {
-            sync_file(&file).await.map_err(|error| self.offline("syncing a file of", self.folder, &error))?;
-        }
+        self.sync_files().await?;
         if self.changed {
             sync_dir(&*self.dir.fs, self.folder).await.map_err(|error| self.offline("syncing folder", self.folder, &error))?;
         }
@@ -589,8 +592,7 @@ impl<F: Fs> Loader<'_, F> {
             end,
             synced: end,
             snapshots: inventory.snapshots.clone(),
-            dirty: BTreeMap::new(),
-            pinned: false,
+            dirty: BTreeSet::new(),
             names_dirty: false,
             compacted: self.compacted,
         };
@@ -598,6 +600,14 @@ impl<F: Fs> Loader<'_, F> {
         let (has_gaps, cleaned) = self.compacted.map_or((false, Offset::ZERO), |compacted| (true, compacted.clean_below));
         let recovered = Recovered { start, end, segments, epochs, epochs_saved, producers, has_gaps, cleaned, snapshot };
         Ok(Loaded { body, recovered })
+    }
+
+    /// Syncs and closes the files that were scanned or written so far.
+    async fn sync_files(&mut self) -> Result<(), StoreFault> {
+        for file in std::mem::take(&mut self.unsynced) {
+            sync_file(&file).await.map_err(|error| self.offline("syncing a file of", self.folder, &error))?;
+        }
+        Ok(())
     }
 
     /// Saves the epochs, if their file says something else. Answers whether there was room for it.

@@ -6,7 +6,8 @@ use super::dir::Dir;
 use super::files::Kind;
 use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, Tail, TimeEntry, search};
 use super::log::{Body, Log};
-use super::meta::{encode_topic, remove_if_there, sync_dir, sync_file};
+use super::meta::{encode_topic, is_log_folder, remove_if_there, sync_dir, sync_file};
+use super::permits::Activity;
 use super::recover::{self, How};
 use super::side::{self, Chore};
 use super::tasks::lock;
@@ -74,8 +75,7 @@ pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
             end: Offset::ZERO,
             synced: Offset::ZERO,
             snapshots: BTreeSet::new(),
-            dirty: BTreeMap::new(),
-            pinned: false,
+            dirty: BTreeSet::new(),
             names_dirty: false,
             compacted: None,
         });
@@ -103,17 +103,30 @@ async fn fill_folder<F: Fs>(fs: &F, folder: &str, hidden: &str, topic: Uuid) -> 
     fs.rename(hidden, folder).await
 }
 
-/// Removes a folder of files.
+/// Whether the name is that of a partition folder that was being created or deleted: `topic-partition.id-delete`.
+pub(crate) fn is_deleted_folder(name: &str) -> bool {
+    name.strip_suffix("-delete").and_then(|name| name.rsplit_once('.')).is_some_and(|(folder, _)| is_log_folder(folder))
+}
+
+/// Removes a folder of files. Subfolders, such as `lost+found`, are not ours: they stay, and the folder with them.
 pub(crate) async fn remove_folder<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
     let folder = folder.to_owned();
     fs.together(|fs| async move { empty_folder(&fs, &folder).await }).await
 }
 
 async fn empty_folder<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
-    for entry in fs.list(folder).await? {
+    let entries = match fs.list(folder).await {
+        // A broken symbolic link.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries?,
+    };
+    for entry in entries.iter().filter(|entry| !entry.is_dir) {
         remove_if_there(fs, &format!("{folder}/{}", entry.name)).await?;
     }
-    fs.remove_dir(folder).await
+    match fs.remove_dir(folder).await {
+        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+        outcome => outcome,
+    }
 }
 
 /// Takes the folder's name away, durably; then unlinks what is in it, unless it is only put aside.
@@ -172,12 +185,13 @@ pub(crate) fn discard<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: S
         };
         let ends = body.sealed.keys().skip(1).copied().chain([body.active.base]);
         let bases: Vec<Offset> = body.sealed.keys().copied().zip(ends).take_while(|(_, end)| *end <= below).map(|(base, _)| base).collect();
-        body.dirty.retain(|(base, _), _| bases.binary_search(base).is_err());
+        body.dirty.retain(|(base, _)| bases.binary_search(base).is_err());
         for base in &bases {
             body.sealed.remove(base);
             shared.files.retire(log.id, *base);
         }
         let first = body.sealed.keys().next().copied().unwrap_or(body.active.base);
+        shared.files.set_first(log.id, first);
         (bases, first)
     };
     if bases.is_empty() {
@@ -248,6 +262,7 @@ pub(crate) async fn restart<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, s
 
 /// Holds reads back while `work` changes the files, and takes over what it finds.
 async fn reshape<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, work: impl Future<Output = Outcome> + Send) -> Outcome {
+    let _permit = shared.files.permit(Activity::Recover).await;
     {
         let mut state = lock(&log.state);
         state.reshaping = true;
@@ -280,6 +295,7 @@ async fn recovered<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, how: How) 
         Ok(loaded) => {
             // Its last segment may be cut or new, and those to come may have the names of some that are gone.
             shared.files.renamed(log.id, loaded.body.active.base..Offset(i64::MAX));
+            shared.files.set_first(log.id, loaded.recovered.segments[0].base);
             state.fault = None;
             state.body = Some(loaded.body);
             Ok(Stored::Reopened(Box::new(loaded.recovered)))
@@ -325,13 +341,10 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
     } else {
         kept = segments.last().map_or(kept, |segment| segment.base);
     }
-    for ((base, kind), file) in dirty {
+    for (base, kind) in dirty {
         if base <= kept {
             let failed = |error: io::Error| failed(&format!("syncing {} of", kind.path(&log.folder, base)), &error);
-            let file = match file {
-                Some(file) => file,
-                None => shared.files.get(log.id, base, kind).await.map_err(failed)?,
-            };
+            let file = shared.files.get(log.id, base, kind).await.map_err(failed)?;
             sync_file(&file).await.map_err(failed)?;
         }
     }

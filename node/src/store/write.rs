@@ -8,7 +8,7 @@ use super::log::{Append, Log};
 use super::swap::Compacted;
 use super::tasks::lock;
 use super::{Shared, Slip};
-use crate::fs::{File, Fs, Open, is_full};
+use crate::fs::{File, Fs, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
@@ -88,12 +88,12 @@ async fn write_run<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, run: &[App
         if fault == StoreFault::Full {
             probe!("a half written append was cut back");
             file.set_len(position).await.map_err(|error| log.dir.take_offline(format!("cutting {}: {error}", path())))?;
-            soil(shared, log, base, Kind::Log, file);
+            mark_dirty(log, base, Kind::Log);
         }
         return Err(fault);
     }
     note(shared, log, run, *ends.last().expect("a run is not empty"));
-    soil(shared, log, base, Kind::Log, file);
+    mark_dirty(log, base, Kind::Log);
     Ok(ends)
 }
 
@@ -129,35 +129,8 @@ fn note<F: Fs>(shared: &Shared<F>, log: &Log<F>, run: &[Append], end: Offset) {
 }
 
 /// Notes that a file has bytes which no sync has covered.
-fn soil<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, base: Offset, kind: Kind, file: F::File) {
-    let pinned = {
-        let mut state = lock(&log.state);
-        let body = state.body.as_mut().expect("only the writer takes it away");
-        body.dirty.insert((base, kind), Some(file));
-        std::mem::replace(&mut body.pinned, true)
-    };
-    if !pinned {
-        pin(shared, log);
-    }
-}
-
-/// Notes that a log keeps unsynced files open. When too many logs do, they are closed.
-fn pin<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
-    let crowd = {
-        let mut dir = lock(&log.dir.state);
-        dir.pinned.insert(log.id, Arc::clone(log));
-        if dir.pinned.len() <= shared.options.open_files / 2 {
-            return;
-        }
-        std::mem::take(&mut dir.pinned)
-    };
-    probe!("so many logs were dirty that their files were closed");
-    for log in crowd.into_values() {
-        if let Some(body) = &mut lock(&log.state).body {
-            body.dirty.values_mut().for_each(|file| *file = None);
-            body.pinned = false;
-        }
-    }
+fn mark_dirty<F: Fs>(log: &Log<F>, base: Offset, kind: Kind) {
+    lock(&log.state).body.as_mut().expect("only the writer takes it away").dirty.insert((base, kind));
 }
 
 /// Hands a sync to the directory's next round.
@@ -220,20 +193,19 @@ async fn begin_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Of
     keep_point_up(shared, log).await?;
     seal(shared, log).await?;
     let path = Kind::Log.path(&log.folder, at);
-    let file = log.dir.fs.open(&path, Open::New).await.map_err(|error| log.dir.fault("making", &path, &error))?;
-    shared.files.keep(log.id, at, Kind::Log, &file);
+    shared.files.create(log.id, at, Kind::Log).await.map_err(|error| log.dir.fault("making", &path, &error))?;
     {
         let mut state = lock(&log.state);
         let body = state.body.as_mut().expect("only the writer takes it away");
         let sealed = std::mem::replace(&mut body.active, Segment::empty(at));
         body.sealed.insert(sealed.base, sealed);
         // A round may have taken its files meanwhile, as those of the active segment: that one does not move the recovery point past it.
-        body.dirty.entry((sealed.base, Kind::Log)).or_default();
+        body.dirty.insert((sealed.base, Kind::Log));
         body.tail = Tail::new(at);
         body.end = at;
         body.names_dirty = true;
     }
-    soil(shared, log, at, Kind::Log, file);
+    mark_dirty(log, at, Kind::Log);
     request_sealed(shared, log);
     Ok(())
 }
@@ -248,9 +220,8 @@ pub(crate) async fn seal<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> R
     };
     write_indexes(shared, log).await?;
     for kind in Kind::ALL {
-        let file =
-            open_index(shared, log, base, kind).await.map_err(|error| log.dir.fault("opening", &kind.path(&log.folder, base), &error))?;
-        soil(shared, log, base, kind, file);
+        open_index(shared, log, base, kind).await.map_err(|error| log.dir.fault("opening", &kind.path(&log.folder, base), &error))?;
+        mark_dirty(log, base, kind);
     }
     Ok(())
 }
@@ -291,8 +262,7 @@ async fn write_indexes<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> Res
 async fn open_index<F: Fs>(shared: &Shared<F>, log: &Log<F>, base: Offset, kind: Kind) -> io::Result<F::File> {
     match shared.files.get(log.id, base, kind).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound && kind != Kind::Log => {
-            let file = log.dir.fs.open(&kind.path(&log.folder, base), Open::New).await?;
-            shared.files.keep(log.id, base, kind, &file);
+            let file = shared.files.create(log.id, base, kind).await?;
             if let Some(body) = &mut lock(&log.state).body {
                 body.names_dirty = true;
             }

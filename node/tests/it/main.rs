@@ -11,5 +11,6 @@ mod notifiers;
 mod preflight;
 mod process;
 mod properties;
+mod resources;
 mod status;
 mod store;

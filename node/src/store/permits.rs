@@ -1,0 +1,40 @@
+//! Bounds on concurrent operations that hold files open. One request may name thousands of partitions; without these each would take a descriptor.
+
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// What an operation does. Each kind has its own permits, so that syncs never queue behind reads. The holder of an `Open` permit waits for no
+/// other permit, and the holders of the others only for `Open`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Activity {
+    /// Opens a file for the cache.
+    Open,
+    /// Reads a segment and its index.
+    Read,
+    /// Syncs one file.
+    Sync,
+    /// Truncates or recovers a log.
+    Recover,
+}
+
+/// The permits of one store.
+pub(super) struct Permits([Arc<Semaphore>; 4]);
+
+impl Permits {
+    /// In proportion to the size of the file cache, which follows the descriptor limit.
+    pub(super) fn new(cached_files: usize) -> Self {
+        let share = |divisor: usize, min: usize, max: usize| Arc::new(Semaphore::new((cached_files / divisor).clamp(min, max)));
+        Self([share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64)])
+    }
+
+    pub(super) fn acquire(&self, activity: Activity) -> impl Future<Output = OwnedSemaphorePermit> + Send + use<> {
+        let semaphore = Arc::clone(&self.0[activity as usize]);
+        async move {
+            // Unlike waiting, trying does not use up tokio's poll budget, which all tasks of the store share.
+            match Arc::clone(&semaphore).try_acquire_owned() {
+                Ok(permit) => permit,
+                Err(_) => semaphore.acquire_owned().await.expect("it is never closed"),
+            }
+        }
+    }
+}

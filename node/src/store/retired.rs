@@ -1,0 +1,93 @@
+//! Deleted and replaced segments that stay open briefly, for fetch responses that refer to them. Their disk space is freed when they are closed.
+//!
+//! The store has no clock: age is counted in free-space checks, which the core requests once a second.
+
+use crate::fs::Fs;
+use klamm_core::id::{LogId, Offset};
+use klamm_core::store::Region;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// How many stay open.
+pub(crate) const RETIRED_FILES: usize = 16;
+/// A file that no connection is waiting to send is closed at this age.
+const UNUSED_CHECKS: u64 = 3;
+
+/// Log, base offset and version of a segment.
+pub(super) type SegmentId = (LogId, Offset, u32);
+
+pub(super) fn segment_of(region: &Region) -> SegmentId {
+    (region.log, region.segment, region.version)
+}
+
+struct Entry<F: Fs> {
+    segment: SegmentId,
+    file: F::File,
+    /// Identifies its log directory.
+    fs: Arc<F>,
+    checks: u64,
+}
+
+/// The files, oldest first.
+pub(super) struct Retired<F: Fs> {
+    entries: VecDeque<Entry<F>>,
+    /// How many regions of each segment, retired or not, are in responses that wait for a slow reader.
+    awaited: BTreeMap<SegmentId, usize>,
+}
+
+impl<F: Fs> Retired<F> {
+    pub(super) fn new() -> Self {
+        Self { entries: VecDeque::new(), awaited: BTreeMap::new() }
+    }
+
+    pub(super) fn push(&mut self, segment: SegmentId, file: F::File, fs: Arc<F>) {
+        self.entries.push_back(Entry { segment, file, fs, checks: 0 });
+        if self.entries.len() > RETIRED_FILES {
+            let unused = self.entries.iter().position(|entry| !self.awaited.contains_key(&entry.segment));
+            self.entries.remove(unused.unwrap_or(0));
+        }
+    }
+
+    pub(super) fn get(&self, segment: SegmentId) -> Option<F::File> {
+        self.entries.iter().rev().find(|entry| entry.segment == segment).map(|entry| entry.file.clone())
+    }
+
+    pub(super) fn has_any_in(&self, fs: &Arc<F>) -> bool {
+        self.entries.iter().any(|entry| Arc::ptr_eq(&entry.fs, fs))
+    }
+
+    /// Counts one free-space check of a directory, and takes out its files that are unused or have reached `max_checks`.
+    pub(super) fn expire(&mut self, fs: &Arc<F>, max_checks: u64) -> Vec<F::File> {
+        let mut expired = Vec::new();
+        for mut entry in std::mem::take(&mut self.entries) {
+            let max = if self.awaited.contains_key(&entry.segment) { max_checks } else { max_checks.min(UNUSED_CHECKS) };
+            let is_here = Arc::ptr_eq(&entry.fs, fs);
+            entry.checks += u64::from(is_here);
+            if is_here && entry.checks >= max {
+                expired.push(entry.file);
+            } else {
+                self.entries.push_back(entry);
+            }
+        }
+        expired
+    }
+
+    /// Takes out all files.
+    pub(super) fn take_all(&mut self) -> Vec<F::File> {
+        self.entries.drain(..).map(|entry| entry.file).collect()
+    }
+
+    pub(super) fn add_awaited(&mut self, segments: &[SegmentId]) {
+        segments.iter().for_each(|segment| *self.awaited.entry(*segment).or_default() += 1);
+    }
+
+    pub(super) fn remove_awaited(&mut self, segments: &[SegmentId]) {
+        for segment in segments {
+            let count = self.awaited.get_mut(segment).expect("it was added");
+            *count -= 1;
+            if *count == 0 {
+                self.awaited.remove(segment);
+            }
+        }
+    }
+}
