@@ -273,6 +273,14 @@ mutants! {
     SpoiltEpochsNone = "spoilt-epochs-none",
     /// Records are committed on a replica before the controller knows in which directory it lies, as in Kafka: an empty log on a new disk may pass for it.
     UntoldCounts = "untold-counts",
+    /// Recovery truncates at a corrupt batch above the recovery point, although the batch was synced, as Kafka does.
+    CorruptionTakenForTorn = "corruption-taken-for-torn",
+    /// A truncation leaves the durable bound above the new log end, so the log is reported as corrupt.
+    BoundOutlivesTruncation = "bound-outlives-truncation",
+    /// A voter that dropped its corrupt metadata log votes by what is left of it.
+    RecoveringVoterVotes = "recovering-voter-votes",
+    /// A leader that the controller left as the only ISR member commits records while the others are still eligible.
+    SoleReplicaUnconfirmed = "sole-replica-unconfirmed",
 }
 
 #[cfg(feature = "sim")]

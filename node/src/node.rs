@@ -352,7 +352,7 @@ fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
     let mend = format!("nothing was cut: look at the disk of {}, then start again", config.log_dirs[usize::from(dir.0)].display());
     let has_fixed_voters = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
     if founding::is_alone(config) && !has_fixed_voters {
-        return format!("{mend}. No other node has the metadata: if it cannot be mended, only a backup helps");
+        return format!("{mend}. No other node has the metadata: restore a backup, or run `klamm repair` to see what can be salvaged");
     }
     let founders = if config.roles.controller && !has_fixed_voters { "--no-initial-controllers " } else { "" };
     let line = format!("klamm format --ignore-formatted --cluster-id {cluster} {founders}FILE");

@@ -333,6 +333,7 @@ impl Runner {
     /// A copy that had rotted may have become the last one, with `min.insync.replicas=1`. Where it does not open, the partition waits for its operator,
     /// who puts the segment back from a backup and starts the node again: then everything must be there.
     fn restore(&mut self, node: u32) {
+        stage::delete_corrupt_files(self.mesh.node(node).disk());
         let Some(view) = self.mesh.node(node).broker().map(Broker::view) else { return };
         let is_last = |id| view.image().partition(id).is_some_and(|decided| decided.isr == [view.id()] && decided.elr.is_empty());
         let stuck = view.partitions().filter(|p| matches!(p.role, Role::Offline { loss: Loss::Log, .. }) && is_last(p.id));

@@ -25,7 +25,7 @@ pub(crate) use nodes::{
     LOG_DIRS, controller_endpoint, directories, directory, first_checkpoint, meta, owner, properties, seed_of, store_options,
 };
 use rand::Rng as _;
-pub(crate) use rot::rot;
+pub(crate) use rot::{delete_corrupt_files, rot};
 pub(crate) use spoil::spoil;
 use std::time::Duration;
 

@@ -118,6 +118,9 @@ impl Broker {
 
     /// Metadata records up to `high` are committed: carries out what they say, and answers who waited for them.
     pub(super) fn metadata_high(&mut self, high: Offset) {
+        if self.is_recovering_metadata() {
+            return;
+        }
         let Committed { changes, done, bytes } = match self.admin.controller.commit(high) {
             Ok(committed) => committed,
             Err(why) => return self.halt(Halt::Metadata { why }),

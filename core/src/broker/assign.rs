@@ -230,10 +230,13 @@ impl Broker {
 
     /// A bad batch was found in a log, by a read or a scrub. Where another live one holds everything the replica is to be given up, and filled anew.
     pub(super) fn found_damaged(&mut self, id: PartitionId, at: Offset, why: &str) {
+        if id == METADATA {
+            return self.replace_corrupt_metadata(at, why);
+        }
         let me = self.config.broker.id;
         let is_last = self.decided(id).is_none_or(|decided| !decided.can_spare(me, self.image().brokers()));
         let is_needed = self.is_needed(id);
-        let Some(partition) = self.partitions.get_mut(&id).filter(|p| id != METADATA && p.open_log().is_some()) else { return };
+        let Some(partition) = self.partitions.get_mut(&id).filter(|p| p.open_log().is_some()) else { return };
         if !partition.holds_damage() {
             self.assigning.damaged.insert(id, None);
         }

@@ -104,6 +104,9 @@ impl Broker {
     pub(super) fn metadata_loaded(&mut self, outcome: Result<Stored, StoreFault>) {
         let batches = match outcome {
             Ok(Stored::Loaded(batches)) if !batches.is_empty() => batches,
+            Err(StoreFault::Damaged { at, why }) => {
+                return self.recover_metadata(format!("the metadata log is corrupt at offset {at}: {why}"));
+            }
             other => return self.halt(Halt::Metadata { why: format!("the metadata log cannot be read: {other:?}") }),
         };
         let next = batches.last().expect("not empty").header().next_offset();
@@ -126,6 +129,13 @@ impl Broker {
         let voters = self.first_voters.take().unwrap_or_else(|| self.formatted_voters());
         let (tail, rng) = (self.metadata_tail(), self.rng.clone());
         self.quorum = Some(Quorum::new(self.quorum_config(), election, voters, tail, self.now.at, rng));
+        if let Some(((epoch, end), quorum)) = self.metadata_recovery.floor().zip(self.quorum.as_mut()) {
+            quorum.set_floor(epoch, end);
+        }
+        if !self.config.quorum.roles.broker {
+            // A broker starts scrubbing when it serves.
+            self.timer(Duration::ZERO, Timer::Scrub);
+        }
         let mut found = std::mem::take(&mut self.log_voters);
         let newest = found.pop();
         for (at, voters) in found {

@@ -196,6 +196,12 @@ impl Broker {
         self.dirs[usize::from(dir.0)].checkpoints.starts.says(log.name(), start_to_save(log))
     }
 
+    /// The log start offset that would survive a crash now.
+    pub(super) fn durable_start(&self, dir: DirId, log: &Log) -> Offset {
+        let saved = &self.dirs[usize::from(dir.0)].checkpoints.starts.saved;
+        saved.get(log.name()).map_or(Offset::ZERO, |start| log.start().min(*start))
+    }
+
     /// A file was replaced, or was not.
     pub(super) fn checkpoint_saved(&mut self, dir: DirId, which: Which, is_saved: bool) {
         if self.dirs[usize::from(dir.0)].checkpoints.file(which).saved(is_saved) {
@@ -204,6 +210,7 @@ impl Broker {
         if which == Which::Starts {
             self.replace_logs(dir, is_saved);
             self.restart_forgotten();
+            self.look_at_deletions(|_| true);
         }
         self.free_names();
     }

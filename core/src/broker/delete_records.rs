@@ -1,5 +1,5 @@
-//! `DeleteRecords` (KIP-107): moves a log's start, and answers when the logs of all replicas that live begin there: the least start among them is the
-//! answer's low watermark (Kafka's `DelayedDeleteRecords`). Followers hear of the new start by their fetches.
+//! `DeleteRecords` (KIP-107): advances the log start offset, and responds when every live replica has checkpointed it. The smallest checkpointed
+//! start is the response's low watermark (Kafka's `DelayedDeleteRecords`). Followers learn the new start, and report their own, in fetches.
 
 use super::{Broker, Timer, Token, ms};
 use crate::controller::name;
@@ -92,7 +92,7 @@ impl Broker {
         Ok((id, to))
     }
 
-    /// The least log start of all replicas that live.
+    /// The smallest checkpointed log start offset of all live replicas.
     fn low_watermark(&self, id: PartitionId) -> Result<Offset, ErrorCode> {
         let partition = self.hosted(Some(id), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let leader = match &partition.role {
@@ -101,7 +101,8 @@ impl Broker {
             Role::Offline { .. } => return Err(ErrorCode::KAFKA_STORAGE_ERROR),
         };
         let lives = |id: BrokerId| self.image().brokers().get(&id).is_some_and(|broker| !broker.is_fenced);
-        Ok(leader.isr().map_or(leader.log.start(), |isr| isr.low(leader.log.start(), lives)))
+        let own = self.durable_start(partition.dir, &leader.log);
+        Ok(leader.isr().map_or(own, |isr| isr.low(own, lives)))
     }
 
     /// Something has changed that a deletion in one of `ids` may wait for.

@@ -7,7 +7,7 @@ use crate::controller::directory;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Uuid};
 use crate::partition::PartitionId;
-use crate::partition::isr::Refusal;
+use crate::partition::isr::{Isr, Refusal};
 use crate::partition::leader::Leader;
 use crate::wire::Response;
 use crate::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, PartitionResult, TopicData};
@@ -69,6 +69,19 @@ impl Broker {
         for (id, isr) in lagging {
             probe!("a follower lags and must leave the ISR");
             self.propose_isr(id, isr);
+        }
+        // A confirmation that the controller refused is retried.
+        let unconfirmed = self.partitions.values().filter(|p| p.leader().and_then(Leader::isr).is_some_and(Isr::is_unconfirmed));
+        unconfirmed.map(|p| p.id).collect::<Vec<_>>().into_iter().for_each(|id| self.confirm_isr(id));
+    }
+
+    /// Confirms an ISR in which the controller left only this leader. The controller then clears the ELR, and the high watermark advances again.
+    pub(super) fn confirm_isr(&mut self, id: PartitionId) {
+        let Some(isr) = self.partitions.get(&id).and_then(|p| p.leader()?.isr()) else { return };
+        let is_current = self.decided(id).is_some_and(|decided| decided.partition_epoch == isr.partition_epoch());
+        if isr.is_unconfirmed() && isr.proposed().is_none() && is_current {
+            probe!("a leader confirms that it is the only ISR member");
+            self.propose_isr(id, isr.confirmed().clone());
         }
     }
 
@@ -205,7 +218,6 @@ pub(super) mod tests {
     use crate::id::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence};
     use crate::log::{Log, Recovered};
     use crate::partition::Role;
-    use crate::partition::isr::Isr;
     use crate::partition::leader::Commit;
     use crate::time::Timestamp;
     use crate::wire::api::alter_partition::{AlterPartitionResponse, TopicResult};

@@ -7,7 +7,7 @@ use super::config_warnings::ConfigWarnings;
 use super::io::{Lane, Level, Unreachable};
 use super::refusals::{Refusal, Refusals};
 use super::{Broker, Timer, period};
-use crate::controller::features::SUPPORTED;
+use crate::controller::features::{ISR_CONFIRMATION, SUPPORTED};
 use crate::error::ErrorCode;
 use crate::id::{DirId, Uuid};
 use crate::store::{StoreFault, StoreOp, Stored};
@@ -135,7 +135,7 @@ impl Broker {
             cluster_id: config.cluster.clone(),
             incarnation_id: self.life.incarnation,
             listeners: config.advertised().map(listener).collect(),
-            features: SUPPORTED.iter().map(feature).collect(),
+            features: SUPPORTED.iter().chain([&ISR_CONFIRMATION]).map(feature).collect(),
             rack: config.rack.clone(),
             log_dirs: config.dirs().map(|(_, dir)| dir.id).filter(|dir| *dir != Uuid::ZERO && !given_up.contains(dir)).collect(),
             previous_broker_epoch: self.life.previous.unwrap_or(-1),

@@ -37,6 +37,7 @@ mod leaders;
 mod life;
 mod lists;
 mod local;
+mod metadata_recovery;
 mod move_dirs;
 mod news;
 mod owners;
@@ -284,6 +285,7 @@ pub struct Broker {
     /// And those that the snapshot names from which this node started.
     first_voters: Option<Voters>,
     snapshots: snapshots::Snapshots,
+    metadata_recovery: metadata_recovery::MetadataRecovery,
     metadata_fetch_open: bool,
     /// In which epoch whom.
     metadata_asked: Option<(LeaderEpoch, BrokerId)>,
@@ -353,6 +355,7 @@ impl Broker {
             deleting: BTreeMap::new(),
             doubting: BTreeMap::new(),
             phase: boot::Phase::Loading,
+            metadata_recovery: metadata_recovery::MetadataRecovery::new(&saved),
             saved,
             calls: calls::Calls::default(),
             quorum: None,

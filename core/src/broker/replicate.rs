@@ -245,13 +245,18 @@ impl Broker {
 
     fn replica_request(&mut self, leader: BrokerId, fetcher: &mut Fetcher, broker_epoch: i64) -> FetchRequest {
         let mut asked: Vec<(PartitionId, FetchPartition)> = Vec::new();
+        let mut awaits_checkpoint = false;
         for (id, told) in &mut fetcher.wanted {
             let Some(partition) = self.partitions.get(id) else { continue };
             let Some(follower) = partition.follower() else { continue };
             let log = &follower.log;
             let last = log.epochs().latest().unwrap_or(LeaderEpoch(-1));
             let is_full = self.spares_the_rest(partition);
-            let now = (log.end(), follower.epoch, last, log.start(), is_full);
+            // DeleteRecords waits for this offset, so it must survive a crash.
+            let is_reported = told.is_some_and(|(.., start, _)| start == log.start());
+            let start = if is_reported { log.start() } else { self.durable_start(partition.dir, log) };
+            awaits_checkpoint |= start < log.start() && !is_full;
+            let now = (log.end(), follower.epoch, last, start, is_full);
             if *told == Some(now) || fetcher.resting.contains(id) || fetcher.lost.holds(id) {
                 continue;
             }
@@ -262,7 +267,7 @@ impl Broker {
                 current_leader_epoch: follower.epoch,
                 fetch_offset: log.end(),
                 last_fetched_epoch: last,
-                log_start_offset: log.start(),
+                log_start_offset: start,
                 partition_max_bytes: if is_full { 0 } else { self.config.broker.replica_fetch_max_bytes.max(1) },
                 ..Default::default()
             };
@@ -283,7 +288,7 @@ impl Broker {
         }
         FetchRequest {
             replica_state: ReplicaState { replica_id: self.config.broker.id, replica_epoch: broker_epoch },
-            max_wait_ms: self.fetch_wait_ms(leader, fetcher),
+            max_wait_ms: self.fetch_wait_ms(leader, fetcher).min(if awaits_checkpoint { SHORT_WAIT_MS } else { i32::MAX }),
             min_bytes: self.config.broker.replica_fetch_min_bytes,
             max_bytes: self.config.broker.replica_fetch_response_max_bytes,
             session_id: fetcher.session,

@@ -95,6 +95,7 @@ impl Broker {
         let is_asking = isr.proposed().is_some();
         isr.set_min(usize::try_from(partition.config.min_insync_replicas).unwrap_or(usize::MAX));
         isr.set_placed(is_placed(decided, me));
+        isr.set_has_elr(!decided.elr.is_empty());
         let (owner, end) = (partition.owner, log.end());
         partition.role = Role::Leader(Box::new(Leader::new(decided.leader_epoch, log, high, Commit::Isr(isr))));
         self.partitions.note_elected(id);
@@ -111,6 +112,7 @@ impl Broker {
             // KIP-704: what an unclean election left is what the log is from now on; the controller is told so.
             self.propose_isr(id, decided.isr.iter().copied().collect());
         }
+        self.confirm_isr(id);
     }
 
     fn follow_partition(&mut self, id: PartitionId, epoch: LeaderEpoch, leader: Option<BrokerId>) {
@@ -134,7 +136,9 @@ impl Broker {
         let before = isr.confirmed().clone();
         isr.decided(&decided.replicas, &decided.isr, decided.partition_epoch, now);
         isr.set_placed(is_placed(decided, me));
+        isr.set_has_elr(!decided.elr.is_empty());
         self.tell_isr(id, &before);
+        self.confirm_isr(id);
         // KAFKA-13091: who has left holds the high watermark back no longer, and nobody may fetch again to say so.
         if !mutant!(HwStuckAfterShrink) {
             self.advance(id);

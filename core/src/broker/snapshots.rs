@@ -7,7 +7,7 @@
 
 use super::Broker;
 use super::boot::{METADATA, Phase};
-use super::io::{Halt, Level};
+use super::io::Level;
 use super::stored::Pending;
 use crate::config::quorum::MetadataLog;
 use crate::controller::snapshot::{self, Contents};
@@ -83,6 +83,11 @@ impl Snapshots {
         }
     }
 
+    /// The newest snapshot that was found at the start, valid or not.
+    pub(super) fn newest_found(&self) -> Option<SnapshotId> {
+        self.damaged.iter().filter_map(|name| SnapshotId::of_file(name)).chain(self.newest()).max()
+    }
+
     fn newest(&self) -> Option<SnapshotId> {
         self.ids().next_back()
     }
@@ -130,10 +135,12 @@ impl Broker {
         let (start, end) = (log.start(), log.end());
         let place = (self.metadata_epoch_of(log).unwrap_or_default(), end);
         let Some((id, _)) = self.snapshots.restoring else {
-            if start > Offset::ZERO {
+            // After a corrupt log was dropped, the snapshot may have been restored already.
+            if start > self.admin.controller.applied() {
                 let why = format!("the metadata log begins at {start}, and there is no whole snapshot of what was before");
-                return self.halt(Halt::Metadata { why });
+                return self.recover_metadata(why);
             }
+            self.drop_below_start();
             self.drop_damaged();
             return self.load_from(start);
         };
@@ -144,7 +151,7 @@ impl Broker {
         }
         if start > id.end {
             let why = format!("the metadata log begins at {start}, behind the newest whole snapshot, which ends at {}", id.end);
-            return self.halt(Halt::Metadata { why });
+            return self.recover_metadata(why);
         }
         self.restore();
         self.drop_damaged();
@@ -191,7 +198,7 @@ impl Broker {
         let is_old = snapshot_interval.is_some_and(|interval| self.now.at >= self.snapshots.last.after(interval));
         // A log that is being deleted must not be forgotten: after a crash only the record of its deletion tells that it is to go.
         let is_free = !self.snapshots.is_writing && !self.admin.is_deleting() && matches!(self.phase, Phase::Joining | Phase::Running);
-        if is_free && (grown >= snapshot_bytes || (is_old && grown > 0)) {
+        if is_free && (grown >= snapshot_bytes || self.metadata_recovery.wants_snapshot() || (is_old && grown > 0)) {
             self.write_snapshot();
         }
     }
@@ -232,6 +239,7 @@ impl Broker {
         probe!("a snapshot of the metadata is written");
         self.snapshots.keep(id, kept);
         self.clean_metadata();
+        self.delete_corrupt_metadata(id.end);
     }
 
     // --- deleting -------------------------------------------------------------------------------------------------------------------------
@@ -265,7 +273,7 @@ impl Broker {
     }
 
     /// Deletes the snapshots that end below the log's start.
-    fn drop_below_start(&mut self) {
+    pub(super) fn drop_below_start(&mut self) {
         let Some(start) = self.partitions.get(&METADATA).and_then(|p| p.open_log()).map(Log::start) else { return };
         while let Some((id, _)) = self.snapshots.kept.first_key_value().filter(|(id, _)| id.end < start) {
             let id = *id;

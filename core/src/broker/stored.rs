@@ -46,6 +46,8 @@ pub(super) enum Pending {
     Epoch,
     /// The high watermarks or the log starts of a directory.
     Checkpoint { dir: DirId, which: Which },
+    /// The recovery floor of a corrupt metadata log, which is then dropped and restarts at `at`.
+    RecoveryFloor { at: Offset },
     /// A part of the metadata log.
     Metadata,
     /// A part of a partition of `__consumer_offsets`, for the load `run`.
@@ -111,6 +113,7 @@ impl Broker {
                 self.snapshot_arrived(id, epoch, outcome.map(|_| (kept, contents)));
             }
             (Pending::Piece { token, id, from }, outcome) => self.piece_read(token, id, from, outcome),
+            (Pending::RecoveryFloor { at }, outcome) => self.recovery_floor_saved(at, &outcome),
             (Pending::Metadata, outcome) => self.metadata_loaded(outcome),
             (Pending::Groups { partition, run }, outcome) => self.groups_loaded(partition, run, outcome),
             (Pending::Delete { folder, void }, outcome) => self.log_deleted(&folder, void.as_ref(), &outcome),
@@ -279,7 +282,8 @@ impl Broker {
         let text = format!("{} is offline: {why}", partition.folder());
         if id == METADATA {
             probe!("a node finds its metadata log damaged");
-            return self.halt(Halt::Metadata { why: text });
+            let is_corrupt = matches!(fault, StoreFault::Damaged { .. });
+            return if is_corrupt { self.recover_metadata(text) } else { self.halt(Halt::Metadata { why: text }) };
         }
         let loss = if matches!(fault, StoreFault::Damaged { .. }) { Loss::Log } else { Loss::Directory };
         partition.role = Role::Offline { why, loss };

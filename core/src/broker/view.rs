@@ -122,6 +122,12 @@ impl<'a> View<'a> {
         self.broker.quorum.as_ref().map(Quorum::voters)
     }
 
+    /// The end offset of the metadata log that it dropped as corrupt, until the log is re-replicated that far.
+    #[must_use]
+    pub fn metadata_floor(&self) -> Option<Offset> {
+        self.broker.metadata_recovery.floor().map(|(_, end)| end)
+    }
+
     /// The epoch in which it leads the metadata quorum, if it does.
     #[must_use]
     pub fn quorum_led(&self) -> Option<LeaderEpoch> {

@@ -111,11 +111,12 @@ impl QuorumConfig {
         let metadata = found.iter().find(|dir| dir.logs.iter().any(|log| log.name == METADATA_FOLDER));
         let dir = metadata.map_or(dir, |found| found.dir);
         let directory = broker.dirs.get(usize::from(dir.0)).map_or(Uuid::ZERO, |dir| dir.id);
-        let saved = metadata.map_or(Ok(None), newest_quorum)?.unwrap_or_default();
         let fixed = &broker.fixed;
         let roles = Roles::of(fixed);
         let voters = voters(&text(fixed, "controller.quorum.voters"))?;
         let servers = addresses(&text(fixed, "controller.quorum.bootstrap.servers"))?;
+        let names_others = voters.iter().any(|(id, _)| *id != broker.id) || !servers.is_empty();
+        let saved = metadata.map_or(Ok(None), |found| newest_quorum(found, names_others))?.unwrap_or_default();
         let listeners = listener_names(fixed);
         let initial = if !saved.voters.is_empty() {
             saved
@@ -173,14 +174,14 @@ pub fn listener_names(fixed: &Properties) -> Vec<String> {
 }
 
 /// What the newest whole snapshot says of the quorum. An older one will do, for its voters are overtaken by those of the log; and so
-/// will none, where the log is there from its beginning. What a format wrote down is in no log.
-fn newest_quorum(dir: &FoundDir) -> Result<Option<QuorumOf>, String> {
+/// will none, where the log is there from its beginning or can be fetched from other nodes. What a format wrote down is in no log.
+fn newest_quorum(dir: &FoundDir, can_fetch: bool) -> Result<Option<QuorumOf>, String> {
     let is_whole = dir.logs.iter().any(|log| log.name == METADATA_FOLDER && log.state.as_ref().is_ok_and(|log| log.start.0 == 0));
     let mut damage = None;
     for (name, id, bytes) in dir.saved.iter().rev().filter_map(|(name, bytes)| Some((name, SnapshotId::of_file(name)?, bytes))) {
         match control::quorum_of(bytes) {
             Ok(quorum) => return Ok(Some(quorum)),
-            Err(_) if is_whole && id.end.0 > 0 => {}
+            Err(_) if (is_whole || can_fetch) && id.end.0 > 0 => {}
             Err(why) => drop(damage.get_or_insert_with(|| format!("the snapshot {name} is damaged: {why:?}"))),
         }
     }

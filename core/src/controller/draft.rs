@@ -1,6 +1,7 @@
 //! A plan under way: the image with what the plan has decided so far, so that its later parts see the earlier ones.
 
 use super::change::{self, Election, Rules, Target};
+use super::features::ISR_CONFIRMATION;
 use super::image::{Image, Partition, Registration, Resource};
 use super::plan::Planner;
 use super::record::Record;
@@ -94,12 +95,27 @@ impl<'a> Draft<'a> {
     }
 
     /// Brings a partition nearer to its target. Answers whether anything changed.
+    ///
+    /// A replica that this leaves as the only ISR member may be down as well, and may come back corrupt. So the others stay eligible, as if
+    /// `min.insync.replicas` were 2, until it confirms the ISR as leader.
     pub(super) fn change(&mut self, id: PartitionId, target: Target) -> bool {
+        let confirms = |id: &BrokerId| self.broker(*id).is_none_or(|broker| broker.features.contains_key(ISR_CONFIRMATION.0));
+        let least = if target.replicas.iter().all(confirms) { 2 } else { 1 };
+        self.change_with(id, target, least)
+    }
+
+    /// Like [`Self::change`], for an ISR that the partition's leader asked for.
+    pub(super) fn change_for_leader(&mut self, id: PartitionId, target: Target) -> bool {
+        self.change_with(id, target, 1)
+    }
+
+    fn change_with(&mut self, id: PartitionId, target: Target, least_min_isr: usize) -> bool {
         let rules = self.rules_of(id.topic);
+        let min_isr = rules.min_isr.max(least_min_isr);
         let Some(partition) = self.partition(id) else { return false };
         let may_lead = |broker| self.may_lead(partition, &target, broker);
         let directory = |broker| self.directory(broker);
-        let rules = Rules { may_lead: &may_lead, directory: &directory, min_isr: rules.min_isr, has_elr: self.image.has_elr() };
+        let rules = Rules { may_lead: &may_lead, directory: &directory, min_isr, has_elr: self.image.has_elr() };
         let Some(record) = change::change(id, partition, target.clone(), &rules) else { return false };
         let after = partition.changed(&record);
         self.partitions.insert(id, after);

@@ -66,7 +66,7 @@ fn alter(draft: &mut Draft<'_>, leader: BrokerId, id: PartitionId, asked: &Parti
         election,
         ..Target::of(partition)
     };
-    draft.change(id, target);
+    draft.change_for_leader(id, target);
     let after = draft.partition(id).expect("looked at above");
     if after.leader != Some(leader) {
         // The end of a move took the lead from who asked: it finds the new leader in the metadata.

@@ -1,6 +1,7 @@
 //! Kafka's checkpoint files: one offset for each log of a directory (`OffsetCheckpointFile`).
 
-use crate::id::Offset;
+use crate::id::{LeaderEpoch, Offset};
+use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -8,6 +9,24 @@ use std::fmt::Write as _;
 pub const HIGHS_FILE: &str = "replication-offset-checkpoint";
 /// Where each log begins, unless that is where its first segment does.
 pub const STARTS_FILE: &str = "log-start-offset-checkpoint";
+
+/// The last epoch and end offset of a metadata log that was dropped as corrupt. The file exists until the log is re-replicated that far.
+pub const RECOVERY_FLOOR_FILE: &str = "__cluster_metadata-0/recovery-floor";
+/// The name under which the store reports the last epoch and end offset to which the metadata log was synced. It is not a file.
+pub const SYNCED_METADATA: &str = "__cluster_metadata-0/synced";
+
+/// The text for the last epoch and end offset of a log.
+#[must_use]
+pub fn encode_tail((epoch, end): (LeaderEpoch, Offset)) -> Bytes {
+    format!("0\n{epoch} {end}\n").into()
+}
+
+/// Reads that text; `None` if it is malformed.
+#[must_use]
+pub fn decode_tail(bytes: &[u8]) -> Option<(LeaderEpoch, Offset)> {
+    let (epoch, end) = str::from_utf8(bytes).ok()?.strip_prefix("0\n")?.strip_suffix('\n')?.split_once(' ')?;
+    Some((LeaderEpoch(epoch.parse().ok()?), Offset(end.parse().ok()?)))
+}
 
 /// The text of a file that names an offset for each log's folder: version, count, one `topic partition offset` a line.
 ///

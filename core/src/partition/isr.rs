@@ -51,6 +51,7 @@ pub struct Isr {
     partition_epoch: i32,
     min: usize,
     is_placed: bool,
+    has_elr: bool,
 }
 
 impl Isr {
@@ -67,6 +68,7 @@ impl Isr {
             partition_epoch,
             min: 1,
             is_placed: true,
+            has_elr: false,
         };
         new.assign(replicas, now);
         new
@@ -114,6 +116,18 @@ impl Isr {
         self.is_placed = is_placed;
     }
 
+    /// Whether the metadata lists eligible leader replicas.
+    pub fn set_has_elr(&mut self, has_elr: bool) {
+        self.has_elr = has_elr;
+    }
+
+    /// Whether the controller left the leader as the only member and keeps others eligible. They would miss what is committed now, so nothing is until
+    /// the leader has confirmed the ISR.
+    #[must_use]
+    pub fn is_unconfirmed(&self) -> bool {
+        self.has_elr && self.confirmed.len() == 1 && !self.is_under_min()
+    }
+
     /// How many must be in sync: what is configured, but no more than there are replicas, of which a reassignment may make more.
     fn least(&self) -> usize {
         self.min.clamp(1, self.replicas.len() + 1)
@@ -145,7 +159,7 @@ impl Isr {
     /// the leader is not [placed](Self::set_placed), or too few are in sync (KIP-966: what is committed then could be lost with an election from the ELR).
     #[must_use]
     pub fn committed(&self, own: Offset) -> Option<Offset> {
-        if !self.is_placed || (self.is_under_min() && !mutant!(HwUnderMin)) {
+        if !self.is_placed || (self.is_under_min() && !mutant!(HwUnderMin)) || (self.is_unconfirmed() && !mutant!(SoleReplicaUnconfirmed)) {
             return None;
         }
         let members = self.replicas.iter().filter(|(id, _)| self.is_maximal(**id));

@@ -77,7 +77,7 @@ impl Quorum {
             probe!("a vote was asked of another voter than this one");
             return Err(ErrorCode::INVALID_VOTER_KEY);
         }
-        let up_to_date = (ask.last_offset_epoch, ask.last_offset) >= (self.tail.epoch, self.tail.end);
+        let up_to_date = (ask.last_offset_epoch, ask.last_offset) >= (self.tail.epoch, self.tail.end).max(self.floor);
         if ask.pre_vote {
             let granted = up_to_date && !self.hears_a_leader();
             if granted {

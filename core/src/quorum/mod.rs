@@ -69,6 +69,8 @@ pub struct Quorum {
     /// The voters from each voters record on; those that the node started with stand before the log.
     voters: BTreeMap<Offset, Voters>,
     tail: Tail,
+    /// The last epoch and end offset that the log had before it was dropped as corrupt.
+    floor: (LeaderEpoch, Offset),
     /// What this node knows to be committed.
     committed: Offset,
     rng: Rng,
@@ -101,6 +103,7 @@ impl Quorum {
             yielded: BTreeSet::new(),
             voters: BTreeMap::from([(Offset::UNKNOWN, voters)]),
             tail,
+            floor: Default::default(),
             committed: Offset::ZERO,
             rng,
             stopping: false,
@@ -132,6 +135,14 @@ impl Quorum {
             self.role = Role::Follower(Follower { leader: known, until: now.after(self.config.fetch_timeout), hears: false });
         }
         self.tell();
+    }
+
+    /// The log once ended at `end` in `epoch`, and was dropped as corrupt. Until it is that long again, this node does not stand for election and votes
+    /// only for candidates whose logs are: a leader may have counted those records towards a majority.
+    pub fn set_floor(&mut self, epoch: LeaderEpoch, end: Offset) {
+        if !mutant!(RecoveringVoterVotes) {
+            self.floor = (epoch, end);
+        }
     }
 
     /// When `tick` is due.
@@ -235,7 +246,7 @@ impl Quorum {
 
     /// Whether this node may stand for election.
     fn may_stand(&self) -> bool {
-        (self.is_voter() || self.may_be_needed()) && !self.stopping
+        (self.is_voter() || self.may_be_needed()) && !self.stopping && (self.tail.epoch, self.tail.end) >= self.floor
     }
 
     /// Whether this node was removed by a record that may not be committed. If only this node has it, the voters left lack its vote, which it

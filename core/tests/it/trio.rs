@@ -8,6 +8,7 @@ use klamm_core::error::ErrorCode;
 use klamm_core::id::{
     BrokerId, CallId, ConnId, CorrelationId, DirId, LeaderEpoch, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid,
 };
+use klamm_core::log::checkpoint::{SYNCED_METADATA, encode_tail};
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
 use klamm_core::store::{Located, Region, StoreFault, StoreOp, Stored};
@@ -682,7 +683,10 @@ impl Member {
     fn found(&self, dir: DirId, id: Uuid) -> FoundDir {
         let logs = self.logs.iter().filter(|(_, log)| log.dir == dir);
         let logs = logs.map(|(id, log)| FoundLog { log: *id, name: log.name.clone(), topic: log.topic, state: log.state() }).collect();
-        let saved = self.saved.iter().filter(|((of, _), _)| *of == dir).map(|((_, name), bytes)| (name.clone(), bytes.clone())).collect();
+        let files = self.saved.iter().filter(|((of, _), _)| *of == dir).map(|((_, name), bytes)| (name.clone(), bytes.clone()));
+        let metadata = self.logs.values().find(|log| log.dir == dir && log.name == "__cluster_metadata-0");
+        let synced = metadata.and_then(|log| Some(encode_tail((log.batches.last()?.header().leader_epoch, log.end()))));
+        let saved = files.chain(synced.map(|tail| (SYNCED_METADATA.to_owned(), tail))).collect();
         FoundDir { dir, id, clean: None, logs, saved }
     }
 

@@ -11,6 +11,7 @@ mod http;
 mod lag;
 mod logging;
 mod produce;
+mod repair;
 mod serve;
 mod signals;
 mod time;
@@ -44,6 +45,7 @@ struct Cli {
 enum Command {
     Serve(serve::Serve),
     Format(format::Format),
+    Repair(repair::Repair),
     Dev(dev::Dev),
     Topic(topic::Topic),
     Produce(produce::Produce),
@@ -66,6 +68,7 @@ pub(crate) fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Serve(serve) => serve.run(),
         Command::Format(format) => format.run(),
+        Command::Repair(repair) => repair.run(),
         Command::Dev(dev) => dev.run(),
         Command::Topic(topic) => topic.run(),
         Command::Produce(produce) => produce.run(),

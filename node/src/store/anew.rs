@@ -6,15 +6,19 @@
 //!
 //! Each arrow is a sync of the folder. A recovery that finds AT.anew does what is missing.
 
+use super::bound::Bound;
 use super::dir::Dir;
 use super::files::Kind;
 use super::inventory::Inventory;
 use super::meta::{remove_if_there, sync_dir, sync_file};
 use super::recover::{EPOCHS_FILE, snapshot_path};
+use super::repair::set_aside;
 use super::side::unlink;
 use super::swap::{Compacted, read_compacted, save_compacted};
 use crate::fs::{File as _, Fs, Open};
 use klamm_core::id::Offset;
+use klamm_core::log::checkpoint::RECOVERY_FLOOR_FILE;
+use klamm_core::probe;
 use klamm_core::store::StoreFault;
 use std::io;
 
@@ -26,13 +30,25 @@ pub(crate) async fn begin<F: Fs>(dir: &Dir<F>, folder: &str, at: Offset) -> Resu
     let fs = &*dir.fs;
     let failed = |error: io::Error| dir.take_offline(format!("emptying {folder}: {error}"));
     let mark = |at: Offset| format!("{folder}/{:020}{ANEW}", at.0);
-    let inventory = Inventory::of(fs.list(folder).await.map_err(failed)?);
+    let entries = fs.list(folder).await.map_err(failed)?;
+    // A corrupt metadata log is dropped before a leader is known to have a good copy, so its bytes are kept.
+    let keeps_segments = entries.iter().any(|entry| RECOVERY_FLOOR_FILE == format!("{folder}/{}", entry.name));
+    let mut inventory = Inventory::of(entries);
+    if keeps_segments && inventory.anew.is_none() {
+        fs.open(&mark(at), Open::New).await.map_err(|error| dir.fault("emptying", folder, &error))?;
+        inventory.anew = Some(at);
+    }
     let bases: Vec<Offset> = inventory.logs.keys().copied().collect();
     let first = inventory.anew.map(mark).or_else(|| Some(Kind::Log.path(folder, *bases.first()?)));
     if let Some(first) = first.filter(|first| *first != mark(at)) {
         fs.rename(&first, &mark(at)).await.map_err(|error| dir.fault("emptying", folder, &error))?;
     }
     sync_dir(fs, folder).await.map_err(failed)?;
+    dir.relax_bound(folder, |bound| *bound = Bound::empty(bound.topic, at)).await?;
+    for (base, _) in inventory.logs.iter().filter(|(_, bytes)| keeps_segments && **bytes > 0) {
+        probe!("a segment of a corrupt metadata log is kept");
+        set_aside(fs, folder, *base).await.map_err(|error| dir.fault("emptying", folder, &error))?;
+    }
     if inventory.anew.is_some() || !bases.is_empty() {
         // It may be all that the log has, on a disk that is full.
         fs.open(&mark(at), Open::Existing).await.map_err(failed)?.set_len(0).await.map_err(failed)?;

@@ -1,5 +1,7 @@
 //! One log directory: whether it is online, its rounds of group commit, and its recovery points.
 
+use super::bound::Bound;
+use super::bounds::{BOUNDS_FILE, Bounds};
 use super::files::Kind;
 use super::log::Log;
 use super::meta::{replace, sync_dir, sync_file};
@@ -7,7 +9,8 @@ use super::permits::Activity;
 use super::tasks::{Signal, at_most, lock};
 use super::{Shared, Slip};
 use crate::fs::{Fs, is_full};
-use klamm_core::id::{DirId, LogId, Offset};
+use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::id::{DirId, LeaderEpoch, LogId, Offset};
 use klamm_core::log::checkpoint;
 use klamm_core::probe;
 use klamm_core::store::{StoreFault, Stored};
@@ -32,6 +35,7 @@ pub(crate) struct Dir<F: Fs> {
     pub(crate) id: DirId,
     pub(crate) fs: Arc<F>,
     pub(crate) state: Mutex<DirState<F>>,
+    pub(crate) bounds: Bounds<F>,
     saved: Signal,
     named: Signal,
     /// Turns to make a folder.
@@ -84,7 +88,7 @@ impl Names {
 }
 
 impl<F: Fs> Dir<F> {
-    pub(crate) fn new(id: DirId, fs: Arc<F>, held: Option<F::File>, points: BTreeMap<String, Offset>) -> Self {
+    pub(crate) fn new(id: DirId, fs: Arc<F>, held: Option<F::File>, points: BTreeMap<String, Offset>, bounds: Bounds<F>) -> Self {
         let state = DirState {
             offline: None,
             held,
@@ -101,7 +105,7 @@ impl<F: Fs> Dir<F> {
             names: Names::default(),
         };
         let (saved, named) = (Signal::default(), Signal::default());
-        Self { id, fs, state: Mutex::new(state), saved, named, turns: Semaphore::new(FOLDERS_AT_ONCE) }
+        Self { id, fs, state: Mutex::new(state), bounds, saved, named, turns: Semaphore::new(FOLDERS_AT_ONCE) }
     }
 
     /// Lets go of the logs that hold on to it, and of the lock.
@@ -131,6 +135,27 @@ impl<F: Fs> Dir<F> {
             return StoreFault::Full;
         }
         self.take_offline(format!("{doing} {path}: {error}"))
+    }
+
+    /// Records that a log is synced up to `end`. For the metadata log the record is durable at once, because votes depend on it.
+    pub(crate) async fn advance_bound(&self, folder: &str, end: Offset, epoch: LeaderEpoch) -> Result<(), StoreFault> {
+        let advanced = self.bounds.update(folder, |bound| (bound.end, bound.epoch) = (end, epoch)).await;
+        advanced.map_err(|error| self.bounds_failed(&error))?;
+        if folder == METADATA_FOLDER { self.flush_bounds().await } else { Ok(()) }
+    }
+
+    /// Durably changes the bound of a log, before its files stop covering the old one.
+    pub(crate) async fn relax_bound(&self, folder: &str, change: impl FnOnce(&mut Bound)) -> Result<(), StoreFault> {
+        self.bounds.update(folder, change).await.map_err(|error| self.bounds_failed(&error))?;
+        self.flush_bounds().await
+    }
+
+    pub(crate) async fn flush_bounds(&self) -> Result<(), StoreFault> {
+        self.bounds.flush().await.map_err(|error| self.bounds_failed(&error))
+    }
+
+    pub(crate) fn bounds_failed(&self, error: &io::Error) -> StoreFault {
+        self.take_offline(format!("writing {BOUNDS_FILE}: {error}"))
     }
 
     /// The recovery point of a log, as the next checkpoint will tell it.
@@ -390,9 +415,9 @@ async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
     log.idle.ring();
 }
 
-/// Has the recovery point follow a round before that is answered. Behind the point that a start finds, rot looks like a torn tail, and is cut with all that
-/// follows.
+/// Advances the durable bound and the recovery point before a sync is acknowledged. Above both, recovery takes corruption for a torn tail.
 async fn conclude<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round) -> Result<(), StoreFault> {
+    log.dir.advance_bound(&log.folder, round.end, round.epoch).await?;
     advance_point(log, round);
     // Once for each segment.
     log.dir.save_point(&log.folder).await;
@@ -413,6 +438,8 @@ async fn conclude<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Rou
 pub(crate) struct Round {
     /// The written end when it began.
     pub(crate) end: Offset,
+    /// The leader epoch of the last batch written by then.
+    pub(crate) epoch: LeaderEpoch,
     /// The active segment when it began.
     pub(crate) active: Offset,
     /// Whether files of sealed segments are among them.

@@ -10,7 +10,7 @@ use super::swap::Compacted;
 use super::tasks::{Signal, lock};
 use super::{Shared, Slip, clean, shape, write};
 use crate::fs::Fs;
-use klamm_core::id::{LogId, Offset, Uuid};
+use klamm_core::id::{LeaderEpoch, LogId, Offset, Uuid};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::StoreFault;
 use klamm_core::wire::batch::Batch;
@@ -75,6 +75,8 @@ pub(crate) struct Body {
     pub(crate) tail: Tail,
     /// The written end.
     pub(crate) end: Offset,
+    /// The leader epoch of the last batch; -1 if there is none.
+    pub(crate) epoch: LeaderEpoch,
     /// The end that the last sync, or recovery, has reported as durable.
     pub(crate) synced: Offset,
     /// Where producer snapshots may lie.
@@ -225,7 +227,7 @@ impl<F: Fs> State<F> {
         let sealed = body.dirty.iter().any(|(base, _)| *base != active);
         let files = std::mem::take(&mut body.dirty);
         self.in_round = true;
-        Some(Round { end: body.end, active, sealed, files, names: std::mem::take(&mut body.names_dirty) })
+        Some(Round { end: body.end, epoch: body.epoch, active, sealed, files, names: std::mem::take(&mut body.names_dirty) })
     }
 
     /// What must be synced before the recovery point may move to the active segment; `None` where nothing must.
@@ -235,7 +237,7 @@ impl<F: Fs> State<F> {
         // No file is synced twice at once: where the first sync fails, the second one finds nothing left to write, and succeeds.
         let (files, rest) = std::mem::take(&mut body.dirty).into_iter().partition(|(base, _)| *base != active);
         body.dirty = rest;
-        let round = Round { end: active, active, sealed: true, files, names: body.names_dirty };
+        let round = Round { end: active, epoch: body.epoch, active, sealed: true, files, names: body.names_dirty };
         self.is_sealing = !round.files.is_empty();
         self.is_sealing.then_some(round)
     }

@@ -17,9 +17,13 @@
 //! | `open` `recover` `inventory` `walk` `replay` | a start: directories · one log from its files · their names · their batches · epochs and producers |
 //! | `decode` | reading records for the cleaner and for searches by time, mostly on other threads |
 //! | `write_times` | file times of segments whose records have no timestamps |
+//! | `bound` `bounds` `reconcile` | the synced range of a log · the file that records it · checking a start against it |
+//! | `repair` `salvage` | offline repair of a corrupt log · finding its intact batches |
 //! | `meta` | small text files, and how one is replaced |
 
 mod anew;
+mod bound;
+mod bounds;
 mod clean;
 #[doc(hidden)]
 pub mod contract;
@@ -33,9 +37,12 @@ mod meta;
 mod open;
 mod permits;
 mod read;
+mod reconcile;
 mod recover;
+pub mod repair;
 mod replay;
 mod retired;
+mod salvage;
 mod shape;
 mod side;
 mod space;
@@ -46,6 +53,7 @@ mod window;
 mod write;
 mod write_times;
 
+pub use bounds::{BOUNDS_FILE, synced_ends};
 pub use files::Files;
 pub use meta::{Identity, MetaProperties};
 pub use open::{CLEAN_FILE, OpenError, Opened, format, open, properties, put_checkpoint};
@@ -351,6 +359,8 @@ fn space<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId) {
     let shared = Arc::clone(shared);
     let spawner = shared.spawner.clone();
     spawner.spawn(async move {
+        // The core asks once a second. A failure takes the directory offline, which `finish` reports.
+        let _ = dir.flush_bounds().await;
         let outcome = space::check(&shared.files, &dir).await;
         shared.finish(slip, &dir, outcome);
     });

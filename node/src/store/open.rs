@@ -1,27 +1,29 @@
 //! A start: opens log directories, recovers their logs, and hands over what was found. And an end: closing, so that the next start need not scan.
 
+use super::bounds::{BOUNDS_FILE, Bounds};
 use super::dir::Dir;
 use super::log::Log;
 use super::meta::{
-    self, Identity, LARGE_BYTES, MetaProperties, SMALL_BYTES, is_log_folder, read_at_most, read_small, read_text, remove_if_there, replace,
+    Identity, LARGE_BYTES, MetaProperties, SMALL_BYTES, is_log_folder, read_at_most, read_small, read_text, remove_if_there, replace,
     sync_dir,
 };
-use super::recover::{self, EPOCHS_FILE, How};
+use super::recover::{EPOCHS_FILE, How};
+use super::repair::CORRUPT;
 use super::shape::{is_deleted_folder, remove_folder};
 use super::swap::{CLEANED, COMPACTED_FILE, SWAP};
 use super::tasks::{Tasks, at_most, lock};
-use super::{Desk, Files, Logs, Options, Shared, Store, dir, write};
+use super::{Desk, Files, Logs, Options, Shared, Store, dir, reconcile, write};
 use crate::fs::{Fs, is_full};
 use bytes::Bytes;
 use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::{DirId, LogId, Offset, Uuid};
-use klamm_core::log::checkpoint::{self, STARTS_FILE};
+use klamm_core::id::{DirId, LogId, Offset};
+use klamm_core::log::checkpoint::{self, STARTS_FILE, SYNCED_METADATA};
 use klamm_core::log::snapshot::CHECKPOINT;
 use klamm_core::log::{FoundDir, FoundLog};
 use klamm_core::probe;
 use klamm_core::store::StoreFault;
 use klamm_core::wire::records::control::FIRST_CHECKPOINT;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
@@ -30,7 +32,7 @@ use std::task::Poll;
 
 /// The mark of a clean shutdown.
 pub const CLEAN_FILE: &str = ".kafka_cleanshutdown";
-const LOCK_FILE: &str = ".lock";
+pub(crate) const LOCK_FILE: &str = ".lock";
 
 /// Why a log directory cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,6 +120,7 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
     for (id, fs) in dirs {
         ready.push((id, enter(id, fs, identity).await));
     }
+    recreate_missing(&mut ready).await;
     let mut work = Vec::new();
     for (at, (_, ready)) in ready.iter().enumerate() {
         for folder in ready.iter().flat_map(|ready| &ready.logs) {
@@ -166,6 +169,18 @@ pub(crate) async fn lock_dir<F: Fs>(fs: &F) -> Result<F::File, OpenError> {
     fs.lock(LOCK_FILE).await.map_err(|error| if error.kind() == io::ErrorKind::WouldBlock { OpenError::Locked } else { disk(error) })
 }
 
+/// Adds the logs whose folders have disappeared. A folder that was moved to another directory of this node has not.
+async fn recreate_missing<F: Fs>(dirs: &mut [(DirId, Result<Ready<F>, OpenError>)]) {
+    let present: BTreeSet<String> = dirs.iter().flat_map(|(_, ready)| ready.iter().flat_map(|ready| ready.logs.clone())).collect();
+    for (_, outcome) in dirs {
+        let Ok(ready) = outcome else { continue };
+        match reconcile::recreate_missing(&ready.dir, &present).await {
+            Ok(folders) => ready.logs.extend(folders),
+            Err(error) => *outcome = Err(disk(error)),
+        }
+    }
+}
+
 /// Locks a directory and reads its small files.
 async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>, OpenError> {
     let held = lock_dir(&fs).await?;
@@ -181,6 +196,8 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
         } else if entry.is_dir && is_log_folder(&entry.name) {
             save_others(&fs, &entry.name, &mut saved).await.map_err(disk)?;
             ready_logs.push(entry.name);
+        } else if entry.name == BOUNDS_FILE {
+            // Read below.
         } else if !entry.is_dir && entry.name.ends_with(".tmp") {
             remove_if_there(&fs, &entry.name).await.map_err(disk)?;
         } else if !entry.is_dir && ![LOCK_FILE, MetaProperties::FILE, dir::POINTS_FILE].contains(&&*entry.name) {
@@ -189,7 +206,10 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
     }
     let points = read_offsets(&fs, dir::POINTS_FILE).await.map_err(disk)?;
     let starts = read_offsets(&fs, STARTS_FILE).await.map_err(disk)?;
-    let dir = Arc::new(Dir::new(id, Arc::new(fs), Some(held), points));
+    let fs = Arc::new(fs);
+    let bounds = Bounds::read(Arc::clone(&fs)).await.map_err(disk)?;
+    saved.extend(bounds.get(METADATA_FOLDER).map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
+    let dir = Arc::new(Dir::new(id, fs, Some(held), points, bounds));
     Ok(Ready { dir, properties, clean, saved, logs: ready_logs, starts })
 }
 
@@ -214,7 +234,7 @@ async fn take_mark<F: Fs>(fs: &F) -> io::Result<Option<Bytes>> {
 async fn save_others<F: Fs>(fs: &F, folder: &str, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
     // Kafka's `.part` is a snapshot that was not fetched to its end.
     const OWN: [&str; 9] = [".log", ".index", ".timeindex", ".snapshot", ".tmp", ".deleted", ".part", EPOCHS_FILE, "partition.metadata"];
-    const RESHAPING: [&str; 4] = [super::anew::ANEW, SWAP, CLEANED, COMPACTED_FILE];
+    const RESHAPING: [&str; 5] = [super::anew::ANEW, SWAP, CLEANED, COMPACTED_FILE, CORRUPT];
     for entry in fs.list(folder).await? {
         if entry.is_dir || OWN.iter().chain(&RESHAPING).any(|own| entry.name.ends_with(own)) {
             continue;
@@ -249,11 +269,10 @@ async fn read_offsets<F: Fs>(fs: &F, name: &str) -> io::Result<BTreeMap<String, 
 async fn recover_log<F: Fs>(ready: &Ready<F>, id: LogId, folder: String, options: &Options) -> (Arc<Log<F>>, FoundLog) {
     let dir = &ready.dir;
     let point = dir.point(&folder).unwrap_or_default();
-    let start = ready.starts.get(&folder).copied().unwrap_or_default();
+    let start = reconcile::start(dir, &folder, ready.starts.get(&folder).copied().unwrap_or_default());
     let how = if ready.clean.is_some() { How::Trust { point } } else { How::Scan { point } };
-    let topic = read_text(&*dir.fs, &format!("{folder}/partition.metadata")).await.ok().flatten();
-    let topic = topic.and_then(|text| meta::decode_topic(&text)).unwrap_or(Uuid::ZERO);
-    let (body, fault, state) = match recover::load(dir, &folder, how, start, options).await {
+    let topic = reconcile::topic(dir, &folder).await;
+    let (body, fault, state) = match reconcile::load(dir, &folder, how, start, options).await {
         Ok(loaded) => (Some(loaded.body), None, Ok(loaded.recovered)),
         Err(fault) => (None, Some(fault.clone()), Err(fault)),
     };
@@ -270,6 +289,9 @@ async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>) -> Result<FoundDir,
         if let Ok(recovered) = &found.state {
             dir.set_point(&found.name, recovered.end);
         }
+    }
+    if dir.offline().is_none() {
+        dir.bounds.reset(reconcile::bounds_after(&dir, &logs)).await.map_err(|error| disk(why(dir.bounds_failed(&error))))?;
     }
     match dir.save_points().await {
         Ok(()) => {}
@@ -336,6 +358,7 @@ async fn close_dir<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, mark: Byte
     if let Some(fault) = dir.offline() {
         return Err(fault);
     }
+    dir.flush_bounds().await?;
     dir.save_points().await?;
     if let Some(fault) = closed.into_iter().find_map(Result::err) {
         return Err(fault);
@@ -351,13 +374,13 @@ async fn close_log<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>) -> Result<()
     let Some(round) = lock(&log.state).begin_sync() else { return Err(StoreFault::Gone) };
     dir::make_durable(&shared, &log, &round).await?;
     log.dir.set_point(&log.folder, round.end);
-    Ok(())
+    log.dir.advance_bound(&log.folder, round.end, round.epoch).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::id::BrokerId;
+    use klamm_core::id::{BrokerId, Uuid};
 
     #[test]
     fn a_directory_of_another_node_or_cluster_is_refused() {

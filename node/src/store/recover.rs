@@ -1,8 +1,9 @@
 //! One log from its files: scans what may be torn, cuts the tail, rebuilds indexes, epochs and producers, and syncs what it reports.
 //!
-//! What lies below the recovery point was whole and durable: damage there is never cut, it makes the log `Damaged`.
+//! Everything below the recovery point or the durable bound was synced: a bad batch there is corruption, is never truncated, and makes the log `Damaged`.
 
 use super::Options;
+use super::bound::Bound;
 use super::dir::Dir;
 use super::files::Kind;
 use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, Tail, TimeEntry, note_times, search};
@@ -17,7 +18,7 @@ use super::window::Window;
 use crate::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::Offset;
+use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::Recovered;
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::producers::Producers;
@@ -28,6 +29,7 @@ use klamm_core::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
+use tracing::warn;
 
 /// The leader epochs' file within a log's folder.
 pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
@@ -92,6 +94,10 @@ impl<F: Fs> Loader<'_, F> {
     async fn run(&mut self, start: Offset) -> Result<Loaded, StoreFault> {
         let mut inventory = self.inventory().await?;
         self.compacted = self.read_compacted(start).await?;
+        let first = inventory.logs.keys().next().copied();
+        if let Some((first, bound)) = first.zip(self.bound()).filter(|(first, bound)| *first > bound.start) {
+            return Err(damaged(bound.start, format!("the segments below offset {first} are missing")));
+        }
         if inventory.logs.is_empty() {
             self.begin(&mut inventory, start).await?;
         }
@@ -104,14 +110,15 @@ impl<F: Fs> Loader<'_, F> {
                 (walks, Some(replay))
             }
         };
-        let (How::Trust { point } | How::Scan { point }) = self.how;
+        let synced = self.synced();
         let mut end = walks.last().expect("a log has a segment").next;
-        if end < point {
+        if end < synced {
             probe!("a log ended below its recovery point");
-            return Err(damaged(end, format!("the log ends there, below its recovery point {point}")));
+            return Err(damaged(end, format!("the log ends there, but was synced up to offset {synced}")));
         }
         if end < start {
             probe!("a log ended below its start");
+            warn!("{}: truncating the whole log: it ends at offset {end}, below its log start offset {start}", self.folder);
             (walks, replay) = (self.restart(&mut inventory, start).await?, None);
             end = start;
         }
@@ -120,9 +127,19 @@ impl<F: Fs> Loader<'_, F> {
             None => self.replay_all(&inventory, &walks, end).await?,
         };
         if let Some(at) = replay.falls_back.filter(|_| !mutant!(RottenEpochTaken)) {
-            return Err(damaged(at, "the leader epoch goes back there"));
+            return Err(damaged(at, "the leader epoch of the batch there does not fit its neighbours"));
         }
         self.finish(&inventory, walks, replay, start, end).await
+    }
+
+    fn bound(&self) -> Option<Bound> {
+        self.dir.bounds.get(self.folder).filter(|_| !mutant!(CorruptionTakenForTorn))
+    }
+
+    /// Up to where the log is known to have been synced.
+    fn synced(&self) -> Offset {
+        let (How::Trust { point } | How::Scan { point }) = self.how;
+        self.bound().map_or(point, |bound| bound.end.max(point))
     }
 
     async fn inventory(&mut self) -> Result<Inventory, StoreFault> {
@@ -206,8 +223,7 @@ impl<F: Fs> Loader<'_, F> {
         let mut walks = self.sealed(inventory, ..*active).await?;
         let mut walk = self.open_active(*active, *bytes).await?;
         if let Some(stop) = &walk.stopped {
-            let (How::Trust { point } | How::Scan { point }) = self.how;
-            if walk.next < point || stop.unreadable {
+            if walk.next < self.synced() || stop.unreadable {
                 return Err(damaged(walk.next, &stop.why));
             }
             if mutant!(TornTailKept) {
@@ -235,7 +251,7 @@ impl<F: Fs> Loader<'_, F> {
         let from = inventory.logs.range(..=point).next_back().map_or(first, |(base, _)| *base);
         let mut walks = self.sealed(inventory, ..from).await?;
         let mut replay = self.replay_below(inventory, from).await?;
-        let mut next = from;
+        let (mut next, synced) = (from, self.synced());
         let scanned: Vec<(Offset, u64)> = inventory.logs.range(from..).map(|(base, bytes)| (*base, *bytes)).collect();
         for (at, (base, bytes)) in scanned.iter().copied().enumerate() {
             let file = self.open(Kind::Log, base).await?;
@@ -244,7 +260,7 @@ impl<F: Fs> Loader<'_, F> {
             self.unsynced.push(file);
             next = walk.next;
             if let Some(stop) = &walk.stopped {
-                if next < point || stop.unreadable {
+                if next < synced || stop.unreadable {
                     probe!("recovery found damage below the recovery point");
                     return Err(damaged(next, &stop.why));
                 }
@@ -255,9 +271,9 @@ impl<F: Fs> Loader<'_, F> {
             let following = scanned.get(at + 1).map_or(next, |(following, _)| *following);
             let is_compacted = self.compacted.is_some_and(|compacted| following <= compacted.gaps_below);
             let broken = walk.stopped.is_some() || following < next || (following > next && !is_compacted);
-            if broken && next < point {
+            if broken && next < synced {
                 probe!("a segment ended below the recovery point");
-                return Err(damaged(next, format!("a segment ends there, below the recovery point {point}")));
+                return Err(damaged(next, format!("a segment ends there, but the log was synced up to offset {synced}")));
             }
             if !broken {
                 next = following;
@@ -278,6 +294,7 @@ impl<F: Fs> Loader<'_, F> {
         let above: Vec<Offset> = inventory.logs.range(base.plus(1)..).rev().map(|(base, _)| *base).collect();
         for base in above {
             probe!("recovery removed a segment behind a torn one");
+            warn!("{}: truncating the log: deleting unsynced segment {base}, which follows an incomplete one", self.folder);
             self.unlink(inventory, base).await?;
         }
         Ok(())
@@ -285,6 +302,8 @@ impl<F: Fs> Loader<'_, F> {
 
     async fn cut(&mut self, walk: &Walk) -> Result<(), StoreFault> {
         let path = Kind::Log.path(self.folder, walk.segment.base);
+        let why = walk.stopped.as_ref().map_or("", |stop| &stop.why);
+        warn!("{}: truncating the log to offset {}: the write after the last sync is incomplete ({why})", self.folder, walk.next);
         let file = self.open(Kind::Log, walk.segment.base).await?;
         file.set_len(walk.segment.bytes).await.map_err(|error| self.offline("cutting", &path, &error))?;
         self.unsynced.push(file);
@@ -488,7 +507,8 @@ impl<F: Fs> Loader<'_, F> {
                 first
             }
         };
-        Ok((Replay { epochs: epochs.unwrap_or_default(), noted, next: begin, snapshots, ..Replay::default() }, begin))
+        let synced = self.bound().filter(|bound| bound.epoch.0 >= 0).map(|bound| (bound.end, bound.epoch));
+        Ok((Replay { epochs: epochs.unwrap_or_default(), noted, synced, next: begin, snapshots, ..Replay::default() }, begin))
     }
 
     /// The snapshots of the metadata log tell of which epoch it is when it is empty: whatever else its file says is of records that are no more.
@@ -590,6 +610,7 @@ impl<F: Fs> Loader<'_, F> {
             active: *active,
             tail,
             end,
+            epoch: epochs.latest().unwrap_or(LeaderEpoch(-1)),
             synced: end,
             snapshots: inventory.snapshots.clone(),
             dirty: BTreeSet::new(),

@@ -26,13 +26,16 @@ pub(crate) struct Replay {
     pub(crate) last: Option<LeaderEpoch>,
     /// The first batch that is of an older epoch than the one before it. No checksum covers epochs: one of the two has rotted.
     pub(crate) falls_back: Option<Offset>,
+    /// The synced end of the log and the epoch of the batch that ends there, which no later batch may exist to check.
+    pub(crate) synced: Option<(Offset, LeaderEpoch)>,
 }
 
 impl Replay {
     /// Takes in the next batch.
     pub(crate) fn visit(&mut self, header: &BatchHeader) {
         self.reach(header.base_offset);
-        if self.last.replace(header.leader_epoch) > Some(header.leader_epoch) {
+        let is_too_new = self.synced.is_some_and(|(end, epoch)| header.next_offset() == end && header.leader_epoch > epoch);
+        if self.last.replace(header.leader_epoch) > Some(header.leader_epoch) || is_too_new {
             self.falls_back.get_or_insert(header.base_offset);
         }
         if self.epochs.latest() < Some(header.leader_epoch) {

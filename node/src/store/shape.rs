@@ -1,6 +1,7 @@
 //! What changes a log's files other than at their end: create, delete, truncate, restart, discard, reopen.
 
 use super::anew;
+use super::bound::Bound;
 use super::clean::note_compacted;
 use super::dir::Dir;
 use super::files::Kind;
@@ -11,11 +12,13 @@ use super::permits::Activity;
 use super::recover::{self, How};
 use super::side::{self, Chore};
 use super::tasks::lock;
+use super::window::Window;
 use super::{Outcome, Shared, Slip};
 use crate::fs::{File, Fs, Open};
-use klamm_core::id::{Offset, Uuid};
+use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::{StoreFault, Stored};
+use klamm_core::wire::batch::HEADER_BYTES;
 use klamm_core::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -65,6 +68,7 @@ pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
         return shared.finish(slip, &log.dir, Err(fault));
     }
     shared.files.place(log.id, &log.dir.fs, &log.folder);
+    log.dir.bounds.track(&log.folder, Bound::empty(topic, Offset::ZERO));
     {
         let mut state = lock(&log.state);
         state.exists = true;
@@ -73,6 +77,7 @@ pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
             active: Segment::empty(Offset::ZERO),
             tail: Tail::new(Offset::ZERO),
             end: Offset::ZERO,
+            epoch: LeaderEpoch(-1),
             synced: Offset::ZERO,
             snapshots: BTreeSet::new(),
             dirty: BTreeSet::new(),
@@ -164,6 +169,7 @@ async fn free_stray_name<F: Fs>(log: &Log<F>) -> String {
 
 async fn take_name<F: Fs>(log: &Arc<Log<F>>, hidden: &str) -> Outcome {
     let fs = &*log.dir.fs;
+    log.dir.bounds.remove(&log.folder).await.map_err(|error| log.dir.bounds_failed(&error))?;
     let renamed = async {
         fs.rename(&log.folder, hidden).await?;
         log.dir.sync_names().await
@@ -289,7 +295,11 @@ async fn reshape<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, work: impl F
 async fn recovered<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, how: How) -> Outcome {
     shared.files.forget_files(log.id);
     let start = lock(&log.state).start;
-    let loaded = recover::load(&log.dir, &log.folder, how, start, &shared.options).await;
+    let loaded = async {
+        let loaded = recover::load(&log.dir, &log.folder, how, start, &shared.options).await?;
+        log.dir.advance_bound(&log.folder, loaded.body.end, loaded.body.epoch).await.map(|()| loaded)
+    };
+    let loaded = loaded.await;
     let mut state = lock(&log.state);
     match loaded {
         Ok(loaded) => {
@@ -323,6 +333,11 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
         lower_point(log, to).await?;
         lower_compacted(log, to).await?;
         let keep = segments.iter().rev().find(|segment| segment.base <= to);
+        let position = match keep {
+            Some(segment) => super::read::position_of(shared, log, segment, to).await?,
+            None => 0,
+        };
+        lower_bound(shared, log, keep, position, to).await?;
         for segment in segments.iter().rev().take_while(|segment| segment.base > to) {
             probe!("a truncation removed a segment");
             side::unlink(fs, &log.folder, &[segment.base]).await.map_err(|error| failed("unlinking segments of", &error))?;
@@ -330,7 +345,7 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
         match keep {
             Some(segment) => {
                 kept = segment.base;
-                cut_segment(shared, log, segment, to).await?;
+                cut_segment(shared, log, segment, position, to).await?;
             }
             None => {
                 probe!("a truncation removed the whole log");
@@ -362,6 +377,21 @@ async fn lower_point<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFa
     Ok(())
 }
 
+/// Lowers the durable bound to where the log will end once `last` is truncated at `position`, or further where that is not known.
+async fn lower_bound<F: Fs>(shared: &Shared<F>, log: &Log<F>, last: Option<&Segment>, position: u64, to: Offset) -> Result<(), StoreFault> {
+    if mutant!(BoundOutlivesTruncation) {
+        return Ok(());
+    }
+    let has_gaps = lock(&log.state).body.as_ref().is_some_and(|body| body.compacted.is_some());
+    let first_removed = async {
+        let last = last.filter(|_| !has_gaps)?;
+        let file = shared.files.get(log.id, last.base, Kind::Log).await.ok()?;
+        Some(Window::new(file, last.bytes, HEADER_BYTES).header(position).await.ok()?.base_offset)
+    };
+    let end = first_removed.await.or(last.map(|last| last.base)).unwrap_or_default().min(to);
+    log.dir.relax_bound(&log.folder, |bound| bound.end = bound.end.min(end)).await
+}
+
 /// What compaction is said to have done goes back before the log does: what is appended then it has not seen.
 async fn lower_compacted<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFault> {
     let (base, before) = {
@@ -373,8 +403,13 @@ async fn lower_compacted<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), Sto
     note_compacted(log, before.cut(base)).await
 }
 
-async fn cut_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, segment: &Segment, to: Offset) -> Result<(), StoreFault> {
-    let position = super::read::position_of(shared, log, segment, to).await?;
+async fn cut_segment<F: Fs>(
+    shared: &Arc<Shared<F>>,
+    log: &Arc<Log<F>>,
+    segment: &Segment,
+    position: u64,
+    to: Offset,
+) -> Result<(), StoreFault> {
     let path = Kind::Log.path(&log.folder, segment.base);
     let failed = |error: io::Error| log.dir.take_offline(format!("cutting {path}: {error}"));
     for (kind, size) in [(Kind::Times, TIME_ENTRY), (Kind::Offsets, OFFSET_ENTRY)] {

@@ -11,9 +11,10 @@ use super::{Outcome, Shared, Slip};
 use crate::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::id::Offset;
+use klamm_core::log::checkpoint::{self, STARTS_FILE};
 use klamm_core::probe;
 use klamm_core::store::{StoreFault, Stored};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -113,6 +114,9 @@ impl<F: Fs> Owner<F> {
                 body.snapshots.insert(at);
             }
         }
+        if path == STARTS_FILE {
+            raise_starts(self.dir(), checkpoint::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_default()).await?;
+        }
         let saved = outcome(self.dir(), "replacing", path, replace(&*self.dir().fs, path, bytes).await);
         if let Self::Log(log) = self
             && path.ends_with(EPOCHS_FILE)
@@ -169,6 +173,7 @@ async fn run<F: Fs>(shared: &Arc<Shared<F>>, owner: &Owner<F>, chore: Chore) {
         }
         Chore::Unlink { slip, folder, bases, first } => {
             let snapshots = owner.take_snapshots_below(first);
+            let online = if online.is_ok() { raise_starts(dir, [(folder.clone(), first)].into()).await } else { online };
             let outcome = match online {
                 Ok(()) => outcome(dir, "unlinking segments of", &folder, discard(&*dir.fs, &folder, &bases, snapshots).await),
                 Err(fault) => Err(fault),
@@ -176,6 +181,14 @@ async fn run<F: Fs>(shared: &Arc<Shared<F>>, owner: &Owner<F>, chore: Chore) {
             shared.finish(slip, dir, outcome);
         }
     }
+}
+
+/// Durably records that these logs may start at these offsets, before a checkpoint or a deleted segment says so.
+async fn raise_starts<F: Fs>(dir: &Dir<F>, starts: BTreeMap<String, Offset>) -> Result<(), StoreFault> {
+    for (folder, start) in starts {
+        dir.bounds.update(&folder, |bound| bound.start = bound.start.max(start)).await.map_err(|error| dir.bounds_failed(&error))?;
+    }
+    dir.flush_bounds().await
 }
 
 fn outcome<F: Fs>(dir: &Dir<F>, doing: &str, path: &str, result: io::Result<()>) -> Outcome {

@@ -124,6 +124,7 @@ fn note<F: Fs>(shared: &Shared<F>, log: &Log<F>, run: &[Append], end: Offset) {
     for batch in run.iter().flat_map(|append| &append.batches) {
         let position = body.active.bytes;
         body.tail.note(&mut body.active, batch.header(), position, shared.options.index_interval_bytes);
+        body.epoch = batch.header().leader_epoch;
     }
     body.end = end;
 }

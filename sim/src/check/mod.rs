@@ -89,6 +89,8 @@ struct Seen {
     stopped: BTreeMap<PartitionId, Offset>,
     /// The last registration under which it died, in page-cache mode.
     died: Option<i64>,
+    /// The end of the metadata log that it dropped as corrupt, which a leader may still count.
+    metadata_floor: Option<Offset>,
     /// Its disk refused something in this life.
     has_failed: bool,
 }
@@ -344,6 +346,7 @@ impl Oracle {
     /// A new process numbers its logs anew, and does something before it shows anything.
     fn enter(&mut self, node: u32, life: u64, view: View<'_>) {
         let seen = self.seen(node);
+        seen.metadata_floor = view.metadata_floor();
         if std::mem::replace(&mut seen.life, life) != life {
             seen.incarnations.insert(view.incarnation());
             if view.offline_directories().iter().any(|dir| seen.lost_directories.contains(dir)) {

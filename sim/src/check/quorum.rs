@@ -109,7 +109,7 @@ impl Oracle {
     /// disks (`can_spare_voter`), and cannot elect one of them that lacks what another one holds.
     pub(super) fn durable_of(&self, voter: &Voter) -> Option<Offset> {
         match self.on_its_disk(voter) {
-            Some(seen) => seen.replicas.get(&View::METADATA).map(|replica| replica.durable),
+            Some(seen) => seen.replicas.get(&View::METADATA).map(|replica| replica.durable).max(seen.metadata_floor),
             None => self.lost_disks.get(voter).copied(),
         }
     }

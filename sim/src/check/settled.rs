@@ -4,6 +4,7 @@ use super::replica::Replica;
 use super::truth::Truth;
 use super::{Oracle, Seen, is_at_hand};
 use klamm_core::broker::View;
+use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::Controller;
 use klamm_core::controller::image::{Partition as Decided, Topic};
 use klamm_core::id::{BrokerId, Offset, PartitionIndex};
@@ -103,6 +104,7 @@ impl Oracle {
         let named = folder.rsplit_once('-').and_then(|(topic, index)| Some((topic, PartitionIndex(index.parse().ok()?))));
         let topic = |name: &str| self.newest.1.topics().find(|topic| *topic.name == *name);
         let id = named.and_then(|(name, index)| Some(PartitionId { topic: topic(name)?.id, index }));
+        let id = if folder == METADATA_FOLDER { Some(View::METADATA) } else { id };
         id.and_then(|id| self.truths.get(&id)).map_or(Offset::ZERO, |truth| truth.high)
     }
 

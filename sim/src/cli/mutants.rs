@@ -121,6 +121,8 @@ fn profile_of(mutant: Mutant) -> Profile {
         M::FetchedEpochTaken | M::AddressKept => Profile::General,
         M::SpoiltProducersNone | M::SpoiltEpochsNone => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
+        M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
+        M::BoundOutlivesTruncation | M::SoleReplicaUnconfirmed => Profile::General,
         M::DivergedForEver => Profile::Unclean,
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
     }
@@ -166,6 +168,7 @@ fn nodes_of(mutant: Mutant) -> u32 {
         M::GrownAhead | M::ElrOutlivesMinimum | M::CleanWhileLoading | M::UntoldCounts => 3,
         M::HwUnderMin | M::ElrClearedUntold | M::GrantedAhead | M::LedForgotten | M::ProposalNotTakenBack | M::ProposalNamesNewest => 3,
         M::DivergedForEver | M::RottenEpochTaken | M::FormerControllerAwaited => 3,
+        M::CorruptionTakenForTorn | M::RecoveringVoterVotes | M::BoundOutlivesTruncation | M::SoleReplicaUnconfirmed => 3,
         M::AckBeforeHw | M::AckAfterStepdown | M::ElectServesLowHw | M::ReadAboveHw => 3,
         M::HwBeforeTrunc | M::FollowerServesEnd | M::FollowerAnyEpoch | M::PreferredNotInSync => 3,
         M::RenounceNoSnapshot | M::SnapshotAboveHigh | M::SnapshotForgetsIds | M::SnapshotKeepsLog => 3,

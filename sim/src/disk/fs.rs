@@ -115,6 +115,13 @@ impl Disk {
         Some(&state.inodes[&ino]).filter(|file| file.dirty() == 0).map(|file| Bytes::copy_from_slice(file.bytes()))
     }
 
+    /// A file's bytes as of its last sync.
+    pub(crate) fn synced_content(&self, path: &str) -> Option<Bytes> {
+        let state = self.lock_state();
+        let ino = (*state.durable.get(path)?)?;
+        Some(Bytes::copy_from_slice(state.inodes[&ino].synced_bytes()))
+    }
+
     /// The files of a folder with their bytes, as the running process sees them.
     #[must_use]
     pub fn contents(&self, folder: &str) -> Vec<(String, Bytes)> {

@@ -59,6 +59,10 @@ impl Inode {
         &self.seen
     }
 
+    pub(super) fn synced_bytes(&self) -> &[u8] {
+        &self.durable
+    }
+
     /// Up to `len` bytes from `at` on. One that goes astray begins a sector later; behind the file's end lie zeros.
     pub(super) fn read(&mut self, at: u64, len: usize) -> Vec<u8> {
         let from = usize::try_from(at).unwrap_or(usize::MAX).min(self.seen.len());

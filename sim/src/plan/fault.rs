@@ -385,8 +385,8 @@ pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, no
     if durability == Durability::PageCache || rng.random_ratio(1, 2) {
         return faults;
     }
-    // Without its recovery points a start takes all rot for a torn tail, and without the file of epochs nobody can tell a rotten one.
-    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_) | Fault::Spoil { what: Spoilt::Points | Spoilt::Epochs, .. }));
+    // Without the epoch checkpoint a corrupt leader epoch cannot be detected.
+    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_) | Fault::Spoil { what: Spoilt::Epochs, .. }));
     for _ in 0..rng.random_range(1..=4) {
         faults.push((rng.random_range(8 * SECOND..LOAD - 2 * SECOND), Fault::Rot { node, pick: rng.random(), misreads: 0 }));
     }
@@ -395,6 +395,13 @@ pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, no
             rng.random_range(4 * SECOND..LOAD - 2 * SECOND),
             Fault::Rot { node, pick: rng.random(), misreads: rng.random_range(1..=3) },
         ));
+    }
+    // All nodes crash before the scrubber finds the flipped bit, so that recovery meets it first.
+    let flips: Vec<u64> = faults.iter().filter(|(_, fault)| matches!(fault, Fault::Rot { misreads: 0, .. })).map(|(at, _)| *at).collect();
+    for at in flips {
+        if rng.random_ratio(1, 3) {
+            faults.push((at + 1, Fault::KillMany { all: true, power: rng.random(), down: SECOND }));
+        }
     }
     faults
 }

@@ -7,6 +7,7 @@ use crate::disk::Bites;
 use crate::plan::Fault;
 use crate::stage::{self, NODE, ROLLING_PAUSE, SECOND};
 use klamm_core::config::Durability;
+use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, Offset};
 use rand::Rng as _;
 
@@ -275,7 +276,13 @@ impl Runner {
 
     /// Up to where the log in that folder of a node has a good copy on another one. What is not committed may have none.
     fn copied_below(&mut self, folder: &str, node: u32) -> Offset {
-        if self.is_held_elsewhere(folder, node) { self.mesh.oracle().committed(folder) } else { Offset::ZERO }
+        // A broker that does not vote can always fetch the metadata again; a voter needs a majority without itself.
+        let is_held = if folder == METADATA_FOLDER {
+            self.plan.controllers > 0 || (self.plan.quorum.is_none() && self.plan.nodes >= 3)
+        } else {
+            self.is_held_elsewhere(folder, node)
+        };
+        if is_held { self.mesh.oracle().committed(folder) } else { Offset::ZERO }
     }
 
     /// Whether every broker that is up knows of another holder of all that is committed: in ISR or ELR.

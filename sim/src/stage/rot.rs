@@ -3,18 +3,22 @@
 use crate::disk::Disk;
 use crate::workload::compacted;
 use bytes::Bytes;
+use klamm::store::repair::CORRUPT;
+use klamm::store::{BOUNDS_FILE, synced_ends};
 use klamm_core::id::Offset;
 use klamm_core::wire::batch::Batch;
-use std::collections::BTreeMap;
 
 /// Where the checksum stands in a batch.
 const CRC_AT: u64 = 17;
 
-/// Flips a bit of an old segment of a topic under test, or has so many reads of it go astray; says whether there was one. `below`: up to where the log in a
-/// folder may be struck.
+/// Flips a bit of a synced batch, or misdirects so many reads of its segment; returns whether there was one. `below` tells up to which offset the log in
+/// a folder has a good copy elsewhere.
 pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str) -> Offset) -> bool {
-    let old = old_segments(disk, below);
-    let Some((path, len)) = old.get((pick % old.len().max(1) as u64) as usize) else { return false };
+    let logs = targets(disk, below);
+    let Some(segments) = logs.get((pick % logs.len().max(1) as u64) as usize) else { return false };
+    // Half of the time the newest segment, where corruption is hardest to tell from a torn write.
+    let back = if pick >> 62 & 1 == 1 { 0 } else { usize::from((pick >> 8) as u8) % segments.len() };
+    let (path, len) = &segments[segments.len() - 1 - back];
     if misreads > 0 {
         disk.misdirect(path, misreads);
         return true;
@@ -32,28 +36,32 @@ pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str)
     true
 }
 
-/// With their sizes. The newest three of a log are spared: what may lie behind the recovery point that survives a crash is cut as a torn tail, and nobody
-/// can tell the two apart.
-fn old_segments(disk: &Disk, mut below: impl FnMut(&str) -> Offset) -> Vec<(String, u64)> {
-    let mut segments: BTreeMap<String, Vec<(String, u64)>> = BTreeMap::new();
-    for (path, len) in disk.files() {
-        if let Some((folder, _)) = path.split_once('/').filter(|(folder, name)| name.ends_with(".log") && !folder.starts_with("__")) {
-            segments.entry(folder.to_owned()).or_default().push((path, len));
-        }
-    }
-    for (folder, files) in &mut segments {
-        let below = below(folder);
-        let begins = |path: &str| path.rsplit('/').next().and_then(|name| name.strip_suffix(".log")?.parse().ok());
-        let whole = files.iter().skip(1).take_while(|(path, _)| begins(path).is_some_and(|base| Offset(base) <= below)).count();
-        files.truncate(whole.min(files.len().saturating_sub(3)));
-    }
-    segments.into_values().flatten().filter(|(_, len)| *len > 0).collect()
+/// For each log, its segments that may be struck, with the length of the part that may be. That ends at the durable bound that would survive a power
+/// loss (docs/adr/0008). The offsets topic is spared, because the group model does not allow for its failed reads.
+fn targets(disk: &Disk, mut below: impl FnMut(&str) -> Offset) -> Vec<Vec<(String, u64)>> {
+    let synced = synced_ends(&disk.synced_content(BOUNDS_FILE).unwrap_or_default());
+    let of_log = |(folder, end): (String, Offset)| {
+        let end = end.min(below(&folder));
+        let part = |(path, bytes): (String, Bytes)| {
+            let (batches, _) = Batch::readable(&bytes);
+            let headers = batches.iter().map(Batch::header).take_while(|header| header.next_offset() <= end);
+            Some((path, headers.map(|header| u64::from(header.bytes)).sum())).filter(|(_, len)| *len > 0)
+        };
+        disk.contents(&folder).into_iter().filter(|(path, _)| path.ends_with(".log")).filter_map(part).collect::<Vec<_>>()
+    };
+    let logs = synced.into_iter().filter(|(folder, _)| !folder.starts_with("__consumer_offsets"));
+    logs.map(of_log).filter(|segments| !segments.is_empty()).collect()
+}
+
+/// The operator deletes the segments that a node has set aside as corrupt.
+pub(crate) fn delete_corrupt_files(disk: &Disk) {
+    disk.files().iter().filter(|(path, _)| path.ends_with(CORRUPT)).for_each(|(path, _)| disk.take_away(path));
 }
 
 /// Where the batch begins that holds the byte `at`, if the segment can be read.
 fn batch_around(log: &Bytes, at: u64) -> Option<u64> {
     let mut begins = 0;
-    for batch in Batch::all(log).unwrap_or_default() {
+    for batch in Batch::readable(log).0 {
         let ends = begins + u64::from(batch.header().bytes);
         if at < ends {
             return Some(begins);

@@ -1,6 +1,7 @@
 //! The store on the faulty disk: its contract, and random operations with crashes against a model of what must survive.
 
 mod clean;
+mod corruption;
 mod crash;
 mod full;
 mod names;

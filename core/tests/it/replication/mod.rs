@@ -2,6 +2,7 @@
 
 mod damage;
 mod directories;
+mod recovery;
 
 use crate::answer;
 use crate::cluster::reassigned;

@@ -1,0 +1,125 @@
+//! What survives a crash of all nodes: corrupt replicas, corrupt metadata logs, and deleted records.
+
+use super::*;
+use klamm_core::broker::View;
+
+const NODES: [i32; 3] = [1, 2, 3];
+const METADATA: &str = "__cluster_metadata";
+const SETTLED: Duration = Duration::from_secs(30);
+
+/// No node sees another one fail.
+fn kill_all(trio: &mut Trio) {
+    NODES.iter().for_each(|node| trio.freeze(*node));
+    NODES.iter().for_each(|node| trio.kill(*node));
+}
+
+fn controller(trio: &Trio, among: &[i32]) -> Option<i32> {
+    among.iter().copied().find(|node| trio.broker(*node).view().quorum_led().is_some())
+}
+
+#[test]
+fn any_one_corrupt_replica_is_refilled_whatever_the_order_of_restarts() {
+    for (corrupt, first) in NODES.into_iter().flat_map(|corrupt| (0..3).map(move |first| (corrupt, first))) {
+        let mut trio = with_records(&[("min.insync.replicas", "1")], 8);
+        kill_all(&mut trio);
+        trio.rot(corrupt, "t", 3, true);
+        (0..3).for_each(|at| trio.start(NODES[(first + at) % 3]));
+        trio.pass(SETTLED);
+        for node in NODES {
+            assert_eq!(trio.bases(node, "t"), (0..8).collect::<Vec<_>>(), "node {node}; corrupt {corrupt}, first {first}");
+        }
+        assert_eq!(trio.produce("t", 1, -1), E::NONE, "corrupt {corrupt}, first {first}");
+    }
+}
+
+#[test]
+fn a_sole_isr_member_commits_only_after_it_has_confirmed_the_isr() {
+    passes!("a leader confirms that it is the only ISR member");
+    let mut trio = Trio::new(&[("min.insync.replicas", "1")]);
+    let leader = (0..).find_map(|n| {
+        let name = format!("t{n}");
+        trio.create(&name, 2, &[]);
+        let members = [trio.leader(&name), trio.followers(&name)[0]];
+        members.iter().all(|node| controller(&trio, &NODES) != Some(*node)).then_some((name, members))
+    });
+    let (name, [leader, follower]) = leader.expect("some topic avoids the controller");
+    trio.lose(leader, ApiKey::AlterPartition);
+    trio.kill(follower);
+    trio.pass(SETTLED);
+    let pending = trio.begin_produce(leader, &name, 1, -1);
+    trio.pass(Duration::from_millis(200));
+    assert!(trio.answer(pending).is_none(), "the follower is still eligible: {}", trio.state(leader, &name));
+    trio.lose_nothing();
+    trio.pass(SETTLED);
+    assert_eq!(trio.produce(&name, 1, -1), E::NONE);
+    assert_eq!(trio.broker(leader).holders(&format!("{name}-0")), [BrokerId(leader)]);
+}
+
+#[test]
+fn a_corrupt_metadata_log_is_fetched_again() {
+    passes!("a corrupt metadata log is re-replicated");
+    for corrupt in NODES {
+        let mut trio = with_records(&[], 8);
+        kill_all(&mut trio);
+        trio.rot(corrupt, METADATA, 1, true);
+        NODES.iter().for_each(|node| trio.start(*node));
+        trio.pass(SETTLED);
+        assert!(says(&trio, corrupt, "re-replicated the metadata log"), "{:?}", trio.notes);
+        assert_eq!(trio.bases(corrupt, METADATA), trio.bases(corrupt % 3 + 1, METADATA));
+        assert_eq!(trio.produce("t", 1, -1), E::NONE);
+        assert_eq!(trio.ends(corrupt, "t")[3], 9);
+    }
+}
+
+#[test]
+fn a_voter_that_dropped_its_metadata_log_does_not_elect_one_that_lacks_committed_records() {
+    let mut trio = Trio::new(&[]);
+    let complete = controller(&trio, &NODES).expect("one leads");
+    let (stale, corrupt) = (complete % 3 + 1, (complete + 1) % 3 + 1);
+    trio.kill(stale);
+    trio.pass(SETTLED);
+    let topics = vec![CreatableTopic { name: "late".to_owned(), num_partitions: 1, replication_factor: 1, ..Default::default() }];
+    let created = answer!(CreateTopics, trio.ask(complete, 7, CreateTopicsRequest { topics, timeout_ms: 5000, ..Default::default() }));
+    assert_eq!(created.topics[0].error_code, E::NONE);
+    kill_all(&mut trio);
+    trio.rot(corrupt, METADATA, 1, true);
+    // The floor outlives a restart.
+    trio.start(corrupt);
+    trio.kill(corrupt);
+    [stale, corrupt].iter().for_each(|node| trio.start(*node));
+    trio.pass(SETTLED);
+    assert_eq!(controller(&trio, &[stale, corrupt]), None);
+    trio.kill(stale);
+    trio.start(complete);
+    trio.pass(SETTLED);
+    assert!(trio.broker(corrupt).view().image().topic("late").is_some(), "the recovering voter elects a complete one");
+}
+
+#[test]
+fn corruption_in_the_metadata_log_of_a_running_node_is_replaced_by_a_snapshot() {
+    passes!("a snapshot replaces a corrupt part of the metadata log");
+    let mut trio = with_records(&[], 8);
+    let node = controller(&trio, &NODES).expect("one leads");
+    let end = |trio: &Trio| trio.broker(node).view().partitions().find(|p| p.id == View::METADATA).expect("it has one").high();
+    let before = end(&trio);
+    trio.rot(node, METADATA, 0, false);
+    trio.pass(SETTLED);
+    assert!(says(&trio, node, "the metadata log is corrupt at offset 0"), "{:?}", trio.notes);
+    assert!(trio.metadata_start(node) >= before);
+    assert_eq!(trio.produce("t", 1, -1), E::NONE);
+}
+
+#[test]
+fn delete_records_waits_for_the_checkpoint_of_every_replica() {
+    for slow in NODES {
+        let mut trio = with_records(&[], 8);
+        trio.hold(slow, |op| matches!(op, StoreOp::Save { name, .. } if name == "log-start-offset-checkpoint"));
+        let pending = trio.send(trio.leader("t"), 2, deletion(5, 10_000), Vec::new());
+        trio.pass(Duration::from_secs(2));
+        assert!(trio.answer(pending).is_none(), "node {slow} has not saved the start");
+        trio.let_go(slow);
+        trio.pass(Duration::from_millis(50));
+        let answered = answer!(DeleteRecords, trio.answer(pending).expect("saved everywhere"));
+        assert_eq!(answered.topics[0].partitions[0].low_watermark, Offset(5));
+    }
+}

@@ -1,0 +1,107 @@
+//! `klamm repair`: finds corrupt logs in the folders of a stopped node and, on request, removes the corrupt batches.
+
+use super::Failure;
+use super::format::load;
+use clap::Args;
+use klamm::fs::Disk;
+use klamm::store::repair::{Damage, Directory};
+use klamm_core::config::quorum::METADATA_FOLDER;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Check the logs of a stopped node for corruption, and repair them
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  klamm repair server.properties                      report corrupt logs; changes nothing
+  klamm repair server.properties --apply orders-0     drop the corrupt batches of one partition
+  klamm repair --data klamm-data --apply orders-0     the same for a node without a properties file
+
+Repair a partition only if no other replica has a good copy: a node in a cluster re-replicates corrupt logs by itself.
+Intact records keep their offsets. The original segments are kept as *.corrupt.")]
+pub(super) struct Repair {
+    /// Repair this partition; may be repeated
+    #[arg(long, value_name = "TOPIC-PARTITION")]
+    apply: Vec<String>,
+    /// Set a property over the file's
+    #[arg(short = 'o', value_name = "KEY=VALUE")]
+    options: Vec<String>,
+    /// The data folder, if there is no FILE [default: ./klamm-data]
+    #[arg(long, value_name = "FOLDER", conflicts_with = "file")]
+    data: Option<PathBuf>,
+    /// Kafka's server.properties
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+impl Repair {
+    pub(super) fn run(&self) -> Result<(), Failure> {
+        let loaded = load(self.file.as_ref(), &self.options, |given| {
+            if self.file.is_none() {
+                given.fallback("log.dirs", self.data.as_deref().unwrap_or(Path::new("klamm-data")).display().to_string());
+            }
+        })?;
+        let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(|e| vec![format!("cannot start a thread: {e}")])?;
+        runtime.block_on(self.repair(&loaded.config.log_dirs))
+    }
+
+    async fn repair(&self, paths: &[PathBuf]) -> Result<(), Failure> {
+        let mut dirs = Vec::new();
+        for path in paths {
+            let failed = |error: io::Error| match error.kind() {
+                io::ErrorKind::WouldBlock => vec![format!("{} is in use; stop the node first", path.display())],
+                _ => vec![format!("cannot open {}: {error}", path.display())],
+            };
+            let dir = Directory::lock(Disk::as_is(path)).await.map_err(failed)?;
+            dirs.push((path, dir.logs().await.map_err(failed)?, dir));
+        }
+        if let Some(unknown) = self.apply.iter().find(|folder| !dirs.iter().any(|(_, logs, _)| logs.contains(*folder))) {
+            return Err(vec![format!("this node has no partition {unknown:?}")]);
+        }
+        let (mut checked, mut problems) = (0, Vec::new());
+        for (path, logs, dir) in &dirs {
+            for folder in logs.iter().filter(|folder| self.apply.is_empty() || self.apply.contains(folder)) {
+                checked += 1;
+                match self.repair_log(path, dir, folder).await {
+                    Ok(true) => {}
+                    Ok(false) => problems.push(format!("{folder} is corrupt; if no other replica has a good copy, add `--apply {folder}`")),
+                    Err(error) => problems.push(format!("{}: {error}", path.join(folder).display())),
+                }
+            }
+        }
+        println!("checked {checked} log(s)");
+        if problems.is_empty() { Ok(()) } else { Err(problems) }
+    }
+
+    /// Returns whether the log is usable now.
+    async fn repair_log(&self, path: &Path, dir: &Directory<Disk>, folder: &str) -> io::Result<bool> {
+        let Some(damage) = dir.check(folder).await? else { return Ok(true) };
+        describe(dir, folder, &damage).await?;
+        if self.apply.is_empty() {
+            return Ok(false);
+        }
+        for kept in dir.repair(&damage).await? {
+            println!("{folder}: kept the original bytes in {}", path.join(kept).display());
+        }
+        println!("{folder}: repaired");
+        Ok(true)
+    }
+}
+
+async fn describe(dir: &Directory<Disk>, folder: &str, damage: &Damage) -> io::Result<()> {
+    for lost in damage.lost() {
+        println!("{folder}: offsets {} to {} are corrupt or missing", lost.start, lost.end.plus(-1));
+    }
+    if damage.lost().is_empty() {
+        println!("{folder}: a checkpoint file is corrupt; a repair loses no records");
+    }
+    if folder == METADATA_FOLDER {
+        let usable = dir.usable_metadata(damage).await?;
+        if damage.lost().iter().any(|lost| lost.end > usable.start) {
+            println!("{folder}: a repair discards every metadata change from offset {} on, such as topics created since", usable.end);
+        } else {
+            println!("{folder}: a snapshot covers these offsets; a repair loses no metadata");
+        }
+    }
+    Ok(())
+}

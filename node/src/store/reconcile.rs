@@ -1,0 +1,84 @@
+//! At a start, checks the files that have no checksum against the durable bounds: folders, topic ids, log start offsets, indexes and leader epochs.
+
+use super::Options;
+use super::bound::Bound;
+use super::dir::Dir;
+use super::meta::{decode_topic, encode_topic, read_text, remove_if_there, replace};
+use super::recover::{self, EPOCHS_FILE, How, Loaded};
+use crate::fs::Fs;
+use klamm_core::id::{LeaderEpoch, Offset, Uuid};
+use klamm_core::log::{FoundLog, Recovered};
+use klamm_core::store::StoreFault;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use tracing::warn;
+
+/// Recreates, empty, the folders of logs that had synced records and are in none of the node's directories. Recovery then reports them as corrupt;
+/// otherwise a new empty log would pass for a complete replica.
+pub(crate) async fn recreate_missing<F: Fs>(dir: &Dir<F>, present: &BTreeSet<String>) -> io::Result<Vec<String>> {
+    let mut missing = dir.bounds.all();
+    missing.retain(|folder, bound| bound.start < bound.end && !present.contains(folder));
+    for (folder, bound) in &missing {
+        warn!("{folder}: the folder is missing, although the log was synced up to offset {}", bound.end);
+        dir.fs.create_dir(folder).await?;
+        dir.sync_names().await?;
+    }
+    Ok(missing.into_keys().collect())
+}
+
+/// The topic id of a log; zero if unknown. Rewrites a `partition.metadata` that contradicts the bound.
+pub(crate) async fn topic<F: Fs>(dir: &Dir<F>, folder: &str) -> Uuid {
+    let path = format!("{folder}/partition.metadata");
+    let stored = read_text(&*dir.fs, &path).await.ok().flatten().and_then(|text| decode_topic(&text)).unwrap_or(Uuid::ZERO);
+    let Some(bound) = dir.bounds.get(folder).filter(|bound| bound.topic != stored && bound.topic != Uuid::ZERO) else { return stored };
+    warn!("{path} is missing or corrupt; restoring topic id {}", bound.topic);
+    if let Err(error) = replace(&*dir.fs, &path, encode_topic(bound.topic).into()).await {
+        // On a full disk the next start tries again; any other error has taken the directory offline.
+        dir.fault("replacing", &path, &error);
+    }
+    bound.topic
+}
+
+/// The log start offset, given what its checkpoint says. A corrupt checkpoint must not delete records.
+pub(crate) fn start<F: Fs>(dir: &Dir<F>, folder: &str, checkpointed: Offset) -> Offset {
+    let Some(bound) = dir.bounds.get(folder).filter(|bound| bound.start < checkpointed) else { return checkpointed };
+    warn!("{folder}: ignoring checkpointed log start offset {checkpointed}; the log was only deleted up to offset {}", bound.start);
+    bound.start
+}
+
+/// Recovers a log. If the result contradicts the bound in a way that a corrupt index or epoch checkpoint explains, derives those from the batches.
+pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded<F>, StoreFault> {
+    let loaded = recover::load(dir, folder, how, start, options).await;
+    let Some(bound) = dir.bounds.get(folder) else { return loaded };
+    let (How::Trust { point } | How::Scan { point }) = how;
+    let is_trusted = matches!(how, How::Trust { .. });
+    match &loaded {
+        Ok(it) if has_wrong_epoch(&it.recovered, &bound) => {
+            let path = format!("{folder}/{EPOCHS_FILE}");
+            warn!("{path} does not end with leader epoch {}; rebuilding it from the log", bound.epoch);
+            remove_if_there(&*dir.fs, &path).await.map_err(|error| dir.take_offline(format!("removing {path}: {error}")))?;
+        }
+        Ok(it) if is_trusted && it.recovered.end > bound.end.max(start) => {}
+        Err(StoreFault::Damaged { .. }) if is_trusted => {}
+        Ok(_) | Err(_) => return loaded,
+    }
+    recover::load(dir, folder, How::Scan { point }, start, options).await
+}
+
+fn has_wrong_epoch(log: &Recovered, bound: &Bound) -> bool {
+    log.start < log.end && log.end == bound.end && bound.epoch.0 >= 0 && log.epochs.latest() != Some(bound.epoch)
+}
+
+/// The bounds after recovery, which has synced all that it found. A log that did not open keeps its bound.
+pub(crate) fn bounds_after<F: Fs>(dir: &Dir<F>, logs: &[FoundLog]) -> BTreeMap<String, Bound> {
+    let bound_of = |found: &FoundLog| {
+        let before = dir.bounds.get(&found.name);
+        let Ok(log) = &found.state else {
+            // Nothing is known about its start until it is emptied.
+            return before.unwrap_or(Bound { start: Offset(i64::MAX), ..Bound::empty(found.topic, Offset::ZERO) });
+        };
+        let start = before.map_or(log.start, |before| before.start.min(log.end).max(log.start));
+        Bound { topic: found.topic, start, end: log.end, epoch: log.epochs.latest().unwrap_or(LeaderEpoch(-1)) }
+    };
+    logs.iter().map(|found| (found.name.clone(), bound_of(found))).collect()
+}

@@ -1,0 +1,246 @@
+//! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep their offsets; corrupt segments are kept aside.
+
+use super::bound::Bound;
+use super::bounds::Bounds;
+use super::dir::POINTS_FILE;
+use super::files::Kind;
+use super::inventory::Inventory;
+use super::meta::{is_log_folder, read_at_most, read_text, remove_if_there, replace, sync_dir, sync_file};
+use super::open::{CLEAN_FILE, LOCK_FILE};
+use super::recover::EPOCHS_FILE;
+use super::salvage::salvage;
+use super::swap::{Compacted, read_compacted, save_compacted};
+use crate::fs::{File as _, Fs, Open};
+use bytes::Bytes;
+use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::controller::snapshot;
+use klamm_core::id::{LeaderEpoch, Offset, Uuid};
+use klamm_core::log::checkpoint::{self, STARTS_FILE};
+use klamm_core::log::snapshot::SnapshotId;
+use klamm_core::wire::batch::Batch;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The suffix of a segment that was set aside. The node never reads or removes such a file.
+pub const CORRUPT: &str = ".corrupt";
+/// A position in an offset index has 32 bits.
+const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
+
+/// A locked log directory.
+pub struct Directory<F: Fs> {
+    fs: Arc<F>,
+    bounds: Bounds<F>,
+    _lock: F::File,
+}
+
+/// What is wrong with one log.
+#[derive(Debug)]
+pub struct Damage {
+    folder: String,
+    lost: Vec<Range<Offset>>,
+    /// Segments to rewrite, with the arguments that select their intact batches.
+    segments: Vec<(Range<Offset>, LeaderEpoch)>,
+    /// The log after the repair.
+    offsets: Range<Offset>,
+}
+
+impl Damage {
+    /// The offsets whose records cannot be read. In a compacted log some of them may have been compacted away before.
+    #[must_use]
+    pub fn lost(&self) -> &[Range<Offset>] {
+        &self.lost
+    }
+}
+
+impl<F: Fs> Directory<F> {
+    /// Locks the directory.
+    ///
+    /// # Errors
+    /// `WouldBlock` if a node is running on it; otherwise as the disk reports.
+    pub async fn lock(fs: F) -> io::Result<Self> {
+        let (lock, fs) = (fs.lock(LOCK_FILE).await?, Arc::new(fs));
+        Ok(Self { bounds: Bounds::read(Arc::clone(&fs)).await?, fs, _lock: lock })
+    }
+
+    /// The folders of the logs that are in the directory, or should be.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn logs(&self) -> io::Result<BTreeSet<String>> {
+        let present = self.fs.list("").await?.into_iter().filter(|entry| entry.is_dir && is_log_folder(&entry.name));
+        Ok(present.map(|entry| entry.name).chain(self.bounds.all().into_keys()).collect())
+    }
+
+    /// Reads a whole log without changing it; `None` if it is intact. A torn tail is not damage: the next start truncates it.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn check(&self, folder: &str) -> io::Result<Option<Damage>> {
+        let inventory = self.inventory(folder).await?;
+        if inventory.anew.is_some() || !inventory.swaps.is_empty() {
+            return Err(io::Error::other("a compaction or truncation was interrupted; start the node once to complete it"));
+        }
+        let first = inventory.logs.keys().next().copied();
+        let point = self.offsets(POINTS_FILE).await?.get(folder).copied().unwrap_or_default();
+        let checkpointed = self.offsets(STARTS_FILE).await?.get(folder).copied().unwrap_or_default();
+        let bound = self.bounds.get(folder).unwrap_or(Bound { end: point, ..Bound::empty(Uuid::ZERO, Offset(i64::MAX)) });
+        let start = bound.start.min(first.unwrap_or(checkpointed));
+        let compacted = read_compacted(&*self.fs, folder).await;
+        let has_gaps = !matches!(compacted, Ok(None));
+        let mut damage = Damage { folder: folder.to_owned(), lost: Vec::new(), segments: Vec::new(), offsets: start..start };
+        damage.skip_to(first.unwrap_or(start));
+        let mut epoch = LeaderEpoch(0);
+        for (base, size) in &inventory.logs {
+            let following = inventory.logs.range(base.plus(1)..).next().map(|(base, _)| *base);
+            let offsets = *base..following.unwrap_or(bound.end);
+            let batches = self.intact(folder, offsets.clone(), epoch).await?;
+            let is_whole = batches.iter().map(|batch| u64::from(batch.header().bytes)).sum::<u64>() == *size;
+            let (found, before) = (damage.lost.len(), epoch);
+            for header in batches.iter().map(Batch::header).take_while(|it| it.base_offset < offsets.end || following.is_none()) {
+                if !(has_gaps && is_whole) && damage.offsets.end < bound.end.max(point) {
+                    damage.skip_to(header.base_offset);
+                }
+                (damage.offsets.end, epoch) = (header.next_offset(), header.leader_epoch);
+            }
+            if !(has_gaps && is_whole && following.is_some()) {
+                damage.skip_to(offsets.end.min(bound.end.max(point)));
+            }
+            damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
+            if !is_whole && damage.lost.len() > found {
+                damage.segments.push((offsets, before));
+            }
+        }
+        damage.skip_to(bound.end);
+        Ok((!damage.lost.is_empty() || compacted.is_err() || damage.offsets.end < point).then_some(damage))
+    }
+
+    /// Repairs a log, and returns the files that hold its original bytes. The offsets of lost records are not reused.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn repair(&self, damage: &Damage) -> io::Result<Vec<String>> {
+        let (fs, folder) = (&*self.fs, &*damage.folder);
+        match fs.create_dir(folder).await {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            outcome => outcome?,
+        }
+        remove_if_there(fs, CLEAN_FILE).await?;
+        let mut points = self.offsets(POINTS_FILE).await?;
+        points.remove(folder);
+        replace(fs, POINTS_FILE, checkpoint::encode(&points).into()).await?;
+        remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await?;
+        if folder == METADATA_FOLDER { self.restart_metadata(damage).await } else { self.close_gaps(damage).await }
+    }
+
+    /// Removes the corrupt batches of a partition, and marks the log as one with gaps, like a compacted log.
+    async fn close_gaps(&self, damage: &Damage) -> io::Result<Vec<String>> {
+        let (fs, folder, Range { start, end }) = (&*self.fs, &*damage.folder, damage.offsets.clone());
+        let before = read_compacted(fs, folder).await.ok().flatten().unwrap_or_default();
+        save_compacted(fs, folder, Compacted { gaps_below: end.max(before.gaps_below), ..before }).await?;
+        let mut kept = Vec::new();
+        for (offsets, epoch) in &damage.segments {
+            let batches = self.intact(folder, offsets.clone(), *epoch).await?;
+            let new = self.stage(folder, &batches).await?;
+            kept.push(set_aside(fs, folder, offsets.start).await?);
+            fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
+        }
+        let present = self.inventory(folder).await?.logs;
+        for base in BTreeSet::from([start, end]).into_iter().filter(|base| !present.contains_key(base)) {
+            fs.open(&Kind::Log.path(folder, base), Open::New).await?;
+        }
+        sync_dir(fs, folder).await?;
+        Ok(kept)
+    }
+
+    /// The metadata log cannot have gaps: it is reduced to the unbroken run of batches that follows its newest valid snapshot.
+    async fn restart_metadata(&self, damage: &Damage) -> io::Result<Vec<String>> {
+        let (fs, folder) = (&*self.fs, METADATA_FOLDER);
+        let offsets = self.usable_metadata(damage).await?;
+        let bases: Vec<Offset> = self.inventory(folder).await?.logs.into_keys().collect();
+        let mut batches = Vec::new();
+        for base in &bases {
+            batches.extend(self.intact(folder, *base..damage.offsets.end, LeaderEpoch(0)).await?);
+        }
+        batches.retain(|batch| offsets.contains(&batch.header().base_offset));
+        let new = self.stage(folder, &batches).await?;
+        let mut kept = Vec::new();
+        for base in bases {
+            kept.push(set_aside(fs, folder, base).await?);
+        }
+        fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
+        sync_dir(fs, folder).await?;
+        let topic = self.bounds.get(folder).map_or(Uuid::ZERO, |bound| bound.topic);
+        self.bounds.update(folder, |bound| *bound = Bound::empty(topic, offsets.start)).await?;
+        self.bounds.flush().await?;
+        Ok(kept)
+    }
+
+    /// The offsets of the metadata log that a repair keeps. Changes after them are lost, even where their batches are intact.
+    ///
+    /// # Errors
+    /// As the disk reports, or the log does not reach back to a valid snapshot.
+    pub async fn usable_metadata(&self, damage: &Damage) -> io::Result<Range<Offset>> {
+        let mut start = Offset::ZERO;
+        for entry in self.fs.list(METADATA_FOLDER).await? {
+            let path = format!("{METADATA_FOLDER}/{}", entry.name);
+            let Some(id) = SnapshotId::of_file(&path) else { continue };
+            if read_at_most(&*self.fs, &path, SEGMENT_BYTES_MAX).await?.is_some_and(|bytes| snapshot::decode(&bytes).is_ok()) {
+                start = start.max(id.end);
+            }
+        }
+        if start < damage.offsets.start {
+            return Err(io::Error::other("no valid snapshot covers the deleted part of the metadata log; restore it from a backup"));
+        }
+        let first_loss = damage.lost.iter().find(|lost| lost.end > start).map_or(damage.offsets.end, |lost| lost.start);
+        Ok(start..first_loss.max(start))
+    }
+
+    async fn intact(&self, folder: &str, offsets: Range<Offset>, epoch: LeaderEpoch) -> io::Result<Vec<Batch>> {
+        let bytes = read_at_most(&*self.fs, &Kind::Log.path(folder, offsets.start), SEGMENT_BYTES_MAX).await?;
+        Ok(salvage(&bytes.unwrap_or_default(), offsets, epoch))
+    }
+
+    /// Writes batches to a durable temporary file and returns its path.
+    async fn stage(&self, folder: &str, batches: &[Batch]) -> io::Result<String> {
+        let path = format!("{folder}/repaired.tmp");
+        let pieces: Vec<Bytes> = batches.iter().flat_map(Batch::pieces).cloned().collect();
+        let file = self.fs.open(&path, Open::Empty).await?;
+        file.write_at(0, &pieces).await?;
+        sync_file(&file).await.map(|()| path)
+    }
+
+    async fn inventory(&self, folder: &str) -> io::Result<Inventory> {
+        match self.fs.list(folder).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Inventory::default()),
+            outcome => outcome.map(Inventory::of),
+        }
+    }
+
+    async fn offsets(&self, name: &str) -> io::Result<BTreeMap<String, Offset>> {
+        Ok(read_text(&*self.fs, name).await?.and_then(|text| checkpoint::decode(&text)).unwrap_or_default())
+    }
+}
+
+impl Damage {
+    /// Records that nothing readable lies between the end reached so far and `offset`.
+    fn skip_to(&mut self, offset: Offset) {
+        if offset > self.offsets.end {
+            self.lost.push(self.offsets.end..offset);
+            self.offsets.end = offset;
+        }
+    }
+}
+
+/// Renames a segment to an unused name that ends in [`CORRUPT`], removes its indexes, and returns the new path.
+pub(crate) async fn set_aside<F: Fs>(fs: &F, folder: &str, base: Offset) -> io::Result<String> {
+    let taken: BTreeSet<String> = fs.list(folder).await?.into_iter().map(|entry| format!("{folder}/{}", entry.name)).collect();
+    let segment = Kind::Log.path(folder, base);
+    let aside = (1_u32..).map(|n| format!("{segment}.{n}{CORRUPT}")).find(|path| !taken.contains(path)).expect("some number is free");
+    for kind in [Kind::Offsets, Kind::Times] {
+        remove_if_there(fs, &kind.path(folder, base)).await?;
+    }
+    fs.rename(&segment, &aside).await?;
+    Ok(aside)
+}

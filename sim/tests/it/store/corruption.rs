@@ -1,0 +1,243 @@
+//! Corruption of synced data is reported and never truncated, and `repair` salvages the rest.
+
+use super::pace::Slow;
+use bytes::Bytes;
+use klamm::fs::Fs as _;
+use klamm::store::repair::Directory;
+use klamm::store::{Identity, MetaProperties, Opened, Options, Store, contract, format, open};
+use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
+use klamm_core::log::FoundLog;
+use klamm_core::log::checkpoint::{RECOVERY_FLOOR_FILE, STARTS_FILE};
+use klamm_core::passes;
+use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_sim::chance::Chance;
+use klamm_sim::disk::Disk;
+
+const DIR: DirId = DirId(0);
+const TOPIC: Uuid = Uuid([2; 16]);
+const EPOCH: i32 = 7;
+
+/// A node with one log of six batches of ten records, in segments that start at 0, 20 and 40.
+struct Node {
+    slow: Slow,
+    disk: Disk,
+    store: Option<Store<Disk>>,
+    log: LogId,
+}
+
+fn identity() -> Identity {
+    Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
+}
+
+fn segment(base: i64) -> String {
+    format!("t-0/{base:020}.log")
+}
+
+impl Node {
+    fn empty(folder: &str) -> Self {
+        let slow = Slow::new(1);
+        let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.pace());
+        slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
+        let Opened { store, .. } = slow.block_on(open(vec![(DIR, disk.clone())], &identity(), Options::default()));
+        let mut node = Self { slow, disk, store: Some(store), log: LogId(0) };
+        node.ask(StoreOp::Create { log: node.log, dir: DIR, name: folder.to_owned(), topic: TOPIC });
+        node
+    }
+
+    fn filled(folder: &str) -> Self {
+        let mut node = Self::empty(folder);
+        for base in (0..60).step_by(10) {
+            if base > 0 && base % 20 == 0 {
+                node.ask(StoreOp::Roll { log: node.log, at: Offset(base) });
+            }
+            node.append(base);
+            node.ask(StoreOp::Sync { log: node.log });
+        }
+        node
+    }
+
+    fn killed() -> Self {
+        let mut node = Self::filled("t-0");
+        node.crash(false);
+        node
+    }
+
+    fn append(&mut self, base: i64) {
+        self.ask(StoreOp::Append { log: self.log, at: Offset(base), batches: vec![contract::batch(base, EPOCH, 10, 1000, 2)] });
+    }
+
+    fn ask(&mut self, op: StoreOp) -> Stored {
+        let store = self.store.as_mut().expect("it runs");
+        store.submit(Ticket(1), op);
+        self.slow.block_on(store.done()).1.expect("the operation succeeds")
+    }
+
+    fn crash(&mut self, power: bool) {
+        self.store = None;
+        self.disk = self.disk.crash(power);
+    }
+
+    fn start(&mut self) -> FoundLog {
+        let Opened { store, mut dirs } = self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), Options::default()));
+        self.store = Some(store);
+        dirs.remove(0).1.expect("the directory opens").logs.remove(0)
+    }
+
+    fn assert_corrupt(&mut self, what: &str) {
+        let segments = |disk: &Disk| disk.contents("t-0").into_iter().filter(|(path, it)| path.ends_with(".log") && !it.is_empty());
+        let before: Vec<_> = segments(&self.disk).collect();
+        for start in ["first", "second"] {
+            let state = self.start().state;
+            assert!(matches!(state, Err(StoreFault::Damaged { .. })), "{what}, {start} start: {state:?}");
+            self.crash(true);
+        }
+        assert_eq!(segments(&self.disk).collect::<Vec<_>>(), before, "{what}: the bytes are kept");
+    }
+
+    /// Repairs the log, starts, and returns the lost ranges and the base offsets of the batches that can be read.
+    fn repaired(&mut self, folder: &str) -> (Vec<(i64, i64)>, Vec<i64>) {
+        let lost = self.slow.block_on(async {
+            let dir = Directory::lock(self.disk.clone()).await.expect("the node is down");
+            let damage = dir.check(folder).await.expect("readable").expect("corrupt");
+            dir.repair(&damage).await.expect("repaired");
+            assert!(dir.check(folder).await.expect("readable").is_none(), "still corrupt");
+            damage.lost().iter().map(|lost| (lost.start.0, lost.end.0)).collect()
+        });
+        self.crash(true);
+        let found = self.start().state.expect("the repaired log opens");
+        let (mut from, mut bases) = (found.start, Vec::new());
+        while let Stored::Loaded(batches) = self.ask(StoreOp::Load { log: self.log, from, until: found.end, max_bytes: 1 << 20 })
+            && let Some(last) = batches.last()
+        {
+            from = last.header().next_offset();
+            bases.extend(batches.iter().map(|batch| batch.header().base_offset.0));
+        }
+        bases.push(found.end.0);
+        (lost, bases)
+    }
+
+    fn remove_folder(&self) {
+        self.disk.contents("t-0").iter().for_each(|(path, _)| self.disk.take_away(path));
+        self.slow.block_on(self.disk.remove_dir("t-0")).expect("empty");
+    }
+}
+
+#[test]
+fn any_flipped_byte_of_the_active_segment_is_corruption() {
+    let mut node = Node::killed();
+    for at in 0..node.disk.content(&segment(40)).expect("it is there").len() {
+        node.disk.edit(&segment(40), |bytes| bytes[at] ^= 0x10);
+        node.assert_corrupt(&format!("byte {at}"));
+        node.disk.edit(&segment(40), |bytes| bytes[at] ^= 0x10);
+    }
+    assert_eq!(node.start().state.expect("the bytes are restored").end, Offset(60));
+}
+
+#[test]
+fn a_shortened_or_missing_segment_or_folder_is_corruption_and_can_be_repaired() {
+    type Case = (&'static str, fn(&Node), &'static [(i64, i64)], &'static [i64]);
+    let cases: [Case; 6] = [
+        ("flipped byte", |node| node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1), &[(40, 50)], &[0, 10, 20, 30, 50, 60]),
+        ("shorter by a byte", |node| node.disk.edit(&segment(40), |bytes| _ = bytes.pop()), &[(50, 60)], &[0, 10, 20, 30, 40, 60]),
+        ("shorter by a batch", |node| node.disk.edit(&segment(40), |it| it.truncate(it.len() / 2)), &[(50, 60)], &[0, 10, 20, 30, 40, 60]),
+        ("no last segment", |node| node.disk.take_away(&segment(40)), &[(40, 60)], &[0, 10, 20, 30, 60]),
+        ("no first segment", |node| node.disk.take_away(&segment(0)), &[(0, 20)], &[20, 30, 40, 50, 60]),
+        ("no folder", Node::remove_folder, &[(0, 60)], &[60]),
+    ];
+    for (what, damage, lost, left) in cases {
+        let mut node = Node::killed();
+        damage(&node);
+        node.assert_corrupt(what);
+        assert_eq!(node.repaired("t-0"), (lost.to_vec(), left.to_vec()), "{what}");
+        node.append(60);
+    }
+}
+
+#[test]
+fn a_repair_keeps_the_original_bytes() {
+    let mut node = Node::killed();
+    node.disk.edit(&segment(20), |bytes| bytes[70] ^= 1);
+    let original = node.disk.content(&segment(20));
+    assert_eq!(node.repaired("t-0"), (vec![(20, 30)], vec![0, 10, 30, 40, 50, 60]));
+    assert_eq!(node.disk.content(&format!("{}.1.corrupt", segment(20))), original);
+}
+
+#[test]
+fn a_repaired_metadata_log_ends_before_the_first_corrupt_batch() {
+    let mut node = Node::filled(METADATA_FOLDER);
+    node.crash(true);
+    node.disk.edit(&format!("{METADATA_FOLDER}/{:020}.log", 20), |bytes| bytes[70] ^= 1);
+    assert_eq!(node.repaired(METADATA_FOLDER), (vec![(20, 30)], vec![0, 10, 20]));
+}
+
+#[test]
+fn the_bound_survives_a_power_loss_after_the_periodic_flush() {
+    let mut node = Node::filled("t-0");
+    node.ask(StoreOp::Space { dir: DIR });
+    node.crash(true);
+    node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
+    node.assert_corrupt("last batch");
+}
+
+#[test]
+fn an_unsynced_torn_tail_is_truncated() {
+    let mut node = Node::filled("t-0");
+    node.append(60);
+    node.crash(false);
+    node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
+    assert_eq!(node.start().state.expect("a torn tail").end, Offset(60));
+}
+
+#[test]
+fn a_truncated_log_is_protected_up_to_its_new_end() {
+    let mut node = Node::filled("t-0");
+    node.ask(StoreOp::Truncate { log: node.log, to: Offset(55) });
+    node.crash(true);
+    assert_eq!(node.start().state.expect("a truncation is no corruption").end, Offset(50));
+    node.crash(true);
+    node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
+    node.assert_corrupt("last batch");
+}
+
+#[test]
+fn corrupt_checkpoints_and_topic_ids_lose_nothing() {
+    let mut node = Node::filled("t-0");
+    let save = |name: &str, text: &'static str| StoreOp::Save { dir: DIR, name: name.to_owned(), bytes: Bytes::from(text) };
+    node.ask(save(STARTS_FILE, "0\n1\nt 0 10\n"));
+    node.ask(save("t-0/leader-epoch-checkpoint", "0\n1\n9 0\n"));
+    node.crash(false);
+    node.disk.edit(STARTS_FILE, |bytes| bytes[8] = b'9');
+    node.disk.edit("t-0/partition.metadata", |bytes| bytes[25] = b'x');
+    let found = node.start();
+    let log = found.state.expect("the segments are intact");
+    assert_eq!((found.topic, log.start, log.end, log.epochs.latest()), (TOPIC, Offset(10), Offset(60), Some(LeaderEpoch(EPOCH))));
+}
+
+#[test]
+fn a_full_disk_only_delays_the_bound() {
+    passes!("a durable bound does not fit the disk");
+    let mut node = Node::empty("t-0");
+    node.append(0);
+    node.disk.faults(|faults| faults.capacity = Some(0));
+    assert_eq!(node.ask(StoreOp::Sync { log: node.log }), Stored::Synced { end: Offset(10) });
+    node.disk.faults(|faults| faults.capacity = None);
+    node.append(10);
+    node.ask(StoreOp::Sync { log: node.log });
+    node.crash(false);
+    node.disk.edit(&segment(0), |bytes| _ = bytes.pop());
+    node.assert_corrupt("last batch");
+}
+
+#[test]
+fn the_segments_of_a_dropped_metadata_log_are_kept() {
+    passes!("a segment of a corrupt metadata log is kept");
+    let mut node = Node::filled(METADATA_FOLDER);
+    let path = format!("{METADATA_FOLDER}/{:020}.log", 0);
+    let original = node.disk.content(&path);
+    node.ask(StoreOp::Save { dir: DIR, name: RECOVERY_FLOOR_FILE.to_owned(), bytes: Bytes::from("0\n7 60\n") });
+    node.ask(StoreOp::Restart { log: node.log, at: Offset(0) });
+    node.crash(true);
+    assert_eq!(node.start().state.expect("it is empty").end, Offset(0));
+    assert_eq!(node.disk.content(&format!("{path}.1.corrupt")), original);
+}
