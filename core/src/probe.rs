@@ -23,24 +23,46 @@ macro_rules! passes {
 #[macro_export]
 macro_rules! mutant {
     ($which:ident) => {
-        $crate::probe::is_on($crate::probe::Mutant::$which)
+        $crate::probe::is_active($crate::probe::Mutation::$which)
     };
 }
 
-macro_rules! mutants {
-    ($($(#[$doc:meta])* $which:ident = $name:literal),* $(,)?) => {
-        /// A guard that can be taken away: one historic bug each.
+macro_rules! named_enum {
+    ($(#[$attribute:meta])* $type:ident { $($(#[$doc:meta])* $which:ident = $name:literal,)* }) => {
+        $(#[$attribute])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Mutant { $($(#[$doc])* $which),* }
+        pub enum $type { $($(#[$doc])* $which),* }
 
-        impl Mutant {
-            /// Every mutant.
+        impl $type {
+            /// Every variant.
             pub const ALL: &[Self] = &[$(Self::$which),*];
 
             /// Its name on the command line and in tables.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$which => $name),* }
+            }
+        }
+    };
+}
+
+/// Those before the semicolon are in both enums. New ones go after it.
+macro_rules! mutants {
+    ($($(#[$doc:meta])* $which:ident = $name:literal),*; $($later:tt)*) => {
+        named_enum! {
+            /// A guard that can be switched off, to check that simulation finds the resulting bug.
+            #[non_exhaustive]
+            Mutation { $($(#[$doc])* $which = $name,)* $($later)* }
+        }
+
+        named_enum! {
+            /// The [`Mutation`]s of the first release. Programs may match it exhaustively, so it gets no new variants.
+            Mutant { $($(#[$doc])* $which = $name,)* }
+        }
+
+        impl From<Mutant> for Mutation {
+            fn from(mutant: Mutant) -> Self {
+                match mutant { $(Mutant::$which => Self::$which),* }
             }
         }
     };
@@ -272,27 +294,27 @@ mutants! {
     /// A file of leader epochs that cannot be read counts as an empty one.
     SpoiltEpochsNone = "spoilt-epochs-none",
     /// Records are committed on a replica before the controller knows in which directory it lies, as in Kafka: an empty log on a new disk may pass for it.
-    UntoldCounts = "untold-counts",
+    UntoldCounts = "untold-counts";
     /// Recovery truncates at a corrupt batch above the recovery point, although the batch was synced, as Kafka does.
     CorruptionTakenForTorn = "corruption-taken-for-torn",
     /// A truncation leaves the durable bound above the new log end, so the log is reported as corrupt.
     BoundOutlivesTruncation = "bound-outlives-truncation",
     /// A voter that dropped its corrupt metadata log votes by what is left of it.
     RecoveringVoterVotes = "recovering-voter-votes",
-    /// A leader that the controller left as the only ISR member commits records while the others are still eligible.
-    SoleReplicaUnconfirmed = "sole-replica-unconfirmed",
+    /// A leader commits records while replicas that the controller removed from the ISR are still eligible.
+    IsrUnconfirmed = "isr-unconfirmed",
 }
 
 #[cfg(feature = "sim")]
 mod on {
-    use super::Mutant;
+    use super::{Mutant, Mutation};
     use std::cell::{Cell, RefCell};
     use std::collections::BTreeMap;
     use std::rc::Rc;
 
     thread_local! {
         static HITS: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
-        static MUTANT: Cell<Option<Mutant>> = const { Cell::new(None) };
+        static MUTANT: Cell<Option<Mutation>> = const { Cell::new(None) };
         static RECENT: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };
         /// Apart from `HITS`, which a run takes away when it ends.
         static AWAITED: RefCell<Vec<Rc<str>>> = const { RefCell::new(Vec::new()) };
@@ -345,8 +367,13 @@ mod on {
     }
 
     /// Takes one guard away on this thread (`None`: all guards stand).
+    pub fn activate(mutation: Option<Mutation>) {
+        MUTANT.set(mutation);
+    }
+
+    /// [`activate`] for a [`Mutant`].
     pub fn switch(mutant: Option<Mutant>) {
-        MUTANT.set(mutant);
+        activate(mutant.map(Mutation::from));
     }
 
     /// What a new thread calls first to go without the same guard as this one.
@@ -355,14 +382,14 @@ mod on {
         move || MUTANT.set(mutant)
     }
 
-    /// Whether `mutant` is switched on, on this thread.
-    pub fn is_on(mutant: Mutant) -> bool {
-        MUTANT.get() == Some(mutant)
+    /// Whether `mutation` is active on this thread.
+    pub fn is_active(mutation: Mutation) -> bool {
+        MUTANT.get() == Some(mutation)
     }
 }
 
 #[cfg(feature = "sim")]
-pub use on::{Passes, drain_recent, hit, inherit, is_on, switch, take_hits};
+pub use on::{Passes, activate, drain_recent, hit, inherit, is_active, switch, take_hits};
 
 /// Counts nothing without the feature `sim`.
 #[cfg(not(feature = "sim"))]
@@ -384,8 +411,14 @@ pub fn drain_recent(_: impl FnMut(&'static str)) {}
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
 #[must_use]
-pub fn is_on(_: Mutant) -> bool {
+pub fn is_active(_: Mutation) -> bool {
     false
+}
+
+/// [`is_active`] for a [`Mutant`].
+#[must_use]
+pub fn is_on(mutant: Mutant) -> bool {
+    is_active(mutant.into())
 }
 
 // Not by the macros: `cargo sim coverage` would take these names for probes of the product.

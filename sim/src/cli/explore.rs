@@ -3,7 +3,7 @@
 use super::{mutant, switch};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use klamm_core::probe::Mutant;
+use klamm_core::probe::Mutation;
 use klamm_sim::model::explore::{self, Count, End, Limits, Model};
 use klamm_sim::model::partition::{self, PartitionModel};
 use klamm_sim::model::quorum::{self, QuorumModel};
@@ -54,7 +54,7 @@ pub(super) struct Explore {
     retries: Option<u8>,
     /// Take one guard away.
     #[arg(long, value_parser = mutant)]
-    mutant: Option<Mutant>,
+    mutant: Option<Mutation>,
     /// Stop after so many states.
     #[arg(long, default_value_t = u64::MAX, hide_default_value = true)]
     states: u64,

@@ -11,7 +11,7 @@ mod sweep;
 mod tapes;
 
 use clap::{Parser, Subcommand, ValueEnum};
-use klamm_core::probe::{self, Mutant};
+use klamm_core::probe::{self, Mutation};
 use klamm_sim::chance::Chance;
 use klamm_sim::outcome::{Outcome, rule_of};
 use klamm_sim::plan::{Plan, Profile, Traffic};
@@ -152,7 +152,7 @@ struct How {
     tier: Tier,
     /// Take one guard away.
     #[arg(long, value_parser = mutant)]
-    mutant: Option<Mutant>,
+    mutant: Option<Mutation>,
     /// How many nodes; on 0, the seed says how many.
     #[arg(long, default_value_t = 0)]
     nodes: u32,
@@ -195,9 +195,9 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
     if range.is_empty() { Err(wrong()) } else { Ok(range) }
 }
 
-fn mutant(text: &str) -> Result<Mutant, String> {
-    let names = || Mutant::ALL.iter().map(|mutant| mutant.name()).collect::<Vec<_>>().join(", ");
-    Mutant::ALL
+fn mutant(text: &str) -> Result<Mutation, String> {
+    let names = || Mutation::ALL.iter().map(|mutant| mutant.name()).collect::<Vec<_>>().join(", ");
+    Mutation::ALL
         .iter()
         .copied()
         .find(|mutant| mutant.name() == text)
@@ -254,7 +254,7 @@ impl Ran {
 /// A run as it is to be.
 struct Job {
     tier: Tier,
-    mutant: Option<Mutant>,
+    mutant: Option<Mutation>,
     tape: Tape,
     chance: Chance,
     /// The command that shows it again.
@@ -318,7 +318,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
 }
 
 /// Does something with a guard taken away, in this thread; a panic in words.
-fn caught<T>(mutant: Option<Mutant>, work: impl FnOnce() -> T) -> Result<T, String> {
+fn caught<T>(mutant: Option<Mutation>, work: impl FnOnce() -> T) -> Result<T, String> {
     switch(mutant);
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
     switch(None);
@@ -346,12 +346,12 @@ fn madsim_tier(_: Plan, _: &Recorder) -> Outcome {
 }
 
 #[cfg(feature = "sim")]
-fn switch(mutant: Option<Mutant>) {
-    probe::switch(mutant);
+fn switch(mutant: Option<Mutation>) {
+    probe::activate(mutant);
 }
 
 #[cfg(not(feature = "sim"))]
-fn switch(mutant: Option<Mutant>) {
+fn switch(mutant: Option<Mutation>) {
     let _ = probe::is_on;
     if mutant.is_some() {
         eprintln!("this build has no mutants: run it by `cargo sim`, or with `--features sim`");

@@ -2,7 +2,7 @@
 
 use super::sweep::{run_all, run_through};
 use super::{How, Job, Tier, replay_line, word};
-use klamm_core::probe::Mutant;
+use klamm_core::probe::Mutation;
 use klamm_sim::plan::{Profile, Traffic};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -33,7 +33,7 @@ pub(super) struct Search {
     trials: u64,
     /// Only these, with commas between them.
     #[arg(long, value_parser = super::mutant, value_delimiter = ',')]
-    only: Vec<Mutant>,
+    only: Vec<Mutation>,
     /// Take the seeds as they come, not those that have most of what the bug is about.
     #[arg(long)]
     full: bool,
@@ -44,7 +44,7 @@ pub(super) struct Search {
 
 pub(super) fn mutants(search: &Search) -> ExitCode {
     let Search { seeds, trials, .. } = search;
-    let chosen = if search.only.is_empty() { Mutant::ALL } else { &search.only };
+    let chosen = if search.only.is_empty() { Mutation::ALL } else { &search.only };
     let (mut missed, mut took) = (0, Vec::new());
     println!("{:26} nodes {:11}   found  seeds: median   95th  virtual s: median   95th  found as", "mutant", "profile");
     for mutant in chosen {
@@ -76,15 +76,16 @@ fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
 }
 
 impl Search {
-    fn how(&self, mutant: Mutant) -> How {
+    fn how(&self, mutant: Mutation) -> How {
         let profile = if self.full { Profile::General } else { profile_of(mutant) };
         How { tier: Tier::Mesh, mutant: Some(mutant), nodes: nodes_of(mutant), profile, traffic: Traffic::Mixed, look_at: None }
     }
 }
 
 /// What the bug is about; the general plan, where one seed in a few shows it.
-fn profile_of(mutant: Mutant) -> Profile {
-    use Mutant as M;
+#[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
+fn profile_of(mutant: Mutation) -> Profile {
+    use Mutation as M;
     match mutant {
         M::TornTailKept | M::FsyncErrorIgnored | M::RenameNoDirsync | M::RenameNoSync | M::DiscardUnremembered => Profile::Disks,
         M::EpochsTakenForSaved => Profile::FullDisks,
@@ -102,35 +103,21 @@ fn profile_of(mutant: Mutant) -> Profile {
         M::StaleEpochCommit | M::RevokedUnheard | M::UnreleasedReplaced | M::HoldingUnwritten => Profile::Consumers,
         M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => Profile::Consumers,
         M::EpochBumpKeepsSeq | M::AlterpartNoEpoch | M::LedForgotten => Profile::Network,
-        M::FlushAckNone | M::WindowOne | M::SnapshotLostNoReplay | M::DupWrongOffset | M::FetchMixedState | M::TimeIndexStale => {
-            Profile::General
-        }
-        M::TombstoneEarly | M::SwapUnsure | M::GapsNotedLate | M::CleanPastHigh | M::CleanForgetsProducers | M::CleanedShown => {
-            Profile::General
-        }
-        M::RetentionPastHw | M::ActBeforeCommit | M::LastReplicaStanding | M::FormerControllerAwaited => Profile::General,
-        M::UncleanKeepsIsr | M::DialOnce | M::PreferredNotInIsr | M::TruncToHw | M::FetchWithoutEpoch => Profile::General,
-        M::SessionlessForgotten | M::DivergingMovesLeo | M::HwCommittedIsr | M::HwStuckAfterShrink | M::AckMinIsrOnly => Profile::General,
-        M::HwUnderMin | M::ProposalNotTakenBack | M::AckBeforeHw | M::AckAfterStepdown | M::ElectServesLowHw => Profile::General,
-        M::ReadAboveHw | M::HwBeforeTrunc | M::FollowerServesEnd | M::FollowerAnyEpoch | M::PreferredNotInSync => Profile::General,
-        M::SnapshotForgetsIds | M::SnapshotKeepsLog | M::SpanUnbounded => Profile::General,
-        M::EpochEndWrong | M::FollowersSleep | M::LargeBatchStuck | M::LaggardsStay | M::TailsGrow | M::KeyByAvailable => Profile::General,
-        M::ProducersForgotten | M::SegmentsStay | M::SettingsOutlive | M::GrownWithFewer | M::BalancedOnce => Profile::General,
         M::StartForgotten | M::FormerLifeLeads => Profile::Restarts,
         M::MoveEndsEarly => Profile::Moves,
-        M::FetchedEpochTaken | M::AddressKept => Profile::General,
         M::SpoiltProducersNone | M::SpoiltEpochsNone => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
-        M::BoundOutlivesTruncation | M::SoleReplicaUnconfirmed => Profile::General,
         M::DivergedForEver => Profile::Unclean,
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
+        _ => Profile::General,
     }
 }
 
 /// How many nodes it takes to show the bug.
-fn nodes_of(mutant: Mutant) -> u32 {
-    use Mutant as M;
+#[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
+fn nodes_of(mutant: Mutation) -> u32 {
+    use Mutation as M;
     match mutant {
         M::TornTailKept | M::FlushAckNone | M::WindowOne | M::SnapshotLostNoReplay | M::FsyncErrorIgnored | M::RenameNoDirsync => 1,
         M::DupWrongOffset | M::FetchMixedState | M::TimeIndexStale | M::EpochBumpKeepsSeq | M::RetentionPastHw => 1,
@@ -140,38 +127,9 @@ fn nodes_of(mutant: Mutant) -> u32 {
         M::RenameNoSync | M::DiscardUnremembered | M::VoidForgotten => 1,
         M::TombstoneEarly | M::SwapUnsure | M::GapsNotedLate | M::CleanedShown | M::SpanUnbounded => 1,
         M::SpoiltProducersNone => 1,
-        M::CleanPastHigh | M::CleanForgetsProducers | M::FetchedEpochTaken | M::AddressKept | M::SpoiltEpochsNone => 3,
         M::TailsGrow | M::ProducersForgotten | M::SegmentsStay | M::LaggardsStay | M::StartForgotten => 1,
         M::SettingsOutlive | M::EmptiedExpires | M::LivingDeleted | M::LookupTakenForNone => 1,
-        M::EpochEndWrong | M::FollowersSleep | M::LargeBatchStuck | M::KeyByAvailable => 3,
-        M::GrownWithFewer | M::BalancedOnce | M::MoveEndsEarly => 3,
-        M::VoteForgotten | M::SameEpochLeader | M::CommitOldEpoch | M::HwNotVoters | M::ActBeforeCommit => 3,
-        M::WipedVotesTwice | M::TwoChangesAtOnce | M::OfflineLogCounts | M::EmptiedLeads | M::MoveUntold | M::StoppedEarly => 3,
-        M::AlterpartNoEpoch
-        | M::IsrStaleBroker
-        | M::LastReplicaStanding
-        | M::UncleanKeepsIsr
-        | M::FencedInIsr
-        | M::FormerLifeLeads
-        | M::LossForgotten
-        | M::DialOnce
-        | M::GivenUpInNeed
-        | M::GivenUpFollows
-        | M::EpochsTakenForSaved => 3,
-        M::PreferredNotInIsr | M::TruncToHw | M::EpochUnknownFallback | M::EpochCacheNotCut | M::FetchWithoutEpoch => 3,
-        M::SessionlessForgotten
-        | M::DivergingMovesLeo
-        | M::HwCommittedIsr
-        | M::HwStuckAfterShrink
-        | M::IsrJoinBelowEpochStart
-        | M::AckMinIsrOnly => 3,
-        M::GrownAhead | M::ElrOutlivesMinimum | M::CleanWhileLoading | M::UntoldCounts => 3,
-        M::HwUnderMin | M::ElrClearedUntold | M::GrantedAhead | M::LedForgotten | M::ProposalNotTakenBack | M::ProposalNamesNewest => 3,
-        M::DivergedForEver | M::RottenEpochTaken | M::FormerControllerAwaited => 3,
-        M::CorruptionTakenForTorn | M::RecoveringVoterVotes | M::BoundOutlivesTruncation | M::SoleReplicaUnconfirmed => 3,
-        M::AckBeforeHw | M::AckAfterStepdown | M::ElectServesLowHw | M::ReadAboveHw => 3,
-        M::HwBeforeTrunc | M::FollowerServesEnd | M::FollowerAnyEpoch | M::PreferredNotInSync => 3,
-        M::RenounceNoSnapshot | M::SnapshotAboveHigh | M::SnapshotForgetsIds | M::SnapshotKeepsLog => 3,
+        _ => 3,
     }
 }
 
