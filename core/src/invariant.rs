@@ -109,8 +109,7 @@ pub fn partition(p: &Partition, min: Option<usize>, may_lead: impl Fn(BrokerId) 
     ensure(p.leader.is_none_or(|leader| p.isr.contains(&leader)), || format!("the leader is not in the ISR: {p:?}"))?;
     ensure(p.leader.is_some() || p.isr.is_empty(), || format!("nobody leads, and the ISR is not empty: {p:?}"))?;
     ensure(p.isr.iter().all(|id| may_lead(*id)), || format!("the ISR holds a broker that is fenced or stops: {p:?}"))?;
-    // A sole ISR member commits nothing until it has confirmed the ISR, which clears the ELR.
-    let is_full = min.is_some_and(|min| p.isr.len() >= p.min_isr(min).max(2));
+    let is_full = min.is_some_and(|min| p.isr.len() >= p.min_isr(min));
     ensure(!is_full || p.elr.is_empty(), || format!("an ELR beside an ISR of at least {min:?}: {p:?}"))
 }
 

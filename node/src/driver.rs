@@ -32,7 +32,6 @@ const SLICE: Duration = Duration::from_millis(2);
 
 /// What connections tell the driver.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most events are inputs, and a box for each would cost more than the room in the queue")]
 pub(crate) enum Event {
     /// A connection is there.
     Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, link: Link },

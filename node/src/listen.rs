@@ -20,14 +20,10 @@ use tracing::{debug, warn};
 const BREATH: Duration = Duration::from_millis(100);
 /// Addresses of which the log says at a time that they have too many connections.
 const TOLD_MAX: usize = 100;
-/// The name of the limit that comes from the process and not from a property.
-const DESCRIPTORS: &str = "their share of the open file limit, ulimit -n";
 
 /// How many connections there are, from where, and how many there may be.
 #[derive(Debug)]
 pub(crate) struct Doors {
-    /// The connections that the process has file descriptors for, whatever `max.connections` says.
-    descriptors_max: usize,
     /// Connections on this listener are counted, but exempt from the total limit and the creation rate.
     protected: Option<ListenerId>,
     open: Mutex<Open>,
@@ -80,7 +76,7 @@ struct Guest<'a> {
 impl Doors {
     /// Clients must not keep brokers out: `protected` is where those come in, if clients have listeners beside it (Kafka's
     /// `ConnectionQuotas.protectedListener`). What one address may have holds there as well.
-    pub(crate) fn new(descriptors_max: usize, protected: Option<ListenerId>) -> Self {
+    pub(crate) fn new(protected: Option<ListenerId>) -> Self {
         let open = Open {
             from: BTreeMap::new(),
             limits: Limits::NONE,
@@ -89,12 +85,12 @@ impl Doors {
             is_told: false,
             told: BTreeSet::new(),
         };
-        Self { descriptors_max, protected, open: Mutex::new(open), next: Arc::default() }
+        Self { protected, open: Mutex::new(open), next: Arc::default() }
     }
 
     /// Other doors of the same node, without bounds.
     pub(crate) fn unbounded(&self) -> Self {
-        Self { next: Arc::clone(&self.next), ..Self::new(usize::MAX, None) }
+        Self { next: Arc::clone(&self.next), ..Self::new(None) }
     }
 
     /// Applies to new connections; as in Kafka, those that are open stay.
@@ -110,11 +106,6 @@ impl Doors {
         self.open.lock().expect("nobody panics while holding it")
     }
 
-    /// The name and value of the lower limit on all connections.
-    fn total_limit(&self, open: &Open) -> (&'static str, usize) {
-        if self.descriptors_max < open.limits.total { (DESCRIPTORS, self.descriptors_max) } else { (MAX, open.limits.total) }
-    }
-
     /// Counts a new connection against `max.connection.creation.rate`, and returns how long it must wait. A second's worth may come at once.
     fn throttle(&self, listener: ListenerId, now: Instant) -> Duration {
         const SECOND: Duration = Duration::from_secs(1);
@@ -127,7 +118,7 @@ impl Doors {
 
     fn enter(&self, listener: ListenerId, ip: IpAddr) -> Result<Guest<'_>, Refusal> {
         let mut open = self.open();
-        let (key, max) = self.total_limit(&open);
+        let (key, max) = (MAX, open.limits.total);
         if open.total() >= max && self.protected != Some(listener) {
             let is_news = !std::mem::replace(&mut open.is_told, true);
             return Err(Refusal { key, max, is_news });
@@ -155,7 +146,7 @@ impl Drop for Guest<'_> {
         if left <= open.limit_of(self.ip).1 / 2 {
             open.told.remove(&self.ip);
         }
-        let is_busy = open.total() > self.doors.total_limit(&open).1 / 2;
+        let is_busy = open.total() > open.limits.total / 2;
         open.is_told &= is_busy;
     }
 }
@@ -209,22 +200,15 @@ mod tests {
     use super::*;
 
     fn limited(total: usize, per_ip: usize, protected: Option<ListenerId>) -> Doors {
-        let doors = Doors::new(usize::MAX, protected);
+        let doors = Doors::new(protected);
         doors.set_limits(Limits { total, per_ip, ..Limits::NONE });
         doors
     }
 
     #[test]
-    fn a_refusal_at_the_descriptor_limit_names_that_limit() {
-        let doors = Doors::new(0, None);
-        let refusal = doors.enter(ListenerId(0), IpAddr::from([10, 0, 0, 1])).err().expect("no descriptors");
-        assert!(refusal.key.contains("ulimit -n"), "{refusal:?}");
-    }
-
-    #[test]
     fn connections_above_the_creation_rate_wait_except_those_of_brokers() {
         let (clients, brokers, now) = (ListenerId(0), ListenerId(1), Instant::now());
-        let doors = Doors::new(usize::MAX, Some(brokers));
+        let doors = Doors::new(Some(brokers));
         doors.set_limits(Limits { per_second: Some(2), ..Limits::NONE });
         assert_eq!([clients, clients, clients, brokers, clients].map(|id| doors.throttle(id, now).as_millis()), [0, 0, 500, 0, 1000]);
         assert_eq!(doors.throttle(clients, now + Duration::from_secs(2)), Duration::ZERO);

@@ -122,20 +122,12 @@ impl Node {
     /// # Errors
     /// One line: an address that cannot be bound, a directory that cannot be used.
     pub async fn start<F: Fs<File: Sendable>>(config: &Config, world: World<F>) -> Result<Self, String> {
-        Self::start_within(config, world, usize::MAX).await
-    }
-
-    /// As [`Node::start`], in a process that has file descriptors for only `connections` clients, whatever `max.connections` is set to.
-    ///
-    /// # Errors
-    /// As [`Node::start`].
-    pub async fn start_within<F: Fs<File: Sendable>>(config: &Config, world: World<F>, connections: usize) -> Result<Self, String> {
         // An address that cannot be had, and a setting that cannot be, are told before the logs are touched: their marks of a clean shutdown are used up by that.
         drop(bind(config).await?);
         let (nowhere, nameless) =
             (vec![0; config.listeners.clients.len() + config.listeners.controllers.len()], vec![Uuid::ZERO; config.log_dirs.len()]);
         drop(config.broker(&world.cluster, &nameless, &nowhere)?);
-        let doors = Arc::new(Doors::new(connections, config.listeners.protected()));
+        let doors = Arc::new(Doors::new(config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&doors)).await;
         let fs = world.disks[0].clone();
         let (store, recovered) = open(config, &world.cluster, world.disks.clone(), world.sizes.store).await?;
@@ -196,7 +188,8 @@ impl Node {
         }
         let unsent_records = of_clients.budget.unsent_records();
         drop((of_clients, of_quorum, leave, events));
-        let mut driver = Driver::new(broker, world.clock, Peers::new(config.node, SetupTimeout::of(&config.given), news), to_store, unsent_records);
+        let mut driver =
+            Driver::new(broker, world.clock, Peers::new(config.node, SetupTimeout::of(&config.given), news), to_store, unsent_records);
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;

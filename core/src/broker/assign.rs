@@ -19,7 +19,7 @@ use super::{Broker, Timer};
 use crate::controller::{directory, image};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset, Uuid};
-use crate::partition::{Damage, Loss, Partition, PartitionId, Role, Shape};
+use crate::partition::{Damage, Loss, Partition, PartitionId, Role};
 use crate::time::Instant;
 use crate::wire::Response;
 use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData};
@@ -244,7 +244,7 @@ impl Broker {
         if partition.damage.replace(damage) != Some(damage) {
             let fate = if is_last {
                 probe!("the last copy of a log is found damaged");
-                "No other live replica has all of it, so it stays in use"
+                "No other live replica has all of it, so it stays in use. If there is no other copy, stop the node and run `klamm repair`"
             } else if is_needed {
                 probe!("a log that the minimum needs is found damaged");
                 "It stays in use, as a follower, until another replica is in sync, and is then filled anew"
@@ -270,29 +270,5 @@ impl Broker {
             (Role::Opening | Role::Leader(_) | Role::Follower(_) | Role::Offline { .. }, _) => return,
         }
         self.play(id);
-    }
-
-    /// A replica that was given up is emptied, and follows a leader that has everything.
-    pub(super) fn fill_anew(&mut self, id: PartitionId, decided: &image::Partition) {
-        let me = self.config.broker.id;
-        // Who was elected uncleanly has yet to show that it has a log at all.
-        if decided.leader.is_none_or(|leader| leader == me) || decided.isr.contains(&me) || decided.is_recovering {
-            return;
-        }
-        let Some(partition) = self.partitions.get(&id) else { return };
-        let name = partition.folder();
-        if self.has_no_log(partition) {
-            probe!("a replica whose log is gone gets a new one");
-            let Partition { topic, config, .. } = self.partitions.remove(&id).expect("looked at above");
-            self.make_partition(&topic, id, &config);
-            return self.forget_voids();
-        }
-        probe!("a damaged log is filled anew from another replica");
-        let partition = self.partitions.get_mut(&id).expect("looked at above");
-        partition.role = Role::Opening;
-        partition.life += 1;
-        partition.high = Offset::ZERO;
-        self.note(Level::Warn, format!("{name} is dropped here, and filled anew from its leader"));
-        self.shape(id, Shape::Restart { at: Offset::ZERO });
     }
 }

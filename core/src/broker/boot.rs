@@ -273,15 +273,22 @@ pub(super) fn is_of_cluster(body: &Request) -> bool {
 }
 
 /// The broker epoch that this process may present (KIP-966): of a broker that lost nothing when it ended. Under fsync no crash loses anything
-/// that counts, and a directory that is missing now has it when it is back; in page-cache mode only a clean end of all directories loses nothing; and a
-/// damaged log has lost something in any case.
+/// that counts, and a directory that is missing now has it when it is back; in page-cache mode only a clean end of all directories, with all logs
+/// intact, loses nothing. Under fsync a corrupt log stays offline and is reported by itself, so that the broker's other replicas remain eligible.
 pub(super) fn previous_epoch(config: &super::Config, saved: &BTreeMap<String, Bytes>, found: &RecoveredNode) -> Option<i64> {
     let text = String::from_utf8_lossy(saved.get(EPOCH_FILE)?).into_owned();
-    let (epoch, durability) = text.trim().split_once(' ')?;
+    let (epoch, _) = text.trim().split_once(' ')?;
     let is_clean = found.dirs.len() == config.broker.dirs.len() && found.dirs.iter().all(|dir| dir.clean.is_some());
-    let is_whole = found.dirs.iter().flat_map(|dir| &dir.logs).all(|log| log.state.is_ok());
-    let is_safe = durability == format!("{:?}", Durability::Fsync) || is_clean;
-    (is_safe && is_whole).then(|| epoch.parse().ok()).flatten()
+    let was_synced = ran_with_fsync(saved);
+    let mut faults = found.dirs.iter().flat_map(|dir| &dir.logs).filter_map(|log| log.state.as_ref().err());
+    let is_whole = faults.all(|fault| was_synced && matches!(fault, StoreFault::Damaged { .. }));
+    ((was_synced || is_clean) && is_whole).then(|| epoch.parse().ok()).flatten()
+}
+
+/// Whether the broker last registered with `log.durability=fsync`, according to the small files of its metadata directory.
+#[must_use]
+pub fn ran_with_fsync(saved: &BTreeMap<String, Bytes>) -> bool {
+    saved.get(EPOCH_FILE).is_some_and(|bytes| bytes.trim_ascii().ends_with(format!(" {:?}", Durability::Fsync).as_bytes()))
 }
 
 /// What holds for the metadata log, whatever the broker's defaults for topics: only what a snapshot stands for is deleted, and nothing is changed.
@@ -356,10 +363,10 @@ mod tests {
     }
 
     #[test]
-    fn under_fsync_only_damage_is_a_loss() {
+    fn under_fsync_neither_a_crash_nor_one_corrupt_log_disqualifies_the_broker() {
         for found in [&[true, true][..], &[false, false], &[true], &[false]] {
             assert_eq!(presents(Durability::Fsync, found, true), Some(5), "{found:?}");
-            assert_eq!(presents(Durability::Fsync, found, false), None, "{found:?}");
+            assert_eq!(presents(Durability::Fsync, found, false), Some(5), "{found:?}");
         }
     }
 

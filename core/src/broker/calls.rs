@@ -2,7 +2,8 @@
 
 use super::io::{Effect, Lane, Peer, Unreachable};
 use super::{Broker, Timer, Token};
-use crate::id::{BrokerId, CallId, ConnId};
+use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch};
+use crate::partition::PartitionId;
 use crate::time::Instant;
 use crate::wire::batch::{BadBatch, Batch};
 use crate::wire::{Request, Response};
@@ -38,6 +39,8 @@ pub(super) enum Asker {
     Begins(BrokerId),
     /// And where they end.
     Ends(BrokerId),
+    /// Whether the leader of that epoch serves a partition whose local log is corrupt.
+    RefillSource(PartitionId, LeaderEpoch),
     /// This broker's registration.
     Registration,
     /// A heartbeat.
@@ -77,6 +80,12 @@ pub(super) struct Calls {
     local: VecDeque<(CallId, Request)>,
     /// And their answers.
     answers: VecDeque<(CallId, Response)>,
+}
+
+impl Calls {
+    pub(super) fn is_open(&self, asker: Asker) -> bool {
+        self.open.values().any(|open| open.asker == asker)
+    }
 }
 
 impl Broker {
@@ -150,6 +159,7 @@ impl Broker {
             Asker::Fetcher(leader) => self.replicas_fetched(leader, outcome, fetched),
             Asker::Begins(leader) => self.begins_told(leader, outcome),
             Asker::Ends(leader) => self.ends_told(leader, outcome),
+            Asker::RefillSource(id, epoch) => self.refill_source_answered(id, epoch, outcome),
             Asker::Registration => self.registered(outcome),
             Asker::Heartbeat => self.heartbeat_answered(outcome),
             Asker::Isr => self.isr_answered(outcome),

@@ -75,12 +75,12 @@ impl Broker {
         unconfirmed.map(|p| p.id).collect::<Vec<_>>().into_iter().for_each(|id| self.confirm_isr(id));
     }
 
-    /// Confirms an ISR in which the controller left only this leader. The controller then clears the ELR, and the high watermark advances again.
+    /// Confirms an ISR from which the controller has removed members. The controller then clears the ELR, and the high watermark advances again.
     pub(super) fn confirm_isr(&mut self, id: PartitionId) {
         let Some(isr) = self.partitions.get(&id).and_then(|p| p.leader()?.isr()) else { return };
         let is_current = self.decided(id).is_some_and(|decided| decided.partition_epoch == isr.partition_epoch());
         if isr.is_unconfirmed() && isr.proposed().is_none() && is_current {
-            probe!("a leader confirms that it is the only ISR member");
+            probe!("a leader confirms an ISR that the controller changed");
             self.propose_isr(id, isr.confirmed().clone());
         }
     }

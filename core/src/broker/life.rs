@@ -19,7 +19,7 @@ use crate::{mutant, probe};
 use std::time::Duration;
 
 /// The epoch of this broker's last registration, for the next process: whoever presents it has lost nothing (KIP-966).
-pub(super) const EPOCH_FILE: &str = "broker-epoch";
+pub const EPOCH_FILE: &str = "broker-epoch";
 /// While something is not as it should be: no controller known, or still fenced.
 const SOON: Duration = Duration::from_millis(20);
 const SOON_MAX: Duration = Duration::from_millis(500);

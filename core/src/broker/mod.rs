@@ -47,6 +47,7 @@ mod producer_ids;
 mod quorum;
 mod range;
 mod record_check;
+mod refill;
 mod refusals;
 mod replicas;
 mod replicate;
@@ -64,8 +65,10 @@ mod validate;
 mod view;
 mod voids;
 
+pub use boot::ran_with_fsync;
 pub use counts::Traffic;
 pub use gauges::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges};
+pub use life::EPOCH_FILE;
 pub use produce_gate::ProduceEvent;
 pub use record_check::{ProduceBatches, RecordCheck};
 pub use view::View;
@@ -99,7 +102,7 @@ pub const TAIL_BYTES_DEFAULT: u64 = 16 << 20;
 /// The room that a log directory keeps free of clients' records, unless it is told otherwise.
 pub const RESERVE_BYTES_DEFAULT: u64 = 64 << 20;
 /// Small files that a broker keeps in its log directories, beside those of the metadata log. What else lies there is somebody else's.
-pub const FILES: [&str; 5] = [dir_ids::DIR_IDS_FILE, voids::VOIDS_FILE, life::EPOCH_FILE, HIGHS_FILE, STARTS_FILE];
+pub const FILES: [&str; 5] = [dir_ids::DIR_IDS_FILE, voids::VOIDS_FILE, EPOCH_FILE, HIGHS_FILE, STARTS_FILE];
 
 /// What a broker is told at its start, and keeps.
 #[derive(Clone, Debug)]
@@ -182,6 +185,7 @@ enum Timer {
     Checkpoint,
     Places,
     Offer(PartitionId),
+    Refill(PartitionId),
     Scrub,
     Forward(Token),
     Ids,
@@ -219,6 +223,7 @@ impl Timer {
             Self::InDoubt { .. } => "proposals whose fate nobody tells",
             Self::Doubting(_) => "a metadata request that waits for a leader",
             Self::Places => "what the controller is told of replicas' places",
+            Self::Refill(_) => "the replacement of a corrupt log",
             Self::Offer(_) => "the leadership of a damaged log",
             Self::Scrub => "a look for rot",
             Self::Checkpoint => "the checkpoints of high watermarks and log starts",
@@ -663,6 +668,7 @@ impl Broker {
                 Timer::Doubting(token) => self.end_doubt(token),
                 Timer::InDoubt { last } => self.doubt_no_more(last),
                 Timer::Places => self.assign_replicas(),
+                Timer::Refill(id) => self.refill(id),
                 Timer::Offer(id) => self.offer_again(id),
                 Timer::Scrub => self.scrub(),
                 Timer::Checkpoint => self.checkpoint(),

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// How long an answer may take beyond that of the fetch before it.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const EARLIEST: Timestamp = Timestamp(-2);
+pub(super) const EARLIEST: Timestamp = Timestamp(-2);
 const LATEST: Timestamp = Timestamp(-1);
 
 /// Partitions of one leader that lost their way there.
@@ -85,7 +85,7 @@ impl Broker {
         }
     }
 
-    fn ends_wanted(&self, asked: &[(PartitionId, LeaderEpoch)], timestamp: Timestamp) -> ListOffsetsRequest {
+    pub(super) fn ends_wanted(&self, asked: &[(PartitionId, LeaderEpoch)], timestamp: Timestamp) -> ListOffsetsRequest {
         let mut topics: BTreeMap<String, Vec<ListOffsetsPartition>> = BTreeMap::new();
         for (id, epoch) in asked {
             let Some(partition) = self.partitions.get(id) else { continue };
@@ -128,7 +128,7 @@ impl Broker {
     }
 
     /// What was told of which partition; what was refused is left out.
-    fn told(&self, outcome: Result<Response, Unreachable>) -> BTreeMap<PartitionId, Offset> {
+    pub(super) fn told(&self, outcome: Result<Response, Unreachable>) -> BTreeMap<PartitionId, Offset> {
         let Ok(Response::ListOffsets(ListOffsetsResponse { topics, .. })) = outcome else { return BTreeMap::new() };
         let is_told = |p: &&ListOffsetsPartitionResponse| p.error_code == ErrorCode::NONE && p.offset >= Offset::ZERO;
         let of_topic = |name: &str| self.names.get(name).copied();

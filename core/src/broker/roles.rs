@@ -68,7 +68,7 @@ impl Broker {
         }
         let leads = decided.leader == Some(me);
         match &partition.role {
-            Role::Offline { loss: Loss::Given, .. } => self.fill_anew(id, &decided),
+            Role::Offline { loss: Loss::Given, .. } => self.refill(id),
             Role::Opening | Role::Offline { loss: Loss::Log | Loss::Room | Loss::Directory, .. } => {}
             Role::Leader(leader) if leads && leader.epoch == decided.leader_epoch => self.isr_decided(id, &decided),
             Role::Follower(follower) if !leads && (follower.epoch, follower.leader) == (decided.leader_epoch, followed) => {}

@@ -15,6 +15,9 @@ use crate::partition::{Loss, Owner, Partition, PartitionId, Role, Shape};
 use crate::probe;
 use crate::store::{StoreFault, StoreOp, Stored};
 
+const CORRUPTION_ADVICE: &str =
+    "Its files are kept until another replica can replace them. If there is none, stop the node and run `klamm repair`";
+
 /// Whom the outcome of a store operation concerns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Pending {
@@ -287,7 +290,7 @@ impl Broker {
         }
         let loss = if matches!(fault, StoreFault::Damaged { .. }) { Loss::Log } else { Loss::Directory };
         partition.role = Role::Offline { why, loss };
-        self.note(Level::Error, text);
+        self.note(Level::Error, if loss == Loss::Log { format!("{text}. {CORRUPTION_ADVICE}") } else { text });
         self.look_at_place(id);
     }
 

@@ -96,11 +96,11 @@ impl<'a> Draft<'a> {
 
     /// Brings a partition nearer to its target. Answers whether anything changed.
     ///
-    /// A replica that this leaves as the only ISR member may be down as well, and may come back corrupt. So the others stay eligible, as if
-    /// `min.insync.replicas` were 2, until it confirms the ISR as leader.
+    /// The replicas that stay in the ISR may be down as well, and may come back corrupt. So those that leave it stay eligible, whatever
+    /// `min.insync.replicas` is, until a leader confirms the new ISR.
     pub(super) fn change(&mut self, id: PartitionId, target: Target) -> bool {
         let confirms = |id: &BrokerId| self.broker(*id).is_none_or(|broker| broker.features.contains_key(ISR_CONFIRMATION.0));
-        let least = if target.replicas.iter().all(confirms) { 2 } else { 1 };
+        let least = if target.replicas.iter().all(confirms) { usize::MAX } else { 1 };
         self.change_with(id, target, least)
     }
 

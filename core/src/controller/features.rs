@@ -23,7 +23,7 @@ pub(super) const MIN_ISR: &str = "min.insync.replicas";
 pub const SUPPORTED: &[(&str, i16, i16)] =
     &[(ELR_FEATURE, 0, 1), (GROUP_FEATURE, 0, 1), (METADATA_FEATURE, METADATA_VERSION_MIN, METADATA_VERSION)];
 
-/// Announced in a broker's registration, and never finalized: as the only ISR member, the broker commits nothing while the ELR is not empty, and
+/// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing while the ELR is not empty, and
 /// confirms the ISR with AlterPartition (docs/adr/0008).
 pub(crate) const ISR_CONFIRMATION: (&str, i16, i16) = ("klamm.isr.confirmation", 0, 1);
 

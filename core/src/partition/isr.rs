@@ -121,11 +121,11 @@ impl Isr {
         self.has_elr = has_elr;
     }
 
-    /// Whether the controller left the leader as the only member and keeps others eligible. They would miss what is committed now, so nothing is until
+    /// Whether the controller has removed members and keeps them eligible. They would miss what is committed now, so nothing is until
     /// the leader has confirmed the ISR.
     #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
-        self.has_elr && self.confirmed.len() == 1 && !self.is_under_min()
+        self.has_elr && !self.is_under_min()
     }
 
     /// How many must be in sync: what is configured, but no more than there are replicas, of which a reassignment may make more.
@@ -159,7 +159,7 @@ impl Isr {
     /// the leader is not [placed](Self::set_placed), or too few are in sync (KIP-966: what is committed then could be lost with an election from the ELR).
     #[must_use]
     pub fn committed(&self, own: Offset) -> Option<Offset> {
-        if !self.is_placed || (self.is_under_min() && !mutant!(HwUnderMin)) || (self.is_unconfirmed() && !mutant!(SoleReplicaUnconfirmed)) {
+        if !self.is_placed || (self.is_under_min() && !mutant!(HwUnderMin)) || (self.is_unconfirmed() && !mutant!(IsrUnconfirmed)) {
             return None;
         }
         let members = self.replicas.iter().filter(|(id, _)| self.is_maximal(**id));

@@ -3,6 +3,8 @@
 use super::Failure;
 use super::format::load;
 use clap::Args;
+use klamm::config::Config;
+use klamm::founding;
 use klamm::fs::Disk;
 use klamm::store::repair::{Damage, Directory};
 use klamm_core::config::quorum::METADATA_FOLDER;
@@ -36,18 +38,19 @@ pub(super) struct Repair {
 
 impl Repair {
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let loaded = load(self.file.as_ref(), &self.options, |given| {
+        let loaded = load(self.file.as_ref(), &self.options, false, |given| {
             if self.file.is_none() {
                 given.fallback("log.dirs", self.data.as_deref().unwrap_or(Path::new("klamm-data")).display().to_string());
             }
         })?;
+        klamm::preflight::check(&loaded.config.log_dirs).map_err(|error| vec![error])?;
         let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(|e| vec![format!("cannot start a thread: {e}")])?;
-        runtime.block_on(self.repair(&loaded.config.log_dirs))
+        runtime.block_on(self.repair(&loaded.config))
     }
 
-    async fn repair(&self, paths: &[PathBuf]) -> Result<(), Failure> {
+    async fn repair(&self, config: &Config) -> Result<(), Failure> {
         let mut dirs = Vec::new();
-        for path in paths {
+        for path in &config.log_dirs {
             let failed = |error: io::Error| match error.kind() {
                 io::ErrorKind::WouldBlock => vec![format!("{} is in use; stop the node first", path.display())],
                 _ => vec![format!("cannot open {}: {error}", path.display())],
@@ -57,6 +60,11 @@ impl Repair {
         }
         if let Some(unknown) = self.apply.iter().find(|folder| !dirs.iter().any(|(_, logs, _)| logs.contains(*folder))) {
             return Err(vec![format!("this node has no partition {unknown:?}")]);
+        }
+        let has_peers =
+            !founding::is_alone(config) || config.given.get("controller.quorum.voters").is_some_and(|voters| voters.contains(','));
+        for (path, _, dir) in dirs.iter().filter(|_| !self.apply.is_empty() && has_peers) {
+            dir.forget_broker_epoch().await.map_err(|error| vec![format!("cannot write to {}: {error}", path.display())])?;
         }
         let (mut checked, mut problems) = (0, Vec::new());
         for (path, logs, dir) in &dirs {

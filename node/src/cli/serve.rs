@@ -88,10 +88,10 @@ impl Serve {
             .enable_all()
             .build()
             .map_err(|e| vec![format!("cannot start threads: {e}")])?;
-        runtime.block_on(self.serve(&config, connections)).map_err(|e| vec![e])
+        runtime.block_on(self.serve(&config)).map_err(|e| vec![e])
     }
 
-    async fn serve(&self, config: &Config, connections: usize) -> Result<(), String> {
+    async fn serve(&self, config: &Config) -> Result<(), String> {
         let mut signals = StopSignals::listen()?;
         let disks = disks_to_serve(config)?;
         let cluster = self.identity(config, &disks).await?.cluster;
@@ -226,8 +226,8 @@ async fn cluster_there_is(servers: Vec<Address>) -> Option<String> {
 fn take_guard_away() {
     #[cfg(feature = "sim")]
     if let Ok(name) = std::env::var("MUTANT") {
-        let named = klamm_core::probe::Mutant::ALL.iter().copied().find(|mutant| mutant.name() == name);
-        klamm_core::probe::switch(Some(named.expect("MUTANT names a mutant of `cargo sim mutants`")));
+        let named = klamm_core::probe::Mutation::ALL.iter().copied().find(|mutant| mutant.name() == name);
+        klamm_core::probe::activate(Some(named.expect("MUTANT names a mutant of `cargo sim mutants`")));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
+use std::collections::BTreeMap;
 
 /// The size of a record. A disk writes one sector atomically, so a power loss leaves the old record or the new one.
 pub(crate) const SLOT_BYTES: usize = 512;
@@ -19,12 +20,36 @@ pub(crate) struct Bound {
     pub(crate) end: Offset,
     /// The leader epoch of the last synced batch, or a later one after a truncation; -1 if there is no batch.
     pub(crate) epoch: LeaderEpoch,
+    pub(crate) cleaned: CleanedSize,
+}
+
+/// The total size of the cleaned segments with base offsets in `from..until`. Their offsets have gaps, so only this shows that batches are missing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CleanedSize {
+    pub(crate) from: Offset,
+    pub(crate) until: Offset,
+    pub(crate) bytes: u64,
+}
+
+impl CleanedSize {
+    /// How many bytes are missing from `segments`, which are sizes by base offset. It is 0 once retention has deleted the first one.
+    pub(crate) fn missing_from(self, segments: &BTreeMap<Offset, u64>) -> u64 {
+        if self.until <= self.from || !segments.contains_key(&self.from) {
+            return 0;
+        }
+        self.bytes.saturating_sub(segments.range(self.from..self.until).map(|(_, bytes)| bytes).sum())
+    }
 }
 
 impl Bound {
     /// The bound of an empty log that starts at `at`.
     pub(crate) fn empty(topic: Uuid, at: Offset) -> Self {
-        Self { topic, start: at, end: at, epoch: LeaderEpoch(-1) }
+        Self { topic, start: at, end: at, epoch: LeaderEpoch(-1), cleaned: CleanedSize::default() }
+    }
+
+    /// The bound of a log of which only the end is known.
+    pub(crate) fn up_to(topic: Uuid, end: Offset) -> Self {
+        Self { end, ..Self::empty(topic, Offset(i64::MAX)) }
     }
 
     /// The record for the log in `folder`.
@@ -36,6 +61,9 @@ impl Bound {
         slot.put_i64(self.start.0);
         slot.put_i64(self.end.0);
         slot.put_i32(self.epoch.0);
+        slot.put_i64(self.cleaned.from.0);
+        slot.put_i64(self.cleaned.until.0);
+        slot.put_u64(self.cleaned.bytes);
         slot.put_u16(u16::try_from(folder.len()).expect("a folder name has at most 255 bytes"));
         slot.put_slice(folder.as_bytes());
         slot.resize(SLOT_BYTES, 0);
@@ -50,7 +78,9 @@ impl Bound {
             return None;
         }
         let topic = Uuid(slot.get_u128().to_be_bytes());
-        let bound = Self { topic, start: Offset(slot.get_i64()), end: Offset(slot.get_i64()), epoch: LeaderEpoch(slot.get_i32()) };
+        let (start, end, epoch) = (Offset(slot.get_i64()), Offset(slot.get_i64()), LeaderEpoch(slot.get_i32()));
+        let cleaned = CleanedSize { from: Offset(slot.get_i64()), until: Offset(slot.get_i64()), bytes: slot.get_u64() };
+        let bound = Self { topic, start, end, epoch, cleaned };
         let length = usize::from(slot.get_u16());
         let folder = str::from_utf8(slot.get(..length)?).ok()?;
         (super::meta::is_log_folder(folder) && !folder.contains('/')).then(|| (folder.to_owned(), bound))
@@ -63,7 +93,8 @@ mod tests {
 
     #[test]
     fn a_record_reads_back_and_any_flipped_byte_invalidates_it() {
-        let bound = Bound { topic: Uuid(*b"0123456789abcdef"), start: Offset(3), end: Offset(1 << 40), epoch: LeaderEpoch(7) };
+        let cleaned = CleanedSize { from: Offset(3), until: Offset(9), bytes: 500 };
+        let bound = Bound { topic: Uuid(*b"0123456789abcdef"), start: Offset(3), end: Offset(1 << 40), epoch: LeaderEpoch(7), cleaned };
         let folder = format!("{}-10", "t".repeat(249));
         let slot = bound.encode(&folder);
         assert_eq!(Bound::decode(&slot), Some((folder, bound)));

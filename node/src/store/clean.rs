@@ -3,10 +3,11 @@
 //! Sealed segments never change, so that nothing has to wait; only the swap is a write like the others. What cuts or closes a log, or takes segments away, ends
 //! the cleaning. Which record stays is the core's to say (`klamm_core::log::clean`).
 
+use super::bound::CleanedSize;
 use super::decode::Decoder;
 use super::files::Kind;
 use super::index::Tail;
-use super::log::{Job, Log, enqueue};
+use super::log::{Body, Job, Log, enqueue};
 use super::meta::{remove_if_there, sync_file};
 use super::retired::RETIRED_FILES;
 use super::swap::{self, Compacted, cleaned_path};
@@ -230,6 +231,7 @@ impl<F: Fs> Cleaner<'_, F> {
         if !mutant!(GapsNotedLate) {
             self.note_gaps(end).await?;
         }
+        self.log.dir.relax_bound(&self.log.folder, |bound| bound.cleaned = CleanedSize::default()).await?;
         enqueue(self.shared, self.log, Job::Swap(Arc::clone(&swap)));
         let mut outcome = None;
         let log = self.log;
@@ -250,7 +252,8 @@ impl<F: Fs> Cleaner<'_, F> {
         if mutant!(GapsNotedLate) {
             self.note_gaps(end).await?;
         }
-        outcome.unwrap_or(Ok(())).map_err(Some)
+        outcome.unwrap_or(Ok(()))?;
+        Ok(record_cleaned_size(log).await?)
     }
 
     /// Notes that there may be gaps below `end`.
@@ -265,8 +268,7 @@ impl<F: Fs> Cleaner<'_, F> {
     async fn source(&self, segment: &Segment, end: Offset) -> Result<Source<F>, StoreFault> {
         let file = self.open(segment.base).await?;
         let window = Window::new(file, segment.bytes, CHUNK_BYTES);
-        let has_gaps = self.compacted().is_some();
-        Ok(Source { window, position: 0, bytes: segment.bytes, least: segment.base, end, has_gaps })
+        Ok(Source { window, position: 0, bytes: segment.bytes, least: segment.base, end, compacted: self.compacted() })
     }
 
     async fn open(&self, base: Offset) -> Result<F::File, StoreFault> {
@@ -297,7 +299,13 @@ pub(crate) async fn note_compacted<F: Fs>(log: &Log<F>, compacted: Compacted) ->
     if let Some(body) = &mut lock(&log.state).body {
         body.compacted = Some(compacted);
     }
-    Ok(())
+    record_cleaned_size(log).await
+}
+
+/// Records the size of the cleaned segments in the log's durable bound.
+async fn record_cleaned_size<F: Fs>(log: &Log<F>) -> Result<(), StoreFault> {
+    let cleaned = lock(&log.state).body.as_ref().map(Body::cleaned_size).unwrap_or_default();
+    log.dir.bounds.update(&log.folder, |bound| bound.cleaned = cleaned).await.map_err(|error| log.dir.bounds_failed(&error))
 }
 
 /// Joins neighbours as long as they fit into one segment, by bytes and by offsets.
@@ -323,23 +331,24 @@ struct Source<F: Fs> {
     bytes: u64,
     least: Offset,
     end: Offset,
-    has_gaps: bool,
+    compacted: Option<Compacted>,
 }
 
 impl<F: Fs> Source<F> {
     /// The next batch. Looks at its checksum, and at its offsets, which that does not cover: what is bad is not copied.
     async fn next(&mut self, cleaner: &mut Cleaner<'_, F>) -> Result<Option<Batch>, StoreFault> {
+        let damaged = |at: Offset, why: Unreadable| StoreFault::Damaged { at, why: why.to_string() };
         if self.position >= self.bytes {
-            return Ok(None);
+            let is_complete = self.least == self.end || Compacted::allows_gap_before(self.compacted, self.end);
+            return if is_complete { Ok(None) } else { Err(damaged(self.least, Unreadable::Missing { until: self.end })) };
         }
         if is_over(cleaner.log) {
             probe!("a cleaning is ended early");
             return Err(StoreFault::Gone);
         }
-        let damaged = |at: Offset, why: Unreadable| StoreFault::Damaged { at, why: why.to_string() };
         let batch = self.window.batch(self.position).await.map_err(|why| damaged(self.least, why))?;
         let header = batch.header();
-        let begins = header.base_offset == self.least || (header.base_offset > self.least && self.has_gaps);
+        let begins = header.base_offset == self.least || (header.base_offset > self.least && self.compacted.is_some());
         if !begins || header.next_offset() > self.end {
             return Err(damaged(self.least, Unreadable::Astray { base: header.base_offset, least: self.least, end: self.end }));
         }

@@ -2,6 +2,7 @@
 //!
 //! Three watermarks: accepted (the end of the queue) ≥ written (`Body::end`, readable) ≥ synced.
 
+use super::bound::CleanedSize;
 use super::dir::{Dir, Round};
 use super::files::Kind;
 use super::index::Tail;
@@ -87,6 +88,14 @@ pub(crate) struct Body {
     pub(crate) names_dirty: bool,
     /// What compaction has done to it; `None` where it has no gaps.
     pub(crate) compacted: Option<Compacted>,
+}
+
+impl Body {
+    pub(crate) fn cleaned_size(&self) -> CleanedSize {
+        let Some((compacted, from)) = self.compacted.zip(self.sealed.keys().next().copied()) else { return CleanedSize::default() };
+        let until = compacted.gaps_below.min(self.active.base);
+        CleanedSize { from, until, bytes: self.sealed.range(..until).map(|(_, segment)| segment.bytes).sum() }
+    }
 }
 
 /// A write that waits for its turn.

@@ -1,5 +1,6 @@
 //! A start: opens log directories, recovers their logs, and hands over what was found. And an end: closing, so that the next start need not scan.
 
+use super::bound::Bound;
 use super::bounds::{BOUNDS_FILE, Bounds};
 use super::dir::Dir;
 use super::log::Log;
@@ -15,9 +16,10 @@ use super::tasks::{Tasks, at_most, lock};
 use super::{Desk, Files, Logs, Options, Shared, Store, dir, reconcile, write};
 use crate::fs::{Fs, is_full};
 use bytes::Bytes;
+use klamm_core::broker::ran_with_fsync;
 use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::id::{DirId, LogId, Offset};
-use klamm_core::log::checkpoint::{self, STARTS_FILE, SYNCED_METADATA};
+use klamm_core::id::{DirId, LogId, Offset, Uuid};
+use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE, SYNCED_METADATA};
 use klamm_core::log::snapshot::CHECKPOINT;
 use klamm_core::log::{FoundDir, FoundLog};
 use klamm_core::probe;
@@ -120,6 +122,7 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
     for (id, fs) in dirs {
         ready.push((id, enter(id, fs, identity).await));
     }
+    infer_bounds(&ready);
     recreate_missing(&mut ready).await;
     let mut work = Vec::new();
     for (at, (_, ready)) in ready.iter().enumerate() {
@@ -145,7 +148,7 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
         let report = match ready {
             Ok(ready) => {
                 store_dirs.insert(id, Arc::clone(&ready.dir));
-                settle(ready, found).await
+                settle(ready, found, &opened).await
             }
             Err(why) => Err(why),
         };
@@ -167,6 +170,22 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
 /// Locks a directory until the handle is dropped.
 pub(crate) async fn lock_dir<F: Fs>(fs: &F) -> Result<F::File, OpenError> {
     fs.lock(LOCK_FILE).await.map_err(|error| if error.kind() == io::ErrorKind::WouldBlock { OpenError::Locked } else { disk(error) })
+}
+
+/// A node that has no bounds, as after an upgrade, takes them from its checkpointed high watermarks. Under fsync those records were synced.
+fn infer_bounds<F: Fs>(dirs: &[(DirId, Result<Ready<F>, OpenError>)]) {
+    let dirs = || dirs.iter().flat_map(|(_, ready)| ready);
+    if !dirs().any(|ready| ran_with_fsync(&ready.saved) && ready.dir.bounds.all().is_empty()) {
+        return;
+    }
+    for ready in dirs() {
+        let highs = ready.saved.get(HIGHS_FILE).and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default();
+        for folder in ready.logs.iter().filter(|folder| ready.dir.bounds.get(folder).is_none()) {
+            if let Some(high) = highs.get(folder) {
+                ready.dir.bounds.track(folder, Bound::up_to(Uuid::ZERO, *high));
+            }
+        }
+    }
 }
 
 /// Adds the logs whose folders have disappeared. A folder that was moved to another directory of this node has not.
@@ -282,7 +301,7 @@ async fn recover_log<F: Fs>(ready: &Ready<F>, id: LogId, folder: String, options
 }
 
 /// Writes the recovery points that were reached.
-async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>) -> Result<FoundDir, OpenError> {
+async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>, opened: &[Arc<Log<F>>]) -> Result<FoundDir, OpenError> {
     let dir = ready.dir;
     dir.keep_points(&ready.logs);
     for found in &logs {
@@ -291,7 +310,7 @@ async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>) -> Result<FoundDir,
         }
     }
     if dir.offline().is_none() {
-        dir.bounds.reset(reconcile::bounds_after(&dir, &logs)).await.map_err(|error| disk(why(dir.bounds_failed(&error))))?;
+        dir.bounds.reset(reconcile::bounds_after(&dir, &logs, opened)).await.map_err(|error| disk(why(dir.bounds_failed(&error))))?;
     }
     match dir.save_points().await {
         Ok(()) => {}
@@ -380,7 +399,7 @@ async fn close_log<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::id::{BrokerId, Uuid};
+    use klamm_core::id::BrokerId;
 
     #[test]
     fn a_directory_of_another_node_or_cluster_is_refused() {

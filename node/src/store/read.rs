@@ -7,6 +7,7 @@ use super::files::Kind;
 use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, TimeEntry, fits, search};
 use super::log::{Body, Log};
 use super::permits::Activity;
+use super::swap::Compacted;
 use super::tasks::lock;
 use super::window::{Unreadable, Window};
 use super::{Outcome, Shared};
@@ -50,6 +51,8 @@ struct View {
     active: bool,
     /// Compaction may have taken batches away.
     has_gaps: bool,
+    /// Also its last ones.
+    may_end_early: bool,
 }
 
 /// What is asked for.
@@ -147,7 +150,8 @@ fn view_of<F: Fs>(shared: &Shared<F>, log: &Log<F>, body: &Body, offset: Offset)
         (*segment, end, false)
     };
     let version = shared.files.version(log.id, segment.base);
-    Some(View { segment, version, end, active, has_gaps: body.compacted.is_some() })
+    let may_end_early = Compacted::allows_gap_before(body.compacted, end);
+    Some(View { segment, version, end, active, has_gaps: body.compacted.is_some(), may_end_early })
 }
 
 async fn locate<F: Fs>(
@@ -176,7 +180,9 @@ async fn locate<F: Fs>(
             if view.active {
                 return Ok(None);
             }
-            // Compaction may leave the end of a segment empty.
+            if !view.may_end_early {
+                return Err(Failed::Unreadable { at: want, why: Unreadable::Missing { until: view.end } });
+            }
             want = view.end;
             continue;
         };
@@ -203,7 +209,7 @@ pub(crate) async fn position_of<F: Fs>(
     segment: &Segment,
     offset: Offset,
 ) -> Result<u64, StoreFault> {
-    let view = View { segment: *segment, version: 0, end: Offset(i64::MAX), active: false, has_gaps: true };
+    let view = View { segment: *segment, version: 0, end: Offset(i64::MAX), active: false, has_gaps: true, may_end_early: true };
     let find = async {
         let start = floor(shared, log, &view, offset).await?;
         let mut window = open(shared, log, &view).await?;

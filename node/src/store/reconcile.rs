@@ -3,14 +3,17 @@
 use super::Options;
 use super::bound::Bound;
 use super::dir::Dir;
+use super::log::{Body, Log};
 use super::meta::{decode_topic, encode_topic, read_text, remove_if_there, replace};
 use super::recover::{self, EPOCHS_FILE, How, Loaded};
+use super::tasks::lock;
 use crate::fs::Fs;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::{FoundLog, Recovered};
 use klamm_core::store::StoreFault;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use tracing::warn;
 
 /// Recreates, empty, the folders of logs that had synced records and are in none of the node's directories. Recovery then reports them as corrupt;
@@ -47,7 +50,7 @@ pub(crate) fn start<F: Fs>(dir: &Dir<F>, folder: &str, checkpointed: Offset) -> 
 }
 
 /// Recovers a log. If the result contradicts the bound in a way that a corrupt index or epoch checkpoint explains, derives those from the batches.
-pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded<F>, StoreFault> {
+pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
     let loaded = recover::load(dir, folder, how, start, options).await;
     let Some(bound) = dir.bounds.get(folder) else { return loaded };
     let (How::Trust { point } | How::Scan { point }) = how;
@@ -70,15 +73,16 @@ fn has_wrong_epoch(log: &Recovered, bound: &Bound) -> bool {
 }
 
 /// The bounds after recovery, which has synced all that it found. A log that did not open keeps its bound.
-pub(crate) fn bounds_after<F: Fs>(dir: &Dir<F>, logs: &[FoundLog]) -> BTreeMap<String, Bound> {
-    let bound_of = |found: &FoundLog| {
+pub(crate) fn bounds_after<F: Fs>(dir: &Dir<F>, logs: &[FoundLog], opened: &[Arc<Log<F>>]) -> BTreeMap<String, Bound> {
+    let bound_of = |found: &FoundLog, opened: &Log<F>| {
         let before = dir.bounds.get(&found.name);
         let Ok(log) = &found.state else {
             // Nothing is known about its start until it is emptied.
-            return before.unwrap_or(Bound { start: Offset(i64::MAX), ..Bound::empty(found.topic, Offset::ZERO) });
+            return before.unwrap_or(Bound::up_to(found.topic, Offset::ZERO));
         };
         let start = before.map_or(log.start, |before| before.start.min(log.end).max(log.start));
-        Bound { topic: found.topic, start, end: log.end, epoch: log.epochs.latest().unwrap_or(LeaderEpoch(-1)) }
+        let cleaned = lock(&opened.state).body.as_ref().map(Body::cleaned_size).unwrap_or_default();
+        Bound { topic: found.topic, start, end: log.end, epoch: log.epochs.latest().unwrap_or(LeaderEpoch(-1)), cleaned }
     };
-    logs.iter().map(|found| (found.name.clone(), bound_of(found))).collect()
+    logs.iter().zip(opened).map(|(found, opened)| (found.name.clone(), bound_of(found, opened))).collect()
 }

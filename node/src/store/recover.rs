@@ -98,6 +98,13 @@ impl<F: Fs> Loader<'_, F> {
         if let Some((first, bound)) = first.zip(self.bound()).filter(|(first, bound)| *first > bound.start) {
             return Err(damaged(bound.start, format!("the segments below offset {first} are missing")));
         }
+        let cleaned = self.bound().map(|bound| bound.cleaned).unwrap_or_default();
+        if let missing @ 1.. = cleaned.missing_from(&inventory.logs) {
+            return Err(damaged(
+                cleaned.from,
+                format!("{missing} bytes of the compacted segments below offset {} are missing", cleaned.until),
+            ));
+        }
         if inventory.logs.is_empty() {
             self.begin(&mut inventory, start).await?;
         }
@@ -209,6 +216,7 @@ impl<F: Fs> Loader<'_, F> {
 
     /// Begins the log anew at `start`: everything in it lies below.
     async fn restart(&mut self, inventory: &mut Inventory, start: Offset) -> Result<Vec<Walk>, StoreFault> {
+        self.dir.relax_bound(self.folder, |bound| *bound = Bound { end: Offset::ZERO, ..Bound::empty(bound.topic, start) }).await?;
         let bases: Vec<Offset> = inventory.logs.keys().rev().copied().collect();
         for base in bases {
             self.unlink(inventory, base).await?;
@@ -269,7 +277,7 @@ impl<F: Fs> Loader<'_, F> {
             }
             // A crash may take a sealed segment's end at the border of a batch.
             let following = scanned.get(at + 1).map_or(next, |(following, _)| *following);
-            let is_compacted = self.compacted.is_some_and(|compacted| following <= compacted.gaps_below);
+            let is_compacted = Compacted::allows_gap_before(self.compacted, following);
             let broken = walk.stopped.is_some() || following < next || (following > next && !is_compacted);
             if broken && next < synced {
                 probe!("a segment ended below the recovery point");

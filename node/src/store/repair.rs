@@ -1,6 +1,6 @@
 //! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep their offsets; corrupt segments are kept aside.
 
-use super::bound::Bound;
+use super::bound::{Bound, CleanedSize};
 use super::bounds::Bounds;
 use super::dir::POINTS_FILE;
 use super::files::Kind;
@@ -12,6 +12,7 @@ use super::salvage::salvage;
 use super::swap::{Compacted, read_compacted, save_compacted};
 use crate::fs::{File as _, Fs, Open};
 use bytes::Bytes;
+use klamm_core::broker::EPOCH_FILE;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::snapshot;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
@@ -85,10 +86,11 @@ impl<F: Fs> Directory<F> {
         let first = inventory.logs.keys().next().copied();
         let point = self.offsets(POINTS_FILE).await?.get(folder).copied().unwrap_or_default();
         let checkpointed = self.offsets(STARTS_FILE).await?.get(folder).copied().unwrap_or_default();
-        let bound = self.bounds.get(folder).unwrap_or(Bound { end: point, ..Bound::empty(Uuid::ZERO, Offset(i64::MAX)) });
+        let bound = self.bounds.get(folder).unwrap_or(Bound::up_to(Uuid::ZERO, point));
         let start = bound.start.min(first.unwrap_or(checkpointed));
         let compacted = read_compacted(&*self.fs, folder).await;
         let has_gaps = !matches!(compacted, Ok(None));
+        let is_cleaned_part_whole = bound.cleaned.missing_from(&inventory.logs) == 0;
         let mut damage = Damage { folder: folder.to_owned(), lost: Vec::new(), segments: Vec::new(), offsets: start..start };
         damage.skip_to(first.unwrap_or(start));
         let mut epoch = LeaderEpoch(0);
@@ -104,7 +106,8 @@ impl<F: Fs> Directory<F> {
                 }
                 (damage.offsets.end, epoch) = (header.next_offset(), header.leader_epoch);
             }
-            if !(has_gaps && is_whole && following.is_some()) {
+            let is_cleaned = |next| compacted.as_ref().map_or(true, |compacted| Compacted::allows_gap_before(*compacted, next));
+            if !(is_whole && is_cleaned_part_whole && following.is_some_and(is_cleaned)) {
                 damage.skip_to(offsets.end.min(bound.end.max(point)));
             }
             damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
@@ -134,6 +137,15 @@ impl<F: Fs> Directory<F> {
         if folder == METADATA_FOLDER { self.restart_metadata(damage).await } else { self.close_gaps(damage).await }
     }
 
+    /// Makes the node's next start count as unclean (KIP-966), so that a repaired replica is not elected in place of a complete one.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn forget_broker_epoch(&self) -> io::Result<()> {
+        remove_if_there(&*self.fs, EPOCH_FILE).await?;
+        sync_dir(&*self.fs, "").await
+    }
+
     /// Removes the corrupt batches of a partition, and marks the log as one with gaps, like a compacted log.
     async fn close_gaps(&self, damage: &Damage) -> io::Result<Vec<String>> {
         let (fs, folder, Range { start, end }) = (&*self.fs, &*damage.folder, damage.offsets.clone());
@@ -151,6 +163,8 @@ impl<F: Fs> Directory<F> {
             fs.open(&Kind::Log.path(folder, base), Open::New).await?;
         }
         sync_dir(fs, folder).await?;
+        self.bounds.update(folder, |bound| bound.cleaned = CleanedSize::default()).await?;
+        self.bounds.flush().await?;
         Ok(kept)
     }
 

@@ -102,6 +102,8 @@ async fn fill_folder<F: Fs>(fs: &F, folder: &str, hidden: &str, topic: Uuid) -> 
     let metadata = fs.open(&format!("{hidden}/partition.metadata"), Open::New).await?;
     metadata.write_at(0, &[encode_topic(topic).into()]).await?;
     sync_file(&metadata).await?;
+    // Waiting for a descriptor while holding one could deadlock.
+    drop(metadata);
     // It is empty: its name is all there is to be durable.
     fs.open(&Kind::Log.path(hidden, Offset::ZERO), Open::New).await?;
     sync_dir(fs, hidden).await?;

@@ -61,6 +61,7 @@ async fn close<F: Fs>(dir: &Dir<F>, files: Vec<F::File>) {
 
 #[cfg(test)]
 mod tests {
+    use super::super::bounds::Bounds;
     use super::super::files::Kind;
     use super::*;
     use crate::fs::Disk;
@@ -72,7 +73,8 @@ mod tests {
     /// How many checks it takes until a deleted segment is closed.
     async fn checks_until_closed(policy: SpacePolicy, is_awaited: bool) -> u32 {
         let root = std::env::temp_dir().join(format!("klamm-retired-{}", std::process::id()));
-        let dir = Dir::new(DirId(0), Arc::new(Disk::new(&root).unwrap()), None, BTreeMap::new());
+        let fs = Arc::new(Disk::new(&root).unwrap());
+        let dir = Dir::new(DirId(0), Arc::clone(&fs), None, BTreeMap::new(), Bounds::read(fs).await.unwrap());
         let (files, region) = (Files::new(8), Region { log: LogId(0), segment: Offset::ZERO, version: 0, position: 0, len: 0 });
         dir.fs.create_dir("t-0").await.unwrap();
         files.set_policy(policy);

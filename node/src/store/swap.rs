@@ -91,6 +91,11 @@ pub(crate) struct Compacted {
 }
 
 impl Compacted {
+    /// Whether compaction may have removed the last batches before the segment at `base`.
+    pub(crate) fn allows_gap_before(compacted: Option<Self>, base: Offset) -> bool {
+        compacted.is_some_and(|compacted| base <= compacted.gaps_below)
+    }
+
     /// Of what is left when the log is cut so that the segment that begins at `base` is the last one.
     pub(crate) fn cut(self, base: Offset) -> Self {
         Self { gaps_below: self.gaps_below.min(base), clean_below: self.clean_below.min(base) }

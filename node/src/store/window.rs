@@ -19,6 +19,8 @@ pub(crate) enum Unreadable {
     Bad(BadBatch),
     /// The file ends before the batch does.
     Cut,
+    /// The segment ends although the next one starts later: it was shortened, or a segment is missing.
+    Missing { until: Offset },
     /// A batch cannot stand where it is by the offsets that it names, which no checksum covers, or its last one: its own first, and those that may be.
     Astray { base: Offset, least: Offset, end: Offset },
 }
@@ -29,6 +31,7 @@ impl fmt::Display for Unreadable {
             Self::Io(error) => write!(f, "{error}"),
             Self::Bad(bad) => write!(f, "no valid batch: {bad:?}"),
             Self::Cut => write!(f, "the file ends within a batch"),
+            Self::Missing { until } => write!(f, "the batches up to offset {until} are missing"),
             Self::Astray { base, least, end } => {
                 write!(f, "a batch that begins at {base} by what it says stands between {least} and {end}, and does not fit there")
             }

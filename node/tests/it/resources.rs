@@ -1,4 +1,5 @@
 //! A node that runs out of file descriptors or disk space recovers without a restart, and log directories are locked against Kafka.
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 use crate::node::{Folder, ask, start, start_in, stop};
 use bytes::Bytes;

@@ -567,10 +567,11 @@ impl Oracle {
         self.deleted.extend(before.topics().filter(|topic| image.topic_by_id(topic.id).is_none()).map(|topic| topic.name.to_string()));
         for topic in image.topics() {
             let min = min_isr(image, &topic.name);
+            let is_min_unchanged = min == min_isr(&before, &topic.name);
             for (index, decided) in &topic.partitions {
                 let id = PartitionId { topic: topic.id, index: *index };
                 let former = before.partition(id);
-                if former == Some(decided) {
+                if former == Some(decided) && is_min_unchanged {
                     continue;
                 }
                 let words = |what| format!("{}-{index}: {what}", topic.name);
@@ -580,6 +581,7 @@ impl Oracle {
                     return Err(words("it is made with fewer replicas than the others have".to_owned()));
                 }
                 former.map_or(Ok(()), |former| invariant::succession(former, decided)).map_err(words)?;
+                let min = min.filter(|_| former.is_some_and(|former| must_be_confirmed(former, decided)));
                 invariant::partition(decided, min, |id| image.is_active(id)).map_err(words)?;
                 self.see_candidates(id).map_err(words)?;
                 self.see_counted(id).map_err(words)?;
@@ -607,6 +609,13 @@ impl Oracle {
         }
         Ok(())
     }
+}
+
+/// Whether a sufficient ISR must have an empty ELR after this step: the leader expanded the ISR, or only `min.insync.replicas` changed. After a change
+/// by the controller the ELR stays until the leader confirms the ISR, and `see_candidates` checks that nothing is committed without it.
+fn must_be_confirmed(before: &Decided, after: &Decided) -> bool {
+    let is_expanded = before.leader == after.leader && before.isr.len() < after.isr.len();
+    before == after || (is_expanded && after.partition_epoch == before.partition_epoch + 1)
 }
 
 /// Whether a leader proposes a broker by a registration that is not its last one.

@@ -77,7 +77,7 @@ pub enum Fault {
     },
     /// The node's wall clock jumps by so many ms.
     ClockJump(i64),
-    /// A bit of an old segment rots on that node: `pick` says which.
+    /// A bit of a synced batch flips on that node: `pick` says which.
     Rot {
         /// Always the same in a run: everything has a good copy on the other nodes.
         node: u32,

@@ -36,10 +36,10 @@ fn a_damaged_log_is_not_given_up_for_replicas_that_are_silent() {
         trio.rot(damaged, "t", 3, false);
         assert_eq!(read(&mut trio, damaged, 12, 0, "").error_code, E::KAFKA_STORAGE_ERROR);
         trio.pass(Duration::from_secs(3));
-        assert!(!says(&trio, damaged, "is dropped here"), "{:?}", trio.notes);
+        assert!(!says(&trio, damaged, "deleting the corrupt local replica"), "{:?}", trio.notes);
         followers.iter().for_each(|node| trio.starve(*node, false));
         trio.pass(Duration::from_secs(3));
-        assert!(says(&trio, damaged, "is dropped here"), "{:?}", trio.notes);
+        assert!(says(&trio, damaged, "deleting the corrupt local replica"), "{:?}", trio.notes);
         assert_filled(&trio, damaged, 8);
     }
 }
@@ -58,10 +58,10 @@ fn a_damaged_log_that_the_minimum_needs_is_given_up_when_another_one_is_back() {
     assert!(says(&trio, leader, "as a follower, until another replica is in sync"), "{:?}", trio.notes);
     assert_eq!(trio.leader("t"), other);
     assert_eq!(trio.produce("t", 2, -1), E::NONE);
-    assert!(!says(&trio, leader, "filled anew from its leader"), "{:?}", trio.notes);
+    assert!(!says(&trio, leader, "deleting the corrupt local replica"), "{:?}", trio.notes);
     trio.start(away);
     trio.pass(Duration::from_secs(30));
-    assert!(says(&trio, leader, "filled anew from its leader"), "{:?}", trio.notes);
+    assert!(says(&trio, leader, "deleting the corrupt local replica"), "{:?}", trio.notes);
     assert_filled(&trio, leader, 10);
     assert_filled(&trio, away, 10);
 }
@@ -119,7 +119,7 @@ fn a_follower_whose_log_rots_is_filled_anew() {
     let follower = trio.followers("t")[1];
     trio.rot(follower, "t", 0, false);
     trio.pass(Duration::from_secs(20));
-    assert!(says(&trio, follower, "filled anew from its leader"), "{:?}", trio.notes);
+    assert!(says(&trio, follower, "deleting the corrupt local replica"), "{:?}", trio.notes);
     assert_filled(&trio, follower, 8);
 }
 
@@ -151,7 +151,7 @@ fn a_leader_without_a_log_makes_way_where_unclean_elections_are_allowed() {
             trio.pass(Duration::from_secs(20));
         }
         assert_eq!(trio.state(other, "t").starts_with("leads"), is_allowed == "true", "{}", trio.state(other, "t"));
-        assert_eq!(says(&trio, leader, "t-0 is dropped here"), is_allowed == "true");
+        assert_eq!(says(&trio, leader, "t-0: deleting the corrupt local replica"), is_allowed == "true");
     }
 }
 
@@ -170,7 +170,7 @@ fn a_log_that_rots_stays_in_use_until_another_one_that_has_everything_is_back() 
     assert_eq!(trio.leader("t"), leader);
     trio.start(follower);
     trio.pass(Duration::from_secs(40));
-    assert!(says(&trio, leader, "filled anew from its leader"), "{:?}", trio.notes);
+    assert!(says(&trio, leader, "deleting the corrupt local replica"), "{:?}", trio.notes);
     assert_filled(&trio, leader, 8);
 }
 
@@ -202,7 +202,7 @@ fn a_bad_copy_stays_in_use_where_the_good_one_is_gone_before_the_controller_hear
     trio.pass(Duration::from_secs(40));
     assert_eq!(trio.ends(follower, "t"), [4, 10, 10, 10]);
     // What was bad in it is deleted.
-    assert!(!says(&trio, leader, "filled anew from its leader"), "{:?}", trio.notes);
+    assert!(!says(&trio, leader, "deleting the corrupt local replica"), "{:?}", trio.notes);
 }
 
 #[test]

@@ -33,8 +33,44 @@ fn any_one_corrupt_replica_is_refilled_whatever_the_order_of_restarts() {
 }
 
 #[test]
+fn one_intact_replica_of_each_partition_is_enough() {
+    let topics = ["t", "u", "v"];
+    for (min, first) in ["1", "2"].into_iter().flat_map(|min| (0..3).map(move |first| (min, first))) {
+        let mut trio = Trio::new(&[("min.insync.replicas", min)]);
+        for topic in topics {
+            trio.create(topic, 3, &[]);
+            (0..4).for_each(|_| assert_eq!(trio.produce(topic, 1, -1), E::NONE));
+        }
+        kill_all(&mut trio);
+        for (topic, intact) in topics.into_iter().zip(NODES) {
+            NODES.iter().filter(|node| **node != intact).for_each(|node| trio.rot(*node, topic, 1, true));
+        }
+        (0..3).for_each(|at| trio.start(NODES[(first + at) % 3]));
+        trio.pass(SETTLED);
+        for topic in topics {
+            assert_eq!(trio.produce(topic, 1, -1), E::NONE, "{topic}, min {min}, first {first}");
+            NODES.iter().for_each(|node| assert_eq!(trio.bases(*node, topic), [0, 1, 2, 3, 4]));
+        }
+    }
+}
+
+#[test]
+fn no_replica_is_deleted_when_all_are_corrupt() {
+    passes!("a corrupt log is kept because its leader does not serve the partition");
+    let mut trio = with_records(&[], 8);
+    kill_all(&mut trio);
+    NODES.iter().for_each(|node| trio.rot(*node, "t", 3, true));
+    NODES.iter().for_each(|node| trio.start(*node));
+    trio.pass(SETTLED);
+    for node in NODES {
+        assert_eq!(trio.bases(node, "t"), (0..8).collect::<Vec<_>>(), "node {node}");
+        assert!(says(&trio, node, "klamm repair"));
+    }
+}
+
+#[test]
 fn a_sole_isr_member_commits_only_after_it_has_confirmed_the_isr() {
-    passes!("a leader confirms that it is the only ISR member");
+    passes!("a leader confirms an ISR that the controller changed");
     let mut trio = Trio::new(&[("min.insync.replicas", "1")]);
     let leader = (0..).find_map(|n| {
         let name = format!("t{n}");

@@ -4,11 +4,12 @@ use super::pace::Slow;
 use bytes::Bytes;
 use klamm::fs::Fs as _;
 use klamm::store::repair::Directory;
-use klamm::store::{Identity, MetaProperties, Opened, Options, Store, contract, format, open};
+use klamm::store::{BOUNDS_FILE, Identity, MetaProperties, Opened, Options, Store, contract, format, open};
+use klamm_core::broker::EPOCH_FILE;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::FoundLog;
-use klamm_core::log::checkpoint::{RECOVERY_FLOOR_FILE, STARTS_FILE};
+use klamm_core::log::checkpoint::{HIGHS_FILE, RECOVERY_FLOOR_FILE, STARTS_FILE};
 use klamm_core::passes;
 use klamm_core::store::{StoreFault, StoreOp, Stored};
 use klamm_sim::chance::Chance;
@@ -68,9 +69,13 @@ impl Node {
     }
 
     fn ask(&mut self, op: StoreOp) -> Stored {
+        self.try_ask(op).expect("the operation succeeds")
+    }
+
+    fn try_ask(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
         let store = self.store.as_mut().expect("it runs");
         store.submit(Ticket(1), op);
-        self.slow.block_on(store.done()).1.expect("the operation succeeds")
+        self.slow.block_on(store.done()).1
     }
 
     fn crash(&mut self, power: bool) {
@@ -151,6 +156,45 @@ fn a_shortened_or_missing_segment_or_folder_is_corruption_and_can_be_repaired() 
         node.assert_corrupt(what);
         assert_eq!(node.repaired("t-0"), (lost.to_vec(), left.to_vec()), "{what}");
         node.append(60);
+    }
+}
+
+#[test]
+fn a_read_does_not_skip_a_shortened_or_missing_sealed_segment() {
+    type Case = (fn(&Node), i64);
+    let cases: [Case; 2] =
+        [(|node| node.disk.take_away(&segment(20)), 20), (|node| node.disk.edit(&segment(20), |it| it.truncate(it.len() / 2)), 30)];
+    for (damage, from) in cases {
+        let mut node = Node::killed();
+        damage(&node);
+        node.start();
+        let read = node.try_ask(StoreOp::Locate { log: node.log, from: Offset(from), until: Offset(60), max_bytes: 1 << 20 });
+        assert!(matches!(read, Err(StoreFault::Damaged { at, .. }) if at == Offset(from)), "{read:?}");
+        node.crash(false);
+        assert_eq!(node.repaired("t-0").0, [(from, 40)]);
+    }
+}
+
+#[test]
+fn a_missing_segment_is_not_taken_for_a_gap_of_compaction() {
+    let mut node = Node::filled("t-0");
+    node.ask(StoreOp::Roll { log: node.log, at: Offset(70) });
+    node.crash(false);
+    node.disk.take_away(&segment(20));
+    node.assert_corrupt("a compacted segment");
+    assert_eq!(node.repaired("t-0").1, [0, 10, 40, 50, 70]);
+}
+
+#[test]
+fn without_bounds_the_checkpointed_high_watermark_protects_what_was_written_with_fsync() {
+    for durability in ["Fsync", "PageCache"] {
+        let mut node = Node::filled("t-0");
+        node.ask(StoreOp::Save { dir: DIR, name: EPOCH_FILE.to_owned(), bytes: format!("5 {durability}\n").into() });
+        node.ask(StoreOp::Save { dir: DIR, name: HIGHS_FILE.to_owned(), bytes: "0\n1\nt 0 60\n".into() });
+        node.crash(false);
+        node.disk.take_away(BOUNDS_FILE);
+        node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1);
+        assert_eq!(node.start().state.ok().map(|log| log.end), (durability == "PageCache").then_some(Offset(40)));
     }
 }
 
