@@ -72,7 +72,9 @@ def recreate(cluster: Cluster, topic: str, previous: str) -> None:
 
 def report(pairs: dict[Row, list[tuple[Sample, Sample]]]) -> tuple[float, float]:
     """Prints the table, and returns the mean ratios of throughput and of CPU."""
-    print(f"{'':26}{'old msg/s':>11}{'new msg/s':>11}{'ratio':>7}{'range':>11}{'old CPU s/M':>13}{'new CPU s/M':>13}{'ratio':>7}{'range':>11}")
+    print(
+        f"{'':26}{'old msg/s':>11}{'new msg/s':>11}{'ratio':>7}{'range':>11}{'old CPU s/M':>13}{'new CPU s/M':>13}{'ratio':>7}{'range':>11}"
+    )
     medians = defaultdict(list)
     for row, samples in pairs.items():
         line = f"{row.name:26}"
@@ -97,7 +99,7 @@ def main() -> None:
 
     with harness.workspace() as folder, contextlib.ExitStack() as stack:
         deadline = time.monotonic() + args.seconds
-        clusters = {}
+        clusters: dict[tuple[int, int], Cluster] = {}
         for side, klamm in enumerate((args.old, args.new)):
             for nodes, settings in SETUPS.items():
                 # The scrubber and deleted files would add background work that no message causes.

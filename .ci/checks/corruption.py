@@ -2,7 +2,8 @@
 
 Each round starts three new nodes, writes records (acks=all), offset commits and topic settings, kills all nodes with SIGKILL, damages one
 file of one node and restarts them. Everything acknowledged must be readable, every ISR must fill, and all three replicas must hold the
-records on disk again. The seed decides the kind of damage, so consecutive seeds cover all kinds.
+records on disk again, also after further writes. Only a node whose identity or vote was damaged may refuse to start. The seed decides the
+kind of damage, so consecutive seeds cover all kinds. A file in the data folder that no kind of damage covers fails the check.
 """
 
 import random
@@ -18,11 +19,16 @@ from queue import SimpleQueue
 
 import harness
 import records
-from harness import METADATA_LOG, CheckError, Cluster, accepted, require, retry
+from harness import METADATA_LOG, CheckError, Cluster, NotYetError, accepted, require, retry
 
 TOPIC, GROUP, OFFSETS = "events", "readers", "__consumer_offsets"
 # The topic setting whose changes fill the metadata log.
 SETTING = "retention.bytes"
+OFFSET_OUT_OF_RANGE = 1
+# Long enough for the other two nodes to elect leaders.
+LATE_SECONDS = 3
+# A panic or a signal is not a refusal to start.
+REFUSAL_EXIT_CODES = (1, 2)
 SETTINGS = {
     "offsets.topic.num.partitions": 1,
     "internal.metadata.log.segment.bytes": 2048,
@@ -71,13 +77,14 @@ class Damage:
     patterns: tuple[str, ...]
     apply: Callable[[Path, random.Random], str]
     newest_only: bool = False
+    # No other node has a copy of the file, so the damaged node may refuse to start.
+    may_refuse: bool = False
 
-    def choose(self, data: Path, rng: random.Random) -> Path | None:
-        files = sorted(path for pattern in self.patterns for path in (data / self.log).glob(pattern) if path.stat().st_size)
-        return rng.choice(files[-1:] if self.newest_only else files) if files else None
+    def files(self, data: Path) -> list[Path]:
+        return sorted(path.resolve() for pattern in self.patterns for path in (data / self.log).glob(pattern) if path.stat().st_size)
 
 
-LOG, SEGMENTS = f"{TOPIC}-0", ("*.log",)
+LOG, SEGMENTS, INDEXES = f"{TOPIC}-0", ("*.log",), ("*.index", "*.timeindex")
 DAMAGES = [
     Damage(LOG, SEGMENTS, flip, newest_only=True),
     Damage(METADATA_LOG, SEGMENTS, flip),
@@ -85,45 +92,61 @@ DAMAGES = [
     Damage(LOG, SEGMENTS, remove),
     Damage(LOG, SEGMENTS, flip_last_batch, newest_only=True),
     Damage(METADATA_LOG, SEGMENTS, shorten, newest_only=True),
-    Damage(LOG, ("*.index", "*.timeindex"), any_damage),
-    Damage(LOG, ("*.snapshot", "*checkpoint", "../*checkpoint"), any_damage),
-    Damage(LOG, SEGMENTS, flip),
-    Damage(LOG, SEGMENTS, shorten),
+    Damage(LOG, ("../durable-bounds.tmp",), any_damage),
+    Damage(LOG, ("../spare-space.tmp",), any_damage),
+    Damage(LOG, INDEXES, any_damage),
+    Damage(LOG, ("*.snapshot", "*-checkpoint", "../*-checkpoint"), any_damage),
     Damage(LOG, SEGMENTS, remove, newest_only=True),
     Damage(METADATA_LOG, SEGMENTS, flip_last_batch, newest_only=True),
     Damage(METADATA_LOG, SEGMENTS, remove),
-    Damage(METADATA_LOG, SEGMENTS, shorten),
-    Damage(METADATA_LOG, ("*checkpoint", "*.index", "*.timeindex"), any_damage),
+    Damage(METADATA_LOG, ("*.checkpoint",), any_damage, newest_only=True),
     Damage(f"{OFFSETS}-0", SEGMENTS, any_damage),
+    Damage(LOG, ("../broker-epoch", "../directory-ids"), any_damage),
+    Damage(LOG, SEGMENTS, flip),
+    Damage(LOG, SEGMENTS, shorten),
+    Damage(METADATA_LOG, SEGMENTS, shorten),
+    Damage(METADATA_LOG, ("*checkpoint", "*.snapshot", "partition.metadata", "../bootstrap.checkpoint", *INDEXES), any_damage),
+    Damage(LOG, ("partition.metadata",), any_damage),
+    Damage(f"{OFFSETS}-0", ("*",), any_damage),
+    Damage(METADATA_LOG, ("quorum-state", "../meta.properties"), any_damage, may_refuse=True),
 ]
+
+
+def choose(damage: Damage, data: Path, rng: random.Random) -> Path:
+    covered = {path for each in DAMAGES for path in each.files(data)}
+    for path in data.rglob("*"):
+        # The crash may have interrupted the replacement of a file.
+        is_partial = path.name.endswith(("checkpoint.tmp", ".snapshot.tmp", ".part"))
+        if path.is_file() and path.stat().st_size and path not in covered and not is_partial:
+            raise CheckError(f"no kind of damage covers {path.relative_to(data)}; add it to DAMAGES")
+    if not (files := damage.files(data)):
+        raise CheckError(f"{data / damage.log} has no {' or '.join(damage.patterns)}")
+    return files[-1] if damage.newest_only else rng.choice(files)
 
 
 @dataclass
 class Acknowledged:
     values: dict[int, bytes]
     committed_offset: int = -1
-    setting: int = -1
+    setting: int = 1 << 30
 
 
-def write(cluster: Cluster, rng: random.Random) -> Acknowledged:
-    cluster.create(TOPIC, [rng.choice(harness.SPREAD)], {"internal.segment.bytes": 16384})
-    acknowledged = Acknowledged({})
-
+def write(cluster: Cluster, rng: random.Random, acknowledged: Acknowledged, steps: int) -> None:
     def commit(offset: int) -> None:
         response = cluster.ask(cluster.coordinator(GROUP), "OffsetCommit", 8, **harness.commit_request(GROUP, TOPIC, offset))
         accepted(response["topics"][0]["partitions"][0])
 
-    for step in range(rng.randrange(10, 20)):
-        acknowledged.setting = (1 << 30) + step
+    for _ in range(steps):
+        acknowledged.setting += 1
         cluster.alter(harness.TOPIC_RESOURCE, TOPIC, SETTING, acknowledged.setting)
         for _ in range(4):
             values = [rng.randbytes(rng.randrange(20, 200)) for _ in range(rng.randrange(1, 20))]
             base = cluster.produce(TOPIC, 0, records.batch(values, at=int(time.time() * 1000)))
+            if base in acknowledged.values:
+                raise CheckError(f"offset {base} was acknowledged twice")
             acknowledged.values.update(enumerate(values, base))
         acknowledged.committed_offset = max(acknowledged.values)
         retry("committing an offset", partial(commit, acknowledged.committed_offset))
-    cluster.wait_in_sync(TOPIC, OFFSETS)
-    return acknowledged
 
 
 def leader_of(cluster: Cluster, log: str) -> int:
@@ -134,7 +157,8 @@ def leader_of(cluster: Cluster, log: str) -> int:
 
 def require_all(acknowledged: Acknowledged, found: dict[int, bytes], where: str) -> None:
     missing = [offset for offset, value in acknowledged.values.items() if found.get(offset) != value]
-    require(not missing, f"{len(missing)} of {len(acknowledged.values)} acknowledged records are missing {where}, from offset {missing[:1]}")
+    if missing:
+        raise NotYetError(f"{len(missing)} of {len(acknowledged.values)} acknowledged records are missing {where}, first: {missing[0]}")
 
 
 def read_back(cluster: Cluster, acknowledged: Acknowledged) -> None:
@@ -142,35 +166,58 @@ def read_back(cluster: Cluster, acknowledged: Acknowledged) -> None:
     while True:
         offset = max(found, default=-1) + 1
         topics = [{"topic": TOPIC, "partitions": [{"partition": 0, "fetchOffset": offset, "partitionMaxBytes": 1 << 20}]}]
-        response = accepted(cluster.ask(leader, "Fetch", 12, topics=topics))
-        fetched = harness.values(accepted(response["responses"][0]["partitions"][0])["records"] or b"")
+        partition = accepted(cluster.ask(leader, "Fetch", 12, topics=topics))["responses"][0]["partitions"][0]
+        require(partition["errorCode"] != OFFSET_OUT_OF_RANGE, f"offset {offset} is out of range on leader {leader}")
+        fetched = harness.values(accepted(partition)["records"] or b"")
         if max(fetched, default=-1) < offset:
             break
         found |= fetched
     require_all(acknowledged, found, f"on leader {leader}")
 
-    topics = [{"name": TOPIC, "partitionIndexes": [0]}]
-    response = accepted(cluster.ask(cluster.coordinator(GROUP), "OffsetFetch", 7, groupId=GROUP, topics=topics))
+    committed_topics = [{"name": TOPIC, "partitionIndexes": [0]}]
+    response = accepted(cluster.ask(cluster.coordinator(GROUP), "OffsetFetch", 7, groupId=GROUP, topics=committed_topics))
     committed = accepted(response["topics"][0]["partitions"][0])["committedOffset"]
     require(committed == acknowledged.committed_offset, f"the committed offset is {committed}, not {acknowledged.committed_offset}")
 
     resources = [{"resourceType": harness.TOPIC_RESOURCE, "resourceName": TOPIC, "configurationKeys": [SETTING]}]
-    setting = accepted(cluster.ask(leader, "DescribeConfigs", 4, resources=resources)["results"][0])["configs"][0]["value"]
-    require(setting == str(acknowledged.setting), f"{SETTING} is {setting}, not {acknowledged.setting}")
+    for node in cluster.processes.keys() - cluster.exited().keys():
+        setting = accepted(cluster.ask(node, "DescribeConfigs", 4, resources=resources)["results"][0])["configs"][0]["value"]
+        require(setting == str(acknowledged.setting), f"{SETTING} is {setting} on node {node}, not {acknowledged.setting}")
 
 
-def verify(cluster: Cluster, acknowledged: Acknowledged, seconds: float) -> None:
+def verify(cluster: Cluster, acknowledged: Acknowledged, may_refuse: int | None, seconds: float) -> None:
     def recovered() -> None:
         # The order decides which of several problems is reported: the worst one first.
         read_back(cluster, acknowledged)
-        if exited := cluster.exited():
+        exited = cluster.exited()
+        if any(node != may_refuse or code not in REFUSAL_EXIT_CODES for node, code in exited.items()):
             raise CheckError(f"nothing is lost, but nodes exited (node: exit code): {exited}")
-        for node in cluster.ids:
+        for node in cluster.processes.keys() - exited.keys():
             require_all(acknowledged, cluster.stored(node, LOG), f"in the files of node {node}")
 
     retry("recovery", recovered, seconds)
-    cluster.wait_in_sync(TOPIC, OFFSETS, seconds=seconds)
-    retry("recovery", recovered, seconds)
+    if not cluster.exited():
+        cluster.wait_in_sync(TOPIC, OFFSETS, seconds=seconds)
+
+
+def next_leader(cluster: Cluster, log: str, rng: random.Random) -> tuple[int, int]:
+    """A node that probably leads `log` after a restart unless it notices its damage, and the node that must start late for that.
+
+    Damage spreads only from a leader, and a simultaneous start leaves the election to chance. Of two nodes, the former controller is
+    usually re-elected and registers first. The other one is then the last member of every ISR.
+    """
+    controller = retry("finding the controller", lambda: leader_of(cluster, METADATA_LOG))
+    other, late = rng.sample([node for node in cluster.ids if node != controller], 2)
+    return controller if log == METADATA_LOG else other, late
+
+
+def restart(cluster: Cluster, late: int | None) -> None:
+    for node in cluster.ids:
+        if node != late:
+            cluster.launch(node)
+    if late:
+        time.sleep(LATE_SECONDS)
+        cluster.launch(late)
 
 
 def play(klamm: Path, folder: Path, port: int, seed: int, seconds: float) -> bool:
@@ -182,20 +229,26 @@ def play(klamm: Path, folder: Path, port: int, seed: int, seconds: float) -> boo
     try:
         with Cluster(klamm, folder, port, SETTINGS | {"replica.high.watermark.checkpoint.interval.ms": checkpoint_ms}) as cluster:
             cluster.start_brokers()
-            acknowledged = write(cluster, rng)
+            cluster.create(TOPIC, [rng.choice(harness.SPREAD)], {"internal.segment.bytes": 16384})
+            acknowledged = Acknowledged({})
+            write(cluster, rng, acknowledged, rng.randrange(10, 20))
+            cluster.wait_in_sync(TOPIC, OFFSETS)
             leader = retry("finding the leader", lambda: leader_of(cluster, damage.log))
+            node, late = (rng.choice(cluster.ids), None) if seed % 3 == 1 else next_leader(cluster, damage.log, rng)
             cluster.crash()
-            # The leader is the worst victim: the others follow it.
-            node = leader if rng.random() < 0.7 else rng.choice([other for other in cluster.ids if other != leader])
-            path = damage.choose(cluster.data(node), rng)
-            if path is None:
-                raise CheckError(f"node {node} has no {damage.patterns} in {damage.log}")
+            data = cluster.data(node).resolve()
+            path = choose(damage, data, rng)
             shutil.copytree(folder, folder / "before-damage", ignore=shutil.ignore_patterns("before-damage"))
             role = "leader" if node == leader else "follower"
-            done = f"node {node} ({role}) {path.resolve().relative_to(cluster.data(node).resolve())}: {damage.apply(path, rng)}"
-            for each in cluster.ids:
-                cluster.launch(each)
-            verify(cluster, acknowledged, seconds)
+            done = f"node {node} ({role}) {path.relative_to(data)}: {damage.apply(path, rng)}"
+            restart(cluster, late)
+            may_refuse = node if damage.may_refuse else None
+            verify(cluster, acknowledged, may_refuse, seconds)
+            # Until new writes reach every replica, a full ISR may be stale metadata, and a follower may still truncate.
+            write(cluster, rng, acknowledged, 1)
+            verify(cluster, acknowledged, may_refuse, seconds)
+            if cluster.exited():
+                done += ", and the node refuses to start"
     except (CheckError, SystemExit) as error:
         problem = error
     verdict = f"FAILED: {problem}" if problem else "ok"

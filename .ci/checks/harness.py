@@ -51,7 +51,7 @@ def retry(what: str, attempt: Callable[[], T], seconds: float = 60) -> T:
             return attempt()
         except TRANSIENT as error:
             if time.monotonic() > deadline:
-                raise CheckError(f"{what}: still failing after {seconds:.0f} s: {error or type(error).__name__}") from None
+                raise CheckError(f"{what}: still failing after {seconds:.0f} s: {str(error) or type(error).__name__}") from None
         time.sleep(0.05)
 
 

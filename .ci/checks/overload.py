@@ -1,0 +1,105 @@
+"""Sends heavy inputs to three nodes while they serve a real producer and consumer group.
+
+The nodes have default settings, 3 GiB of address space and 1,024 file descriptors each. The check fails if a node exits or is fenced, its
+peak RSS exceeds 512 MiB, a record is not acknowledged or not consumed, or an input gets the wrong response. The healthy client's
+latencies are benchmark figures and never fail it. Topics, groups and producer ids of one phase remain during the later ones.
+"""
+
+import contextlib
+import math
+import time
+from collections.abc import Callable, Sequence
+
+import harness
+import overload_connections
+import overload_records
+import overload_requests
+import overload_state
+from harness import CheckError
+from overload_client import HealthyClient, Sample
+from overload_cluster import HEALTHY_TOPIC, LimitedCluster, Window
+
+# Builds its requests, sends them inside `cluster.measured()`, and then checks the responses.
+Phase = Callable[[LimitedCluster], None]
+
+
+def baseline(cluster: LimitedCluster) -> None:
+    """No heavy input."""
+    with cluster.measured():
+        time.sleep(3)
+
+
+ORDER: list[Phase] = [
+    baseline,
+    overload_connections.slow_senders,
+    overload_connections.silent_follower,
+    overload_records.unreadable_batches,
+    overload_records.decompression,
+    overload_records.recompression,
+    overload_records.record_headers,
+    overload_requests.wide_fetch,
+    overload_requests.extreme_requests,
+    overload_state.group_memory,
+    overload_state.members,
+    overload_state.groups,
+    overload_state.producer_ids,
+    overload_requests.wide_produce,
+]
+PHASES = {phase.__name__.replace("_", "-"): phase for phase in ORDER}
+
+
+def run_phase(cluster: LimitedCluster, name: str) -> bool:
+    """Prints the phase's line and returns whether it passed."""
+    started, problems = time.monotonic(), []
+    for step in (PHASES[name], LimitedCluster.check):
+        try:
+            step(cluster)
+        except (CheckError, *harness.TRANSIENT) as error:
+            problems.append(str(error) or type(error).__name__)
+    peaks = " ".join(f"{peak:3.0f}" for peak in cluster.peak_rss_mib().values())
+    verdict = f"FAILED: {'; '.join(problems)}" if problems else "ok"
+    print(f"{name:20}{time.monotonic() - started:4.0f} s   peak RSS {peaks} MiB   {verdict}", flush=True)
+    return not problems
+
+
+def report(samples: Sequence[Sample], windows: dict[str, list[Window]]) -> None:
+    heavy = [window for name, spans in windows.items() if PHASES[name] is not baseline for window in spans]
+    print(f"\n{'healthy client, ms':22}{'records':>8}{'ack p99':>10}{'max':>8}{'end-to-end p99':>16}{'max':>8}")
+    for name, spans in (windows | {"all heavy inputs": heavy, "whole run with setup": [(0.0, math.inf)]}).items():
+        chosen = [sample for sample in samples if any(start <= sample.due <= end for start, end in spans)]
+        if chosen:
+            acks = sorted(1000 * (sample.acknowledged - sample.due) for sample in chosen)
+            reads = sorted(1000 * (sample.consumed - sample.due) for sample in chosen)
+            p99 = math.ceil(0.99 * len(chosen)) - 1
+            print(f"{name:22}{len(chosen):8}{acks[p99]:10.0f}{acks[-1]:8.0f}{reads[p99]:16.0f}{reads[-1]:8.0f}", flush=True)
+
+
+def main() -> None:
+    parser = harness.arguments(__doc__)
+    parser.epilog = "phases:\n" + "\n".join(f"  {name:20}{phase.__doc__}" for name, phase in PHASES.items())
+    parser.add_argument("klamm", type=harness.binary)
+    parser.add_argument("--phases", nargs="+", choices=PHASES, default=PHASES, metavar="PHASE", help="run only these, in the order below")
+    args = parser.parse_args()
+
+    with harness.workspace() as folder, LimitedCluster(args.klamm, folder, args.port) as cluster:
+        cluster.prepare()
+        with contextlib.closing(HealthyClient(cluster.bootstrap, HEALTHY_TOPIC, folder / "client.log")) as client:
+            client.wait_ready()
+            failed, windows = [], {}
+            for name in (name for name in PHASES if name in args.phases):
+                if not run_phase(cluster, name):
+                    failed.append(f"phase {name}")
+                if cluster.exited():
+                    raise CheckError(f"a node exited in phase {name}")
+                windows[name] = cluster.take_windows()
+            outcome = client.finish()
+        report(outcome.samples, windows)
+        if problems := failed + outcome.problems:
+            raise CheckError("; ".join(problems))
+        cluster.check()
+        peak = max(cluster.peak_rss_mib().values())
+    print(f"\nno node exited or was fenced, peak RSS {peak:.0f} MiB, all {len(outcome.samples)} records were acknowledged and consumed")
+
+
+if __name__ == "__main__":
+    main()
