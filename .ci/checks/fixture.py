@@ -1,4 +1,4 @@
-"""Writes the data fixture of a release: cluster.tar.gz and cluster.txt, which node/tests/it/release opens.
+"""Writes the data fixture of a release: cluster.tar.gz and cluster.txt, which node/tests/it/compat opens.
 
 Three nodes get plain, compressed and compacted topics, a group of each protocol and a metadata snapshot, and are killed with SIGKILL.
 cluster.txt lists what librdkafka and raw requests saw just before. Nothing in the data expires, and the ports may change.
@@ -7,7 +7,7 @@ cluster.txt lists what librdkafka and raw requests saw just before. Nothing in t
 import signal
 import tarfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
@@ -19,11 +19,13 @@ CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
 CODECS = ("gzip", "snappy", "lz4", "zstd")
 SMALL = {"internal.segment.bytes": 1024, "retention.ms": -1}
 COMPACT = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0, "delete.retention.ms": CENTURY_MS}
-TOPICS = {
+TOPICS: dict[str, tuple[Sequence[Sequence[int]], harness.Settings]] = {
     "plain": (harness.SPREAD, SMALL),
     "compressed": (harness.SPREAD[1:2], SMALL),
     "compacted": (harness.SPREAD[2:], SMALL | COMPACT | {"min.insync.replicas": 3}),
 }
+# Name, protocol and committed offset.
+GROUPS = (("classic-group", "classic", 25), ("consumer-group", "consumer", 30), ("idle-group", "consumer", None))
 SETTINGS = {
     "offsets.topic.num.partitions": 2,
     "offsets.retention.minutes": CENTURY_MS // 60_000,
@@ -94,9 +96,9 @@ def write_metadata(cluster: Cluster) -> None:
     cluster.alter(harness.TOPIC_RESOURCE, "plain", "max.message.bytes", 123456)
 
 
-def join(cluster: Cluster, protocol: str, offset: int) -> Consumer:
-    """A member that has committed, and stays in its group."""
-    config = {"group.id": f"{protocol}-group", "group.protocol": protocol, "enable.auto.commit": False, "log_level": 0}
+def join(cluster: Cluster, group: str, protocol: str, offset: int | None) -> Consumer:
+    """A member that commits `offset`, if there is one, and stays in its group."""
+    config = {"group.id": group, "group.protocol": protocol, "enable.auto.commit": False, "log_level": 0}
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap, **config})
     consumer.subscribe(["plain"])
 
@@ -105,7 +107,8 @@ def join(cluster: Cluster, protocol: str, offset: int) -> Consumer:
         require(len(consumer.assignment()) == 3, "no assignment")
 
     retry(f"joining by the {protocol} protocol", assigned)
-    consumer.commit(offsets=[TopicPartition("plain", partition, offset + partition) for partition in range(3)], asynchronous=False)
+    if offset is not None:
+        consumer.commit(offsets=[TopicPartition("plain", partition, offset + partition) for partition in range(3)], asynchronous=False)
     return consumer
 
 
@@ -127,8 +130,11 @@ def describe(cluster: Cluster) -> Iterator[str]:
             yield f"partition {topic}-{index} {partition['replicaNodes']}"
             consumer = Consumer({"bootstrap.servers": cluster.bootstrap, **config})
             consumer.assign([TopicPartition(topic, index, -2)])
-            while (message := consumer.poll(30)) and not message.error():
+            # A tombstone has length 0, so it is falsy.
+            while (message := consumer.poll(30)) is not None and not message.error():
                 yield record_line(message)
+            if message is None or (error := message.error()) is None or error.code() != KafkaError._PARTITION_EOF:
+                raise CheckError(f"cannot read {topic}-{index} to its end")
             consumer.close()
         resources = [{"resourceType": harness.TOPIC_RESOURCE, "resourceName": topic, "configurationKeys": None}]
         for entry in cluster.ask(None, "DescribeConfigs", 4, resources=resources)["results"][0]["configs"]:
@@ -141,6 +147,12 @@ def describe(cluster: Cluster) -> Iterator[str]:
             for committed in cluster.ask(node, "OffsetFetch", 7, groupId=group["groupId"], topics=None)["topics"]:
                 for partition in committed["partitions"]:
                     yield f"offset {group['groupId']} {committed['name']}-{partition['partitionIndex']} {partition['committedOffset']}"
+
+
+def without_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+    entry.uid = entry.gid = 0
+    entry.uname = entry.gname = ""
+    return entry
 
 
 def main() -> None:
@@ -157,7 +169,7 @@ def main() -> None:
         cluster.start_brokers(1)
         cluster.wait_in_sync(*TOPICS)
         write_metadata(cluster)
-        members = [join(cluster, "classic", 25), join(cluster, "consumer", 30)]
+        members = [join(cluster, *group) for group in GROUPS]
         produce(cluster, "plain", [(f"k{n}", f"after-restart-{n}") for n in range(10)])
         cluster.wait_in_sync(*TOPICS, "__consumer_offsets")
         lines = list(describe(cluster))
@@ -168,7 +180,7 @@ def main() -> None:
         (args.output / "cluster.txt").write_text("".join(f"{line}\n" for line in lines))
         with tarfile.open(args.output / "cluster.tar.gz", "w:gz") as archive:
             for node in cluster.ids:
-                archive.add(cluster.data(node), f"node-{node}")
+                archive.add(cluster.data(node), f"node-{node}", filter=without_owner)
     print(f"wrote cluster.tar.gz and the {len(lines)} lines of cluster.txt to {args.output}")
 
 

@@ -5,10 +5,13 @@ must fill and preferred leaders are elected, so that old nodes follow new ones a
 """
 
 import signal
+import subprocess
+import sys
 import threading
 import time
 from collections import defaultdict
 from functools import partial
+from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
@@ -16,6 +19,7 @@ import acked
 import harness
 from harness import CheckError, Cluster, require, retry
 
+ROOT = Path(__file__).resolve().parents[2]
 TOPIC = "events"
 TOPICS = {TOPIC: len(harness.SPREAD)}
 
@@ -85,15 +89,30 @@ def run_load(cluster: Cluster, loads: list[acked.Load], members: list[Member], s
         raise CheckError(f"nodes exited (node: exit code): {exited}")
 
 
+def build(*command: str) -> str:
+    """Runs a command in the repository root and returns its output."""
+    result = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    if result.returncode:
+        sys.exit(f"FAILED: `{' '.join(command)}` exited with code {result.returncode}")
+    return result.stdout.strip()
+
+
+def current_binary() -> Path:
+    build("cargo", "build", "--bin", "klamm", "--target-dir", "target")
+    return ROOT / "target/debug/klamm"
+
+
 def main() -> None:
     parser = harness.arguments(__doc__)
-    parser.add_argument("old", type=harness.binary)
-    parser.add_argument("new", type=harness.binary)
+    parser.add_argument("--old", type=harness.binary, help="the binary to upgrade from (default: the release, built once and cached)")
+    parser.add_argument("new", type=harness.binary, nargs="?", help="the binary to upgrade to (default: a debug build of this tree)")
     parser.add_argument("--seconds", type=float, default=5, help="of load between two restarts (default: %(default)s)")
     parser.add_argument("--kill", action="store_true", help="stop the old nodes with SIGKILL instead of SIGTERM")
     args = parser.parse_args()
+    old = args.old or Path(build(".ci/baseline", "binary"))
+    new = args.new or current_binary()
 
-    with harness.workspace() as folder, Cluster(args.old, folder, args.port, {"offsets.topic.num.partitions": 3}) as cluster:
+    with harness.workspace() as folder, Cluster(old, folder, args.port, {"offsets.topic.num.partitions": 3}) as cluster:
         cluster.start_brokers()
         cluster.create(TOPIC, harness.SPREAD, {"segment.bytes": 1 << 20})
         members = [join(cluster, protocol) for protocol in ("classic", "consumer")]
@@ -102,7 +121,7 @@ def main() -> None:
             load.start()
         run_load(cluster, loads, members, args.seconds)
 
-        cluster.klamm = str(args.new)
+        cluster.klamm = str(new)
         for node in cluster.ids:
             code = cluster.signal(node, signal.SIGKILL if args.kill else signal.SIGTERM)
             if code and not args.kill:

@@ -3,6 +3,7 @@
 mod broken;
 mod by_hand;
 mod cli;
+mod compat;
 mod dice;
 mod dsl;
 mod fuzz;

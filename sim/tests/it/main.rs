@@ -1,6 +1,7 @@
 //! The simulator's integration tests, in one binary.
 
 mod app;
+mod compat;
 mod model;
 mod nested;
 mod report;

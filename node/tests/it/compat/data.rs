@@ -1,0 +1,126 @@
+//! Data folders that a release left behind when it was killed. `cluster.txt` lists what its clients saw just before.
+
+use super::cluster::{Cluster, NODES};
+use super::{eventually, recorded};
+use crate::clients::produce;
+use bytes::Bytes;
+use klamm::client::Client;
+use klamm::client::admin::Admin;
+use klamm::clock::Clock;
+use klamm_core::client::TopicPartition;
+use klamm_core::client::consumer::{self, Consumer, Reset};
+use klamm_core::client::io::Common;
+use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_core::wire::api::list_groups::ListGroupsRequest;
+use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
+use klamm_core::wire::record::Record;
+use klamm_core::wire::{Request, Response};
+use std::collections::BTreeSet;
+
+const TOPIC_RESOURCE: i8 = 2;
+/// Set for the topic, or for the whole cluster.
+const DYNAMIC_SOURCES: [i8; 2] = [1, 3];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_version_1_opens_whole() {
+    assert_opens_whole("0.1.0").await;
+}
+
+async fn assert_opens_whole(release: &str) {
+    let mut expected: BTreeSet<String> = recorded(&format!("{release}/cluster.txt")).lines().map(str::to_owned).collect();
+    let mut cluster = Cluster::unpack(release);
+    cluster.start().await;
+    assert_contents(&cluster, &expected).await;
+
+    // The old logs take appends, and survive a crash of the current build.
+    let part = TopicPartition::new("compressed", 0);
+    let before = records(&cluster, &part).await.len();
+    produce(&cluster.broker(1), &part.topic, &["appended".to_owned()]).await;
+    let appended = records(&cluster, &part).await.split_off(before);
+    assert!(matches!(&appended[..], [line] if line.contains(" appended")), "{appended:?}");
+    expected.extend(appended);
+    cluster.kill();
+    cluster.start().await;
+    assert_contents(&cluster, &expected).await;
+}
+
+async fn assert_contents(cluster: &Cluster, expected: &BTreeSet<String>) {
+    // Coordinators may still be loading their groups.
+    eventually(async || {
+        let found = contents(cluster).await?;
+        if found == *expected { Ok(()) } else { Err(format!("missing: {:#?}\nunexpected: {:#?}", expected - &found, &found - expected)) }
+    })
+    .await;
+    // Re-replication would hide a replica that was misread.
+    for line in cluster.output().lines() {
+        assert!(!line.contains("ERROR") && !line.contains("corrupt"), "{line}");
+    }
+}
+
+/// The cluster's contents, in the format of `describe` in `.ci/checks/fixture.py`.
+async fn contents(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
+    let (mut admin, mut lines) = (cluster.admin(1), BTreeSet::new());
+    for topic in admin.metadata(None).await?.topics.into_iter().filter(|topic| !topic.is_internal) {
+        let name = topic.name.expect("a name");
+        lines.extend(configs(&mut admin, &name).await?);
+        for partition in topic.partitions {
+            let part = TopicPartition::new(name.as_str(), partition.partition_index.0);
+            let replicas: Vec<_> = partition.replica_nodes.iter().map(|node| node.0).collect();
+            lines.insert(format!("partition {part} {replicas:?}"));
+            lines.extend(records(cluster, &part).await);
+        }
+    }
+    for node in NODES {
+        lines.extend(groups(&mut cluster.admin(node)).await?);
+    }
+    Ok(lines)
+}
+
+async fn configs(admin: &mut Admin, topic: &str) -> Result<Vec<String>, String> {
+    let resource = DescribeConfigsResource { resource_type: TOPIC_RESOURCE, resource_name: topic.to_owned(), configuration_keys: None };
+    let request = DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
+    let Response::DescribeConfigs(response) = admin.ask(Request::DescribeConfigs(request), 4).await? else { panic!("wrong response type") };
+    let entries = response.results.into_iter().flat_map(|result| result.configs);
+    let dynamic = entries.filter(|entry| DYNAMIC_SOURCES.contains(&entry.config_source));
+    Ok(dynamic.map(|entry| format!("config {topic} {}={}", entry.name, entry.value.unwrap_or_default())).collect())
+}
+
+async fn groups(admin: &mut Admin) -> Result<Vec<String>, String> {
+    let request = Request::ListGroups(ListGroupsRequest::default());
+    let Response::ListGroups(listed) = admin.ask(request, 5).await? else { panic!("wrong response type") };
+    let mut lines = Vec::new();
+    for group in listed.groups {
+        lines.push(format!("group {} {}", group.group_id, group.group_type));
+        let request = OffsetFetchRequest { group_id: group.group_id.clone(), topics: None, ..OffsetFetchRequest::default() };
+        let Response::OffsetFetch(offsets) = admin.ask(Request::OffsetFetch(request), 7).await? else { panic!("wrong response type") };
+        for topic in offsets.topics {
+            for partition in topic.partitions {
+                lines
+                    .push(format!("offset {} {}-{} {}", group.group_id, topic.name, partition.partition_index, partition.committed_offset));
+            }
+        }
+    }
+    Ok(lines)
+}
+
+/// Reads a partition that is not empty from its log start offset to its high watermark.
+async fn records(cluster: &Cluster, part: &TopicPartition) -> Vec<String> {
+    let config = consumer::Config { reset: Reset::Earliest, ..consumer::Config::new(Common::new(vec![cluster.broker(1)])) };
+    let mut client = Client::new(Consumer::new(config, 1), Clock::new(), "test");
+    client.tell(consumer::Command::Assign { parts: [part.clone()].into() });
+    let mut read: Vec<Record> = Vec::new();
+    while read.last().zip(client.machine().high(part)).is_none_or(|(last, high)| last.offset.plus(1) < high) {
+        client.tell(consumer::Command::Poll { max_records: 1000 });
+        let event = tokio::time::timeout(std::time::Duration::from_mins(1), client.event()).await;
+        let Ok(consumer::Event::Records { records }) = event else { panic!("reading {part}: {event:?}") };
+        read.extend(records.into_iter().flat_map(|(_, records)| records));
+    }
+    read.iter().map(|record| record_line(part, record)).collect()
+}
+
+fn record_line(part: &TopicPartition, Record { offset, timestamp, payload }: &Record) -> String {
+    let text = |bytes: Option<&Bytes>| bytes.map_or("null".to_owned(), |bytes| String::from_utf8_lossy(bytes).into_owned());
+    let headers: Vec<_> =
+        payload.headers.iter().map(|header| format!("{}={}", text(Some(&header.name)), text(header.value.as_ref()))).collect();
+    format!("record {part} {offset} {} {} {} {}", timestamp.0, text(payload.key.as_ref()), text(payload.value.as_ref()), headers.join(","))
+}

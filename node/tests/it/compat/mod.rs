@@ -1,0 +1,43 @@
+//! The interfaces and data folders of release 0.1.0 still work. See `docs/COMPATIBILITY.md`.
+
+mod cluster;
+mod config;
+mod data;
+#[path = "../../../../compat/flags.rs"]
+mod flags;
+mod http;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// A file under `compat/`.
+fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../compat").join(name)
+}
+
+fn recorded(name: &str) -> String {
+    let text = std::fs::read_to_string(path(name)).expect("a recorded file");
+    assert!(!text.is_empty(), "{name} is empty");
+    text
+}
+
+/// Retries for up to two minutes, then fails with the last error.
+async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
+    let mut last = "the first attempt did not finish".to_owned();
+    let retries = async {
+        loop {
+            match attempt().await {
+                Ok(value) => return value,
+                Err(error) => last = error,
+            }
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+    };
+    let result = tokio::time::timeout(Duration::from_mins(2), retries).await;
+    result.unwrap_or_else(|_| panic!("{last}"))
+}
+
+#[test]
+fn released_flags_are_accepted() {
+    flags::assert_accepted(crate::process::KLAMM, &recorded("0.1.0/flags-klamm.txt"));
+}

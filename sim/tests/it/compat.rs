@@ -1,0 +1,24 @@
+//! The flags and tapes of release 0.1.0 still work. See `docs/COMPATIBILITY.md`.
+
+#[path = "../../../compat/flags.rs"]
+mod flags;
+#[path = "../../../compat/json.rs"]
+mod json;
+
+use klamm_sim::tape::Tape;
+
+const TAPES: [&str; 2] =
+    [include_str!("../../../compat/0.1.0/tapes/torn-tail-kept.json"), include_str!("../../../compat/0.1.0/tapes/trunc-to-hw.json")];
+
+#[test]
+fn released_flags_are_accepted() {
+    flags::assert_accepted(env!("CARGO_BIN_EXE_klamm-sim"), include_str!("../../../compat/0.1.0/flags-klamm-sim.txt"));
+}
+
+#[test]
+fn released_tapes_are_read_whole() {
+    for text in TAPES {
+        let decoded = serde_json::to_value(Tape::decode(text).expect("a tape")).expect("JSON");
+        json::assert_contains(&decoded, &serde_json::from_str(text).expect("JSON"), "tape");
+    }
+}
