@@ -1,8 +1,8 @@
 //! The flags and histories of release 0.1.0 still work. See `docs/COMPATIBILITY.md`.
 
-#[path = "../../../compat/flags.rs"]
+#[path = "../../../.ci/compat/flags.rs"]
 mod flags;
-#[path = "../../../compat/json.rs"]
+#[path = "../../../.ci/compat/json.rs"]
 mod json;
 
 use klamm_jepsen::edn::EdnOps;
@@ -10,7 +10,7 @@ use klamm_jepsen::history::{JsonLines, Op, write_json_line};
 use std::process::Command;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_klamm-jepsen");
-const RELEASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../compat/0.1.0");
+const RELEASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/compat/0.1.0");
 
 fn recorded(name: &str) -> String {
     std::fs::read_to_string(format!("{RELEASE}/{name}")).expect("a recorded file")

@@ -1,18 +1,18 @@
 //! The flags and tapes of release 0.1.0 still work. See `docs/COMPATIBILITY.md`.
 
-#[path = "../../../compat/flags.rs"]
+#[path = "../../../.ci/compat/flags.rs"]
 mod flags;
-#[path = "../../../compat/json.rs"]
+#[path = "../../../.ci/compat/json.rs"]
 mod json;
 
 use klamm_sim::tape::Tape;
 
 const TAPES: [&str; 2] =
-    [include_str!("../../../compat/0.1.0/tapes/torn-tail-kept.json"), include_str!("../../../compat/0.1.0/tapes/trunc-to-hw.json")];
+    [include_str!("../../../.ci/compat/0.1.0/tapes/torn-tail-kept.json"), include_str!("../../../compat/0.1.0/tapes/trunc-to-hw.json")];
 
 #[test]
 fn released_flags_are_accepted() {
-    flags::assert_accepted(env!("CARGO_BIN_EXE_klamm-sim"), include_str!("../../../compat/0.1.0/flags-klamm-sim.txt"));
+    flags::assert_accepted(env!("CARGO_BIN_EXE_klamm-sim"), include_str!("../../../.ci/compat/0.1.0/flags-klamm-sim.txt"));
 }
 
 #[test]

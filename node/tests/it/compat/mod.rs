@@ -3,16 +3,16 @@
 mod cluster;
 mod config;
 mod data;
-#[path = "../../../../compat/flags.rs"]
+#[path = "../../../../.ci/compat/flags.rs"]
 mod flags;
 mod http;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A file under `compat/`.
+/// A file under `.ci/compat/`.
 fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../compat").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/compat").join(name)
 }
 
 fn recorded(name: &str) -> String {
