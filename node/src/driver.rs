@@ -4,6 +4,7 @@
 
 use crate::clock::Clock;
 use crate::connection_limits::DynamicLimits;
+use crate::fairness::Admission;
 use crate::peer::{News, Peers};
 use crate::quota::{Charge, Quota};
 use bytes::Bytes;
@@ -37,6 +38,8 @@ pub(crate) enum Event {
     Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, link: Link },
     /// A produce request. `charge` is held until the store has written its batches.
     Produce { conn: ConnId, header: RequestHeader, body: ProduceRequest, batches: ProduceBatches, charge: Charge },
+    /// Any other request.
+    Request { input: Input, admission: Admission },
     /// A connection has run the check that the core asked for.
     Checked { conn: ConnId, check: Box<RecordCheck> },
     /// Something for the core.
@@ -184,6 +187,11 @@ impl Driver {
             Event::Produce { conn, header, body, batches, charge } => {
                 self.conns.get_mut(&conn)?.undecided.push_back(charge);
                 self.step(|broker, now| broker.handle_produce(now, conn, header, body, batches));
+                self.settle()
+            }
+            Event::Request { input, admission } => {
+                self.decide(input);
+                admission.finish(self.clock.at().since(self.last_input));
                 self.settle()
             }
             Event::Checked { conn, check } => {

@@ -12,6 +12,7 @@ mod conn;
 mod connection_limits;
 pub mod descriptors;
 mod driver;
+mod fairness;
 pub mod founding;
 mod frames;
 pub mod fs;

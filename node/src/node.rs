@@ -5,6 +5,7 @@ use crate::config::{Config, Durability};
 use crate::conn::{Budget, Shared};
 use crate::connection_limits::{DynamicLimits, Limits};
 use crate::driver::{Driver, EVENTS_MAX, Event, Inbox, Look, StoreDone};
+use crate::fairness::SlowLane;
 use crate::founding;
 use crate::fs::Fs;
 use crate::listen::{Doors, accept};
@@ -165,6 +166,7 @@ impl Node {
                 events: events.clone(),
                 files: files.clone(),
                 budget: Budget::new(held_bytes_max),
+                slow_lane: SlowLane::new(),
                 pool: pool.clone(),
                 offload: offload.clone(),
                 fs: fs.clone(),

@@ -18,6 +18,8 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 const WINDOW: u32 = 64;
 /// Places that a request takes which is not Produce: it does not overlap with others, and its answer may be large.
 const WIDE: u32 = 16;
+/// A produce request takes a place for each partition, up to this many. Five always fit, which is what an idempotent producer may have in flight.
+const PRODUCE_PLACES_MAX: u32 = WINDOW / 5;
 /// What a request costs beyond the bytes of its frame.
 const OVERHEAD_BYTES: usize = 512;
 /// Memory that each connection has for itself, and the largest frame that may use it. Small requests therefore never wait for other connections.
@@ -44,7 +46,8 @@ fn width(api: Option<ApiKey>) -> u32 {
 pub(super) struct Flow {
     own: Quota,
     window: Semaphore,
-    under_way: Mutex<VecDeque<Arrived>>,
+    /// With the places that each takes.
+    under_way: Mutex<VecDeque<(Arrived, usize)>>,
     muted: AtomicBool,
     /// Wakes the reading half: a request was answered, or the connection was unmuted.
     changed: Notify,
@@ -75,9 +78,16 @@ impl Flow {
         self.window.acquire_many(width(api)).await.expect("the window is never closed")
     }
 
+    /// Waits for the further places of a produce request to `partitions`. Other clients' appends queue behind all that it has in flight.
+    pub(super) async fn widen<'a>(&'a self, place: &mut SemaphorePermit<'a>, partitions: usize) {
+        if let places @ 2.. = u32::try_from(partitions).unwrap_or(u32::MAX).min(PRODUCE_PLACES_MAX) {
+            place.merge(self.window.acquire_many(places - 1).await.expect("the window is never closed"));
+        }
+    }
+
     /// Waits until the core would not queue this request behind earlier ones.
     pub(super) async fn turn(&self, frame: &Announced) {
-        while !self.queue().iter().all(|earlier| frame.is_produce() && earlier.api == frame.api) {
+        while !self.queue().iter().all(|(earlier, _)| frame.is_produce() && earlier.api == frame.api) {
             self.changed.notified().await;
         }
     }
@@ -98,14 +108,14 @@ impl Flow {
 
     /// A request is handed on. It keeps its place until it is answered.
     pub(super) fn begin(&self, place: SemaphorePermit<'_>, arrived: Arrived) {
+        self.queue().push_back((arrived, place.num_permits()));
         place.forget();
-        self.queue().push_back(arrived);
     }
 
     /// The oldest `count` requests are answered, and their answers have left. Each is shown to `see`.
     pub(super) fn answered(&self, count: usize, see: impl Fn(&Arrived)) {
-        let width: u32 = self.queue().drain(..count).inspect(see).map(|arrived| width(arrived.api)).sum();
-        self.window.add_permits(width as usize);
+        let places = self.queue().drain(..count).inspect(|(arrived, _)| see(arrived)).map(|(_, places)| places).sum();
+        self.window.add_permits(places);
         self.changed.notify_one();
     }
 
@@ -117,7 +127,7 @@ impl Flow {
     /// Whether a request has held shared memory for `long` that other connections are waiting for.
     pub(super) fn hoards(&self, now: Instant, long: Duration) -> bool {
         let is_wanted = |charge: &Charge| !charge.is_of(&self.own) && charge.is_contended();
-        self.queue().iter().any(|request| now.since(request.at) >= long && request.charge.as_ref().is_some_and(is_wanted))
+        self.queue().iter().any(|(request, _)| now.since(request.at) >= long && request.charge.as_ref().is_some_and(is_wanted))
     }
 
     pub(super) fn mute(&self, muted: bool) {
@@ -156,7 +166,7 @@ impl Flow {
         &self.moved
     }
 
-    fn queue(&self) -> std::sync::MutexGuard<'_, VecDeque<Arrived>> {
+    fn queue(&self) -> std::sync::MutexGuard<'_, VecDeque<(Arrived, usize)>> {
         self.under_way.lock().expect("nobody panics while holding it")
     }
 }
@@ -166,6 +176,21 @@ mod tests {
     use super::*;
     use crate::quota::tests::poll;
     use std::pin::pin;
+
+    #[test]
+    fn fewer_produce_requests_are_in_flight_the_more_partitions_they_have() {
+        let in_flight = |partitions| {
+            let (flow, api) = (Flow::new(), Some(ApiKey::Produce));
+            let begin = || {
+                let mut place = poll(pin!(flow.place(api)))?;
+                poll(pin!(flow.widen(&mut place, partitions)))?;
+                flow.begin(place, Arrived { api, at: Instant(0), charge: None });
+                Some(())
+            };
+            std::iter::from_fn(begin).count()
+        };
+        assert_eq!([0, 1, 4, 2000].map(in_flight), [64, 64, 16, 5]);
+    }
 
     #[test]
     fn a_parked_request_hoards_only_shared_memory_that_others_have_waited_for() {

@@ -11,7 +11,8 @@ mod send;
 
 use crate::clock::Clock;
 use crate::driver::{Event, Link, Out};
-use crate::frames::{self, Frames};
+use crate::fairness::{Admission, History, SlowLane};
+use crate::frames::{self, Frames, SHORT_BYTES_MAX};
 use crate::fs::Fs;
 use crate::meter::Meter;
 use crate::net::{Reader, Sendable, Writer};
@@ -57,6 +58,7 @@ pub(crate) struct Shared<F: Fs> {
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) files: Files<F>,
     pub(crate) budget: Budget,
+    pub(crate) slow_lane: SlowLane,
     pub(crate) pool: Pool,
     pub(crate) offload: Offload,
     /// Provides the threads for `offload`.
@@ -131,7 +133,7 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
 
 /// The reading half: hands on requests in the order of their bytes.
 async fn ask<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut frames: Frames<'_>, aside: &mpsc::WeakUnboundedSender<Out>) -> End {
-    let mut reading = Reading { shared, flow, conn, aside, work: 0, is_unacknowledged: false };
+    let mut reading = Reading { shared, flow, conn, aside, history: History::default(), work: 0, is_unacknowledged: false };
     loop {
         let handed_on = match receive(shared, flow, &mut frames).await {
             Ok(Some(received)) => reading.hand_on(received).await,
@@ -153,6 +155,7 @@ struct Reading<'a, F: Fs> {
     flow: &'a Flow,
     conn: ConnId,
     aside: &'a mpsc::WeakUnboundedSender<Out>,
+    history: History,
     /// Spent on records since this task last yielded.
     work: u64,
     /// The last request was a produce request with acks=0.
@@ -168,7 +171,7 @@ enum Decoded {
 impl<F: Fs> Reading<'_, F> {
     async fn hand_on(&mut self, received: Received<'_>) -> Result<(), End> {
         let Self { shared, flow, conn, .. } = *self;
-        let Received { announced, frame, mut charge, place, is_expensive } = received;
+        let Received { announced, frame, mut charge, mut place, is_expensive } = received;
         let (api, at) = (announced.api, shared.clock.at());
         let decoded = if announced.len > ORDINARY_BYTES_MAX {
             shared.offload.run(&shared.fs, Lane::Long, move || decode(&announced, frame, is_expensive)).await?
@@ -184,6 +187,7 @@ impl<F: Fs> Reading<'_, F> {
                         flow.mark_expensive();
                     }
                 }
+                flow.widen(&mut place, body.topic_data.iter().map(|topic| topic.partition_data.len()).sum()).await;
                 // The records' memory is released once they are appended. The rest of the request lives until it is answered, but is
                 // worth counting only if it is large.
                 let rest = announced.len.saturating_sub(batches.bytes());
@@ -191,8 +195,9 @@ impl<F: Fs> Reading<'_, F> {
                 Event::Produce { conn, header, body, batches, charge }
             }
             Ok((header, Decoded::Other(body))) => {
+                let admission = self.admit(&announced).await;
                 flow.begin(place, Arrived { api, at, charge: Some(charge) });
-                Event::Input(Input::Request { conn, header, body, batches: Vec::new() })
+                Event::Request { input: Input::Request { conn, header, body, batches: Vec::new() }, admission }
             }
             Err(Refused::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
                 drop((place, charge));
@@ -212,6 +217,20 @@ impl<F: Fs> Reading<'_, F> {
             tokio::task::yield_now().await;
         }
         Ok(())
+    }
+
+    /// Waits until a request other than Produce may enter the decision loop. Requests of other nodes never wait.
+    async fn admit(&self, request: &Announced) -> Admission {
+        if request.is_from_node {
+            return self.history.admit();
+        }
+        // Behind an unanswered request it would be decided later, as part of another input, and its cost would not be measured.
+        self.flow.turn(request).await;
+        if request.len > SHORT_BYTES_MAX || self.history.is_slow() {
+            self.shared.slow_lane.admit(&self.history).await
+        } else {
+            self.history.admit()
+        }
     }
 }
 
