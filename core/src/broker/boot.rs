@@ -102,7 +102,7 @@ impl Broker {
 
     /// A part of the metadata log was read.
     pub(super) fn metadata_loaded(&mut self, outcome: Result<Stored, StoreFault>) {
-        let batches = match outcome {
+        let batches = match outcome.and_then(|loaded| self.verify_loaded(METADATA, loaded)) {
             Ok(Stored::Loaded(batches)) if !batches.is_empty() => batches,
             Err(StoreFault::Damaged { at, why }) => {
                 return self.recover_metadata(format!("the metadata log is corrupt at offset {at}: {why}"));

@@ -103,6 +103,15 @@ impl Broker {
         None
     }
 
+    /// Turns batches that were loaded for replay into a fault if their offsets or epochs are corrupt.
+    pub(super) fn verify_loaded(&self, id: PartitionId, loaded: Stored) -> Result<Stored, StoreFault> {
+        let Stored::Loaded(batches) = &loaded else { return Ok(loaded) };
+        match batches.first().and_then(|first| self.astray(id, first.header().base_offset, batches)) {
+            Some((at, why)) => Err(StoreFault::Damaged { at, why }),
+            None => Ok(loaded),
+        }
+    }
+
     /// A piece was read.
     pub(super) fn scrubbed(&mut self, id: PartitionId, is_current: bool, outcome: Result<Stored, StoreFault>) {
         self.scrub.is_reading = false;

@@ -70,10 +70,15 @@ pub(super) enum Pending {
 }
 
 impl Broker {
-    pub(super) fn stored(&mut self, ticket: Ticket, outcome: Result<Stored, StoreFault>) {
+    pub(super) fn stored(&mut self, ticket: Ticket, mut outcome: Result<Stored, StoreFault>) {
         let pending = self.pending.remove(&ticket).expect("the store answers each ticket once");
         if let Err(StoreFault::Offline { dir, why }) = &outcome {
             self.take_dir_offline(*dir, why);
+        }
+        if let Pending::Groups { partition, .. } = pending
+            && self.partitions.get(&partition).is_some_and(|partition| partition.leader().is_some())
+        {
+            outcome = outcome.and_then(|loaded| self.verify_loaded(partition, loaded));
         }
         if let (Pending::Locate { partition, .. } | Pending::FindTime { partition, .. } | Pending::Groups { partition, .. }, Err(fault)) =
             (&pending, &outcome)

@@ -83,7 +83,13 @@ impl Repair {
 
     /// Returns whether the log is usable now.
     async fn repair_log(&self, path: &Path, dir: &Directory<Disk>, folder: &str) -> io::Result<bool> {
-        let Some(damage) = dir.check(folder).await? else { return Ok(true) };
+        let Some(damage) = dir.check(folder).await? else {
+            if !self.apply.is_empty() {
+                dir.reset_derived_files(folder).await?;
+                println!("{folder}: all batches are intact; the next start rebuilds its indexes and leader epochs");
+            }
+            return Ok(true);
+        };
         describe(dir, folder, &damage).await?;
         if self.apply.is_empty() {
             return Ok(false);

@@ -665,7 +665,8 @@ async fn a_torn_tail_is_cut<F: Fs + Clone>(fs: &F) {
         whole.write_at(0, std::slice::from_ref(&original)).await.expect("written");
         whole.set_len(at).await.expect("cut");
         whole.write_at(at, &[bytes.into()]).await.expect("written");
-        // The recovery before this one moved the point up to its own end.
+        // The recovery before this one moved the point and the durable bound up to its own end.
+        fs.remove_file(super::BOUNDS_FILE).await.expect("the log was synced");
         fs.remove_file("recovery-point-offset-checkpoint").await.ok();
         let (mut s, found) = Subject::again(fs).await;
         assert_eq!(found.logs[0].state.as_ref().expect("a torn tail is no damage").end, Offset(expected));
@@ -805,7 +806,7 @@ async fn leftovers_are_removed<F: Fs + Clone>(fs: &F) {
     let (_, found) = Subject::again(fs).await;
     assert_eq!(found.logs.len(), 1);
     let root: Vec<String> = fs.list("").await.expect("the root").into_iter().map(|entry| entry.name).collect();
-    assert_eq!(root, [".lock", "meta.properties", "recovery-point-offset-checkpoint", "t-0"]);
+    assert_eq!(root, [".lock", super::BOUNDS_FILE, "meta.properties", "recovery-point-offset-checkpoint", "t-0"]);
     let log: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
     assert!(
         log.iter().all(|name| !name.ends_with(".tmp") && !name.ends_with(".deleted") && !name.starts_with("00000000000000000009")),

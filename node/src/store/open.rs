@@ -227,7 +227,8 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
     let starts = read_offsets(&fs, STARTS_FILE).await.map_err(disk)?;
     let fs = Arc::new(fs);
     let bounds = Bounds::read(Arc::clone(&fs)).await.map_err(disk)?;
-    saved.extend(bounds.get(METADATA_FOLDER).map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
+    let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO);
+    saved.extend(synced.map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
     let dir = Arc::new(Dir::new(id, fs, Some(held), points, bounds));
     Ok(Ready { dir, properties, clean, saved, logs: ready_logs, starts })
 }

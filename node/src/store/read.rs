@@ -202,13 +202,13 @@ async fn open<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View) -> Result<Wi
     Ok(Window::new(file, view.segment.bytes, WALK_BYTES))
 }
 
-/// Where the first batch begins that ends behind `offset`; the segment's end if none does. For the writer, which nobody cuts under.
+/// Where the first batch begins that ends behind `offset`, and its base offset; `None` if none does. For the writer, which nobody cuts under.
 pub(crate) async fn position_of<F: Fs>(
     shared: &Arc<Shared<F>>,
     log: &Arc<Log<F>>,
     segment: &Segment,
     offset: Offset,
-) -> Result<u64, StoreFault> {
+) -> Result<Option<(u64, Offset)>, StoreFault> {
     let view = View { segment: *segment, version: 0, end: Offset(i64::MAX), active: false, has_gaps: true, may_end_early: true };
     let find = async {
         let start = floor(shared, log, &view, offset).await?;
@@ -216,7 +216,7 @@ pub(crate) async fn position_of<F: Fs>(
         first(&mut window, &view, start, offset).await
     };
     match find.await {
-        Ok(found) => Ok(found.map_or(segment.bytes, |(position, _)| position)),
+        Ok(found) => Ok(found.map(|(position, header)| (position, header.base_offset))),
         Err(Failed::Fault(fault)) => Err(fault),
         Err(Failed::Unreadable { at, why }) => Err(StoreFault::Damaged { at, why: why.to_string() }),
     }

@@ -129,12 +129,21 @@ impl<F: Fs> Directory<F> {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             outcome => outcome?,
         }
+        self.reset_derived_files(folder).await?;
+        if folder == METADATA_FOLDER { self.restart_metadata(damage).await } else { self.close_gaps(damage).await }
+    }
+
+    /// Makes the next start rebuild the log's indexes and leader epochs, which have no checksums, from its batches.
+    ///
+    /// # Errors
+    /// As the disk reports.
+    pub async fn reset_derived_files(&self, folder: &str) -> io::Result<()> {
+        let fs = &*self.fs;
         remove_if_there(fs, CLEAN_FILE).await?;
         let mut points = self.offsets(POINTS_FILE).await?;
         points.remove(folder);
         replace(fs, POINTS_FILE, checkpoint::encode(&points).into()).await?;
-        remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await?;
-        if folder == METADATA_FOLDER { self.restart_metadata(damage).await } else { self.close_gaps(damage).await }
+        remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await
     }
 
     /// Makes the node's next start count as unclean (KIP-966), so that a repaired replica is not elected in place of a complete one.

@@ -12,13 +12,11 @@ use super::permits::Activity;
 use super::recover::{self, How};
 use super::side::{self, Chore};
 use super::tasks::lock;
-use super::window::Window;
 use super::{Outcome, Shared, Slip};
 use crate::fs::{File, Fs, Open};
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::{StoreFault, Stored};
-use klamm_core::wire::batch::HEADER_BYTES;
 use klamm_core::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -335,11 +333,11 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
         lower_point(log, to).await?;
         lower_compacted(log, to).await?;
         let keep = segments.iter().rev().find(|segment| segment.base <= to);
-        let position = match keep {
+        let first_removed = match keep {
             Some(segment) => super::read::position_of(shared, log, segment, to).await?,
-            None => 0,
+            None => None,
         };
-        lower_bound(shared, log, keep, position, to).await?;
+        lower_bound(log, keep, first_removed.map(|(_, base)| base), to).await?;
         for segment in segments.iter().rev().take_while(|segment| segment.base > to) {
             probe!("a truncation removed a segment");
             side::unlink(fs, &log.folder, &[segment.base]).await.map_err(|error| failed("unlinking segments of", &error))?;
@@ -347,7 +345,7 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
         match keep {
             Some(segment) => {
                 kept = segment.base;
-                cut_segment(shared, log, segment, position, to).await?;
+                cut_segment(shared, log, segment, first_removed.map_or(segment.bytes, |(position, _)| position), to).await?;
             }
             None => {
                 probe!("a truncation removed the whole log");
@@ -379,18 +377,13 @@ async fn lower_point<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFa
     Ok(())
 }
 
-/// Lowers the durable bound to where the log will end once `last` is truncated at `position`, or further where that is not known.
-async fn lower_bound<F: Fs>(shared: &Shared<F>, log: &Log<F>, last: Option<&Segment>, position: u64, to: Offset) -> Result<(), StoreFault> {
+/// Lowers the durable bound to where the log will end once `last` is truncated at `first_removed`, or further where that is not known.
+async fn lower_bound<F: Fs>(log: &Log<F>, last: Option<&Segment>, first_removed: Option<Offset>, to: Offset) -> Result<(), StoreFault> {
     if mutant!(BoundOutlivesTruncation) {
         return Ok(());
     }
     let has_gaps = lock(&log.state).body.as_ref().is_some_and(|body| body.compacted.is_some());
-    let first_removed = async {
-        let last = last.filter(|_| !has_gaps)?;
-        let file = shared.files.get(log.id, last.base, Kind::Log).await.ok()?;
-        Some(Window::new(file, last.bytes, HEADER_BYTES).header(position).await.ok()?.base_offset)
-    };
-    let end = first_removed.await.or(last.map(|last| last.base)).unwrap_or_default().min(to);
+    let end = first_removed.filter(|_| !has_gaps).or(last.map(|last| last.base)).unwrap_or_default().min(to);
     log.dir.relax_bound(&log.folder, |bound| bound.end = bound.end.min(end)).await
 }
 

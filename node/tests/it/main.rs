@@ -1,6 +1,7 @@
 //! The node's integration tests, in one binary.
 
 mod clients;
+mod compat;
 mod dirs;
 mod disk;
 mod dynamic_config;
@@ -11,6 +12,7 @@ mod notifiers;
 mod preflight;
 mod process;
 mod properties;
+mod repair;
 mod resources;
 mod status;
 mod store;

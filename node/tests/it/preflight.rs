@@ -123,6 +123,8 @@ fn damage_to_klamms_own_files_is_left_to_recovery() {
     // A client may create a topic of this name.
     site.write("data/__transaction_state-0/partition.metadata", "");
     let dirs = [site.path("data")];
+    // Megabytes of zeros that nothing reads.
+    std::fs::remove_file(site.path("data/spare-space.tmp")).expect("the node made it");
     for (path, good) in contents(&dirs[0]) {
         for at in 0..good.len() {
             let mut flipped = good.clone();

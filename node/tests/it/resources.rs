@@ -82,7 +82,8 @@ async fn produce(address: &str, partitions: i32, time: Timestamp, bytes: usize) 
 }
 
 fn fetch(partitions: i32) -> Request {
-    let of = |index| FetchPartition { partition: PartitionIndex(index), partition_max_bytes: 50 << 20, ..Default::default() };
+    let of =
+        |index| FetchPartition { partition: PartitionIndex(index), partition_max_bytes: (50 << 20) / partitions, ..Default::default() };
     let topics = vec![FetchTopic { topic: "t".to_owned(), partitions: (0..partitions).map(of).collect(), ..Default::default() }];
     FetchRequest { max_wait_ms: 120_000, min_bytes: 1, max_bytes: 50 << 20, session_epoch: -1, topics, ..Default::default() }.into()
 }

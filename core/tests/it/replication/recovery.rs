@@ -141,7 +141,9 @@ fn corruption_in_the_metadata_log_of_a_running_node_is_replaced_by_a_snapshot() 
     trio.rot(node, METADATA, 0, false);
     trio.pass(SETTLED);
     assert!(says(&trio, node, "the metadata log is corrupt at offset 0"), "{:?}", trio.notes);
-    assert!(trio.metadata_start(node) >= before);
+    let view = trio.broker(node).view();
+    let log = view.partitions().find(|p| p.id == View::METADATA).and_then(|p| view.log(p)).expect("it is open");
+    assert!(log.segments().all()[0].base >= before);
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
 }
 
