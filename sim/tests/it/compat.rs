@@ -8,7 +8,7 @@ mod json;
 use klamm_sim::tape::Tape;
 
 const TAPES: [&str; 2] =
-    [include_str!("../../../.ci/compat/0.1.0/tapes/torn-tail-kept.json"), include_str!("../../../compat/0.1.0/tapes/trunc-to-hw.json")];
+    [include_str!("../../../.ci/compat/0.1.0/tapes/torn-tail-kept.json"), include_str!("../../../.ci/compat/0.1.0/tapes/trunc-to-hw.json")];
 
 #[test]
 fn released_flags_are_accepted() {
