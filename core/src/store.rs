@@ -290,3 +290,15 @@ pub enum StoreFault {
     /// No such log (deleted meanwhile), an offset outside of it, or no such small file.
     Gone,
 }
+
+impl std::fmt::Display for StoreFault {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Offline { why, .. } => write!(f, "the log directory is offline: {why}"),
+            Self::Damaged { at, why } => write!(f, "the log is damaged at offset {at}: {why}"),
+            Self::Full => f.write_str("the disk is full"),
+            Self::Closed => f.write_str("an earlier append to the log failed"),
+            Self::Gone => f.write_str("the log or file does not exist"),
+        }
+    }
+}

@@ -19,7 +19,7 @@ use klamm_core::broker::io::Halt;
 use klamm_core::broker::{self, Broker, RecoveredNode, View};
 use klamm_core::id::{DirId, ListenerId, Offset, Ticket, Uuid};
 use klamm_core::log::FoundLog;
-use klamm_core::store::StoreOp;
+use klamm_core::store::{StoreFault, StoreOp};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -276,7 +276,7 @@ fn remedy(why: &OpenError) -> &'static str {
         OpenError::Unformatted => "; is its disk mounted? `klamm format --ignore-formatted FILE` prepares a new one",
         OpenError::Foreign(_) => "; give each node folders of its own in `log.dirs`",
         OpenError::Disk(_) => {
-            "; it holds the metadata log, without which nothing can be served: mend the disk, or put a good folder first in `log.dirs`"
+            "; it holds the metadata log, without which nothing can be served: check that its disk, and the target of every symbolic link in it, is mounted and works"
         }
     }
 }
@@ -330,9 +330,9 @@ async fn wind_up(
         Halt::Unregistered { why } => {
             Stopped::Failed(closed(store_closed).await.err().map_or(why.clone(), |also| format!("{why}; {also}")))
         }
-        Halt::DirsOffline { why } => {
-            Stopped::Failed(format!("{why}; nothing can be served without that log directory: mend its disk, then start again"))
-        }
+        Halt::DirsOffline { why } => Stopped::Failed(format!(
+            "{why}; nothing can be served without that log directory: repair or replace its disk, then start again"
+        )),
         Halt::Metadata { why } => Stopped::Failed(format!("{why}; {remedy}")),
     }
 }
@@ -342,16 +342,17 @@ async fn closed(store_closed: oneshot::Receiver<Result<(), String>>) -> Result<(
     store_closed.await.unwrap_or_else(|_| Err("the store's task ended: this is a bug".to_owned()))
 }
 
-/// What the operator can do where the metadata log cannot be used: mend it, or have others tell what was in it, as where its disk is lost.
+/// What the operator can do where the metadata log cannot be used.
 fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
-    let mend = format!("nothing was cut: look at the disk of {}, then start again", config.log_dirs[usize::from(dir.0)].display());
+    let check =
+        format!("check that the disk of {} works and has free space, then start again", config.log_dirs[usize::from(dir.0)].display());
     let has_fixed_voters = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
     if founding::is_alone(config) && !has_fixed_voters {
-        return format!("{mend}. No other node has the metadata: restore a backup, or run `klamm repair` to see what can be salvaged");
+        return format!("{check}. If the log is corrupt, restore a backup, or run `klamm repair` to see what can be salvaged");
     }
     let founders = if config.roles.controller && !has_fixed_voters { "--no-initial-controllers " } else { "" };
     let line = format!("klamm format --ignore-formatted --cluster-id {cluster} {founders}FILE");
-    format!("{mend}. If it cannot be mended, empty that folder, and format it anew, as where the disk is lost:\n\n    {line}\n")
+    format!("{check}. If its data is lost, empty that folder and format it again:\n\n    {line}\n")
 }
 
 /// How the store's task ends.
@@ -401,8 +402,10 @@ async fn keep_store<F: Fs>(
         return;
     }
     let outcomes = store.close(end.mark).await;
+    // A corrupt log was reported when it was found. It only makes the next start scan its directory.
     let fault = outcomes
         .into_iter()
-        .find_map(|(dir, outcome)| outcome.err().map(|fault| format!("log directory {dir} was not closed cleanly: {fault:?}")));
+        .filter(|(_, outcome)| !matches!(outcome, Err(StoreFault::Damaged { .. })))
+        .find_map(|(dir, outcome)| outcome.err().map(|fault| format!("log directory {dir} was not closed cleanly: {fault}")));
     drop(end.closed.send(fault.map_or(Ok(()), Err)));
 }

@@ -251,7 +251,7 @@ impl Broker {
         } else if self.has_moved_away(folder, found.topic) {
             probe!("the log of a replica that has moved away is found at the start");
             self.delete_log(folder.to_owned(), found.log);
-        } else if self.was_forgotten(found.topic) {
+        } else if self.was_forgotten(found.topic) || self.is_corrupt_stray(found) {
             probe!("the log of a topic that was deleted below a snapshot is found at the start");
             let path = self.config.broker.dirs[usize::from(dir.0)].path.clone();
             let text = format!(
@@ -273,6 +273,14 @@ impl Broker {
     /// record is yet to come that makes the topic. Without a snapshot every record was read, and none told of it.
     fn was_forgotten(&self, topic: Uuid) -> bool {
         self.phase == Phase::Running && self.snapshots.ids().next().is_some() && self.image().topic_by_id(topic).is_none()
+    }
+
+    /// A stray folder that the operator has moved away comes back as an empty, corrupt log, until the store is asked to forget it.
+    fn is_corrupt_stray(&self, found: &FoundLog) -> bool {
+        matches!(found.state, Err(StoreFault::Damaged { .. }))
+            && found.topic != Uuid::ZERO
+            && self.phase == Phase::Running
+            && self.image().topic_by_id(found.topic).is_none()
     }
 
     /// Whether the topic has that partition, and this broker no replica of it.

@@ -247,10 +247,10 @@ impl Broker {
                 "No other live replica has all of it, so it stays in use. If there is no other copy, stop the node and run `klamm repair`"
             } else if is_needed {
                 probe!("a log that the minimum needs is found damaged");
-                "It stays in use, as a follower, until another replica is in sync, and is then filled anew"
+                "It stays in use, as a follower, until another replica is in sync, and is then re-replicated"
             } else {
                 probe!("a log is found damaged while it is in use");
-                "It is to be filled anew from another replica"
+                "It will be re-replicated from another broker"
             };
             let text = format!("{} is damaged at offset {at}: {why}. {fate}", partition.folder());
             self.note(Level::Error, text);

@@ -135,12 +135,13 @@ impl Broker {
         if std::mem::replace(&mut space.is_full, is_full) == is_full {
             return;
         }
+        let path = &self.config.broker.dirs[usize::from(dir.0)].path;
         if is_full {
-            let text = format!("log directory {} has {free} bytes free, fewer than its reserve of {reserve}: produce is refused", dir.0);
+            let text = format!("log directory {path} has {free} bytes free, fewer than its reserve of {reserve}: produce is refused");
             self.note(Level::Error, text);
         } else {
             probe!("produce resumes when the disk has room again");
-            self.note(Level::Info, format!("log directory {} has room again: produce resumes", dir.0));
+            self.note(Level::Info, format!("log directory {path} has room again: produce resumes"));
             self.keep_epoch_at_last();
             self.keep_dir_ids();
         }

@@ -79,7 +79,7 @@ impl Broker {
     /// The floor is durable, so the log can be dropped.
     pub(super) fn recovery_floor_saved(&mut self, at: Offset, outcome: &Result<Stored, StoreFault>) {
         if let Err(fault) = outcome {
-            return self.halt(Halt::Metadata { why: format!("the recovery floor of the metadata log cannot be saved: {fault:?}") });
+            return self.halt(Halt::Metadata { why: format!("the recovery floor of the metadata log cannot be saved: {fault}") });
         }
         self.admin.controller.cut(self.admin.controller.applied());
         self.log_voters.clear();

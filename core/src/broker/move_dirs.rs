@@ -479,7 +479,7 @@ impl Broker {
             log.forget_snapshots();
             partition.role = Role::Follower(Box::new(Follower::new(LeaderEpoch(-1), None, log, high)));
         }
-        self.note(Level::Warn, format!("{folder} stays where it is: its copy in another directory failed: {fault:?}"));
+        self.note(Level::Warn, format!("{folder} stays where it is: its copy in another directory failed: {fault}"));
         self.end_copy(id);
         if plays_on {
             self.play(id);

@@ -16,7 +16,7 @@ use crate::probe;
 use crate::store::{StoreFault, StoreOp, Stored};
 
 const CORRUPTION_ADVICE: &str =
-    "Its files are kept until another replica can replace them. If there is none, stop the node and run `klamm repair`";
+    "Its files are kept until another replica can replace them. If there is none, stop the partition's leader and run `klamm repair` there";
 
 /// Whom the outcome of a store operation concerns.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ impl Broker {
                 }
             }
             (Pending::Election { .. }, Err(fault)) => {
-                self.halt(Halt::Metadata { why: format!("the election that goes with the metadata log cannot be saved: {fault:?}") });
+                self.halt(Halt::Metadata { why: format!("the election that goes with the metadata log cannot be saved: {fault}") });
             }
             (Pending::Scrub { partition, life }, outcome) => self.scrubbed(partition, self.lives(partition, life), outcome),
             (Pending::Clean { partition, life, dirty }, outcome) => {
@@ -230,7 +230,7 @@ impl Broker {
             }
             (_, Ok(other)) => unreachable!("what is done to a whole log is answered by the log, not by {other:?}"),
             (_, Err(fault)) if id == METADATA => {
-                self.halt(Halt::Metadata { why: format!("the metadata log cannot be made or cut: {fault:?}") })
+                self.halt(Halt::Metadata { why: format!("the metadata log cannot be made or cut: {fault}") })
             }
             (_, Err(StoreFault::Full | StoreFault::Closed)) => self.no_room(id, shape),
             (_, Err(fault)) => self.cannot_open(id, &fault),

@@ -288,7 +288,9 @@ mod tests {
         assert_eq!(config.bootstrap.iter().map(ToString::to_string).collect::<Vec<_>>(), ["a:1", "[::1]:2"]);
         assert_eq!(config.roles, Roles { broker: false, controller: true });
         let damaged = [(saved[2].0, saved[2].1.slice(..100))];
-        assert!(QuorumConfig::new(&broker, DirId(0), &[found(1, &damaged)]).expect_err("cut").contains("damaged"));
+        let fetching = QuorumConfig::new(&broker, DirId(0), &[found(1, &damaged)]).expect("it can ask the bootstrap servers");
+        assert!(fetching.initial.voters.is_empty());
+        assert!(QuorumConfig::new(&self::broker(&[]), DirId(0), &[found(1, &damaged)]).expect_err("cut").contains("damaged"));
     }
 
     #[test]

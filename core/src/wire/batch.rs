@@ -122,6 +122,21 @@ pub enum BadBatch {
     Records,
 }
 
+impl std::fmt::Display for BadBatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Short => f.write_str("it is incomplete"),
+            Self::Length(length) => write!(f, "invalid length {length}"),
+            Self::Magic(magic) => write!(f, "unsupported magic byte {magic}"),
+            Self::Crc { stored, actual } => write!(f, "checksum mismatch (stored {stored:#010x}, computed {actual:#010x})"),
+            Self::NotOne => f.write_str("expected exactly one batch"),
+            Self::Count => f.write_str("invalid record count"),
+            Self::Codec => f.write_str("unknown compression codec"),
+            Self::Records => f.write_str("malformed records"),
+        }
+    }
+}
+
 impl BatchHeader {
     /// Reads the header at the start of `bytes`, which may end anywhere behind it. Does not check the checksum.
     ///

@@ -112,7 +112,10 @@ async fn describe(dir: &Directory<Disk>, folder: &str, damage: &Damage) -> io::R
     if folder == METADATA_FOLDER {
         let usable = dir.usable_metadata(damage).await?;
         if damage.lost().iter().any(|lost| lost.end > usable.start) {
-            println!("{folder}: a repair discards every metadata change from offset {} on, such as topics created since", usable.end);
+            println!(
+                "{folder}: a repair discards every metadata change from offset {} on. Topics created since are no longer served",
+                usable.end
+            );
         } else {
             println!("{folder}: a snapshot covers these offsets; a repair loses no metadata");
         }

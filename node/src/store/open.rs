@@ -16,7 +16,7 @@ use super::tasks::{Tasks, at_most, lock};
 use super::{Desk, Files, Logs, Options, Shared, Store, dir, reconcile, write};
 use crate::fs::{Fs, is_full};
 use bytes::Bytes;
-use klamm_core::broker::ran_with_fsync;
+use klamm_core::broker::{EPOCH_FILE, ran_with_fsync};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, LogId, Offset, Uuid};
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE, SYNCED_METADATA};
@@ -122,7 +122,7 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
     for (id, fs) in dirs {
         ready.push((id, enter(id, fs, identity).await));
     }
-    infer_bounds(&ready);
+    infer_bounds(&mut ready);
     recreate_missing(&mut ready).await;
     let mut work = Vec::new();
     for (at, (_, ready)) in ready.iter().enumerate() {
@@ -173,18 +173,25 @@ pub(crate) async fn lock_dir<F: Fs>(fs: &F) -> Result<F::File, OpenError> {
 }
 
 /// A node that has no bounds, as after an upgrade, takes them from its checkpointed high watermarks. Under fsync those records were synced.
-fn infer_bounds<F: Fs>(dirs: &[(DirId, Result<Ready<F>, OpenError>)]) {
-    let dirs = || dirs.iter().flat_map(|(_, ready)| ready);
+fn infer_bounds<F: Fs>(all: &mut [(DirId, Result<Ready<F>, OpenError>)]) {
+    let dirs = || all.iter().flat_map(|(_, ready)| ready);
     if !dirs().any(|ready| ran_with_fsync(&ready.saved) && ready.dir.bounds.all().is_empty()) {
         return;
     }
+    let present: BTreeSet<&String> = dirs().flat_map(|ready| &ready.logs).collect();
+    let mut lacks_a_log = false;
     for ready in dirs() {
         let highs = ready.saved.get(HIGHS_FILE).and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default();
+        lacks_a_log |= highs.keys().any(|folder| !present.contains(folder));
         for folder in ready.logs.iter().filter(|folder| ready.dir.bounds.get(folder).is_none()) {
             if let Some(high) = highs.get(folder) {
                 ready.dir.bounds.track(folder, Bound::up_to(Uuid::ZERO, *high));
             }
         }
+    }
+    // The log was lost, or deleted just before a crash. Without its broker epoch the node is not elected before it has caught up.
+    if lacks_a_log {
+        all.iter_mut().flat_map(|(_, ready)| ready).filter_map(|ready| ready.saved.get_mut(EPOCH_FILE)).for_each(Bytes::clear);
     }
 }
 
@@ -331,7 +338,7 @@ async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>, opened: &[Arc<Log<F
 fn why(fault: StoreFault) -> String {
     match fault {
         StoreFault::Offline { why, .. } | StoreFault::Damaged { why, .. } => why,
-        StoreFault::Full | StoreFault::Closed | StoreFault::Gone => format!("{fault:?}"),
+        StoreFault::Full | StoreFault::Closed | StoreFault::Gone => fault.to_string(),
     }
 }
 

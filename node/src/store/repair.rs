@@ -18,7 +18,10 @@ use klamm_core::controller::snapshot;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
 use klamm_core::log::snapshot::SnapshotId;
-use klamm_core::wire::batch::Batch;
+use klamm_core::time::Timestamp;
+use klamm_core::wire::batch::{Batch, Compression};
+use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_core::wire::reduce::reduce;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -45,6 +48,8 @@ pub struct Damage {
     segments: Vec<(Range<Offset>, LeaderEpoch)>,
     /// The log after the repair.
     offsets: Range<Offset>,
+    /// The leader epoch at its end.
+    epoch: LeaderEpoch,
 }
 
 impl Damage {
@@ -91,7 +96,8 @@ impl<F: Fs> Directory<F> {
         let compacted = read_compacted(&*self.fs, folder).await;
         let has_gaps = !matches!(compacted, Ok(None));
         let is_cleaned_part_whole = bound.cleaned.missing_from(&inventory.logs) == 0;
-        let mut damage = Damage { folder: folder.to_owned(), lost: Vec::new(), segments: Vec::new(), offsets: start..start };
+        let mut damage =
+            Damage { folder: folder.to_owned(), lost: Vec::new(), segments: Vec::new(), offsets: start..start, epoch: bound.epoch };
         damage.skip_to(first.unwrap_or(start));
         let mut epoch = LeaderEpoch(0);
         for (base, size) in &inventory.logs {
@@ -116,6 +122,7 @@ impl<F: Fs> Directory<F> {
             }
         }
         damage.skip_to(bound.end);
+        damage.epoch = damage.epoch.max(epoch);
         Ok((!damage.lost.is_empty() || compacted.is_err() || damage.offsets.end < point).then_some(damage))
     }
 
@@ -167,6 +174,11 @@ impl<F: Fs> Directory<F> {
             kept.push(set_aside(fs, folder, offsets.start).await?);
             fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
         }
+        if damage.lost.last().is_some_and(|lost| lost.end == end) {
+            let last = end.plus(-1);
+            let new = self.stage(folder, &[empty_batch(last, damage.epoch)]).await?;
+            fs.rename(&new, &Kind::Log.path(folder, last)).await?;
+        }
         let present = self.inventory(folder).await?.logs;
         for base in BTreeSet::from([start, end]).into_iter().filter(|base| !present.contains_key(base)) {
             fs.open(&Kind::Log.path(folder, base), Open::New).await?;
@@ -217,6 +229,9 @@ impl<F: Fs> Directory<F> {
             return Err(io::Error::other("no valid snapshot covers the deleted part of the metadata log; restore it from a backup"));
         }
         let first_loss = damage.lost.iter().find(|lost| lost.end > start).map_or(damage.offsets.end, |lost| lost.start);
+        if first_loss.max(start) == Offset::ZERO {
+            return Err(io::Error::other("no part of the metadata log is usable; restore it from a backup"));
+        }
         Ok(start..first_loss.max(start))
     }
 
@@ -254,6 +269,13 @@ impl Damage {
             self.offsets.end = offset;
         }
     }
+}
+
+/// A batch without records. At the end of a gap, it lets followers and consumers reach the end of the log.
+fn empty_batch(offset: Offset, epoch: LeaderEpoch) -> Batch {
+    let mut builder = BatchBuilder::new(Compression::None, None);
+    builder.push(Timestamp::NONE, &Payload { key: None, value: None, headers: Vec::new() });
+    reduce(&builder.finish(Identity::NONE).stamp(offset, epoch), &[], None, true)
 }
 
 /// Renames a segment to an unused name that ends in [`CORRUPT`], removes its indexes, and returns the new path.

@@ -29,7 +29,7 @@ impl fmt::Display for Unreadable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io(error) => write!(f, "{error}"),
-            Self::Bad(bad) => write!(f, "no valid batch: {bad:?}"),
+            Self::Bad(bad) => write!(f, "no valid batch: {bad}"),
             Self::Cut => write!(f, "the file ends within a batch"),
             Self::Missing { until } => write!(f, "the batches up to offset {until} are missing"),
             Self::Astray { base, least, end } => {

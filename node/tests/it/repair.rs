@@ -1,6 +1,7 @@
 //! A single node reports a corrupt log and keeps its bytes, and `klamm repair` brings the intact records back.
 
 use crate::process::{KLAMM, PLAIN, Site};
+use rustix::process::Signal;
 use std::fs::{File, read};
 use std::process::Command;
 
@@ -25,7 +26,8 @@ fn a_flipped_byte_costs_one_batch_and_only_after_an_explicit_repair() {
     let mut node = site.serve();
     assert!(node.line_after("orders-0 is offline").contains("klamm repair"));
     assert!(site.run(&mut site.command("repair")).unwrap_err().contains("stop the node first"));
-    drop(node);
+    node.signal(Signal::TERM);
+    assert!(node.wait().success());
     assert!(site.run(&mut site.command("repair")).unwrap_err().contains("orders-0: offsets 1 to 1 are corrupt"));
     assert_eq!(read(site.path(SEGMENT)).unwrap(), corrupt);
 

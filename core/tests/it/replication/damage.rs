@@ -188,7 +188,7 @@ fn a_bad_copy_stays_in_use_where_the_good_one_is_gone_before_the_controller_hear
     trio.lose(leader, ApiKey::AssignReplicasToDirs);
     trio.rot(leader, "t", 3, false);
     trio.pass(Duration::from_secs(20));
-    assert!(says(&trio, leader, "It is to be filled anew"), "{:?}", trio.notes);
+    assert!(says(&trio, leader, "It will be re-replicated"), "{:?}", trio.notes);
     assert_eq!((trio.leader("t"), trio.produce("t", 1, -1)), (leader, E::NONE));
     trio.kill(follower);
     trio.pass(Duration::from_secs(40));

@@ -144,11 +144,16 @@ fn a_shortened_or_missing_segment_or_folder_is_corruption_and_can_be_repaired() 
     type Case = (&'static str, fn(&Node), &'static [(i64, i64)], &'static [i64]);
     let cases: [Case; 6] = [
         ("flipped byte", |node| node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1), &[(40, 50)], &[0, 10, 20, 30, 50, 60]),
-        ("shorter by a byte", |node| node.disk.edit(&segment(40), |bytes| _ = bytes.pop()), &[(50, 60)], &[0, 10, 20, 30, 40, 60]),
-        ("shorter by a batch", |node| node.disk.edit(&segment(40), |it| it.truncate(it.len() / 2)), &[(50, 60)], &[0, 10, 20, 30, 40, 60]),
-        ("no last segment", |node| node.disk.take_away(&segment(40)), &[(40, 60)], &[0, 10, 20, 30, 60]),
+        ("shorter by a byte", |node| node.disk.edit(&segment(40), |bytes| _ = bytes.pop()), &[(50, 60)], &[0, 10, 20, 30, 40, 59, 60]),
+        (
+            "shorter by a batch",
+            |node| node.disk.edit(&segment(40), |it| it.truncate(it.len() / 2)),
+            &[(50, 60)],
+            &[0, 10, 20, 30, 40, 59, 60],
+        ),
+        ("no last segment", |node| node.disk.take_away(&segment(40)), &[(40, 60)], &[0, 10, 20, 30, 59, 60]),
         ("no first segment", |node| node.disk.take_away(&segment(0)), &[(0, 20)], &[20, 30, 40, 50, 60]),
-        ("no folder", Node::remove_folder, &[(0, 60)], &[60]),
+        ("no folder", Node::remove_folder, &[(0, 60)], &[59, 60]),
     ];
     for (what, damage, lost, left) in cases {
         let mut node = Node::killed();
@@ -182,7 +187,7 @@ fn a_missing_segment_is_not_taken_for_a_gap_of_compaction() {
     node.crash(false);
     node.disk.take_away(&segment(20));
     node.assert_corrupt("a compacted segment");
-    assert_eq!(node.repaired("t-0").1, [0, 10, 40, 50, 70]);
+    assert_eq!(node.repaired("t-0").1, [0, 10, 40, 50, 69, 70]);
 }
 
 #[test]
@@ -195,6 +200,19 @@ fn without_bounds_the_checkpointed_high_watermark_protects_what_was_written_with
         node.disk.take_away(BOUNDS_FILE);
         node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1);
         assert_eq!(node.start().state.ok().map(|log| log.end), (durability == "PageCache").then_some(Offset(40)));
+    }
+}
+
+#[test]
+fn without_bounds_a_missing_folder_makes_the_start_unclean() {
+    for (highs, is_clean) in [("0\n1\nt 0 60\n", true), ("0\n2\nt 0 60\nlost 0 5\n", false)] {
+        let mut node = Node::filled("t-0");
+        node.ask(StoreOp::Save { dir: DIR, name: EPOCH_FILE.to_owned(), bytes: "5 Fsync\n".into() });
+        node.ask(StoreOp::Save { dir: DIR, name: HIGHS_FILE.to_owned(), bytes: highs.into() });
+        node.crash(false);
+        node.disk.take_away(BOUNDS_FILE);
+        let opened = node.slow.block_on(open(vec![(DIR, node.disk.clone())], &identity(), Options::default()));
+        assert_eq!(!opened.dirs[0].1.as_ref().expect("it opens").saved[EPOCH_FILE].is_empty(), is_clean);
     }
 }
 
