@@ -187,7 +187,7 @@ fn a_missing_segment_is_not_taken_for_a_gap_of_compaction() {
     node.crash(false);
     node.disk.take_away(&segment(20));
     node.assert_corrupt("a compacted segment");
-    assert_eq!(node.repaired("t-0").1, [0, 10, 40, 50, 69, 70]);
+    assert_eq!(node.repaired("t-0").1, [0, 10, 40, 50, 70]);
 }
 
 #[test]

@@ -224,7 +224,7 @@ fn a_small_file_whose_folder_somebody_has_moved_takes_no_directory_offline() {
 fn a_read_of_what_is_cut_meanwhile_finds_it_gone_and_not_damaged() {
     passes!("a read saw both sides of a cut");
     let load = StoreOp::Load { log: LOG, from: Offset(50), until: Offset(60), max_bytes: 1 };
-    assert_eq!(Scene::new().overtaken(load, StoreOp::Truncate { log: LOG, to: Offset(20) }), Err(StoreFault::Gone));
+    assert_eq!(Scene::new().overtaken(load, StoreOp::Truncate { log: LOG, to: Offset(40) }), Err(StoreFault::Gone));
 }
 
 /// A cleaning of both sealed segments that `other` overtakes ends without having done anything; the log as the next start finds it.
