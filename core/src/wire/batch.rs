@@ -178,13 +178,18 @@ impl BatchHeader {
     /// The last record's offset.
     #[must_use]
     pub fn last_offset(&self) -> Offset {
-        self.base_offset.plus(i64::from(self.last_offset_delta))
+        self.offset_at(i64::from(self.last_offset_delta))
+    }
+
+    /// The offset `delta` records into the batch. Saturates: no checksum covers the base offset, so it may be anything.
+    pub(super) fn offset_at(&self, delta: i64) -> Offset {
+        Offset(self.base_offset.0.saturating_add(delta))
     }
 
     /// The offset behind the last record.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
-        self.last_offset().plus(1)
+        self.offset_at(i64::from(self.last_offset_delta) + 1)
     }
 
     /// The last record's sequence.

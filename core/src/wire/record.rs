@@ -252,7 +252,7 @@ impl Records {
         } else {
             Timestamp(self.header.base_timestamp.0.wrapping_add(timestamp_delta))
         };
-        Ok(Record { offset: self.header.base_offset.plus(i64::from(offset_delta)), timestamp, payload })
+        Ok(Record { offset: self.header.offset_at(i64::from(offset_delta)), timestamp, payload })
     }
 }
 

@@ -75,7 +75,7 @@ pub(crate) struct Head {
 
 impl Head {
     pub(crate) fn offset(&self, batch: &BatchHeader) -> Offset {
-        batch.base_offset.plus(i64::from(self.offset_delta))
+        batch.offset_at(i64::from(self.offset_delta))
     }
 
     /// The time that consumers see.

@@ -51,9 +51,12 @@ impl Repair {
     async fn repair(&self, config: &Config) -> Result<(), Failure> {
         let mut dirs = Vec::new();
         for path in &config.log_dirs {
-            let failed = |error: io::Error| match error.kind() {
-                io::ErrorKind::WouldBlock => vec![format!("{} is in use; stop the node first", path.display())],
-                _ => vec![format!("cannot open {}: {error}", path.display())],
+            let failed = |error: io::Error| {
+                if error.kind() == io::ErrorKind::WouldBlock {
+                    vec![format!("{} is in use; stop the node first", path.display())]
+                } else {
+                    vec![format!("cannot open {}: {error}", path.display())]
+                }
             };
             let dir = Directory::lock(Disk::as_is(path)).await.map_err(failed)?;
             dirs.push((path, dir.logs().await.map_err(failed)?, dir));

@@ -117,6 +117,13 @@ fn with_checksums(input: &[u8]) -> Bytes {
 }
 
 #[test]
+fn the_largest_base_offset_does_not_overflow() {
+    let batch = contract::batch(i64::MAX, 0, 3, 1000, 2);
+    assert_eq!(batch.header().next_offset().0, i64::MAX);
+    assert_eq!(Records::of(&batch, 1 << 20).expect("uncompressed").flatten().count(), 3);
+}
+
+#[test]
 fn record_batches() {
     let header = Header { name: "h".into(), value: Some("v".into()) };
     let payload = Payload { key: Some("key".into()), value: Some("value ".repeat(9).into()), headers: vec![header] };
