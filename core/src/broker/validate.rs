@@ -173,7 +173,7 @@ fn fault(
     })
 }
 
-/// What a producer is told of a scan that failed.
+/// The error that a producer gets for a failed scan.
 pub(super) fn unreadable(error: ScanError) -> Refused {
     match error {
         ScanError::Bad(BadRecords::Compression(BadCompression::TooLarge)) => refused(
