@@ -2,8 +2,7 @@
 //! it is drawn from the seed, from a stream of that matter alone, so that what becomes of one thing does not shift the draws of another. With a tape it
 //! is as written there; what is missing there is drawn as ever, and counted.
 
-use crate::cluster::client::ClientId;
-use crate::cluster::peers;
+use crate::actor::{self, ClientId};
 use crate::trace::Trace;
 use klamm_core::rng::{self, Rng};
 use klamm_core::wire::ApiKey;
@@ -123,7 +122,7 @@ struct Party(ClientId);
 
 impl fmt::Display for Party {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match peers::node_of(self.0) {
+        match actor::node_of(self.0) {
             Some(node) => write!(f, "node-{node}"),
             None => write!(f, "client-{}", self.0.0),
         }

@@ -1,5 +1,6 @@
 //! Deterministic simulation of whole klamm nodes, from a seed.
 
+mod actor;
 pub mod app;
 mod by_offset;
 pub mod chance;

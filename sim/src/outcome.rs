@@ -1,6 +1,5 @@
 //! What a run came to, on either tier, and the verdict over what its clients saw.
 
-use crate::cluster::mesh::Counts;
 use crate::report::Witness;
 use crate::stage::SECOND;
 use crate::trace::Trace;
@@ -10,6 +9,27 @@ use klamm_core::broker::io::Level;
 use klamm_jepsen::check::{self, Report, Verdict as Judgement};
 use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Process, Stage};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Counts of a run, for the proof that a seed has a size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Core inputs, ticks not counted.
+    pub inputs: u64,
+    /// Effects carried out.
+    pub effects: u64,
+    /// Crashes that hit a running or recovering node.
+    pub crashes: u64,
+    /// Connections reset by the network.
+    pub resets: u64,
+    /// Ambushes that found what they waited for.
+    pub ambushes: u64,
+    /// Deaths in the midst of a swap.
+    pub swaps: u64,
+    /// Pieces of snapshots that were asked for.
+    pub pieces: u64,
+    /// Answers in which a bit flipped.
+    pub garbled: u64,
+}
 
 /// What a run came to.
 #[derive(Debug)]

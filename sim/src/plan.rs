@@ -6,6 +6,7 @@ mod compaction;
 mod fault;
 mod fetchers;
 mod group;
+mod names;
 mod plain;
 mod profile;
 mod quorum;
@@ -13,7 +14,6 @@ mod topics;
 mod traffic;
 mod words;
 
-use crate::workload::gone::Retention;
 use klamm_core::config::Durability;
 use klamm_core::rng::{self, Rng};
 use klamm_core::wire::batch::Compression;
@@ -27,6 +27,7 @@ pub(crate) use fault::STALL_BEYOND_LOAD;
 pub use fault::{DRIFT_MAX, Fault, Spoilt};
 pub use fetchers::FetcherKnobs;
 pub use group::{ConsumerKnobs, GroupKnobs};
+pub(crate) use names::{CLUSTER, LOG_DIRS, controller_endpoint};
 pub(crate) use plain::SIMPLER;
 pub use profile::Profile;
 pub use quorum::{PatienceKnobs, QuorumKnobs};
@@ -38,6 +39,19 @@ const SECOND: u64 = 1_000 * MS;
 
 /// How long clients are at work in general before the run heals and drains.
 pub const LOAD: u64 = 32 * SECOND;
+
+/// Partitions of each topic, as Jepsen's kafka workload has it.
+pub const PARTITIONS: u32 = 2;
+
+/// What the topics' retention allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Retention {
+    /// `retention.ms`
+    Ms(i64),
+    /// `retention.bytes`
+    Bytes(u64),
+}
 
 /// A producer client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -354,7 +368,7 @@ impl Plan {
     }
 
     fn with_topics(mut self) -> Self {
-        self.topics = vec![TopicKnobs::default(); self.keys.div_ceil(crate::workload::PARTITIONS) as usize + 1];
+        self.topics = vec![TopicKnobs::default(); self.keys.div_ceil(PARTITIONS) as usize + 1];
         self
     }
 

@@ -8,10 +8,10 @@ mod strike;
 pub use apps::Ended;
 pub(crate) use apps::{Apps, run_apps};
 
+use crate::actor::ClientId;
 use crate::chance::{Chance, Matter};
 use crate::check::Oracle;
 use crate::check::Progress;
-use crate::cluster::client::ClientId;
 use crate::cluster::mesh::{Counts, Mesh, Step, Swaps, Weather};
 use crate::cluster::node::{Node, Spec};
 use crate::cluster::pace::DiskPace;

@@ -3,10 +3,12 @@
 mod cast;
 mod ledger;
 mod nodes;
+mod one_sender;
 mod rot;
 mod spoil;
 
-use crate::cluster::client::{Actor, ClientId};
+use crate::actor::{Actor, ClientId};
+pub(crate) use crate::plan::{CLUSTER, LOG_DIRS, controller_endpoint};
 use crate::plan::{CompactionKnobs, Plan};
 use crate::workload::compacted::reader::Reader as KeyReader;
 use crate::workload::group::watch::Watch;
@@ -21,9 +23,7 @@ use klamm_core::client::io::Address;
 use klamm_core::rng::Rng;
 use klamm_jepsen::history::Key;
 pub(crate) use ledger::{Ledger, struck};
-pub(crate) use nodes::{
-    LOG_DIRS, controller_endpoint, directories, directory, first_checkpoint, meta, owner, properties, seed_of, store_options,
-};
+pub(crate) use nodes::{directories, directory, first_checkpoint, meta, owner, properties, seed_of, store_options};
 use rand::Rng as _;
 pub(crate) use rot::{delete_corrupt_files, rot};
 pub(crate) use spoil::spoil;
@@ -35,8 +35,6 @@ pub(crate) const NODE: u32 = 1;
 pub(crate) const ADMIN: u32 = 100;
 /// And of the first producer.
 pub(crate) const FIRST_PRODUCER: u32 = 200;
-/// The cluster's id.
-pub(crate) const CLUSTER: &str = "klamm-simulation-00000";
 /// Below so many free bytes a simulated broker takes no more records.
 pub(crate) const RESERVE_BYTES: u64 = 8_000;
 /// Nanoseconds.

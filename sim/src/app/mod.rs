@@ -48,7 +48,7 @@ pub use crate::run::Ended;
 pub use client::{Consumer, Producer, Received};
 pub use process::Process;
 
-use crate::cluster::client::ClientId;
+use crate::actor::ClientId;
 use crate::cluster::mesh::Mesh;
 use crate::plan::{LOAD, Plan};
 use crate::run::{Apps, run_apps};

@@ -2,7 +2,7 @@
 
 use super::client::{Consumer, Producer};
 use super::shell::Shell;
-use crate::cluster::client::{Actor, FromClient, ToClient};
+use crate::actor::{Actor, FromClient, ToClient};
 use crate::workload::Book;
 use klamm_core::client::consumer::{self, GroupConfig, Reset};
 use klamm_core::client::io::{Address, Common};

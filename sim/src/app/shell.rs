@@ -2,7 +2,7 @@
 //!
 //! Machines name connections and calls by numbers of their own. Outside each has the number of its machine in front.
 
-use crate::cluster::client::{FromClient, ToClient};
+use crate::actor::{FromClient, ToClient};
 use klamm::client::Machine;
 use klamm_core::client::io::{Effect, Input};
 use klamm_core::id::{CallId, ConnId};

@@ -12,9 +12,7 @@ use klamm_core::wire::{
 };
 use std::collections::{BTreeMap, VecDeque};
 
-/// A connection's name in the mesh; the node's broker knows it by the same number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LinkId(pub u64);
+pub use crate::actor::LinkId;
 
 /// What a client awaits by a correlation id.
 #[derive(Debug)]

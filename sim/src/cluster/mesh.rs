@@ -23,6 +23,7 @@ use super::pace::Timeline;
 use super::peers::Peers;
 use crate::chance::{Chance, Matter};
 use crate::check::Oracle;
+pub use crate::outcome::Counts;
 use crate::report::{Recorder, State};
 use crate::trace::Trace;
 use clock::Clock;
@@ -117,27 +118,6 @@ struct Guest {
     paused_until: u64,
     tick: Option<u64>,
     links: BTreeMap<ConnId, LinkId>,
-}
-
-/// Counts of a run, for the proof that a seed has a size.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Core inputs, ticks not counted.
-    pub inputs: u64,
-    /// Effects carried out.
-    pub effects: u64,
-    /// Crashes that hit a running or recovering node.
-    pub crashes: u64,
-    /// Connections reset by the network.
-    pub resets: u64,
-    /// Ambushes that found what they waited for.
-    pub ambushes: u64,
-    /// Deaths in the midst of a swap.
-    pub swaps: u64,
-    /// Pieces of snapshots that were asked for.
-    pub pieces: u64,
-    /// Answers in which a bit flipped.
-    pub garbled: u64,
 }
 
 /// A simulated cluster.
@@ -261,7 +241,7 @@ impl Mesh {
     /// The address clients reach a node by.
     #[must_use]
     pub fn address(id: u32) -> Address {
-        Address { host: format!("node-{id}"), port: 9092 }
+        crate::actor::node_address(id)
     }
 
     /// A node.

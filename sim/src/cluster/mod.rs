@@ -7,4 +7,4 @@ pub mod madsim;
 pub mod mesh;
 pub mod node;
 pub mod pace;
-pub(crate) mod peers;
+mod peers;

@@ -1,26 +1,13 @@
 //! Calls between nodes of the mesh: one connection for each peer and lane, as the node's own driver has them. To the network such a connection is
 //! like any client's, so that the same cuts, delays and resets hit it.
 
-use super::client::ClientId;
 use super::link::{BackToClient, LinkId, ToNode};
 use super::mesh::{Mesh, Step};
+use crate::actor::as_client;
 use klamm_core::broker::io::{Input, Lane, Peer, Unreachable, fetched_of};
 use klamm_core::id::{BrokerId, CallId, ConnId};
 use klamm_core::wire::{Request, Response};
 use std::collections::{BTreeMap, VecDeque};
-
-/// The numbers of nodes in their part as clients begin here.
-const FIRST: u32 = 10_000;
-
-/// A node in its part as a client of others.
-pub(super) fn as_client(node: u32) -> ClientId {
-    ClientId(FIRST + node)
-}
-
-/// The node behind a client's number, if it is one.
-pub(crate) fn node_of(client: ClientId) -> Option<u32> {
-    client.0.checked_sub(FIRST)
-}
 
 /// A node's connection to a peer.
 #[derive(Debug)]

@@ -1,7 +1,6 @@
 //! Plans with as little in them as can be: what a failing run is shrunk towards, and what speed is measured and the tiers are compared by.
 
-use super::{Plan, ProducerKnobs, SECOND, TopicKnobs};
-use crate::stage;
+use super::{Plan, ProducerKnobs, TopicKnobs};
 use klamm_core::config::Durability;
 use klamm_core::wire::batch::Compression;
 use std::time::Duration;
@@ -68,19 +67,5 @@ impl Plan {
             faults: Vec::new(),
             ..plan
         }
-    }
-
-    /// The same with one client, which sends so many records one after the other: what the logs hold then does not depend on any timing.
-    #[must_use]
-    pub fn with_one_sender(mut self, records: u64) -> Self {
-        self.producers = vec![ProducerKnobs { processes: 1, records: Some(records), ..self.producers[0].clone() }];
-        self.absent.extend(stage::players(&self).into_iter().filter(|client| ![stage::ADMIN, stage::FIRST_PRODUCER].contains(client)));
-        self
-    }
-
-    /// The same for half an hour in which nothing is sent but a few records at first.
-    #[must_use]
-    pub fn quiet(self) -> Self {
-        Self { load: 1_800 * SECOND, ..self.with_one_sender(10) }
     }
 }

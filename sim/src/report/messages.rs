@@ -1,7 +1,7 @@
 //! Messages on their way: who sent what to whom, when it came, and which partitions it speaks of.
 
 use super::recording::Recording;
-use crate::cluster::link::LinkId;
+use crate::actor::LinkId;
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
 use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};

@@ -1,8 +1,8 @@
 //! A run in which applications are at work, instead of the simulator's own clients: faults strike, the cluster heals, and they must come to their end.
 
 use super::Runner;
+use crate::actor::ClientId;
 use crate::chance::Chance;
-use crate::cluster::client::ClientId;
 use crate::plan::Plan;
 use crate::report::Recorder;
 use crate::stage::{self, Player, SECOND};

@@ -1,8 +1,8 @@
 //! Which clients a plan puts on stage, and how each is set.
 
 use super::{ADMIN, FIRST_PRODUCER, Player, SECOND, keys, may_lose_side, reading, side_keys, side_reading};
+use crate::actor::{ClientId, node_address};
 use crate::chance::{Chance, Matter};
-use crate::cluster::client::ClientId;
 use crate::plan::{CompactionKnobs, DRIFT_MAX, Fault, GroupKnobs, Plan, ProducerKnobs, TopicKnobs};
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::compacted::{self, reader::Reader as KeyReader, writer::Writer as KeyWriter};
@@ -109,7 +109,7 @@ pub(crate) fn cast(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance
 /// The numbers of those who are on stage from the beginning.
 pub(crate) fn players(plan: &Plan) -> BTreeSet<u32> {
     let (book, side) = (Book::default(), Book::default());
-    let at: Vec<Address> = plan.brokers().map(crate::cluster::mesh::Mesh::address).collect();
+    let at: Vec<Address> = plan.brokers().map(node_address).collect();
     cast(plan, &at, &book, &side, &Chance::of_seed(plan.seed)).into_iter().map(|(id, _)| id.0).collect()
 }
 

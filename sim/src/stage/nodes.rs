@@ -1,10 +1,10 @@
 //! How the nodes of a plan are configured and formatted.
 
-use super::{CLUSTER, NODE};
-use crate::plan::Plan;
+use super::NODE;
+use crate::plan::{CLUSTER, Plan, controller_endpoint};
 use bytes::Bytes;
 use klamm::store::{Identity, MetaProperties, Options as StoreOptions};
-use klamm_core::config::{Durability, Endpoint, quorum};
+use klamm_core::config::{Durability, quorum};
 use klamm_core::id::{BrokerId, Uuid};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::records::control::first_checkpoint as first_checkpoint_of;
@@ -100,9 +100,6 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
     all
 }
 
-/// The log directories of a node, as far as it has so many.
-pub(crate) const LOG_DIRS: [&str; 2] = ["/data", "/more"];
-
 /// The id of the log directory of that number; a node's first one has the node's.
 pub(crate) fn directory(number: u32) -> Uuid {
     let mut id = [6u8.wrapping_add(number as u8); 16];
@@ -133,11 +130,6 @@ pub(crate) fn owner(node: u32) -> Identity {
 /// What a format of the disk writes down.
 pub(crate) fn meta(node: u32) -> MetaProperties {
     MetaProperties { owner: owner(node), directory: directory(node) }
-}
-
-/// A node's controller listener.
-pub(crate) fn controller_endpoint(node: u32) -> Endpoint {
-    Endpoint { name: "CONTROLLER".to_owned(), host: format!("node-{node}"), port: 9093, security: 0 }
 }
 
 /// What the first format of a controller writes down of the quorum, where voters can change: those that it lists. The others join later.

@@ -36,8 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Partitions of each topic, as Jepsen's kafka workload has it.
-pub const PARTITIONS: u32 = 2;
+pub use crate::plan::PARTITIONS;
 
 /// What all clients of a run share: the history, and the values given out.
 #[derive(Debug, Default)]

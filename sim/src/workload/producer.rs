@@ -1,7 +1,7 @@
 //! Producers: one machine shared by several processes, each with at most one send under way, so that several batches are in flight.
 
 use super::{Book, encode, place};
-use crate::cluster::client::{Actor, FromClient, ToClient};
+use crate::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::{Effect, Input};
 use klamm_core::client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};

@@ -3,7 +3,7 @@
 
 use super::nearby::{Nearby, Racks, leader_in, who_leads};
 use super::{Book, decode, place};
-use crate::cluster::client::{Actor, FromClient, ToClient};
+use crate::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex};

@@ -1,7 +1,7 @@
 //! Clients that ask one thing after the other: the connection is a `Line`, what is asked and what is made of the answers is a `Task`.
 
 use super::line::{Heard, Line};
-use crate::cluster::client::{Actor, FromClient, ToClient};
+use crate::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::Response;

@@ -7,8 +7,7 @@
 use super::Book;
 use super::line::Line;
 use super::solo::Task;
-use crate::plan::{Plan, QuorumKnobs};
-use crate::stage;
+use crate::plan::{CLUSTER, Plan, QuorumKnobs, controller_endpoint};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex, Uuid};
 use klamm_core::quorum::Replica as Voter;
@@ -184,7 +183,7 @@ impl Voters {
     }
 
     fn send(&mut self, now: Now, line: &mut Line, asked: Asked) {
-        let cluster = |twist: Twist| Some(if twist == Twist::Cluster { "another" } else { stage::CLUSTER }.to_owned());
+        let cluster = |twist: Twist| Some(if twist == Twist::Cluster { "another" } else { CLUSTER }.to_owned());
         match &asked {
             Asked::Describe => {
                 let partitions = vec![PartitionData { partition_index: PartitionIndex(0) }];
@@ -192,7 +191,7 @@ impl Voters {
                 line.ask(now, 2, Request::DescribeQuorum(DescribeQuorumRequest { topics }));
             }
             Asked::Add((voter_id, voter_directory_id), twist) => {
-                let endpoint = stage::controller_endpoint(voter_id.0 as u32);
+                let endpoint = controller_endpoint(voter_id.0 as u32);
                 let name = if *twist == Twist::NoListener { "OTHER".to_owned() } else { endpoint.name };
                 let listeners = vec![Listener { name, host: endpoint.host, port: endpoint.port }];
                 let ack_when_committed = self.rng.random_ratio(2, 3);

@@ -1,7 +1,7 @@
 //! A client as a machine of madsim: an actor of the workload on the production client driver, with real frames.
 
 use super::{Party, SharedTrace};
-use crate::cluster::client::{ClientId, FromClient, ToClient};
+use crate::actor::{ClientId, FromClient, ToClient};
 use crate::stage::Player;
 use klamm::client::{Client, Machine};
 use klamm::clock::Clock;

@@ -1,9 +1,9 @@
 //! The clients of a mesh: what comes to them, and what they do.
 
 use super::{Event, Mesh, Step};
-use crate::cluster::client::{ClientId, FromClient, ToClient};
+use crate::actor;
+use crate::actor::{ClientId, FromClient, ToClient};
 use crate::cluster::link::{BackToClient, LinkId, ToNode};
-use crate::cluster::peers;
 use klamm_core::client::io::Address;
 use klamm_core::id::ConnId;
 
@@ -23,7 +23,7 @@ impl Mesh {
         }
         let link = self.links.get_mut(id).expect("looked at above");
         let (client, conn) = (link.client, link.local);
-        if let Some(node) = peers::node_of(client) {
+        if let Some(node) = actor::node_of(client) {
             match &what {
                 BackToClient::Response { correlation, .. } => drop(link.awaited.remove(correlation)),
                 BackToClient::Closed => drop(self.links.remove(id)),

@@ -1,10 +1,10 @@
 //! The network of a mesh: how long a message takes, what is cut, slow, refused or reset.
 
 use super::{Event, Mesh};
+use crate::actor;
+use crate::actor::ClientId;
 use crate::chance::{Chance, Matter, Message};
-use crate::cluster::client::ClientId;
 use crate::cluster::link::{self, Awaited, BackToClient, Link, LinkId, ToNode};
-use crate::cluster::peers;
 use crate::report::End;
 use klamm_core::broker::io::{Input, Lane};
 use klamm_core::client::io::Address;
@@ -96,41 +96,41 @@ impl Net {
 
 /// For the report.
 fn end(client: ClientId) -> End {
-    peers::node_of(client).map_or(End::Client(client.0), End::Node)
+    actor::node_of(client).map_or(End::Client(client.0), End::Node)
 }
 
 fn there(link: &Link) -> Way {
-    (link.client, peers::as_client(link.node))
+    (link.client, actor::as_client(link.node))
 }
 
 fn back(link: &Link) -> Way {
-    (peers::as_client(link.node), link.client)
+    (actor::as_client(link.node), link.client)
 }
 
 impl Mesh {
     /// Cuts a client from a node until then; what was sent comes when the cut heals.
     pub fn cut(&mut self, client: ClientId, node: u32, until: u64) {
-        self.tell_way((client, peers::as_client(node)), until, "cut", "nothing passes either way");
-        self.net.cuts.insert((client, peers::as_client(node)), until);
-        self.net.cuts.insert((peers::as_client(node), client), until);
+        self.tell_way((client, actor::as_client(node)), until, "cut", "nothing passes either way");
+        self.net.cuts.insert((client, actor::as_client(node)), until);
+        self.net.cuts.insert((actor::as_client(node), client), until);
     }
 
     /// Cuts two nodes from each other until then.
     pub fn cut_nodes(&mut self, one: u32, other: u32, until: u64) {
-        self.cut(peers::as_client(one), other, until);
+        self.cut(actor::as_client(one), other, until);
     }
 
     /// What one node sends to another is held until then; what comes back is not.
     pub fn cut_one_way(&mut self, from: u32, to: u32, until: u64) {
-        self.tell_way((peers::as_client(from), peers::as_client(to)), until, "one-way", "what it sends is held");
-        self.net.cuts.insert((peers::as_client(from), peers::as_client(to)), until);
+        self.tell_way((actor::as_client(from), actor::as_client(to)), until, "one-way", "what it sends is held");
+        self.net.cuts.insert((actor::as_client(from), actor::as_client(to)), until);
     }
 
     /// Messages between two nodes take up to so much longer until then.
     pub fn slow_link(&mut self, one: u32, other: u32, until: u64, by: u64) {
-        self.tell_way((peers::as_client(one), peers::as_client(other)), until, "slow", "messages take longer");
+        self.tell_way((actor::as_client(one), actor::as_client(other)), until, "slow", "messages take longer");
         for way in [(one, other), (other, one)] {
-            self.net.slow.insert((peers::as_client(way.0), peers::as_client(way.1)), (until, by));
+            self.net.slow.insert((actor::as_client(way.0), actor::as_client(way.1)), (until, by));
         }
     }
 
@@ -147,14 +147,14 @@ impl Mesh {
     /// A node that lives breaks with the others, and refuses who wants to connect until then.
     pub fn refuse(&mut self, node: u32, until: u64) {
         self.net.refusing.insert(node, until);
-        let of_nodes = |link: &Link| link.open && link.node == node && peers::node_of(link.client).is_some();
+        let of_nodes = |link: &Link| link.open && link.node == node && actor::node_of(link.client).is_some();
         let all = self.links.such_as(of_nodes);
         self.counts.resets += all.len() as u64;
         all.into_iter().for_each(|id| self.end_link(id, true));
     }
 
     fn to_controllers(&self, node: u32) -> Vec<LinkId> {
-        self.links.such_as(|link| link.open && link.client == peers::as_client(node) && link.listener.0 > 0)
+        self.links.such_as(|link| link.open && link.client == actor::as_client(node) && link.listener.0 > 0)
     }
 
     /// A node's connections to the controllers break, with what is under way on them.
@@ -170,7 +170,7 @@ impl Mesh {
         let to_controllers = rng.random_bool(0.6);
         let of_nodes = to_controllers || rng.random_bool(0.4);
         let is_meant =
-            |link: &Link| link.open && peers::node_of(link.client).is_some() == of_nodes && (link.listener.0 > 0) == to_controllers;
+            |link: &Link| link.open && actor::node_of(link.client).is_some() == of_nodes && (link.listener.0 > 0) == to_controllers;
         let all = self.links.such_as(is_meant);
         if all.is_empty() {
             return false;
@@ -197,7 +197,7 @@ impl Mesh {
     fn tell_way(&self, (one, other): Way, until: u64, name: &'static str, text: &str) {
         let now = self.timeline.now();
         let (Some(node), other) =
-            (peers::node_of(one).or_else(|| peers::node_of(other)), peers::node_of(one).and_then(|_| peers::node_of(other)))
+            (actor::node_of(one).or_else(|| actor::node_of(other)), actor::node_of(one).and_then(|_| actor::node_of(other)))
         else {
             return;
         };
@@ -248,7 +248,7 @@ impl Mesh {
 
     /// Until when what comes back on a link is old news.
     fn late_until(&self, link: &Link) -> u64 {
-        match peers::node_of(link.client).zip(link.lane) {
+        match actor::node_of(link.client).zip(link.lane) {
             Some((node, Lane::Metadata)) => self.net.late.get(&node).filter(|late| late.start <= self.now()).map_or(0, |late| late.end),
             Some((node, Lane::Replica)) => self.net.starved.get(&(link.node, node)).copied().unwrap_or(0),
             Some((_, Lane::Quorum | Lane::Control | Lane::Forward)) | None => 0,
@@ -256,7 +256,7 @@ impl Mesh {
     }
 
     fn client_paused_until(&self, client: ClientId) -> u64 {
-        match peers::node_of(client) {
+        match actor::node_of(client) {
             Some(node) => self.hosts.get(&node).map_or(0, |host| host.paused_until),
             None => self.guests.get(&client).map_or(0, |guest| guest.paused_until),
         }

@@ -3,7 +3,7 @@
 use super::ledger::Ledger;
 use super::quirks::{OldClaims, Twin, is_twin};
 use super::tap::Tap;
-use crate::cluster::client::{Actor, FromClient, ToClient};
+use crate::actor::{Actor, FromClient, ToClient};
 use crate::workload::{Book, decode, key_of, keys_of};
 use klamm_core::client::consumer::{Command, Config, Consumer, Event, GroupConfig, Protocol, Reset};
 use klamm_core::client::io::{Common, Effect, Input};

@@ -6,7 +6,7 @@
 use super::ledger::Ledger;
 use super::onlooker::committed;
 use super::tap::Tap;
-use crate::cluster::client::{Actor, FromClient, ToClient};
+use crate::actor::{Actor, FromClient, ToClient};
 use crate::workload::line::{Heard, Line, is_elsewhere};
 use crate::workload::{Book, place};
 use klamm_core::client::TopicPartition;
