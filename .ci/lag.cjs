@@ -7,7 +7,7 @@ const path = require('node:path');
 const [what, monitor, broker, work] = process.argv.slice(2);
 // The one that was killed had committed as far as it happened to have come.
 const lagOf = ({ group, total_lag }) => group === 'is-killed' ? 'some' : total_lag;
-const EXPECTED = { 'keeps-up': 'well', 'is-killed': 'stopped', 'falls-behind': 'too slow', hangs: 'stuck' };
+const EXPECTED = { 'keeps-up': 'OK', 'is-killed': 'Stopped', 'falls-behind': 'Falling behind', hangs: 'Stalled' };
 
 async function open(browser, url, options) {
   const page = await browser.newPage(options);

@@ -1,4 +1,4 @@
-//! Newtypes for everything that is counted or named. No bare integer crosses a function boundary.
+//! Newtypes for ids, offsets and epochs, so that functions do not take bare integers.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -1,19 +1,45 @@
-//! What must hold across nodes, as rules over what they show. Each says in words what is wrong.
+//! Invariants that span several nodes. Each check returns a description of the violation.
 //!
-//! What must hold of one broker is asserted by itself (`Broker::check`). Sources: Kafka's KRaft simulation and its TLA+ models of replication.
+//! Invariants of a single broker are in `Broker::check`. Sources: Kafka's KRaft simulation and its TLA+ models of replication.
 
 use crate::controller::directory;
 use crate::controller::image::Partition;
 use crate::id::{BrokerId, Offset};
 use crate::quorum::Replica;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 
 /// What a rule says of what it was shown.
 pub type Verdict = Result<(), String>;
 
 fn ensure(holds: bool, words: impl FnOnce() -> String) -> Verdict {
     if holds { Ok(()) } else { Err(words()) }
+}
+
+/// Formats items as `[1, 2, 3]`.
+fn list(items: impl IntoIterator<Item: Display>) -> String {
+    format!("[{}]", items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", "))
+}
+
+fn voter_list(voters: &BTreeSet<Replica>) -> String {
+    list(voters.iter().map(|(id, directory)| format!("{id} (directory {directory})")))
+}
+
+/// Formats a partition's state, leaving out the optional lists that are empty.
+fn describe(p: &Partition) -> String {
+    let leader = p.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
+    let recovering = if p.is_recovering { " (recovering)" } else { "" };
+    let optional = [("ELR", &p.elr), ("last known ELR", &p.last_known_elr), ("adding", &p.adding), ("removing", &p.removing)];
+    let optional: String =
+        optional.iter().filter(|(_, ids)| !ids.is_empty()).map(|(name, ids)| format!(", {name} {}", list(*ids))).collect();
+    format!(
+        "leader {leader}{recovering}, leader epoch {}, partition epoch {}, replicas {}, ISR {}{optional}, directories {}",
+        p.leader_epoch,
+        p.partition_epoch,
+        list(&p.replicas),
+        list(&p.isr),
+        list(&p.directories)
+    )
 }
 
 /// To whom each thing was given: leaders by epoch, votes by voter and epoch, producer ids. What was given once is never given to another.
@@ -36,7 +62,7 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
     /// It was given to another one before.
     pub fn give(&mut self, key: K, to: V) -> Verdict {
         match self.all.get(&key) {
-            Some(before) if *before != to => Err(format!("{} {key:?} was given to {before:?}, and then to {to:?}", self.what)),
+            Some(before) if *before != to => Err(format!("{} {key:?} was assigned to {before:?}, then to {to:?}", self.what)),
             Some(_) => Ok(()),
             None => {
                 self.all.insert(key, to);
@@ -62,7 +88,7 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
     /// It was given before, to whomever.
     pub fn give_once(&mut self, key: K, to: V) -> Verdict {
         match self.all.get(&key) {
-            Some(before) => Err(format!("{} {key:?} was given to {before:?}, and again to {to:?}", self.what)),
+            Some(before) => Err(format!("{} {key:?} was assigned twice: to {before:?}, then to {to:?}", self.what)),
             None => self.give(key, to),
         }
     }
@@ -88,7 +114,7 @@ impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
     /// It went back.
     pub fn reach(&mut self, key: K, value: V) -> Verdict {
         if let Some(before) = self.all.get(&key).filter(|before| **before > value) {
-            return Err(format!("{} of {key:?} went back from {before:?} to {value:?}", self.what));
+            return Err(format!("{} of {key:?} decreased from {before:?} to {value:?}", self.what));
         }
         self.all.insert(key, value);
         Ok(())
@@ -102,15 +128,19 @@ impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
 /// What is wrong with it.
 pub fn partition(p: &Partition, min: Option<usize>, may_lead: impl Fn(BrokerId) -> bool) -> Verdict {
     let is_within = |all: &[BrokerId]| all.iter().all(|id| p.replicas.contains(id));
-    ensure(is_within(&p.isr), || format!("the ISR holds a broker without a replica: {p:?}"))?;
-    ensure(is_within(&p.elr) && is_within(&p.last_known_elr), || format!("the ELR holds a broker without a replica: {p:?}"))?;
-    ensure(is_within(&p.adding) && is_within(&p.removing), || format!("a broker without a replica comes or goes: {p:?}"))?;
-    ensure(!p.isr.iter().any(|id| p.elr.contains(id)), || format!("a broker is in ISR and ELR: {p:?}"))?;
-    ensure(p.leader.is_none_or(|leader| p.isr.contains(&leader)), || format!("the leader is not in the ISR: {p:?}"))?;
-    ensure(p.leader.is_some() || p.isr.is_empty(), || format!("nobody leads, and the ISR is not empty: {p:?}"))?;
-    ensure(p.isr.iter().all(|id| may_lead(*id)), || format!("the ISR holds a broker that is fenced or stops: {p:?}"))?;
+    ensure(is_within(&p.isr), || format!("the ISR contains a broker that is not a replica: {}", describe(p)))?;
+    ensure(is_within(&p.elr) && is_within(&p.last_known_elr), || {
+        format!("the ELR contains a broker that is not a replica: {}", describe(p))
+    })?;
+    ensure(is_within(&p.adding) && is_within(&p.removing), || format!("an adding or removing broker is not a replica: {}", describe(p)))?;
+    ensure(!p.isr.iter().any(|id| p.elr.contains(id)), || format!("a broker is in both the ISR and the ELR: {}", describe(p)))?;
+    ensure(p.leader.is_none_or(|leader| p.isr.contains(&leader)), || format!("the leader is not in the ISR: {}", describe(p)))?;
+    ensure(p.leader.is_some() || p.isr.is_empty(), || format!("there is no leader, but the ISR is not empty: {}", describe(p)))?;
+    ensure(p.isr.iter().all(|id| may_lead(*id)), || format!("the ISR contains a broker that is fenced or shutting down: {}", describe(p)))?;
     let is_full = min.is_some_and(|min| p.isr.len() >= p.min_isr(min));
-    ensure(!is_full || p.elr.is_empty(), || format!("an ELR beside an ISR of at least {min:?}: {p:?}"))
+    ensure(!is_full || p.elr.is_empty(), || {
+        format!("the ELR is not empty, although the ISR has reached min.insync.replicas ({}): {}", p.min_isr(min.unwrap_or(0)), describe(p))
+    })
 }
 
 /// A member of ISR or ELR of a partition in which everything below `high` is committed.
@@ -119,7 +149,7 @@ pub fn partition(p: &Partition, min: Option<usize>, may_lead: impl Fn(BrokerId) 
 /// It is counted on for records, and the controller could not tell if they were lost with a disk.
 pub fn placed(p: &Partition, member: BrokerId, high: Offset) -> Verdict {
     let is_told = p.directory(member) != Some(directory::UNASSIGNED);
-    ensure(is_told || high == Offset::ZERO, || format!("nobody knows in which directory it lies, and {high} is committed"))
+    ensure(is_told || high == Offset::ZERO, || format!("the replica has no assigned log directory, but the high watermark is {high}"))
 }
 
 /// One partition of committed metadata, and what a later one says of it.
@@ -127,17 +157,21 @@ pub fn placed(p: &Partition, member: BrokerId, high: Offset) -> Verdict {
 /// # Errors
 /// An epoch went back, or did not move with what it counts.
 pub fn succession(before: &Partition, after: &Partition) -> Verdict {
-    let words = |what: &str| format!("{what}: {before:?}, then {after:?}");
-    ensure(before.partition_epoch <= after.partition_epoch, || words("the partition epoch went back"))?;
-    ensure(before.leader_epoch <= after.leader_epoch, || words("the leader epoch went back"))?;
-    ensure(before == after || before.partition_epoch < after.partition_epoch, || words("a change within a partition epoch"))?;
-    ensure(before.leader == after.leader || before.leader_epoch < after.leader_epoch, || words("another leader within an epoch"))?;
+    let words = |what: &str| format!("{what}: from ({}) to ({})", describe(before), describe(after));
+    ensure(before.partition_epoch <= after.partition_epoch, || words("the partition epoch decreased"))?;
+    ensure(before.leader_epoch <= after.leader_epoch, || words("the leader epoch decreased"))?;
+    ensure(before == after || before.partition_epoch < after.partition_epoch, || {
+        words("the partition changed without a partition epoch bump")
+    })?;
+    ensure(before.leader == after.leader || before.leader_epoch < after.leader_epoch, || {
+        words("the leader changed without a leader epoch bump")
+    })?;
     // KIP-455: whoever is a replica for good is in sync, or was one before. Several changes in one step are not told apart.
     let was_one = |id: &BrokerId| before.replicas.contains(id) && !before.adding.contains(id);
     let moves = |id: &BrokerId| after.adding.contains(id) || after.removing.contains(id);
     let is_half = |id: &BrokerId| !after.isr.contains(id) && !moves(id) && !was_one(id);
     let is_next = after.partition_epoch == before.partition_epoch + 1;
-    ensure(!is_next || !after.replicas.iter().any(is_half), || words("a move ended before all that come were in sync"))
+    ensure(!is_next || !after.replicas.iter().any(is_half), || words("a reassignment completed before all adding replicas were in sync"))
 }
 
 /// A leader counts everything below `high` as committed: so all who count have it durable. `ends` are their durable ends.
@@ -146,7 +180,7 @@ pub fn succession(before: &Partition, after: &Partition) -> Verdict {
 /// One of them has not.
 pub fn committed_by_all(high: Offset, ends: impl IntoIterator<Item = (BrokerId, Offset)>) -> Verdict {
     for (id, end) in ends {
-        ensure(high <= end, || format!("committed up to {high}, and {id}, which counts, has it durable up to {end}"))?;
+        ensure(high <= end, || format!("the high watermark is {high}, but in-sync replica {id} is durable only up to offset {end}"))?;
     }
     Ok(())
 }
@@ -158,7 +192,7 @@ pub fn committed_by_all(high: Offset, ends: impl IntoIterator<Item = (BrokerId, 
 /// Somebody is in sync whom the leader does not wait for.
 pub fn counts_for_leader(isr: &[BrokerId], counts: &BTreeSet<BrokerId>) -> Verdict {
     let unknown = isr.iter().find(|member| !counts.contains(member));
-    ensure(unknown.is_none(), || format!("in sync are {isr:?}, and for the leader only {counts:?} count"))
+    ensure(unknown.is_none(), || format!("the controller's ISR is {}, but the leader waits only for {}", list(isr), list(counts)))
 }
 
 /// A leader of the metadata quorum whose epoch begins at `start` has come to count everything below `high` as committed: with it a record of its own
@@ -167,7 +201,9 @@ pub fn counts_for_leader(isr: &[BrokerId], counts: &BTreeSet<BrokerId>) -> Verdi
 /// # Errors
 /// It is of older epochs only.
 pub fn committed_in_own_epoch(high: Offset, start: Offset) -> Verdict {
-    ensure(high > start, || format!("metadata is committed up to {high} by a leader whose own epoch begins at {start}"))
+    ensure(high > start, || {
+        format!("the metadata high watermark advanced to {high} without a record of the leader's epoch, which starts at offset {start}")
+    })
 }
 
 /// Everything below `high` counts as committed in the metadata quorum: so a majority of `voters` has it durable.
@@ -176,7 +212,9 @@ pub fn committed_in_own_epoch(high: Offset, start: Offset) -> Verdict {
 /// None has.
 pub fn committed_by_majority(high: Offset, voters: usize, ends: impl IntoIterator<Item = Offset>) -> Verdict {
     let holders = ends.into_iter().filter(|end| high <= *end).count();
-    ensure(holders > voters / 2, || format!("metadata is committed up to {high}, and {holders} of {voters} voters have it durable"))
+    ensure(holders > voters / 2, || {
+        format!("the metadata high watermark is {high}, but it is durable on only {holders} of {voters} voters")
+    })
 }
 
 /// One set of voters, and the next one in the same log: at most one voter comes or goes, so that any two majorities of both have a voter in common
@@ -185,9 +223,9 @@ pub fn committed_by_majority(high: Offset, voters: usize, ends: impl IntoIterato
 /// # Errors
 /// Several do, or none are left.
 pub fn voter_change(before: &BTreeSet<Replica>, after: &BTreeSet<Replica>) -> Verdict {
-    ensure(!after.is_empty(), || format!("nobody votes any more, after {before:?}"))?;
+    ensure(!after.is_empty(), || format!("the voter set became empty; it was {}", voter_list(before)))?;
     let changed = before.symmetric_difference(after).count();
-    ensure(changed <= 1, || format!("{changed} voters come or go at once: {before:?}, then {after:?}"))
+    ensure(changed <= 1, || format!("{changed} voters were added or removed at once: from {} to {}", voter_list(before), voter_list(after)))
 }
 
 /// Who leads the quorum was elected: a majority of the voters gave it their votes. `votes` says for whom each of them voted in that epoch, as far as
@@ -197,7 +235,9 @@ pub fn voter_change(before: &BTreeSet<Replica>, after: &BTreeSet<Replica>) -> Ve
 /// No majority did.
 pub fn elected(leader: Replica, voters: &BTreeSet<Replica>, votes: impl Fn(&Replica) -> Option<Replica>) -> Verdict {
     let granted = voters.iter().filter(|voter| votes(voter) == Some(leader)).count();
-    ensure(granted > voters.len() / 2, || format!("{leader:?} leads, and of the voters {voters:?} only {granted} have voted for it"))
+    ensure(granted > voters.len() / 2, || {
+        format!("node {} is the leader with only {granted} vote(s) from the voters {}", leader.0, voter_list(voters))
+    })
 }
 
 #[cfg(test)]
@@ -345,6 +385,6 @@ pub(crate) mod tests {
         let ended = Partition { partition_epoch: 8, ..good() };
         succession(&moving, &Partition { isr: ids(&[1, 2, 3]), ..ended.clone() }).unwrap();
         let what = succession(&moving, &ended).unwrap_err();
-        assert!(what.starts_with("a move ended before all that come were in sync"), "{what}");
+        assert!(what.starts_with("a reassignment completed before all adding replicas were in sync"), "{what}");
     }
 }

@@ -1,6 +1,8 @@
-//! Everything that decides in klamm: the Kafka codec, log, groups, and the client-side machines, as sans-IO state machines.
+//! The logic of klamm as sans-IO state machines: the Kafka codec, log, replication, metadata quorum, controller, group coordinator and
+//! clients.
 //!
-//! Never touches a socket, file, clock, thread, task, or global randomness.
+//! This crate uses no sockets, files, clocks, threads, tasks or global randomness. Callers pass in inputs and the time, and carry out the
+//! effects that it returns. That lets the same code run in the `klamm` node and in the deterministic simulator.
 #![forbid(unsafe_code)]
 
 pub mod broker;
@@ -8,14 +10,17 @@ pub mod client;
 pub mod config;
 pub mod controller;
 pub mod coordinator;
+mod decode_errors;
 pub mod error;
 pub mod id;
 pub mod invariant;
 pub mod lag;
 pub mod log;
+mod net;
 pub mod partition;
 pub mod probe;
 pub mod quorum;
+mod region;
 pub mod request;
 pub mod rng;
 pub mod store;

@@ -1,5 +1,6 @@
-//! Probes mark rare branches, which simulation must reach; mutants put a historic bug back, which simulation must find.
-//! Both are thread-local (a simulation runs on one thread) and compiled to nothing without the feature `sim`.
+//! Probes mark rare branches that simulation must reach. Mutants inject known bugs that simulation must find.
+//!
+//! Both are thread-local (a simulation runs on one thread), and compile to nothing without the `sim` feature.
 
 /// Marks a rare branch. The text is its name in the coverage table, unique in the code.
 #[macro_export]
@@ -69,237 +70,242 @@ macro_rules! mutants {
 }
 
 mutants! {
-    /// Recovery trusts the last bytes of a log instead of scanning and cutting them.
+    /// Recovery trusts the tail of a log instead of scanning it and truncating a torn write.
     TornTailKept = "torn-tail-kept",
-    /// Under fsync an append is acknowledged before its sync.
+    /// With `log.durability=fsync`, an append is acknowledged before it is synced.
     FlushAckNone = "flush-ack-none",
-    /// Only the last batch of a producer is remembered, instead of five (KAFKA-5494).
+    /// The broker remembers only a producer's last batch instead of its last five (KAFKA-5494).
     WindowOne = "window-one",
-    /// A missing producer snapshot is not replaced by a replay of the log.
+    /// Producer state is not rebuilt from the log when the producer snapshot is missing.
     SnapshotLostNoReplay = "snapshot-lost-no-replay",
-    /// A failed sync is taken for a success.
+    /// A failed sync is treated as a success.
     FsyncErrorIgnored = "fsync-error-ignored",
-    /// After a create or rename the directory is not synced.
+    /// The directory is not synced after a file is created or renamed.
     RenameNoDirsync = "rename-no-dirsync",
-    /// A duplicate is answered with the newest batch's offset instead of its own.
+    /// A duplicate batch is acknowledged with the newest batch's offset instead of its original one.
     DupWrongOffset = "dup-wrong-offset",
-    /// A fetch takes its bounds later than its data (KAFKA-7104).
+    /// A fetch reads the log's offsets later than its data, so the two can disagree (KAFKA-7104).
     FetchMixedState = "fetch-mixed-state",
-    /// The time index keeps entries of a part of the log that was cut.
+    /// The time index keeps its entries for a truncated part of the log.
     TimeIndexStale = "time-index-stale",
-    /// A bumped producer epoch goes on with the old sequence (KIP-360).
+    /// The sequence number is not reset after a producer epoch bump (KIP-360).
     EpochBumpKeepsSeq = "epoch-bump-keeps-seq",
-    /// A producer counts only what is in flight: it sends so much behind a batch in doubt that brokers no longer know that one again.
+    /// A producer limits only its in-flight batches, so an unresolved batch can fall out of the broker's deduplication window.
     SpanUnbounded = "span-unbounded",
-    /// A vote is given before it is durable, and so perhaps twice in an epoch (KIP-595).
+    /// A vote is granted before it is durable, so a voter can vote twice in one epoch (KIP-595).
     VoteForgotten = "vote-forgotten",
-    /// A leader that restarts goes on leading its epoch, though it lost the log's unsynced tail (KAFKA-10527).
+    /// A restarted leader keeps leading in the same epoch, although it lost its unsynced records (KAFKA-10527).
     SameEpochLeader = "same-epoch-leader",
-    /// A leader's high watermark passes records of older epochs before one of its own holds them (KIP-595).
+    /// The quorum leader commits records of older epochs before it has committed one of its own epoch (KIP-595).
     CommitOldEpoch = "commit-old-epoch",
-    /// Observers, removed voters and a leader that is none count for the high watermark (KAFKA-16530, KIP-853).
+    /// Observers, removed voters and a leader that is not a voter count toward the metadata high watermark (KAFKA-16530, KIP-853).
     HwNotVoters = "hw-not-voters",
-    /// A node on a new disk votes, and counts, as the voter that it was on its old one, whose votes it has forgotten (KIP-853).
+    /// A node with a replaced disk votes and counts as its former voter, although it has lost its earlier votes (KIP-853).
     WipedVotesTwice = "wiped-votes-twice",
-    /// Voters change again before the last change is committed, or before a record of the leader's own epoch is: two majorities without a common
-    /// voter (Ongaro on raft-dev, 2015: "bug in single-server membership changes"; KIP-853).
+    /// The voter set changes before the previous change, or a record of the leader's epoch, is committed, which allows disjoint majorities
+    /// (Ongaro on raft-dev, 2015: "bug in single-server membership changes"; KIP-853).
     TwoChangesAtOnce = "two-changes-at-once",
-    /// A controller does not compare partition epochs: it takes an ISR that was made from another state (KAFKA-14154).
+    /// The controller does not check the partition epoch, so it accepts an ISR change based on stale state (KAFKA-14154).
     AlterpartNoEpoch = "alterpart-no-epoch",
-    /// A broker joins an ISR by a request that was made for its former life (KIP-903).
+    /// A broker is added to the ISR by a request made for its previous incarnation (KIP-903).
     IsrStaleBroker = "isr-stale-broker",
-    /// The last member stays in the ISR though it lost its tail, and leads again (KIP-966).
+    /// The last ISR member stays in the ISR after losing records, and becomes leader again (KIP-966).
     LastReplicaStanding = "last-replica-standing",
-    /// A broker that may have lost records stays in ISR and ELR (KIP-966).
+    /// A broker that may have lost records stays in the ISR and ELR (KIP-966).
     UncleanKeepsIsr = "unclean-keeps-isr",
-    /// A broker that starts leads what its former life led, before it has registered (KIP-966).
+    /// A restarted broker resumes its previous leaderships before it has registered (KIP-966).
     FormerLifeLeads = "former-life-leads",
-    /// A broker that lost records and is stopped cleanly before it has registered, then counts as one that lost nothing (KIP-966).
+    /// A broker that lost records and shuts down cleanly before registering is treated as having lost nothing (KIP-966).
     LossForgotten = "loss-forgotten",
-    /// Leader epochs that recovery had no room to save count as saved.
+    /// Leader epochs that recovery could not checkpoint on a full disk are treated as saved.
     EpochsTakenForSaved = "epochs-taken-for-saved",
-    /// A damaged copy is given up though the minimum needs it while another replica is on its way back.
+    /// A corrupt replica is discarded although `min.insync.replicas` needs it while another replica is catching up.
     GivenUpInNeed = "given-up-in-need",
-    /// A damaged log that was given up follows in the new epoch until the answer that grants it, and is emptied then.
+    /// A corrupt replica that is being discarded starts following in the new epoch before the controller's response, and is emptied only
+    /// then.
     GivenUpFollows = "given-up-follows",
-    /// A fenced or stopping broker joins an ISR (KIP-841).
+    /// A broker that is fenced or shutting down joins the ISR (KIP-841).
     FencedInIsr = "fenced-in-isr",
-    /// A preferred leader, or the end of a move, takes a replica that is not in sync (KIP-455).
+    /// A preferred leader election, or a completed reassignment, elects a replica outside the ISR (KIP-455).
     PreferredNotInIsr = "preferred-not-in-isr",
-    /// A follower cuts its log to its own high watermark, which lags, instead of to where its epoch ended (KIP-101).
+    /// A follower truncates to its own high watermark, which lags, instead of to the end of its leader epoch (KIP-101).
     TruncToHw = "trunc-to-hw",
-    /// A leader that does not know the follower's epoch tells where the next one begins, as if that were the end of the asked one (KIP-279, KAFKA-6361).
+    /// A leader that does not know the follower's epoch returns the start of the next epoch as the end of the requested one (KIP-279,
+    /// KAFKA-6361).
     EpochUnknownFallback = "epoch-unknown-fallback",
-    /// A cut leaves leader epochs behind that have no record any more (KAFKA-10706).
+    /// Truncation leaves entries in the leader epoch cache whose records are gone (KAFKA-10706).
     EpochCacheNotCut = "epoch-cache-not-cut",
-    /// A leader answers whoever names another epoch than its own (KIP-320).
+    /// A leader serves requests that carry a different leader epoch than its own (KIP-320).
     FetchWithoutEpoch = "fetch-without-epoch",
-    /// The fetch offset of a follower that is told to cut counts as what it has (KAFKA-13141).
+    /// The fetch offset of a diverging follower is recorded as its log end offset (KAFKA-13141).
     DivergingMovesLeo = "diverging-moves-leo",
-    /// Only the confirmed ISR counts for the high watermark while a change of it is under way (KIP-497).
+    /// While an ISR change is pending, only the committed ISR counts toward the high watermark (KIP-497).
     HwCommittedIsr = "hw-committed-isr",
-    /// The high watermark is not looked at when a shrunk ISR is confirmed (KAFKA-13091).
+    /// The high watermark is not recomputed when an ISR shrink is confirmed (KAFKA-13091).
     HwStuckAfterShrink = "hw-stuck-after-shrink",
-    /// A follower joins the ISR at the high watermark, though that may lag behind the start of the leader's epoch (KAFKA-7128).
+    /// A follower joins the ISR at the high watermark, even if that is below the start of the leader's epoch (KAFKA-7128).
     IsrJoinBelowEpochStart = "isr-join-below-epoch-start",
-    /// Something is committed though too few are in sync, so that whoever is eligible beside them does not have it (KIP-966).
+    /// The high watermark advances while the ISR is below `min.insync.replicas`, so ELR members lack committed records (KIP-966).
     HwUnderMin = "hw-under-min",
-    /// A leader is not told of the epochs that move as ELRs are cleared: it asks for its ISR from one that is out of date, for good (KIP-966).
+    /// A leader does not learn the new partition epoch when the ELR is cleared, so its ISR changes are rejected forever (KIP-966).
     ElrClearedUntold = "elr-cleared-untold",
-    /// A leader takes a smaller ISR from the controller's answer, ahead of the metadata by which it was decided: it may go by a minimum of before then.
+    /// A leader applies an ISR shrink from the controller's response before the matching metadata, so it may use a stale
+    /// `min.insync.replicas`.
     GrantedAhead = "isr-granted-ahead",
-    /// The same of a larger ISR, which lets go what waited: by the minimum of now it may still be too small.
+    /// A leader applies an ISR expansion before the matching metadata, and commits records although the ISR may be below the current
+    /// minimum.
     GrownAhead = "isr-grown-ahead",
-    /// Who is eligible beside the ISR stays so when `min.insync.replicas` is lowered, and more is committed without it (KIP-966).
+    /// The ELR is not cleared when `min.insync.replicas` is lowered, so records are committed that its members lack (KIP-966).
     ElrOutlivesMinimum = "elr-outlives-minimum",
-    /// A broker that lost records and is stopped cleanly while it reads its metadata, then counts as one that lost nothing (KIP-966).
+    /// A broker that lost records and shuts down cleanly while loading metadata is treated as having lost nothing (KIP-966).
     CleanWhileLoading = "clean-while-loading",
-    /// A leader whose log is opened anew forgets what it had asked the controller for, and so whom that may have taken in (KIP-497).
+    /// A leader that reopens its log forgets its pending ISR change, and so the replicas that the controller may have added (KIP-497).
     LedForgotten = "led-forgotten",
-    /// A proposal that is refused, and of which an older copy may yet be granted, is asked for again and again instead of being taken back.
+    /// A rejected ISR change, of which an earlier request may still succeed, is retried forever instead of being withdrawn.
     ProposalNotTakenBack = "proposal-not-taken-back",
-    /// A proposal that is asked for again names the registration under which a member fetched last, not the one under which it had caught up (KIP-903).
+    /// A retried ISR change carries a follower's latest broker epoch instead of the one in which it caught up (KIP-903).
     ProposalNamesNewest = "proposal-names-newest",
-    /// KAFKA-18723: what names an epoch that cannot be is read, copied and replicated, since no checksum covers it.
+    /// A batch with a corrupt leader epoch, which no checksum covers, is read, copied and replicated (KAFKA-18723).
     RottenEpochTaken = "rotten-epoch-taken",
-    /// A follower that begins behind all that an unclean leader had fetches from its own end again and again, and is told the same for ever.
+    /// A follower whose log starts beyond an unclean leader's log keeps fetching from its own end offset and diverges forever.
     DivergedForEver = "diverged-for-ever",
-    /// acks=all is answered when `min.insync.replicas` members have the records, instead of the whole ISR.
+    /// acks=all is acknowledged once `min.insync.replicas` replicas have the records, instead of the whole ISR.
     AckMinIsrOnly = "ack-min-isr-only",
-    /// acks=all is answered when the leader has written the records.
+    /// acks=all is acknowledged as soon as the leader has written the records.
     AckBeforeHw = "ack-before-hw",
-    /// Produce requests that still wait when a leadership ends are acknowledged.
+    /// Produce requests that are still waiting when the leader steps down are acknowledged.
     AckAfterStepdown = "ack-after-stepdown",
-    /// A new leader tells a high watermark that may lag behind what was told before it (KIP-207).
+    /// A new leader reports a high watermark that may be lower than one reported earlier (KIP-207).
     ElectServesLowHw = "elect-serves-low-hw",
-    /// Consumers see what the leader has written, committed or not (KAFKA-725).
+    /// Consumers can read records above the high watermark (KAFKA-725).
     ReadAboveHw = "read-above-hw",
-    /// A follower takes up the leader's high watermark before it has cut what diverges (KAFKA-14704).
+    /// A follower adopts the leader's high watermark before truncating its diverging records (KAFKA-14704).
     HwBeforeTrunc = "hw-before-trunc",
-    /// A follower shows clients all that it has written, committed or not (KIP-392).
+    /// A follower serves uncommitted records to consumers (KIP-392).
     FollowerServesEnd = "follower-serves-end",
-    /// A follower answers a client that names another leader epoch than its own (KIP-392, KIP-320).
+    /// A follower serves a client whose request carries a different leader epoch than its own (KIP-392, KIP-320).
     FollowerAnyEpoch = "follower-any-epoch",
-    /// A follower takes in nothing of the answers of a leader that has no room for a fetch session (KIP-227).
+    /// A follower ignores the fetch responses of a leader whose fetch session cache is full (KIP-227).
     SessionlessForgotten = "sessionless-forgotten",
-    /// A leader sends clients to a replica that is near, in sync or not, there or not (KAFKA-14372).
+    /// A leader redirects consumers to a nearby replica even if it is out of sync or offline (KAFKA-14372).
     PreferredNotInSync = "preferred-not-in-sync",
-    /// Retention deletes records that are not committed yet.
+    /// Retention deletes records above the high watermark.
     RetentionPastHw = "retention-past-hw",
-    /// No producer snapshot is saved, and segments go all the same.
+    /// Segments are deleted without a producer snapshot being saved first.
     DiscardUnremembered = "discard-unremembered",
-    /// A log in a directory that went offline while it was void counts again when the directory is back.
+    /// A stale log whose directory went offline is treated as valid when the directory returns.
     VoidForgotten = "void-forgotten",
-    /// A log that was moved away from is forgotten as soon as it is gone, before the controller knows where the replica lies.
+    /// After a move between log directories, the old log is forgotten before the controller knows the replica's new directory.
     MoveUntold = "move-untold",
-    /// What a replica left in a directory that is offline counts beside its new log.
+    /// A replica's old log in an offline directory is still treated as valid alongside its new log.
     OfflineLogCounts = "offline-log-counts",
-    /// The last leader is elected with the new, empty log that it has on another disk (KIP-966).
+    /// The last known leader is elected although it now has an empty log on another disk (KIP-966).
     EmptiedLeads = "emptied-leads",
-    /// A controller that is connected to and hung up on by a process that is being torn down asks no more, and waits for the broker's session to end.
+    /// The controller probes an exiting broker only once; if that connection is accepted and closed, it waits for the session to expire.
     DialOnce = "dial-once",
-    /// Calls to a controller that has fallen silent are waited out, though another one is elected: that one fences brokers that are well.
+    /// A broker keeps waiting for an unresponsive former controller, so the new controller fences it although it is healthy.
     FormerControllerAwaited = "former-controller-awaited",
-    /// A node carries out metadata as soon as it is in its log, committed or not.
+    /// A node applies metadata records before they are committed.
     ActBeforeCommit = "act-before-commit",
-    /// A commit of an older generation is stored.
+    /// An offset commit from an older group generation is accepted.
     StaleGenerationCommit = "stale-generation-commit",
-    /// A static member that comes back shares the id of its former self, which so is not fenced (KAFKA-8500, KAFKA-8225).
+    /// A rejoining static member reuses its previous member id, so the old instance is not fenced (KAFKA-8500, KAFKA-8225).
     StaticNotFenced = "static-not-fenced",
-    /// What a member says that it owned is believed, however old its generation (KAFKA-12984, KAFKA-13419).
+    /// The assignor trusts a member's owned partitions even if they are from an old generation (KAFKA-12984, KAFKA-13419).
     OwnedOfOldGeneration = "owned-of-old-generation",
-    /// A commit is stored whoever sends it, and whatever its member epoch (KIP-848).
+    /// An offset commit is accepted without checking the member id and member epoch (KIP-848).
     StaleEpochCommit = "stale-epoch-commit",
-    /// What a consumer was told to give up counts as given up with its next heartbeat, whatever that says (KIP-848).
+    /// Partitions count as revoked at the member's next heartbeat, even if it still reports owning them (KIP-848).
     RevokedUnheard = "revoked-unheard",
-    /// A static consumer takes the place of one that has not left it (KIP-848).
+    /// A static member replaces one that has not released the instance id (KIP-848).
     UnreleasedReplaced = "unreleased-replaced",
-    /// What a consumer holds is not written: the next coordinator takes it for free (KIP-848).
+    /// A member's current assignment is not persisted, so the next coordinator treats its partitions as unowned (KIP-848).
     HoldingUnwritten = "holding-unwritten",
-    /// A coordinator that loads a consumer group waits for its members for ever (KIP-848).
+    /// A coordinator does not restart session timers after loading a consumer group, so dead members never expire (KIP-848).
     SessionsUnresumed = "sessions-unresumed",
-    /// The epoch that targets are of is not written (KIP-848).
+    /// The epoch of the target assignment is not persisted (KIP-848).
     TargetsUndated = "targets-undated",
-    /// A join that was long on its way gives up for its sender what that one is still to give up (KAFKA-19233).
+    /// A delayed join request releases partitions that the member has not yet revoked (KAFKA-19233).
     LateJoinRevokes = "late-join-revokes",
-    /// Offsets of groups that live or rebalance expire (KAFKA-8069, KAFKA-13636).
+    /// Offsets of active or rebalancing groups expire (KAFKA-8069, KAFKA-13636).
     OffsetsExpireLive = "offsets-expire-live",
-    /// A coordinator that still loads a group answers that nothing was committed.
+    /// A coordinator that is still loading reports that a group has no committed offsets.
     LoadNotFinished = "load-not-finished",
-    /// A controller that loses leadership keeps what it had planned, if a control batch was committed last (KAFKA-17608).
+    /// A controller that loses leadership keeps its uncommitted state if the last committed batch was a control batch (KAFKA-17608).
     RenounceNoSnapshot = "renounce-no-snapshot",
-    /// An active controller's snapshot holds all that is planned, committed or not (KIP-630).
+    /// The active controller's snapshot includes uncommitted records (KIP-630).
     SnapshotAboveHigh = "snapshot-above-high",
-    /// A snapshot lacks which producer ids were given out (KIP-630).
+    /// A metadata snapshot omits the allocated producer ids (KIP-630).
     SnapshotForgetsIds = "snapshot-forgets-ids",
-    /// A leader's snapshot is taken up, and the old log stays below it (KIP-630).
+    /// A follower installs the leader's snapshot but keeps its old log below it (KIP-630).
     SnapshotKeepsLog = "snapshot-keeps-log",
-    /// A tombstone goes in the first cleaning that finds it (KAFKA-8522, KAFKA-4545).
+    /// A tombstone is removed by the first compaction that sees it (KAFKA-8522, KAFKA-4545).
     TombstoneEarly = "tombstone-early",
-    /// The segments that a cleaning replaces go before the new one is sure to be there.
+    /// Compaction deletes the old segments before their replacement is durable.
     SwapUnsure = "swap-unsure",
-    /// A log is cleaned up to its end, committed or not.
+    /// A log is compacted beyond the high watermark.
     CleanPastHigh = "clean-past-hw",
-    /// A cleaning takes the last batches of a producer away, by which it is remembered.
+    /// Compaction removes a producer's last batches, from which its state is rebuilt.
     CleanForgetsProducers = "clean-forgets-producers",
-    /// What a cleaning takes from the disk is still shown from memory.
+    /// Records that compaction removed from disk are still served from memory.
     CleanedShown = "cleaned-shown",
-    /// A consumer is told its assignment once, though the answer may have reached nobody (KIP-848).
+    /// A member is sent its assignment only once, although the response may have been lost (KIP-848).
     ToldOnce = "told-once",
-    /// The gaps of a cleaned log are noted when they are there: a crash before that leaves what looks like damage.
+    /// Compaction records offset gaps only after creating them, so after a crash in between the log appears corrupt.
     GapsNotedLate = "gaps-noted-late",
-    /// Clients are told nothing of where an epoch before the current one ended (KIP-320).
+    /// Clients are not told the end offset of earlier leader epochs (KIP-320).
     EpochEndWrong = "epoch-end-wrong",
-    /// Producers that are at work are forgotten, and those that are silent are not.
+    /// Producer state expires for active producers instead of idle ones.
     ProducersForgotten = "producers-forgotten",
-    /// Followers that lag are looked for once.
+    /// The leader checks for lagging followers only once.
     LaggardsStay = "laggards-stay",
-    /// What lies below a log's start is never taken from the disk.
+    /// Segments below the log start offset are never deleted.
     SegmentsStay = "segments-stay",
-    /// A follower that waits for records is not woken when there are some.
+    /// A follower's delayed fetch is not completed when new records arrive.
     FollowersSleep = "followers-sleep",
-    /// A batch in memory that is larger than a fetch asks for is never sent (KIP-74).
+    /// A cached batch that is larger than the fetch size limit is never returned (KIP-74).
     LargeBatchStuck = "large-batch-stuck",
-    /// Where a log begins is forgotten at each start.
+    /// The log start offset is lost on restart.
     StartForgotten = "start-forgotten",
-    /// The newest batches stay in memory for ever.
+    /// Recent batches are never evicted from memory.
     TailsGrow = "tails-grow",
-    /// A move ends before the new replicas are in sync (KIP-455).
+    /// A reassignment completes before the new replicas are in sync (KIP-455).
     MoveEndsEarly = "move-ends-early",
-    /// A consumer takes a failed look-up of committed offsets for "nothing is committed".
+    /// A consumer treats a failed offset fetch as "no committed offset".
     LookupTakenForNone = "lookup-taken-for-none",
-    /// A key goes to another partition while one has no leader.
+    /// The partitioner maps keys over available partitions only, so keys move while a partition has no leader.
     KeyByAvailable = "key-by-available",
-    /// The offsets of a group that has just become empty expire by their last commits (KIP-211).
+    /// Offsets of an empty group expire by their commit time instead of the time the group became empty (KIP-211).
     EmptiedExpires = "emptied-expires",
-    /// A topic that is made anew inherits the settings of the one before.
+    /// A recreated topic inherits the configuration of the deleted one.
     SettingsOutlive = "settings-outlive-topic",
-    /// A group is deleted though it has members.
+    /// A group is deleted although it has members.
     LivingDeleted = "living-group-deleted",
-    /// New partitions of a topic get as many replicas as others have in sync.
+    /// New partitions take their replication factor from an existing partition's ISR instead of its replica set.
     GrownWithFewer = "grown-with-fewer",
-    /// Leaders go back to their preferred replicas once, and never again.
+    /// Automatic leader rebalancing runs only once.
     BalancedOnce = "balanced-once",
-    /// A broker that is stopped before it is in its cluster takes the replicas that it then reads of for new ones: it makes empty logs in the place of those
-    /// in a directory that did not open.
+    /// A broker that is stopped before joining the cluster treats its replicas as new, and creates empty logs for those in a directory that
+    /// failed to open.
     StoppedEarly = "stopped-early",
-    /// A small file gets its name before its bytes are durable.
+    /// A small file is renamed into place before its contents are synced.
     RenameNoSync = "rename-no-sync",
-    /// A follower takes in a batch whatever epoch it names, which no checksum covers.
+    /// A follower appends a fetched batch without validating its leader epoch, which no checksum covers.
     FetchedEpochTaken = "fetched-epoch-taken",
-    /// A client goes on dialling the address that it first heard of a broker.
+    /// A client keeps using a broker's first known address after it has changed.
     AddressKept = "address-kept",
-    /// A producer snapshot that cannot be read counts as one without producers.
+    /// An unreadable producer snapshot is treated as empty.
     SpoiltProducersNone = "spoilt-producers-none",
-    /// A file of leader epochs that cannot be read counts as an empty one.
+    /// An unreadable leader epoch checkpoint is treated as empty.
     SpoiltEpochsNone = "spoilt-epochs-none",
-    /// Records are committed on a replica before the controller knows in which directory it lies, as in Kafka: an empty log on a new disk may pass for it.
+    /// As in Kafka, records are committed on a replica before the controller knows its directory, so an empty log on a new disk can pass
+    /// for it.
     UntoldCounts = "untold-counts";
     /// Recovery truncates at a corrupt batch above the recovery point, although the batch was synced, as Kafka does.
     CorruptionTakenForTorn = "corruption-taken-for-torn",
     /// A truncation leaves the durable bound above the new log end, so the log is reported as corrupt.
     BoundOutlivesTruncation = "bound-outlives-truncation",
-    /// A voter that dropped its corrupt metadata log votes by what is left of it.
+    /// A voter that discarded its corrupt metadata log votes based on what is left of it.
     RecoveringVoterVotes = "recovering-voter-votes",
     /// A leader commits records while replicas that the controller removed from the ISR are still eligible.
     IsrUnconfirmed = "isr-unconfirmed",

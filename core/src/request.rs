@@ -1,4 +1,4 @@
-//! Names of requests under way.
+//! Identifiers of in-flight requests.
 
 use crate::id::ConnId;
 

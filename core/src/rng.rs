@@ -1,4 +1,4 @@
-//! Seeded randomness whose stream is the same in every release. Nothing in core draws from anywhere else.
+//! Seeded randomness whose output is the same in every release. It is the only source of randomness in this crate.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;

@@ -1,4 +1,5 @@
-//! Time is an argument. `Instant` orders events; `Timestamp` is written into records and judged by retention, and by nothing else.
+//! Time types, always passed in as arguments. `Instant` is monotonic and orders events. `Timestamp` is wall-clock time, used only in
+//! records and for retention.
 
 use std::time::Duration;
 

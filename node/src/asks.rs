@@ -1,10 +1,9 @@
-//! The asking side of a connection, to a peer as to a broker: writes requests in the order they are given, and tells what each answer answers.
+//! The client side of a connection to a peer or broker: writes requests in order and matches responses to them.
 //!
-//! Decides nothing: who asks says what may be asked, how long an answer may take, and what follows from it.
+//! The caller sets limits and timeouts, and handles failures.
 
-use crate::conn::write_memory;
 use crate::frames::Frames;
-use crate::net::Writer;
+use crate::net::{Writer, write_memory};
 use bytes::Bytes;
 use klamm_core::id::{CallId, CorrelationId};
 use klamm_core::wire::{ApiKey, Chunk, Request, RequestHeader, Response, decode_response, encode_request};
@@ -53,7 +52,7 @@ impl Opens {
 
     /// The request that the next answer is for.
     pub(crate) fn next(&self) -> io::Result<Open> {
-        self.lock().pop_front().ok_or_else(|| malformed("an answer that nobody asked for".to_owned()))
+        self.lock().pop_front().ok_or_else(|| malformed("received a response with no request in flight".to_owned()))
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Open>> {
@@ -66,9 +65,9 @@ impl Open {
     pub(crate) fn decode(&self, frame: Bytes) -> io::Result<Response> {
         let name = self.api.name();
         let (correlated, response) =
-            decode_response(self.api, self.version, frame).map_err(|error| malformed(format!("an answer to {name}: {error}")))?;
+            decode_response(self.api, self.version, frame).map_err(|error| malformed(format!("malformed {name} response: {error}")))?;
         if correlated != correlation(self.call) {
-            return Err(malformed(format!("an answer to {name} out of its order")));
+            return Err(malformed(format!("{name} response has an unexpected correlation id")));
         }
         Ok(response)
     }
@@ -109,7 +108,7 @@ pub(crate) async fn write(
 pub(crate) async fn length(frames: &mut Frames<'_>) -> io::Result<usize> {
     let length = frames.length().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     let fits = usize::try_from(length).ok().filter(|len| *len <= FRAME_BYTES_MAX);
-    fits.ok_or_else(|| malformed(format!("an answer of {length} bytes")))
+    fits.ok_or_else(|| malformed(format!("invalid response size of {length} bytes")))
 }
 
 fn malformed(why: String) -> io::Error {

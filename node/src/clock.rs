@@ -1,6 +1,6 @@
-//! The seam to time: one clock per node, so that the simulator can skew it. Nothing else in the node reads a clock.
+//! The node's clock. There is one per node so that the simulator can skew it; nothing else in the node reads the time.
 //!
-//! Decides nothing. Under `--cfg madsim` the standard clocks below are virtual.
+//! Under `--cfg madsim` the underlying standard clocks are virtual.
 
 use klamm_core::time::{Instant, Now, Timestamp};
 use std::sync::Arc;

@@ -1,8 +1,10 @@
 //! The connection limits in effect: the static configuration, overridden by dynamic broker properties.
 
+mod enforce;
+
 use crate::config::Config;
-use crate::listen::Doors;
 use crate::net;
+pub(crate) use enforce::{Limiter, Refusal};
 use klamm_core::broker::View;
 use klamm_core::config::connections::{self, CREATION_RATE, MAX, MAX_PER_IP, OVERRIDES};
 use klamm_core::controller::image::Resource;
@@ -68,24 +70,24 @@ pub(crate) struct DynamicLimits {
     fixed: Limits,
     /// The metadata offset at which the limits were last worked out.
     seen: Option<Offset>,
-    doors: Arc<Doors>,
+    limiter: Arc<Limiter>,
     current: watch::Sender<Limits>,
 }
 
 impl DynamicLimits {
-    /// Applies the static limits to `doors`, and starts the task that resolves later overrides.
-    pub(crate) async fn start(fixed: Limits, doors: Arc<Doors>) -> Self {
-        doors.set_limits(fixed.clone());
-        doors.set_overrides(fixed.resolve_overrides().await);
+    /// Applies the static limits to `limiter`, and starts the task that resolves later overrides.
+    pub(crate) async fn start(fixed: Limits, limiter: Arc<Limiter>) -> Self {
+        limiter.set_limits(fixed.clone());
+        limiter.set_overrides(fixed.resolve_overrides().await);
         let (current, mut changes) = watch::channel(fixed.clone());
-        let of_task = Arc::clone(&doors);
+        let of_task = Arc::clone(&limiter);
         tokio::spawn(async move {
             while changes.changed().await.is_ok() {
                 let limits = changes.borrow().clone();
                 of_task.set_overrides(limits.resolve_overrides().await);
             }
         });
-        Self { fixed, seen: None, doors, current }
+        Self { fixed, seen: None, limiter, current }
     }
 
     /// Called after every turn of the driver; costs one comparison unless the metadata has advanced.
@@ -96,7 +98,7 @@ impl DynamicLimits {
         let layers = [Resource::broker(view.id()), Resource::all_brokers()].map(|resource| view.image().properties(&resource));
         let limits = self.fixed.overridden(|name| layers.into_iter().find_map(|layer| layer.get(name)).map(String::as_str));
         if limits != *self.current.borrow() {
-            self.doors.set_limits(limits.clone());
+            self.limiter.set_limits(limits.clone());
             self.current.send_replace(limits);
         }
     }

@@ -1,6 +1,6 @@
-//! What a format says of the metadata quorum: who votes at first, and under which directory ids.
+//! Plans the metadata quorum that `klamm format` writes: the initial voters and their directory ids.
 //!
-//! Source: Kafka's `StorageTool` and `Formatter` (KIP-853). Pure: `identity` writes what is planned here.
+//! Pure: `identity` writes the result. Source: Kafka's `StorageTool` and `Formatter` (KIP-853).
 
 use crate::config::Config;
 use crate::identity::{Plan, Voter, kernel_host_name, new_uuid};
@@ -50,25 +50,29 @@ pub fn plan(config: &Config, cluster: String, founders: Founders, known: Option<
 fn voters(config: &Config, said: Founders) -> Result<Founders, String> {
     let fixed = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
     if fixed && said != Founders::Unsaid {
-        return Err("`controller.quorum.voters` says who votes: take it out, or the option".to_owned());
+        return Err("`controller.quorum.voters` already defines the voters; remove either that key or the option".to_owned());
     }
     if fixed {
         return Ok(Founders::Unsaid);
     }
     let is_controller = config.roles.controller;
     match said {
-        Founders::Standalone if !is_controller => Err("--standalone is for a controller, which this node is not".to_owned()),
+        Founders::Standalone if !is_controller => {
+            Err("--standalone requires the `controller` role, which this node does not have".to_owned())
+        }
         Founders::Listed(listed) if is_controller && listed.iter().all(|voter| voter.node != config.node) => Err(format!(
-            "--initial-controllers does not name this node, {}, which has the role `controller`; if it joins later, use --no-initial-controllers",
+            "--initial-controllers does not list this node ({}), which has the role `controller`; to join the quorum later, use --no-initial-controllers",
             config.node
         )),
         Founders::Elsewhere if is_controller && servers(config).is_empty() => {
-            Err("--no-initial-controllers wants `controller.quorum.bootstrap.servers`: where this node finds the quorum".to_owned())
+            Err("--no-initial-controllers requires `controller.quorum.bootstrap.servers`, so that this node can find the quorum".to_owned())
         }
         Founders::Unsaid if is_controller && is_alone(config) => Ok(Founders::Standalone),
-        Founders::Unsaid if is_controller => Err("this controller is one of several: say who votes at first, by --initial-controllers \
-             LIST (the same on all of them), --standalone (this one), or --no-initial-controllers (there is a quorum that it joins)"
-            .to_owned()),
+        Founders::Unsaid if is_controller => {
+            Err("this controller is one of several, so the initial voters must be specified: use --initial-controllers \
+             LIST (the same on all controllers), --standalone (only this node), or --no-initial-controllers (join an existing quorum)"
+                .to_owned())
+        }
         said @ (Founders::Unsaid | Founders::Standalone | Founders::Listed(_) | Founders::Elsewhere) => Ok(said),
     }
 }
@@ -160,11 +164,11 @@ mod tests {
     fn what_does_not_fit_is_refused() {
         let servers = "controller.quorum.bootstrap.servers=127.0.0.1:9093,b:9093";
         for (options, founders, why) in [
-            (&[CONTROLLER, servers][..], Founders::Unsaid, "say who votes at first"),
-            (&[CONTROLLER, servers, "node.id=3"], listed(), "does not name this node, 3"),
+            (&[CONTROLLER, servers][..], Founders::Unsaid, "the initial voters must be specified"),
+            (&[CONTROLLER, servers, "node.id=3"], listed(), "does not list this node (3)"),
             (&[CONTROLLER], Founders::Elsewhere, "bootstrap.servers"),
-            (&["process.roles=broker", servers], Founders::Standalone, "for a controller"),
-            (&[CONTROLLER, "controller.quorum.voters=1@127.0.0.1:9093"], listed(), "`controller.quorum.voters` says"),
+            (&["process.roles=broker", servers], Founders::Standalone, "requires the `controller` role"),
+            (&[CONTROLLER, "controller.quorum.voters=1@127.0.0.1:9093"], listed(), "`controller.quorum.voters` already defines"),
         ] {
             let got = plan_of(options, founders).expect_err("it does not fit");
             assert!(got.contains(why), "{got}");

@@ -1,9 +1,10 @@
-//! The seam to files: what the store asks of a disk, and the real one. The simulator brings its own, faulty `Fs`.
+//! The file system interface that the store uses, and its real implementation. The simulator provides an `Fs` that injects faults.
 //!
-//! Paths are relative to the root of one log directory, with `/` between folder and file, and never contain `..`.
-//! Nothing is durable until it was synced: a file's bytes and length by `File::sync`, the names in a folder (created, renamed, removed) by `Fs::sync_dir`.
-//! The real disk retries two errors that are no failure of the disk: a lack of file descriptors (`shortage`), and a full disk where the write may use
-//! the spare space (`spare`). It remembers none.
+//! Paths are relative to one log directory, use `/` as the separator, and never contain `..`. Nothing is durable until it is synced: a
+//! file's contents and length by `File::sync`, and directory entries (created, renamed, removed) by `Fs::sync_dir`.
+//!
+//! The real implementation retries two errors that are not disk failures: running out of file descriptors (`shortage`), and a full disk if
+//! the write may use the spare space (`spare`). It keeps no error state.
 
 #[cfg(not(madsim))]
 mod lock;

@@ -1,6 +1,6 @@
-//! Who this node is: what `klamm format` may write into `meta.properties` of each log directory, and whether they agree.
+//! The node's identity: formats log directories, and checks that their `meta.properties` files agree.
 //!
-//! The file itself is the store's. Source: Kafka's `MetaPropertiesEnsemble` and `Formatter`.
+//! The store implements the file format. Source: Kafka's `MetaPropertiesEnsemble` and `Formatter`.
 
 use crate::fs::Fs;
 use crate::net;
@@ -31,9 +31,9 @@ pub fn voters(list: &str) -> Result<Vec<Voter>, String> {
     let mut voters = Vec::<Voter>::new();
     for part in list.split(',').map(str::trim).filter(|p| !p.is_empty()) {
         let voter =
-            voter(part).ok_or_else(|| format!("`{part}` is not ID@HOST:PORT:DIRECTORY-ID, like `1@localhost:9093:{}`", new_uuid()))?;
+            voter(part).ok_or_else(|| format!("`{part}` is not ID@HOST:PORT:DIRECTORY-ID, such as `1@localhost:9093:{}`", new_uuid()))?;
         if voters.iter().any(|v| v.node == voter.node || v.dir == voter.dir) {
-            return Err(format!("`{part}`: its node id or its directory id is in the list twice"));
+            return Err(format!("`{part}`: duplicate node id or directory id"));
         }
         voters.push(voter);
     }
@@ -123,19 +123,19 @@ pub async fn read_with<F: Fs>(disks: &[NamedDisk<F>], metadata_dir: DirId) -> Re
         let path = path.display();
         let Some(meta) = meta else {
             return Err(format!(
-                "{path} is not formatted, but other folders of `log.dirs` are: format it with `klamm format --ignore-formatted FILE`, where FILE is the node's server.properties"
+                "{path} is not formatted, but other directories in `log.dirs` are; run `klamm format --ignore-formatted FILE`, where FILE is the node's server.properties"
             ));
         };
         if meta.owner != first.owner {
             let first_path = first_path.display();
             return Err(format!(
-                "{path} belongs to {}, but {first_path} to {}: name only one node's folders in `log.dirs`",
+                "{path} belongs to {}, but {first_path} belongs to {}; `log.dirs` must list the directories of one node only",
                 meta.owner, first.owner
             ));
         }
         if ids.contains(&meta.directory) {
             return Err(format!(
-                "{path}: another folder of `log.dirs` has the same id {}; one is a copy of the other: take it out",
+                "{path}: another directory in `log.dirs` has the same directory id {}; one is a copy of the other, so remove it from the list",
                 meta.directory
             ));
         }
@@ -198,13 +198,13 @@ pub async fn format<F: Fs>(plan: &Plan, disks: &[NamedDisk<F>]) -> Result<Vec<(P
             None => todo.push((path, fs, id.unwrap_or_else(new_uuid), plan.checkpoint.clone().filter(|_| is_metadata))),
             Some(_) if !plan.ignore_formatted => {
                 return Err(format!(
-                    "{} is already formatted; `--ignore-formatted` leaves it as it is and formats only those that are not",
+                    "{} is already formatted; use `--ignore-formatted` to skip it and format only the other directories",
                     path.display()
                 ));
             }
             Some(meta) if meta.owner != plan.owner => {
                 return Err(format!(
-                    "{} is formatted for {}, not for {}: name another folder, or empty this one if nothing in it counts",
+                    "{} is formatted for {}, not for {}; use another directory, or empty this one if its data is not needed",
                     path.display(),
                     meta.owner,
                     plan.owner
@@ -212,7 +212,7 @@ pub async fn format<F: Fs>(plan: &Plan, disks: &[NamedDisk<F>]) -> Result<Vec<(P
             }
             Some(meta) if id.is_some_and(|id| id != meta.directory) => {
                 return Err(format!(
-                    "{} is formatted with directory id {}, not with the one that is listed",
+                    "{} is formatted with directory id {}, which differs from the one in --initial-controllers",
                     path.display(),
                     meta.directory
                 ));
@@ -312,12 +312,12 @@ mod tests {
         assert_eq!(std::fs::read(&path).expect("written"), b"voters");
         assert!(!temp.0.join("a/__cluster_metadata-0").exists());
         let other = Plan { metadata_id: Some(new_uuid()), ..plan() };
-        assert!(format(&other, &disks).await.expect_err("another id").contains("not with the one that is listed"));
+        assert!(format(&other, &disks).await.expect_err("another id").contains("differs from the one in --initial-controllers"));
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
         assert_eq!(format(&plan(), &disks).await.expect("as after a crash within a format").len(), 1);
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
         std::fs::write(path.with_file_name("00000000000000000000.log"), b"").expect("a folder");
-        assert!(format(&plan(), &disks).await.expect_err("an old log").contains("left of another cluster"));
+        assert!(format(&plan(), &disks).await.expect_err("an old log").contains("left over from another cluster"));
     }
 
     #[tokio::test]

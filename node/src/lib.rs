@@ -1,7 +1,7 @@
-//! The klamm node: listeners, peers, storage on real files, configuration.
+//! The klamm node: listeners, peer connections, file storage and configuration.
 //!
-//! Moves bytes and starts what the core decides; decides nothing about replication or groups itself. The world is touched in three narrow
-//! seams ([`net`], [`fs`], [`clock`]), so that the same node runs on tokio and in the simulator.
+//! This crate performs the I/O for `klamm_core`, which holds all replication and group logic. The network, files and time are reached only
+//! through [`net`], [`fs`] and [`clock`], so the same node runs on tokio and in the simulator.
 #![deny(unsafe_code)]
 
 mod asks;

@@ -1,4 +1,4 @@
-//! What is logged: chosen at the start, and changed by whoever is allowed to ask, while the process runs.
+//! The log level, which is set at startup and can be changed at runtime.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::OnceLock;

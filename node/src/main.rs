@@ -1,4 +1,4 @@
-//! The `klamm` binary: a node, and the tools to work with one.
+//! The `klamm` binary: the node and its command line tools.
 
 mod cli;
 

@@ -1,4 +1,4 @@
-//! Counts how long things take, without locks, for whoever watches the node. Nothing is decided by it.
+//! Lock-free latency measurements, used only for metrics.
 
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::ApiKey;

@@ -1,14 +1,14 @@
-//! One node, put together: store, core, driver, listeners. Knows the order in which they start and stop, and decides nothing else.
+//! Assembles a node from its store, core, driver and listeners, and starts and stops them in order.
 
 use crate::clock::Clock;
 use crate::config::{Config, Durability};
 use crate::conn::{Budget, Shared};
-use crate::connection_limits::{DynamicLimits, Limits};
+use crate::connection_limits::{DynamicLimits, Limiter, Limits};
 use crate::driver::{Driver, EVENTS_MAX, Event, Inbox, Look, StoreDone};
 use crate::fairness::SlowLane;
 use crate::founding;
 use crate::fs::Fs;
-use crate::listen::{Doors, accept};
+use crate::listen::accept;
 use crate::meter::Meter;
 use crate::net::{self, Listener, Sendable};
 use crate::peer::{Peers, SetupTimeout};
@@ -128,8 +128,8 @@ impl Node {
         let (nowhere, nameless) =
             (vec![0; config.listeners.clients.len() + config.listeners.controllers.len()], vec![Uuid::ZERO; config.log_dirs.len()]);
         drop(config.broker(&world.cluster, &nameless, &nowhere)?);
-        let doors = Arc::new(Doors::new(config.listeners.protected()));
-        let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&doors)).await;
+        let limiter = Arc::new(Limiter::new(config.listeners.protected()));
+        let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&limiter)).await;
         let fs = world.disks[0].clone();
         let (store, recovered) = open(config, &world.cluster, world.disks.clone(), world.sizes.store).await?;
         let write_times = store::write_times(&world.disks, &recovered.dirs).await;
@@ -157,7 +157,7 @@ impl Node {
         let inbox = Inbox { _events: events.clone(), events: from_conns, stored, news: from_peers, stop: stopping, limits };
         // A node that hands over still votes, and may be elected: were it to refuse connections, several that stop at once would keep each other waiting.
         // A channel for each listener: tokio wakes several receivers of one in an order that no seed decides.
-        let shut_doors: Vec<_> = listeners.iter().map(|_| watch::Sender::new(false)).collect();
+        let stop_accepting: Vec<_> = listeners.iter().map(|_| watch::Sender::new(false)).collect();
         let (leave, all_left) = mpsc::channel(1);
         let (pool, cold) = (Pool::default(), Arc::new(Semaphore::new(COLD_READS_MAX)));
         let viewer = Viewer { events: events.clone(), meter: Arc::default() };
@@ -178,15 +178,15 @@ impl Node {
                 _leave: leave.clone(),
             })
         };
-        // The quorum has memory and doors of its own: however many clients come, it must be heard.
+        // The quorum has its own memory and limiter, so that clients cannot starve it.
         let (of_clients, of_quorum) = (shared(config.held_bytes_max), shared(QUORUM_HELD_BYTES));
-        let side_doors = Arc::new(doors.unbounded());
+        let quorum_limiter = Arc::new(limiter.unbounded());
         for (index, listener) in listeners.into_iter().enumerate() {
             let id = ListenerId(u16::try_from(index).expect("few listeners"));
             let is_client = index < config.listeners.clients.len();
-            let (shared, doors) = if is_client { (&of_clients, &doors) } else { (&of_quorum, &side_doors) };
+            let (shared, limiter) = if is_client { (&of_clients, &limiter) } else { (&of_quorum, &quorum_limiter) };
             let is_for_nodes = !is_client || config.listeners.protected() == Some(id);
-            tokio::spawn(accept(listener, id, is_for_nodes, Arc::clone(shared), Arc::clone(doors), shut_doors[index].subscribe()));
+            tokio::spawn(accept(listener, id, is_for_nodes, Arc::clone(shared), Arc::clone(limiter), stop_accepting[index].subscribe()));
         }
         let unsent_records = of_clients.budget.unsent_records();
         drop((of_clients, of_quorum, leave, events));
@@ -195,7 +195,7 @@ impl Node {
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;
-            for shut in &shut_doors {
+            for shut in &stop_accepting {
                 shut.send_replace(true);
             }
             if matches!(halt, Halt::Stopped | Halt::Unregistered { .. }) {
@@ -228,7 +228,7 @@ impl Node {
     /// Returns once the node has ended, by itself or because it was asked to.
     pub async fn stopped(&mut self) -> Stopped {
         if self.last.is_none() {
-            let lost = |_| Stopped::Failed("the node's own task ended: this is a bug".to_owned());
+            let lost = |_| Stopped::Failed("the node's main task ended unexpectedly; this is a bug".to_owned());
             self.last = Some((&mut self.ended).await.unwrap_or_else(lost));
         }
         self.last.clone().expect("set above")
@@ -255,7 +255,7 @@ async fn open<F: Fs>(config: &Config, cluster: &str, disks: Vec<F>, options: sto
                 // A folder that was just formatted holds the first snapshot of the metadata log, and nothing that could be torn.
                 let is_new = |log: &FoundLog| log.state.as_ref().is_ok_and(|found| found.end == Offset::ZERO);
                 if dir.clean.is_none() && !dir.logs.iter().all(is_new) {
-                    info!("{} was not closed cleanly: its logs were scanned", path.display());
+                    info!("{} was not shut down cleanly; ran log recovery", path.display());
                 }
                 recovered.dirs.push(dir);
             }
@@ -272,11 +272,11 @@ async fn open<F: Fs>(config: &Config, cluster: &str, disks: Vec<F>, options: sto
 /// What the operator can do about a folder that stops the start.
 fn remedy(why: &OpenError) -> &'static str {
     match why {
-        OpenError::Locked => "; stop that process, or give this node folders of its own in `log.dirs`",
-        OpenError::Unformatted => "; is its disk mounted? `klamm format --ignore-formatted FILE` prepares a new one",
-        OpenError::Foreign(_) => "; give each node folders of its own in `log.dirs`",
+        OpenError::Locked => "; stop that process, or give this node its own directories in `log.dirs`",
+        OpenError::Unformatted => "; check that its disk is mounted, or format a new disk with `klamm format --ignore-formatted FILE`",
+        OpenError::Foreign(_) => "; give each node its own directories in `log.dirs`",
         OpenError::Disk(_) => {
-            "; it holds the metadata log, without which nothing can be served: check that its disk, and the target of every symbolic link in it, is mounted and works"
+            "; the node cannot run without this directory, which holds the metadata log. Check that its disk, and the target of every symbolic link in it, is mounted and works"
         }
     }
 }
@@ -295,11 +295,11 @@ async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>), String> {
     for endpoint in config.listeners.clients.iter().chain(&config.listeners.controllers) {
         let cannot = |e: std::io::Error| {
             let remedy = if e.kind() == std::io::ErrorKind::AddrInUse {
-                "stop what listens there, or give `listeners` another port"
+                "stop the process that uses the port, or set another port in `listeners`"
             } else {
-                "`listeners` must name an address of this machine, and a port that this user may have"
+                "`listeners` must use an address of this machine and a port that this user may bind"
             };
-            format!("cannot listen at {}://{}: {e}; {remedy}", endpoint.name, endpoint.address())
+            format!("cannot listen on {}://{}: {e}; {remedy}", endpoint.name, endpoint.address())
         };
         if endpoint.host.is_empty() {
             let listener = net::bind_all(endpoint.port, config.sockets).await.map_err(cannot)?;
@@ -330,29 +330,28 @@ async fn wind_up(
         Halt::Unregistered { why } => {
             Stopped::Failed(closed(store_closed).await.err().map_or(why.clone(), |also| format!("{why}; {also}")))
         }
-        Halt::DirsOffline { why } => Stopped::Failed(format!(
-            "{why}; nothing can be served without that log directory: repair or replace its disk, then start again"
-        )),
+        Halt::DirsOffline { why } => {
+            Stopped::Failed(format!("{why}; the node cannot run without that log directory. Repair or replace its disk, then restart"))
+        }
         Halt::Metadata { why } => Stopped::Failed(format!("{why}; {remedy}")),
     }
 }
 
 /// Waits until the store is closed.
 async fn closed(store_closed: oneshot::Receiver<Result<(), String>>) -> Result<(), String> {
-    store_closed.await.unwrap_or_else(|_| Err("the store's task ended: this is a bug".to_owned()))
+    store_closed.await.unwrap_or_else(|_| Err("the storage task ended unexpectedly; this is a bug".to_owned()))
 }
 
 /// What the operator can do where the metadata log cannot be used.
 fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
-    let check =
-        format!("check that the disk of {} works and has free space, then start again", config.log_dirs[usize::from(dir.0)].display());
+    let check = format!("check that the disk of {} works and has free space, then restart", config.log_dirs[usize::from(dir.0)].display());
     let has_fixed_voters = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
     if founding::is_alone(config) && !has_fixed_voters {
         return format!("{check}. If the log is corrupt, restore a backup, or run `klamm repair` to see what can be salvaged");
     }
     let founders = if config.roles.controller && !has_fixed_voters { "--no-initial-controllers " } else { "" };
     let line = format!("klamm format --ignore-formatted --cluster-id {cluster} {founders}FILE");
-    format!("{check}. If its data is lost, empty that folder and format it again:\n\n    {line}\n")
+    format!("{check}. If its data is lost, empty that directory and format it again:\n\n    {line}\n")
 }
 
 /// How the store's task ends.
@@ -406,6 +405,6 @@ async fn keep_store<F: Fs>(
     let fault = outcomes
         .into_iter()
         .filter(|(_, outcome)| !matches!(outcome, Err(StoreFault::Damaged { .. })))
-        .find_map(|(dir, outcome)| outcome.err().map(|fault| format!("log directory {dir} was not closed cleanly: {fault}")));
+        .find_map(|(dir, outcome)| outcome.err().map(|fault| format!("cannot close log directory {dir} cleanly: {fault}")));
     drop(end.closed.send(fault.map_or(Ok(()), Err)));
 }

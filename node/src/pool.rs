@@ -1,6 +1,6 @@
-//! Memory for long frames, used again when nobody refers to it any more.
+//! A pool of buffers for large frames. A buffer is reused once nothing refers to it.
 //!
-//! Fresh memory costs a page fault and a zeroed page for every 4 KiB, which is a good part of what receiving into it costs.
+//! Fresh memory costs a page fault and a zeroed page per 4 KiB, which is a large part of the cost of receiving into it.
 
 use bytes::Bytes;
 use std::sync::{Arc, Mutex, MutexGuard};

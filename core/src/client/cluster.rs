@@ -1,6 +1,6 @@
-//! A client's view of the cluster, kept fresh: connections below, metadata beside, and the choice of whom to ask.
+//! A client's connections and cluster metadata, and the choice of a broker for each request.
 //!
-//! Producer and consumer each own one. Never knows what its parent's calls are about.
+//! The producer and the consumer each own one. It does not interpret their requests.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

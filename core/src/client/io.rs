@@ -1,16 +1,16 @@
-//! The closed vocabulary between a client machine and its driver, the same for producer and consumer.
+//! The inputs and effects exchanged between a client state machine (producer or consumer) and its driver.
 //!
-//! A driver holds sockets and a clock, and nothing else: it turns each effect into I/O as soon as it is polled, and each completion into an
-//! input. The machines own every time-out and retry. `C` is what an application may ask of the machine, `E` what it is told.
+//! The driver holds only sockets and a clock. It turns each effect into I/O and each completion into an input. The state machines own all
+//! timeouts and retries. `C` is the application's command type and `E` its event type.
 //!
 //! ```text
 //! loop { machine.handle(now, input);  while let Some(effect) = machine.poll() { … }  wait for an input, or until machine.deadline() }
 //! ```
 
-use std::fmt;
 use std::time::Duration;
 
 use crate::id::{CallId, ConnId};
+pub use crate::net::Address;
 use crate::wire::{Request, Response};
 
 /// Something that happened. Inputs about a connection that the machine has closed are ignored.
@@ -76,21 +76,6 @@ pub enum Effect<E> {
     },
     /// Tell the application.
     Event(E),
-}
-
-/// Where a broker listens.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Address {
-    /// A name or an IP address.
-    pub host: String,
-    /// A TCP port.
-    pub port: u16,
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') { write!(f, "[{}]:{}", self.host, self.port) } else { write!(f, "{}:{}", self.host, self.port) }
-    }
 }
 
 /// What producer and consumer have in common. Names and defaults are Kafka's.

@@ -1,7 +1,7 @@
-//! Connections to brokers: makes them, negotiates versions on each, matches answers to calls, and gives up on what takes too long.
+//! Connections to brokers: connecting, API version negotiation, matching responses to requests, and timeouts.
 //!
-//! Knows nothing of topics or groups. A parent asks `ready` for a peer it has something for, each time it looks; what it does not ask for
-//! is not connected. `P` is the parent's note on a call, handed back with its outcome.
+//! Connections are made on demand: the owner calls `ready` for each peer that it has a request for. `P` is the owner's context for a
+//! request, returned with its outcome.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -123,7 +123,7 @@ impl<P> Links<P> {
         match self.addresses.insert(peer, address.clone()) {
             Some(old) if old != *address => {
                 probe!("client: a broker has moved to another address");
-                self.hang_up(peer, "the broker has moved")
+                self.hang_up(peer, "the broker's address changed")
             }
             Some(_) | None => Vec::new(),
         }
@@ -259,7 +259,7 @@ impl<P> Links<P> {
                     self.links.insert(peer, Link::Up { conn, versions, calls: 0 });
                     Vec::new()
                 }
-                None => self.abandon(now, conn, "no common language"),
+                None => self.abandon(now, conn, "no supported API version"),
             },
         }
     }
@@ -274,7 +274,7 @@ impl<P> Links<P> {
                 late.insert(*conn);
             }
         }
-        late.into_iter().flat_map(|conn| self.abandon(now, conn, "no answer in time")).collect()
+        late.into_iter().flat_map(|conn| self.abandon(now, conn, "request timed out")).collect()
     }
 
     fn abandon(&mut self, now: Instant, conn: ConnId, why: &'static str) -> Vec<Outcome<P>> {

@@ -1,6 +1,6 @@
-//! What a client knows of the cluster: brokers, topics, partition leaders and their epochs.
+//! A client's cluster metadata: brokers, topics, partition leaders and leader epochs.
 //!
-//! Never asks: when to refresh is decided here, whom to ask in `cluster.rs`. Older news of a leader never replaces newer ones (KIP-320).
+//! This module decides when to refresh; `cluster.rs` sends the request. A leader is never replaced by one with an older epoch (KIP-320).
 
 use std::collections::{BTreeMap, BTreeSet};
 

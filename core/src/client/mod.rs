@@ -1,6 +1,6 @@
-//! The client side of the protocol as sans-IO machines: producer, consumer, group member.
+//! The client side of the protocol as sans-IO state machines: producer, consumer and group member.
 //!
-//! Never touches a socket, clock or task: the same machines run under the command line, the simulator and the consistency tester.
+//! They use no sockets, clocks or tasks, so the same code runs in the command line tools, the simulator and the consistency tester.
 
 use std::fmt;
 use std::sync::Arc;

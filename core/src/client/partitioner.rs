@@ -1,6 +1,6 @@
-//! Decides which partition a record goes to. Knows no batches, queues or connections: the producer tells it what happened.
+//! Chooses the partition for a record, using the batch and load information that the producer reports.
 //!
-//! One value serves one topic. A choice is made once per record and kept through retries.
+//! There is one partitioner per topic. A record's partition is chosen once and kept across retries.
 
 use rand::Rng as _;
 

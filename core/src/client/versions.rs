@@ -1,4 +1,4 @@
-//! Which version of each request to speak on a connection: the newest that both sides know.
+//! API version negotiation: picks the newest version that both sides support.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What a broker is told at its start: who it is, where its clients find it, where its logs are, and its properties by Kafka's names.
+//! A broker's static configuration: its id, advertised listeners, log directories and properties.
 //!
 //! The table of properties is in `broker_keys.rs`.
 
@@ -263,14 +263,14 @@ fn value(fixed: &Properties, name: &str) -> Value {
     own.or_else(|| key.default_value()).expect("every key asked for by type has a default")
 }
 
-pub(super) fn number(fixed: &Properties, name: &str) -> i64 {
+pub(crate) fn number(fixed: &Properties, name: &str) -> i64 {
     match value(fixed, name) {
         Value::Number(number) => number,
         other @ (Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) => panic!("{name} is no number: {other}"),
     }
 }
 
-pub(super) fn text(fixed: &Properties, name: &str) -> String {
+pub(crate) fn text(fixed: &Properties, name: &str) -> String {
     value(fixed, name).to_string()
 }
 

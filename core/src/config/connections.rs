@@ -25,7 +25,7 @@ pub fn overrides(list: &str) -> Result<Vec<(String, usize)>, String> {
         (!host.is_empty()).then(|| (host.to_owned(), count))
     };
     let entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-    entries.map(|entry| parse(entry).ok_or_else(|| format!("`{entry}` is not HOST:COUNT, like `127.0.0.1:200`"))).collect()
+    entries.map(|entry| parse(entry).ok_or_else(|| format!("`{entry}` is not HOST:COUNT, such as `127.0.0.1:200`"))).collect()
 }
 
 /// Checks the limits that would be in effect after a dynamic change.

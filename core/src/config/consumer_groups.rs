@@ -1,4 +1,4 @@
-//! What holds for consumer groups (KIP-848), whose members do not choose their time-outs themselves. Names and rules are Kafka's.
+//! Broker settings for consumer groups (KIP-848), whose timeouts are set by the coordinator. Names and validation follow Kafka.
 
 use super::Properties;
 use super::broker::{number, text};

@@ -1,6 +1,6 @@
-//! Which broker properties may change while the broker runs, and what is said to the others.
+//! Which broker properties can be changed at runtime, and the errors for the others.
 //!
-//! Source: Kafka's `DynamicBrokerConfig` (KIP-226), less what klamm acts on only when it starts.
+//! Source: Kafka's `DynamicBrokerConfig` (KIP-226), without the properties that klamm reads only at startup.
 
 use super::known::{self, Class};
 use super::topic::keys;

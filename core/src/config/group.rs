@@ -1,4 +1,4 @@
-//! What may be set for one group alone. Names, rules and words are Kafka's (`GroupConfig`).
+//! Per-group configuration. Names, validation and error messages follow Kafka's `GroupConfig`.
 
 use super::consumer_groups::{ConsumerGroups, Pace};
 use super::{Key, Kind, Properties, Valid, Value};
@@ -13,14 +13,14 @@ static KEYS: [Key; 2] = [
         kind: Kind::Int,
         default: Some("5000"),
         valid: Valid::AtLeast(1),
-        doc: "How often the members of this consumer group are to send a heartbeat.",
+        doc: "The heartbeat interval given to the members of this consumer group.",
     },
     Key {
         name: SESSION,
         kind: Kind::Int,
         default: Some("45000"),
         valid: Valid::AtLeast(1),
-        doc: "After how long without a heartbeat a member of this consumer group is taken out.",
+        doc: "How long the coordinator waits for a heartbeat before it removes a member of this consumer group.",
     },
 ];
 

@@ -1,6 +1,6 @@
-//! One configuration key: its type, its default, and which values it takes. Judges a value, in Kafka's own words where it refuses.
+//! A configuration key: its type, default and valid values. Validation errors use Kafka's wording.
 //!
-//! Source: Kafka's `ConfigDef`. Never knows where a value comes from.
+//! Source: Kafka's `ConfigDef`.
 
 use std::fmt;
 
@@ -33,9 +33,9 @@ impl Kind {
     pub fn example(self) -> &'static str {
         match self {
             Self::Boolean => "true or false",
-            Self::Int | Self::Short | Self::Long => "a whole number, like 1",
-            Self::Double => "a number, like 0.5",
-            Self::List => "words separated by commas",
+            Self::Int | Self::Short | Self::Long => "an integer, such as 1",
+            Self::Double => "a number, such as 0.5",
+            Self::List => "a comma-separated list",
             Self::String | Self::Class | Self::Password => "text",
         }
     }

@@ -1,6 +1,6 @@
-//! Every broker property that Kafka 4.3 knows, and what klamm does about it.
+//! Every broker property of Kafka 4.3, classified by how klamm handles it.
 //!
-//! The names and defaults come from Kafka's own definition; the class is klamm's decision.
+//! The names and defaults come from Kafka's definitions; the classification is klamm's.
 
 /// What klamm does about a property that Kafka knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,4 +1,4 @@
-//! Which layer decides: a topic's own setting, the broker's dynamic one, the cluster's dynamic default, the broker's file, or Kafka's default.
+//! Configuration precedence: topic config, dynamic broker config, dynamic cluster default, static broker config, then Kafka's default.
 //!
 //! Source: KIP-226; Kafka's `KafkaConfigSchema` and `ConfigHelper`.
 

@@ -1,6 +1,6 @@
-//! Configuration as Kafka names it: which keys there are, which values they take, and which of several layers decides.
+//! Configuration keys under Kafka's names, their validation, and their precedence.
 //!
-//! Never reads a file or the environment: the node does that, and gives the broker a [`BrokerConfig`].
+//! The node reads files and the environment, and passes the broker a [`BrokerConfig`].
 
 pub mod broker;
 mod broker_keys;

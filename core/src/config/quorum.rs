@@ -1,14 +1,12 @@
-//! What a node is told of the metadata quorum at its start: its own part, who votes at first, where to ask for the leader, and how patient to be.
+//! The static configuration of the metadata quorum: roles, initial voters, bootstrap servers and timeouts.
 //!
-//! Source: Kafka's `QuorumConfig` and `KRaftConfigs`. What the log of the metadata says of the voters stands over this.
+//! The voter set in the metadata log takes precedence. Source: Kafka's `QuorumConfig` and `KRaftConfigs`.
 
-use super::broker::{BrokerConfig, number, text};
+use super::broker::number;
 use super::{Endpoint, Properties};
-use crate::client::io::Address;
 use crate::id::{BrokerId, DirId, Uuid};
-use crate::log::FoundDir;
-use crate::log::snapshot::SnapshotId;
-use crate::wire::records::control::{self, QuorumOf};
+use crate::net::Address;
+use crate::wire::records::control::QuorumOf;
 use crate::wire::records::raft::{self, KRaftVersionFeature, VotersRecordVoter};
 use std::time::Duration;
 
@@ -87,7 +85,7 @@ pub struct MetadataLog {
 }
 
 impl MetadataLog {
-    fn new(fixed: &Properties) -> Self {
+    pub(crate) fn new(fixed: &Properties) -> Self {
         let for_tests = fixed.get("internal.metadata.log.segment.bytes").and_then(|text| text.trim().parse().ok());
         let usual = u32::try_from(number(fixed, "metadata.log.segment.bytes")).expect("the table bounds it");
         let interval = u64::try_from(number(fixed, "metadata.log.max.snapshot.interval.ms")).expect("the table bounds it");
@@ -99,52 +97,6 @@ impl MetadataLog {
             segment_bytes: for_tests.unwrap_or(usual),
             segment_ms: number(fixed, "metadata.log.segment.ms"),
         }
-    }
-}
-
-impl QuorumConfig {
-    /// For a node that is told `broker`. Its metadata log is in the directory where one was found, else it goes into `dir`.
-    ///
-    /// # Errors
-    /// One line: a property makes no sense, or a snapshot of the metadata log is damaged that nothing else stands for.
-    pub fn new(broker: &BrokerConfig, dir: DirId, found: &[FoundDir]) -> Result<Self, String> {
-        let metadata = found.iter().find(|dir| dir.logs.iter().any(|log| log.name == METADATA_FOLDER));
-        let dir = metadata.map_or(dir, |found| found.dir);
-        let directory = broker.dirs.get(usize::from(dir.0)).map_or(Uuid::ZERO, |dir| dir.id);
-        let fixed = &broker.fixed;
-        let roles = Roles::of(fixed);
-        let voters = voters(&text(fixed, "controller.quorum.voters"))?;
-        let servers = addresses(&text(fixed, "controller.quorum.bootstrap.servers"))?;
-        let names_others = voters.iter().any(|(id, _)| *id != broker.id) || !servers.is_empty();
-        let saved = metadata.map_or(Ok(None), |found| newest_quorum(found, names_others))?.unwrap_or_default();
-        let listeners = listener_names(fixed);
-        let initial = if !saved.voters.is_empty() {
-            saved
-        } else if !voters.is_empty() {
-            let name = listeners.first().map_or("", String::as_str);
-            QuorumOf { version: 0, voters: voters.iter().map(|(id, address)| fixed_voter(*id, address, name)).collect() }
-        } else if servers.is_empty() && roles.controller {
-            QuorumOf { version: 1, voters: vec![voter(broker.id, directory, &broker.controllers)] }
-        } else {
-            QuorumOf::default()
-        };
-        let ms = |name: &str| Duration::from_millis(u64::try_from(number(fixed, name)).unwrap_or(0));
-        let int = |name: &str| i32::try_from(number(fixed, name)).expect("the table makes it an INT");
-        Ok(Self {
-            roles,
-            dir,
-            directory,
-            initial,
-            bootstrap: if servers.is_empty() { voters.into_iter().map(|(_, address)| address).collect() } else { servers },
-            listeners,
-            election_timeout: ms("controller.quorum.election.timeout.ms"),
-            election_backoff_max: ms("controller.quorum.election.backoff.max.ms"),
-            fetch_timeout: ms("controller.quorum.fetch.timeout.ms"),
-            request_timeout: ms("controller.quorum.request.timeout.ms"),
-            fetch_max_bytes: int("controller.quorum.fetch.max.bytes"),
-            fetch_snapshot_max_bytes: int("controller.quorum.fetch.snapshot.max.bytes"),
-            log: MetadataLog::new(fixed),
-        })
     }
 }
 
@@ -160,32 +112,11 @@ pub fn voter(id: BrokerId, directory: Uuid, endpoints: &[Endpoint]) -> VotersRec
     }
 }
 
-/// A voter of `controller.quorum.voters`: whatever directory it has.
-fn fixed_voter(id: BrokerId, address: &Address, listener: &str) -> VotersRecordVoter {
-    let endpoint = Endpoint { name: listener.to_owned(), host: address.host.clone(), port: address.port, security: 0 };
-    voter(id, Uuid::ZERO, &[endpoint])
-}
-
 /// `controller.listener.names`, in capitals as all names of listeners; `CONTROLLER` where it is not set.
 #[must_use]
 pub fn listener_names(fixed: &Properties) -> Vec<String> {
     let names = fixed.get("controller.listener.names").map_or("CONTROLLER", String::as_str);
     names.split(',').map(|name| name.trim().to_ascii_uppercase()).filter(|name| !name.is_empty()).collect()
-}
-
-/// What the newest whole snapshot says of the quorum. An older one will do, for its voters are overtaken by those of the log; and so
-/// will none, where the log is there from its beginning or can be fetched from other nodes. What a format wrote down is in no log.
-fn newest_quorum(dir: &FoundDir, can_fetch: bool) -> Result<Option<QuorumOf>, String> {
-    let is_whole = dir.logs.iter().any(|log| log.name == METADATA_FOLDER && log.state.as_ref().is_ok_and(|log| log.start.0 == 0));
-    let mut damage = None;
-    for (name, id, bytes) in dir.saved.iter().rev().filter_map(|(name, bytes)| Some((name, SnapshotId::of_file(name)?, bytes))) {
-        match control::quorum_of(bytes) {
-            Ok(quorum) => return Ok(Some(quorum)),
-            Err(_) if (is_whole || can_fetch) && id.end.0 > 0 => {}
-            Err(why) => drop(damage.get_or_insert_with(|| format!("the snapshot {name} is damaged: {why:?}"))),
-        }
-    }
-    damage.map_or(Ok(None), Err)
 }
 
 /// Reads `controller.quorum.voters`: `id@host:port,...`
@@ -199,9 +130,9 @@ pub fn voters(list: &str) -> Result<Vec<(BrokerId, Address)>, String> {
             let (id, rest) = part.split_once('@')?;
             Some((BrokerId(id.parse().ok().filter(|id| *id >= 0)?), address(rest)?))
         };
-        let (id, address) = read().ok_or_else(|| format!("`{part}` is not ID@HOST:PORT, like `1@localhost:9093`"))?;
+        let (id, address) = read().ok_or_else(|| format!("`{part}` is not ID@HOST:PORT, such as `1@localhost:9093`"))?;
         if voters.iter().any(|(other, _)| *other == id) {
-            return Err(format!("`{part}`: node {id} is in the list twice"));
+            return Err(format!("`{part}`: node {id} is listed twice"));
         }
         voters.push((id, address));
     }
@@ -213,7 +144,7 @@ pub fn voters(list: &str) -> Result<Vec<(BrokerId, Address)>, String> {
 /// # Errors
 /// One line, which names the part that is wrong.
 pub fn addresses(list: &str) -> Result<Vec<Address>, String> {
-    parts(list).map(|part| address(part).ok_or_else(|| format!("`{part}` is not HOST:PORT, like `localhost:9093`"))).collect()
+    parts(list).map(|part| address(part).ok_or_else(|| format!("`{part}` is not HOST:PORT, such as `localhost:9093`"))).collect()
 }
 
 fn parts(list: &str) -> impl Iterator<Item = &str> {
@@ -230,95 +161,4 @@ pub fn address(text: &str) -> Option<Address> {
         return None;
     }
     Some(Address { host: host.to_owned(), port })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::LogDir;
-    use crate::id::LogId;
-    use crate::log::FoundLog;
-    use crate::log::Recovered;
-    use crate::store::StoreFault;
-    use crate::time::Timestamp;
-    use bytes::Bytes;
-
-    const DIRECTORIES: [Uuid; 2] = [Uuid([1; 16]), Uuid([2; 16])];
-
-    fn broker(fixed: &[(&str, &str)]) -> BrokerConfig {
-        let fixed = fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let dirs = DIRECTORIES.iter().map(|id| LogDir { path: "data".to_owned(), id: *id }).collect();
-        BrokerConfig::new(BrokerId(3), "c", vec![], dirs, fixed).expect("valid")
-    }
-
-    fn found(dir: u16, saved: &[(&str, Bytes)]) -> FoundDir {
-        let log = FoundLog { log: LogId(0), name: METADATA_FOLDER.to_owned(), topic: Uuid::ZERO, state: Err(StoreFault::Gone) };
-        let saved = saved.iter().map(|(name, bytes)| ((*name).to_owned(), bytes.clone())).collect();
-        FoundDir { dir: DirId(dir), id: DIRECTORIES[usize::from(dir)], clean: None, logs: vec![log], saved }
-    }
-
-    fn checkpoint(id: i32) -> Bytes {
-        control::first_checkpoint(vec![voter(BrokerId(id), Uuid([9; 16]), &[])], Timestamp(1))
-    }
-
-    fn ids(config: &QuorumConfig) -> Vec<i32> {
-        config.initial.voters.iter().map(|voter| voter.voter_id.0).collect()
-    }
-
-    #[test]
-    fn without_any_key_a_node_is_its_own_quorum() {
-        let config = QuorumConfig::new(&broker(&[]), DirId(0), &[]).expect("valid");
-        assert_eq!(config.roles, Roles { broker: true, controller: true });
-        assert_eq!((ids(&config), config.initial.voters[0].voter_directory_id), (vec![3], DIRECTORIES[0]));
-        assert_eq!((config.election_timeout, config.fetch_timeout), (Duration::from_secs(1), Duration::from_secs(2)));
-    }
-
-    #[test]
-    fn the_newest_snapshot_names_the_voters() {
-        let saved = [
-            ("bootstrap.checkpoint", checkpoint(7)),
-            ("__cluster_metadata-0/00000000000000000000-0000000000.checkpoint", checkpoint(1)),
-            ("__cluster_metadata-0/00000000000000000020-0000000003.checkpoint", checkpoint(2)),
-            ("__cluster_metadata-0/quorum-state", Bytes::new()),
-        ];
-        let broker = broker(&[("controller.quorum.bootstrap.servers", "a:1,[::1]:2"), ("process.roles", "controller")]);
-        let config = QuorumConfig::new(&broker, DirId(0), &[found(1, &saved)]).expect("valid");
-        assert_eq!((ids(&config), config.initial.version), (vec![2], 1));
-        assert_eq!((config.dir, config.directory), (DirId(1), DIRECTORIES[1]));
-        assert_eq!(config.bootstrap.iter().map(ToString::to_string).collect::<Vec<_>>(), ["a:1", "[::1]:2"]);
-        assert_eq!(config.roles, Roles { broker: false, controller: true });
-        let damaged = [(saved[2].0, saved[2].1.slice(..100))];
-        let fetching = QuorumConfig::new(&broker, DirId(0), &[found(1, &damaged)]).expect("it can ask the bootstrap servers");
-        assert!(fetching.initial.voters.is_empty());
-        assert!(QuorumConfig::new(&self::broker(&[]), DirId(0), &[found(1, &damaged)]).expect_err("cut").contains("damaged"));
-    }
-
-    #[test]
-    fn a_damaged_snapshot_keeps_no_node_from_starting_whose_log_is_whole() {
-        let starts = |end: u64, start: i64| {
-            let name = format!("{METADATA_FOLDER}/{end:020}-0000000000.checkpoint");
-            let mut dir = found(0, &[(&name, checkpoint(2).slice(..100))]);
-            dir.logs[0].state = Ok(Recovered { start: crate::id::Offset(start), ..Recovered::empty() });
-            QuorumConfig::new(&broker(&[]), DirId(0), &[dir]).is_ok()
-        };
-        assert_eq!([starts(20, 0), starts(20, 20), starts(0, 0)], [true, false, false]);
-    }
-
-    #[test]
-    fn who_has_no_snapshot_asks_the_bootstrap_servers() {
-        let broker = broker(&[("controller.quorum.bootstrap.servers", "a:1"), ("process.roles", "broker")]);
-        let config = QuorumConfig::new(&broker, DirId(0), &[]).expect("valid");
-        assert_eq!((ids(&config), config.bootstrap.len()), (vec![], 1));
-    }
-
-    #[test]
-    fn fixed_voters_have_no_directories() {
-        let config = QuorumConfig::new(&broker(&[("controller.quorum.voters", "3@a:1, 4@b:2")]), DirId(0), &[]).expect("valid");
-        assert_eq!((ids(&config), config.initial.version, config.bootstrap.len()), (vec![3, 4], 0, 2));
-        assert_eq!(config.initial.voters[1].voter_directory_id, Uuid::ZERO);
-        assert_eq!(config.initial.voters[1].endpoints[0].name, "CONTROLLER");
-        for bad in ["3", "x@a:1", "3@a", "3@a:0", "-1@a:1", "3@a:1,3@b:1"] {
-            assert!(voters(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -1,6 +1,6 @@
-//! What holds for one topic: its own settings over the broker's. Judges new settings as Kafka does.
+//! The effective configuration of a topic (its overrides on top of the broker's defaults), and validation of changes.
 //!
-//! Source: Kafka's `LogConfig`. The table is in `topic_keys.rs`.
+//! Source: Kafka's `LogConfig`. The table of keys is in `topic_keys.rs`.
 
 use super::key::{Key, Value};
 use super::layers::{Layers, Source, Synonym};

@@ -1,4 +1,4 @@
-//! Plans IncrementalAlterConfigs and AlterConfigs: each resource is changed as a whole or not at all.
+//! Plans IncrementalAlterConfigs and AlterConfigs. Each resource is changed atomically.
 //!
 //! Source: Kafka's `ConfigAdminManager` and `ConfigurationControlManager`; messages confirmed on 4.3.1.
 
@@ -85,8 +85,8 @@ impl Planner<'_> {
             ResourceKind::Topic => {}
             ResourceKind::Broker if name.is_empty() => {}
             ResourceKind::Broker => self.judge_broker(name)?,
-            ResourceKind::BrokerLogger => return Err(invalid("klamm has no log levels that can be changed while it runs.")),
-            ResourceKind::ClientMetrics => return Err(invalid("klamm takes no client metrics.")),
+            ResourceKind::BrokerLogger => return Err(invalid("klamm does not support changing log levels at runtime.")),
+            ResourceKind::ClientMetrics => return Err(invalid("klamm does not support client metrics.")),
             ResourceKind::Group if name.is_empty() => return Err(invalid("Default group resources are not allowed.")),
             ResourceKind::Group => {}
         }
@@ -208,7 +208,7 @@ impl Planner<'_> {
             |name: &&str| after.get(*name).is_some_and(|value| value.trim() != i64::MAX.to_string() && before.get(*name) != Some(value));
         match FLUSHES.iter().find(|name| asks(name)) {
             Some(name) if self.config.durability == Durability::PageCache => Err(format!(
-                "{name} has no effect where log.durability is page-cache: nothing is synced there; brokers with log.durability=fsync sync every append"
+                "{name} has no effect with log.durability=page-cache, which never syncs; brokers with log.durability=fsync sync every append"
             )),
             _ => Ok(()),
         }

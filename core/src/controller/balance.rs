@@ -1,5 +1,6 @@
-//! Plans that nobody asks for: leaders move back to the preferred replica, and partitions without a leader get an unclean one where
-//! that is allowed. Source: Kafka's `ReplicationControlManager`.
+//! Periodic elections: moving leadership back to preferred replicas, and unclean elections for leaderless partitions where allowed.
+//!
+//! Source: Kafka's `ReplicationControlManager`.
 
 use super::change::{Election, Target};
 use super::draft::Draft;

@@ -1,4 +1,4 @@
-//! Plans that no client asks for: the first records of a cluster, a broker's registration, and blocks of producer ids.
+//! Plans for internal requests: a cluster's initial records, broker registration, and producer id blocks.
 
 use super::features::SUPPORTED;
 use super::plan::{Plan, Planner};

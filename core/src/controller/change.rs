@@ -1,4 +1,4 @@
-//! The one place where a partition's next state is computed: who leads, who is in sync, who is eligible, and when a move is complete.
+//! Computes a partition's next state: leader, ISR, ELR, and the completion of a reassignment. All partition changes go through here.
 //!
 //! ```text
 //!   ISR ──fenced, lagging──► ELR (only while |ISR| < min ISR) ──unclean shutdown──► nothing
@@ -7,8 +7,7 @@
 //!    └── elected, ISR empty ──┘
 //! ```
 //!
-//! Pure: a partition, what is wanted of it, and the rules give a record or nothing.
-//! Source: Kafka's `PartitionChangeBuilder` (KIP-455, KIP-704, KIP-966).
+//! Pure: it returns a change record, or nothing. Source: Kafka's `PartitionChangeBuilder` (KIP-455, KIP-704, KIP-966).
 
 use super::draft::directory::LOST;
 use super::image::Partition;

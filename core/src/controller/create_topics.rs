@@ -1,4 +1,4 @@
-//! Plans CreateTopics: names, counts, assignments and settings are judged in Kafka's order and words.
+//! Plans CreateTopics. Names, counts, assignments and configs are validated in Kafka's order, with Kafka's messages.
 //!
 //! Source: Kafka's `ReplicationControlManager.createTopics` and `ControllerApis.createTopics`; messages confirmed on 4.3.1.
 

@@ -1,4 +1,4 @@
-//! Plans AssignReplicasToDirs (KIP-858): a broker says in which of its directories a replica lies.
+//! Plans AssignReplicasToDirs (KIP-858), with which a broker reports the log directory of each replica.
 //!
 //! Source: Kafka's `ReplicationControlManager.handleAssignReplicasToDirs`.
 

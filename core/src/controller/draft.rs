@@ -1,4 +1,4 @@
-//! A plan under way: the image with what the plan has decided so far, so that its later parts see the earlier ones.
+//! A plan in progress: the image plus the records planned so far, so that later steps see the effect of earlier ones.
 
 use super::change::{self, Election, Rules, Target};
 use super::features::ISR_CONFIRMATION;

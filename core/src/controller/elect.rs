@@ -1,4 +1,4 @@
-//! Plans ElectLeaders: the preferred replica, or any one that lives where none is in sync. Source: Kafka's `ReplicationControlManager.electLeaders`.
+//! Plans ElectLeaders, for preferred and unclean elections. Source: Kafka's `ReplicationControlManager.electLeaders`.
 
 use super::change::{Election, Target};
 use super::draft::Draft;

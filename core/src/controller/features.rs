@@ -130,7 +130,7 @@ impl Planner<'_> {
         }
         if let Some(partition) = self.waits_for_eligible().filter(|_| name == ELR_FEATURE && wanted == 0) {
             return no(format!(
-                "{partition} has no leader, and nobody would know any more which replica may lead it. Start its brokers first."
+                "{partition} has no leader, and this change would discard its eligible leader replicas. Start its brokers first."
             ));
         }
         Ok(self.switch(name, now, wanted))

@@ -1,4 +1,4 @@
-//! What follows for partitions when a broker is fenced, unfenced, stops, loses its tail or a directory.
+//! The partition changes that follow when a broker is fenced or unfenced, shuts down, restarts uncleanly, or loses a log directory.
 //!
 //! Source: Kafka's `ReplicationControlManager` (KIP-631, KIP-841, KIP-858, KIP-966).
 

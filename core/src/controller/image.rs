@@ -1,7 +1,6 @@
-//! The metadata image: the fold of the metadata log's records. Who holds the same records holds the same image.
+//! The metadata image: the state that results from replaying the metadata log. The same records always give the same image.
 //!
-//! Decides nothing, and trusts nothing: a record that does not fit what came before it is a contradiction, not a guess.
-//! Source: Kafka's `MetadataImage` and its delta (KIP-631, KIP-966).
+//! A record that is inconsistent with the current state is an error. Source: Kafka's `MetadataImage` and its delta (KIP-631, KIP-966).
 
 use super::features::MIN_ISR;
 use super::index::Index;
@@ -258,7 +257,7 @@ impl Image {
             Record::UnfenceBroker(record) => self.fence(record.id, record.epoch, false),
             Record::ClearElr(record) => Ok(self.clear_elr(&record.topic_name)),
             Record::BeginTransaction(_) | Record::EndTransaction(_) | Record::AbortTransaction(_) => {
-                refuse("a transaction of metadata records, which klamm does not write".to_owned())
+                refuse("metadata transactions are not supported".to_owned())
             }
             Record::RegisterController(record) => Ok(self.register_controller(record)),
             Record::NoOp(_) => Ok(Change::Other),
@@ -286,9 +285,9 @@ impl Image {
     fn unregister(&mut self, record: &UnregisterBrokerRecord) -> Result<Change, Contradiction> {
         let id = record.broker_id;
         match self.brokers.get(&id).map(|b| b.epoch) {
-            None => refuse(format!("broker {id} unregisters and was not registered")),
+            None => refuse(format!("cannot unregister broker {id}: it is not registered")),
             Some(epoch) if epoch != record.broker_epoch => {
-                refuse(format!("broker {id} unregisters under epoch {}, not {epoch}", record.broker_epoch))
+                refuse(format!("cannot unregister broker {id}: the record has epoch {}, expected {epoch}", record.broker_epoch))
             }
             Some(_) => {
                 self.brokers.remove(&id);
@@ -309,10 +308,13 @@ impl Image {
 
     fn change_registration(&mut self, record: &BrokerRegistrationChangeRecord) -> Result<Change, Contradiction> {
         let Some(broker) = self.brokers.get_mut(&record.broker_id) else {
-            return refuse(format!("broker {} changes and is not registered", record.broker_id));
+            return refuse(format!("cannot change broker {}: it is not registered", record.broker_id));
         };
         if broker.epoch != record.broker_epoch {
-            return refuse(format!("broker {} changes under epoch {}, not {}", record.broker_id, record.broker_epoch, broker.epoch));
+            return refuse(format!(
+                "cannot change broker {}: the record has epoch {}, expected {}",
+                record.broker_id, record.broker_epoch, broker.epoch
+            ));
         }
         match record.fenced {
             -1 => (broker.is_fenced, broker.last_served) = (false, Some(broker.epoch)),
@@ -355,7 +357,7 @@ impl Image {
 
     fn create_topic(&mut self, record: &TopicRecord) -> Result<Change, Contradiction> {
         if self.names.contains_key(record.name.as_str()) || self.topics.contains_key(&record.topic_id) {
-            return refuse(format!("topic {} ({}) is created and exists", record.name, record.topic_id));
+            return refuse(format!("cannot create topic {} ({}): it already exists", record.name, record.topic_id));
         }
         let name: Arc<str> = record.name.as_str().into();
         self.names.insert(name.clone(), record.topic_id);
@@ -365,7 +367,7 @@ impl Image {
 
     fn remove_topic(&mut self, id: Uuid) -> Result<Change, Contradiction> {
         let Some(topic) = self.topics.remove(&id) else {
-            return refuse(format!("topic {id} is removed and does not exist"));
+            return refuse(format!("cannot remove topic {id}: it does not exist"));
         };
         for (index, partition) in &topic.partitions {
             self.index.update(PartitionId { topic: id, index: *index }, Some(partition), None);
@@ -380,7 +382,7 @@ impl Image {
     fn create_partition(&mut self, record: &PartitionRecord) -> Result<Change, Contradiction> {
         let (id, index) = (record.topic_id, record.partition_id);
         let Some(topic) = self.topics.get_mut(&id) else {
-            return refuse(format!("partition {index} of topic {id}, which does not exist"));
+            return refuse(format!("cannot add partition {index}: topic {id} does not exist"));
         };
         let partition = Partition::of(record);
         partition.check(&topic.name, index)?;
@@ -393,7 +395,7 @@ impl Image {
         let (id, index) = (record.topic_id, record.partition_id);
         let known = self.topics.get_mut(&id).and_then(|topic| topic.partitions.get_mut(&index).map(|p| (topic.name.clone(), p)));
         let Some((name, partition)) = known else {
-            return refuse(format!("partition {index} of topic {id} changes and does not exist"));
+            return refuse(format!("cannot change partition {index} of topic {id}: it does not exist"));
         };
         let changed = partition.changed(record);
         changed.check(&name, index)?;
@@ -404,7 +406,7 @@ impl Image {
 
     fn configure(&mut self, record: &ConfigRecord) -> Result<Change, Contradiction> {
         let Some(kind) = ResourceKind::of(record.resource_type) else {
-            return refuse(format!("a setting of an unknown kind of resource, {}", record.resource_type));
+            return refuse(format!("config record for unknown resource type {}", record.resource_type));
         };
         let resource = Resource { kind, name: record.resource_name.clone() };
         let properties = self.configs.entry(resource.clone()).or_default();
@@ -420,7 +422,7 @@ impl Image {
 
     fn give_producer_ids(&mut self, next: ProducerId) -> Result<Change, Contradiction> {
         if next.0 < self.next_producer_id {
-            return refuse(format!("producer ids from {next} on, where {} was reached", self.next_producer_id));
+            return refuse(format!("the next producer id {next} is below the current one, {}", self.next_producer_id));
         }
         self.next_producer_id = next.0;
         Ok(Change::Other)

@@ -1,6 +1,6 @@
-//! Which partitions a broker has to do with: kept by the fold, so that a broker's fencing needs no look at the other partitions.
+//! An index from brokers to their partitions, so that fencing a broker does not scan all partitions.
 //!
-//! Holds nothing that the partitions do not say: a recount gives the same.
+//! It is derived state, maintained during replay, and can be rebuilt from the partitions.
 
 use super::image::{Partition, Topic};
 use crate::id::{BrokerId, Uuid};

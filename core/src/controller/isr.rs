@@ -1,4 +1,5 @@
-//! Plans AlterPartition: a leader asks for another ISR. Source: Kafka's `ReplicationControlManager.alterPartition` (KIP-497, 841, 903).
+//! Plans AlterPartition, with which a leader changes the ISR. Source: Kafka's `ReplicationControlManager.alterPartition` (KIP-497, KIP-841,
+//! KIP-903).
 
 use super::change::Target;
 use super::draft::Draft;

@@ -1,4 +1,4 @@
-//! Answers from the image alone: reassignments under way, and what can be configured.
+//! Read-only requests served from the image: listing reassignments and config resources.
 
 use super::image::{Image, Partition, ResourceKind};
 use crate::error::ErrorCode;

@@ -1,7 +1,7 @@
-//! Who is alive: what the active controller heard from each broker, and when.
+//! Tracks broker heartbeats on the active controller.
 //!
-//! Soft state, never in the log: a new controller grants every broker that is not fenced a whole session. Whether a broker is fenced,
-//! or on its way down, is the image's to say.
+//! This is soft state and is never written to the log: a new controller gives every unfenced broker a full session timeout. Whether a
+//! broker is fenced or shutting down is recorded in the image.
 //!
 //! ```text
 //!            caught up                    wants to stop, and leads

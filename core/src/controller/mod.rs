@@ -1,14 +1,14 @@
-//! The controller: metadata as a log of records, an image as their fold, and plans that turn admin requests into records.
+//! The controller: the metadata log's records, the image built from them, and plans that turn requests into new records.
 //!
-//! A plan is made from an image, appended, and counts when it is committed. On one node that is when it is synced; with a quorum beneath,
-//! when a majority has it.
+//! A plan is computed from an image and appended to the log. It takes effect when it is committed, that is, synced by a majority of the
+//! voters.
 //!
 //! ```text
 //!   liveness (soft state, clock) ─┐
 //!   requests ─────────────────────┼─► Planner ─► draft ─► change (one partition) ─► records ─► image + index
 //! ```
 //!
-//! What happens to a partition is decided in `change.rs` alone; what happens to a broker's partitions, in `fence.rs`.
+//! `change.rs` computes every partition change; `fence.rs` applies a broker's state change to its partitions.
 
 pub mod alter_configs;
 pub mod balance;

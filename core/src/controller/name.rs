@@ -1,4 +1,4 @@
-//! Which names a topic may have. Source: Kafka's `Topic`.
+//! Topic name validation. Source: Kafka's `Topic`.
 
 /// Holds offsets and groups.
 pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";

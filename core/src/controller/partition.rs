@@ -1,4 +1,4 @@
-//! One partition as the controller decided it, and what a record makes of it.
+//! The metadata of one partition, and how records change it.
 
 use super::draft::directory;
 use super::image::{Contradiction, Registration, refuse};
@@ -129,13 +129,13 @@ impl Partition {
             return refuse(format!("{topic}-{index} has no replicas"));
         }
         if let Some(stranger) = self.isr.iter().find(|member| !self.replicas.contains(member)) {
-            return refuse(format!("{topic}-{index}: {stranger} is in the ISR and no replica"));
+            return refuse(format!("{topic}-{index}: broker {stranger} is in the ISR but is not a replica"));
         }
         if let Some(both) = self.isr.iter().find(|member| self.elr.contains(member)) {
-            return refuse(format!("{topic}-{index}: {both} is in the ISR and the ELR"));
+            return refuse(format!("{topic}-{index}: broker {both} is in both the ISR and the ELR"));
         }
         match self.leader {
-            Some(leader) if !self.isr.contains(&leader) => refuse(format!("{topic}-{index}: {leader} leads and is not in the ISR")),
+            Some(leader) if !self.isr.contains(&leader) => refuse(format!("{topic}-{index}: leader {leader} is not in the ISR")),
             Some(_) | None => Ok(()),
         }
     }

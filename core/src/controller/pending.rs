@@ -1,11 +1,11 @@
-//! The metadata log as this node holds it: what is committed, what is in the log and not committed, and, on the active controller, what is planned.
+//! This node's view of the metadata log: the committed image, the uncommitted records and, on the active controller, the planned image.
 //!
 //! ```text
 //!   committed image ──► records in the log ──► planned image
 //!   what brokers act on                        what the active controller makes plans from
 //! ```
 //!
-//! Knows neither disks nor the quorum: whoever owns the log says what was appended, cut and committed.
+//! It does no I/O: the owner of the log reports appends, truncations and commits.
 
 use super::image::{Change, Contradiction, Image};
 use super::record::{self, Record};

@@ -1,11 +1,11 @@
-//! Where new replicas go: leaders in turn over the active brokers, replicas over the racks, fenced brokers last.
+//! Replica placement for new partitions: leaders round-robin over active brokers, replicas spread over racks, fenced brokers last.
 //!
 //! ```text
 //!   racks a: 1 4   b: 2 5   c: 3      in turn 1 2 3 4 5
 //!   partition 0: 1 2 3    1: 2 3 4    2: 3 4 5 …        each leads once, no two replicas in one rack
 //! ```
 //!
-//! Never moves a replica that exists. Source: KIP-36 for the turn; Kafka's `StripedReplicaPlacer` for who is usable, and for the words.
+//! Existing replicas are never moved. Source: KIP-36 for the order; Kafka's `StripedReplicaPlacer` for eligibility and error messages.
 
 use super::image::Image;
 use super::plan::Refusal;

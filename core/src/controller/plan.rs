@@ -1,6 +1,6 @@
-//! A plan: the records that carry out a request, and its answer. Pure: made from an image, never changing it.
+//! A plan: the records that carry out a request, and its response. It is computed from an image without changing it.
 //!
-//! The answer may be sent only when the records are committed, and with them everything that the image showed.
+//! The response may be sent only once the records, and everything in that image, are committed.
 
 use super::image::Image;
 use super::record::Record;

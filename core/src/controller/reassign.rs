@@ -1,9 +1,9 @@
-//! Plans AlterPartitionReassignments (KIP-455). A move completes when all that come are in the ISR: see `change.rs`.
+//! Plans AlterPartitionReassignments (KIP-455). A reassignment completes when all adding replicas are in the ISR; see `change.rs`.
 //!
 //! ```text
 //!   [1,2,3] ──to [4,5,3]──► [4,5,3,1,2] adding 4,5 removing 1,2 ──ISR ⊇ 4,5,3──► [4,5,3]
 //!      ▲                                │
-//!      └────────── given up ────────────┘
+//!      └────────── cancelled ───────────┘
 //! ```
 //!
 //! Source: Kafka's `ReplicationControlManager.alterPartitionReassignments`.

@@ -1,6 +1,6 @@
-//! The records of the metadata log in batches: which version of each is written, and how a batch is read.
+//! Encodes metadata records into batches, choosing the version of each, and decodes them.
 //!
-//! The tables and their frames are the wire's. What a record means is decided by the image.
+//! The record schemas are in `wire`; the image interprets them.
 
 use crate::id::Offset;
 use crate::time::Timestamp;
@@ -63,10 +63,10 @@ pub fn read(batch: &Batch) -> Result<Vec<(Offset, Record)>, String> {
         return Ok(Vec::new());
     }
     let base = batch.header().base_offset;
-    let records = Records::of(batch, BATCH_BYTES_MAX).map_err(|bad| format!("the batch at offset {base}: {bad:?}"))?;
+    let records = Records::of(batch, BATCH_BYTES_MAX).map_err(|bad| format!("the batch at offset {base}: {bad}"))?;
     let mut all = Vec::new();
     for record in records {
-        let record = record.map_err(|bad| format!("the batch at offset {base}: {bad:?}"))?;
+        let record = record.map_err(|bad| format!("the batch at offset {base}: {bad}"))?;
         let value = record.payload.value.ok_or_else(|| format!("the record at offset {} has no value", record.offset))?;
         let decoded = Record::decode(value).map_err(|why| format!("the record at offset {}: {why}", record.offset))?;
         all.push((record.offset, decoded));

@@ -1,4 +1,5 @@
-//! Plans a broker's and a controller's registration, and a broker's leave. Source: Kafka's `ClusterControlManager` (KIP-631, KIP-919, KIP-966).
+//! Plans broker and controller registration, and broker unregistration. Source: Kafka's `ClusterControlManager` (KIP-631, KIP-919,
+//! KIP-966).
 
 use super::draft::{Draft, directory};
 use super::image::Registration;

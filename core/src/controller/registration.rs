@@ -1,4 +1,4 @@
-//! Who has registered: brokers and controllers.
+//! The registrations of brokers and controllers.
 
 use super::draft::directory;
 use crate::id::Uuid;

@@ -1,4 +1,4 @@
-//! What can be configured: topics, brokers and what else has settings.
+//! Config resources: topics, brokers and other entities that have a configuration.
 
 use crate::id::BrokerId;
 

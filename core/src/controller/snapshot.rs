@@ -1,6 +1,6 @@
-//! The image in a snapshot (KIP-630): as records that make it anew, and back. And what one image changes in another.
+//! Writes the image as a snapshot (KIP-630), reads it back, and computes the difference between two images.
 //!
-//! Source: Kafka's `MetadataImage.write`, in its order.
+//! Source: Kafka's `MetadataImage.write`, with the same record order.
 
 use super::image::{Change, Contradiction, Image, Registration, Resource, Topic};
 use super::record::{self, Record};
@@ -45,11 +45,11 @@ pub fn encode(image: &Image, quorum: &QuorumOf, epoch: LeaderEpoch, time: Timest
 /// # Errors
 /// It is damaged or cut short, or its records contradict each other.
 pub fn decode(snapshot: &Bytes) -> Result<Contents, String> {
-    let quorum = control::quorum_of(snapshot).map_err(|why| format!("{why:?}"))?;
+    let quorum = control::quorum_of(snapshot).map_err(|why| why.to_string())?;
     let mut contents = Contents { quorum, ..Contents::default() };
-    for batch in Batch::all(snapshot).map_err(|why| format!("{why:?}"))? {
+    for batch in Batch::all(snapshot).map_err(|why| why.to_string())? {
         if batch.header().is_control() {
-            for known in ControlRecord::all(&batch).map_err(|why| format!("{why:?}"))? {
+            for known in ControlRecord::all(&batch).map_err(|why| why.to_string())? {
                 if let ControlRecord::SnapshotHeader(header) = known {
                     contents.time = header.last_contained_log_timestamp;
                 }

@@ -109,8 +109,7 @@ impl Coordinator {
     fn activate(&mut self, now: Now, partition: PartitionIndex, loading: Loading) {
         let Loading { end, mut shard, deleted, broken, .. } = loading;
         if broken > 0 {
-            self.decisions
-                .push_back(Decision::Warn(format!("{broken} records of __consumer_offsets-{partition} cannot be read; they are skipped")));
+            self.decisions.push_back(Decision::Warn(format!("skipping {broken} unreadable records in __consumer_offsets-{partition}")));
         }
         shard.loaded_up_to(end);
         shard.next_expiry = now.at.after(self.config.retention_check);

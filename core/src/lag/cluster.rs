@@ -1,6 +1,6 @@
-//! What was seen of one cluster: topics and their ends, groups, their commits and members.
+//! The observed state of one cluster: log end offsets, groups, commits and members.
 //!
-//! Holds: a group has partitions only of topics that are known, none beyond their partitions; who has not committed for `expire` is forgotten.
+//! Invariant: a group refers only to known partitions of known topics. A group that has not committed for `expire` is removed.
 
 use super::curve::{Curve, TimeLag};
 use super::history::{History, Point};

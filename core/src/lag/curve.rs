@@ -1,7 +1,7 @@
-//! How a partition's log end moved over time: from it, lag in messages becomes lag in time.
+//! The history of a partition's log end offset, used to convert lag in messages to lag in time.
 //!
-//! Holds: at most [`POINTS_MAX`] points, of which neither time nor end ever falls. A point that the curve needs least is left out for a new one,
-//! so a log that grows evenly is remembered as far back as one looks, and one that grows in jerks by its jerks.
+//! It holds at most [`POINTS_MAX`] points, non-decreasing in time and offset. When it is full, the least significant point is dropped, so
+//! steady growth is covered far into the past and bursts are preserved.
 
 use crate::id::Offset;
 use crate::time::Timestamp;

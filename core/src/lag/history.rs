@@ -1,7 +1,7 @@
-//! How far each group was behind over time, for curves.
+//! The lag history of each group, for charts.
 //!
-//! Holds: at most [`POINTS_MAX`] points of a group, in the order of time; the older, the farther apart. So a week is remembered as well as a minute, each
-//! to a twentieth of its age or so.
+//! It holds at most [`POINTS_MAX`] points per group, in time order. Older points are further apart: the resolution is about a twentieth of
+//! a point's age.
 
 use crate::time::Timestamp;
 use std::collections::BTreeMap;

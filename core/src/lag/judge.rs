@@ -1,4 +1,4 @@
-//! Burrow's rules: what a window of commits says of a consumer.
+//! Burrow's rules for evaluating a consumer's status from a window of commits.
 
 use super::window::Commit;
 use super::{Status, lag};

@@ -1,7 +1,8 @@
-//! How far consumers are behind, judged from outside: by Burrow's sliding window of commits, and by the clock.
+//! Consumer lag evaluation: Burrow's sliding window of commits, plus lag in time.
 //!
-//! [`Cluster`] holds what was seen of one cluster: log end offsets, commits, owners. It never asks anybody; time is an argument. The rules are
-//! those of Burrow 1.9 (`core/internal/evaluator/caching.go`, `core/internal/storage/inmemory.go`), to the edge cases; lag in time is ours.
+//! [`Cluster`] holds the observed log end offsets, commits and partition owners of one cluster. It does no I/O and takes the time as an
+//! argument. The rules match Burrow 1.9 (`core/internal/evaluator/caching.go`, `core/internal/storage/inmemory.go`), including edge cases.
+//! Lag in time is klamm's addition.
 
 mod cluster;
 mod curve;

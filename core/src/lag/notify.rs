@@ -1,6 +1,7 @@
-//! Whom to tell of a group, and when: Burrow's rules (`core/internal/notifier/coordinator.go`). Never sends anything.
+//! Decides which notifications are due, by Burrow's rules (`core/internal/notifier/coordinator.go`). The node sends them.
 //!
-//! One rule differs: with `send-once` an incident is told once. Burrow, unless it also tells of ends, tells one of each group and then none ever.
+//! One rule differs: with `send-once`, each incident is notified once. Unless it also sends close notifications, Burrow notifies only the
+//! first incident of each group.
 
 use super::Status;
 use crate::time::Timestamp;

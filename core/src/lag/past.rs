@@ -1,4 +1,4 @@
-//! What a monitor has seen and nobody could tell it again after a restart: how ends and lags went. Commits are read anew.
+//! The monitor state that must be saved across restarts: the history of log end offsets and of lag. Commits are read again instead.
 
 use super::cluster::{Cluster, Ends, Watched};
 use super::history::Point;

@@ -1,9 +1,9 @@
-//! Commits that were read in the log of commits, and what can be made of asking a coordinator for offsets where that log does not tell of them.
+//! Combines commits read from `__consumer_offsets` with offsets polled from the coordinator.
 //!
-//! What was read has its own time, and is all there is: then asking only tells what was deleted. Where looks in a row tell of an offset that was not
-//! read, the log is not read, and asking must do. An offset that changed was committed. One that did not may have been committed again or not, and nobody
-//! tells: while a live member owns the partition it is taken as committed again, as consumers do at an interval (so who hangs is seen as stalled);
-//! otherwise as not (so who is gone is seen as stopped).
+//! Commits from the log have timestamps and are complete, so polling normally only detects deletions. If consecutive polls return an offset
+//! that was not read from the log, the monitor falls back to polling. A changed offset is then a commit. An unchanged offset counts as a
+//! repeated commit while a live member owns the partition, so a stuck consumer shows as stalled. Otherwise it does not, so a missing
+//! consumer shows as stopped.
 
 use super::cluster::{Cluster, Consumed, Group, Owner};
 use super::window::NewCommit;

@@ -1,4 +1,4 @@
-//! The same series of commits through Burrow's own code and through ours: window, lag, completeness and status must be the same.
+//! Compares window, lag, completeness and status with results recorded from Burrow's own code for the same commits.
 
 use super::{Cluster, Commit, NewCommit, PartitionReport, Settings};
 use crate::client::TopicPartition;

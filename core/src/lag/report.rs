@@ -1,4 +1,4 @@
-//! The verdict on a group: each partition's, the worst first, and what they come to together.
+//! The status report of a group: each partition's status, worst first, and the overall status.
 
 use super::cluster::{Cluster, Consumed, Group, Owner};
 use super::judge::judge;

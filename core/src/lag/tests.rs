@@ -1,4 +1,4 @@
-//! A cluster as a monitor sees it: ends, commits and members go in, reports come out.
+//! Tests that feed log end offsets, commits and members into a cluster and check its reports.
 
 use super::{Cluster, GroupLook, Look, NewCommit, Owner, PartitionReport, Settings, Status, TimeLag};
 use crate::client::TopicPartition;

@@ -1,6 +1,6 @@
-//! The window over which a consumer is judged: the last commits of one partition, by their order in the log of commits.
+//! The sliding window of a partition's latest commits, ordered by their position in `__consumer_offsets`.
 //!
-//! Holds: at most `size` commits; orders strictly increase.
+//! Invariant: it holds at most `size` commits, in strictly increasing order.
 
 use super::lag;
 use crate::id::Offset;

@@ -1,8 +1,9 @@
-//! Compaction: what of a log goes, and which log is due. Sees records, which only the store reads; never a file.
+//! Log compaction policy: which records are removed, and which log is compacted next. The store does the file I/O.
 //!
-//! A record stays while no newer one has its key. A tombstone stays until its batch's delete horizon, which the first cleaning that finds it sets (KIP-534).
-//! A batch without records stays while its producer is remembered by it, or it is the last one that was cleaned. What belongs to a transaction, and what
-//! cannot be decoded, stays as it is.
+//! A record is kept until a newer one has the same key. A tombstone is kept until its batch's delete horizon, which is set by the first
+//! compaction that sees it (KIP-534). An empty batch is kept while producer state depends on it, or if it is the last compacted batch.
+//! Transactional batches and batches that cannot be decoded are left unchanged.
+//!
 //! Source: Kafka's `LogCleaner`, `Cleaner` and `LogCleanerManager`.
 
 mod key;

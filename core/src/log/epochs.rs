@@ -1,4 +1,4 @@
-//! Which leader epoch began where (Kafka's `LeaderEpochFileCache`, KIP-101, KIP-279), and the text of `leader-epoch-checkpoint`.
+//! The start offset of each leader epoch (Kafka's `LeaderEpochFileCache`, KIP-101, KIP-279), and the `leader-epoch-checkpoint` format.
 
 use crate::id::{LeaderEpoch, Offset};
 use crate::mutant;

@@ -1,4 +1,4 @@
-//! One partition's log as the core knows it. Never sees records or a disk: it says what the store shall do, and is told what was done.
+//! The in-memory state of one partition's log. It does no I/O: it issues store operations and is notified of their results.
 //!
 //! ```text
 //!        start ≤ high ≤ durable        durable = synced under fsync, written under page-cache
@@ -11,11 +11,11 @@ pub mod epochs;
 pub mod producers;
 pub mod segments;
 pub mod snapshot;
+pub(crate) mod store_op;
 pub mod tail;
 
 use crate::config::{Durability, TopicConfig};
 use crate::id::{DirId, LeaderEpoch, LogId, Offset, Uuid};
-use crate::store::{Cleaned, StoreFault, StoreOp};
 use crate::time::Timestamp;
 use crate::wire::batch::Batch;
 use crate::{mutant, probe};
@@ -25,6 +25,7 @@ use epochs::Epochs;
 use producers::Producers;
 use segments::{Segment, Segments};
 use std::collections::BTreeMap;
+use store_op::{Cleaned, StoreFault, StoreOp};
 
 /// A log as its files say, after recovery: everything in it is written and synced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -1,7 +1,7 @@
-//! What a partition remembers of idempotent producers: the last five batches of each, so that a retry is known as a duplicate.
+//! The state of idempotent producers in a partition: the last five batches of each, used to detect duplicates.
 //!
-//! Derived state: always equal to a replay of the log. The snapshot file is Kafka's (`ProducerStateManager`), with one entry for each remembered batch,
-//! oldest first: Kafka's reader keeps the last entry of a producer, ours keeps them all.
+//! It always equals the result of replaying the log. The snapshot file has Kafka's format (`ProducerStateManager`), with one entry per
+//! retained batch, oldest first. Kafka's reader keeps only a producer's last entry; klamm keeps all of them.
 
 use crate::error::ErrorCode;
 use crate::id::{Offset, ProducerEpoch, ProducerId, Sequence};

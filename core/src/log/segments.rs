@@ -1,4 +1,4 @@
-//! When to roll and what to retain. Knows sizes and times of segments, never their files.
+//! Segment rolling and retention, decided from segment sizes and timestamps.
 
 use crate::config::TopicConfig;
 use crate::id::Offset;

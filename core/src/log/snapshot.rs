@@ -1,4 +1,4 @@
-//! Snapshots of the metadata log (KIP-630): how they are named, and what a leader says to a replica whose log they have to stand in for.
+//! Snapshots of the metadata log (KIP-630): their file names, and when a fetching replica needs one.
 //!
 //! Source: Kafka's `Snapshots` and `ReplicatedLog.validateOffsetAndEpoch`.
 

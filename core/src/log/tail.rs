@@ -1,6 +1,6 @@
-//! The newest batches, still in memory: a consumer at the end of a log is answered from here, without the disk.
+//! A cache of the newest batches, which serves fetches at the end of a log without reading the disk.
 //!
-//! Bounded for all logs together, oldest append first out. A batch shares the buffer it came in by.
+//! One size limit covers all logs, and the oldest append is evicted first. A batch shares the buffer that it was received in.
 
 use crate::id::{LogId, Offset};
 use crate::mutant;

@@ -1,13 +1,13 @@
-//! Votes, asked for by others and by this node.
+//! Handles incoming vote requests and the responses to this node's own.
 
 use super::calls::{Called, Kind};
 use super::replies::{self, News};
 use super::role::{Known, Role, Unattached};
 use super::{Action, Election, NO_EPOCH, Quorum, Replica, Tail};
 use crate::broker::io::Unreachable;
-use crate::client::io::Address;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, LeaderEpoch};
+use crate::net::Address;
 use crate::request::Token;
 use crate::time::Instant;
 use crate::wire::Response;

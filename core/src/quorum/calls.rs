@@ -1,11 +1,11 @@
-//! Calls to peers: their making, their time-outs, and whom to fetch from.
+//! Requests to peers, their timeouts, and the choice of the node to fetch from.
 
 use super::role::Role;
 use super::round::Ask;
 use super::{Action, Quorum, replies};
 use crate::broker::io::{Lane, Peer};
-use crate::client::io::Address;
 use crate::id::{BrokerId, CallId, LeaderEpoch, PartitionIndex, Uuid};
+use crate::net::Address;
 use crate::time::Instant;
 use crate::wire::Request;
 use crate::wire::api::{begin_quorum_epoch as begin, end_quorum_epoch as end, vote};

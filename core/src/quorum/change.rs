@@ -1,10 +1,10 @@
-//! Changes of the voters, one at a time (KIP-853).
+//! Voter set changes, one at a time (KIP-853).
 
 use super::role::Role;
 use super::{Action, Quorum, Tail, Voter, Voters};
-use crate::client::io::Address;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, Uuid};
+use crate::net::Address;
 use crate::request::Token;
 use crate::time::Instant;
 use crate::wire::Response;

@@ -1,4 +1,4 @@
-//! `DescribeQuorum`: how far each replica is, as the leader sees it.
+//! `DescribeQuorum`: each replica's progress, as seen by the leader.
 
 use super::lead::{Leader, Progress};
 use super::replies::TOPIC;

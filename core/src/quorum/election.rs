@@ -1,4 +1,4 @@
-//! What a voter must not forget: the newest epoch it knows, who leads it, and whom it voted for. Kafka's file `quorum-state`.
+//! A voter's durable election state: the latest epoch, its leader, and the vote cast in it. Stored in Kafka's `quorum-state` file.
 
 use super::voters::Replica;
 use crate::id::{BrokerId, LeaderEpoch, Uuid};

@@ -1,11 +1,11 @@
-//! A leader's first and last words: `BeginQuorumEpoch` and `EndQuorumEpoch`.
+//! `BeginQuorumEpoch` and `EndQuorumEpoch`, with which a leader announces itself and resigns.
 
 use super::replies;
 use super::role::Role;
 use super::{Action, NO_EPOCH, Quorum, Replica, Tail};
-use crate::client::io::Address;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Uuid};
+use crate::net::Address;
 use crate::probe;
 use crate::request::Token;
 use crate::time::Instant;

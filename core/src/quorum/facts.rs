@@ -1,9 +1,9 @@
-//! What the broker tells: time, the disk, the log, and news of other leaders.
+//! Notifications from the broker: time, completed writes, log changes, and other leaders.
 
 use super::role::{Follower, Known, Role, Unattached};
 use super::{Action, Election, NO_EPOCH, Quorum, Replica, Tail, Voters};
-use crate::client::io::Address;
 use crate::id::{BrokerId, LeaderEpoch, Offset};
+use crate::net::Address;
 use crate::probe;
 use crate::time::{Instant, Now};
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
-//! The closed vocabulary between the quorum and the broker around it.
+//! The types exchanged between the quorum and the broker.
 
 use super::election::Election;
 use super::voters::{Voter, Voters};
 use crate::broker::io::Peer;
-use crate::client::io::Address;
 use crate::id::{BrokerId, CallId, LeaderEpoch, Offset, Uuid};
+use crate::net::Address;
 use crate::request::Token;
 use crate::wire::{Request, Response};
 use std::time::Duration;

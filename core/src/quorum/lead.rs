@@ -1,4 +1,4 @@
-//! What a leader knows of the replicas, and what follows from it: the high watermark, and whether a majority still listens.
+//! The leader's state: replica progress, the high watermark, and the check that a majority is still fetching.
 
 use super::change::Change;
 use super::io::Tail;

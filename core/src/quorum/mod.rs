@@ -1,21 +1,21 @@
-//! Who leads the metadata quorum, and what is committed there (KRaft: KIP-595, pre-votes KIP-996, voters with directories KIP-853).
+//! Leader election and commit tracking for the metadata quorum (KRaft: KIP-595, pre-vote KIP-996, dynamic voters KIP-853).
 //!
-//! A pure leaf. It never sees the log, a socket or a disk: the broker tells it facts about the log, and does what it asks for.
+//! It does no I/O and does not hold the log. The broker reports changes to the log and carries out the actions that it returns.
 //!
 //! ```text
-//! after each input of the broker's:  facts and requests in;  while let Some(action) = quorum.poll() { … };  tick at quorum.deadline()
+//! after each broker input:  pass in events and requests;  while let Some(action) = quorum.poll() { … };  tick at quorum.deadline()
 //! ```
 //!
-//! Whatever leaves (an answer, a call, a leadership) waits inside until the epoch and the vote that it depends on are durable.
+//! Responses, requests and leadership changes are held back until the epoch and vote that they depend on are durable.
 //!
-//! What the broker owes it:
+//! The broker must follow these rules:
 //!
-//! - a fetch under way ends with its answer dealt with (cut, appended) before `fetch_target` is asked again;
-//! - a fetch is sent in `epoch()`, and its answer is of use only if it comes from `leader()` in that same epoch;
-//! - a fetch in a newer epoch than this node's is told by `heard` (without a leader), by whomever: else its sender could never fetch again;
-//! - `fetch_failed` comes before the `heard` of the same answer, since a leader that is named there is asked at once;
-//! - a snapshot takes the log's place by `restored` alone, while this node neither leads nor stands for election;
-//! - after a cut first `appended`, then `truncated`; after an append first `appended`, then `voters_changed` for each voters record in it.
+//! - Finish handling a fetch response (truncating, appending) before calling `fetch_target` again.
+//! - Send a fetch in `epoch()`, and use its response only if it comes from `leader()` in that same epoch.
+//! - Report any fetch with a newer epoch through `heard`, without a leader. Otherwise its sender could never fetch again.
+//! - For one response, call `fetch_failed` before `heard`, because a leader named in it is contacted immediately.
+//! - Replace the log with a snapshot only through `restored`, and only while this node is not a leader or running for election.
+//! - After a truncation, call `appended`, then `truncated`. After an append, call `appended`, then `voters_changed` for each voters record.
 
 mod ballot;
 mod calls;
@@ -29,6 +29,7 @@ mod lead;
 mod replies;
 mod role;
 mod round;
+mod startup;
 mod turn;
 mod voters;
 
@@ -41,9 +42,9 @@ pub use io::{Action, Config, Tail};
 pub use role::State;
 pub use voters::{Replica, Voter, Voters};
 
-use crate::client::io::Address;
 use crate::id::{BrokerId, CallId, LeaderEpoch, Offset};
 use crate::mutant;
+use crate::net::Address;
 use crate::rng::Rng;
 use crate::time::Instant;
 use calls::{Called, Pace};

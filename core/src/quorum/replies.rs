@@ -1,4 +1,4 @@
-//! The answers' bodies. There is one topic, and one partition of it.
+//! Builds the quorum's responses, which always cover a single topic and partition.
 
 use super::role::Known;
 use crate::error::ErrorCode;

@@ -1,4 +1,4 @@
-//! What a node is in the quorum, each state with its data.
+//! The states of a quorum member, each with its data.
 //!
 //! ```text
 //!                     ┌────────── hears of a leader ──────────┐
@@ -7,12 +7,13 @@
 //!        └─ newer epoch ◄─ any      of votes     ▼
 //!                                             Resigned ─► Prospective
 //! ```
-//! A node without a vote is `Unattached` or a `Follower`, and stands for nothing.
+//!
+//! A non-voter is always `Unattached` or a `Follower`, and never starts an election.
 
 use super::lead::Leader;
 use super::round::Round;
-use crate::client::io::Address;
 use crate::id::BrokerId;
+use crate::net::Address;
 use crate::time::Instant;
 
 /// What this node is in the quorum, for views and metrics. A node without a vote is `Unattached` or a `Follower`.

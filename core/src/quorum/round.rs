@@ -1,4 +1,4 @@
-//! Asking each of several peers the same thing, again where no answer came.
+//! Sends the same request to several peers, and retries those that do not respond.
 
 use crate::id::{BrokerId, CallId};
 use crate::time::Instant;

@@ -1,4 +1,4 @@
-//! What a state turns into, of itself: by time, by a majority, by a disk that is done.
+//! State transitions caused by timeouts, by reaching a majority, and by completed writes.
 
 use super::calls::Kind;
 use super::lead::Leader;

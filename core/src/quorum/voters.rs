@@ -1,7 +1,7 @@
-//! Who may vote. A voter is an id *and* a directory: a wiped disk has forgotten what it voted, and so is another voter (KIP-853).
+//! The voter set. A voter is a node id *and* a directory id: a wiped disk has lost its votes, so it is a different voter (KIP-853).
 
-use crate::client::io::Address;
 use crate::id::{BrokerId, Uuid};
+use crate::net::Address;
 use crate::wire::records::raft::{Endpoint, KRaftVersionFeature, VotersRecord, VotersRecordVoter};
 use std::collections::BTreeMap;
 

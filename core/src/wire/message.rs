@@ -46,8 +46,8 @@ pub enum Refused {
 impl std::fmt::Display for Refused {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::UnknownApi { key, version } => write!(f, "API key {key} (version {version}) is not served"),
-            Self::UnsupportedVersion(header) => write!(f, "{} version {} is not served", header.api.name(), header.version),
+            Self::UnknownApi { key, version } => write!(f, "unsupported API key {key} (version {version})"),
+            Self::UnsupportedVersion(header) => write!(f, "{} version {} is not supported", header.api.name(), header.version),
             Self::Malformed { api: None, error } => write!(f, "request header: {error}"),
             Self::Malformed { api: Some(api), error } => write!(f, "{} request: {error}", api.name()),
         }
@@ -187,7 +187,7 @@ pub(super) fn decode_versioned<T: Wire>(bytes: Bytes, latest: i16, first_flexibl
     let mut r = Reader::new(bytes, header(false));
     let version = i16::read(&mut r)?;
     if !(0..=latest).contains(&version) {
-        return Err(r.malformed("a version that is not known"));
+        return Err(r.malformed("unknown version"));
     }
     r.set_shape(Shape { version, flexible: version >= first_flexible });
     Ok((version, T::read(&mut r)?))
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(decode_request(Bytes::from_static(b"\0\x04\0\0\0\0\0\x07\0\0")), Err(Refused::UnknownApi { key: 4, version: 0 }));
         let header = RequestHeader { api: ApiKey::ApiVersions, version: 99, correlation: CorrelationId(7), client_id: None };
         assert_eq!(decode_request(Bytes::from_static(b"\0\x12\0\x63\0\0\0\x07\xff\xff\0")), Err(Refused::UnsupportedVersion(header)));
-        let error = Malformed { why: "the frame ends within a number", at: 4 };
+        let error = Malformed { why: "the frame ends in the middle of a number", at: 4 };
         assert_eq!(decode_request(Bytes::from_static(b"\0\x12\0\x03")), Err(Refused::Malformed { api: Some(ApiKey::ApiVersions), error }));
         let error = Malformed { why: "an array is longer than its frame", at: 14 };
         let hostile = Bytes::from_static(b"\0\x03\0\x01\0\0\0\x07\xff\xff\x7f\xff\xff\xff\0");
@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(encode_body(&all, ApiKey::Metadata.shape(1))[..], [0xff; 4]);
         assert_eq!(decode_body(bytes, ApiKey::Metadata.shape(0)), Ok(MetadataRequest::default()));
         let null = decode_body::<MetadataRequest>(Bytes::from_static(&[0xff; 4]), ApiKey::Metadata.shape(0));
-        assert_eq!(null.map_err(|e| e.why), Err("null where there must be a value"));
+        assert_eq!(null.map_err(|e| e.why), Err("a non-nullable field is null"));
     }
 
     #[test]

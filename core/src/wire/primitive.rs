@@ -94,7 +94,7 @@ impl Reader {
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         if self.remaining() < N {
-            return Err(self.malformed("the frame ends within a number"));
+            return Err(self.malformed("the frame ends in the middle of a number"));
         }
         let mut out = [0; N];
         out.copy_from_slice(&self.frame[self.at..self.at + N]);
@@ -105,7 +105,7 @@ impl Reader {
     /// The next `len` bytes, shared with the frame.
     pub fn slice(&mut self, len: usize) -> Result<Bytes, Malformed> {
         if self.remaining() < len {
-            return Err(self.malformed("a length passes the frame's end"));
+            return Err(self.malformed("a length exceeds the frame"));
         }
         let out = self.frame.slice(self.at..self.at + len);
         self.at += len;
@@ -118,11 +118,11 @@ impl Reader {
             return Err(self.malformed("a string is longer than 32767 bytes"));
         }
         if self.remaining() < len {
-            return Err(self.malformed("a string passes the frame's end"));
+            return Err(self.malformed("a string exceeds the frame"));
         }
         let text = String::from_utf8_lossy(&self.frame[self.at..self.at + len]).into_owned();
         if text.len() > STRING_MAX {
-            return Err(self.malformed("a string is not UTF-8, and longer than 32767 bytes when mended"));
+            return Err(self.malformed("a string is not valid UTF-8, and exceeds 32767 bytes after replacing the invalid bytes"));
         }
         self.limits.string(text.len()).map_err(|why| self.malformed(why))?;
         self.at += len;
@@ -135,7 +135,7 @@ impl Reader {
         for shift in [0, 7, 14, 21, 28] {
             let [byte] = self.array()?;
             if shift == 28 && byte > 0x0f {
-                return Err(self.malformed("a varint passes 32 bits"));
+                return Err(self.malformed("a varint exceeds 32 bits"));
             }
             value |= u32::from(byte & 0x7f) << shift;
             if byte < 0x80 {
@@ -167,7 +167,7 @@ impl Reader {
             return Err(self.malformed("an array is longer than its frame"));
         }
         let bytes = count.saturating_mul(size_of::<T>());
-        let Some(left) = self.budget.checked_sub(bytes) else { return Err(self.malformed("a frame asks for too much memory")) };
+        let Some(left) = self.budget.checked_sub(bytes) else { return Err(self.malformed("decoding the frame would use too much memory")) };
         self.budget = left;
         Ok(Vec::with_capacity(count))
     }
@@ -194,7 +194,9 @@ impl Reader {
 
     /// Room for the one chunk of a field of records.
     pub fn reserve_one<T>(&mut self) -> Result<Vec<T>, Malformed> {
-        let Some(left) = self.budget.checked_sub(size_of::<T>()) else { return Err(self.malformed("a frame asks for too much memory")) };
+        let Some(left) = self.budget.checked_sub(size_of::<T>()) else {
+            return Err(self.malformed("decoding the frame would use too much memory"));
+        };
         self.budget = left;
         Ok(Vec::with_capacity(1))
     }
@@ -206,7 +208,7 @@ impl Reader {
             let tag = self.varint()?;
             let size = usize::try_from(self.varint()?).expect("32 bits fit");
             if self.remaining() < size {
-                return Err(self.malformed("a tagged field passes the frame's end"));
+                return Err(self.malformed("a tagged field exceeds the frame"));
             }
             let outer = self.end;
             self.end = self.at + size;
@@ -238,7 +240,7 @@ mod tests {
         {
             assert_eq!(reader(bytes).varint(), Ok(value));
         }
-        assert_eq!(reader(&[0xff, 0xff, 0xff, 0xff, 0x10]).varint(), Err(Malformed { why: "a varint passes 32 bits", at: 5 }));
+        assert_eq!(reader(&[0xff, 0xff, 0xff, 0xff, 0x10]).varint(), Err(Malformed { why: "a varint exceeds 32 bits", at: 5 }));
         assert!(reader(&[0x80]).varint().is_err());
     }
 
@@ -271,7 +273,7 @@ mod tests {
         let short = reader(&[1, 0, 2, 42, 43]).tags(|r, _| r.array::<1>().map(|_| true));
         assert_eq!(short.map_err(|e| e.why), Err("a tagged field is shorter than its size"));
         let within = reader(&[1, 0, 1, 42, 43]).tags(|r, _| r.array::<2>().map(|_| true));
-        assert_eq!(within.map_err(|e| e.why), Err("the frame ends within a number"));
+        assert_eq!(within.map_err(|e| e.why), Err("the frame ends in the middle of a number"));
     }
 
     #[test]

@@ -179,7 +179,7 @@ macro_rules! with_length {
             }
 
             fn read(r: &mut Reader) -> Result<Self, Malformed> {
-                Self::read_nullable(r)?.ok_or_else(|| r.malformed("null where there must be a value"))
+                Self::read_nullable(r)?.ok_or_else(|| r.malformed("a non-nullable field is null"))
             }
 
             fn write(&self, w: &mut Writer) {

@@ -1,4 +1,4 @@
-//! What the commands that ask a cluster have in common: whom to ask, and how a refusal reads.
+//! Shared by the commands that connect to a cluster: the bootstrap option, error formatting and tables.
 
 use super::Failure;
 use clap::Args;
@@ -9,7 +9,7 @@ use std::future::Future;
 
 #[derive(Debug, Args)]
 pub(super) struct Bootstrap {
-    /// Brokers to ask first: host:port,...
+    /// Bootstrap brokers: host:port,...
     #[arg(short = 'b', long = "bootstrap", value_name = "BROKERS", default_value = "127.0.0.1:9092")]
     brokers: String,
 }
@@ -19,7 +19,7 @@ impl Bootstrap {
         let parse = |part: &str| {
             let (host, port) = part.rsplit_once(':').unwrap_or((part, "9092"));
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-            let port = port.parse().map_err(|_| vec![format!("`-b {part}`: want HOST:PORT, like localhost:9092")])?;
+            let port = port.parse().map_err(|_| vec![format!("`-b {part}`: expected HOST:PORT, such as localhost:9092")])?;
             Ok(Address { host, port })
         };
         self.brokers.split(',').map(str::trim).filter(|part| !part.is_empty()).map(parse).collect()
@@ -44,14 +44,14 @@ pub(super) fn run(work: impl Future<Output = Result<(), String>>) -> Result<(), 
 pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> String {
     let words = message.filter(|words| !words.is_empty()).unwrap_or_else(|| code.message());
     let remedy = match code {
-        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "; `klamm topic list` shows which there are",
-        ErrorCode::TOPIC_ALREADY_EXISTS => "; `klamm topic describe` shows it, `klamm topic grow` adds partitions",
-        ErrorCode::INVALID_REPLICATION_FACTOR => "; use `-R` with no more than there are brokers",
-        ErrorCode::GROUP_ID_NOT_FOUND => "; `klamm group list` shows which there are",
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "; run `klamm topic list` to see the existing topics",
+        ErrorCode::TOPIC_ALREADY_EXISTS => "; inspect it with `klamm topic describe`, or add partitions with `klamm topic grow`",
+        ErrorCode::INVALID_REPLICATION_FACTOR => "; `-R` must not exceed the number of brokers",
+        ErrorCode::GROUP_ID_NOT_FOUND => "; run `klamm group list` to see the existing groups",
         ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED | ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
-            "; ask whoever administers the cluster for the right"
+            "; ask the cluster administrator for permission"
         }
-        ErrorCode::KAFKA_STORAGE_ERROR => "; the broker's log says what is wrong with its disk",
+        ErrorCode::KAFKA_STORAGE_ERROR => "; check the broker's log for disk errors",
         code if code.is_retriable() => "; try again in a moment",
         ErrorCode::NON_EMPTY_GROUP | ErrorCode::UNKNOWN_MEMBER_ID => "; stop the group's consumers first",
         _ => "",

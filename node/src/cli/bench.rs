@@ -1,4 +1,4 @@
-//! `klamm bench`: how fast a broker takes records, gives them, and passes them on.
+//! `klamm bench`: measures produce throughput, consume throughput and end-to-end latency.
 
 use super::Failure;
 use super::ask::{Bootstrap, accept, run};
@@ -27,26 +27,26 @@ use std::time::Duration;
 /// Records taken at once.
 const RECORDS_AT_ONCE: usize = 5000;
 
-/// Measure a broker: any that speaks Kafka's protocol
+/// Benchmark any broker that supports the Kafka protocol
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm bench produce -n 1000000 -s 100      a million records of 100 bytes into the topic klamm-bench
-  klamm bench consume -n 1000000             read them
-  klamm bench e2e --rate 2000 --seconds 30   from the producer through the broker to the consumer
-  klamm bench produce --record figures.jsonl append a line of JSON to a file
+  klamm bench produce -n 1000000 -s 100       produce a million 100-byte records to the topic klamm-bench
+  klamm bench consume -n 1000000              consume them
+  klamm bench e2e --rate 2000 --seconds 30    measure end-to-end latency
+  klamm bench produce --record results.jsonl  append the results to a file as a line of JSON
 
-One client, which has a share in the figures: compare brokers, not clients.")]
+The results include the overhead of this single client, so use them to compare brokers, not clients.")]
 pub(super) struct Bench {
     #[command(flatten)]
     bootstrap: Bootstrap,
-    /// The topic; made if it is not there
+    /// Topic to use; created if it does not exist
     #[arg(short = 't', long, default_value = "klamm-bench", global = true)]
     topic: String,
-    /// How many partitions it gets
+    /// Number of partitions, if the topic is created
     #[arg(short = 'P', long, default_value_t = 6, global = true)]
     partitions: i32,
-    /// Append the figures to this file, as a line of JSON
+    /// Append the results to this file as a line of JSON
     #[arg(long, value_name = "FILE", global = true)]
     record: Option<PathBuf>,
     #[command(subcommand)]
@@ -55,45 +55,45 @@ pub(super) struct Bench {
 
 #[derive(Debug, Args)]
 struct Writing {
-    /// Bytes of each record's value
+    /// Size of each record's value in bytes
     #[arg(short = 's', long, default_value_t = 1024)]
     size: usize,
-    /// Who must have a record before it counts as written
-    #[arg(long, default_value = "all", value_name = "WHO")]
+    /// Acknowledgements required for a write
+    #[arg(long, default_value = "all", value_name = "ACKS")]
     acks: AcksArg,
-    /// How batches are compressed
+    /// Compression codec
     #[arg(short = 'z', long, default_value = "none", value_name = "CODEC")]
     compression: CompressionArg,
-    /// How long a batch waits for more records, in ms
+    /// How long to wait for more records before sending a batch, in ms
     #[arg(long, default_value_t = 5, value_name = "MS")]
     linger: u64,
-    /// How large a batch grows, in bytes before compression
+    /// Maximum batch size in bytes, before compression
     #[arg(long, default_value_t = 128 << 10, value_name = "BYTES")]
     batch_size: usize,
 }
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Write records as fast as the broker takes them
+    /// Measure produce throughput
     Produce {
-        /// How many records
+        /// Number of records
         #[arg(short = 'n', long, default_value_t = 1_000_000)]
         count: u64,
         #[command(flatten)]
         writing: Writing,
     },
-    /// Read records as fast as the broker gives them
+    /// Measure consume throughput
     Consume {
-        /// How many records
+        /// Number of records
         #[arg(short = 'n', long, default_value_t = 1_000_000)]
         count: u64,
     },
-    /// Write at a steady rate, read at once, and measure the time between
+    /// Measure end-to-end latency at a fixed produce rate
     E2e {
-        /// Records a second
+        /// Records per second
         #[arg(long, default_value_t = 2000)]
         rate: u64,
-        /// For how long
+        /// Duration in seconds
         #[arg(long, default_value_t = 10)]
         seconds: u64,
         #[command(flatten)]
@@ -165,7 +165,7 @@ impl Bench {
         let Some(path) = &self.record else { return Ok(()) };
         let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
         file.and_then(|mut file| writeln!(file, "{line}"))
-            .map_err(|e| format!("cannot append to {}: {e}; the figures are in the line above", path.display()))
+            .map_err(|e| format!("cannot append to {}: {e}; the results are printed above", path.display()))
     }
 
     async fn make_topic(&self, admin: &mut Admin) -> Result<(), String> {
@@ -294,7 +294,7 @@ fn values(event: consumer::Event) -> Result<Vec<Bytes>, String> {
         }
         consumer::Event::Refused { error } => Err(super::ask::refusal("refused", error, None)),
         consumer::Event::Corrupt { part, at } => {
-            Err(format!("{part}: what stands at offset {at} cannot be read; measure on another topic with `-t NAME`"))
+            Err(format!("{part}: cannot read the record batch at offset {at}; use another topic with `-t NAME`"))
         }
         consumer::Event::NoPosition { .. }
         | consumer::Event::Assigned { .. }

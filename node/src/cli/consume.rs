@@ -40,7 +40,7 @@ async fn print(
     loop {
         tokio::select! {
             biased;
-            printed = &mut printing => return printed.map_err(|e| format!("printing ended: {e}"))?,
+            printed = &mut printing => return printed.map_err(|e| format!("the output thread failed: {e}"))?,
             () = client.turn() => {}
         }
     }
@@ -50,49 +50,49 @@ async fn print(
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm consume words                               what comes from now on
-  klamm consume words --from-beginning -e           everything there is, then end
-  klamm consume words --group readers               go on where the group was; share the work with its other members
-  klamm consume words --group new --protocol consumer  the same by the protocol of KIP-848
+  klamm consume words                                  print new records as they arrive
+  klamm consume words --from-beginning -e              print all existing records, then exit
+  klamm consume words --group readers                  join a group and resume from its committed offsets
+  klamm consume words --group new --protocol consumer  the same with the KIP-848 protocol
   klamm consume words --from 2026-11-23T08:00:00Z -f json
   klamm consume words --from-beginning -f '%p:%o %k=%v\\n'")]
 pub(super) struct Consume {
     #[command(flatten)]
     bootstrap: Bootstrap,
-    /// From the first record there is; with a group only where it has committed nothing
+    /// Start at the earliest offset; with a group, only for partitions without a committed offset
     #[arg(long)]
     from_beginning: bool,
-    /// From this offset, or the first record of this time
+    /// Start at this offset, or at the first record at or after this time
     #[arg(long, value_name = "OFFSET|TIME", conflicts_with_all = ["from_beginning", "group"])]
     from: Option<String>,
-    /// Only this partition
+    /// Consume only this partition
     #[arg(short = 'p', long, value_name = "NUMBER", conflicts_with = "group")]
     partition: Option<i32>,
-    /// As a member of this group, which commits how far it has come
+    /// Join this consumer group and commit offsets
     #[arg(short = 'g', long, value_name = "NAME")]
     group: Option<String>,
-    /// How the members of the group come to terms: among themselves, or by their coordinator (KIP-848)
+    /// Group protocol: classic (client-side assignment) or consumer (server-side assignment, KIP-848)
     #[arg(long, default_value = "classic", value_name = "PROTOCOL", requires = "group")]
     protocol: ProtocolArg,
-    /// How the members of a classic group share the partitions out
-    #[arg(long, default_value = "range", value_name = "HOW")]
+    /// Partition assignor for the classic protocol
+    #[arg(long, default_value = "range", value_name = "STRATEGY")]
     assignor: AssignorArg,
-    /// A name that outlives the process: it keeps its partitions while it is started anew (KIP-345)
+    /// Group instance id for static membership: the member keeps its partitions across a restart (KIP-345)
     #[arg(long, value_name = "NAME", requires = "group")]
     instance: Option<String>,
-    /// Nothing of open or aborted transactions
+    /// Do not return records of open or aborted transactions
     #[arg(long)]
     read_committed: bool,
-    /// value, json, or a pattern of %t topic, %p partition, %o offset, %T time in ms, %k key, %v value
+    /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T timestamp in ms, %k key, %v value
     #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT")]
     format: String,
-    /// End at the end of what there is
+    /// Exit on reaching the end of every partition
     #[arg(short = 'e', long)]
     exit_at_end: bool,
-    /// End after so many records
+    /// Exit after this many records
     #[arg(short = 'n', long, value_name = "COUNT")]
     count: Option<u64>,
-    /// The topic
+    /// Topic to consume
     topic: String,
 }
 
@@ -195,14 +195,14 @@ impl Consume {
         }
         if parts.is_empty() {
             let (topic, partition) = (&self.topic, self.partition.unwrap_or(0));
-            return Err(format!("`{topic}` has no partition {partition}; `klamm topic describe {topic}` shows which it has"));
+            return Err(format!("`{topic}` has no partition {partition}; run `klamm topic describe {topic}` to see its partitions"));
         }
         client.tell(Command::Assign { parts: parts.clone() });
         if let Some(from) = &self.from {
             let to = match (from.parse::<i64>(), time::parse(from)) {
                 (Ok(offset), _) => Target::Offset(Offset(offset)),
                 (_, Some(time)) => Target::At(time),
-                (_, None) => return Err(format!("`--from {from}`: want an offset, or a time like 2026-11-23T08:00:00Z")),
+                (_, None) => return Err(format!("`--from {from}`: expected an offset, or a time such as 2026-11-23T08:00:00Z")),
             };
             parts.into_iter().for_each(|part| client.tell(Command::Seek { part, to }));
         }
@@ -244,9 +244,9 @@ impl Consume {
                 printer = print(client, printer, records, left).await?;
                 self.poll(client, &printer);
             }
-            Event::Refused { error } => return Err(super::ask::refusal("the group refuses this member", error, None)),
+            Event::Refused { error } => return Err(super::ask::refusal("cannot join the consumer group", error, None)),
             Event::Corrupt { part, at } => {
-                return Err(format!("{part}: what stands at offset {at} cannot be read; go on behind it with `--from {}`", at.plus(1)));
+                return Err(format!("{part}: cannot read the record batch at offset {at}; skip it with `--from {}`", at.plus(1)));
             }
             Event::NoPosition { .. }
             | Event::Assigned { .. }

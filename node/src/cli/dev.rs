@@ -1,4 +1,4 @@
-//! `klamm dev`: a cluster of several nodes in one process, to try things out on one machine.
+//! `klamm dev`: runs a multi-node cluster in one process, for development.
 
 use super::Failure;
 use super::descriptors;
@@ -26,28 +26,28 @@ const CONTROLLERS_ABOVE: u16 = 100;
 /// More nodes than this belong on more machines, and would meet the controllers' ports.
 const NODES_MAX: i64 = 50;
 
-/// Run a cluster of several nodes in this process, to try things out
+/// Run a multi-node cluster in one process, for development
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm dev                              three nodes, data in ./klamm-dev, clients at 127.0.0.1:9092, 9093 and 9094
+  klamm dev                                 three nodes on 127.0.0.1:9092, 9093 and 9094, with data in ./klamm-dev
   klamm dev --brokers 5 --port 19092 --dir /tmp/cluster
   klamm dev -o log.durability=page-cache
-  klamm dev -o http.listen=127.0.0.1:9644   with metrics and pages: each node at the next port
+  klamm dev -o http.listen=127.0.0.1:9644   serve metrics and the lag page, on consecutive ports
 
-The first three nodes are the controllers too (the first, of fewer nodes); they meet at ports from PORT+100 on.
-Ctrl-C stops all nodes; the next start goes on with their data.")]
+The first three nodes are also controllers (only the first, if there are fewer than three). Controller ports start at PORT+100.
+Ctrl-C stops all nodes. The next start reuses their data.")]
 pub(super) struct Dev {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(i32).range(1..=NODES_MAX))]
     brokers: i32,
-    /// Where data goes: a folder for each node
-    #[arg(long, value_name = "FOLDER", default_value = "klamm-dev")]
+    /// Data directory; each node gets a subdirectory
+    #[arg(long, value_name = "DIR", default_value = "klamm-dev")]
     dir: PathBuf,
-    /// The first node's port; the others follow
+    /// Port of the first node; the others use consecutive ports
     #[arg(long, value_name = "PORT", default_value = "9092", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: u16,
-    /// Set a property of all nodes
+    /// Set a property on all nodes
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
     #[command(flatten)]
@@ -140,11 +140,11 @@ impl Dev {
             ended = first_to_end(&mut nodes) => Some(ended),
             _ = signals.next() => None,
         };
-        info!("all nodes finish what is under way");
+        info!("shutting down all nodes");
         let asked = tokio::select! {
             biased;
             stopped = stop(nodes) => stopped,
-            _ = signals.next() => Err("stopped at once by a second signal: the next start scans the logs".to_owned()),
+            _ = signals.next() => Err("stopped immediately by a second signal; the next start runs log recovery".to_owned()),
         };
         ended.map_or(asked, Err)
     }
@@ -163,7 +163,9 @@ impl Dev {
         match known.first() {
             None => self.format(configs).await,
             Some(cluster) if known.len() == configs.len() && !has_more && known.iter().all(|other| other == cluster) => Ok(cluster.clone()),
-            Some(_) => Err(format!("{dir} was made for another number of nodes: take another --dir, or the same --brokers as before")),
+            Some(_) => {
+                Err(format!("{dir} was created for a different number of nodes; use another --dir, or the same --brokers as before"))
+            }
         }
     }
 
@@ -180,7 +182,7 @@ impl Dev {
             let plan = founding::plan(config, cluster.clone(), Founders::Listed(voters.clone()), None, now)?;
             identity::format(&plan, &disks(config)?).await?;
         }
-        println!("new cluster {cluster} of {} nodes with its data in {}", self.brokers, self.dir.display());
+        println!("created cluster {cluster} with {} nodes in {}", self.brokers, self.dir.display());
         Ok(cluster)
     }
 }
@@ -221,7 +223,7 @@ async fn stop(nodes: Vec<Node>) -> Result<(), String> {
 
 fn words(stopped: Stopped) -> String {
     match stopped {
-        Stopped::Clean => "it ended, but nobody asked it to".to_owned(),
+        Stopped::Clean => "stopped unexpectedly".to_owned(),
         Stopped::Failed(why) => why,
     }
 }

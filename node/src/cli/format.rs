@@ -1,4 +1,4 @@
-//! `klamm format`: gives log directories their identity, before the first start.
+//! `klamm format`: writes the cluster, node and directory ids to the log directories before the first start.
 
 use super::Failure;
 use clap::Args;
@@ -10,43 +10,43 @@ use klamm::identity::{self, Plan};
 use klamm::preflight;
 use std::path::PathBuf;
 
-/// Prepare the folders of `log.dirs` for a node's first start
+/// Format the directories in `log.dirs` before a node's first start
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm format server.properties                     a cluster of this one node; prints its new id
-  klamm format --cluster-id ID server.properties     with an id that you chose
-  klamm format --ignore-formatted server.properties  only folders that are new, as after a disk was replaced
+  klamm format server.properties                     create a single-node cluster and print its id
+  klamm format --cluster-id ID server.properties     use the given cluster id
+  klamm format --ignore-formatted server.properties  format only new directories, such as a replaced disk
 
   klamm format --cluster-id ID --initial-controllers 1@a:9093:DIR1,2@b:9093:DIR2,3@c:9093:DIR3 server.properties
-                                                     one of three controllers; the same line on each, which find their own part
+                                                     one of three controllers; run the same command on each
   klamm format --cluster-id ID --no-initial-controllers server.properties
-                                                     a node that joins a cluster
+                                                     a node that joins an existing cluster
 
-A folder gets a new directory id each time it is formatted: a wiped disk must not be taken for the one it was.")]
+Formatting gives a directory a new directory id, so that a wiped disk is not mistaken for the original.")]
 pub(super) struct Format {
-    /// The cluster's id, the same on all of its nodes [default: that of the folders that are formatted already, or a new one]
+    /// Cluster id, the same on all nodes [default: the id in already formatted directories, or a new one]
     #[arg(long, value_name = "ID")]
     cluster_id: Option<String>,
-    /// The cluster's first controllers, the same list on all of its nodes: id@host:port:directory-id,...
+    /// Initial controllers, the same list on all nodes: id@host:port:directory-id,...
     #[arg(long, value_name = "LIST", conflicts_with_all = ["standalone", "no_initial_controllers"])]
     initial_controllers: Option<String>,
-    /// This node is the first and only controller, which it is anyway where no property names another
+    /// Make this node the only initial controller (the default if the configuration names no other)
     #[arg(long, conflicts_with = "no_initial_controllers")]
     standalone: bool,
-    /// There is a quorum already, or will be: this node finds it by `controller.quorum.bootstrap.servers`
+    /// Join a quorum that is formatted separately, found through `controller.quorum.bootstrap.servers`
     #[arg(long)]
     no_initial_controllers: bool,
-    /// Leave folders alone that are formatted already
+    /// Skip directories that are already formatted
     #[arg(long)]
     ignore_formatted: bool,
-    /// Set a property over the file's
+    /// Set a property, overriding the file
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
-    /// Refuse unknown keys and unresolved variables instead of warning about them
+    /// Reject unknown keys and unresolved variables instead of warning about them
     #[arg(long)]
     strict: bool,
-    /// Kafka's server.properties
+    /// Properties file, in the format of Kafka's server.properties
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -65,8 +65,8 @@ impl Format {
             // A node that has lost a disk: its cluster is there. Were the lost one to get its old id back, it could vote twice.
             if known.is_none() && matches!(founders, Founders::Listed(_) | Founders::Standalone) {
                 return Err(vec![
-                    "another folder of this node is formatted: it was in a cluster already, and who votes there is known. Take --initial-controllers or \
-                     --standalone out; the new folder gets a new directory id, with which the node can be made a voter again"
+                    "another log directory of this node is already formatted, so the voters are already known. Remove --initial-controllers or \
+                     --standalone; the new directory gets a new directory id, with which the node can be added as a voter again"
                         .to_owned(),
                 ]);
             }
@@ -78,7 +78,7 @@ impl Format {
         let new = || before.as_ref().map_or_else(|| identity::new_uuid().to_string(), |owner| owner.cluster.clone());
         let cluster = self.cluster_id.clone().unwrap_or_else(new);
         if cluster.is_empty() || cluster.contains(char::is_whitespace) {
-            return Err(vec![format!("`--cluster-id {cluster}`: want an id without blanks, like {}", identity::new_uuid())]);
+            return Err(vec![format!("`--cluster-id {cluster}`: expected an id without whitespace, such as {}", identity::new_uuid())]);
         }
         let plan = founding::plan(&config, cluster, founders, known, Clock::new().now().wall).map_err(|e| vec![e])?;
         let plan = Plan { ignore_formatted: self.ignore_formatted, ..plan };
@@ -88,12 +88,12 @@ impl Format {
             println!("formatted {} with directory id {id}", path.display());
         }
         if done.is_empty() {
-            println!("every folder was formatted already");
+            println!("all log directories are already formatted");
         }
         if self.cluster_id.is_none() && before.is_none() && !founding::other_controllers(&config).is_empty() {
             eprintln!(
                 "klamm: warning: generated a new cluster id, but all nodes of a cluster need the same --cluster-id. Format the other nodes \
-                 with `--cluster-id {}`; or, if the cluster exists already, empty these folders and format them with the cluster.id in its \
+                 with `--cluster-id {}`; or, if the cluster already exists, empty these directories and format them with the cluster.id in its \
                  meta.properties",
                 plan.owner.cluster
             );
@@ -129,7 +129,9 @@ pub(super) fn load(
     fallbacks(&mut given);
     let mut loaded = if is_strict { config::read_strictly(given) } else { config::read(given) }?;
     if !unknown.is_empty() {
-        loaded.warnings.push(format!("ignoring environment variables that name no key: {}", unknown.join(", ").escape_debug()));
+        loaded
+            .warnings
+            .push(format!("ignoring environment variables that match no configuration key: {}", unknown.join(", ").escape_debug()));
     }
     Ok(loaded)
 }

@@ -20,7 +20,7 @@ use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_core::wire::{Request, Response};
 use std::collections::BTreeMap;
 
-/// List and describe consumer groups, and move their offsets
+/// List and describe consumer groups, and reset their offsets
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -30,7 +30,7 @@ Examples:
   klamm group reset billing words:3 --to 1200 --dry-run
   klamm group reset billing words --to 2026-11-23T08:00:00Z
 
-A group can be reset while it has no members.")]
+Offsets can be reset only while the group has no members.")]
 pub(super) struct Group {
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -44,20 +44,20 @@ enum Action {
     List,
     /// Show a group's members, offsets and lag
     Describe {
-        /// Which
+        /// Group id
         group: String,
     },
-    /// Let a group go on from another place
+    /// Reset a group's committed offsets
     Reset {
-        /// Which group
+        /// Group id
         group: String,
-        /// Which topic, or one partition of it as TOPIC:PARTITION
+        /// Topic, or a single partition as TOPIC:PARTITION
         #[arg(value_name = "TOPIC")]
         place: String,
-        /// earliest, latest, an offset, or a time like 2026-11-23T08:00:00Z
-        #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
+        /// New position: earliest, latest, an offset, or a time such as 2026-11-23T08:00:00Z
+        #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
         to: String,
-        /// Only show what would be done
+        /// Show the new offsets without committing them
         #[arg(long)]
         dry_run: bool,
     },
@@ -93,7 +93,7 @@ async fn list(admin: &mut Admin) -> Result<(), String> {
     }
     rows[1..].sort();
     if rows.len() == 1 {
-        println!("no groups yet; `klamm consume TOPIC --group NAME` makes one")
+        println!("no groups yet; `klamm consume TOPIC --group NAME` creates one")
     } else {
         table(&rows)
     }
@@ -105,7 +105,7 @@ async fn committed(admin: &mut Admin, at: &Address, group: &str) -> Result<BTree
     let request = OffsetFetchRequest { group_id: group.to_owned(), topics: None, ..OffsetFetchRequest::default() };
     let response = admin.ask_at(at, Request::OffsetFetch(request), 7).await?;
     let Response::OffsetFetch(response) = response else { return Err(unexpected(&response)) };
-    accept(&format!("offsets of `{group}`"), response.error_code, None)?;
+    accept(&format!("cannot fetch the offsets of `{group}`"), response.error_code, None)?;
     let all = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |p| (&topic.name, p)));
     Ok(all
         .filter(|(_, p)| p.committed_offset.0 >= 0)
@@ -124,7 +124,7 @@ async fn offsets_at(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp
         let partition = topic.and_then(|topic| topic.partitions.iter().find(|p| p.partition_index == part.partition));
         let leader = partition.and_then(|p| metadata.brokers.iter().find(|broker| broker.node_id == p.leader_id));
         let Some(leader) = leader else {
-            return Err(format!("{part} has no leader now, or does not exist; `klamm topic describe {}` shows it", part.topic));
+            return Err(format!("{part} has no leader or does not exist; check with `klamm topic describe {}`", part.topic));
         };
         let at = Address { host: leader.host.clone(), port: u16::try_from(leader.port).unwrap_or(0) };
         let partitions = vec![ListOffsetsPartition { partition_index: part.partition, timestamp: time, ..ListOffsetsPartition::default() }];
@@ -160,7 +160,7 @@ async fn group(admin: &mut Admin, at: &Address, name: &str) -> Result<Described,
     let request = DescribeGroupsRequest { groups: vec![name.to_owned()], include_authorized_operations: false };
     let response = admin.ask_at(at, Request::DescribeGroups(request), 6).await?;
     let Response::DescribeGroups(response) = response else { return Err(unexpected(&response)) };
-    let group = response.groups.into_iter().next().ok_or_else(|| format!("the broker says nothing of `{name}`"))?;
+    let group = response.groups.into_iter().next().ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
     accept(&format!("`{name}`"), group.error_code, group.error_message.as_deref())?;
     let owners = owners::classic(&group, |member| format!("{} {}", member.member_id, member.client_host));
     Ok(Described { state: group.group_state, members: group.members.len(), assignor: group.protocol_data, owners })
@@ -187,7 +187,7 @@ async fn describe(admin: &mut Admin, name: &str) -> Result<(), String> {
         let start = starts.get(&part).copied().unwrap_or(Offset::ZERO);
         let lag = committed.get(&part).map(|at| end.since(start.max(*at)).max(0));
         if let Some(count) = committed.get(&part).filter(|at| **at < start).map(|at| start.since(*at)) {
-            deleted.push(format!("{part}: {count} records are gone, deleted before the group consumed them; the log starts at {start}"));
+            deleted.push(format!("{part}: {count} records were deleted before the group consumed them; the log start offset is {start}"));
         }
         total += lag.unwrap_or(0);
         let or_dash = |value: Option<i64>| value.map_or_else(|| "-".to_owned(), |v| v.to_string());
@@ -202,7 +202,7 @@ async fn describe(admin: &mut Admin, name: &str) -> Result<(), String> {
         ]);
     }
     table(&rows);
-    println!("lag in all: {total}");
+    println!("total lag: {total}");
     deleted.iter().for_each(|line| println!("{line}"));
     Ok(())
 }
@@ -215,7 +215,7 @@ fn printable(name: &str) -> String {
 /// The partitions that `TOPIC` or `TOPIC:PARTITION` names.
 async fn partitions(admin: &mut Admin, place: &str) -> Result<Vec<TopicPartition>, String> {
     if let Some((topic, partition)) = place.rsplit_once(':') {
-        let partition = partition.parse().map_err(|_| format!("`{place}`: want TOPIC or TOPIC:PARTITION"))?;
+        let partition = partition.parse().map_err(|_| format!("`{place}`: expected TOPIC or TOPIC:PARTITION"))?;
         return Ok(vec![TopicPartition::new(topic, partition)]);
     }
     let metadata = admin.metadata(Some(&[place.to_owned()])).await?;
@@ -243,13 +243,13 @@ async fn reset(admin: &mut Admin, name: &str, place: &str, to: &str, dry_run: bo
                 // No record is that young: go on with what comes.
                 found.into_iter().map(|(part, offset)| if offset.0 < 0 { (part.clone(), ends[&part]) } else { (part, offset) }).collect()
             }
-            (_, None) => return Err(format!("`--to {to}`: want earliest, latest, an offset, or a time like 2026-11-23T08:00:00Z")),
+            (_, None) => return Err(format!("`--to {to}`: expected earliest, latest, an offset, or a time such as 2026-11-23T08:00:00Z")),
         },
     };
     if !dry_run {
         commit(admin, &at, name, &wanted).await?;
     }
-    let mut rows = vec![["TOPIC", "PARTITION", if dry_run { "WOULD GO ON AT" } else { "GOES ON AT" }].map(str::to_owned).to_vec()];
+    let mut rows = vec![["TOPIC", "PARTITION", if dry_run { "NEW OFFSET (DRY RUN)" } else { "NEW OFFSET" }].map(str::to_owned).to_vec()];
     rows.extend(wanted.iter().map(|(part, offset)| vec![part.topic.to_string(), part.partition.to_string(), offset.to_string()]));
     table(&rows);
     Ok(())

@@ -1,4 +1,4 @@
-//! The HTTP port of a node that is about to start.
+//! Binds a node's HTTP port before the node starts.
 
 use klamm::config::Config;
 use klamm::fs::Disk;
@@ -19,7 +19,7 @@ impl Pages {
     /// Listens, if the configuration asks for it: before the node starts, which may take long, so that it is seen to live.
     pub(super) async fn open(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Option<Self>, String> {
         let Some(at) = &config.http else { return Ok(None) };
-        let cannot = |e| format!("cannot listen at `http.listen={at}`: {e}; give it another port, or leave it out");
+        let cannot = |e| format!("cannot listen on `http.listen={at}`: {e}; use another port, or remove the key");
         let listener = TcpListener::bind(at).await.map_err(cannot)?;
         let address = format!("http://{}", listener.local_addr().map_err(cannot)?);
         let status = Arc::new(Status::new(disks));

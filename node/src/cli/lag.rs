@@ -1,4 +1,4 @@
-//! `klamm lag`: watch how far consumers are behind, as Burrow does.
+//! `klamm lag`: a Burrow-compatible consumer lag monitor.
 
 use super::Failure;
 use super::logging::Logging;
@@ -16,21 +16,21 @@ use tracing::{info, warn};
 /// How often what was seen is kept.
 const KEEP_EVERY: Duration = Duration::from_secs(60);
 
-/// Watch how far consumers are behind, in any number of Kafka or klamm clusters
+/// Monitor consumer lag in any number of Kafka or klamm clusters
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
   klamm lag serve --config burrow.toml
 
-where burrow.toml is Burrow's file, or as little as
+burrow.toml is a Burrow configuration file. The minimum is:
   [cluster.local]
   servers = [\"127.0.0.1:9092\"]
 
-Then http://127.0.0.1:8000 is a page for people, and
-  curl http://127.0.0.1:8000/v3/kafka/local/consumer             the groups, as Burrow answers
-  curl http://127.0.0.1:8000/v3/kafka/local/consumer/GROUP/lag   one group
-  curl http://127.0.0.1:8000/klamm/v1/lag                        all groups, the worst first, with lag in time
-  curl http://127.0.0.1:8000/metrics                             for Prometheus")]
+Open http://127.0.0.1:8000 in a browser, or use the API:
+  curl http://127.0.0.1:8000/v3/kafka/local/consumer             list groups (Burrow's API)
+  curl http://127.0.0.1:8000/v3/kafka/local/consumer/GROUP/lag   the lag of one group
+  curl http://127.0.0.1:8000/klamm/v1/lag                        all groups, worst first, with time lag
+  curl http://127.0.0.1:8000/metrics                             Prometheus metrics")]
 pub(super) struct Lag {
     #[command(subcommand)]
     action: Action,
@@ -38,9 +38,9 @@ pub(super) struct Lag {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Watch, and answer over HTTP
+    /// Run the lag monitor and its HTTP server
     Serve {
-        /// Burrow's configuration (TOML)
+        /// Configuration file, in Burrow's TOML format
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
         #[command(flatten)]
@@ -58,7 +58,7 @@ impl Lag {
             warn!("{}: {warning}", file.display());
         }
         if !config.config().ignored.is_empty() {
-            warn!("{}: without effect here: {}", file.display(), config.config().ignored.join(", "));
+            warn!("{}: ignoring settings that klamm does not use: {}", file.display(), config.config().ignored.join(", "));
         }
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|e| vec![format!("cannot start threads: {e}")])?;
@@ -79,7 +79,7 @@ async fn serve(file: ConfigFile) -> Result<(), String> {
     let bells = hooks.into_iter().map(|hook| Bell::new(hook, monitor.clone())).collect::<Result<Vec<_>, _>>()?;
     let mut addresses = Vec::new();
     for address in listen.into_values() {
-        let listener = TcpListener::bind(&address).await.map_err(|e| format!("cannot listen at {address}: {e}"))?;
+        let listener = TcpListener::bind(&address).await.map_err(|e| format!("cannot listen on {address}: {e}"))?;
         addresses.push(format!("http://{}", listener.local_addr().map_err(|e| e.to_string())?));
         tokio::spawn(http::serve(listener, monitor.clone()));
     }
@@ -98,7 +98,7 @@ async fn serve(file: ConfigFile) -> Result<(), String> {
         _ = term.recv() => {}
         _ = int.recv() => {}
     }
-    info!("the lag monitor ends");
+    info!("shutting down the lag monitor");
     folder.iter().for_each(|folder| keep(&monitor, folder));
     Ok(())
 }
@@ -113,6 +113,6 @@ async fn keep_on(monitor: Arc<Monitor>, folder: PathBuf) {
 
 fn keep(monitor: &Monitor, folder: &Path) {
     if let Err(e) = monitor.keep(folder) {
-        warn!("what was seen cannot be kept in {}: {e}", folder.display());
+        warn!("cannot save the lag history to {}: {e}", folder.display());
     }
 }

@@ -1,23 +1,23 @@
-//! Where log lines go: standard error, for people or as JSON.
+//! Sets up logging to standard error, as text or JSON.
 
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
 
-/// How a log line looks.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum LogFormat {
-    /// For people
+    /// Human-readable text
     Text,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Logging {
-    /// How log lines look
+    /// Log output format
     #[arg(long, value_name = "FORMAT", default_value = "text")]
     log_format: LogFormat,
-    /// What is logged: error, warn, info, debug or trace, or a filter like klamm=debug [default: $RUST_LOG, or info]
+    /// Log level: error, warn, info, debug or trace, or a filter such as klamm=debug [default: $RUST_LOG, or info]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The command line: one file per command. Teaches by examples; an error says what to do next.
+//! The command line, with one file per command. Help texts show examples, and errors say what to do next.
 
 mod ask;
 mod bench;
@@ -20,7 +20,7 @@ mod topic;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use std::process::ExitCode;
 
-/// A Kafka-compatible log: run a node, or work with one.
+/// A Kafka-compatible replicated log: broker, client and admin commands.
 #[derive(Debug, Parser)]
 #[command(
     name = "klamm",
@@ -28,13 +28,13 @@ use std::process::ExitCode;
     arg_required_else_help = true,
     after_help = "\
 Examples:
-  klamm serve                            a one-node cluster with its data in ./klamm-data
-  klamm dev --brokers 3                  a cluster of three nodes in one process
-  klamm topic create words -P 6          a topic of six partitions
-  seq 5 | klamm produce words            one record for each line
+  klamm serve                            run a single-node cluster with its data in ./klamm-data
+  klamm dev --brokers 3                  run a three-node cluster in one process
+  klamm topic create words -P 6          create a topic with six partitions
+  seq 5 | klamm produce words            produce one record per line
   klamm consume words --from-beginning   read them back
 
-Each command explains itself: klamm COMMAND --help"
+Run `klamm COMMAND --help` for details on a command."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -53,10 +53,10 @@ enum Command {
     Group(group::Group),
     Lag(lag::Lag),
     Bench(bench::Bench),
-    /// Print the completion script of a shell
+    /// Print a shell completion script
     #[command(after_help = "Example:\n  klamm completions bash > ~/.local/share/bash-completion/completions/klamm")]
     Completions {
-        /// Which shell
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
 }

@@ -21,7 +21,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks that are read ahead.
 const CHUNKS_AHEAD: usize = 4;
 
-/// Write a record for each line of standard input
+/// Produce one record per line of standard input
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -29,43 +29,43 @@ Examples:
   printf 'k1:one\\nk2:two\\n' | klamm produce words -k :
   klamm produce words --compression zstd --acks all < lines.txt
 
-Ends well only if every record was acknowledged.")]
+Exits with status 0 only if every record was acknowledged.")]
 pub(super) struct Produce {
     #[command(flatten)]
     bootstrap: Bootstrap,
-    /// Who must have a record before it counts as written
-    #[arg(long, default_value = "all", value_name = "WHO")]
+    /// Acknowledgements required for a write
+    #[arg(long, default_value = "all", value_name = "ACKS")]
     acks: AcksArg,
-    /// How batches are compressed
+    /// Compression codec
     #[arg(short = 'z', long, default_value = "none", value_name = "CODEC")]
     compression: CompressionArg,
-    /// How a record's partition is chosen
-    #[arg(long, default_value = "built-in", value_name = "HOW")]
+    /// Partitioning strategy
+    #[arg(long, default_value = "built-in", value_name = "STRATEGY")]
     partitioner: PartitionerArg,
-    /// The partition, instead of choosing one
+    /// Write to this partition instead of using the partitioner
     #[arg(short = 'p', long, value_name = "NUMBER")]
     partition: Option<i32>,
-    /// What stands between key and value; without it lines have no keys
+    /// Separator between key and value; without it, records have no key
     #[arg(short = 'k', long, value_name = "TEXT")]
     key_separator: Option<String>,
-    /// How long a batch waits for more records, in ms
+    /// How long to wait for more records before sending a batch, in ms
     #[arg(long, default_value_t = 5, value_name = "MS")]
     linger: u64,
-    /// How large a batch grows, in bytes before compression
+    /// Maximum batch size in bytes, before compression
     #[arg(long, default_value_t = 64 << 10, value_name = "BYTES")]
     batch_size: usize,
-    /// The topic; made if it is not there and the broker allows it
+    /// Topic to write to; created if it does not exist and the broker allows it
     topic: String,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum AcksArg {
-    /// Every in-sync replica; no record is written twice
+    /// All in-sync replicas, with idempotence
     All,
-    /// The leader
+    /// The leader only
     #[value(name = "1")]
     Leader,
-    /// Nobody
+    /// No acknowledgement
     #[value(name = "0")]
     None,
 }
@@ -81,13 +81,13 @@ pub(super) enum CompressionArg {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum PartitionerArg {
-    /// By key; without one as many bytes to each (KIP-794)
+    /// Hash the key; spread records without a key evenly by bytes (KIP-794)
     BuiltIn,
-    /// By key; without one in turn
+    /// Hash the key; round-robin for records without a key
     KeyHash,
-    /// One until its batch is full, then another, whatever the key
+    /// Fill a batch for one partition, then switch; ignores the key
     UniformSticky,
-    /// In turn, whatever the key
+    /// Round-robin; ignores the key
     RoundRobin,
 }
 
@@ -163,11 +163,11 @@ impl Tally {
 /// Why a record was given up, and what may help.
 pub(super) fn words(why: Why) -> String {
     match why {
-        Why::TimedOut => "no broker took it in time; is one running there?".to_owned(),
-        Why::BufferFull => "the buffer is full; send more slowly, or in smaller records".to_owned(),
-        Why::TooLarge => "it is larger than a request may be; shorten the line".to_owned(),
+        Why::TimedOut => "delivery timed out; check that a broker is running at the bootstrap address".to_owned(),
+        Why::BufferFull => "the producer buffer is full; send more slowly, or send smaller records".to_owned(),
+        Why::TooLarge => "the record exceeds the maximum request size; shorten the line".to_owned(),
         Why::Refused(code) => super::ask::refusal("refused", code, None),
-        Why::Closed => "the producer was closed before it was sent; send it again".to_owned(),
+        Why::Closed => "the producer was closed before the record was sent; send it again".to_owned(),
     }
 }
 
@@ -225,7 +225,7 @@ impl Produce {
                 eprintln!("wrote {} record(s) to {topic}", tally.written);
                 Ok(())
             }
-            Some(why) => Err(format!("{} of {} record(s) were not acknowledged; the first one: {why}", tally.failed, tally.sent)),
+            Some(why) => Err(format!("{} of {} record(s) were not acknowledged; first error: {why}", tally.failed, tally.sent)),
         }
     }
 

@@ -25,13 +25,13 @@ pub(super) struct Repair {
     /// Repair this partition; may be repeated
     #[arg(long, value_name = "TOPIC-PARTITION")]
     apply: Vec<String>,
-    /// Set a property over the file's
+    /// Set a property, overriding the file
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
-    /// The data folder, if there is no FILE [default: ./klamm-data]
-    #[arg(long, value_name = "FOLDER", conflicts_with = "file")]
+    /// Data directory, if no FILE is given [default: ./klamm-data]
+    #[arg(long, value_name = "DIR", conflicts_with = "file")]
     data: Option<PathBuf>,
-    /// Kafka's server.properties
+    /// Properties file, in the format of Kafka's server.properties
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -62,7 +62,7 @@ impl Repair {
             dirs.push((path, dir.logs().await.map_err(failed)?, dir));
         }
         if let Some(unknown) = self.apply.iter().find(|folder| !dirs.iter().any(|(_, logs, _)| logs.contains(*folder))) {
-            return Err(vec![format!("this node has no partition {unknown:?}")]);
+            return Err(vec![format!("this node has no partition `{}`", unknown.escape_debug())]);
         }
         let has_peers =
             !founding::is_alone(config) || config.given.get("controller.quorum.voters").is_some_and(|voters| voters.contains(','));

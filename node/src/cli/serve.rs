@@ -1,4 +1,4 @@
-//! `klamm serve`: runs a node until it is told to stop.
+//! `klamm serve`: runs a node until it receives a shutdown signal.
 
 use super::Failure;
 use super::descriptors;
@@ -26,7 +26,7 @@ use tracing::{error, info, warn};
 /// Threads that may wait for the disk at once: enough to keep it busy, few enough to cost no memory.
 const BLOCKING_THREADS: usize = 32;
 /// What follows where a start is broken off.
-const SCANS_AGAIN: &str = "stopped while it opened its logs: the next start scans them";
+const SCANS_AGAIN: &str = "stopped while opening the logs; the next start runs log recovery";
 /// So long a node that is told to stop may take to start, if it was not closed cleanly before.
 const START_MAX: Duration = Duration::from_secs(3);
 /// How long to look for the cluster of a folder that is empty.
@@ -41,28 +41,28 @@ const OF_CONTROLLERS: i8 = 2;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm serve                                          one node, data in ./klamm-data, clients at 127.0.0.1:9092
+  klamm serve                                          one node on 127.0.0.1:9092, with data in ./klamm-data
   klamm serve --data /srv/klamm -o log.retention.hours=24
-  klamm serve server.properties                        as the file says; `klamm format` it first
-  KLAMM_NUM_PARTITIONS=6 klamm serve                   a property from the environment
-  klamm serve -o http.listen=127.0.0.1:9644            with metrics, health and the lag of consumers over HTTP
+  klamm serve server.properties                        use a properties file; run `klamm format` first
+  KLAMM_NUM_PARTITIONS=6 klamm serve                   set a property through the environment
+  klamm serve -o http.listen=127.0.0.1:9644            serve metrics, health checks and consumer lag over HTTP
 
-Properties have Kafka's names. The file is weakest, the environment is stronger, -o is strongest.
-By default a node is reached from its own machine only, since nothing guards it yet; to open it:
+Properties have Kafka's names. -o overrides the environment, which overrides the file.
+klamm has no authentication or TLS, so by default it listens on loopback only. To accept remote clients:
   klamm serve -o listeners=PLAINTEXT://:9092 -o advertised.listeners=PLAINTEXT://HOST:9092")]
 pub(super) struct Serve {
     /// Set a property
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
-    /// Where data goes if there is no FILE [default: ./klamm-data]
-    #[arg(long, value_name = "FOLDER", conflicts_with = "file")]
+    /// Data directory, if no FILE is given [default: ./klamm-data]
+    #[arg(long, value_name = "DIR", conflicts_with = "file")]
     data: Option<PathBuf>,
-    /// Refuse unknown keys and unresolved variables instead of warning about them
+    /// Reject unknown keys and unresolved variables instead of warning about them
     #[arg(long)]
     strict: bool,
     #[command(flatten)]
     logging: Logging,
-    /// Kafka's server.properties; its folders must be formatted
+    /// Properties file, in the format of Kafka's server.properties; its log directories must be formatted
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -130,9 +130,9 @@ impl Serve {
                 signal = signals.next() => signal,
             };
             if asked {
-                return Err(format!("stopped at once by a second signal, {signal}: the next start scans the logs"));
+                return Err(format!("stopped immediately by a second signal ({signal}); the next start runs log recovery"));
             }
-            info!("{signal}: finishing what is under way");
+            info!("received {signal}; shutting down");
             asked = true;
             node.stop();
         };
@@ -154,7 +154,7 @@ impl Serve {
         if identity.node != config.node {
             let first = config.log_dirs[usize::from(config.metadata_dir.0)].display();
             return Err(format!(
-                "{first} belongs to node {}, but `node.id` is {}: correct `node.id`, or name another folder",
+                "{first} belongs to node {}, but `node.id` is {}; correct `node.id`, or use another directory",
                 identity.node, config.node
             ));
         }
@@ -173,23 +173,23 @@ impl Serve {
         if let Some(cluster) = there_is {
             let founders = if config.roles.controller { "--no-initial-controllers " } else { "" };
             return format!(
-                "its cluster is there; to join it, or to take the place of a node whose disk is gone, run{}",
+                "the cluster already exists. To join it, or to replace a node that lost its disk, run{}",
                 line(&cluster, founders)
             );
         }
         let new = identity::new_uuid().to_string();
         let fixed = config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
         if fixed || !config.roles.controller {
-            return format!("with the id of its cluster, which is the same on all nodes, run{}", line("ID", ""));
+            return format!("using the cluster id that all nodes share, run{}", line("ID", ""));
         }
         if founding::is_alone(config) {
-            return format!("for a new cluster of this node run{}", line(&new, ""));
+            return format!("to create a single-node cluster, run{}", line(&new, ""));
         }
         let own = config.controllers().into_iter().next().map(|e| Address { host: e.host, port: e.port });
         let own = own.map_or_else(String::new, |address| format!("{}@{address}:{}", config.node, identity::new_uuid()));
         let listed = format!("--initial-controllers {own},ID@HOST:PORT:DIRECTORY-ID,... ");
         format!(
-            "for a new cluster, of which it is one of the first controllers, run on each of them, with the same list,{}\nand to join a cluster that there is{}",
+            "to create a cluster with this node as an initial controller, run this on each controller, with the same list:{}\nor, to join an existing cluster:{}",
             line(&new, &listed),
             line("ID", "--no-initial-controllers ")
         )
@@ -241,7 +241,7 @@ fn workers() -> usize {
 async fn first_start(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Identity, String> {
     let plan = founding::plan(config, identity::new_uuid().to_string(), Founders::Unsaid, None, Clock::new().now().wall)?;
     for (path, _) in identity::format(&plan, disks).await? {
-        println!("new cluster {} with its data in {}", plan.owner.cluster, path.display());
+        println!("created cluster {} in {}", plan.owner.cluster, path.display());
     }
     Ok(plan.owner)
 }
@@ -251,9 +251,10 @@ fn disks_to_serve(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
     let open = |(at, dir): (usize, &PathBuf)| match Disk::new(dir) {
         Ok(disk) => Ok((dir.clone(), disk)),
         Err(_) if at != usize::from(config.metadata_dir.0) => Ok((dir.clone(), Disk::as_is(dir))),
-        Err(e) => {
-            Err(format!("cannot make {}: {e}; it holds the metadata log: mend it, or put a good folder first in `log.dirs`", dir.display()))
-        }
+        Err(e) => Err(format!(
+            "cannot create {}: {e}; it holds the metadata log, so repair it or list a working directory first in `log.dirs`",
+            dir.display()
+        )),
     };
     config.log_dirs.iter().enumerate().map(open).collect()
 }
@@ -261,9 +262,9 @@ fn disks_to_serve(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
 /// The folders of `log.dirs`, made if need be.
 pub(super) fn disks(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
     let open = |dir: &PathBuf| {
-        Disk::new(dir)
-            .map(|disk| (dir.clone(), disk))
-            .map_err(|e| format!("cannot make {}: {e}; name another folder in `log.dirs`, or let this user write there", dir.display()))
+        Disk::new(dir).map(|disk| (dir.clone(), disk)).map_err(|e| {
+            format!("cannot create {}: {e}; use another directory in `log.dirs`, or give this user write permission", dir.display())
+        })
     };
     config.log_dirs.iter().map(open).collect()
 }

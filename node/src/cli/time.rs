@@ -1,4 +1,4 @@
-//! Points in time as people write them: RFC 3339, and the date alone.
+//! Parses times given on the command line: RFC 3339, or a date alone.
 
 use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;

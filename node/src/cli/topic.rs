@@ -40,57 +40,57 @@ pub(super) struct Topic {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Make a topic
+    /// Create a topic
     Create {
-        /// Its name
+        /// Topic name
         name: String,
-        /// How many partitions [default: the broker's num.partitions]
+        /// Number of partitions [default: the broker's num.partitions]
         #[arg(short = 'P', long, value_name = "COUNT", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
         partitions: i32,
-        /// How many replicas each has [default: the broker's default.replication.factor]
+        /// Replication factor [default: the broker's default.replication.factor]
         #[arg(short = 'R', long, value_name = "COUNT", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
         replicas: i16,
-        /// A setting of its own
+        /// Set a topic config; may be repeated
         #[arg(short = 'c', long = "config", value_name = "KEY=VALUE")]
         configs: Vec<String>,
     },
     /// List topics
     List {
-        /// Also those that brokers keep for themselves
+        /// Include internal topics
         #[arg(long)]
         internal: bool,
     },
-    /// Show a topic's partitions and settings
+    /// Show a topic's partitions and configuration
     Describe {
-        /// Which
+        /// Topic names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
-        /// All settings, not only the topic's own
+        /// Show all configs, including defaults
         #[arg(long)]
         all: bool,
     },
-    /// Add partitions; a topic cannot lose any
+    /// Increase a topic's partition count
     Grow {
-        /// Which
+        /// Topic name
         name: String,
-        /// How many there shall be then
+        /// New total number of partitions
         #[arg(short = 'P', long, value_name = "COUNT")]
         partitions: i32,
     },
-    /// Delete topics with all of their records
+    /// Delete topics and all their records
     Delete {
-        /// Which
+        /// Topic names
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
-    /// Change a topic's settings
+    /// Change a topic's configuration
     Configure {
-        /// Which
+        /// Topic name
         name: String,
-        /// Give it a value of its own
+        /// Set a topic config
         #[arg(long, value_name = "KEY=VALUE")]
         set: Vec<String>,
-        /// Let the broker's default count again
+        /// Remove a topic config, reverting to the broker's default
         #[arg(long, value_name = "KEY")]
         unset: Vec<String>,
     },
@@ -113,7 +113,7 @@ impl Topic {
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or_else(|| format!("`{text}` has no `=`: write KEY=VALUE"))?;
+    let (key, value) = text.split_once('=').ok_or_else(|| format!("`{text}` has no `=`; expected KEY=VALUE"))?;
     Ok((key.trim().to_owned(), value.trim().to_owned()))
 }
 
@@ -144,7 +144,7 @@ async fn list(admin: &mut Admin, internal: bool) -> Result<(), String> {
         rows.push(vec![topic.name.clone().unwrap_or_default(), topic.partitions.len().to_string(), replicas.to_string()]);
     }
     if rows.len() == 1 {
-        println!("no topics yet; make one with `klamm topic create NAME`");
+        println!("no topics yet; create one with `klamm topic create NAME`");
     } else {
         rows[1..].sort();
         table(&rows);
@@ -159,7 +159,7 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool) -> Result<(), 
         accept(&format!("`{name}`"), topic.error_code, None)?;
         let id = if topic.topic_id == Uuid::ZERO { String::new() } else { format!(", id {}", topic.topic_id) };
         println!("{name}: {} partition(s){id}", topic.partitions.len());
-        let mut rows = vec![["PARTITION", "LEADER", "REPLICAS", "IN SYNC"].map(str::to_owned).to_vec()];
+        let mut rows = vec![["PARTITION", "LEADER", "REPLICAS", "ISR"].map(str::to_owned).to_vec()];
         let ids = |ids: &[klamm_core::id::BrokerId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         for p in &topic.partitions {
             let leader = if p.error_code == ErrorCode::NONE { p.leader_id.to_string() } else { p.error_code.name().to_owned() };
@@ -184,7 +184,7 @@ async fn settings(admin: &mut Admin, name: &str) -> Result<Vec<DescribeConfigsRe
     let Response::DescribeConfigs(response) = response else { return Err(unexpected(&response)) };
     let mut settings = Vec::new();
     for result in response.results {
-        accept(&format!("settings of `{name}`"), result.error_code, result.error_message.as_deref())?;
+        accept(&format!("cannot describe the configuration of `{name}`"), result.error_code, result.error_message.as_deref())?;
         settings.extend(result.configs);
     }
     Ok(settings)
@@ -196,7 +196,7 @@ async fn grow(admin: &mut Admin, name: String, count: i32) -> Result<(), String>
     let response = admin.ask(Request::CreatePartitions(request), 3).await?;
     let Response::CreatePartitions(response) = response else { return Err(unexpected(&response)) };
     for result in response.results {
-        accept(&format!("cannot grow `{}`", result.name), result.error_code, result.error_message.as_deref())?;
+        accept(&format!("cannot add partitions to `{}`", result.name), result.error_code, result.error_message.as_deref())?;
         println!("{} has {count} partitions", result.name);
     }
     Ok(())
@@ -224,7 +224,7 @@ async fn configure(admin: &mut Admin, name: String, set: &[String], unset: Vec<S
     const DELETE: i8 = 1;
     if set.is_empty() && unset.is_empty() {
         return Err(format!(
-            "nothing to change: use `--set KEY=VALUE` or `--unset KEY`; `klamm topic describe {name} --all` shows the keys"
+            "nothing to change; use `--set KEY=VALUE` or `--unset KEY` (`klamm topic describe {name} --all` lists the keys)"
         ));
     }
     let mut configs = Vec::new();

@@ -1,6 +1,7 @@
-//! One question at a time to a cluster, as administrators ask: finds a broker that answers, speaks the newest version both know.
+//! A simple admin client: sends one request at a time to a reachable broker, in the newest version that both support.
 //!
-//! Not a machine of the core: it has one connection a broker, waits for each answer, and retries only what is retriable by its nature.
+//! Unlike the core's clients it is not a state machine. It keeps one connection per broker, awaits each response, and retries only
+//! retriable errors.
 
 use crate::conn::write_memory;
 use crate::frames::Frames;
@@ -95,7 +96,7 @@ impl Admin {
             self.lines.insert(address.clone(), line);
         }
         let version = self.lines[address].version(api, most);
-        version.ok_or_else(|| cannot(format!("it does not speak {}; ask a newer broker", api.name())))
+        version.ok_or_else(|| cannot(format!("the broker does not support {}; use a newer broker", api.name())))
     }
 
     /// What the cluster says of `topics`; of all where `None`. Creates none.
@@ -129,13 +130,13 @@ impl Admin {
 }
 
 fn no_answer(patience: Duration) -> String {
-    format!("no answer within {} s; its log may say why", patience.as_secs())
+    format!("no response within {} s; check the broker's log", patience.as_secs())
 }
 
 /// Words for an answer to another question than the one that was asked.
 #[must_use]
 pub fn unexpected(response: &Response) -> String {
-    format!("the broker answered {} to another question", response.api().name())
+    format!("received an unexpected {} response", response.api().name())
 }
 
 impl Line {
@@ -176,8 +177,9 @@ impl Line {
             write_memory(&mut self.writer, &mut chunks).await.map_err(|e| e.to_string())?;
         }
         self.writer.flush().await.map_err(|e| e.to_string())?;
-        let frame = self.read().await.map_err(|e| format!("{e} (it closed the connection upon {} version {version})", api.name()))?;
-        let (_, response) = decode_response(api, version, frame).map_err(|e| format!("its answer is malformed: {e}"))?;
+        let frame =
+            self.read().await.map_err(|e| format!("{e} (the broker closed the connection after a {} v{version} request)", api.name()))?;
+        let (_, response) = decode_response(api, version, frame).map_err(|e| format!("malformed response: {e}"))?;
         Ok(response)
     }
 

@@ -1,4 +1,4 @@
-//! One connection of a client machine: makes it, writes requests in order, hands back the answers. Decides nothing, not even when to give up.
+//! One client connection: connects, writes requests in order, and returns the responses. The state machine owns all timeouts.
 
 use crate::asks::{self, Ask, Opens};
 use crate::frames::Frames;

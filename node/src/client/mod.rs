@@ -1,6 +1,6 @@
-//! The core's client machines on sockets: producer and consumer, as the command line, the benchmarks and the consistency tests run them.
+//! Drives the core's producer and consumer over sockets, for the command line, the benchmarks and the consistency tests.
 //!
-//! Holds sockets and a clock. Every time-out, retry and choice of a broker is the machine's.
+//! The driver holds the sockets and the clock. The state machines own timeouts, retries and the choice of broker.
 
 pub mod admin;
 mod link;

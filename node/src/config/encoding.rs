@@ -11,9 +11,9 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 pub(super) fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     if File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20)));
     }
-    decode(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is not text in UTF-8, UTF-16 or Latin-1"))
+    decode(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8, UTF-16 or Latin-1 text"))
 }
 
 fn decode(bytes: &[u8]) -> Option<String> {

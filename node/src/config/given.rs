@@ -1,4 +1,4 @@
-//! What the operator gave: properties from a file, the environment and the command line, each over the one before. Knows no key's meaning.
+//! Collects raw properties from the file, the environment and the command line, in increasing order of precedence.
 
 use super::secrets::{self, HIDDEN};
 use super::{encoding, properties};
@@ -59,7 +59,7 @@ impl Given {
             format!("cannot read {}: {e}; without a FILE `klamm serve` starts a node with its data in ./klamm-data", path.display())
         })?;
         let entries = properties::parse(&text).map_err(|line| {
-            format!("{}:{line}: `\\u` wants four hexadecimal digits behind it; write `\\\\u` for a backslash", path.display())
+            format!("{}:{line}: `\\u` must be followed by four hexadecimal digits; write `\\\\u` for a literal backslash", path.display())
         })?;
         for entry in entries {
             self.put(entry.key, entry.value, Origin::File { path: path.to_owned(), line: entry.line });
@@ -91,7 +91,7 @@ impl Given {
         let Some((key, value)) = text.split_once('=') else {
             // Whatever follows the key may be a secret.
             let key = text.split([':', ' ']).next().filter(|key| secrets::is_property_name(key, "")).unwrap_or("KEY");
-            return Err(format!("an option -o has no `=`: write `-o {key}=VALUE`"));
+            return Err(format!("option -o has no `=`; expected `-o {key}=VALUE`"));
         };
         self.put(key.trim().to_owned(), value.trim().to_owned(), Origin::Option);
         Ok(())

@@ -1,6 +1,6 @@
-//! Reads `listeners` and what belongs to it: which socket serves whom, and what others are told to dial.
+//! Parses and validates `listeners` and the related keys: which listener serves which role, and which addresses are advertised.
 //!
-//! Source: `kafka.server.KafkaConfig` and `SocketServerConfigs`. Only PLAINTEXT is served yet; any other protocol is refused, never ignored.
+//! Only PLAINTEXT is supported; any other protocol is an error. Source: `kafka.server.KafkaConfig` and `SocketServerConfigs`.
 
 use super::given::Given;
 use klamm_core::config::quorum;
@@ -85,7 +85,7 @@ pub fn read(given: &Given, controller_role: bool, broker_role: bool, problems: &
     check_protocols(given, &all, &controller_names, dialled, problems);
     let (controllers, clients): (Vec<_>, Vec<_>) = all.into_iter().partition(|e| controller_names.contains(&e.name));
     if broker_role && clients.is_empty() && problems.is_empty() {
-        problems.push(format!("{} leaves no listener for clients: add one, like `{DEFAULT}`", given.cite("listeners")));
+        problems.push(format!("{} leaves no listener for clients; add one, such as `{DEFAULT}`", given.cite("listeners")));
     }
     if problems.is_empty() {
         problems.extend(misfit(given, &clients, &controllers, controller_role, broker_role));
@@ -111,14 +111,16 @@ fn misfit(given: &Given, clients: &[Endpoint], controllers: &[Endpoint], control
     let is_set = |key| given.get(key).is_some_and(|value| !value.is_empty());
     let among_others = ["controller.quorum.bootstrap.servers", "controller.quorum.voters"].into_iter().any(is_set);
     if controller_role && controllers.is_empty() && (is_set("controller.listener.names") || among_others) {
-        return Some(format!("{names} names no listener of {listeners}: a controller needs one for the quorum, like `CONTROLLER://:9093`"));
+        return Some(format!(
+            "{names} matches no listener in {listeners}; a controller needs one for the quorum, such as `CONTROLLER://:9093`"
+        ));
     }
     // As Kafka: each role has listeners of its own.
     if !controller_role && let Some(endpoint) = controllers.first() {
-        return Some(format!("{listeners}: `{}` is a listener of controllers, which this node is not; take it out", endpoint.name));
+        return Some(format!("{listeners}: `{}` is a controller listener, but this node is not a controller; remove it", endpoint.name));
     }
     if !broker_role && let Some(endpoint) = clients.first() {
-        return Some(format!("{listeners}: `{}` is none of {names}, but this node is a controller only; take it out", endpoint.name));
+        return Some(format!("{listeners}: `{}` is not in {names}, but this node is only a controller; remove it", endpoint.name));
     }
     None
 }
@@ -133,7 +135,7 @@ fn endpoints(given: &Given, key: &str, problems: &mut Vec<String>) -> Option<Vec
     for part in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
         match Endpoint::parse(part) {
             Some(endpoint) => found.push(endpoint),
-            None => problems.push(format!("{}: `{part}` is not NAME://host:port, like `PLAINTEXT://127.0.0.1:9092`", given.cite(key))),
+            None => problems.push(format!("{}: `{part}` is not NAME://host:port, such as `PLAINTEXT://127.0.0.1:9092`", given.cite(key))),
         }
     }
     Some(found)
@@ -143,11 +145,11 @@ fn check_distinct(all: &[Endpoint], given: &Given, problems: &mut Vec<String>) {
     for (i, one) in all.iter().enumerate() {
         for other in &all[..i] {
             if one.name == other.name {
-                problems.push(format!("{}: `{}` is there twice; give each listener a name of its own", given.cite("listeners"), one.name));
+                problems.push(format!("{}: `{}` is listed twice; listener names must be unique", given.cite("listeners"), one.name));
             }
             if one.port == other.port && one.port != 0 && one.host == other.host {
                 problems.push(format!(
-                    "{}: `{}` and `{}` want the same port; give one of them another",
+                    "{}: `{}` and `{}` use the same port; each listener needs its own",
                     given.cite("listeners"),
                     other.name,
                     one.name
@@ -165,7 +167,7 @@ fn check_protocols(given: &Given, all: &[Endpoint], controllers: &[String], dial
     for part in given.get(key).unwrap_or("").split(',').map(str::trim).filter(|p| !p.is_empty()) {
         match part.split_once(':') {
             Some((name, protocol)) => drop(map.insert(name.trim().to_ascii_uppercase(), protocol.trim().to_ascii_uppercase())),
-            None => problems.push(format!("{}: `{part}` is not NAME:PROTOCOL, like `PLAINTEXT:PLAINTEXT`", given.cite(key))),
+            None => problems.push(format!("{}: `{part}` is not NAME:PROTOCOL, such as `PLAINTEXT:PLAINTEXT`", given.cite(key))),
         }
     }
     let own = all.iter().map(|endpoint| &endpoint.name);
@@ -174,10 +176,10 @@ fn check_protocols(given: &Given, all: &[Endpoint], controllers: &[String], dial
         match map.get(name).map(String::as_str) {
             Some("PLAINTEXT") => {}
             Some(protocol @ ("SSL" | "SASL_PLAINTEXT" | "SASL_SSL")) => problems.push(refused(given, all, name, protocol)),
-            Some(other) => problems.push(format!("{}: `{other}` is no protocol; klamm serves PLAINTEXT", given.cite(key))),
+            Some(other) => problems.push(format!("{}: unknown security protocol `{other}`; klamm supports PLAINTEXT", given.cite(key))),
             None if ["SSL", "SASL_PLAINTEXT", "SASL_SSL"].contains(&name) => problems.push(refused(given, all, name, name)),
             None if name == "PLAINTEXT" || controllers.iter().any(|c| c == name) => {}
-            None => problems.push(format!("listener `{name}` has no protocol: add `{key}={name}:PLAINTEXT`")),
+            None => problems.push(format!("listener `{name}` has no security protocol; add `{key}={name}:PLAINTEXT`")),
         }
     }
 }
@@ -185,12 +187,12 @@ fn check_protocols(given: &Given, all: &[Endpoint], controllers: &[String], dial
 fn refused(given: &Given, all: &[Endpoint], name: &str, protocol: &str) -> String {
     if !all.iter().any(|endpoint| endpoint.name == name) {
         return format!(
-            "{}: the controllers' `{name}` asks for {protocol}, which klamm does not speak yet; make it PLAINTEXT if the network is trusted",
+            "{}: controller listener `{name}` uses {protocol}, which klamm does not support; use PLAINTEXT if the network is trusted",
             given.cite("controller.listener.names")
         );
     }
     format!(
-        "{}: listener `{name}` asks for {protocol}, which klamm does not serve yet; take it out, or make it PLAINTEXT if the network is trusted",
+        "{}: listener `{name}` uses {protocol}, which klamm does not support; remove it, or use PLAINTEXT if the network is trusted",
         given.cite("listeners")
     )
 }
@@ -201,13 +203,13 @@ fn check_advertised(given: &Given, told: &[Endpoint], clients: &[Endpoint], cont
     let mut seen = BTreeSet::new();
     for Endpoint { name, .. } in told.iter().filter(|endpoint| !controllers.contains(&endpoint.name)) {
         if !seen.insert(name) {
-            problems.push(format!("{advertised}: `{name}` is there twice; take one out"));
+            problems.push(format!("{advertised}: `{name}` is listed twice; remove one"));
         } else if !clients.iter().any(|endpoint| endpoint.name == *name) {
-            problems.push(format!("{advertised}: `{name}` is none of {listeners}; name one of those, or take it out"));
+            problems.push(format!("{advertised}: `{name}` is not in {listeners}; use one of those names, or remove it"));
         }
     }
     if seen.is_empty() {
-        problems.push(format!("{advertised} names no listener of clients, so nobody would find this broker: add one of {listeners}"));
+        problems.push(format!("{advertised} has no client listener, so clients could not reach this broker; add one from {listeners}"));
     }
 }
 
@@ -232,7 +234,7 @@ fn advertise(bound: &[Endpoint], told: &[Endpoint], given: &Given, problems: &mu
     for endpoint in &told {
         if is_wildcard(&endpoint.host) {
             problems.push(format!(
-                "{}: others cannot dial `{}`; set `advertised.listeners={}://HOST:{}` with a name or address that reaches this machine",
+                "{}: clients cannot connect to `{}`; set `advertised.listeners={}://HOST:{}` to a routable name or address of this machine",
                 given.cite(if given.get("advertised.listeners").is_some() { "advertised.listeners" } else { "listeners" }),
                 endpoint.host,
                 endpoint.name,
@@ -251,7 +253,7 @@ fn inter_broker(given: &Given, advertised: &[Endpoint], problems: &mut Vec<Strin
             let among =
                 if given.get("advertised.listeners").is_some_and(|told| !told.is_empty()) { "advertised.listeners" } else { "listeners" };
             problems.push(format!(
-                "{} names no listener of {}: name one of those, or take the key out",
+                "{} matches no listener in {}; use one of those names, or remove the key",
                 given.cite(key),
                 given.cite(among)
             ));
@@ -314,8 +316,8 @@ mod tests {
         assert_eq!(problems, [""; 0]);
         assert_eq!((listeners.clients.len(), listeners.advertised_controllers.len()), (0, 1));
         let both = "listeners=PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093";
-        assert!(read(&[both], true, false).1[0].contains("`PLAINTEXT` is none of"));
-        assert!(read(&[both], false, true).1[0].contains("`CONTROLLER` is a listener of controllers"));
+        assert!(read(&[both], true, false).1[0].contains("`PLAINTEXT` is not in"));
+        assert!(read(&[both], false, true).1[0].contains("`CONTROLLER` is a controller listener"));
         let quorum = "controller.quorum.bootstrap.servers=a:9093";
         assert!(read(&[quorum], true, true).1[0].contains("a controller needs one for the quorum"));
         assert_eq!(read(&[quorum], false, true).1, [""; 0]);
@@ -339,11 +341,11 @@ mod tests {
             assert_eq!(problems.len(), 1, "{problems:?}");
             problems[0].clone()
         };
-        assert!(only(&["advertised.listeners=PLAINTEXT://h:1,OUTSIDE://h:2"]).contains("`OUTSIDE` is none of `listeners="));
+        assert!(only(&["advertised.listeners=PLAINTEXT://h:1,OUTSIDE://h:2"]).contains("`OUTSIDE` is not in `listeners="));
         assert!(only(&["advertised.listeners=PLAINTEXT://h:1,PLAINTEXT://h:2"]).contains("twice"));
-        assert!(only(&["advertised.listeners=CONTROLLER://h:1"]).contains("names no listener of clients"));
+        assert!(only(&["advertised.listeners=CONTROLLER://h:1"]).contains("has no client listener"));
         let hidden = only(&["advertised.listeners=OWN://h:1", "inter.broker.listener.name=PLAINTEXT"]);
-        assert!(hidden.contains("names no listener of `advertised.listeners="), "{hidden}");
+        assert!(hidden.contains("matches no listener in `advertised.listeners="), "{hidden}");
     }
 
     #[test]

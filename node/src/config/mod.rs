@@ -1,7 +1,7 @@
-//! Kafka's configuration: which keys there are, which are refused, and what the node itself needs of them.
+//! Loads and validates the node's configuration, which uses Kafka's keys.
 //!
-//! Precedence: file, then environment, then `-o`. A key that klamm does not know or use gets a warning; one that asks for
-//! protection that klamm cannot give is refused. Never decides what a topic's or group's settings mean: core does.
+//! `-o` overrides the environment, which overrides the file. An unknown or unused key causes a warning; a key that asks for protection that
+//! klamm cannot provide is an error. Topic and group settings are interpreted by the core.
 
 mod encoding;
 pub mod given;
@@ -183,7 +183,7 @@ fn check_values(given: &Given, problems: &mut Vec<String>) {
             // Kafka's words have named them.
             (None, Valid::Words(_)) => String::new(),
             (None, Valid::Any | Valid::AtLeast(_) | Valid::Between(..) | Valid::BetweenOr(..) | Valid::Throttled) => {
-                format!("; want {}", key.kind.example())
+                format!("; expected {}", key.kind.example())
             }
         };
         problems.push(format!("{}: {why}{remedy}", given.cite(name)));
@@ -198,7 +198,7 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
     let node = t.number(if given.get("node.id").is_none() { "broker.id" } else { "node.id" }, 1, 0, i64::from(i32::MAX));
     let dirs = t.list(if given.get("log.dirs").is_some() { "log.dirs" } else { "log.dir" }, "/tmp/kafka-logs");
     if dirs.is_empty() {
-        t.wrong("log.dirs", "want at least one folder");
+        t.wrong("log.dirs", "expected at least one directory");
     }
     let metadata_dir = metadata_dir(&mut t, &dirs);
     check_quorum(&mut t, roles, node);
@@ -230,7 +230,7 @@ fn http(t: &mut Taker<'_>) -> Option<String> {
     let address = t.given.get("http.listen").filter(|address| !address.is_empty())?.to_owned();
     let has_port = address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     if !has_port {
-        t.wrong("http.listen", "want HOST:PORT, like 127.0.0.1:9644; 0.0.0.0:9644 is open to everybody");
+        t.wrong("http.listen", "expected HOST:PORT, such as 127.0.0.1:9644 (0.0.0.0:9644 listens on all interfaces)");
     }
     Some(address)
 }
@@ -248,7 +248,7 @@ fn metadata_dir(t: &mut Taker<'_>, dirs: &[String]) -> DirId {
     let Some(own) = t.given.get("metadata.log.dir").filter(|dir| !dir.is_empty()) else { return DirId(0) };
     let at = dirs.iter().position(|dir| absolute(Path::new(dir)) == absolute(Path::new(own)));
     if at.is_none() {
-        t.wrong("metadata.log.dir", "want one of the folders of `log.dirs`; klamm keeps the metadata log in no folder of its own");
+        t.wrong("metadata.log.dir", "expected one of the directories in `log.dirs`; klamm does not support a separate metadata directory");
     }
     DirId(at.and_then(|at| u16::try_from(at).ok()).unwrap_or(0))
 }
@@ -266,11 +266,14 @@ fn check_quorum(t: &mut Taker<'_>, roles: Roles, node: i64) {
             let is_named = voters.iter().any(|(id, _)| i64::from(id.0) == node);
             // As Kafka: fixed voters are the controllers, no more and no fewer.
             if !voters.is_empty() && is_named != roles.controller {
-                let has = if roles.controller { "has the role `controller` and must be" } else { "is no controller and must not be" };
-                t.wrong(VOTERS, &format!("node {node} {has} in it"));
+                let has = if roles.controller { "has the role `controller` and must be" } else { "is not a controller and must not be" };
+                t.wrong(VOTERS, &format!("node {node} {has} listed"));
             }
             if !roles.controller && voters.is_empty() && servers.is_empty() {
-                t.wrong("process.roles", &format!("a broker alone has to find its controllers: set `{SERVERS}=HOST:PORT,...`"));
+                t.wrong(
+                    "process.roles",
+                    &format!("a broker-only node needs the addresses of the controllers; set `{SERVERS}=HOST:PORT,...`"),
+                );
             }
         }
     }
@@ -306,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_bad_value_names_key_value_and_remedy() {
-        assert_eq!(problem(&["node.id=seven"]), "`node.id=seven` (option -o): Not a number of type INT; want a whole number, like 1");
+        assert_eq!(problem(&["node.id=seven"]), "`node.id=seven` (option -o): Not a number of type INT; expected an integer, such as 1");
         assert_eq!(
             problem(&["log.durability=maybe"]),
             "`log.durability=maybe` (option -o): String must be one of: fsync, page-cache; the default is `fsync`"
@@ -321,19 +324,19 @@ mod tests {
         let with = |more: &[&'static str]| [&controller[..], more].concat();
         assert!(problem(&with(&["controller.quorum.voters=1@a"])).contains("is not ID@HOST:PORT"));
         assert!(problem(&with(&["controller.quorum.voters=2@a:1"])).ends_with("must be in it"));
-        assert!(problem(&["process.roles=broker", "controller.quorum.voters=1@a:1"]).ends_with("must not be in it"));
+        assert!(problem(&["process.roles=broker", "controller.quorum.voters=1@a:1"]).ends_with("must not be listed"));
         assert!(problem(&with(&["controller.quorum.bootstrap.servers=a"])).contains("is not HOST:PORT"));
-        assert!(problem(&["process.roles=broker"]).contains("has to find its controllers"));
+        assert!(problem(&["process.roles=broker"]).contains("needs the addresses of the controllers"));
         let loaded = load(&with(&["node.id=2", "controller.quorum.voters=1@a:1,2@b:2", "log.dirs=/a,/b", "metadata.log.dir=/b"]));
         assert_eq!(loaded.expect("valid").config.metadata_dir, DirId(1));
-        assert!(problem(&["metadata.log.dir=/elsewhere"]).contains("one of the folders"));
+        assert!(problem(&["metadata.log.dir=/elsewhere"]).contains("one of the directories"));
     }
 
     #[test]
     fn the_port_for_metrics_is_off_until_it_has_an_address() {
         assert_eq!(load(&[]).expect("valid").config.http, None);
         assert_eq!(load(&["http.listen=127.0.0.1:0"]).expect("valid").config.http.as_deref(), Some("127.0.0.1:0"));
-        assert!(problem(&["http.listen=9644"]).contains("want HOST:PORT"));
+        assert!(problem(&["http.listen=9644"]).contains("expected HOST:PORT"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Takes typed values out of what was given; each that is wrong becomes one line.
+//! Parses typed values from the raw properties, collecting one error line per invalid value.
 
 use super::given::Given;
 
@@ -23,9 +23,9 @@ impl Taker<'_> {
             Ok(number) if (min..=max).contains(&number) => number,
             _ => {
                 let want = if max == i64::MAX {
-                    format!("want a whole number, at least {min}")
+                    format!("expected an integer of at least {min}")
                 } else {
-                    format!("want a whole number from {min} to {max}")
+                    format!("expected an integer from {min} to {max}")
                 };
                 self.wrong(key, &want);
                 default
@@ -51,7 +51,7 @@ impl Taker<'_> {
             return *value;
         }
         let want = words.iter().map(|(word, _)| format!("`{word}`")).collect::<Vec<_>>().join(" or ");
-        self.wrong(key, &format!("want {want}"));
+        self.wrong(key, &format!("expected {want}"));
         default
     }
 }

@@ -137,7 +137,7 @@ async fn ask<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut frames: F
     loop {
         let handed_on = match receive(shared, flow, &mut frames).await {
             Ok(Some(received)) => reading.hand_on(received).await,
-            Ok(None) => Err(End::quiet("by the peer")),
+            Ok(None) => Err(End::quiet("disconnected by the peer")),
             Err(end) => Err(end),
         };
         let Err(end) = handed_on else { continue };
@@ -211,7 +211,7 @@ impl<F: Fs> Reading<'_, F> {
             }
             Err(refused) => return Err(End::fault(refused.to_string())),
         };
-        shared.events.send(event).await.map_err(|_| End::quiet("the node stops"))?;
+        shared.events.send(event).await.map_err(|_| End::quiet("the node is shutting down"))?;
         if self.work >= INLINE_WORK {
             self.work = 0;
             tokio::task::yield_now().await;

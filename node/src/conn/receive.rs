@@ -37,7 +37,10 @@ pub(super) struct Received<'a> {
 pub(super) async fn receive<'a, F: Fs>(shared: &Shared<F>, flow: &'a Flow, frames: &mut Frames<'_>) -> Result<Option<Received<'a>>, End> {
     let Some(length) = frames.length().await? else { return Ok(None) };
     let Some(len) = usize::try_from(length).ok().filter(|len| *len <= shared.frame_bytes_max) else {
-        return Err(End::fault(format!("a frame of {length} bytes; `socket.request.max.bytes` is {}", shared.frame_bytes_max)));
+        return Err(End::fault(format!(
+            "invalid request size of {length} bytes; `socket.request.max.bytes` is {}",
+            shared.frame_bytes_max
+        )));
     };
     // A short frame is read whole into the connection's buffer.
     let is_short = len <= SHORT_BYTES_MAX;

@@ -87,7 +87,7 @@ pub(super) async fn respond<F: Fs<File: Sendable>>(
             }
         };
         if let Err(error) = sent {
-            return End::quiet(format!("sending: {error}"));
+            return End::quiet(format!("cannot send the response: {error}"));
         }
         let now = shared.clock.at();
         flow.answered(std::mem::take(&mut current.requests), |request| {
@@ -105,7 +105,7 @@ impl Outbox {
     /// Takes what the driver sent; nothing means that the driver is gone.
     fn add(&mut self, taken: &mut Vec<Out>, flow: &Flow, meter: &Meter) {
         if taken.is_empty() {
-            self.close = Some(End::quiet("the node stops"));
+            self.close = Some(End::quiet("the node is shutting down"));
         }
         for out in taken.drain(..) {
             match out {

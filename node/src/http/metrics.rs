@@ -1,6 +1,6 @@
-//! Metrics in Prometheus' text form, for everything that serves any.
+//! Writes metrics in the Prometheus text format.
 //!
-//! Written here and not by a client library: what is shown is gathered anew for each answer, and many established names end as OpenMetrics, which
+//! No client library is used: values are collected for each scrape, and many established metric names have suffixes that OpenMetrics, which
 //! those libraries write, does not allow.
 
 use super::{Answer, StatusCode};

@@ -1,6 +1,6 @@
-//! A small HTTP server for what a node or the lag monitor has to show.
+//! A small HTTP server for the node's status endpoints and the lag monitor.
 //!
-//! Not for the simulator: it stands on real tokio, behind the feature `http`.
+//! It needs real tokio, so it is behind the `http` feature and is not used in the simulator.
 
 pub mod client;
 pub mod metrics;
@@ -103,7 +103,7 @@ pub trait Site: Send + Sync + 'static {
         Self: Sized,
     {
         Router::new().fallback(move |method: Method, uri: Uri, body: Body| async move {
-            let Some(parts) = parts(uri.path()) else { return Answer::text(StatusCode::BAD_REQUEST, "the path is not UTF-8\n") };
+            let Some(parts) = parts(uri.path()) else { return Answer::text(StatusCode::BAD_REQUEST, "the path is not valid UTF-8\n") };
             let method = if method == Method::HEAD { Method::GET } else { method };
             let body = to_bytes(body, BODY_BYTES_MAX).await.unwrap_or_default();
             self.answer(&Request { method, path: uri.path().to_owned(), parts, body }).await
@@ -149,7 +149,7 @@ async fn connection(stream: tokio::net::TcpStream, router: Router) {
         ended = timeout(GRACE, connection).await;
     }
     if let Ok(Err(e)) = ended {
-        debug!("an HTTP connection broke: {e}");
+        debug!("HTTP connection failed: {e}");
     }
 }
 

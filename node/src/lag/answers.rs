@@ -1,4 +1,4 @@
-//! What is answered, in Burrow's names (`core/internal/httpserver/structs.go`, `core/protocol`), and what klamm adds.
+//! The JSON response types: Burrow's (`core/internal/httpserver/structs.go`, `core/protocol`) and klamm's additions.
 
 use klamm_core::lag::{Cluster, Commit, GroupReport, Owner, PartitionReport, Point, Status, TimeLag};
 use serde::{Deserialize, Serialize};

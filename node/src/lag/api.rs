@@ -80,7 +80,7 @@ impl Monitor {
             _ => return self.not_found(request, "unknown log level"),
         };
         logging::change(wanted);
-        info!("the log level is {} now, as was asked for over HTTP", log_level());
+        info!("log level set to {} by an HTTP request", log_level());
         self.ok(request, "set log level", Nothing {})
     }
 

@@ -1,4 +1,4 @@
-//! Reads `__consumer_offsets` as it grows: who commits what, and when. Never judges.
+//! Tails `__consumer_offsets` to get each offset commit with its timestamp.
 
 use crate::client::Client;
 use crate::clock::Clock;

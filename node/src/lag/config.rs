@@ -206,12 +206,12 @@ mod tests {
 
     #[test]
     fn mistakes_are_named() {
-        assert!(refused("[storage.x]\nintervals = 0").contains("want 1 to"));
+        assert!(refused("[storage.x]\nintervals = 0").contains("expected 1 to"));
         assert!(refused("[consumer.x]\ncluster = 'lcoal'").contains("no cluster `lcoal`"));
         assert!(refused("[consumer.x]\ncluster = 'local'\nclient-profile = 'y'").contains("no client-profile `y`"));
         assert!(refused("[consumer.x]\ncluster = 'local'\ngroup-denylist = '('").contains("consumer.x: `group-denylist`"));
         assert!(refused("[storage.a]\n[storage.b]").contains("one `[storage.NAME]`"));
         assert!(Config::parse("").expect_err("nothing to do").contains("no cluster"));
-        assert!(Config::parse("[cluster.x]\nservers = ['localhost']").expect_err("no port").contains("want HOST:PORT"));
+        assert!(Config::parse("[cluster.x]\nservers = ['localhost']").expect_err("no port").contains("expected HOST:PORT"));
     }
 }

@@ -132,7 +132,7 @@ fn read_sections(mut file: Section<'_>) -> Result<(Config, Details), String> {
         clusters.insert(name, read_cluster(section, &profiles)?);
     }
     if clusters.is_empty() {
-        return Err("there is no cluster to watch: add `[cluster.NAME]` with `servers = [\"HOST:9092\"]`".to_owned());
+        return Err("no cluster is configured; add `[cluster.NAME]` with `servers = [\"HOST:9092\"]`".to_owned());
     }
     for (name, section) in file.modules("consumer")? {
         details.consumers.insert(name, read_consumer(section, &profiles, &mut clusters)?);
@@ -231,14 +231,14 @@ fn read_consumer(mut section: Section<'_>, profiles: &Profiles, clusters: &mut B
 fn read_settings(file: &mut Section<'_>, clusters: &mut BTreeMap<String, Watched>) -> Result<(Settings, Option<PathBuf>), String> {
     let (mut storages, mut evaluators) = (file.modules("storage")?, file.modules("evaluator")?);
     if storages.len() > 1 || evaluators.len() > 1 {
-        return Err("want one `[storage.NAME]` and one `[evaluator.NAME]` at most".to_owned());
+        return Err("at most one `[storage.NAME]` and one `[evaluator.NAME]` are allowed".to_owned());
     }
     let (mut settings, mut folder) = (Settings::default(), None);
     if let Some((_, mut section)) = storages.pop() {
         expect_class(&mut section, "inmemory")?;
         settings.intervals = section.number("intervals", "a whole number")?.unwrap_or(settings.intervals);
         if !(1..=INTERVALS_MAX).contains(&settings.intervals) {
-            return Err(section.error(format!("`intervals = {}`: want 1 to {INTERVALS_MAX}", settings.intervals)));
+            return Err(section.error(format!("`intervals = {}`: expected 1 to {INTERVALS_MAX}", settings.intervals)));
         }
         settings.min_distance = section.seconds("min-distance")?.unwrap_or(settings.min_distance);
         settings.expire = section.seconds("expire-group")?.unwrap_or(settings.expire);
@@ -251,7 +251,7 @@ fn read_settings(file: &mut Section<'_>, clusters: &mut BTreeMap<String, Watched
     if let Some((_, mut section)) = evaluators.pop() {
         expect_class(&mut section, "caching")?;
         settings.allowed_lag = section.number("allowed-lag", "a whole number of messages")?.unwrap_or(settings.allowed_lag);
-        settings.minimum_complete = section.number("minimum-complete", "a number like 0.5")?.unwrap_or(settings.minimum_complete);
+        settings.minimum_complete = section.number("minimum-complete", "a number such as 0.5")?.unwrap_or(settings.minimum_complete);
         section.ignore(&["expire-cache"]);
         section.finish()?;
     }
@@ -291,7 +291,7 @@ pub(super) fn cluster_named<'a>(clusters: &'a BTreeMap<String, Watched>, name: &
 }
 
 fn address(server: &str) -> Result<Address, String> {
-    let wrong = || format!("`{server}`: want HOST:PORT, like localhost:9092");
+    let wrong = || format!("`{server}`: expected HOST:PORT, such as localhost:9092");
     let (host, port) = server.rsplit_once(':').ok_or_else(wrong)?;
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     Ok(Address { host, port: port.parse().map_err(|_| wrong())? })

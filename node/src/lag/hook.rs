@@ -1,4 +1,4 @@
-//! Tells others of groups that are not well, by an HTTP request or a letter for each. When to, core decides ([`klamm_core::lag::notify`]).
+//! Sends notifications about unhealthy groups by HTTP or email. [`klamm_core::lag::notify`] decides when.
 
 use super::answers::GroupStatus;
 use super::mail::Relay;

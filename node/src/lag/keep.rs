@@ -1,4 +1,4 @@
-//! Keeps what a monitor has seen across restarts: one file in a folder of its own, replaced as a whole.
+//! Saves the monitor's history across restarts, in one file that is replaced atomically.
 
 use super::watch::Monitor;
 use klamm_core::client::TopicPartition;
@@ -56,9 +56,10 @@ impl Monitor {
     /// # Errors
     /// One line: the folder cannot be used, or the file is none of ours.
     pub fn recall(&self, folder: &Path) -> Result<(), String> {
-        fs::create_dir_all(folder).map_err(|e| format!("cannot make {}: {e}", folder.display()))?;
+        fs::create_dir_all(folder).map_err(|e| format!("cannot create {}: {e}", folder.display()))?;
         let path = folder.join(FILE);
-        let cannot = |why: &dyn std::fmt::Display| format!("cannot use {}: {why}; move it away to begin anew", path.display());
+        let cannot =
+            |why: &dyn std::fmt::Display| format!("cannot use {}: {why}; move it away to start with an empty history", path.display());
         let text = match fs::read(&path) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),

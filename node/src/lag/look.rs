@@ -1,6 +1,6 @@
-//! One look at a cluster: asks each leader for its logs' ends, and each coordinator for its groups' members and offsets.
+//! One poll of a cluster: gets log end offsets from the leaders, then members and committed offsets from the coordinators.
 //!
-//! Ends come first: what is committed meanwhile is then ahead of them, which is no lag, and not behind ends that moved on.
+//! End offsets are read first, so that a commit made during the poll shows as zero lag instead of as false lag.
 
 use super::config::{Groups, Watched};
 use super::owners;
@@ -155,7 +155,7 @@ impl Looker {
         let response = self.admin.ask_at(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
         let Response::ListGroups(response) = response else { return Err(unexpected(&response)) };
         if !response.error_code.is_none() {
-            return Err(format!("{at}: it cannot list groups: {}", response.error_code.name()));
+            return Err(format!("{at}: cannot list groups: {}", response.error_code.name()));
         }
         // Groups of other protocols (Connect's workers, say) commit no offsets.
         let is_ours = |group: &ListedGroup| matches!(group.protocol_type.as_str(), "" | "consumer") && self.groups.has(&group.group_id);

@@ -1,4 +1,4 @@
-//! The monitor's metrics: Burrow's names and labels, and klamm's own for what Burrow has not.
+//! The monitor's metrics: Burrow's names and labels, plus klamm's additions.
 
 use super::watch::{Monitor, Seen};
 use crate::http::metrics::{Family, Page, seconds};
@@ -11,21 +11,21 @@ const GROUP_STATUS: Family =
     Family::gauge("burrow_kafka_consumer_status", "The status of the consumer group: NOTFOUND 0, OK 1, WARN 2 or ERR 3");
 const PARTITION_STATUS: Family =
     Family::gauge("burrow_kafka_topic_partition_status", "The status of the partition: OK 1, WARN 2, STOP 4, STALL 5 or REWIND 6");
-const CURRENT_OFFSET: Family = Family::gauge("burrow_kafka_consumer_current_offset", "The newest offset that the group has committed");
+const CURRENT_OFFSET: Family = Family::gauge("burrow_kafka_consumer_current_offset", "The latest offset committed by the group");
 const PARTITION_LAG: Family =
-    Family::gauge("burrow_kafka_consumer_partition_lag", "How many messages the group is behind in the partition");
-const TOPIC_OFFSET: Family = Family::gauge("burrow_kafka_topic_partition_offset", "The newest end of the partition's log");
+    Family::gauge("burrow_kafka_consumer_partition_lag", "Consumer lag of the group in the partition, in messages");
+const TOPIC_OFFSET: Family = Family::gauge("burrow_kafka_topic_partition_offset", "The latest log end offset of the partition");
 const TIME_LAG: Family = Family::gauge(
     "klamm_lag_consumer_partition_seconds",
-    "How long ago the record was written that the group reads next; at least, where it is older than what was watched",
+    "Age of the next record that the group will consume; a lower bound if the record predates monitoring",
 );
 const DELETED_UNREAD: Family = Family::gauge(
     "klamm_lag_consumer_partition_deleted_unread",
     "Records between the committed offset and the log start offset, deleted before the group consumed them; absent if there are none",
 );
 const NEVER_COMMITTED: Family = Family::gauge("klamm_lag_consumer_never_committed", "1 for a group that exists and has never committed");
-const CLUSTER_UP: Family = Family::gauge("klamm_lag_cluster_up", "Whether the cluster could be looked at as a whole the last time");
-const SEEN_AGO: Family = Family::gauge("klamm_lag_cluster_seen_seconds_ago", "How long ago the cluster was last seen whole");
+const CLUSTER_UP: Family = Family::gauge("klamm_lag_cluster_up", "1 if the last poll of the cluster was complete");
+const SEEN_AGO: Family = Family::gauge("klamm_lag_cluster_seen_seconds_ago", "Time since the last complete poll of the cluster");
 
 /// All metrics of all clusters.
 pub(super) fn page(monitor: &Monitor) -> Page {

@@ -1,5 +1,4 @@
-//! The lag monitor: looks at clusters at an interval, and answers over HTTP as Burrow does. What a consumer's commits mean is judged in
-//! [`klamm_core::lag`].
+//! The lag monitor: polls clusters periodically and serves Burrow's HTTP API. [`klamm_core::lag`] evaluates consumer status.
 
 mod answers;
 mod api;

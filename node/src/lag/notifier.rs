@@ -1,4 +1,4 @@
-//! Whom the monitor tells of groups that are not well: `[notifier.X]` of its configuration, with Burrow's names and defaults.
+//! The `[notifier.X]` sections of the monitor's configuration, with Burrow's names and defaults.
 
 use super::config::Groups;
 use super::section::Section;
@@ -124,7 +124,7 @@ pub(super) fn read(name: &str, mut section: Section<'_>) -> Result<Option<(Hook,
         None | Some("http") => read_http(&mut section, rules.send_close)?,
         Some("email") => Way::Email(read_mail(&mut section)?),
         Some("null") => return Ok(None),
-        Some(other) => return Err(section.error(format!("`class-name = {other:?}`: want \"http\" or \"email\""))),
+        Some(other) => return Err(section.error(format!("`class-name = {other:?}`: expected \"http\" or \"email\""))),
     };
     let hook = Hook {
         name: name.to_owned(),
@@ -187,11 +187,13 @@ fn read_http(section: &mut Section<'_>, send_close: bool) -> Result<Way, String>
 }
 
 fn read_mail(section: &mut Section<'_>) -> Result<Mail, String> {
-    let server = section.text("server")?.ok_or_else(|| section.error("`server` is missing: the name of a relay that speaks SMTP"))?;
+    let server = section.text("server")?.ok_or_else(|| section.error("`server` is missing; set it to the host name of an SMTP relay"))?;
     let (from, to) = (section.text("from")?.unwrap_or_default(), section.text("to")?.unwrap_or_default());
-    let from = from.parse().map_err(|e| section.error(format!("`from = {from:?}`: {e}; want someone@example.org")))?;
+    let from =
+        from.parse().map_err(|e| section.error(format!("`from = {from:?}`: {e}; expected an address such as someone@example.org")))?;
     let receivers = to.parse().ok().filter(|to: &Mailboxes| to.iter().next().is_some());
-    let to = receivers.ok_or_else(|| section.error(format!("`to = {to:?}`: want someone@example.org, or several with commas between")))?;
+    let to =
+        receivers.ok_or_else(|| section.error(format!("`to = {to:?}`: expected comma-separated addresses such as someone@example.org")))?;
     Ok(Mail { server, port: section.number("port", "a port number")?.unwrap_or(SMTP_PORT), login: read_login(section)?, from, to })
 }
 
@@ -303,6 +305,6 @@ mod tests {
             panic!("not by mail")
         };
         assert_eq!((mail.port, mail.to.iter().count(), mail.login), (25, 2, None));
-        assert!(hook(&format!("{letter}to = 'nobody'")).expect_err("no address").contains("want someone@example.org"));
+        assert!(hook(&format!("{letter}to = 'nobody'")).expect_err("no address").contains("such as someone@example.org"));
     }
 }

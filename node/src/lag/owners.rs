@@ -1,4 +1,4 @@
-//! Which member of a group has which partition, told in the caller's words. Asks nobody.
+//! Works out which group member owns each partition.
 
 use klamm_core::client::TopicPartition;
 use klamm_core::wire::api::{consumer_group_describe, describe_groups};

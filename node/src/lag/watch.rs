@@ -1,4 +1,4 @@
-//! Who looks at the clusters, and what all of them have seen.
+//! The monitor's polling tasks and their shared state.
 
 use super::commits::{Commits, Committed};
 use super::config::{Config, Watched};
@@ -197,8 +197,8 @@ impl Watcher {
         drop(seen);
         // Once, and not every ten seconds.
         match (before, failed) {
-            (None, Some(why)) => warn!("cluster `{}` is not seen whole: {why}", self.name),
-            (Some(_), None) => info!("cluster `{}` is seen whole again", self.name),
+            (None, Some(why)) => warn!("cannot poll all of cluster `{}`: {why}", self.name),
+            (Some(_), None) => info!("polling of cluster `{}` has recovered", self.name),
             (None, None) | (Some(_), Some(_)) => {}
         }
     }

@@ -1,14 +1,14 @@
-//! The seam to the network: bind, accept, connect, read, write and flush, send a region of a file. One of the three seams that know of madsim.
+//! The network interface: bind, accept, connect, read, write, flush, and sending a file region. It has a real and a madsim implementation.
 //!
-//! Decides nothing. What differs: real sockets are split without a lock, write many pieces at once and send files by `sendfile`; under
-//! `--cfg madsim` bytes leave on a flush only and a region is read piece by piece as the connection drains, so that truncation and deletion
-//! under a sender are seen.
+//! Real sockets are split without a lock, and use vectored writes and `sendfile`. Under `--cfg madsim`, bytes are sent only on a flush, and
+//! a region is read in pieces as the connection drains, which exposes truncation or deletion during a send.
 
 mod race;
 #[cfg(not(madsim))]
 mod real;
 #[cfg(madsim)]
 mod simulated;
+mod vectored;
 
 #[cfg(not(madsim))]
 use real as system;
@@ -22,6 +22,7 @@ pub(crate) use system::canonical_name;
 use system::{Door, split};
 pub use system::{Reader, Sendable, Writer};
 use tokio::net::TcpListener;
+pub(crate) use vectored::write_memory;
 
 #[cfg(madsim)]
 pub use simulated::weather;

@@ -22,7 +22,7 @@ pub(crate) async fn connect_any(addresses: &[SocketAddr]) -> io::Result<(Reader,
     loop {
         attempts.extend(waiting.next().map(|address| Box::pin(connect_one(*address))));
         if attempts.is_empty() {
-            return Err(failure.unwrap_or_else(|| io::Error::new(io::ErrorKind::AddrNotAvailable, "the name has no address")));
+            return Err(failure.unwrap_or_else(|| io::Error::new(io::ErrorKind::AddrNotAvailable, "the host name resolves to no address")));
         }
         let first_to_end = poll_fn(|cx| {
             let ended = attempts.iter_mut().enumerate().find_map(|(at, attempt)| match attempt.as_mut().poll(cx) {

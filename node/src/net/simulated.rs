@@ -1,4 +1,4 @@
-//! Sockets of madsim, in the weather that the simulator makes: what madsim's own network leaves out.
+//! madsim sockets, extended with the network faults that madsim does not model.
 
 pub mod weather;
 

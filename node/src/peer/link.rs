@@ -1,4 +1,5 @@
-//! One connection to a peer: makes it, writes calls in order, checks and hands back the answers. Ends when it breaks, is idle, or is let go of.
+//! One connection to a peer: connects, writes requests in order, and validates and returns the responses. It ends when it fails, becomes
+//! idle, or is dropped.
 
 use super::{LinkId, News};
 use crate::asks::{self, Ask, Opens};
@@ -71,7 +72,10 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
         Ok(Ok(halves)) => halves,
         Ok(Err(end)) => return end,
         Err(_) => {
-            return (Unreachable::TimedOut, format!("no connection within {:?} (socket.connection.setup.timeout.ms)", way.setup_timeout));
+            return (
+                Unreachable::TimedOut,
+                format!("connection timed out after {} ms (socket.connection.setup.timeout.ms)", way.setup_timeout.as_millis()),
+            );
         }
     };
     debug!(to = %way.to, "connected");
@@ -83,7 +87,7 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
         biased;
         broke = asks::write(writer, &way.client_id, &mut asks, &opens, |_| {}) => broke,
         broke = read(Frames::new(reader, &moves, Pool::default()), &opens, room, tell) => broke,
-        () = idle(&opens, &moves, LOOK, IDLE_MAX) => return (Unreachable::Lost, "it was idle".to_owned()),
+        () = idle(&opens, &moves, LOOK, IDLE_MAX) => return (Unreachable::Lost, "idle connection".to_owned()),
     };
     let words = match broke {
         Ok(()) => String::new(),
@@ -93,7 +97,7 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
             } else {
                 debug!(to = %way.to, "closed: {error}");
             }
-            format!("the connection broke before anything was answered: {error}")
+            format!("the connection was lost before the first response: {error}")
         }
     };
     (Unreachable::Lost, words)
@@ -102,7 +106,7 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
 /// Tries every address of the peer's name. It is refused only if every one refuses: one that is not reached may have somebody behind it.
 async fn connect(to: &Address) -> Result<(Reader, Writer), End> {
     let addresses =
-        net::resolve(&to.to_string()).await.map_err(|error| (Unreachable::Lost, format!("cannot resolve its name: {error}")))?;
+        net::resolve(&to.to_string()).await.map_err(|error| (Unreachable::Lost, format!("cannot resolve the host name: {error}")))?;
     net::connect_any(&addresses).await.map_err(|error| {
         let why = if error.kind() == io::ErrorKind::ConnectionRefused {
             Unreachable::Refused

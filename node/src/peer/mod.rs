@@ -1,7 +1,7 @@
-//! Calls to other nodes: one connection for each peer and lane, made when there is something to ask, kept, and made again with growing pauses.
+//! Requests to other nodes: one connection per peer and lane, opened on demand and reopened with exponential backoff.
 //!
-//! Lives beside the core, in the driver's task, and never waits: the connections have tasks of their own (`link.rs`). Calls on one connection are
-//! answered in their order, whatever becomes of it. Decides nothing: how long to wait for an answer is the core's to say.
+//! This runs in the driver's task and never blocks; each connection has its own task (`link.rs`). Requests on one connection complete in
+//! order, even if it fails. The core owns request timeouts.
 
 mod link;
 #[cfg(test)]
@@ -128,7 +128,7 @@ impl Peers {
         if let Some(id) = self.by_peer.get(&to).copied() {
             let link = self.links.get_mut(&id).expect("it is listed by its peer");
             if link.waiting.len() >= CALLS_MAX {
-                debug!(peer = ?link.to, "closed: {CALLS_MAX} calls have no answer");
+                debug!(peer = %shown(&link.to), "closed: {CALLS_MAX} requests are in flight without a response");
                 self.end(id, Unreachable::Lost);
             } else {
                 match link.asks.send(ask) {
@@ -161,7 +161,7 @@ impl Peers {
         link.waiting.retain(|waiting| *waiting != call);
         if !link.is_made && now.since(link.wanted) >= SOON {
             let to = link.to.clone();
-            self.not_reached(now, &to, "no connection was made in time");
+            self.not_reached(now, &to, "connection timed out");
         }
         self.end(id, Unreachable::Lost);
     }
@@ -177,7 +177,7 @@ impl Peers {
                 if !std::mem::replace(&mut link.has_answered, true) {
                     self.failures.remove(&link.to);
                     if self.unreached.remove(&link.to.address).is_some() {
-                        info!("{} answers", shown(&link.to));
+                        info!("{} is reachable again", shown(&link.to));
                     }
                 }
                 self.calls.remove(&call);
@@ -233,7 +233,7 @@ impl Peers {
     fn not_reached(&mut self, now: Instant, to: &Peer, words: &str) {
         self.unreached.retain(|_, tried| now.since(*tried) < FORGET);
         if self.unreached.insert(to.address.clone(), now).is_none() {
-            warn!("cannot reach {}: {words}; it is tried again until it answers", shown(to));
+            warn!("cannot reach {}: {words}; retrying", shown(to));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Calls against a peer of which the test plays the other side, over loopback.
+//! Tests of peer connections over loopback, in which the test plays the peer.
 
 use super::*;
 use bytes::Bytes;
@@ -209,7 +209,10 @@ async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers()
     reply(&mut stream, &header, voted()).await;
     assert_eq!(caller.answers().await, [(4, Ok(()))]);
     let said = lines.take();
-    assert!(said.lines().count() == 1 && said.contains("INFO klamm::peer: node 2 at 127.0.0.1") && said.contains("answers"), "{said}");
+    assert!(
+        said.lines().count() == 1 && said.contains("INFO klamm::peer: node 2 at 127.0.0.1") && said.contains("is reachable again"),
+        "{said}"
+    );
 }
 
 /// What a call asked for may be void before a healthy peer can accept.
@@ -225,7 +228,7 @@ async fn who_had_no_time_to_accept_is_not_said_to_be_out_of_reach() {
     assert_eq!(lines.take(), "");
     caller.vote(2, &peer);
     caller.peers.hang_up(caller.now.after(SOON), CallId(2));
-    assert!(lines.take().contains("no connection was made in time"));
+    assert!(lines.take().contains("connection timed out"));
 }
 
 #[tokio::test]

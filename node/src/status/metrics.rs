@@ -1,5 +1,5 @@
-//! A node's metrics. Where the exporter that Kafka's operators use has an established name, it is that one, so that their dashboards and alarms hold;
-//! what Kafka does not have begins with `klamm_`. `docs/OPERATIONS.md` explains each.
+//! A node's metrics. They use the names of the usual Kafka exporter where one exists, so that existing dashboards and alerts work. The
+//! others begin with `klamm_`. All are listed in `docs/reference/metrics.md`.
 
 use crate::http::metrics::{Family, Page};
 use crate::meter::{Counted, Meter};
@@ -10,79 +10,96 @@ use std::sync::Arc;
 /// Replicas that are shown one by one: more of them would make an answer of many megabytes.
 const REPLICAS_MAX: usize = 5000;
 
-const INFO: Family = Family::gauge("klamm_info", "1; the labels say which version and node");
-const READY: Family = Family::gauge("klamm_ready", "Whether the node serves, as /readyz says");
+const INFO: Family = Family::gauge("klamm_info", "Always 1; the labels identify the version and the node");
+const READY: Family = Family::gauge("klamm_ready", "1 if the node is ready, as reported by /readyz");
 
-const PARTITIONS: Family = Family::gauge("kafka_server_replicamanager_partitioncount", "Replicas that lie here");
-const LEADERS: Family = Family::gauge("kafka_server_replicamanager_leadercount", "Partitions that are led here");
-const UNDER_REPLICATED: Family =
-    Family::gauge("kafka_server_replicamanager_underreplicatedpartitions", "Partitions led here that lack replicas in sync");
+const PARTITIONS: Family = Family::gauge("kafka_server_replicamanager_partitioncount", "Number of replicas on this broker");
+const LEADERS: Family = Family::gauge("kafka_server_replicamanager_leadercount", "Number of partitions that this broker leads");
+const UNDER_REPLICATED: Family = Family::gauge(
+    "kafka_server_replicamanager_underreplicatedpartitions",
+    "Number of partitions led by this broker whose ISR is smaller than the replica set",
+);
 const UNDER_MIN: Family = Family::gauge(
     "kafka_server_replicamanager_underminisrpartitioncount",
-    "Partitions led here with fewer in sync than min.insync.replicas: acks=all is refused",
+    "Number of partitions led by this broker whose ISR is smaller than min.insync.replicas; they reject acks=all",
 );
-const OFFLINE: Family = Family::gauge("kafka_server_replicamanager_offlinereplicacount", "Replicas here whose log cannot be used");
-const SHRINKS: Family = Family::counter("kafka_server_replicamanager_isrshrinks_total", "How often an ISR became smaller");
-const EXPANDS: Family = Family::counter("kafka_server_replicamanager_isrexpands_total", "How often an ISR became larger");
+const OFFLINE: Family = Family::gauge("kafka_server_replicamanager_offlinereplicacount", "Number of offline replicas on this broker");
+const SHRINKS: Family = Family::counter("kafka_server_replicamanager_isrshrinks_total", "Number of ISR shrinks");
+const EXPANDS: Family = Family::counter("kafka_server_replicamanager_isrexpands_total", "Number of ISR expansions");
 const IS_UNDER_REPLICATED: Family = Family::gauge(
     "kafka_cluster_partition_underreplicated",
-    "1 for each partition led here that lacks replicas in sync; no others are shown",
+    "1 for each under-replicated partition that this broker leads; absent for other partitions",
 );
-const IS_UNDER_MIN: Family =
-    Family::gauge("kafka_cluster_partition_underminisr", "1 for each partition led here that refuses acks=all; no others are shown");
+const IS_UNDER_MIN: Family = Family::gauge(
+    "kafka_cluster_partition_underminisr",
+    "1 for each partition led by this broker that is below min.insync.replicas; absent for other partitions",
+);
 
-const START: Family = Family::gauge("kafka_log_log_logstartoffset", "The first offset of a replica's log");
-const END: Family = Family::gauge("kafka_log_log_logendoffset", "The offset behind the last one of a replica's log");
-const HIGH: Family = Family::gauge("klamm_log_high_watermark", "The offset up to which a replica's log is known to be committed");
-const SIZE: Family = Family::gauge("kafka_log_log_size", "Bytes of a replica's segments");
-const SEGMENTS: Family = Family::gauge("kafka_log_log_numlogsegments", "A replica's segments");
+const START: Family = Family::gauge("kafka_log_log_logstartoffset", "Log start offset of the replica");
+const END: Family = Family::gauge("kafka_log_log_logendoffset", "Log end offset of the replica");
+const HIGH: Family = Family::gauge("klamm_log_high_watermark", "High watermark of the replica");
+const SIZE: Family = Family::gauge("kafka_log_log_size", "Size of the replica's log segments in bytes");
+const SEGMENTS: Family = Family::gauge("kafka_log_log_numlogsegments", "Number of log segments of the replica");
 const UNCLEANED: Family =
-    Family::gauge("klamm_log_uncleaned_bytes", "Bytes of a compacted topic's replica that the cleaner may clean and has not");
-const LEFT_OUT: Family =
-    Family::gauge("klamm_log_replicas_left_out", "Replicas that are not shown one by one, as there are too many: the last ones by name");
-
-const BYTES_IN: Family = Family::counter("kafka_server_brokertopicmetrics_bytesin_total", "Bytes that clients wrote");
-const RECORDS_IN: Family = Family::counter("kafka_server_brokertopicmetrics_messagesin_total", "Records that clients wrote");
-const BYTES_OUT: Family = Family::counter("kafka_server_brokertopicmetrics_bytesout_total", "Bytes that clients read");
-const REPLICATED_IN: Family = Family::counter("kafka_server_brokertopicmetrics_replicationbytesin_total", "Bytes that came from leaders");
-const REPLICATED_OUT: Family = Family::counter("kafka_server_brokertopicmetrics_replicationbytesout_total", "Bytes that went to followers");
-
-const REQUESTS: Family = Family::counter("kafka_network_requestmetrics_requests_total", "Requests that were answered");
-const ERRORS: Family = Family::counter("kafka_network_requestmetrics_errors_total", "Error codes in answers, one for each partition");
-const TOOK: Family = Family::histogram(
-    "klamm_request_seconds",
-    "From a request that is read whole to its answer that has left; what it waited for is in it",
+    Family::gauge("klamm_log_uncleaned_bytes", "Bytes of a compacted replica that are eligible for compaction and not yet compacted");
+const LEFT_OUT: Family = Family::gauge(
+    "klamm_log_replicas_left_out",
+    "Number of replicas left out of the per-replica metrics because there are too many (the last ones by name)",
 );
-const CONNECTIONS: Family = Family::gauge("kafka_server_socket_server_metrics_connection_count", "Open connections");
+
+const BYTES_IN: Family = Family::counter("kafka_server_brokertopicmetrics_bytesin_total", "Bytes received from producers");
+const RECORDS_IN: Family = Family::counter("kafka_server_brokertopicmetrics_messagesin_total", "Records received from producers");
+const BYTES_OUT: Family = Family::counter("kafka_server_brokertopicmetrics_bytesout_total", "Bytes sent to consumers");
+const REPLICATED_IN: Family =
+    Family::counter("kafka_server_brokertopicmetrics_replicationbytesin_total", "Replication bytes received from leaders");
+const REPLICATED_OUT: Family =
+    Family::counter("kafka_server_brokertopicmetrics_replicationbytesout_total", "Replication bytes sent to followers");
+
+const REQUESTS: Family = Family::counter("kafka_network_requestmetrics_requests_total", "Number of completed requests");
+const ERRORS: Family =
+    Family::counter("kafka_network_requestmetrics_errors_total", "Number of error codes in responses, counted per partition");
+const TOOK: Family =
+    Family::histogram("klamm_request_seconds", "Time from receiving a complete request to sending its response, including all waiting");
+const CONNECTIONS: Family = Family::gauge("kafka_server_socket_server_metrics_connection_count", "Number of open connections");
 
 const IS_ACTIVE: Family =
-    Family::gauge("kafka_controller_kafkacontroller_activecontrollercount", "1 where this node is the active controller");
+    Family::gauge("kafka_controller_kafkacontroller_activecontrollercount", "1 if this node is the active controller");
 const LEADERLESS: Family = Family::gauge(
     "kafka_controller_kafkacontroller_offlinepartitionscount",
-    "Partitions without a leader; this and what follows is told by the active controller alone",
+    "Number of partitions without a leader; reported only by the active controller",
 );
-const TOPICS: Family = Family::gauge("kafka_controller_kafkacontroller_globaltopiccount", "Topics of the cluster");
-const ALL_PARTITIONS: Family = Family::gauge("kafka_controller_kafkacontroller_globalpartitioncount", "Partitions of the cluster");
-const IMBALANCED: Family =
-    Family::gauge("kafka_controller_kafkacontroller_preferredreplicaimbalancecount", "Partitions whose leader is not the preferred one");
-const ACTIVE_BROKERS: Family = Family::gauge("kafka_controller_kafkacontroller_activebrokercount", "Brokers that serve");
+const TOPICS: Family = Family::gauge(
+    "kafka_controller_kafkacontroller_globaltopiccount",
+    "Number of topics in the cluster; reported only by the active controller",
+);
+const ALL_PARTITIONS: Family = Family::gauge(
+    "kafka_controller_kafkacontroller_globalpartitioncount",
+    "Number of partitions in the cluster; reported only by the active controller",
+);
+const IMBALANCED: Family = Family::gauge(
+    "kafka_controller_kafkacontroller_preferredreplicaimbalancecount",
+    "Number of partitions not led by their preferred replica; reported only by the active controller",
+);
+const ACTIVE_BROKERS: Family =
+    Family::gauge("kafka_controller_kafkacontroller_activebrokercount", "Number of active brokers; reported only by the active controller");
 const FENCED_BROKERS: Family =
-    Family::gauge("kafka_controller_kafkacontroller_fencedbrokercount", "Brokers that are registered and may not lead");
+    Family::gauge("kafka_controller_kafkacontroller_fencedbrokercount", "Number of fenced brokers; reported only by the active controller");
 
 const QUORUM_LEADER: Family =
-    Family::gauge("kafka_server_raftmetrics_current_leader", "Who leads the metadata quorum; -1 where that is not known");
+    Family::gauge("kafka_server_raftmetrics_current_leader", "Node id of the metadata quorum leader, or -1 if unknown");
 const QUORUM_EPOCH: Family =
-    Family::gauge("kafka_server_raftmetrics_current_epoch", "The epoch of the metadata quorum: it grows with each election");
-const QUORUM_HIGH: Family = Family::gauge("kafka_server_raftmetrics_high_watermark", "Up to where the metadata log is committed");
-const QUORUM_END: Family = Family::gauge("kafka_server_raftmetrics_log_end_offset", "Where the metadata log ends here");
+    Family::gauge("kafka_server_raftmetrics_current_epoch", "Current epoch of the metadata quorum; increases with each election");
+const QUORUM_HIGH: Family = Family::gauge("kafka_server_raftmetrics_high_watermark", "High watermark of the metadata log");
+const QUORUM_END: Family = Family::gauge("kafka_server_raftmetrics_log_end_offset", "End offset of the local metadata log");
 const VOTER_LAG: Family =
-    Family::gauge("klamm_quorum_voter_lag", "Records of the metadata log that a voter lacks; told by the leader alone");
+    Family::gauge("klamm_quorum_voter_lag", "Number of metadata records that a voter is behind; reported only by the quorum leader");
 
-const DIRS_OFFLINE: Family = Family::gauge("kafka_log_logmanager_offlinelogdirectorycount", "Log directories that cannot be used");
-const DIR_FREE: Family = Family::gauge("klamm_log_dir_free_bytes", "Free bytes of a log directory's file system");
-const DIR_SIZE: Family = Family::gauge("klamm_log_dir_size_bytes", "All bytes of a log directory's file system");
-const DIR_FULL: Family = Family::gauge("klamm_log_dir_full", "1 where a log directory has so little room that produce is refused");
-const SYNCS: Family = Family::histogram("klamm_log_sync_seconds", "How long it took a disk to make an append durable");
+const DIRS_OFFLINE: Family = Family::gauge("kafka_log_logmanager_offlinelogdirectorycount", "Number of offline log directories");
+const DIR_FREE: Family = Family::gauge("klamm_log_dir_free_bytes", "Free bytes on the log directory's file system");
+const DIR_SIZE: Family = Family::gauge("klamm_log_dir_size_bytes", "Total bytes on the log directory's file system");
+const DIR_FULL: Family =
+    Family::gauge("klamm_log_dir_full", "1 if the log directory is so low on space that produce requests are rejected");
+const SYNCS: Family = Family::histogram("klamm_log_sync_seconds", "Time taken to sync appended records to disk");
 
 /// Adds a node as its core shows it.
 pub(super) fn add(page: &mut Page, gauges: &Gauges) {
@@ -243,7 +260,7 @@ mod tests {
         let names: Vec<&str> = shown.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
         assert!(names.len() > 40, "{names:?}");
         let untold: Vec<_> = names.into_iter().filter(|name| !docs.contains(&format!("`{name}`"))).collect();
-        assert_eq!(untold, [""; 0], "docs/OPERATIONS.md says nothing of them");
+        assert_eq!(untold, [""; 0], "docs/OPERATIONS.md does not list these metrics");
     }
 
     #[test]

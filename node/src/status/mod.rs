@@ -1,6 +1,6 @@
-//! A node's own HTTP port: whether it lives and serves, its metrics, and how far the consumers of its cluster are behind.
+//! A node's HTTP endpoints: liveness, readiness, metrics, and the consumer lag of its cluster.
 //!
-//! Sees the node from outside only ([`Viewer`]); decides nothing.
+//! They have read-only access to the node, through [`Viewer`].
 
 mod metrics;
 mod process;
@@ -74,20 +74,20 @@ impl Status {
 
     /// What `look` takes of the node's core; words if it does not run, or hangs.
     async fn look<T: Send + 'static>(&self, look: impl FnOnce(View<'_>) -> T + Send + 'static) -> Result<T, &'static str> {
-        let running = self.running.get().ok_or("it opens its logs")?;
+        let running = self.running.get().ok_or("the node is opening its logs")?;
         let taken = timeout(TURN_MAX, running.viewer.look(look)).await;
-        taken.map_err(|_| "it has decided nothing for 10 s: it hangs, or is overloaded")?.ok_or("it has stopped")
+        taken.map_err(|_| "the node has not responded for 10 s; it is stuck or overloaded")?.ok_or("the node has stopped")
     }
 
     async fn health(&self) -> Answer {
         // While the logs are opened, which may take long, nothing could be looked at.
         let lives = if self.running.get().is_some() { self.look(|_| ()).await } else { Ok(()) };
-        lives.map_or_else(unavailable, |()| Answer::text(StatusCode::OK, "it lives\n"))
+        lives.map_or_else(unavailable, |()| Answer::text(StatusCode::OK, "alive\n"))
     }
 
     async fn readiness(&self) -> Answer {
         match self.look(|view| view.unready()).await {
-            Ok(None) => Answer::text(StatusCode::OK, "it serves\n"),
+            Ok(None) => Answer::text(StatusCode::OK, "ready\n"),
             Ok(Some(why)) => unavailable(&why),
             Err(why) => unavailable(why),
         }
@@ -114,8 +114,11 @@ impl Status {
 
     /// The lag monitor's routes. The first call starts its watcher.
     fn lag(&self) -> Result<Router, Answer> {
-        let running = self.running.get().ok_or_else(|| unavailable("it opens its logs"))?;
-        let lag = running.lag.as_ref().ok_or_else(|| Answer::text(StatusCode::NOT_FOUND, "this node is no broker: ask one\n"))?;
+        let running = self.running.get().ok_or_else(|| unavailable("the node is opening its logs"))?;
+        let lag = running
+            .lag
+            .as_ref()
+            .ok_or_else(|| Answer::text(StatusCode::NOT_FOUND, "this node is not a broker; send the request to a broker\n"))?;
         if let Some(watcher) = lag.idle.lock().expect("nobody panics while holding it").take() {
             tokio::spawn(watcher.run());
         }

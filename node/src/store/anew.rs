@@ -1,10 +1,10 @@
-//! A log begins anew, so that a crash leaves all of the old one or nothing of it. What is dropped is often damaged, and a part of it would pass for whole.
+//! Atomically empties a log and restarts it at a new offset. The old log is often corrupt, and a remnant left by a crash could look valid.
 //!
 //! ```text
-//!   its first segment becomes AT.anew: decided ─► everything else goes ─► an empty segment at AT ─► AT.anew goes
+//!   rename the first segment to AT.anew (commit point) ─► delete the rest ─► create an empty segment at AT ─► delete AT.anew
 //! ```
 //!
-//! Each arrow is a sync of the folder. A recovery that finds AT.anew does what is missing.
+//! Each arrow is a directory sync. If recovery finds AT.anew, it completes the remaining steps.
 
 use super::bound::Bound;
 use super::dir::Dir;
@@ -67,7 +67,7 @@ pub(crate) async fn begin<F: Fs>(dir: &Dir<F>, folder: &str, at: Offset) -> Resu
         save_compacted(fs, folder, Compacted::default()).await.map_err(|error| dir.fault("emptying", folder, &error))?;
     }
     let path = Kind::Log.path(folder, at);
-    let segment = fs.open(&path, Open::New).await.map_err(|error| dir.fault("making", &path, &error))?;
+    let segment = fs.open(&path, Open::New).await.map_err(|error| dir.fault("creating", &path, &error))?;
     sync_file(&segment).await.map_err(failed)?;
     sync_dir(fs, folder).await.map_err(failed)?;
     remove_if_there(fs, &mark(at)).await.map_err(failed)?;

@@ -1,7 +1,8 @@
-//! Cleans a log beside its writes: reads the keys of what is dirty, then copies what is left of each group of sealed segments, and swaps it in.
+//! Compacts a log concurrently with its writes: collects the keys of the dirty section, copies the retained records of each group of sealed
+//! segments, and swaps the copy in.
 //!
-//! Sealed segments never change, so that nothing has to wait; only the swap is a write like the others. What cuts or closes a log, or takes segments away, ends
-//! the cleaning. Which record stays is the core's to say (`klamm_core::log::clean`).
+//! Sealed segments are immutable, so only the swap is ordered with other writes. Truncating or closing the log, or deleting segments,
+//! aborts the compaction. `klamm_core::log::clean` decides which records are retained.
 
 use super::bound::CleanedSize;
 use super::decode::Decoder;
@@ -295,7 +296,7 @@ fn is_over<F: Fs>(log: &Log<F>) -> bool {
 /// Notes durably what compaction has done, or is about to do.
 pub(crate) async fn note_compacted<F: Fs>(log: &Log<F>, compacted: Compacted) -> Result<(), StoreFault> {
     let saved = swap::save_compacted(&*log.dir.fs, &log.folder, compacted).await;
-    saved.map_err(|error| log.dir.fault("noting the gaps of", &log.folder, &error))?;
+    saved.map_err(|error| log.dir.fault("recording the compaction gaps of", &log.folder, &error))?;
     if let Some(body) = &mut lock(&log.state).body {
         body.compacted = Some(compacted);
     }
@@ -372,7 +373,7 @@ struct Output<F: Fs> {
 impl<F: Fs> Output<F> {
     async fn begin(cleaner: &Cleaner<'_, F>, base: Offset) -> Result<Self, StoreFault> {
         let path = cleaned_path(Kind::Log, &cleaner.log.folder, base);
-        let file = cleaner.log.dir.fs.open(&path, Open::Empty).await.map_err(|error| cleaner.failed("making", &path, &error))?;
+        let file = cleaner.log.dir.fs.open(&path, Open::Empty).await.map_err(|error| cleaner.failed("creating", &path, &error))?;
         Ok(Self { base, file, segment: Segment::empty(base), tail: Tail::new(base), written: 0, pieces: Vec::new() })
     }
 

@@ -1,6 +1,6 @@
-//! The store's contract as a suite, for any `Fs`: the node runs it on the real disk, the simulator on its faulty one.
+//! A test suite for the store's contract, for any `Fs`. The node runs it on the real disk, and the simulator on its simulated one.
 //!
-//! Each case gets a disk of its own. A store that is dropped without `close` is what kill -9 leaves.
+//! Each case gets its own disk. Dropping a store without `close` is equivalent to kill -9.
 
 mod clean;
 

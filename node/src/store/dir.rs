@@ -1,4 +1,4 @@
-//! One log directory: whether it is online, its rounds of group commit, and its recovery points.
+//! One log directory: its online state, group commit, and recovery points.
 
 use super::bound::Bound;
 use super::bounds::{BOUNDS_FILE, Bounds};
@@ -459,7 +459,7 @@ pub(crate) async fn make_durable<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F
     if round.names
         && let Err(error) = sync_dir(&*log.dir.fs, &log.folder).await
     {
-        return Err(log.dir.take_offline(format!("syncing folder {}: {error}", log.folder)));
+        return Err(log.dir.take_offline(format!("syncing directory {}: {error}", log.folder)));
     }
     Ok(())
 }

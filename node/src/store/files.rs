@@ -1,4 +1,4 @@
-//! The open files of all logs, bounded: thousands of partitions do not need thousands of descriptors.
+//! A bounded cache of open files, so that thousands of partitions do not need thousands of descriptors.
 
 use super::permits::{Activity, Permits};
 use super::retired::{Retired, SegmentId, segment_of};

@@ -1,4 +1,4 @@
-//! What lies in a log's folder.
+//! Lists and classifies the files in a log's directory.
 
 use super::anew::ANEW;
 use super::files::Kind;

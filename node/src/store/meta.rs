@@ -1,4 +1,4 @@
-//! The small text files of a log directory, in Kafka's formats, and how a small file is replaced: whole or not at all.
+//! The small text files of a log directory, in Kafka's formats, and their atomic replacement.
 
 use crate::fs::{File, Fs, Open};
 use bytes::Bytes;
@@ -61,10 +61,10 @@ impl MetaProperties {
             .collect();
         let get = |key: &str| pairs.get(key).copied().ok_or_else(|| format!("{} has no {key}", Self::FILE));
         if get("version")? != "1" {
-            return Err(format!("{} has version {}, only 1 is known", Self::FILE, get("version")?));
+            return Err(format!("{} has unsupported version {}; expected 1", Self::FILE, get("version")?));
         }
-        let node = get("node.id")?.parse().map_err(|_| format!("{}: node.id is no number", Self::FILE))?;
-        let directory = Uuid::parse(get("directory.id")?).ok_or_else(|| format!("{}: directory.id is no id", Self::FILE))?;
+        let node = get("node.id")?.parse().map_err(|_| format!("{}: node.id is not a number", Self::FILE))?;
+        let directory = Uuid::parse(get("directory.id")?).ok_or_else(|| format!("{}: directory.id is not a valid UUID", Self::FILE))?;
         Ok(Self { owner: Identity { cluster: get("cluster.id")?.to_owned(), node: BrokerId(node) }, directory })
     }
 }
@@ -145,7 +145,7 @@ pub(crate) async fn read_at_most<F: Fs>(fs: &F, path: &str, most: u64) -> io::Re
     };
     let size = file.size().await?;
     if size > most {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{path} has {size} bytes")));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{path} is too large ({size} bytes)")));
     }
     Ok(Some(file.read_at(0, usize::try_from(size).expect("judged above")).await?))
 }

@@ -1,20 +1,21 @@
-//! Executes `StoreOp`s on files: per-log order, group commit per disk, reads that overtake. The contract stands above `klamm_core::store`.
+//! Executes `StoreOp`s on files, with per-log ordering, group commit per disk, and reads that overtake writes. The contract is documented
+//! in `klamm_core::store`.
 //!
-//! Async but runtime-free: no tokio, no threads, no timers, only `Fs`. Who drives it calls `submit` and polls `done`; all of the store's work happens
-//! within that poll. The node does so in a task, the mesh in an executor whose wake-ups are disk completions. Decides nothing about offsets: what to
-//! truncate, roll or retain is the core's to say. The recovery points and the mark of a clean shutdown are the store's own.
+//! The store is async but needs no runtime, threads or timers, only an `Fs`. The caller calls `submit` and polls `done`, and all work
+//! happens inside that poll. The node polls it from a task; the simulator's mesh polls it on disk completions. The core decides what to
+//! truncate, roll or retain. The store owns the recovery points and the clean shutdown marker.
 //!
 //! | File | Holds |
 //! |---|---|
 //! | `tasks` | the executor within the store |
-//! | `anew` | a log is dropped whole, and begins at another offset |
-//! | `dir` | one log directory: offline or not, rounds of group commit, recovery points |
+//! | `anew` | emptying a log and restarting it at another offset |
+//! | `dir` | one log directory: online state, group commit, recovery points |
 //! | `log` | one log in memory, its queue of writes |
 //! | `write` `shape` `side` `read` | appends and rolls · create, truncate, delete · small files and unlinking · locate, load, find by time |
-//! | `clean` `swap` | compaction: copying what is left · putting it in the place of what was there |
+//! | `clean` `swap` | compaction: copying the retained records · swapping the copy in |
 //! | `index` `window` `files` | offset and time index · walking batches · the cache of open files |
 //! | `permits` `retired` `space` | bounds on operations that hold files · deleted segments that are still open · free-space checks |
-//! | `open` `recover` `inventory` `walk` `replay` | a start: directories · one log from its files · their names · their batches · epochs and producers |
+//! | `open` `recover` `inventory` `walk` `replay` | startup: directories · recovering one log · listing its files · scanning its batches · epochs and producers |
 //! | `decode` | reading records for the cleaner and for searches by time, mostly on other threads |
 //! | `write_times` | file times of segments whose records have no timestamps |
 //! | `bound` `bounds` `reconcile` | the synced range of a log · the file that records it · checking a start against it |
@@ -367,5 +368,5 @@ fn space<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId) {
 }
 
 fn no_dir(dir: DirId) -> StoreFault {
-    StoreFault::Offline { dir, why: "it could not be opened at start".into() }
+    StoreFault::Offline { dir, why: "it could not be opened at startup".into() }
 }

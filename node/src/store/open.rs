@@ -1,4 +1,4 @@
-//! A start: opens log directories, recovers their logs, and hands over what was found. And an end: closing, so that the next start need not scan.
+//! Startup and shutdown: opens log directories and recovers their logs, and closes them cleanly so that the next start can skip recovery.
 
 use super::bound::Bound;
 use super::bounds::{BOUNDS_FILE, Bounds};
@@ -86,7 +86,7 @@ pub async fn put_checkpoint<F: Fs>(fs: &F, bytes: Bytes) -> io::Result<()> {
     }
     let is_log = |name: &str| [".log", CHECKPOINT].iter().any(|end| name.ends_with(end)) && name != FIRST_CHECKPOINT;
     if let Some(entry) = fs.list(METADATA_FOLDER).await?.iter().find(|entry| is_log(&entry.name)) {
-        let why = format!("{METADATA_FOLDER}/{} is left of another cluster", entry.name);
+        let why = format!("{METADATA_FOLDER}/{} is left over from another cluster", entry.name);
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
     }
     replace(fs, &format!("{METADATA_FOLDER}/{FIRST_CHECKPOINT}"), bytes).await?;

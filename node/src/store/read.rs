@@ -1,6 +1,6 @@
-//! Reads: they overtake writes, find batches by index and headers, and never look at records (but for a search by time).
+//! Reads. They overtake writes and locate batches by index and header; only a search by timestamp decodes records.
 //!
-//! A read that saw a file while it was cut begins again.
+//! A read that overlaps a truncation is retried.
 
 use super::decode::Decoder;
 use super::files::Kind;
@@ -404,5 +404,5 @@ async fn floor_time<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, time: 
 }
 
 fn unreadable(header: &BatchHeader, why: BadRecords) -> Failed {
-    StoreFault::Damaged { at: header.base_offset, why: format!("its records cannot be decoded: {why:?}") }.into()
+    StoreFault::Damaged { at: header.base_offset, why: format!("its records cannot be decoded: {why}") }.into()
 }

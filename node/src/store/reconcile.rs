@@ -22,7 +22,7 @@ pub(crate) async fn recreate_missing<F: Fs>(dir: &Dir<F>, present: &BTreeSet<Str
     let mut missing = dir.bounds.all();
     missing.retain(|folder, bound| bound.start < bound.end && !present.contains(folder));
     for (folder, bound) in &missing {
-        warn!("{folder}: the folder is missing, although the log was synced up to offset {}", bound.end);
+        warn!("{folder}: the directory is missing, although the log was synced up to offset {}", bound.end);
         dir.fs.create_dir(folder).await?;
         dir.sync_names().await?;
     }

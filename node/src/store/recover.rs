@@ -1,6 +1,8 @@
-//! One log from its files: scans what may be torn, cuts the tail, rebuilds indexes, epochs and producers, and syncs what it reports.
+//! Recovers one log: scans the unsynced part, truncates a torn tail, rebuilds indexes, leader epochs and producer state, and syncs the
+//! result.
 //!
-//! Everything below the recovery point or the durable bound was synced: a bad batch there is corruption, is never truncated, and makes the log `Damaged`.
+//! Everything below the recovery point or the durable bound was synced. An invalid batch there is corruption: it is never truncated, and
+//! the log is reported as `Damaged`.
 
 use super::Options;
 use super::bound::Bound;
@@ -134,7 +136,7 @@ impl<F: Fs> Loader<'_, F> {
             None => self.replay_all(&inventory, &walks, end).await?,
         };
         if let Some(at) = replay.falls_back.filter(|_| !mutant!(RottenEpochTaken)) {
-            return Err(damaged(at, "the leader epoch of the batch there does not fit its neighbours"));
+            return Err(damaged(at, "the leader epoch of the batch there is inconsistent with the adjacent batches"));
         }
         self.finish(&inventory, walks, replay, start, end).await
     }
@@ -207,7 +209,7 @@ impl<F: Fs> Loader<'_, F> {
     /// An empty segment at `base`.
     async fn begin(&mut self, inventory: &mut Inventory, base: Offset) -> Result<(), StoreFault> {
         let path = Kind::Log.path(self.folder, base);
-        let file = self.dir.fs.open(&path, Open::New).await.map_err(|error| self.dir.fault("making", &path, &error))?;
+        let file = self.dir.fs.open(&path, Open::New).await.map_err(|error| self.dir.fault("creating", &path, &error))?;
         self.unsynced.push(file);
         self.changed = true;
         inventory.logs.insert(base, 0);
@@ -313,7 +315,7 @@ impl<F: Fs> Loader<'_, F> {
         let why = walk.stopped.as_ref().map_or("", |stop| &stop.why);
         warn!("{}: truncating the log to offset {}: the write after the last sync is incomplete ({why})", self.folder, walk.next);
         let file = self.open(Kind::Log, walk.segment.base).await?;
-        file.set_len(walk.segment.bytes).await.map_err(|error| self.offline("cutting", &path, &error))?;
+        file.set_len(walk.segment.bytes).await.map_err(|error| self.offline("truncating", &path, &error))?;
         self.unsynced.push(file);
         Ok(())
     }
@@ -608,7 +610,7 @@ impl<F: Fs> Loader<'_, F> {
         let epochs_saved = self.save_epochs(&epochs).await?;
         self.sync_files().await?;
         if self.changed {
-            sync_dir(&*self.dir.fs, self.folder).await.map_err(|error| self.offline("syncing folder", self.folder, &error))?;
+            sync_dir(&*self.dir.fs, self.folder).await.map_err(|error| self.offline("syncing directory", self.folder, &error))?;
         }
         let segments: Vec<Segment> = walks.iter().map(|walk| walk.segment).collect();
         let tail = walks.into_iter().next_back().expect("a log has a segment").tail;
@@ -669,7 +671,7 @@ impl<F: Fs> Loader<'_, F> {
     async fn unlink(&mut self, inventory: &mut Inventory, base: Offset) -> Result<(), StoreFault> {
         inventory.logs.remove(&base);
         inventory.snapshots.remove(&base);
-        unlink(&*self.dir.fs, self.folder, &[base]).await.map_err(|error| self.offline("unlinking segments of", self.folder, &error))
+        unlink(&*self.dir.fs, self.folder, &[base]).await.map_err(|error| self.offline("deleting segments of", self.folder, &error))
     }
 
     fn offline(&self, doing: &str, path: &str, error: &io::Error) -> StoreFault {

@@ -1,4 +1,4 @@
-//! What is derived from a log's headers: leader epochs and producers, rebuilt from checkpoint and snapshots and what stands behind them.
+//! Rebuilds leader epochs and producer state from the checkpoint, the snapshots and the batch headers after them.
 
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::epochs::Epochs;

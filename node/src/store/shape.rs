@@ -1,4 +1,4 @@
-//! What changes a log's files other than at their end: create, delete, truncate, restart, discard, reopen.
+//! Log operations other than appends: create, delete, truncate, restart, discard and reopen.
 
 use super::anew;
 use super::bound::Bound;
@@ -90,9 +90,9 @@ async fn make_folder<F: Fs>(dir: &Dir<F>, folder: &str, hidden: &str, topic: Uui
     dir.free_point(folder).await?;
     let (name, hidden) = (folder.to_owned(), hidden.to_owned());
     let made = dir.fs.together(move |fs| async move { fill_folder(&fs, &name, &hidden, topic).await });
-    made.await.map_err(|error| dir.fault("making", folder, &error))?;
+    made.await.map_err(|error| dir.fault("creating", folder, &error))?;
     // From here on the folder is there: a log that is made another time would be in its way.
-    dir.sync_names().await.map_err(|error| dir.take_offline(format!("making {folder}: {error}")))
+    dir.sync_names().await.map_err(|error| dir.take_offline(format!("creating {folder}: {error}")))
 }
 
 async fn fill_folder<F: Fs>(fs: &F, folder: &str, hidden: &str, topic: Uuid) -> io::Result<()> {
@@ -340,7 +340,7 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
         lower_bound(log, keep, first_removed.map(|(_, base)| base), to).await?;
         for segment in segments.iter().rev().take_while(|segment| segment.base > to) {
             probe!("a truncation removed a segment");
-            side::unlink(fs, &log.folder, &[segment.base]).await.map_err(|error| failed("unlinking segments of", &error))?;
+            side::unlink(fs, &log.folder, &[segment.base]).await.map_err(|error| failed("deleting segments of", &error))?;
         }
         match keep {
             Some(segment) => {
@@ -349,7 +349,9 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
             }
             None => {
                 probe!("a truncation removed the whole log");
-                fs.open(&Kind::Log.path(&log.folder, to), Open::New).await.map_err(|error| log.dir.fault("making", &log.folder, &error))?;
+                fs.open(&Kind::Log.path(&log.folder, to), Open::New)
+                    .await
+                    .map_err(|error| log.dir.fault("creating", &log.folder, &error))?;
                 kept = to;
             }
         }
@@ -363,7 +365,7 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
             sync_file(&file).await.map_err(failed)?;
         }
     }
-    sync_dir(fs, &log.folder).await.map_err(|error| failed("syncing folder", &error))
+    sync_dir(fs, &log.folder).await.map_err(|error| failed("syncing directory", &error))
 }
 
 /// The recovery point goes back before the log does: else the next recovery would take the cut for damage.
@@ -406,7 +408,7 @@ async fn cut_segment<F: Fs>(
     to: Offset,
 ) -> Result<(), StoreFault> {
     let path = Kind::Log.path(&log.folder, segment.base);
-    let failed = |error: io::Error| log.dir.take_offline(format!("cutting {path}: {error}"));
+    let failed = |error: io::Error| log.dir.take_offline(format!("truncating {path}: {error}"));
     for (kind, size) in [(Kind::Times, TIME_ENTRY), (Kind::Offsets, OFFSET_ENTRY)] {
         if kind == Kind::Times && mutant!(TimeIndexStale) {
             continue;

@@ -1,4 +1,5 @@
-//! Chores: small files that are saved or removed, and segments that are unlinked. In order per log (and per directory), beside the writes.
+//! Background file operations: saving and removing small files, and deleting segments. They are ordered per log or directory, and run
+//! concurrently with writes.
 
 use super::dir::Dir;
 use super::files::Kind;
@@ -175,7 +176,7 @@ async fn run<F: Fs>(shared: &Arc<Shared<F>>, owner: &Owner<F>, chore: Chore) {
             let snapshots = owner.take_snapshots_below(first);
             let online = if online.is_ok() { raise_starts(dir, [(folder.clone(), first)].into()).await } else { online };
             let outcome = match online {
-                Ok(()) => outcome(dir, "unlinking segments of", &folder, discard(&*dir.fs, &folder, &bases, snapshots).await),
+                Ok(()) => outcome(dir, "deleting segments of", &folder, discard(&*dir.fs, &folder, &bases, snapshots).await),
                 Err(fault) => Err(fault),
             };
             shared.finish(slip, dir, outcome);

@@ -31,7 +31,7 @@ impl Default for SpacePolicy {
 pub(super) async fn check<F: Fs>(files: &Files<F>, dir: &Dir<F>) -> Outcome {
     let policy = files.policy();
     close(dir, files.expire_retired(&dir.fs, policy.delay_checks)).await;
-    let Space { total, free } = dir.fs.space().await.map_err(|error| dir.take_offline(format!("asking for free space: {error}")))?;
+    let Space { total, free } = dir.fs.space().await.map_err(|error| dir.take_offline(format!("querying free space: {error}")))?;
     if free < policy.reserve_bytes {
         close(dir, files.expire_retired(&dir.fs, 0)).await;
     }

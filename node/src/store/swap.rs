@@ -1,15 +1,17 @@
-//! The last part of a cleaning: a new segment takes the place of old ones, so that a crash leaves the ones or the other, whole.
+//! The last step of compaction: atomically replaces old segments with the compacted one.
 //!
 //! ```text
-//!   X.log.cleaned, X.index.cleaned, X.timeindex.cleaned, durable ─► X.log.cleaned becomes X.END.swap: decided
-//!   ─► the old segments from X up to END go, but for X.log ─► X.END.swap becomes X.log, and so do the indexes
+//!   X.log.cleaned, X.index.cleaned, X.timeindex.cleaned, durable ─► rename X.log.cleaned to X.END.swap (commit point)
+//!   ─► delete the old segments from X up to END, except X.log ─► rename X.END.swap to X.log, and rename the indexes
 //! ```
 //!
-//! Each arrow is a sync of the folder. A recovery that finds X.END.swap does what is missing; without one it removes what is `.cleaned`. The name says which
-//! segments are replaced, since the new one may end earlier than they did, or hold nothing. Kafka's `.swap` has no end, and leaves such segments.
+//! Each arrow is a directory sync. If recovery finds X.END.swap, it completes the remaining steps; otherwise it deletes the `.cleaned`
+//! files. The name gives the range to replace, because the new segment may end earlier than the old ones or be empty. Kafka's `.swap` name
+//! has no end offset, so Kafka leaves such segments behind.
 //!
-//! What compaction has done to a log stands in a file of its own in the log's folder, which is durable before the first gap is: without it a gap is the work of
-//! a crash, or of rot. It also says up to where the log was cleaned (what Kafka has in `cleaner-offset-checkpoint`): a cut lowers that before it cuts.
+//! A separate file in the log's directory records that the log is compacted. It is durable before the first gap is; without it, a gap means
+//! a crash or corruption. It also holds the offset up to which the log is compacted (Kafka's `cleaner-offset-checkpoint`), which is lowered
+//! before a truncation.
 
 use super::files::Kind;
 use super::meta::{read_text, remove_if_there, replace, sync_dir};

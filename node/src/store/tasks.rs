@@ -1,6 +1,6 @@
-//! Runs many futures under one waker, with no runtime: what the store needs of an executor, and no more.
+//! A minimal executor that runs the store's futures under one waker, without a runtime.
 //!
-//! Everything here is polled by whoever polls the store, one at a time; the locks only make it `Send`.
+//! Only the store's caller polls them, one at a time. The locks exist only to make the store `Send`.
 
 use std::future::{Future, poll_fn};
 use std::mem::{replace, take};

@@ -1,4 +1,4 @@
-//! A walk through one segment file, batch by batch: how far it is whole, and its indexes.
+//! Scans one segment file batch by batch, to find its valid length and rebuild its indexes.
 
 use super::index::Tail;
 use super::replay::Replay;
@@ -75,10 +75,10 @@ pub(crate) async fn walk<F: File>(
 fn sane(walk: &Walk, header: BatchHeader, gaps: bool) -> Result<BatchHeader, String> {
     // No checksum covers the base offset.
     if header.base_offset < walk.next || (header.base_offset > walk.next && !gaps) {
-        return Err(format!("a batch that says to begin at {} stands at {}", header.base_offset, walk.next));
+        return Err(format!("a batch has base offset {}, expected {}", header.base_offset, walk.next));
     }
     if header.last_offset().since(walk.segment.base) > i64::from(i32::MAX) || walk.segment.bytes > u64::from(u32::MAX) {
-        return Err(format!("offset {} does not fit the segment", header.last_offset()));
+        return Err(format!("offset {} is out of range for the segment", header.last_offset()));
     }
     Ok(header)
 }

@@ -1,4 +1,4 @@
-//! Walks the batches of a segment file forward, header by header, reading a chunk at a time and records only where a checksum is asked for.
+//! Iterates over the batch headers of a segment file, reading in chunks. Records are read only to verify a checksum.
 
 use crate::fs::File;
 use bytes::Bytes;
@@ -29,11 +29,11 @@ impl fmt::Display for Unreadable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io(error) => write!(f, "{error}"),
-            Self::Bad(bad) => write!(f, "no valid batch: {bad}"),
-            Self::Cut => write!(f, "the file ends within a batch"),
+            Self::Bad(bad) => write!(f, "invalid batch: {bad}"),
+            Self::Cut => write!(f, "the file ends in the middle of a batch"),
             Self::Missing { until } => write!(f, "the batches up to offset {until} are missing"),
             Self::Astray { base, least, end } => {
-                write!(f, "a batch that begins at {base} by what it says stands between {least} and {end}, and does not fit there")
+                write!(f, "a batch has base offset {base}, which does not fit its position between offsets {least} and {end}")
             }
         }
     }

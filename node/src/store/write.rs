@@ -1,4 +1,4 @@
-//! Appends, syncs and rolls: what changes the end of a log.
+//! Appends, syncs and segment rolls.
 
 use super::clean::note_compacted;
 use super::dir::{keep_point_up, make_durable, request_sealed, request_sync};
@@ -87,7 +87,7 @@ async fn write_run<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, run: &[App
         let fault = log.dir.fault("writing", &path(), &error);
         if fault == StoreFault::Full {
             probe!("a half written append was cut back");
-            file.set_len(position).await.map_err(|error| log.dir.take_offline(format!("cutting {}: {error}", path())))?;
+            file.set_len(position).await.map_err(|error| log.dir.take_offline(format!("truncating {}: {error}", path())))?;
             mark_dirty(log, base, Kind::Log);
         }
         return Err(fault);
@@ -194,7 +194,7 @@ async fn begin_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Of
     keep_point_up(shared, log).await?;
     seal(shared, log).await?;
     let path = Kind::Log.path(&log.folder, at);
-    shared.files.create(log.id, at, Kind::Log).await.map_err(|error| log.dir.fault("making", &path, &error))?;
+    shared.files.create(log.id, at, Kind::Log).await.map_err(|error| log.dir.fault("creating", &path, &error))?;
     {
         let mut state = lock(&log.state);
         let body = state.body.as_mut().expect("only the writer takes it away");
@@ -244,7 +244,7 @@ async fn write_indexes<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> Res
         if let Err(error) = file.write_at(at, &[bytes]).await {
             if is_full(&error) {
                 probe!("an index did not fit the disk");
-                file.set_len(at).await.map_err(|error| log.dir.take_offline(format!("cutting {path}: {error}")))?;
+                file.set_len(at).await.map_err(|error| log.dir.take_offline(format!("truncating {path}: {error}")))?;
             }
             return Err(log.dir.fault("writing", &path, &error));
         }

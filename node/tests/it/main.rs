@@ -4,6 +4,7 @@ mod clients;
 mod compat;
 mod dirs;
 mod disk;
+mod docs;
 mod dynamic_config;
 mod heavy_clients;
 mod lag;

@@ -257,7 +257,7 @@ async fn records_deleted_beyond_a_groups_offset_are_reported_as_gone_and_not_as_
         ask(&setup.broker, 1, Request::DeleteRecords(DeleteRecordsRequest { topics, timeout_ms: 60_000 })).await;
         let (lag, deleted) = (100 - start, start - 10);
         let described = setup.group(&["describe", "billing"]);
-        assert!(described.contains(&format!("lag in all: {lag}\nwords-0: {deleted} records are gone")), "{described}");
+        assert!(described.contains(&format!("total lag: {lag}\nwords-0: {deleted} records were deleted")), "{described}");
         let seen = async {
             loop {
                 let group = monitor.json("/v3/kafka/shop/consumer/billing/lag").await["status"].take();

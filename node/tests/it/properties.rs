@@ -42,7 +42,7 @@ fn every_encoding_and_line_ending_means_the_same() {
             "{variant}: {output}"
         );
     }
-    assert!(Site::new("encodings", b"\x7fELF\x02\x01\x01\0\0").format().expect_err("binary").contains("not text"));
+    assert!(Site::new("encodings", b"\x7fELF\x02\x01\x01\0\0").format().expect_err("binary").contains("not UTF-8, UTF-16 or Latin-1 text"));
 }
 
 #[test]

@@ -16,13 +16,13 @@ async fn a_node_shows_whether_it_serves_and_what_goes_through_it() {
     let status = Arc::new(Status::default());
     tokio::spawn(http::serve(listener, status.clone()));
     assert_eq!(http_ask(&at, "GET", "/healthz").await.0, 200);
-    assert_eq!(http_ask(&at, "GET", "/readyz").await, (503, "it opens its logs\n".to_owned()));
+    assert_eq!(http_ask(&at, "GET", "/readyz").await, (503, "the node is opening its logs\n".to_owned()));
 
     let folder = Folder::new("status");
     let (node, broker) = start(&folder, &[]).await;
     status.started(node.viewer(), Some(address(&broker)));
     create(&address(&broker), "words").await;
-    assert_eq!(http_ask(&at, "GET", "/readyz").await, (200, "it serves\n".to_owned()));
+    assert_eq!(http_ask(&at, "GET", "/readyz").await, (200, "ready\n".to_owned()));
     produce(&address(&broker), "words", &["a".to_owned(), "b".to_owned()]).await;
     let (code, metrics) = http_ask(&at, "GET", "/metrics").await;
     let has = |line: &str| metrics.lines().any(|shown| shown == line);
@@ -49,6 +49,6 @@ async fn a_node_shows_whether_it_serves_and_what_goes_through_it() {
     assert_eq!(http_ask(&at, "GET", "/v3/kafka").await.0, 200);
 
     stop(node).await;
-    assert_eq!(http_ask(&at, "GET", "/healthz").await, (503, "it has stopped\n".to_owned()));
-    assert_eq!(http_ask(&at, "GET", "/readyz").await, (503, "it has stopped\n".to_owned()));
+    assert_eq!(http_ask(&at, "GET", "/healthz").await, (503, "the node has stopped\n".to_owned()));
+    assert_eq!(http_ask(&at, "GET", "/readyz").await, (503, "the node has stopped\n".to_owned()));
 }

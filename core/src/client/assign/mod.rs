@@ -1,7 +1,7 @@
-//! Decides which member of a classic group reads which partition: the assignors of Kafka's consumers, with the same results.
+//! The partition assignors of the classic group protocol. They give the same results as those of Kafka's consumer.
 //!
-//! Pure: the group's leader asks once per generation. Racks (KIP-881) are not looked at. Where Kafka's result hangs on the order of a
-//! Java hash map, members and topics are taken in the order of their names here.
+//! Pure functions, called by the group leader once per generation. Racks (KIP-881) are ignored. Where Kafka's result depends on the
+//! iteration order of a Java hash map, members and topics are sorted by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Range and round robin: assignors without a memory.
+//! The range and round-robin assignors, which ignore the previous assignment.
 
 use std::collections::BTreeMap;
 

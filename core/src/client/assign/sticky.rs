@@ -1,5 +1,5 @@
-//! What both sticky assignors share: whose claim to a partition holds, which algorithm applies, and what must be withheld because its
-//! last owner has yet to give it up.
+//! Logic shared by both sticky assignors: resolving ownership claims, choosing the algorithm, and withholding partitions that their
+//! previous owner has not yet revoked.
 
 use crate::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};

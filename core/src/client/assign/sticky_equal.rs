@@ -1,5 +1,5 @@
-//! The sticky algorithm where all members want the same topics: everyone ends with `n / m` partitions or one more, and keeps as much of
-//! what it had as that allows.
+//! The sticky algorithm for members with identical subscriptions. Each gets `n / m` partitions or one more, and keeps as many of its
+//! current ones as possible.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

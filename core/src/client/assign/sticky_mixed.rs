@@ -1,5 +1,5 @@
-//! The sticky algorithm where members want different topics: keep what can be kept, give the rest to the poorest who want it, then move
-//! partitions from rich to poor while that improves the balance.
+//! The sticky algorithm for members with different subscriptions. It keeps valid assignments, gives the remaining partitions to the least
+//! loaded subscribers, then moves partitions while that improves the balance.
 
 use std::collections::{BTreeMap, BTreeSet};
 

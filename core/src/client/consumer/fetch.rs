@@ -1,6 +1,7 @@
-//! Reading: one fetch at a time to each leader, or replica nearby that the leader named (KIP-392), for all partitions that have room, and handing out what an application asked for.
+//! Fetching: one request at a time to each leader or preferred read replica (KIP-392), for all partitions with buffer space, and delivery
+//! of records to the application.
 //!
-//! Every fetch is a full one (no fetch session, KIP-227): what it asks for is in it.
+//! Every fetch is a full fetch; fetch sessions (KIP-227) are not used.
 
 use std::collections::BTreeMap;
 

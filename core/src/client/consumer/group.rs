@@ -1,6 +1,6 @@
-//! The consumer's dealings with its group's coordinator: finds it, keeps the membership going, commits offsets and asks for committed ones.
+//! The consumer's requests to its group coordinator: discovery, membership, and committing and fetching offsets.
 //!
-//! A rebalance never takes partitions from under an application that is busy with their records: it waits for the next `Poll`, at most for
+//! A rebalance never revokes partitions while the application is processing their records. It waits for the next `Poll`, for at most
 //! `max.poll.interval.ms`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,14 +1,13 @@
-//! One member of a group, as a state machine over the classic protocol's messages: joins, syncs, gives up what it must, lives.
-//! What `modern.rs` says of it goes for the newer protocol.
+//! The state machine of a group member under the classic protocol: join, sync, revoke and heartbeat. `modern.rs` adds KIP-848.
 //!
-//! Pure: `group.rs` carries its requests, and holds it back while the application is busy with records or a commit is under way.
+//! Pure: `group.rs` sends its requests, and pauses it while the application is processing records or a commit is in flight.
 //!
 //! ```text
 //!            subscribe              JoinGroup           leader: metadata of all topics        SyncGroup
 //!   Out ────────────────► Unjoined ───────────► Joining ──────────────────────► Leading ────────────────► Syncing
 //!    ▲                       ▲ ▲                                                                             │
-//!    │ left                  │ └── a rebalance, or something to give up ── Stable ◄── applied ── Given ◄─────┘
-//!   Leaving                  └── thrown out: everything is lost
+//!    │ left                  │ └── a rebalance, or partitions to revoke ── Stable ◄── applied ── Given ◄─────┘
+//!   Leaving                  └── fenced: all partitions are lost
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};

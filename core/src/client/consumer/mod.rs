@@ -1,7 +1,8 @@
-//! The consumer: reads partitions in order, from where it was told or its group left off, and hands records on when asked.
+//! The consumer: reads partitions in order, from a given position or the group's committed offsets, and returns records when polled.
 //!
-//! Assigned by hand or by its group. Parts: `part.rs` one partition, `fetch.rs` reading, `search.rs` offsets by time, `group.rs` the group's
-//! coordinator and commits, `member.rs` the classic membership protocol, `modern.rs` that of KIP-848. Never blocks, and never hands on what was not asked for.
+//! Partitions are assigned manually or by the group. It never blocks. `part.rs` holds one partition's state, `fetch.rs` fetches,
+//! `search.rs` looks up offsets by time, `group.rs` talks to the coordinator, `member.rs` is the classic protocol and `modern.rs` is
+//! KIP-848.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

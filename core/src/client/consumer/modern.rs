@@ -1,14 +1,15 @@
-//! A member's side of the consumer protocol (KIP-848): heartbeats carry everything, and its coordinator says what it is to read.
+//! The member's side of the consumer group protocol (KIP-848), in which the coordinator computes the assignment and heartbeats carry all
+//! state.
 //!
 //! ```text
-//!            epoch 0                      gives up and takes, step by step
-//!   Unjoined ───────► Joining ───► Stable ◄───────────────────────────────► tells what it has
+//!            epoch 0                      incremental reconciliation
+//!   Unjoined ───────► Joining ───► Stable ◄───────────────────────────────► reports its assignment
 //!      ▲                              │
 //!      └── fenced: everything is lost ┘
 //! ```
 //!
-//! What it gives up it commits first, and only then says that it no longer has it. Source: Kafka's `AbstractMembershipManager` and
-//! `ConsumerHeartbeatRequestManager`. Never decides who reads what.
+//! The member commits a partition's offset before it reports the partition as revoked. Source: Kafka's `AbstractMembershipManager` and
+//! `ConsumerHeartbeatRequestManager`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,6 +1,4 @@
-//! One assigned partition of a consumer: where it reads, what is fetched and not yet handed on, and how far its application is.
-//!
-//! Never asks a broker for anything.
+//! The state of one assigned partition: fetch position, buffered records, and the application's position.
 
 use std::collections::{BTreeSet, VecDeque};
 

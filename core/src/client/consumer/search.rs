@@ -1,4 +1,4 @@
-//! Looking offsets up by time, or at the ends of a log: each leader is asked for all its partitions at once.
+//! Looks up offsets by timestamp, or the earliest and latest offsets, with one request per leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

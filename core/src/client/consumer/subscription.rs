@@ -1,4 +1,4 @@
-//! What members of a classic group tell each other: subscriptions and assignments, and what the sticky assignors put into their user data.
+//! The encoding of subscriptions and assignments in the classic protocol, including the sticky assignors' user data.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! A pretended cluster: topics with leaders, logs, producer state as a broker keeps it, and a group coordinator.
+//! A fake cluster for client tests: topics, leaders, logs, producer state and a group coordinator.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,4 @@
-//! The real coordinator of groups of the consumer protocol, over a log that is safe at once.
+//! The real coordinator for the consumer group protocol, on a log that commits immediately.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A pretended coordinator of one classic group.
+//! A fake coordinator for one classic group.
 
 use std::collections::{BTreeMap, BTreeSet};
 

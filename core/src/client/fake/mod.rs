@@ -1,6 +1,6 @@
-//! A small world for tests of the client machines: virtual time, connections that lose what they are told to lose, and a pretended cluster.
+//! A test harness for the client state machines: virtual time, connections with scripted failures, and a fake cluster.
 //!
-//! Every request and response goes through the codec in the version that was chosen, as it would on a socket.
+//! Every request and response goes through the codec in the negotiated version, as it would on a socket.
 
 use std::collections::BTreeMap;
 

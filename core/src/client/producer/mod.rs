@@ -1,8 +1,8 @@
-//! The producer: batches records, sends them to their leaders, retries without reordering, and says what became of each.
+//! The producer: batches records, sends them to partition leaders, retries without reordering, and reports each record's outcome.
 //!
-//! With `idempotent` (the default) a record is written once however often it is sent, as long as its producer lives. So one that
-//! may be written already fails, as such, where sequences must start anew. The queues are in `queue.rs`, the choice of partitions in `place.rs`,
-//! requests and answers in `send.rs`. Never blocks: a full buffer is a rejection.
+//! With `idempotent` (the default), a record is written once however often it is retried, for the lifetime of the producer. So when
+//! sequence numbers must be reset, a record that may already be written fails with an indeterminate outcome. The producer never blocks: it
+//! rejects records when its buffer is full. See `queue.rs` for batching, `place.rs` for partitioning and `send.rs` for requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Where records go: admits them to the buffer, keeps those whose topic is not known yet, and chooses partitions for the others.
+//! Admits records to the buffer, holds those whose topic metadata is not yet known, and assigns the others to partitions.
 
 use std::collections::VecDeque;
 

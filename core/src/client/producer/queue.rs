@@ -1,7 +1,7 @@
-//! The records that wait for one partition: batches in order, which of them may be sent, and the sequences they carry.
+//! The queue of batches for one partition: their order, their sequence numbers, and which may be sent.
 //!
-//! Order is kept through every retry: a batch is sent only when each batch before it is in flight, on the same connection. Never sends, and
-//! never decides whether an error is worth a retry: that is `producer.rs`.
+//! Order is preserved across retries: a batch is sent only when every earlier batch is in flight on the same connection. Sending, and
+//! deciding whether an error is retriable, are left to the caller.
 //!
 //! ```text
 //!   append ► open ─(full, lingered, flushed)► sent ─ok► gone

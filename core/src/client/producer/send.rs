@@ -1,4 +1,4 @@
-//! What goes out and what comes back: fills requests, one batch a partition, and decides what each answer means for its batches.
+//! Builds produce requests, with one batch per partition, and handles their responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A cluster as its controller sees it: brokers that register, speak up, ask and fall silent.
+//! A test cluster from the controller's point of view: brokers register, heartbeat, send requests and time out.
 
 use super::Bench;
 use crate::config::Properties;

@@ -1,5 +1,5 @@
-//! One node's metadata through many leaderships: what it proposed and was cut is forgotten, whatever else the log holds, who waits for a proposal is
-//! told whether it holds, and a snapshot takes the place of the log that it stands for.
+//! Tests of one node's metadata across leader changes: truncated proposals are discarded, waiters learn the outcome of their proposals, and
+//! a snapshot replaces the log that it covers.
 
 use crate::controller::image::Image;
 use crate::controller::snapshot::{Contents, decode, encode};

@@ -1,4 +1,4 @@
-//! Plans against Kafka's own answers, and properties of whatever is planned.
+//! Tests that compare plans with Kafka's responses, and property tests of plans.
 
 mod cluster;
 mod configs;

@@ -1,8 +1,8 @@
-//! A small model of what brokers hold, against whatever the controller decides: a record that was acknowledged is in the log of
-//! every replica that may lead, unless somebody gave leave to lose it.
+//! Checks the controller's decisions against a small model of the brokers' logs: an acknowledged record is on every replica that may become
+//! leader, unless losing it was explicitly allowed.
 //!
-//! The model's leaders see committed metadata at once; their requests may be late, or come twice. What a controller must hold after
-//! every record and after every plan is in `check_record` and `check_all`.
+//! Leaders in the model see committed metadata immediately; their requests may be delayed or duplicated. `check_record` and `check_all`
+//! hold the invariants checked after every record and every plan.
 
 use super::cluster::{Cluster, SESSION, ids};
 use crate::controller::image::{Image, Partition};

@@ -1,4 +1,4 @@
-//! A record's key as the cleaner remembers it, in bounded memory.
+//! The bounded-size representation of a record key in the cleaner's offset map.
 
 use std::hash::{DefaultHasher, Hasher as _};
 

@@ -1,4 +1,4 @@
-//! Voters that come, go and move (KIP-853).
+//! Tests of adding, removing and updating voters (KIP-853).
 
 use super::help::{Solo, TOKEN, replica, voters};
 use super::world::{address, ms, voter};

@@ -1,4 +1,4 @@
-//! What goes to the disk and to the log.
+//! Tests of what the quorum writes to its state file and to the log.
 
 use super::help::{election, replica, voters};
 use super::world::address;

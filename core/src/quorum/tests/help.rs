@@ -1,4 +1,4 @@
-//! One quorum alone, whose peers, disk and log are the test.
+//! A harness for a single quorum member, in which the test plays its peers, disk and log.
 
 use super::world::{address, ms, voter};
 use crate::broker::io::Unreachable;

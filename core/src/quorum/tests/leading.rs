@@ -1,4 +1,4 @@
-//! What is committed, and for how long a leader leads.
+//! Tests of the commit rule and of leader resignation.
 
 use super::help::{Solo, TOKEN, replica, tail};
 use super::world::ms;

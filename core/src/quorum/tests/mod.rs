@@ -1,4 +1,4 @@
-//! The quorum, rule by rule, and many of them together on random schedules.
+//! Unit tests of the quorum's rules, and randomized tests of whole quorums.
 
 mod changes;
 mod elections;

@@ -1,4 +1,4 @@
-//! Random schedules: crashes, cuts, pauses, lost and late messages, and changes of voters. The world checks itself after each event.
+//! Random schedules of crashes, partitions, pauses, lost and delayed messages, and voter changes. Invariants are checked after each event.
 
 use super::world::{Seen, World};
 

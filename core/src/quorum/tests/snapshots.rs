@@ -1,4 +1,4 @@
-//! What a snapshot that takes the log's place means for the quorum (KIP-630).
+//! Tests of replacing the log with a snapshot (KIP-630).
 
 use super::help::{Solo, replica, tail, voters};
 use super::world::ms;

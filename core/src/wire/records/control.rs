@@ -37,7 +37,7 @@ macro_rules! control_records {
             /// The key or the value is cut short.
             pub fn decode(key: &[u8], value: Bytes) -> Result<Option<Self>, Malformed> {
                 let Some(([0, 0], kind)) = key.split_first_chunk().and_then(|(version, rest)| Some((*version, rest.first_chunk()?))) else {
-                    return Err(Malformed { why: "a control record's key has no version 0 and kind", at: 0 });
+                    return Err(Malformed { why: "a control record's key lacks version 0 and a type", at: 0 });
                 };
                 match i16::from_be_bytes(*kind) {
                     $($kind => {

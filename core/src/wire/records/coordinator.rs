@@ -62,7 +62,7 @@ coordinator_records! {
 
 /// A key begins with the record's kind. Kind 0 is the oldest form of an offset commit, alike in everything else.
 fn kind(key: &Bytes) -> Result<i16, Malformed> {
-    let Some((kind, _)) = key.split_first_chunk() else { return Err(Malformed { why: "a coordinator's key has no kind", at: 0 }) };
+    let Some((kind, _)) = key.split_first_chunk() else { return Err(Malformed { why: "a coordinator record's key has no type", at: 0 }) };
     Ok(i16::from_be_bytes(*kind).max(1))
 }
 

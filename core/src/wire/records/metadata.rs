@@ -57,7 +57,7 @@ macro_rules! metadata_records {
                 let version = r.varint()?;
                 let latest = match kind {
                     $($kind => $latest,)*
-                    _ => return Err(r.malformed("a metadata record of an unknown kind")),
+                    _ => return Err(r.malformed("unknown metadata record type")),
                 };
                 let Some(version) = i16::try_from(version).ok().filter(|v| *v <= latest) else {
                     return Err(r.malformed("a metadata record has an unknown version"));
@@ -65,7 +65,7 @@ macro_rules! metadata_records {
                 r.set_shape(shape(version));
                 match kind {
                     $($kind => Wire::read(&mut r).map(Self::$name),)*
-                    _ => Err(r.malformed("a metadata record of an unknown kind")),
+                    _ => Err(r.malformed("unknown metadata record type")),
                 }
             }
         }
@@ -326,8 +326,8 @@ mod tests {
         for (bytes, why) in [
             (&b"\x02\x02\0"[..], "a metadata record's frame has an unknown version"),
             (b"\x01\x02\x01", "a metadata record has an unknown version"),
-            (b"\x01\x7f\0", "a metadata record of an unknown kind"),
-            (b"\x01", "the frame ends within a number"),
+            (b"\x01\x7f\0", "unknown metadata record type"),
+            (b"\x01", "the frame ends in the middle of a number"),
         ] {
             assert_eq!(MetadataRecord::decode(Bytes::from_static(bytes)).map_err(|e| e.why), Err(why));
         }

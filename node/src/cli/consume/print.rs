@@ -1,4 +1,4 @@
-//! How a record is printed.
+//! Output formats for `klamm consume`.
 
 use klamm_core::client::TopicPartition;
 use klamm_core::wire::record::Record;

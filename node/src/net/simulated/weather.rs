@@ -1,5 +1,5 @@
-//! What the simulator lets happen on the network of its run, beyond what madsim can do by itself: connections that break, links that swallow or
-//! refuse, machines without power. A run has its thread to itself.
+//! Network faults that the simulator adds to madsim's: broken connections, links that drop or refuse traffic, and power loss. The state is
+//! thread-local, because each run has its own thread.
 
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::task::NodeId;

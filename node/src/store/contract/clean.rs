@@ -1,4 +1,4 @@
-//! What the store promises of cleaning and of gaps.
+//! Contract tests for compaction and offset gaps.
 
 use super::{ALL, DIR, LOG, OPTIONS, Options, Subject};
 use crate::fs::{File, Fs, Open};

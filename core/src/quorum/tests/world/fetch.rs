@@ -1,9 +1,9 @@
-//! How records get from a leader to the others, as the broker does it.
+//! A model of the broker's metadata replication.
 
 use super::log::{Entry, Value, offset, place};
 use super::{Event, Message, World, ms};
-use crate::client::io::Address;
 use crate::id::{BrokerId, LeaderEpoch, Offset};
+use crate::net::Address;
 use crate::quorum::Replica;
 
 /// Most records in one answer.

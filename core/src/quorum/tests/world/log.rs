@@ -1,4 +1,4 @@
-//! A metadata log as small as can be, and the disk under it.
+//! A minimal model of the metadata log and its disk.
 
 use crate::id::{LeaderEpoch, Offset};
 use crate::quorum::{Election, Tail, Voters};

@@ -5,8 +5,8 @@ mod log;
 mod node;
 mod truth;
 
-use crate::client::io::Address;
 use crate::id::{BrokerId, Uuid};
+use crate::net::Address;
 use crate::quorum::{Config, Quorum, Replica, Voter, Voters};
 use crate::rng::{Rng, stream};
 use crate::time::Instant;

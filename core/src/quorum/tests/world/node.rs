@@ -1,4 +1,4 @@
-//! One node: a `Quorum`, and what a broker does around it.
+//! One model node: a `Quorum` and the broker logic around it.
 
 use super::fetch::{Parked, Waiting};
 use super::log::{Disk, Entry, Value};

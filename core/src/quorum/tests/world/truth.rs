@@ -1,4 +1,4 @@
-//! What must hold of the whole, whoever looks.
+//! Invariants of the whole model cluster.
 
 use super::World;
 use super::log::{Disk, Entry, offset, place};

@@ -1,0 +1,18 @@
+//! References to segment files, which the store returns and responses carry in place of record bytes.
+
+use crate::id::{LogId, Offset};
+
+/// A byte range of a segment file. The sender looks up the file, and closes the connection if the file is gone or too short.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Region {
+    /// The log that the segment belongs to.
+    pub log: LogId,
+    /// The base offset of the segment.
+    pub segment: Offset,
+    /// Distinguishes the files that have had this name since the store was opened: compaction and truncation replace them.
+    pub version: u32,
+    /// The first byte in the segment's file.
+    pub position: u64,
+    /// The length in bytes.
+    pub len: u32,
+}

@@ -1,0 +1,55 @@
+//! Generates `docs/reference/apis.md` from the ApiVersions responses of a running node.
+
+use super::{assert_page_is_current, table};
+use crate::node::{Folder, ask, at, start, stop};
+use klamm_core::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use klamm_core::wire::{ApiKey, Response};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reference_is_current() {
+    let folder = Folder::new("docs-apis");
+    let options = ["listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "controller.listener.names=CONTROLLER"];
+    let (node, address) = start(&folder, &options).await;
+    let broker = api_versions(&address).await;
+    let controller = api_versions(&at(&node, "CONTROLLER")).await;
+    stop(node).await;
+
+    let served = |response: &ApiVersionsResponse, api: ApiKey| {
+        if response.api_keys.iter().any(|listed| listed.api_key == api.number()) { "yes" } else { "no" }.to_owned()
+    };
+    let apis = ApiKey::ALL.iter().map(|&api| {
+        let versions = range(*api.versions().start(), *api.versions().end());
+        [api.number().to_string(), api.name().to_owned(), versions, served(&broker, api), served(&controller, api)]
+    });
+    let apis = table(["Key", "API", "Versions", "Broker listener", "Controller listener"], apis);
+    let features =
+        broker.supported_features.iter().map(|feature| [format!("`{}`", feature.name), range(feature.min_version, feature.max_version)]);
+    let features = table(["Feature", "Supported levels"], features);
+
+    let page = format!(
+        "\
+# API versions
+
+The Kafka APIs that klamm serves. A request for any other API, or on a listener that does not serve it, closes the connection.
+As in Kafka, ApiVersions also advertises Produce versions 0 to 2, which are not served: older librdkafka releases do not compress otherwise.
+See also [the protocol](../PROTOCOL.md) and the [differences from Kafka](../KAFKA-DIFFERENCES.md).
+
+{apis}
+
+## Features
+
+{features}
+"
+    );
+    assert_page_is_current("apis.md", &page);
+}
+
+async fn api_versions(address: &str) -> ApiVersionsResponse {
+    let request = ApiVersionsRequest { client_software_name: "docs".into(), client_software_version: "1".into(), ..Default::default() };
+    let Response::ApiVersions(response) = ask(address, 4, request.into()).await else { panic!("not an ApiVersions response") };
+    response
+}
+
+fn range(min: i16, max: i16) -> String {
+    if min == max { min.to_string() } else { format!("{min}–{max}") }
+}

@@ -1,0 +1,125 @@
+//! Generates `docs/reference/config.md` from the tables of configuration keys.
+
+use super::{assert_page_is_current, table};
+use klamm::config::given::Given;
+use klamm_core::config::{Class, Key, Valid, broker, class, dynamic, group, ineffective, known, topic};
+
+#[test]
+fn reference_is_current() {
+    let broker_keys = broker::keys().iter().filter(|key| class(key.name) == Some(Class::Used)).map(|key| {
+        let is_dynamic = if dynamic::is_dynamic(key.name) { "yes" } else { "no" };
+        [code(key.name), node_default(key.name).unwrap_or_else(|| default(key)), is_dynamic.to_owned(), description(key)]
+    });
+    let broker_keys = table(["Key", "Default", "Dynamic", "Description"], broker_keys);
+
+    let topic_keys = topic::keys().iter().filter(|topic| !topic.is_internal).map(|topic| {
+        let inherits = topic.server.iter().map(|(name, _)| code(name)).collect::<Vec<_>>().join(", ");
+        [code(topic.key.name), default(&topic.key), inherits, description(&topic.key)]
+    });
+    let topic_keys = table(["Key", "Default", "Broker default", "Description"], topic_keys);
+
+    let group_keys = group::keys().iter().map(|key| [code(key.name), default(key), description(key)]);
+    let group_keys = table(["Key", "Default", "Description"], group_keys);
+
+    let of_class = |wanted| known::names().filter(move |name| class(name) == Some(wanted));
+    let undescribed: Vec<_> = of_class(Class::Used).filter(|name| broker::key(name).is_none()).collect();
+    assert!(undescribed.is_empty(), "klamm uses these keys, but has no description of them: {undescribed:?}");
+    let ignored = list(of_class(Class::Ignored));
+    let rejected = list(of_class(Class::Refused).filter(|name| prevents_startup(name)));
+    let security = list(of_class(Class::Refused).filter(|name| !prevents_startup(name)));
+
+    let page = format!(
+        "\
+# Configuration keys
+
+Every key that klamm knows. [Configuring a node](../CONFIGURATION.md) explains how to set them, and
+[differences from Kafka](../KAFKA-DIFFERENCES.md#configuration) lists those that behave differently.
+
+- Keys that klamm acts on, unless the description says otherwise: [broker](#broker-keys), [topic](#topic-keys), [group](#group-keys).
+- Kafka's other broker keys: [rejected](#rejected-broker-keys), [ignored](#ignored-broker-keys).
+
+## Broker keys
+
+A dynamic key can be changed with `kafka-configs` while the broker runs. A dash means that the key is unset by default.
+
+{broker_keys}
+
+## Topic keys
+
+A topic that does not set a key inherits the broker default. Where there are several, the first takes precedence.
+
+{topic_keys}
+
+## Group keys
+
+These apply to groups that use the consumer protocol (KIP-848). Each overrides the broker key of the same name with the prefix `group.`.
+
+{group_keys}
+
+## Rejected broker keys
+
+These enable a feature that klamm does not have. The node does not start unless the value is empty or Kafka's default.
+
+{rejected}
+
+## Ignored broker keys
+
+These have no effect. The node starts and lists them in a warning.
+
+{ignored}
+
+These parameters of unsupported security features are ignored too, with a separate warning:
+
+{security}
+"
+    );
+    assert_page_is_current("config.md", &page);
+}
+
+fn code(text: &str) -> String {
+    format!("`{text}`")
+}
+
+fn list(names: impl Iterator<Item = &'static str>) -> String {
+    names.map(|name| format!("- `{name}`")).collect::<Vec<_>>().join("\n")
+}
+
+fn default(key: &Key) -> String {
+    match key.default {
+        None => "–".to_owned(),
+        Some("") => "empty".to_owned(),
+        Some(value) => code(value),
+    }
+}
+
+/// The defaults that the node supplies in place of those in the table of keys, which are Kafka's.
+fn node_default(name: &str) -> Option<String> {
+    let config = klamm::config::read(Given::default()).expect("an empty configuration is valid").config;
+    let roles = [("broker", config.roles.broker), ("controller", config.roles.controller)];
+    let value = match name {
+        "listeners" => klamm::config::listeners::DEFAULT.to_owned(),
+        "node.id" => config.node.to_string(),
+        "process.roles" => roles.iter().filter(|(_, is_set)| *is_set).map(|(role, _)| *role).collect::<Vec<_>>().join(","),
+        _ => return None,
+    };
+    Some(code(&value))
+}
+
+fn description(key: &Key) -> String {
+    let mut text = key.doc.to_owned();
+    // The reason is given for every value but the default.
+    if let Some(reason) = ineffective::reason(key.name, "another value").filter(|_| !key.doc.contains("no effect")) {
+        text.push_str(&format!(" In klamm, {reason}."));
+    }
+    if let Valid::Words(words) = key.valid {
+        text.push_str(&format!(" Values: {}.", words.iter().map(|word| code(word)).collect::<Vec<_>>().join(", ")));
+    }
+    text
+}
+
+/// Whether a node refuses to start with a non-default value of this key.
+fn prevents_startup(name: &str) -> bool {
+    let mut given = Given::default();
+    given.option(&format!("{name}=example")).expect("key=value");
+    klamm::config::read(given).is_err()
+}
