@@ -15,7 +15,7 @@ use klamm_jepsen::check::{Kind, Options, Verdict, check};
 use klamm_jepsen::edn::EdnOps;
 use klamm_jepsen::history::{History, JsonLines, Op};
 
-/// Consistency checks for Kafka-like logs, after Jepsen's kafka workload.
+/// Consistency tests for Kafka-compatible logs, based on Jepsen's Kafka workload.
 #[derive(Parser)]
 #[command(version, about)]
 struct Arguments {
@@ -25,32 +25,32 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Judges a history. Exits with 0 if it is valid, 1 if invalid, 2 if that cannot be decided.
+    /// Check a history. Exits with 0 if it is valid, 1 if it is invalid, 2 if the result is undecided.
     Check(Check),
-    /// Tests a cluster of real processes under faults. Exits with 0 if it is valid, 1 if invalid, 2 if that cannot be decided, 3 if the test could not run.
+    /// Test a cluster of real processes under faults. Exits with 0 if valid, 1 if invalid, 2 if undecided, 3 if the test could not run.
     Run(run::Run),
 }
 
 #[derive(clap::Args)]
 struct Check {
-    /// The history: JSON lines, or EDN as Jepsen writes it. `-` reads standard input.
+    /// The history file, as JSON lines or Jepsen's EDN. `-` reads standard input.
     file: PathBuf,
-    /// How consumers got their partitions. Without it, the history tells.
+    /// How consumers obtained their partitions [default: inferred from the history].
     #[arg(long, value_enum)]
     sub_via: Option<SubVia>,
-    /// Seek cycles with write dependencies too.
+    /// Include write-write dependencies in cycle detection.
     #[arg(long)]
     ww_deps: bool,
-    /// Tell cycles by process order apart from those by real time.
+    /// Report process-order cycles separately from real-time cycles.
     #[arg(long)]
     process_edges: bool,
-    /// Each change of assignment stands in the history, so that subscribed consumers can be followed from poll to poll.
+    /// The history records every assignment change, so subscribed consumers can be checked across polls.
     #[arg(long)]
     rebalances_logged: bool,
-    /// Judge exactly as Jepsen's own checker does.
+    /// Run only the checks of Jepsen's own checker, with the same verdicts.
     #[arg(long)]
     only_jepsens: bool,
-    /// An anomaly in spite of which the history is valid; may be given several times.
+    /// Do not treat this anomaly as a failure. Can be repeated.
     #[arg(long, value_name = "ANOMALY", value_parser = anomaly)]
     allow: Vec<Kind>,
     /// Print the report as JSON.
@@ -60,9 +60,9 @@ struct Check {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum SubVia {
-    /// By themselves.
+    /// Manual assignment.
     Assign,
-    /// Through a group; polls may then skip and go back at a rebalance.
+    /// Consumer group subscription; polls may skip or repeat records at a rebalance.
     Subscribe,
 }
 
@@ -122,6 +122,6 @@ fn options(arguments: &Check) -> Options {
 fn anomaly(name: &str) -> Result<Kind, String> {
     Kind::parse(name).ok_or_else(|| {
         let names: Vec<&str> = Kind::ALL.iter().map(|kind| kind.name()).collect();
-        format!("no such anomaly; there are {}", names.join(", "))
+        format!("unknown anomaly; valid names: {}", names.join(", "))
     })
 }

@@ -134,6 +134,6 @@ fn main() {
     ];
     for way in ways {
         let Cost { longest, in_all, again } = deploy(way);
-        println!("{:36} {:5} ms, {:6} ms in all, {again} again", way.name, longest.as_millis(), in_all.as_millis());
+        println!("{:36} longest pause {:5} ms, total {:6} ms, {again} redelivered", way.name, longest.as_millis(), in_all.as_millis());
     }
 }

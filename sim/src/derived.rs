@@ -45,11 +45,11 @@ fn wrong_producers(producers: &Producers, at: Offset, log: &[BatchHeader]) -> Op
             })
         };
         if let Some(batch) = producer.batches.iter().find(is_contradicted) {
-            return Some(format!("remembers a batch of producer {} at {}, where the log has another", id.0, batch.last_offset));
+            return Some(format!("has a batch of producer {} at offset {}, where the log has a different batch", id.0, batch.last_offset));
         }
         let newest = producer.batches.back()?.last_offset;
         let later = log.iter().find(|there| there.producer_id == id && there.base_offset > newest && there.next_offset() <= at)?;
-        Some(format!("lacks the batch of producer {} that the log has at {}", id.0, later.base_offset))
+        Some(format!("is missing the batch of producer {} that the log has at offset {}", id.0, later.base_offset))
     })
 }
 
@@ -89,10 +89,8 @@ fn stray(path: &str, kind: &str, entries: &[Entry], explained: &BTreeSet<Entry>)
     let rises = entries.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
     let stray = entries.iter().find(|entry| !explained.contains(entry));
     match stray {
-        Some((offset, what)) => {
-            Some(format!("the {kind} of {path} says {what} of the offset {offset} behind its base, and the log does not"))
-        }
-        None if !rises => Some(format!("the {kind} of {path} does not rise")),
+        Some((offset, what)) => Some(format!("the {kind} of {path} has {what} for relative offset {offset}, which does not match the log")),
+        None if !rises => Some(format!("the {kind} of {path} is not strictly increasing")),
         None => None,
     }
 }
@@ -119,7 +117,7 @@ mod tests {
         [first, second].iter().for_each(|header| producers.replay(header));
         let wrong = |log: &[BatchHeader]| wrong_producers(&producers, Offset(3), log).unwrap_or_default();
         assert_eq!(wrong(&[second, header(2, 8, 0), header(3, 7, 2)]), "");
-        assert_eq!(wrong(&[first, header(1, 8, 0)]), "remembers a batch of producer 7 at 1, where the log has another");
-        assert_eq!(wrong(&[first, second, header(2, 7, 2)]), "lacks the batch of producer 7 that the log has at 2");
+        assert_eq!(wrong(&[first, header(1, 8, 0)]), "has a batch of producer 7 at offset 1, where the log has a different batch");
+        assert_eq!(wrong(&[first, second, header(2, 7, 2)]), "is missing the batch of producer 7 that the log has at offset 2");
     }
 }

@@ -14,6 +14,7 @@ pub mod plan;
 mod reference;
 pub mod report;
 pub mod run;
+mod show;
 pub mod shrink;
 mod stage;
 pub mod tape;

@@ -264,7 +264,7 @@ fn first_of(history: &History, report: &Report, kind: check::Kind) -> Found {
 
 fn words(history: &History, report: &Report) -> Vec<Found> {
     if report.verdict == Judgement::Undecided {
-        return vec![("undecided: no send and no poll ended well".to_owned(), Witness::default())];
+        return vec![("undecided: no send or poll succeeded".to_owned(), Witness::default())];
     }
     let found = report.bad().map(|kind| (kind, first_of(history, report, kind)));
     found.map(|(kind, (what, witness))| (format!("{}: {what}", kind.name()), witness)).collect()

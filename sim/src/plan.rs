@@ -3,6 +3,7 @@
 
 mod ambush;
 mod compaction;
+mod describe;
 mod fault;
 mod fetchers;
 mod group;

@@ -19,6 +19,7 @@ use crate::disk::Disk;
 use crate::outcome::{Ending, Outcome};
 use crate::plan::{Fault, Plan};
 use crate::report::Recorder;
+use crate::show;
 use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, NODE, Patience, READ_LIMIT, REPLICAS_LIMIT, UP_LIMIT};
 use crate::workload::Book;
 use crate::workload::elect::Elect;
@@ -262,13 +263,13 @@ impl Runner {
             while self.are_down() && self.step(limit) {}
         }
         if self.are_down() {
-            self.violations.push("liveness: a node is not up long after everything was healed".to_owned());
+            self.violations.push("liveness: a node is still down long after all faults ended".to_owned());
         }
         // As in Kafka a process is refused until the session of the one before it has ended, which a new controller grants anew.
         let limit = self.mesh.now() + 2 * self.plan.session_ms * 1_000_000 + HEALED_AFTER;
         while self.are_out() && self.step(limit) {}
         if self.are_out() {
-            self.violations.push("liveness: a broker is not registered long after everything was healed".to_owned());
+            self.violations.push("liveness: a broker is still unregistered long after all faults ended".to_owned());
         }
         self.elect_stillborn();
         self.fill_anew();
@@ -338,7 +339,7 @@ impl Runner {
         let is_last = |id| view.image().partition(id).is_some_and(|decided| decided.isr == [view.id()] && decided.elr.is_empty());
         let stuck = view.partitions().filter(|p| matches!(p.role, Role::Offline { loss: Loss::Log, .. }) && is_last(p.id));
         if stuck.filter(|partition| self.mesh.node(node).disk().restore(&(partition.folder() + "/"))).count() > 0 {
-            self.mesh.befell(node, "what has rotted of its last copies is put back".to_owned());
+            self.mesh.befell(node, "restored the corrupt files of partitions that have no other replica".to_owned());
             self.start_anew(node);
         }
     }
@@ -367,7 +368,7 @@ impl Runner {
         let limit = self.mesh.now() + DRAIN_LIMIT;
         while self.open() > 0 && self.step(limit) {}
         if self.open() > 0 && self.violations.is_empty() {
-            self.violations.push("liveness: sends are still open long after everything was healed".to_owned());
+            self.violations.push("liveness: sends are still pending long after all faults ended".to_owned());
         }
     }
 
@@ -469,7 +470,7 @@ impl Runner {
             gets_on = reached > before;
         }
         let unsettled = self.unsettled();
-        self.violations.extend(unsettled.into_iter().map(|what| format!("liveness: long after everything was healed, {what}")));
+        self.violations.extend(unsettled.into_iter().map(|what| format!("liveness: long after all faults ended, {what}")));
         self.violations.extend(self.mesh.oracle().replayed().err());
     }
 
@@ -501,7 +502,7 @@ impl Runner {
                 || files.iter().filter_map(|(path, _)| segment_base(path, &folder)).any(|base| base < all[0].base.0)
         };
         let left = broker.view().partitions().filter(keeps_some);
-        left.map(|partition| format!("{} keeps what was deleted on node {node}", partition.folder())).collect()
+        left.map(|partition| format!("{} still has deleted data on node {node}", partition.folder())).collect()
     }
 
     /// Segments that have rotted and are in use, though all replicas are in sync. Of one in which a log begins, nobody reads everything.
@@ -512,7 +513,7 @@ impl Runner {
             partition.open_log().zip(base).is_some_and(|(log, base)| base >= log.start().0)
         };
         let in_use = self.mesh.node(node).disk().flipped().into_iter().filter(|path| broker.view().partitions().any(|p| holds(p, path)));
-        in_use.map(|path| format!("{path} is still rotten on node {node}")).collect()
+        in_use.map(|path| format!("{path} is still corrupt on node {node}")).collect()
     }
 
     /// Where voters come and go, those are in the end who they are to be, and all nodes know it.
@@ -522,7 +523,9 @@ impl Runner {
         if self.plan.quorum.is_none() {
             return Vec::new();
         }
-        let Some(voters) = self.book.borrow().voters.clone() else { return vec!["the operator cannot put the quorum in order".to_owned()] };
+        let Some(voters) = self.book.borrow().voters.clone() else {
+            return vec!["the admin client could not restore the quorum's voter set".to_owned()];
+        };
         let known = |node: u32| -> Option<BTreeSet<Voter>> {
             let view = self.mesh.node(node).broker()?.view();
             Some(view.quorum_voters()?.iter().map(klamm_core::quorum::Voter::replica).collect())
@@ -532,7 +535,13 @@ impl Runner {
         self.plan
             .nodes()
             .filter_map(other)
-            .map(|(node, known)| format!("node {node} knows the voters {known:?}, and they are {voters:?}"))
+            .map(|(node, known)| {
+                format!(
+                    "node {node} has the voters {}, expected {}",
+                    show::or_none(known.as_ref().map(show::voters)),
+                    show::voters(&voters)
+                )
+            })
             .collect()
     }
 
@@ -545,7 +554,7 @@ impl Runner {
             let folders = logs.filter_map(|(path, _)| Some(path.split_once('/')?.0.to_owned()));
             folders.filter(|folder| !folder.ends_with("-stray")).collect()
         };
-        folders(one).intersection(&folders(two)).map(|folder| format!("{folder} lies on both disks of node {node}")).collect()
+        folders(one).intersection(&folders(two)).map(|folder| format!("{folder} exists in both log directories of node {node}")).collect()
     }
 
     /// Of a batch that has rotted nobody knows what its indexes ought to say.
@@ -566,7 +575,7 @@ impl Runner {
         match self.mesh.step(limit) {
             Step::Idle if self.mesh.is_dead() => {
                 let nodes: Vec<String> = self.plan.nodes().map(|node| self.mesh.node(node).describe()).collect();
-                self.violations.push(format!("nothing is to come any more: {nodes:?}"));
+                self.violations.push(format!("the simulation has no more events to run: {}", show::list(nodes)));
                 return false;
             }
             Step::Idle => return false,
@@ -683,7 +692,7 @@ impl Runner {
         let summary = self.mesh.node(node).broker().map_or_else(|| self.mesh.node(node).describe(), Broker::summary);
         let voters = self.mesh.node(node).broker().and_then(|broker| broker.view().quorum_voters());
         let voters: Vec<Voter> = voters.into_iter().flat_map(|all| all.iter().map(klamm_core::quorum::Voter::replica)).collect();
-        format!("{summary}\n  of the quorum's voters {voters:?}")
+        format!("{summary}\n  quorum voters {}", show::voters(&voters))
     }
 
     fn judge(mut self) -> Outcome {

@@ -10,8 +10,10 @@ mod spoil;
 use crate::actor::{Actor, ClientId};
 pub(crate) use crate::plan::{CLUSTER, LOG_DIRS, controller_endpoint};
 use crate::plan::{CompactionKnobs, Plan};
+use crate::show;
 use crate::workload::compacted::reader::Reader as KeyReader;
 use crate::workload::group::watch::Watch;
+use crate::workload::partition_name;
 use crate::workload::reader::{Options as ReaderOptions, ReaderActor};
 use crate::workload::solo::Soloist;
 use crate::workload::whole::Whole;
@@ -114,7 +116,7 @@ pub(crate) fn whole(plan: &Plan, at: &[Address], book: &Book) -> Option<(ClientI
     if plan.nodes == 1 {
         return None;
     }
-    book.borrow_mut().missing = vec!["no node tells of the cluster".to_owned()];
+    book.borrow_mut().missing = vec!["no node returns cluster metadata".to_owned()];
     let task = Whole::new(plan.brokers().count(), book.clone());
     Some((ClientId(460), Box::new(Soloist::new(at.to_vec(), task))))
 }
@@ -160,7 +162,10 @@ pub(crate) fn last_readers(plan: &Plan, at: &[Address], book: &Book, side: &Book
 /// What readers have not reached, when the cluster shows nothing more.
 pub(crate) fn unshown(book: &Book, side: &Book) -> String {
     let (seen, of_side) = (book.borrow().last_seen.clone(), side.borrow().last_seen.clone());
-    format!("liveness: a healed cluster does not show everything, and nothing more within a minute: {seen:?} {of_side:?}")
+    format!(
+        "liveness: consumers made no progress for a minute after all faults ended {}",
+        show::list(seen.iter().chain(&of_side).map(|(key, last)| format!("{}: {last}", partition_name(*key))))
+    )
 }
 
 /// How many records the last readers were shown.
@@ -194,7 +199,10 @@ impl Patience {
 pub(crate) fn unsettled(book: &Book) -> Vec<String> {
     let book = book.borrow();
     if !book.groups_settled {
-        return vec![format!("liveness: groups do not settle and commit everything, though all is healed: {:?}", book.last_of_groups)];
+        return vec![format!(
+            "liveness: groups did not stabilize and commit all offsets after all faults ended {}",
+            show::list(book.last_of_groups.iter().map(|(group, last)| format!("{group}: {last}")))
+        )];
     }
     let mut found = Vec::new();
     for (group, ledger) in &book.groups {
@@ -203,7 +211,9 @@ pub(crate) fn unsettled(book: &Book) -> Vec<String> {
             let part = TopicPartition::new(topic, partition);
             let must = offsets.iter().copied().filter(|offset| !book.may_be_gone(*key, *offset));
             if let Some(offset) = ledger.unprocessed(&part, must) {
-                found.push(format!("group {group}: no member was ever given offset {offset} of {part}, though its commits lie behind"));
+                found.push(format!(
+                    "group {group}: offset {offset} of {part} is below the committed offset, but was never delivered to a member"
+                ));
             }
         }
     }

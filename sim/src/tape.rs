@@ -75,7 +75,7 @@ impl Tape {
     /// # Errors
     /// What is wrong, and where.
     pub fn decode(text: &str) -> Result<Self, String> {
-        serde_json::from_str(text).map_err(|error| format!("this is no tape: {error}"))
+        serde_json::from_str(text).map_err(|error| format!("invalid tape: {error}"))
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
             let mut tape = Tape::of(plan.clone().with_one_sender(1), None);
             tape.decisions.insert("victim 500000000".to_owned(), vec![Some(victim)]);
             let outcome = run::run_by(tape.plan.clone(), &tape.chance(), &Recorder::default());
-            let struck: Vec<u64> = outcome.notes.iter().filter(|note| note.3.contains("fault Pause")).map(|note| note.1.into()).collect();
+            let struck: Vec<u64> = outcome.notes.iter().filter(|note| note.3.contains("fault pause:")).map(|note| note.1.into()).collect();
             assert_eq!(struck, [victim]);
         }
     }

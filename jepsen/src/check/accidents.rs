@@ -34,7 +34,7 @@ fn reads_without_place(index: &Index<'_>, orders: &Orders) -> bool {
 /// polled of a key that no operation which ended well had touched before.
 pub(super) fn check(index: &Index<'_>, findings: &mut Findings) {
     if index.done.is_empty() && index.ops.iter().any(|op| op.process != Process::Nemesis) {
-        findings.add(Kind::EmptyTransactionGraph, || Case { what: "nobody sent or polled".to_owned(), ..Case::default() });
+        findings.add(Kind::EmptyTransactionGraph, || Case { what: "the history has no sends or polls".to_owned(), ..Case::default() });
     }
     let Some(last) = index.done.iter().rposition(|done| done.stage == Stage::Ok) else { return };
     let before = index.done[..last].iter().filter(|done| done.stage == Stage::Ok);
@@ -48,7 +48,7 @@ pub(super) fn check(index: &Index<'_>, findings: &mut Findings) {
         findings.add(Kind::Unseen, || Case {
             key: Some(index.keys[run.key]),
             ops: vec![index.op_index(&index.done[last])],
-            what: "polled by the last operation alone".to_owned(),
+            what: "polled only by the last operation".to_owned(),
             ..Case::default()
         });
     }

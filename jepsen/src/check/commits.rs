@@ -57,14 +57,17 @@ impl Group {
         for (key, records) in polled.flatten() {
             let Some((first, last)) = ends(records) else { continue };
             if let Some(begin) = member.begins.remove(key).filter(|begin| first < begin.offset) {
-                let what = format!("its group had committed {}, and a member began at {}", begin.offset.0, first.0);
+                let what = format!("the group had committed offset {}, but a member started at offset {}", begin.offset.0, first.0);
                 findings.add(Kind::LostCommit, || Case { key: Some(*key), ops: vec![begin.op, op.index], what, ..Case::default() });
             }
             let next = self.next.entry(*key).or_insert(Commit { op: op.index, offset: Offset(0) });
             let slots = index.key_id(*key).map_or(&[][..], |key| orders.slots(key));
             let skipped = &slots[slots.partition_point(|slot| slot.offset < next.offset)..];
             if let Some(skipped) = skipped.first().filter(|slot| slot.offset < first) {
-                let what = format!("its group went from {} to {}, and no member got {}", next.offset.0, first.0, skipped.offset.0);
+                let what = format!(
+                    "the group skipped from offset {} to {}, and no member received offset {}",
+                    next.offset.0, first.0, skipped.offset.0
+                );
                 findings.add(Kind::GroupSkip, || Case { key: Some(*key), ops: vec![next.op, op.index], what, ..Case::default() });
             }
             if next.offset <= last {

@@ -33,10 +33,8 @@ pub(super) fn check(index: &Index<'_>, orders: &Orders, options: &Options, findi
     wr_edges(index, |writer, reader| !(writer.stage == Stage::Ok && writer.op < reader.invoked), &mut edges);
     let related = edges.iter().any(|(_, to, _)| (*to as usize) < index.done.len());
     if !related {
-        findings.add(Kind::EmptyTransactionGraph, || Case {
-            what: "no operation follows from, or comes after, another".to_owned(),
-            ..Case::default()
-        });
+        findings
+            .add(Kind::EmptyTransactionGraph, || Case { what: "no operation depends on or follows another".to_owned(), ..Case::default() });
         return;
     }
     if Graph::new(nodes, &edges).components(ANY).is_empty() {
@@ -162,8 +160,8 @@ fn edge_name(bits: u8) -> &'static str {
     match bits {
         WW => "is followed in the log by",
         WR => "is read by",
-        PROCESS => "precedes in its process",
-        _ => "ends before the beginning of",
+        PROCESS => "precedes in process order",
+        _ => "completes before the start of",
     }
 }
 

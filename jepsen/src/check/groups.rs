@@ -32,7 +32,7 @@ pub(super) fn check(index: &Index<'_>, findings: &mut Findings) {
                     key: Some(*key),
                     ops: vec![owner.op, op.index],
                     what: format!(
-                        "{} and {} held it in generation {} of {}",
+                        "both {} and {} owned it in generation {} of group {}",
                         owner.member, holding.member, holding.generation, holding.group
                     ),
                     ..Case::default()

@@ -55,7 +55,7 @@ fn places(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
                 values: held.iter().map(|value| index.values[*value].value).collect(),
                 offsets: vec![slot.offset],
                 ops: held.iter().flat_map(|value| index.writer_op(*value)).collect(),
-                what: format!("offset {} does not hold one value that stands nowhere else", slot.offset.0),
+                what: format!("offset {} does not hold exactly one unique value", slot.offset.0),
             });
         }
     }
@@ -68,7 +68,7 @@ fn places(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
                 values: vec![index.values[value].value],
                 offsets: vec![offset],
                 ops: vec![index.op_index(done)],
-                what: format!("offset {} is none of a log", offset.0),
+                what: format!("offset {} is not a valid log offset", offset.0),
             });
         }
     }
@@ -128,7 +128,7 @@ impl Sweep<'_, '_> {
             values: vec![self.index.values[value].value],
             offsets: vec![offset, known],
             ops: vec![self.index.ops[shown].index, self.index.op_index(done)],
-            what: format!("a send that began when offset {} existed landed at offset {}", known.0, offset.0),
+            what: format!("a send that started after offset {} existed was written at offset {}", known.0, offset.0),
         });
     }
 
@@ -175,7 +175,7 @@ impl Sweep<'_, '_> {
                     values: Vec::new(),
                     offsets: vec![known, end],
                     ops: vec![self.index.ops[shown].index, self.index.op_index(done)],
-                    what: format!("the newest leader was asked when offset {} existed, and told the end {}", known.0, end.0),
+                    what: format!("offset {} already existed, but the latest leader returned the end offset {}", known.0, end.0),
                 });
             }
             self.learn(key, end.0.checked_sub(1).filter(|last| *last >= 0).map(Offset), done.op);
@@ -194,7 +194,7 @@ impl Sweep<'_, '_> {
                 values: vec![self.index.values[read.value].value],
                 offsets: read.offset.into_iter().collect(),
                 ops: vec![self.index.op_index(done), self.index.ops[writer.invoked].index],
-                what: format!("value {} was delivered before its send began", self.index.values[read.value].value.0),
+                what: format!("value {} was delivered before its send started", self.index.values[read.value].value.0),
             });
         }
     }
@@ -270,7 +270,7 @@ fn step(index: &Index<'_>, orders: &Orders, done: &Done, key: KeyId, position: O
     };
     if offset < position {
         findings.add(Kind::LinearRegress, || {
-            case(vec![position, offset], format!("the position was {}, and offset {} was delivered", position.0, offset.0))
+            case(vec![position, offset], format!("the consumer's position was {}, but offset {} was delivered", position.0, offset.0))
         });
         return;
     }
@@ -282,7 +282,10 @@ fn step(index: &Index<'_>, orders: &Orders, done: &Done, key: KeyId, position: O
     if let Some(next) = next.filter(|next| next.offset < offset) {
         let left_out = next.offset;
         findings.add(Kind::LinearGap, || {
-            case(vec![left_out, offset], format!("the record at offset {} was left out before that at {}", left_out.0, offset.0))
+            case(
+                vec![left_out, offset],
+                format!("the record at offset {} was skipped before offset {} was delivered", left_out.0, offset.0),
+            )
         });
     }
 }

@@ -116,12 +116,11 @@ impl Step<'_, '_> {
     fn judge(&self, skip: Option<Kind>, back: Kind, findings: &mut Findings) {
         let delta = self.orders.delta(self.from, self.to);
         if delta < 1 {
-            findings.add(back, || self.case(format!("went back by {} in the log", -delta)));
+            findings.add(back, || self.case(format!("moved back by {} in the log", -delta)));
         } else if delta > 1
             && let Some(skip) = skip
         {
-            findings
-                .add(skip, || self.case(format!("went on past {} records, the first of them value {}", delta - 1, self.first_skipped())));
+            findings.add(skip, || self.case(format!("skipped {} records, starting with value {}", delta - 1, self.first_skipped())));
         }
     }
 

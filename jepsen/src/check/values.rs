@@ -25,7 +25,7 @@ fn duplicates(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
             values: vec![info.value],
             offsets: offsets_of(orders, info.key, value, placed),
             ops: index.writer_op(value),
-            what: format!("value {} stands at {} offsets", info.value.0, placed.times),
+            what: format!("value {} appears at {} offsets", info.value.0, placed.times),
         });
     }
 }
@@ -71,7 +71,10 @@ fn lost_writes(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
             values: vec![info.value],
             offsets: offsets_of(orders, info.key, value, placed),
             ops: index.writer_op(value).into_iter().chain(index.first_reader_op(read)).collect(),
-            what: format!("value {} was committed and never read, though value {} behind it was", info.value.0, index.values[read].value.0),
+            what: format!(
+                "value {} was committed but never read, although the later value {} was read",
+                info.value.0, index.values[read].value.0
+            ),
         });
     }
 }
@@ -88,7 +91,7 @@ fn unseen(index: &Index<'_>, findings: &mut Findings) {
                 values: vec![info.value],
                 offsets: sent.offset.into_iter().collect(),
                 ops: vec![index.op_index(done)],
-                what: format!("value {} was acknowledged, and no poll had delivered it by the end", info.value.0),
+                what: format!("value {} was acknowledged, but no poll had returned it by the end of the test", info.value.0),
             });
         }
     }
@@ -100,7 +103,7 @@ fn reads(index: &Index<'_>, findings: &mut Findings) {
         for read in index.runs_of(done).iter().flat_map(|run| index.reads_of(run)) {
             let info = &index.values[read.value];
             if info.writer.is_none() {
-                findings.add(Kind::Phantom, || read_case(index, done, read.value, read.offset, "was read, and nobody sent it"));
+                findings.add(Kind::Phantom, || read_case(index, done, read.value, read.offset, "was read but never sent"));
             } else if done.stage == Stage::Ok && info.failed {
                 findings.add(Kind::G1a, || read_case(index, done, read.value, read.offset, "was read although its send failed"));
             }

@@ -104,10 +104,10 @@ impl<'a> Forms<'a> {
 
     fn read(&mut self, depth: usize) -> Result<Edn, Malformed> {
         if depth > DEPTH_MAX {
-            return Err(self.malformed(format!("forms nest deeper than {DEPTH_MAX}")));
+            return Err(self.malformed(format!("forms are nested more than {DEPTH_MAX} levels deep")));
         }
         self.skip_blank(depth)?;
-        let Some(first) = self.peek() else { return Err(self.malformed("the text ends within a form")) };
+        let Some(first) = self.peek() else { return Err(self.malformed("unexpected end of input inside a form")) };
         match first {
             b'(' => self.sequence(1, b')', depth).map(Edn::List),
             b'[' => self.sequence(1, b']', depth).map(Edn::Vector),
@@ -121,7 +121,7 @@ impl<'a> Forms<'a> {
                 self.read(depth + 1)?;
                 self.read(depth + 1)
             }
-            b')' | b']' | b'}' => Err(self.malformed(format!("`{}` closes nothing", char::from(first)))),
+            b')' | b']' | b'}' => Err(self.malformed(format!("unmatched `{}`", char::from(first)))),
             _ => self.atom(),
         }
     }
@@ -144,7 +144,7 @@ impl<'a> Forms<'a> {
         let mut forms = self.sequence(1, b'}', depth)?.into_iter();
         let mut pairs = Vec::with_capacity(forms.len() / 2);
         while let Some(key) = forms.next() {
-            let Some(value) = forms.next() else { return Err(self.malformed("a map's last key has no value")) };
+            let Some(value) = forms.next() else { return Err(self.malformed("the last key of a map has no value")) };
             pairs.push((key, value));
         }
         Ok(Edn::Map(pairs))
@@ -172,7 +172,7 @@ impl<'a> Forms<'a> {
                 self.word();
                 self.read(depth + 1)
             }
-            Some(_) | None => Err(self.malformed("`#` begins nothing known")),
+            Some(_) | None => Err(self.malformed("unknown `#` dispatch")),
         }
     }
 
@@ -185,11 +185,11 @@ impl<'a> Forms<'a> {
                     self.at += at + 1;
                     return Ok(text);
                 }
-                '\\' => text.push(escaped(&mut chars).ok_or_else(|| self.malformed("an unknown escape in a string"))?),
+                '\\' => text.push(escaped(&mut chars).ok_or_else(|| self.malformed("unknown escape sequence in a string"))?),
                 _ => text.push(c),
             }
         }
-        Err(self.malformed("a string does not end"))
+        Err(self.malformed("unterminated string"))
     }
 
     /// A regular expression as Clojure prints it, `#"\d+"`: its escapes stay as they are.
@@ -200,14 +200,16 @@ impl<'a> Forms<'a> {
             is_escaped = c == '\\' && !is_escaped;
             is_end
         });
-        let end = end.ok_or_else(|| self.malformed("a regular expression does not end"))?;
+        let end = end.ok_or_else(|| self.malformed("unterminated regular expression"))?;
         self.at += end + 3;
         Ok(Edn::Text(source[..end].to_owned()))
     }
 
     fn character(&mut self) -> Result<Edn, Malformed> {
         self.at += 1;
-        let Some(first) = self.rest().chars().next() else { return Err(self.malformed("the text ends within a character")) };
+        let Some(first) = self.rest().chars().next() else {
+            return Err(self.malformed("unexpected end of input inside a character literal"));
+        };
         self.at += first.len_utf8();
         let more = self.word();
         let c = match (first, more) {
@@ -222,7 +224,7 @@ impl<'a> Forms<'a> {
             ('u', hex) => u32::from_str_radix(hex, 16).ok().map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)),
             (_, _) => None,
         };
-        c.map(Edn::Char).ok_or_else(|| self.malformed("an unknown character"))
+        c.map(Edn::Char).ok_or_else(|| self.malformed("unknown character literal"))
     }
 
     /// The bytes up to the next delimiter.
@@ -237,7 +239,7 @@ impl<'a> Forms<'a> {
         let word = self.word();
         if let Some(keyword) = word.strip_prefix(':') {
             if keyword.is_empty() {
-                return Err(self.malformed("a keyword without a name"));
+                return Err(self.malformed("empty keyword"));
             }
             return Ok(Edn::Keyword(keyword.to_owned()));
         }
@@ -404,17 +406,17 @@ mod tests {
     #[test]
     fn what_is_no_form_is_refused_with_its_line() {
         let refused = |text: &str| one(text).expect_err("must be refused");
-        assert_eq!(refused("\n\n[1 2"), "line 3: the text ends within a form");
-        assert_eq!(refused("]"), "line 1: `]` closes nothing");
-        assert_eq!(refused("[1}"), "line 1: `}` closes nothing");
-        assert_eq!(refused("{1}"), "line 1: a map's last key has no value");
-        assert_eq!(refused("\"x"), "line 1: a string does not end");
-        assert_eq!(refused("\"\\q\""), "line 1: an unknown escape in a string");
-        assert_eq!(refused(":"), "line 1: a keyword without a name");
-        assert_eq!(refused("#"), "line 1: `#` begins nothing known");
-        assert_eq!(refused("\\nothing"), "line 1: an unknown character");
+        assert_eq!(refused("\n\n[1 2"), "line 3: unexpected end of input inside a form");
+        assert_eq!(refused("]"), "line 1: unmatched `]`");
+        assert_eq!(refused("[1}"), "line 1: unmatched `}`");
+        assert_eq!(refused("{1}"), "line 1: the last key of a map has no value");
+        assert_eq!(refused("\"x"), "line 1: unterminated string");
+        assert_eq!(refused("\"\\q\""), "line 1: unknown escape sequence in a string");
+        assert_eq!(refused(":"), "line 1: empty keyword");
+        assert_eq!(refused("#"), "line 1: unknown `#` dispatch");
+        assert_eq!(refused("\\nothing"), "line 1: unknown character literal");
         for deep in ["[", "#_", "#a ", "{:a ", "#{", "^", "^a ", "#'", "#:a "] {
-            assert_eq!(refused(&deep.repeat(100_000)), format!("line 1: forms nest deeper than {DEPTH_MAX}"));
+            assert_eq!(refused(&deep.repeat(100_000)), format!("line 1: forms are nested more than {DEPTH_MAX} levels deep"));
         }
     }
 

@@ -34,7 +34,7 @@ impl<'a> EdnOps<'a> {
             self.close = None;
         }
         let Some(form) = self.forms.form()? else {
-            return if self.close.is_some() { Err(self.forms.malformed("the list of operations does not end")) } else { Ok(None) };
+            return if self.close.is_some() { Err(self.forms.malformed("unterminated list of operations")) } else { Ok(None) };
         };
         let op = op(form, self.next).map_err(|why| self.forms.malformed(why))?;
         self.next = op.index.saturating_add(1);
@@ -92,7 +92,7 @@ fn optional<T: Default>(form: Option<Edn>, read: fn(Edn) -> Result<T, Why>, is_i
 
 /// The entries of a map by their keywords.
 fn fields(what: &str, form: Edn) -> Result<BTreeMap<String, Edn>, Why> {
-    let Edn::Map(pairs) = form else { return Err(format!("{what} is a map, not {}", brief(&form))) };
+    let Edn::Map(pairs) = form else { return Err(format!("{what} must be a map, found {}", brief(&form))) };
     let named = |(key, value)| if let Edn::Keyword(name) = key { Some((name, value)) } else { None };
     Ok(pairs.into_iter().filter_map(named).collect())
 }
@@ -103,13 +103,13 @@ fn process(form: &Edn) -> Result<Process, Why> {
 }
 
 fn stage(form: &Edn) -> Result<Stage, Why> {
-    let Edn::Keyword(word) = form else { return Err(format!("a :type is a keyword, not {}", brief(form))) };
+    let Edn::Keyword(word) = form else { return Err(format!(":type must be a keyword, found {}", brief(form))) };
     match word.as_str() {
         "invoke" => Ok(Stage::Invoke),
         "ok" => Ok(Stage::Ok),
         "fail" => Ok(Stage::Fail),
         "info" => Ok(Stage::Info),
-        _ => Err(format!("there is no :type :{word}")),
+        _ => Err(format!("unknown :type :{word}")),
     }
 }
 
@@ -139,21 +139,21 @@ fn mop(form: Edn) -> Result<Mop, Why> {
         }
         ("poll", None | Some(Edn::Nil), None) => Mop::Poll(None),
         ("poll", Some(seen), None) => Mop::Poll(Some(polled(seen)?)),
-        (_, _, _) => return Err(format!("neither [:send key value] nor [:poll records]: [:{word} …]")),
+        (_, _, _) => return Err(format!("expected [:send key value] or [:poll records], found [:{word} …]")),
     };
     if parts.next().is_some() {
-        return Err(format!("too much in [:{word} …]"));
+        return Err(format!("too many elements in [:{word} …]"));
     }
     Ok(mop)
 }
 
 fn polled(form: Edn) -> Result<Polled, Why> {
-    let Edn::Map(pairs) = form else { return Err(format!("what a poll saw is a map, not {}", brief(&form))) };
+    let Edn::Map(pairs) = form else { return Err(format!("a poll result must be a map, found {}", brief(&form))) };
     let mut seen = Polled::new();
     for (key, records) in pairs {
         let records = sequence(records)?.into_iter().map(record).collect::<Result<_, _>>()?;
         if seen.insert(Key(small(&key)?), records).is_some() {
-            return Err(format!("a poll saw key {key} twice"));
+            return Err(format!("key {key} appears twice in a poll result"));
         }
     }
     Ok(seen)
@@ -163,7 +163,7 @@ fn record(form: Edn) -> Result<Record, Why> {
     match sequence(form)?.as_slice() {
         [Edn::Nil, value] => Ok(Record { offset: None, value: Value(int(value)?) }),
         [offset, value] => Ok(Record { offset: Some(Offset(int(offset)?)), value: Value(int(value)?) }),
-        _ => Err("a record is a pair of offset and value".to_owned()),
+        _ => Err("a record must be an [offset value] pair".to_owned()),
     }
 }
 
@@ -174,23 +174,23 @@ fn keys(form: Option<Edn>) -> Result<Vec<Key>, Why> {
 
 fn rebalances(form: Edn) -> Result<Vec<Vec<Key>>, Why> {
     let change = |form: Edn| {
-        let Edn::Map(pairs) = form else { return Err(format!("a change of assignment is a map, not {}", brief(&form))) };
+        let Edn::Map(pairs) = form else { return Err(format!("a rebalance log entry must be a map, found {}", brief(&form))) };
         keys(pairs.into_iter().find(|(name, _)| *name == Edn::Keyword("keys".to_owned())).map(|(_, keys)| keys))
     };
     sequence(form)?.into_iter().map(change).collect()
 }
 
 fn offsets(form: Edn) -> Result<BTreeMap<Key, Offset>, Why> {
-    let Edn::Map(pairs) = form else { return Err(format!("offsets by key are a map, not {}", brief(&form))) };
+    let Edn::Map(pairs) = form else { return Err(format!("offsets by key must be a map, found {}", brief(&form))) };
     pairs.iter().map(|(key, offset)| Ok((Key(small(key)?), Offset(int(offset)?)))).collect()
 }
 
 fn holds(form: Edn) -> Result<Vec<Holding>, Why> {
     let holding = |form: Edn| {
-        let mut fields = fields("a holding", form)?;
-        let mut take = |name: &str| fields.remove(name).ok_or_else(|| format!("a holding has no :{name}"));
+        let mut fields = fields("the value of :holds", form)?;
+        let mut take = |name: &str| fields.remove(name).ok_or_else(|| format!("the value of :holds has no :{name}"));
         let generation = int(&take("generation")?)?;
-        let generation = i32::try_from(generation).map_err(|_| format!("{generation} is no generation"))?;
+        let generation = i32::try_from(generation).map_err(|_| format!("generation {generation} is out of range"))?;
         Ok(Holding { group: name(take("group")?), member: name(take("member")?), generation, keys: keys(Some(take("keys")?))? })
     };
     sequence(form)?.into_iter().map(holding).collect()
@@ -200,11 +200,11 @@ fn sequence(form: Edn) -> Result<Vec<Edn>, Why> {
     if let Edn::List(forms) | Edn::Vector(forms) | Edn::Set(forms) = form {
         return Ok(forms);
     }
-    Err(format!("a sequence was expected, not {}", brief(&form)))
+    Err(format!("expected a sequence, found {}", brief(&form)))
 }
 
 fn int(form: &Edn) -> Result<i64, Why> {
-    if let Edn::Int(number) = form { Ok(*number) } else { Err(format!("an integer was expected, not {}", brief(form))) }
+    if let Edn::Int(number) = form { Ok(*number) } else { Err(format!("expected an integer, found {}", brief(form))) }
 }
 
 fn natural(form: &Edn) -> Result<u64, Why> {
@@ -212,7 +212,7 @@ fn natural(form: &Edn) -> Result<u64, Why> {
 }
 
 fn small(form: &Edn) -> Result<u32, Why> {
-    u32::try_from(int(form)?).map_err(|_| format!("{form} is no number of a key or process"))
+    u32::try_from(int(form)?).map_err(|_| format!("{form} is not a valid key or process number"))
 }
 
 /// A keyword or a string as its bare text; anything else as it is written.

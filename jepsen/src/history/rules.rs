@@ -127,13 +127,17 @@ impl Rules {
 impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Index { want, got } => write!(f, "index {got} stands where {want} must stand"),
-            Self::Time { index } => write!(f, "time goes back at index {index}"),
-            Self::AlreadyOpen { index, process } => write!(f, "{process} begins at index {index} before its last operation ended"),
-            Self::NothingOpen { index, process } => write!(f, "{process} ends at index {index} what it never began"),
-            Self::OtherEnd { index, process } => write!(f, "{process} ends at index {index} another operation than it began"),
-            Self::Retired { index, process } => write!(f, "{process} returns at index {index} after an operation of unknown outcome"),
-            Self::CrashSurvived { index } => write!(f, "the crash at index {index} ends otherwise than as info"),
+            Self::Index { want, got } => write!(f, "expected index {want}, found {got}"),
+            Self::Time { index } => write!(f, "time decreases at index {index}"),
+            Self::AlreadyOpen { index, process } => {
+                write!(f, "{process} invokes an operation at index {index} before its previous operation completed")
+            }
+            Self::NothingOpen { index, process } => write!(f, "{process} completes an operation at index {index} that it never invoked"),
+            Self::OtherEnd { index, process } => write!(f, "the completion of {process} at index {index} does not match its invocation"),
+            Self::Retired { index, process } => {
+                write!(f, "{process} is reused at index {index} after an operation with an unknown outcome")
+            }
+            Self::CrashSurvived { index } => write!(f, "the crash at index {index} must complete with type info"),
         }
     }
 }

@@ -18,55 +18,55 @@ const FAKETIME: &str = "/usr/lib/*/faketime/libfaketimeMT.so.1";
 
 #[derive(clap::Args)]
 pub(crate) struct Run {
-    /// What is tested
+    /// The system under test
     #[arg(long, value_enum, default_value_t = Target::Klamm)]
     pub(super) target: Target,
-    /// How many nodes, each of them broker and controller
+    /// Number of nodes; each is a broker and a controller
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub(super) nodes: u32,
-    /// How consumers get their partitions
+    /// How consumers obtain their partitions
     #[arg(long, visible_alias = "workload", value_enum, default_value_t = Via::Assign)]
     sub_via: Via,
-    /// How the members of a group come to terms
+    /// The consumer group protocol
     #[arg(long, value_enum, default_value_t = Protocol::Classic)]
     protocol: Protocol,
-    /// Whose clients do the work
+    /// The client library to use
     #[arg(long, value_enum, default_value_t = Make::Klamm)]
     client: Make,
-    /// Which faults come; several are joined by commas
+    /// The faults to inject (comma-separated)
     #[arg(long, value_enum, value_delimiter = ',', default_value = "mixed")]
     pub(super) nemesis: Vec<Nemesis>,
-    /// How long clients work, as 90s or 10m
+    /// Duration of the workload, such as 90s or 10m
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub(super) time: Duration,
-    /// How many operations a second all clients together begin at most
-    #[arg(long, value_name = "PER SECOND", default_value_t = 400, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Maximum operations per second across all clients
+    #[arg(long, value_name = "OPS_PER_SECOND", default_value_t = 400, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) rate: u32,
-    /// How many clients work at once
+    /// Number of concurrent clients
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=200))]
     pub(super) concurrency: u32,
-    /// A new folder for history, verdict, page and logs [default: jepsen-store/TIME-TARGET]
+    /// New directory for the history, verdict, HTML report and logs [default: jepsen-store/TIME-TARGET]
     #[arg(long, value_name = "FOLDER")]
     store: Option<PathBuf>,
     /// The binary to test [default: built from this workspace]
     #[arg(long, value_name = "PATH")]
     klamm: Option<PathBuf>,
-    /// Another version, which nodes run after a restart in order, and after the next one no more
+    /// A second binary; each clean restart switches a node between the two versions
     #[arg(long, value_name = "PATH")]
     pub(super) upgrade_to: Option<PathBuf>,
-    /// A property over those that each node gets; may be given several times
+    /// Override a configuration property on every node. Can be repeated
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
-    /// Acknowledge what one node has, and let a node lead that has not everything: records get lost, which must be found
+    /// Use acks=1 and unclean leader election, to verify that the test detects lost records
     #[arg(long)]
     pub(super) r#unsafe: bool,
-    /// All nodes on this machine's loopback, where nothing can be cut
+    /// Run all nodes on loopback without network namespaces; network faults are unavailable
     #[arg(long)]
     pub(super) no_namespaces: bool,
-    /// The first port of a run without namespaces
+    /// First port to use with --no-namespaces
     #[arg(long, default_value_t = 20_000)]
     pub(super) port: u16,
-    /// Decides what clients do and which faults come, but not what comes of it [default: the time]
+    /// Seed for the workload and the fault schedule; the run itself is not deterministic [default: current time]
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -74,23 +74,23 @@ pub(crate) struct Run {
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Target {
     Klamm,
-    /// Apache Kafka, which a correct test must find valid
+    /// Apache Kafka, as a control: the result must be valid
     Kafka,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Via {
-    /// They take them by themselves
+    /// Manual assignment
     Assign,
-    /// They join a group, and some take them by themselves
+    /// Consumer group subscription, mixed with some manual assignment
     Subscribe,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Protocol {
-    /// Their leader assigns
+    /// The classic protocol: the group leader assigns partitions
     Classic,
-    /// Their coordinator assigns (KIP-848)
+    /// The consumer protocol (KIP-848): the coordinator assigns partitions
     Consumer,
 }
 
@@ -99,20 +99,22 @@ impl Run {
     pub(super) fn check(&mut self) -> Result<(), String> {
         self.seed.get_or_insert(Clock::new().now().wall.0.unsigned_abs());
         if self.no_namespaces && self.nemesis.iter().any(|nemesis| nemesis.needs_namespaces()) {
-            return Err("without namespaces nothing can be cut: take --nemesis with some of kill,pause,restart,clock".to_owned());
+            return Err(
+                "network faults require namespaces: with --no-namespaces, choose --nemesis from kill,pause,restart,clock".to_owned()
+            );
         }
         let restarts = |nemesis: &Nemesis| matches!(nemesis, Nemesis::Mixed | Nemesis::Restart);
         if self.upgrade_to.is_some() && !self.nemesis.iter().any(restarts) {
-            return Err("nodes get their other version at a restart: take --nemesis mixed or restart".to_owned());
+            return Err("--upgrade-to takes effect when a node restarts: use --nemesis mixed or --nemesis restart".to_owned());
         }
         if self.target == Target::Kafka && self.klamm.is_some() {
-            return Err("--klamm names another target than --target kafka: take one of them".to_owned());
+            return Err("--klamm cannot be used with --target kafka".to_owned());
         }
         if self.folder().to_string_lossy().contains(',') {
-            return Err("a comma parts the folders of `log.dirs`: take a --store without one".to_owned());
+            return Err("the --store path must not contain a comma, because `log.dirs` is a comma-separated list".to_owned());
         }
         if self.nemesis.contains(&Nemesis::DiskFull) && self.nemesis.contains(&Nemesis::PowerLoss) {
-            return Err("a disk without power cannot be filled: take disk-full or power-loss".to_owned());
+            return Err("--nemesis disk-full and power-loss cannot be combined: choose one".to_owned());
         }
         Ok(())
     }
@@ -125,7 +127,7 @@ impl Run {
         if self.target == Target::Kafka {
             return Ok(workspace().join(".ci/kafka/node"));
         }
-        let me = env::current_exe().map_err(|e| format!("cannot find myself: {e}"))?;
+        let me = env::current_exe().map_err(|e| format!("cannot locate the klamm-jepsen executable: {e}"))?;
         let beside = me.with_file_name("klamm");
         // Cargo names itself to what it runs. What it finds up to date costs nothing.
         if let Some(cargo) = env::var_os("CARGO").filter(|_| !super::world::is_inside()) {
@@ -137,13 +139,13 @@ impl Run {
             }
             let built = command.args(["build", "--quiet", "--release", "--bin", "klamm"]).current_dir(workspace()).status();
             if !built.is_ok_and(|status| status.success()) {
-                return Err("klamm does not build; name a binary with --klamm PATH".to_owned());
+                return Err("building klamm failed; fix the build or pass a binary with --klamm PATH".to_owned());
             }
         }
         if beside.is_file() {
             Ok(beside)
         } else {
-            Err(format!("there is no {}: build it, or name one with --klamm PATH", beside.display()))
+            Err(format!("{} does not exist: build it or pass a binary with --klamm PATH", beside.display()))
         }
     }
 
@@ -201,9 +203,7 @@ impl Run {
         let (before, after) = FAKETIME.split_once('*').expect("a pattern");
         let folders = std::fs::read_dir(before).into_iter().flatten().flatten();
         let found = folders.map(|folder| PathBuf::from(format!("{}{after}", folder.path().display()))).find(|path| path.is_file());
-        found
-            .map(Some)
-            .ok_or_else(|| "clocks cannot go wrong without libfaketime: install faketime, or name other faults with --nemesis".to_owned())
+        found.map(Some).ok_or_else(|| "clock faults require libfaketime: install faketime or choose other faults with --nemesis".to_owned())
     }
 
     /// The run in words, for its page.
@@ -229,7 +229,7 @@ impl Run {
 
 /// The binary at a path that somebody named.
 pub(super) fn named(path: &Path) -> Result<PathBuf, String> {
-    std::path::absolute(path).ok().filter(|path| path.is_file()).ok_or_else(|| format!("there is no {}", path.display()))
+    std::path::absolute(path).ok().filter(|path| path.is_file()).ok_or_else(|| format!("no such file: {}", path.display()))
 }
 
 fn workspace() -> PathBuf {
@@ -242,10 +242,10 @@ fn duration(text: &str) -> Result<Duration, String> {
         "s" | "" => 1,
         "m" => 60,
         "h" => 3600,
-        _ => return Err("write it as 90s or 10m".to_owned()),
+        _ => return Err("expected a duration such as 90s or 10m".to_owned()),
     };
-    let number: u64 = number.parse().map_err(|_| "write it as 90s or 10m".to_owned())?;
-    if number == 0 { Err("at least a second".to_owned()) } else { Ok(Duration::from_secs(number * seconds)) }
+    let number: u64 = number.parse().map_err(|_| "expected a duration such as 90s or 10m".to_owned())?;
+    if number == 0 { Err("the duration must be at least 1s".to_owned()) } else { Ok(Duration::from_secs(number * seconds)) }
 }
 
 #[cfg(test)]

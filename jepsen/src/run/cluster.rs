@@ -108,8 +108,7 @@ impl Cluster {
     /// Starts a node that is down; it will listen in a while.
     pub(super) fn start(&mut self, node: u32) -> Result<(), String> {
         if matches!(self.nodes[&node], State::Down) {
-            let child =
-                self.shape.spawn(node, self.exchanged.contains(&node)).map_err(|e| format!("node {node} cannot be started: {e}"))?;
+            let child = self.shape.spawn(node, self.exchanged.contains(&node)).map_err(|e| format!("cannot start node {node}: {e}"))?;
             self.nodes.insert(node, State::Up(child));
         }
         Ok(())
@@ -123,7 +122,7 @@ impl Cluster {
                 while TcpStream::connect(&at).await.is_err() {
                     self.mourn();
                     if matches!(self.nodes[node], State::Down) {
-                        return Err(format!("node {node} ended instead of listening; see {}", self.shape.log(*node).display()));
+                        return Err(format!("node {node} exited before it started listening; see {}", self.shape.log(*node).display()));
                     }
                     tokio::time::sleep(LOOK).await;
                 }
@@ -131,7 +130,7 @@ impl Cluster {
             Ok(())
         };
         let waited = tokio::time::timeout(most, all).await;
-        waited.unwrap_or_else(|_| Err(format!("nodes do not listen after {} s; see their logs", most.as_secs())))
+        waited.unwrap_or_else(|_| Err(format!("not all nodes are listening after {} s; see their logs", most.as_secs())))
     }
 
     /// Ends a process at once, as a crash does.
@@ -156,7 +155,7 @@ impl Cluster {
         };
         if tokio::time::timeout(STOP_MAX, ended).await.is_err() {
             if self.shape.stops_soon {
-                self.deaths.push(format!("node {node} did not stop within {} s of being asked to", STOP_MAX.as_secs()));
+                self.deaths.push(format!("node {node} did not shut down within {} s", STOP_MAX.as_secs()));
             }
             return self.kill(node);
         }
@@ -239,7 +238,7 @@ impl Cluster {
                 if self.excused.contains(node) {
                     continue;
                 }
-                self.deaths.push(format!("node {node} ended by itself ({status}); see {}", self.shape.log(*node).display()));
+                self.deaths.push(format!("node {node} exited unexpectedly ({status}); see {}", self.shape.log(*node).display()));
             }
         }
     }

@@ -50,12 +50,12 @@ impl Run {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.map_err(|e| format!("cannot start threads: {e}"))?;
         runtime.block_on(async {
-            let signals = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
+            let signals = |kind| signal(kind).map_err(|e| format!("cannot install signal handlers: {e}"));
             let (mut int, mut term) = (signals(SignalKind::interrupt())?, signals(SignalKind::terminate())?);
             let (stop, stopped) = watch::channel(false);
             let interrupted = async {
                 int.recv().await;
-                eprintln!("stopping: heals the cluster and judges what is there; once more to give up");
+                eprintln!("stopping: ending all faults and checking the history so far; interrupt again to abort");
                 stop.send_replace(true);
                 int.recv().await;
             };
@@ -77,13 +77,13 @@ impl Run {
         ids.iter().try_for_each(|node| cluster.start(*node))?;
         cluster.listening(&ids, START_MAX).await?;
         let whole = tokio::time::timeout(START_MAX, nemesis::assembled(&cluster)).await;
-        whole.map_err(|_| format!("the nodes have not found each other after {} s; see their logs", START_MAX.as_secs()))?;
+        whole.map_err(|_| format!("the nodes did not form a cluster within {} s; see their logs", START_MAX.as_secs()))?;
 
         let book = Arc::new(Book::new(Workload::new(self.workload()), self.seed()));
         let clients = Arc::new(self.clients(cluster.bootstrap())?);
         let workers = (0..self.concurrency).map(|thread| Worker::new(thread, Arc::clone(&clients), Arc::clone(&book))).collect();
         let (mut cluster, brought, workers) = self.main_phase(cluster, workers, &book, &bar, stopped).await?;
-        bar.set_message("reads everything to its end");
+        bar.set_message("final reads");
         let readers = workers.len();
         let unread = self.last_phase(workers, &book).await;
         let is_read = unread < readers;

@@ -44,9 +44,9 @@ pub(super) fn page(history: &History, outcome: &Outcome, folder: &str) -> String
     body += &findings(history, outcome, &times);
     let _ = write!(
         body,
-        "<h2>Look further</h2><pre>cargo jepsen check {0}/history.jsonl        # judges it again\n\
-         grep '\"process\":\"nemesis\"' {0}/history.jsonl   # which faults came, and when\n\
-         less {0}/n1/node.log                        # what a node said</pre>",
+        "<h2>Next steps</h2><pre>cargo jepsen check {0}/history.jsonl        # check the history again\n\
+         grep '\"process\":\"nemesis\"' {0}/history.jsonl   # list the faults and their times\n\
+         less {0}/n1/node.log                        # read a node's log</pre>",
         escaped(folder)
     );
     let title = format!("{}: {}", outcome.verdict(), escaped(folder));
@@ -66,24 +66,25 @@ fn head(outcome: &Outcome) -> String {
 }
 
 fn findings(history: &History, outcome: &Outcome, times: &Times) -> String {
-    let mut text = String::from("<h2>What was found</h2>");
+    let mut text = String::from("<h2>Anomalies</h2>");
     for death in &outcome.deaths {
         let _ = write!(text, "<div class=\"case\">{}</div>", escaped(death));
     }
     if outcome.unread > 0 {
-        let _ = write!(text, "<div class=\"case\">{} clients did not get to the end of every key in the last phase.</div>", outcome.unread);
+        let _ =
+            write!(text, "<div class=\"case\">{} clients did not reach the end of every key during the final reads.</div>", outcome.unread);
     }
     for (kind, found) in &outcome.report.found {
         text += &anomaly(history, times, *kind, found);
     }
     if outcome.deaths.is_empty() && outcome.unread == 0 && outcome.report.found.is_empty() {
-        text += "<p>Nothing: no client could tell that anything was wrong.</p>";
+        text += "<p>No anomalies found.</p>";
     }
     text
 }
 
 fn anomaly(history: &History, times: &Times, kind: Kind, found: &Found) -> String {
-    let (class, allowed) = if found.allowed { ("case allowed", ", which this test allows") } else { ("case", "") };
+    let (class, allowed) = if found.allowed { ("case allowed", " (allowed in this test)") } else { ("case", "") };
     let mut text = format!("<div class=\"{class}\"><b>{kind}</b>, {} found{allowed}", found.count);
     for case in found.cases.iter().take(CASES_MAX) {
         text += &shown(history, times, case);
@@ -158,8 +159,8 @@ impl Name {
 
     fn words(self) -> &'static str {
         match self {
-            Self::Poll => "polls that ended well",
-            Self::Send => "sends that ended well",
+            Self::Poll => "successful polls",
+            Self::Send => "successful sends",
             Self::Info => "unknown outcomes",
             Self::Fail => "failures",
         }

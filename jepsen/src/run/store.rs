@@ -38,7 +38,7 @@ impl Store {
         let failed = |e: io::Error| format!("{}: {e}", folder.display());
         fs::create_dir_all(folder).map_err(failed)?;
         if fs::read_dir(folder).map_err(failed)?.next().is_some() {
-            return Err(format!("{} is not empty: each run needs a folder of its own, see --store", folder.display()));
+            return Err(format!("{} is not empty: pass a new or empty directory with --store", folder.display()));
         }
         Ok(Self { folder: folder.to_owned() })
     }
@@ -88,7 +88,7 @@ impl fmt::Display for Outcome {
             writeln!(f, "{death}")?;
         }
         if self.unread > 0 {
-            writeln!(f, "{} clients did not get to the end of every key in the last phase", self.unread)?;
+            writeln!(f, "{} clients did not reach the end of every key during the final reads", self.unread)?;
         }
         let faults: Vec<String> = self.faults.iter().map(|(name, count)| format!("{count} {name}")).collect();
         writeln!(f, "faults: {}", if faults.is_empty() { "none".to_owned() } else { faults.join(", ") })?;

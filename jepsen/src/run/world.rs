@@ -69,12 +69,12 @@ pub(super) fn enter() -> String {
     let as_root = if is_root() { &[][..] } else { &["--user", "--map-root-user"][..] };
     let permitted = Command::new("unshare").args(as_root).args(apart).arg("true").stderr(Stdio::null()).status();
     if !permitted.is_ok_and(|status| status.success()) {
-        return "namespaces are not permitted here: run as root, or take --no-namespaces with --nemesis kill,pause,restart".to_owned();
+        return "cannot create namespaces: run as root, or use --no-namespaces with --nemesis kill,pause,restart".to_owned();
     }
     let me = env::current_exe().map_err(|e| e.to_string());
     let me = match me {
         Ok(me) => me,
-        Err(why) => return format!("cannot find myself: {why}"),
+        Err(why) => return format!("cannot locate the klamm-jepsen executable: {why}"),
     };
     let failed = Command::new("unshare").args(as_root).args(apart).arg(me).args(env::args_os().skip(1)).env(INSIDE, "1").exec();
     format!("cannot start `unshare`: {failed}")

@@ -21,8 +21,8 @@ struct Active {
 
 impl KeyPool {
     pub(super) fn new(keys: usize, sends_max: i64) -> Self {
-        assert!((1..=62).contains(&keys), "1 to 62 keys are in use at a time, not {keys}");
-        assert!(sends_max > 0, "a key takes at least one send");
+        assert!((1..=62).contains(&keys), "the number of active keys must be between 1 and 62, got {keys}");
+        assert!(sends_max > 0, "the maximum number of sends per key must be at least 1");
         let mut pool = Self { active: Vec::new(), fresh: 0, sends_max };
         for _ in 0..keys {
             let active = pool.fresh();

@@ -25,9 +25,9 @@ pub(super) struct Mix {
 
 impl Mix {
     pub(super) fn new(options: Options) -> Self {
-        assert!(options.mops_max > 0, "an operation has at least one step");
-        assert!(!options.sub_via.is_empty(), "consumers need a way to get partitions");
-        assert!(options.assign_one_in > 0, "clients must change their assignment now and then");
+        assert!(options.mops_max > 0, "mops_max must be at least 1");
+        assert!(!options.sub_via.is_empty(), "sub_via must not be empty");
+        assert!(options.assign_one_in > 0, "assign_one_in must be at least 1");
         let keys = KeyPool::new(options.keys, options.sends_per_key_max);
         Self { options, keys, unseen: Unseen::default(), placed: BTreeSet::new() }
     }

@@ -96,7 +96,7 @@ impl Workload {
     /// If there are no threads, no keys, no steps in an operation, or no way to get partitions.
     #[must_use]
     pub fn new(options: Options) -> Self {
-        assert!(options.threads > 0, "a workload needs a thread");
+        assert!(options.threads > 0, "threads must be at least 1");
         let (threads, last_polls_max) = (options.threads, options.last_polls_max);
         Self { threads, mix: Mix::new(options), last_polls_max, last: None, deploying: None, reached: BTreeMap::new() }
     }
@@ -163,7 +163,7 @@ impl Workload {
     fn thread(&self, process: Process) -> u32 {
         match process {
             Process::Client(number) => number % self.threads,
-            Process::Nemesis => panic!("the nemesis takes no part in a workload"),
+            Process::Nemesis => panic!("the nemesis is not a workload process"),
         }
     }
 }

@@ -49,7 +49,7 @@ fn an_allowed_anomaly_is_no_fault() {
     assert_eq!(check(&["--allow", "unseen"], UNSEEN).status.code(), Some(0));
     let output = check(&["--allow", "bad-luck"], UNSEEN);
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("there are duplicate, inconsistent-offsets"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("valid names: duplicate, inconsistent-offsets"));
 }
 
 #[test]
@@ -65,10 +65,10 @@ fn a_report_as_json_names_what_was_found() {
 fn what_is_no_history_is_undecided_with_its_line() {
     for (text, why) in [
         ("{:index 0}", "-: line 1: an operation has no :f"),
-        ("[{:process 0, :type :invoke, :f :poll, :value [[:poll]]}\n", "-: line 2: the list of operations does not end"),
-        ("{:process 0, :type :ok, :f :poll, :value [[:poll]]}", "-: process 0 ends at index 0 what it never began"),
+        ("[{:process 0, :type :invoke, :f :poll, :value [[:poll]]}\n", "-: line 2: unterminated list of operations"),
+        ("{:process 0, :type :ok, :f :poll, :value [[:poll]]}", "-: process 0 completes an operation at index 0 that it never invoked"),
         ("{\"index\":0}", "-: line 1: missing field `time` at line 1 column 11"),
-        ("\u{0}", "-: line 1: an operation is a map, not \u{0}"),
+        ("\u{0}", "-: line 1: an operation must be a map, found \u{0}"),
     ] {
         let output = check(&[], text);
         assert_eq!(output.status.code(), Some(2));
@@ -93,7 +93,7 @@ fn operations_that_the_checker_ignores_may_hold_any_value() {
         assert_eq!(output.stdout, check(&[], history).stdout);
     }
     let output = check(&[], "{:process 0, :type :invoke, :f :assign, :value {1 2}}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("a sequence was expected"), "other operations are still checked");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("expected a sequence"), "other operations are still checked");
 }
 
 #[test]

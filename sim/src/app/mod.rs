@@ -89,7 +89,7 @@ impl World {
     /// If there are none.
     #[must_use]
     pub fn nodes(self, count: u32) -> Self {
-        assert!(count > 0, "a cluster needs a node");
+        assert!(count > 0, "a cluster needs at least one node");
         Self { brokers: count, ..self }
     }
 
@@ -106,7 +106,12 @@ impl World {
     /// If that is not within the first 32 seconds: after those the cluster is healed.
     #[must_use]
     pub fn fault(mut self, at: Duration, fault: Fault) -> Self {
-        assert!(at < Duration::from_nanos(LOAD), "a fault at {at:?} would never strike: place it within the first {} s", LOAD / SECOND);
+        assert!(
+            at < Duration::from_nanos(LOAD),
+            "a fault at {} s would never be injected: schedule it within the first {} s",
+            at.as_secs_f64(),
+            LOAD / SECOND
+        );
         self.faults.push((at.as_nanos() as u64, fault));
         self
     }
@@ -179,7 +184,7 @@ impl World {
 pub fn seeds(range: Range<u64>) -> Seeds {
     let only = std::env::var(SEED_VARIABLE)
         .ok()
-        .map(|seed| seed.parse().unwrap_or_else(|_| panic!("{SEED_VARIABLE} is `{seed}`, and must be a number")));
+        .map(|seed| seed.parse().unwrap_or_else(|_| panic!("{SEED_VARIABLE} must be a number, but is `{seed}`")));
     Seeds { range: only.map_or(range, |only| only..only + 1), last: None }
 }
 
@@ -202,7 +207,7 @@ impl Iterator for Seeds {
 impl Drop for Seeds {
     fn drop(&mut self) {
         if let Some(seed) = self.last.filter(|_| std::thread::panicking()) {
-            eprintln!("it was seed {seed}; to run it alone: {SEED_VARIABLE}={seed} cargo test, and the name of this test");
+            eprintln!("failed with seed {seed}; to run only this seed: {SEED_VARIABLE}={seed} cargo test TEST_NAME");
         }
     }
 }

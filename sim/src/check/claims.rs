@@ -1,5 +1,6 @@
 //! What a broker may tell the controller of itself. The controller has to believe it, and the harm of a wrong word comes only with further faults.
 
+use crate::show;
 use klamm_core::broker::View;
 use klamm_core::controller::directory;
 use klamm_core::controller::image::Partition as Decided;
@@ -12,7 +13,7 @@ use klamm_core::wire::api::assign_replicas_to_dirs::AssignReplicasToDirsRequest;
 /// `died`, nor of any before that (KIP-966).
 pub(super) fn registers(presented: i64, died: Option<i64>) -> Verdict {
     match died.filter(|died| (0..=*died).contains(&presented)) {
-        Some(died) => Err(format!("it claims to have lost nothing since broker epoch {presented}, and died in epoch {died}")),
+        Some(died) => Err(format!("the broker claims a clean shutdown in broker epoch {presented}, but crashed in epoch {died}")),
         None => Ok(()),
     }
 }
@@ -34,7 +35,7 @@ pub(super) fn assigns(view: View<'_>, told: &AssignReplicasToDirsRequest) -> Ver
 pub(super) fn gives_up(follower: BrokerId, decided: &Decided, min: usize) -> Verdict {
     let left = decided.isr.iter().filter(|member| **member != follower).count();
     if left < min && min <= decided.isr.len() && decided.replicas.iter().any(|replica| !decided.isr.contains(replica)) {
-        return Err(format!("a copy is given up that the minimum needs: {decided:?}"));
+        return Err(format!("a follower discarded a replica that min.insync.replicas requires {}", show::partition(decided)));
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! What a node may tell whoever fetches: which replica is nearer (KIP-392), and up to where a follower knows records to be committed.
 
+use crate::show;
 use klamm_core::broker::View;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::Uuid;
@@ -31,18 +32,21 @@ fn is_from_store(answer: &PartitionData) -> bool {
 fn judge(view: View<'_>, partition: &Partition, answer: &PartitionData) -> Verdict {
     let high = partition.high();
     if partition.follower().is_some() && answer.error_code == ErrorCode::NONE && answer.high_watermark > high {
-        return Err(format!("a follower tells a client that all below {} is committed, and knows it of {high}", answer.high_watermark));
+        return Err(format!("a follower returned high watermark {} to a client, but its own is {high}", answer.high_watermark));
     }
     let nearer = answer.preferred_read_replica;
     if nearer.0 < 0 {
         return Ok(());
     }
     let Some(isr) = partition.leader().and_then(|leader| leader.isr()) else {
-        return Err(format!("a client is sent to {nearer} by a replica that does not lead"));
+        return Err(format!("preferred read replica {nearer} was returned by a replica that is not the leader"));
     };
     let broker = view.image().brokers().get(&nearer);
     if nearer == view.id() || !isr.confirmed().contains(&nearer) || broker.is_none_or(|broker| broker.is_fenced) {
-        return Err(format!("a client is sent to {nearer}, which is {broker:?}, and in sync are {:?}", isr.confirmed()));
+        return Err(format!(
+            "preferred read replica {nearer} is the leader itself, fenced, unregistered or not in the ISR {}",
+            show::list(isr.confirmed())
+        ));
     }
     Ok(())
 }
@@ -64,8 +68,8 @@ mod tests {
     #[test]
     fn a_follower_tells_of_no_more_than_it_knows_and_sends_nobody_on() {
         tells(&following(2, 5), 2, -1).unwrap();
-        says("a follower tells a client that all below 3 is committed, and knows it of 2", tells(&following(2, 5), 3, -1));
-        says("a client is sent to 2 by a replica that does not lead", tells(&following(2, 5), 2, 2));
+        says("a follower returned high watermark 3 to a client, but its own is 2", tells(&following(2, 5), 3, -1));
+        says("preferred read replica 2 was returned by a replica that is not the leader", tells(&following(2, 5), 2, 2));
     }
 
     #[test]
@@ -75,7 +79,7 @@ mod tests {
         tells(&leader, 5, 2).unwrap();
         // Itself, one that lags, one that is fenced, and one that is not registered.
         for nearer in [1, 3, 4, 5] {
-            says(&format!("a client is sent to {nearer}, which is"), tells(&leader, 5, nearer));
+            says(&format!("preferred read replica {nearer} is the leader itself, fenced"), tells(&leader, 5, nearer));
         }
     }
 }

@@ -7,6 +7,7 @@ use super::replica::{Content, Held, Replica};
 use super::truth::Truth;
 use crate::disk::Disk;
 use crate::reference::records_of;
+use crate::show;
 use bytes::Bytes;
 use klamm_core::broker::View;
 use klamm_core::coordinator::Rebuilt;
@@ -60,8 +61,8 @@ impl Keys {
         let missed =
             records_of(whole.batch.as_ref()?).into_iter().find(|record| !left.contains(record) && !self.may_go(record, expired))?;
         Some(match missed.payload.value {
-            Some(_) => format!(": the record at {} is gone, the newest of its key", missed.offset),
-            None => format!(": the tombstone at {} is gone before its time, or while a replica was out of sync", missed.offset),
+            Some(_) => format!("; the latest record of a key, at offset {}, was removed", missed.offset),
+            None => format!("; the tombstone at offset {} was removed too early, or while a replica was out of sync", missed.offset),
         })
     }
 
@@ -164,7 +165,8 @@ impl Oracle {
             keys.expired.extend(expired);
         }
         if until > high.min(active) {
-            let what = format!("it is cleaned below {until}, is committed below {high}, and its active segment begins at {active}");
+            let what =
+                format!("compacted up to offset {until}, but the high watermark is {high} and the active segment starts at {active}");
             return Err(format!("{}: {what}", partition.folder()));
         }
         Ok(())
@@ -193,7 +195,7 @@ impl Oracle {
                 self.seen(node).replicas.entry(partition.id).or_default().tombstones.gone = gone;
                 Ok(())
             });
-            self.judge(node, verdict.map_err(|what| format!("{} on the disk: {what}", partition.folder())));
+            self.judge(node, verdict.map_err(|what| format!("{} on disk: {what}", partition.folder())));
         }
     }
 
@@ -216,11 +218,14 @@ impl Oracle {
             let is_known = left.map_or_else(|| gone.contains(base), |left| left.is(given));
             if !is_known && (*base >= truth.high || !keys.allow(given, left, expired)) {
                 let (high, missed) = (truth.high, keys.missed(given, left, expired).unwrap_or_default());
-                return Err(format!("at offset {base} it was given {given:?}, and holds {left:?}; it is committed below {high}{missed}"));
+                return Err(format!(
+                    "offset {base} was written as [{given}] but holds [{}] (high watermark {high}){missed}",
+                    show::or_none(left)
+                ));
             }
         }
         match found.range(all).find(|(base, _)| !replica.content.contains_key(base)) {
-            Some((base, stray)) => Err(format!("at offset {base} it holds {stray:?}, which it was never given")),
+            Some((base, stray)) => Err(format!("offset {base} holds a batch that was never appended [{stray}]")),
             None => Ok(gone_now),
         }
     }
@@ -236,7 +241,13 @@ impl Oracle {
         let whole = truth.content.range(..high).chain(replica.content.range(high..end));
         let whole = Rebuilt::of(whole.filter_map(|(_, held)| held.batch.as_ref()));
         let left = Rebuilt::of(found.range(..end).filter_map(|(_, held)| held.batch.as_ref()));
-        if whole == left { Ok(()) } else { Err(format!("the whole log rebuilds {whole:?}, and what is left of it {left:?}")) }
+        if whole == left {
+            Ok(())
+        } else {
+            Err(format!(
+                "replaying the compacted log gives a different group state than the full log [compacted: {left:?}] [full: {whole:?}]"
+            ))
+        }
     }
 }
 
@@ -246,7 +257,7 @@ fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
     let files = disk.contents(folder);
     // Once a cleaned segment is a `.swap`, those that it stands for go one by one.
     for (path, bytes) in [".log", ".swap"].into_iter().flat_map(|ending| files.iter().filter(move |(path, _)| path.ends_with(ending))) {
-        let batches = Batch::all(bytes).map_err(|bad| format!("{path}: {bad:?}"))?;
+        let batches = Batch::all(bytes).map_err(|bad| format!("{path}: corrupt batch [{bad}]"))?;
         found.extend(batches.into_iter().map(|batch| (batch.header().base_offset, Held::of(&batch))));
     }
     Ok(found)
@@ -272,9 +283,9 @@ mod tests {
         let whole = keyed(&[("a", "1"), ("b", "1"), ("a", "2")]);
         let (mut oracle, partition) = (compacting(&whole), following(3, 3));
         assert_eq!(oracle.compare_log(1, &partition, &without(&whole, 0)), Ok([Offset(0)].into()));
-        says("the record at 1 is gone, the newest of its key", oracle.compare_log(1, &partition, &without(&whole, 1)));
+        says("the latest record of a key, at offset 1, was removed", oracle.compare_log(1, &partition, &without(&whole, 1)));
         oracle.seen(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
-        says("which it was never given", oracle.compare_log(1, &partition, &whole.content));
+        says("a batch that was never appended", oracle.compare_log(1, &partition, &whole.content));
     }
 
     #[test]
@@ -289,6 +300,6 @@ mod tests {
         }
         let (oracle, partition) = (compacting(&whole), following(2, 2));
         oracle.compare_groups(1, &partition, &without(&whole, 0)).unwrap();
-        says("the whole log rebuilds", oracle.compare_groups(1, &partition, &without(&whole, 1)));
+        says("gives a different group state", oracle.compare_groups(1, &partition, &without(&whole, 1)));
     }
 }

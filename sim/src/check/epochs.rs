@@ -46,7 +46,7 @@ pub(super) fn reach(epochs: &Epochs, replica: &Replica, at: Offset) -> Verdict {
     let Some((_, last)) = replica.content.range(..at).next_back().filter(|(_, last)| last.next == at) else { return Ok(()) };
     match epochs.at(at.plus(-1)) {
         Some(told) if told != last.epoch => {
-            Err(format!("a snapshot reaches into epoch {}, and the file of epochs says {told}", last.epoch))
+            Err(format!("a producer snapshot covers leader epoch {}, but the leader epoch checkpoint has {told}", last.epoch))
         }
         Some(_) | None => Ok(()),
     }

@@ -16,6 +16,7 @@ mod truth;
 use crate::by_offset::ByOffset;
 use crate::disk::Disk;
 use crate::reference::{Moment, Reference};
+use crate::show;
 use klamm_core::broker::View;
 use klamm_core::broker::io::{Effect, Halt};
 use klamm_core::client::TopicPartition;
@@ -108,13 +109,13 @@ pub struct Oracle {
     leaders: Given<(PartitionId, LeaderEpoch), u32>,
     quorum_leaders: Given<LeaderEpoch, u32>,
     votes: Given<(Uuid, LeaderEpoch), Voter>,
-    voter_epochs: Rising<Uuid, LeaderEpoch>,
+    voter_epochs: Rising<Uuid, i32>,
     /// What was durable of the metadata log on disks that are lost.
     lost_disks: BTreeMap<Voter, Offset>,
     producer_ids: Given<i64, u32>,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
     batches: BTreeMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
-    registrations: Rising<BrokerId, i64>,
+    registrations: Rising<i32, i64>,
     /// By offset, the hash of the metadata up to there.
     images: Given<Offset, u64>,
     newest: (Offset, Image),
@@ -333,10 +334,13 @@ impl Oracle {
 
     fn see_election(&mut self, node: u32, election: Election) {
         let directory = self.seen(node).directory;
-        let risen = self.voter_epochs.reach(directory, election.epoch);
+        let risen = self.voter_epochs.reach(directory, election.epoch.0);
         self.judge(node, risen);
         if let Some(voted) = election.voted {
-            let verdict = self.votes.give((directory, election.epoch), voted);
+            let verdict = self.votes.give((directory, election.epoch), voted).map_err(|_| {
+                let first = show::or_none(self.votes.get(&(directory, election.epoch)).map(show::voter));
+                format!("voted twice in quorum epoch {}: for [{first}], then for [{}]", election.epoch, show::voter(&voted))
+            });
             self.judge(node, verdict);
         }
     }
@@ -407,7 +411,12 @@ impl Oracle {
         }
         if let Some(epoch) = view.quorum_led() {
             let is_new = self.quorum_leaders.get(&epoch).is_none();
-            let verdict = self.quorum_leaders.give(epoch, node);
+            let verdict = self.quorum_leaders.give(epoch, node).map_err(|_| {
+                format!(
+                    "two leaders of the metadata quorum in epoch {epoch}: {} and {node}",
+                    show::or_none(self.quorum_leaders.get(&epoch))
+                )
+            });
             self.judge(node, verdict);
             if is_new {
                 let verdict = self.see_elected(node, epoch);
@@ -438,7 +447,7 @@ impl Oracle {
         seen.missing.remove(&id);
         let has_lost = seen.has_lost;
         if let Some(start) = seen.stopped.remove(&id).filter(|start| log.start() < *start && !has_lost && !seen.lost.contains(&id)) {
-            return Err(format!("it begins at {}, and began at {start} when its broker was stopped", log.start()));
+            return Err(format!("the log start offset is {}, but was {start} at the clean shutdown", log.start()));
         }
         let replica = seen.replicas.entry(id).or_default();
         let (before, known, high_before) = (replica.durable, replica.end, replica.high);
@@ -451,7 +460,7 @@ impl Oracle {
                 None => given.insert(*base, held.crc),
                 // What was fetched of a compacted log may be what a cleaner has left of the batch.
                 Some(crc) if *crc == held.crc || self.truths.get(&id).is_some_and(|truth| truth.has_whole(*base, held)) => {}
-                Some(crc) => return Err(format!("offset {base} was durable as a batch with checksum {crc}, and now is as {held:?}")),
+                Some(crc) => return Err(format!("offset {base} was durable as a batch with checksum {crc}, but now holds [{held}]")),
             }
         }
         let is_metadata = id == View::METADATA;
@@ -487,7 +496,9 @@ impl Oracle {
 
     fn see_leader(&mut self, node: u32, partition: &Partition, leader: &Leader, isr: &Isr) -> Verdict {
         let id = partition.id;
-        self.leaders.give((id, leader.epoch), node)?;
+        self.leaders.give((id, leader.epoch), node).map_err(|_| {
+            format!("two leaders in epoch {}: {} and {node}", leader.epoch, show::or_none(self.leaders.get(&(id, leader.epoch))))
+        })?;
         let (epoch, now) = (leader.epoch, self.reference.now());
         let anew = || Led { epoch, since: now, counted: BTreeSet::new() };
         let led = self.seen(node).led.entry(id).or_insert_with(anew);
@@ -552,16 +563,16 @@ impl Oracle {
     fn see_image(&mut self, applied: Offset, image: &Image) -> Verdict {
         let mut hasher = crate::trace::Trace::default();
         image.hash(&mut hasher);
-        self.images.give(applied, hasher.finish())?;
+        self.images.give(applied, hasher.finish()).map_err(|_| format!("the metadata image at offset {applied} differs between nodes"))?;
         if applied <= self.newest.0 {
             return Ok(());
         }
         for (id, broker) in image.brokers() {
-            self.registrations.reach(*id, broker.epoch)?;
+            self.registrations.reach(id.0, broker.epoch)?;
         }
         let is_orphan = |of: &&Resource| of.kind == ResourceKind::Topic && image.topic(&of.name).is_none();
         if let Some(of) = image.configured().find(is_orphan) {
-            return Err(format!("{of:?} has settings, and there is no such topic"));
+            return Err(format!("topic {} has configuration overrides, but does not exist", of.name));
         }
         let before = std::mem::replace(&mut self.newest, (applied, image.clone())).1;
         self.deleted.extend(before.topics().filter(|topic| image.topic_by_id(topic.id).is_none()).map(|topic| topic.name.to_string()));
@@ -578,7 +589,7 @@ impl Oracle {
                 let both = [&before, image].into_iter().filter_map(|of| of.topic_by_id(topic.id)).flat_map(|of| &of.partitions);
                 let fewest = both.filter(|(other, _)| *other != index).map(|(_, other)| other.replicas.len()).min();
                 if former.is_none() && fewest.is_some_and(|fewest| decided.replicas.len() < fewest) {
-                    return Err(words("it is made with fewer replicas than the others have".to_owned()));
+                    return Err(words("the partition was created with fewer replicas than the topic's other partitions".to_owned()));
                 }
                 former.map_or(Ok(()), |former| invariant::succession(former, decided)).map_err(words)?;
                 let min = min.filter(|_| former.is_some_and(|former| must_be_confirmed(former, decided)));
@@ -605,7 +616,7 @@ impl Oracle {
             }
             let replica = seen.replicas.get(&id).unwrap_or(&none);
             let held = truth.is_held_by(replica).and_then(|()| invariant::placed(decided, *member, truth.high));
-            held.map_err(|what| format!("{member} may be elected (ISR {isr:?}, ELR {elr:?}): {what}"))?;
+            held.map_err(|what| format!("broker {member} is electable (ISR {}, ELR {}): {what}", show::list(isr), show::list(elr)))?;
         }
         Ok(())
     }

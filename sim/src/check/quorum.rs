@@ -2,6 +2,7 @@
 
 use super::replica::{Replica, Voters};
 use super::{Oracle, Seen};
+use crate::show;
 use klamm_core::broker::View;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_core::invariant::{self, Verdict};
@@ -41,7 +42,7 @@ impl Oracle {
             let before = replica.voters(..at).next_back().map_or(Offset::UNKNOWN, |(before, _)| before);
             if leader.high() <= leader.epoch_start.max(before) {
                 return Err(format!(
-                    "voters change at {at}, and committed is what is below {}: the leader's epoch began at {}, the last change was at {before}",
+                    "voter change at offset {at} is too early: the high watermark is {}, the leader's epoch started at {}, the previous change is at {before}",
                     leader.high(),
                     leader.epoch_start
                 ));
@@ -67,7 +68,9 @@ impl Oracle {
         let ends = |voters: &Voters| voters.iter().filter_map(|voter| self.durable_of(voter)).collect::<Vec<_>>();
         let judge = |voters: &Voters| invariant::committed_by_majority(leader.high(), voters.len(), ends(voters));
         let before = self.voters_below(replica, known);
-        let words = |what: String| format!("{what}: {at_last:?} by its log, {before:?} by what it held below {known}");
+        let words = |what: String| {
+            format!("{what}: the voters are {} at the log end and {} below offset {known}", show::voters(at_last), show::voters(before))
+        };
         judge(at_last).or_else(|what| if before == at_last { Err(what) } else { judge(before) }).map_err(words)
     }
 
@@ -76,7 +79,7 @@ impl Oracle {
         let (Some(seen), Some(replica)) = (self.nodes.get(&node), self.metadata_of(node)) else { return Ok(()) };
         let me = (BrokerId(node as i32), seen.directory);
         let vote = |voter: &Voter| self.votes.get(&(voter.1, epoch)).copied();
-        invariant::elected(me, self.voters_below(replica, Offset(i64::MAX)), vote).map_err(|what| format!("in epoch {epoch} {what}"))?;
+        invariant::elected(me, self.voters_below(replica, Offset(i64::MAX)), vote).map_err(|what| format!("epoch {epoch}: {what}"))?;
         // What later leaders committed this one need not know.
         if self.quorum_leaders.keys().next_back() > Some(&epoch) {
             return Ok(());
@@ -84,7 +87,7 @@ impl Oracle {
         let truth = self.truths.get(&View::METADATA);
         truth
             .map_or(Ok(()), |truth| truth.is_known_to(replica))
-            .map_err(|what| format!("it leads the metadata quorum in epoch {epoch}: {what}"))
+            .map_err(|what| format!("elected leader of the metadata quorum in epoch {epoch}: {what}"))
     }
 
     /// A node takes those for the voters that its log names.
@@ -101,7 +104,7 @@ impl Oracle {
         if known == *voters {
             Ok(())
         } else {
-            Err(format!("it takes {known:?} for the voters, and by its metadata log they are {voters:?}"))
+            Err(format!("the node uses the voters {}, but its metadata log has {}", show::voters(&known), show::voters(voters)))
         }
     }
 

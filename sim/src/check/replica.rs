@@ -24,7 +24,13 @@ pub(super) struct Held {
 
 impl fmt::Debug for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a batch up to {} of epoch {} with checksum {}", self.next, self.epoch, self.crc)
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for Held {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "batch ending at offset {}, epoch {}, checksum {}", self.next, self.epoch, self.crc)
     }
 }
 
@@ -164,7 +170,7 @@ impl Replica {
             let base = *base;
             // A start is kept on the disk beside the log: of a log that has lost everything it is left, though it may lie inside of a batch.
             if base < end && start < end {
-                return Err(format!("{} ends at {end}, inside of the batch {base}..{}", log.name(), last.next));
+                return Err(format!("{} ends at offset {end}, inside the batch {base}..{}", log.name(), last.next));
             }
             self.content.truncate(base);
         }
@@ -174,10 +180,10 @@ impl Replica {
         }
         let reach = self.content.last_key_value().map_or(self.forgotten.max(start), |(_, last)| last.next);
         if reach != end {
-            return Err(format!("{} ends at {end}, and what was appended to it ends at {reach}", log.name()));
+            return Err(format!("{} ends at offset {end}, but the appended batches end at {reach}", log.name()));
         }
         if log.durable() < self.durable && !may_lose {
-            return Err(format!("{} is durable up to {}, and was up to {}", log.name(), log.durable(), self.durable));
+            return Err(format!("the durable offset of {} went back to {} from {}", log.name(), log.durable(), self.durable));
         }
         (self.start, self.end, self.durable) = (start, end, log.durable());
         self.compared = self.compared.min(end);
@@ -190,7 +196,7 @@ impl Replica {
     /// It was more before, in the same life and of the same log.
     pub(super) fn reach(&mut self, high: Offset) -> Result<(), String> {
         if high < self.high.min(self.end) {
-            return Err(format!("the high watermark goes back from {} to {high}", self.high));
+            return Err(format!("the high watermark went back from {} to {high}", self.high));
         }
         self.high = high;
         Ok(())

@@ -3,6 +3,7 @@
 use super::replica::Replica;
 use super::truth::Truth;
 use super::{Oracle, Seen, is_at_hand};
+use crate::show;
 use klamm_core::broker::View;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::Controller;
@@ -154,7 +155,9 @@ impl Oracle {
         let mut found = Vec::new();
         for topic in self.newest.1.topics() {
             let others = topic.partitions.iter().filter(|(_, decided)| decided.leader.as_ref() != decided.replicas.first());
-            found.extend(others.map(|(index, decided)| format!("{}-{index} is not led by its preferred replica: {decided:?}", topic.name)));
+            found.extend(others.map(|(index, decided)| {
+                format!("{}-{index} is not led by its preferred replica {}", topic.name, show::partition(decided))
+            }));
         }
         found
     }
@@ -165,11 +168,13 @@ impl Oracle {
         let image = &self.newest.1;
         let mut found = Vec::new();
         for id in brokers.iter().map(|node| BrokerId(*node as i32)).filter(|id| !image.is_active(*id)) {
-            found.push(format!("broker {id} is not in the cluster"));
+            found.push(format!("broker {id} is not an active member of the cluster"));
         }
         for topic in image.topics() {
             let partitions = topic.partitions.iter().filter(|(_, decided)| !is_complete(decided));
-            found.extend(partitions.map(|(index, decided)| format!("{}-{index} is {decided:?}", topic.name)));
+            found.extend(
+                partitions.map(|(index, decided)| format!("{}-{index} has not recovered {}", topic.name, show::partition(decided))),
+            );
         }
         found
     }
@@ -182,7 +187,9 @@ impl Oracle {
             && let Some(late) = replicas.iter().find(|other| of(other).start < of(leader).start)
         {
             let (start, others) = (of(leader).start, of(late).start);
-            return Err(format!("{late} begins at {others}, and so has what was deleted: its leader, {leader}, begins at {start}"));
+            return Err(format!(
+                "broker {late} still has deleted records: its log starts at {others}, but that of leader {leader} starts at {start}"
+            ));
         }
         let first = of(&replicas[0]);
         let known = self.truths.get(&id);
@@ -198,8 +205,14 @@ impl Oracle {
             // Where some of a compacted log may be lost as well, nobody says what is left of it; but they end alike.
             let differing = if is_compacted { None } else { first_difference(from(first, start), from(replica, start)) };
             if first.end != replica.end || differing.is_some() {
+                let batch = |batch: Option<(Offset, Offset, u32)>| {
+                    show::or_none(batch.map(|(base, next, crc)| format!("{base}..{next}, checksum {crc}")))
+                };
+                let difference = differing
+                    .map(|(one, two)| format!("; first differing batch [{}] and [{}]", batch(one), batch(two)))
+                    .unwrap_or_default();
                 return Err(format!(
-                    "{} holds up to {}, {other} up to {}: the first that differs is {differing:?}",
+                    "replicas differ: broker {} ends at offset {}, broker {other} at {}{difference}",
                     replicas[0], first.end, replica.end
                 ));
             }
@@ -209,9 +222,9 @@ impl Oracle {
 
     fn differs_compacted<'a>(truth: &Truth, replicas: impl Iterator<Item = (BrokerId, &'a Replica)>) -> Result<(), String> {
         for (id, replica) in replicas {
-            truth.is_held_wholly_by(replica).map_err(|what| format!("{id}: {what}"))?;
+            truth.is_held_wholly_by(replica).map_err(|what| format!("broker {id}: {what}"))?;
             if replica.end != truth.high {
-                return Err(format!("{id} holds up to {}, and {} is committed", replica.end, truth.high));
+                return Err(format!("the log of broker {id} ends at offset {}, but the high watermark is {}", replica.end, truth.high));
             }
         }
         Ok(())
@@ -242,7 +255,10 @@ impl Oracle {
                     hasher.finish()
                 };
                 if hash(controller.image()) != hash(&self.newest.1) {
-                    return Err(format!("a replay of the metadata log up to {} gives other metadata than nodes have", self.newest.0));
+                    return Err(format!(
+                        "replaying the metadata log up to offset {} gives a different image than the nodes have",
+                        self.newest.0
+                    ));
                 }
             }
         }

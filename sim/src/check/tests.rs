@@ -427,7 +427,7 @@ fn a_log_begins_no_earlier_than_when_its_broker_was_stopped() {
         oracle.see(1, broker(5, 5).view(), &following(0, 5), false)
     };
     see(0).unwrap();
-    says("it begins at 0, and began at 2 when its broker was stopped", see(2));
+    says("the log start offset is 0, but was 2 at the clean shutdown", see(2));
 }
 
 #[test]
@@ -443,7 +443,7 @@ fn an_epoch_of_a_partition_has_one_leader_and_one_batch_at_each_offset() {
     see(1, &alone(1), 11).unwrap();
     see(2, &following(0, 5), 11).unwrap();
     says("offset 2 was durable as a batch with checksum 11", see(2, &following(0, 5), 12));
-    says("was given to 1, and then to 2", see(2, &alone(2), 11));
+    says("two leaders in epoch", see(2, &alone(2), 11));
 }
 
 #[test]
@@ -452,7 +452,7 @@ fn only_a_topic_that_is_there_has_settings() {
     let setting =
         Record::Config(ConfigRecord { resource_type, resource_name, name: "retention.ms".to_owned(), value: Some("1".to_owned()) });
     oracle().see_image(Offset(2), &image(&[topic(), setting.clone()])).unwrap();
-    says("has settings, and there is no such topic", oracle().see_image(Offset(2), &image(&[setting])));
+    says("has configuration overrides, but does not exist", oracle().see_image(Offset(2), &image(&[setting])));
 }
 
 #[test]
@@ -464,7 +464,7 @@ fn a_new_partition_has_as_many_replicas_as_the_others() {
         oracle.see_image(Offset(4), &image)
     };
     grown(2).unwrap();
-    says("t-1: it is made with fewer replicas than the others have", grown(1));
+    says("t-1: the partition was created with fewer replicas", grown(1));
 }
 
 #[test]
@@ -473,9 +473,9 @@ fn metadata_is_the_same_everywhere_and_no_broker_epoch_goes_back() {
     let mut see = |applied, epoch| oracle.see_image(Offset(applied), &image(&[registered(1, epoch, false)]));
     see(1, 7).unwrap();
     see(1, 7).unwrap();
-    says("metadata of offset", see(1, 8));
+    says("differs between nodes", see(1, 8));
     see(2, 8).unwrap();
-    says("went back from 8 to 7", see(3, 7));
+    says("decreased from 8 to 7", see(3, 7));
 }
 
 #[test]
@@ -486,7 +486,7 @@ fn a_voter_votes_once_in_an_epoch_and_never_goes_back() {
         found(&mut oracle)
     };
     votes(2, 1).unwrap();
-    says("the vote (", votes(2, 2));
+    says("voted twice in quorum epoch", votes(2, 2));
     votes(3, 2).unwrap();
     says("the voter's epoch of", votes(2, 1));
 }
@@ -501,7 +501,7 @@ fn a_producer_id_is_given_once() {
     };
     gives(7).unwrap();
     gives(8).unwrap();
-    says("producer id 7 was given to 1, and again to 1", gives(7));
+    says("producer id 7 was assigned twice: to 1, then to 1", gives(7));
 }
 
 #[test]
@@ -517,8 +517,8 @@ fn voters_change_only_when_the_leaders_epoch_and_the_last_change_are_committed()
         oracle.see_changes(1, &partition, Offset(4))
     };
     changes(0, 4).unwrap();
-    says("voters change at 4, and committed is what is below 2", changes(0, 2));
-    says("voters change at 4, and committed is what is below 4", changes(4, 4));
+    says("voter change at offset 4 is too early: the high watermark is 2", changes(0, 2));
+    says("voter change at offset 4 is too early: the high watermark is 4", changes(4, 4));
 }
 
 #[test]
@@ -529,7 +529,7 @@ fn a_node_takes_those_for_the_voters_that_its_log_names() {
         oracle.see_voters(1, broker(5, 5).view())
     };
     named(1).unwrap();
-    says("for the voters, and by its metadata log they are", named(2));
+    says("but its metadata log has", named(2));
 }
 
 #[test]
@@ -543,7 +543,7 @@ fn who_is_elected_by_the_quorum_holds_all_that_is_committed() {
         oracle.see_elected(1, LeaderEpoch(2))
     };
     elected(5).unwrap();
-    says("it leads the metadata quorum in epoch 2: it holds what is below 2, and 5 is committed", elected(2));
+    says("elected leader of the metadata quorum in epoch 2: its log ends at 2, below the high watermark 5", elected(2));
 }
 
 #[test]
@@ -551,8 +551,8 @@ fn a_log_is_cleaned_only_where_it_is_committed_and_sealed() {
     let terms = log(0).terms(&following(0, 0).config, Timestamp(0), 0, false);
     let cleans = |active, until| oracle().see_cleaning(1, broker(active, 9).view(), (Ticket(0), LogId(0)), Offset(until), &terms);
     cleans(7, 5).unwrap();
-    says("it is cleaned below 7, is committed below 5", cleans(7, 7));
-    says("it is cleaned below 5, is committed below 5, and its active segment begins at 3", cleans(3, 5));
+    says("compacted up to offset 7, but the high watermark is 5", cleans(7, 7));
+    says("compacted up to offset 5, but the high watermark is 5 and the active segment starts at 3", cleans(3, 5));
 }
 
 /// Whether two replicas of `t-0` are as they must be in the end.
@@ -564,10 +564,10 @@ fn settled(mut oracle: Oracle, replicas: [Replica; 2]) -> Verdict {
 #[test]
 fn in_the_end_all_replicas_hold_the_same() {
     settled(oracle(), [replica(), replica()]).unwrap();
-    says("1 holds up to 5, 2 up to 2", settled(oracle(), [replica(), Replica { end: Offset(2), ..replica() }]));
+    says("broker 1 ends at offset 5, broker 2 at 2", settled(oracle(), [replica(), Replica { end: Offset(2), ..replica() }]));
     let mut other = replica();
     other.content.insert(Offset(2), held(5, 12));
-    says("the first that differs is Some", settled(oracle(), [replica(), other]));
+    says("; first differing batch [", settled(oracle(), [replica(), other]));
 }
 
 /// An oracle that knows all of this compacted log of `t-0` to be committed, and to be what node 1 was given.
@@ -583,7 +583,7 @@ pub(super) fn compacting(whole: &Replica) -> Oracle {
 fn in_the_end_a_compacted_log_ends_with_what_is_committed() {
     let (whole, longer) = (keyed(&[("a", "1")]), keyed(&[("a", "1"), ("b", "1")]));
     settled(compacting(&whole), [whole.clone(), whole.clone()]).unwrap();
-    says("2 holds up to 2, and 1 is committed", settled(compacting(&whole), [whole, longer]));
+    says("the log of broker 2 ends at offset 2, but the high watermark is 1", settled(compacting(&whole), [whole, longer]));
 }
 
 #[test]
@@ -594,5 +594,5 @@ fn a_replay_of_the_metadata_log_gives_what_nodes_have() {
     oracle.newest = (Offset(1), image(&[topic()]));
     oracle.replayed().unwrap();
     oracle.newest.1 = Image::default();
-    says("a replay of the metadata log up to 1 gives other metadata than nodes have", oracle.replayed());
+    says("replaying the metadata log up to offset 1 gives a different image", oracle.replayed());
 }

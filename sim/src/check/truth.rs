@@ -2,6 +2,7 @@
 
 use super::compacted::Keys;
 use super::replica::{Content, Held, Replica, Voters};
+use crate::show;
 use klamm_core::id::Offset;
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ impl Truth {
     /// It holds something else there than what is committed; or it follows, and knows of more than any leader.
     pub(super) fn compare(&mut self, replica: &mut Replica, high: Offset, leads: bool) -> Result<(), String> {
         if high > self.high && !leads {
-            return Err(format!("a follower counts everything below {high} as committed, and its leaders only below {}", self.high));
+            return Err(format!("a follower's high watermark is {high}, but leaders have only committed up to {}", self.high));
         }
         let from = replica.compared.max(replica.known_from());
         if from < high {
@@ -36,7 +37,7 @@ impl Truth {
                         self.voters.extend(replica.voters.get(base).map(|voters| (*base, voters.clone())));
                     }
                     // Before this leader's log began; whoever committed it told its content.
-                    other => return Err(format!("at offset {base} it holds {held:?}, and {other:?} is committed")),
+                    other => return Err(format!("offset {base} holds [{held}], but the committed batch is [{}]", show::or_none(other))),
                 }
             }
             // Only a compacted log may lack one that stands between others.
@@ -60,7 +61,7 @@ impl Truth {
 
     fn is_held_below(&self, replica: &Replica, end: Offset) -> Result<(), String> {
         if end < self.high {
-            return Err(format!("it holds what is below {end}, and {} is committed", self.high));
+            return Err(format!("its log ends at {end}, below the high watermark {}", self.high));
         }
         match self.content.last_key_value().filter(|(base, held)| !self.is_in(replica, **base, held)) {
             Some((base, held)) => Err(lacking(replica, *base, held)),
@@ -89,5 +90,5 @@ impl Truth {
 }
 
 fn lacking(replica: &Replica, base: Offset, held: &Held) -> String {
-    format!("at offset {base} it holds {:?}, and {held:?} is committed", replica.content.get(&base))
+    format!("offset {base} holds [{}], but the committed batch is [{held}]", show::or_none(replica.content.get(&base)))
 }

@@ -31,18 +31,18 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
         let remark = match (hits, vouched.get(name)) {
             (0, Some(path)) => {
                 scripted += 1;
-                format!("  by a scenario in {}", path.display())
+                format!("  covered by a test in {}", path.display())
             }
             (0, None) => {
                 cold += 1;
-                "  COLD".to_owned()
+                "  NOT HIT".to_owned()
             }
             (1.., _) => String::new(),
         };
         println!("probe {hits:7} {name}{remark}");
     }
     println!(
-        "{} seeds, {} failed, {} probes, {scripted} of them passed by a scenario only, {cold} cold",
+        "{} seeds, {} failed, {} probes, {scripted} covered only by a test, {cold} not hit",
         summary.seeds.len(),
         summary.failed.len(),
         known.len()
@@ -54,7 +54,8 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
 fn probes_and_scenarios() -> Result<(Named, Named), String> {
     let (known, vouched) = (named("probe", PRODUCT)?, named("passes", TESTS)?);
     let unknown = vouched.iter().filter(|(name, _)| !known.contains_key(*name));
-    let unknown: Vec<String> = unknown.map(|(name, path)| format!("{} vouches for {name:?}, which is no probe", path.display())).collect();
+    let unknown: Vec<String> =
+        unknown.map(|(name, path)| format!("{} claims to cover the probe `{name}`, which does not exist", path.display())).collect();
     if unknown.is_empty() { Ok((known, vouched)) } else { Err(unknown.join("\n")) }
 }
 

@@ -10,64 +10,64 @@ use klamm_sim::model::quorum::{self, QuorumModel};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// Which world, and how far. What is not said is as in the model's usual bound, which takes a second.
+/// The model and its bounds. The default bounds take about a second to explore.
 #[derive(clap::Args)]
 pub(super) struct Explore {
-    /// What is explored.
+    /// The model to check.
     #[arg(long)]
     model: Which,
-    /// Quorum: nodes that vote.
+    /// Quorum model: number of voters.
     #[arg(long)]
     voters: Option<usize>,
-    /// Quorum: nodes that only fetch.
+    /// Quorum model: number of observers.
     #[arg(long)]
     observers: Option<usize>,
-    /// Quorum: the newest epoch.
+    /// Quorum model: highest epoch.
     #[arg(long)]
     epochs: Option<i32>,
-    /// Quorum: most records in a log.
+    /// Quorum model: maximum number of records in a log.
     #[arg(long)]
     log: Option<usize>,
-    /// Most messages on their way at once.
+    /// Maximum number of messages in flight.
     #[arg(long)]
     flight: Option<usize>,
-    /// Timers that fire.
+    /// Maximum number of timer expirations.
     #[arg(long)]
     timers: Option<u8>,
-    /// Nodes that crash.
+    /// Maximum number of crashes.
     #[arg(long)]
     crashes: Option<u8>,
-    /// Messages that are lost.
+    /// Maximum number of lost messages.
     #[arg(long)]
     losses: Option<u8>,
-    /// Records that a leader is given.
+    /// Maximum number of records written.
     #[arg(long)]
     writes: Option<u8>,
-    /// Partition: elections by the controller.
+    /// Partition model: maximum number of leader elections.
     #[arg(long)]
     elections: Option<u8>,
-    /// Partition: followers that the controller takes out of the ISR.
+    /// Partition model: maximum number of ISR shrinks by the controller.
     #[arg(long)]
     shrinks: Option<u8>,
-    /// Partition: tries to do again at once what failed.
+    /// Partition model: maximum number of immediate retries.
     #[arg(long)]
     retries: Option<u8>,
-    /// Take one guard away.
+    /// Enable a mutant: a deliberate bug that the model checker should detect.
     #[arg(long, value_parser = mutant)]
     mutant: Option<Mutation>,
-    /// Stop after so many states.
+    /// Stop after this many states.
     #[arg(long, default_value_t = u64::MAX, hide_default_value = true)]
     states: u64,
-    /// Stop when so many MiB are in use.
+    /// Stop when memory use reaches this many MiB.
     #[arg(long, value_name = "MIB", default_value_t = 8192)]
     memory: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Which {
-    /// A metadata quorum: who leads, and what is committed.
+    /// The metadata quorum: leader election and commitment.
     Quorum,
-    /// One partition on three brokers, with a controller by a script.
+    /// One partition on three brokers, with a scripted controller.
     Partition,
 }
 
@@ -112,12 +112,12 @@ pub(super) fn explore(how: &Explore) -> ExitCode {
     match how.model {
         Which::Quorum => {
             let model = how.quorum();
-            println!("{:?}", model.bounds);
+            println!("bounds: {}", model.bounds);
             walk(&model, limits)
         }
         Which::Partition => {
             let model = how.partition();
-            println!("{:?}", model.bounds);
+            println!("bounds: {}", model.bounds);
             walk(&model, limits)
         }
     }
@@ -130,7 +130,7 @@ fn walk(model: &impl Model, limits: Limits) -> ExitCode {
     let before = Instant::now();
     let (count, end) = explore::explore(model, limits, |count| {
         bar.set_position(count.states);
-        bar.set_message(format!("depth {}, {} to be looked at", count.depth, count.frontier));
+        bar.set_message(format!("depth {}, {} states queued", count.depth, count.frontier));
     });
     bar.finish_and_clear();
     tell(&count, &end, before.elapsed().as_secs_f64());
@@ -139,8 +139,8 @@ fn walk(model: &impl Model, limits: Limits) -> ExitCode {
 
 fn tell(count: &Count, end: &End, seconds: f64) {
     let verdict = match end {
-        End::Whole => "whole".to_owned(),
-        End::Short(limit) => format!("not whole: the limit of {limit} was reached, {} states are not looked at", count.frontier),
+        End::Whole => "complete".to_owned(),
+        End::Short(limit) => format!("incomplete: reached the --{limit} limit with {} states unexplored", count.frontier),
         End::Broken { what, steps } => {
             for (number, step) in steps.iter().enumerate() {
                 println!("{:4}. {step}", number + 1);
@@ -151,7 +151,7 @@ fn tell(count: &Count, end: &End, seconds: f64) {
     };
     let Count { states, transitions, beyond, depth, widest, .. } = count;
     println!(
-        "{states} states, {transitions} transitions, {beyond} of them beyond the bound, depth {depth}, at most {widest} states at one depth, \
+        "{states} states, {transitions} transitions ({beyond} out of bounds), depth {depth}, at most {widest} states per level, \
          {seconds:.1} s: {verdict}"
     );
 }

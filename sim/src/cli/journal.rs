@@ -23,13 +23,15 @@ struct Kept<S> {
 impl Journal {
     /// The journal at `path`, and what was run before; nothing where there is no file yet.
     pub(super) fn open(path: &Path, how: How) -> Result<(Self, Summary), String> {
-        let program = std::env::current_exe().and_then(std::fs::read).map_err(|error| format!("cannot read this program: {error}"))?;
+        let program =
+            std::env::current_exe().and_then(std::fs::read).map_err(|error| format!("cannot read the simulator's executable: {error}"))?;
         let mut build = Trace::default();
         build.note(0, 0, "build", &program);
-        let of = format!("build {:016x}, profile {}, as in `{}`", build.digest(), word(&how.profile), replay_line(0, how));
+        let of = format!("build {:016x}, profile {}, options of `{}`", build.digest(), word(&how.profile), replay_line(0, how));
         let journal = Self { path: path.to_owned(), of };
-        let summary =
-            journal.read().map_err(|why| format!("cannot go on from {}: {why}; delete it, or name another file", path.display()))?;
+        let summary = journal
+            .read()
+            .map_err(|why| format!("cannot resume from {}: {why}; delete it or pass a different file to --resume", path.display()))?;
         // Whoever cannot write there hears of it before hours are spent.
         journal.keep(&summary)?;
         Ok((journal, summary))
@@ -41,7 +43,11 @@ impl Journal {
             bytes => serde_json::from_slice(&bytes?)?,
         };
         // What was clean in another build says nothing of this one.
-        if kept.of == self.of { Ok(kept.summary) } else { Err(Error::other(format!("it is of {}, and this is {}", kept.of, self.of))) }
+        if kept.of == self.of {
+            Ok(kept.summary)
+        } else {
+            Err(Error::other(format!("it was written for {}, but this sweep is {}", kept.of, self.of)))
+        }
     }
 
     /// Replaces the file as a whole: a sweep may be ended at any moment.

@@ -2,7 +2,7 @@
 
 use super::{Job, Tier, failed};
 use indicatif::{ProgressBar, ProgressDrawTarget};
-use klamm_jepsen::history::{History, Mop, Polled};
+use klamm_jepsen::history::{History, Mop, Polled, Record};
 use klamm_sim::plan::Plan;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const RECORDS: u64 = 200;
 pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> ExitCode {
     let other = match against.map_or_else(std::env::current_exe, Ok) {
         Ok(other) => other,
-        Err(error) => return failed(&format!("cannot find this program: {error}; name it by --against")),
+        Err(error) => return failed(&format!("cannot locate the simulator's executable: {error}; pass its path with --against")),
     };
     let (count, mut differing) = (seeds.end - seeds.start, 0);
     let bar = ProgressBar::with_draw_target(Some(count), ProgressDrawTarget::stderr());
@@ -25,7 +25,7 @@ pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> E
         }
     }
     bar.finish_and_clear();
-    println!("compared {count} seeds in two processes and on two tiers: {differing} differ");
+    println!("compared {count} seeds across two processes and both tiers: {differing} differ");
     ExitCode::from(u8::from(differing > 0))
 }
 
@@ -39,11 +39,15 @@ fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
         let ran = job.run_apart();
         let there = there.join().expect("waiting does not panic").map_err(|error| format!("cannot run {}: {error}", other.display()))?;
         let (here, there) = (job.line(&ran), String::from_utf8_lossy(&[there.stdout, there.stderr].concat()).into_owned());
-        if there.contains(&here) { Ok(ran.broken_rule()) } else { Err(format!("here `{here}`, and in another process `{}`", there.trim())) }
+        if there.contains(&here) {
+            Ok(ran.broken_rule())
+        } else {
+            Err(format!("this process printed `{here}`, but another process printed `{}`", there.trim()))
+        }
     };
     match (broken_on(Tier::Mesh)?, broken_on(Tier::Madsim)?) {
-        (Some(rule), None) => Err(format!("only the mesh finds: {rule}")),
-        (None, Some(rule)) => Err(format!("only whole nodes find: {rule}")),
+        (Some(rule), None) => Err(format!("violation only on the mesh tier: {rule}")),
+        (None, Some(rule)) => Err(format!("violation only on the madsim tier: {rule}")),
         (None, None) | (Some(_), Some(_)) => Ok(()),
     }
 }
@@ -53,7 +57,7 @@ fn same_logs(seed: u64, nodes: u32) -> Result<(), String> {
     let logs_on = |tier: Tier| {
         let ran = Job::of_plan(Plan::plain(seed, nodes).with_one_sender(RECORDS), tier).run_apart();
         match ran.broken_rule() {
-            Some(rule) => Err(format!("on {}, without any fault: {rule}", tier.name())),
+            Some(rule) => Err(format!("violation on the {} tier without faults: {rule}", tier.name())),
             None => ran.outcome.map(|outcome| read(&outcome.history)),
         }
     };
@@ -61,7 +65,18 @@ fn same_logs(seed: u64, nodes: u32) -> Result<(), String> {
     if mesh == madsim && mesh.values().flatten().count() as u64 == RECORDS {
         return Ok(());
     }
-    Err(format!("of {RECORDS} records the mesh holds {mesh:?}, and whole nodes hold {madsim:?}"))
+    Err(format!(
+        "both tiers must store the same {RECORDS} records, but mesh has [{}] and madsim has [{}]",
+        describe(&mesh),
+        describe(&madsim)
+    ))
+}
+
+/// Lists each key's records as `offset=value`.
+fn describe(logs: &Polled) -> String {
+    let record = |record: &Record| format!("{}={}", record.offset.map_or(-1, |offset| offset.0), record.value.0);
+    let log = |records: &[Record]| records.iter().map(record).collect::<Vec<_>>().join(" ");
+    logs.iter().map(|(key, records)| format!("key {}: {}", key.0, log(records))).collect::<Vec<_>>().join("; ")
 }
 
 /// All that was read, by key.

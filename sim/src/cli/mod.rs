@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 /// So many violations of one run are printed: the later ones mostly follow from the first.
 const VIOLATIONS_MAX: usize = 20;
 
-/// Runs whole klamm nodes deterministically: the same seed and commit give the same run, byte for byte.
+/// Deterministic simulator for klamm clusters: the same seed and commit always give the same run.
 #[derive(Parser)]
 #[command(
     name = "cargo sim",
@@ -42,104 +42,104 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run one seed. The last line tells verdict and trace hash; exit 1 on a violation.
+    /// Run one seed. The last line has the verdict and the trace hash. Exits with 1 on a violation.
     Run {
-        /// Which seed.
+        /// The seed to run.
         #[arg(long)]
         seed: u64,
         #[command(flatten)]
         how: How,
         #[command(flatten)]
         keep: Keep,
-        /// Note where all nodes stand after so many virtual seconds, for `--notes`, and show the messages of then in the report. On the mesh.
+        /// Dump the state of all nodes at this virtual time (see `--notes`) and keep the messages around it in the report. Mesh tier only.
         #[arg(long, value_name = "SECONDS")]
         look_at: Option<f64>,
     },
-    /// Replay a tape: as `run`, of what is written there. What it lacks is drawn from its seed, and counted.
+    /// Replay a tape (a recorded run). Decisions missing from the tape are drawn from its seed and counted.
     Replay {
-        /// The tape.
+        /// The tape file.
         file: PathBuf,
-        /// Put no bug back, even if the tape names one.
+        /// Ignore the mutant named in the tape.
         #[arg(long)]
         clean: bool,
-        /// Whole nodes take only the plan from a tape.
+        /// The simulation tier. The madsim tier uses only the tape's plan, not its decisions.
         #[arg(long, default_value = "mesh")]
         tier: Tier,
         #[command(flatten)]
         keep: Keep,
     },
-    /// Make a failing run smaller: fewer faults, clients and nodes, simpler knobs, nobody late – as long as the same rule is broken. Of whole nodes only the plan is.
+    /// Minimize a failing run: remove faults, clients, nodes and delays while the same rule is still violated. On the madsim tier only the plan is minimized.
     Shrink {
         #[command(flatten)]
         what: tapes::What,
-        /// Where the tape of the smallest run goes.
+        /// Write the tape of the smallest failing run to this file.
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
-        /// Runs to try, at most.
+        /// Maximum number of runs to try.
         #[arg(long, default_value_t = 400)]
         tries: u32,
     },
-    /// Run many seeds on all cores. The last line is a summary; exit 1 on any violation.
+    /// Run a range of seeds in parallel. The last line is a summary. Exits with 1 on any violation.
     Sweep {
-        /// From the first up to, not including, the last: `0..1000`.
+        /// Seed range as START..END; END is excluded.
         #[arg(long, value_parser = seeds, default_value = "0..1000")]
         seeds: Range<u64>,
         #[command(flatten)]
         how: How,
-        /// How many at once; all cores without it.
+        /// Number of seeds to run in parallel [default: number of cores].
         #[arg(long)]
         jobs: Option<usize>,
-        /// Go on after a violation, and list all.
+        /// Continue after a violation and report all failing seeds.
         #[arg(long)]
         all: bool,
-        /// Keep there how far it has come, and go on from there when it is started again. The file holds for one build.
+        /// Save progress to this file and resume from it. The file is only valid for the same build and options.
         #[arg(long, value_name = "FILE")]
         resume: Option<PathBuf>,
     },
-    /// Run many seeds, and list every probe of core and node with how many of them passed it. Exit 1 on one that neither they nor a scenario pass.
+    /// Run a range of seeds and count how many hit each probe in core and node. Exits with 1 if neither a seed nor a test hits a probe.
     Coverage {
-        /// From the first up to, not including, the last.
+        /// Seed range as START..END; END is excluded.
         #[arg(long, value_parser = seeds, default_value = "0..500")]
         seeds: Range<u64>,
         #[command(flatten)]
         how: How,
-        /// How many at once; all cores without it.
+        /// Number of seeds to run in parallel [default: number of cores].
         #[arg(long)]
         jobs: Option<usize>,
     },
-    /// Walk every way through a small world, to the end. Exit 1 on a violation, with the shortest way to it, and where a limit came first.
+    /// Model-check a small cluster exhaustively. Exits with 1 on a violation (printing the shortest trace) or if a limit is reached.
     Explore(explore::Explore),
-    /// Put each historic bug back, and count the seeds until it is found. Exit 1 where one is missed.
+    /// Enable each mutant (a deliberate bug) in turn and count the seeds needed to detect it. Exits with 1 if one is missed.
     Mutants(mutants::Search),
-    /// Test the simulator itself: each seed has the same trace in another process, the same verdict on both tiers, and without faults the same logs.
+    /// Test the simulator itself: each seed must give the same trace in another process, the same verdict on both tiers and, without faults, the same logs.
     Meta {
-        /// From the first up to, not including, the last.
+        /// Seed range as START..END; END is excluded.
         #[arg(long, value_parser = seeds, default_value = "0..10")]
         seeds: Range<u64>,
-        /// How many nodes; on 0, the seed says how many.
+        /// Number of nodes; 0 lets the seed choose.
         #[arg(long, default_value_t = 3)]
         nodes: u32,
-        /// The other process is of this build of the simulator: one without optimisation, say.
+        /// Compare with this simulator executable, such as an unoptimized build [default: this executable].
         #[arg(long, value_name = "PROGRAM")]
         against: Option<PathBuf>,
     },
-    /// Measure how fast both tiers run three brokers with six partitions, busy and quiet.
+    /// Measure the speed of both tiers with three brokers and six partitions, under load and idle.
     Speed,
 }
 
 /// What is kept of a run.
 #[derive(clap::Args, Clone)]
 struct Keep {
-    /// Write the history of the clients there, as JSON lines.
+    /// Write the client history to this file as JSON lines.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Print the plan, what the brokers said to their operators, and what befell them.
+    /// Print the plan, the brokers' log lines and the injected faults.
     #[arg(long)]
     notes: bool,
-    /// Write a report of the run there, to look at: a page for a browser, or text where the name ends in `.txt`.
+    /// Write a report to this file: HTML, or plain text if the name ends in `.txt`.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Write the plan and all that chance decided there, for `replay`. On the mesh.
+    /// Record the plan and all random decisions to this file for `replay`. Mesh tier only.
     #[arg(long, value_name = "FILE")]
     tape: Option<PathBuf>,
 }
@@ -147,19 +147,19 @@ struct Keep {
 /// What is simulated, and with which bug put back.
 #[derive(clap::Args, Clone, Copy)]
 struct How {
-    /// Cores and stores on an event loop of our own, or whole nodes on madsim.
+    /// The simulation tier.
     #[arg(long, default_value = "mesh")]
     tier: Tier,
-    /// Take one guard away.
+    /// Enable a mutant: a deliberate bug that the simulator should detect.
     #[arg(long, value_parser = mutant)]
     mutant: Option<Mutation>,
-    /// How many nodes; on 0, the seed says how many.
+    /// Number of nodes; 0 lets the seed choose.
     #[arg(long, default_value_t = 0)]
     nodes: u32,
-    /// Look into one matter: of each 32 seeds, run the one that has most of it.
+    /// Focus on one area: from each block of 32 seeds, run the one that exercises it most.
     #[arg(long, default_value = "general")]
     profile: Profile,
-    /// How much clients send.
+    /// Client load.
     #[arg(long, default_value = "mixed")]
     traffic: Traffic,
     #[arg(skip)]
@@ -175,7 +175,9 @@ impl How {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Tier {
+    /// Broker cores and stores on the simulator's own event loop (fast).
     Mesh,
+    /// Complete nodes, including the driver and network code, on the madsim runtime.
     Madsim,
 }
 
@@ -189,7 +191,7 @@ impl Tier {
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
-    let wrong = || format!("`{text}` is not a range of seeds; write it as 0..1000");
+    let wrong = || format!("invalid seed range `{text}`; expected START..END with START < END, such as 0..1000");
     let (first, last) = text.split_once("..").ok_or_else(wrong)?;
     let range = first.parse().map_err(|_| wrong())?..last.parse().map_err(|_| wrong())?;
     if range.is_empty() { Err(wrong()) } else { Ok(range) }
@@ -201,7 +203,7 @@ fn mutant(text: &str) -> Result<Mutation, String> {
         .iter()
         .copied()
         .find(|mutant| mutant.name() == text)
-        .ok_or_else(|| format!("no mutant is called `{text}`; there are {}", names()))
+        .ok_or_else(|| format!("unknown mutant `{text}`; valid names: {}", names()))
 }
 
 /// One seed's outcome, or the panic it ended in.
@@ -341,7 +343,7 @@ fn madsim_tier(plan: Plan, recorder: &Recorder) -> Outcome {
 
 #[cfg(not(madsim))]
 fn madsim_tier(_: Plan, _: &Recorder) -> Outcome {
-    eprintln!("this build has no madsim tier: run it by `cargo sim`, with no RUSTFLAGS in the environment");
+    eprintln!("this build does not include the madsim tier; use `cargo sim` with RUSTFLAGS unset");
     std::process::exit(2)
 }
 
@@ -354,7 +356,7 @@ fn switch(mutant: Option<Mutation>) {
 fn switch(mutant: Option<Mutation>) {
     let _ = probe::is_on;
     if mutant.is_some() {
-        eprintln!("this build has no mutants: run it by `cargo sim`, or with `--features sim`");
+        eprintln!("this build does not include mutants; use `cargo sim` or build with `--features sim`");
         std::process::exit(2);
     }
 }
@@ -399,7 +401,7 @@ impl Keep {
         let cannot = |what: &str, path: &Path, error: std::io::Error| format!("cannot write the {what} to {}: {error}", path.display());
         if let Ok(outcome) = &ran.outcome {
             if self.notes {
-                println!("{:?}", job.tape.plan);
+                println!("plan: {}", serde_json::to_string(&job.tape.plan).expect("a plan has only string keys"));
                 for (at, node, level, text) in &outcome.notes {
                     println!("{:10.6}s node {node} {level:?} {text}", *at as f64 / 1e9);
                 }
@@ -412,7 +414,7 @@ impl Keep {
             report::write(job, ran, recorder, path).map_err(|error| cannot("report", path, error))?;
         }
         match &self.tape {
-            Some(_) if job.tier != Tier::Mesh => Err("only runs on the mesh have tapes; leave out --tier, or --tape".to_owned()),
+            Some(_) if job.tier != Tier::Mesh => Err("tapes can only be recorded on the mesh tier; remove --tier or --tape".to_owned()),
             Some(path) => tapes::write(&job.written(ran), path),
             None => Ok(()),
         }
@@ -424,7 +426,7 @@ fn tell(job: &Job, ran: &Ran) -> ExitCode {
     let violations = ran.violations();
     violations.iter().take(VIOLATIONS_MAX).for_each(|violation| println!("violation: {violation}"));
     if violations.len() > VIOLATIONS_MAX {
-        println!("and {} more: look at the first with --report", violations.len() - VIOLATIONS_MAX);
+        println!("{} more violations not shown; use --report to inspect the first", violations.len() - VIOLATIONS_MAX);
     }
     // Apart from what two runs must have in common.
     ran.speed().iter().for_each(|speed| eprintln!("{speed}"));

@@ -25,19 +25,19 @@ struct Found {
 /// How the mutants are searched for.
 #[derive(clap::Args)]
 pub(super) struct Search {
-    /// Seeds to try for each, in each trial.
+    /// Maximum number of seeds per mutant and trial.
     #[arg(long, default_value_t = 20_000)]
     seeds: u64,
-    /// How often to try each, from other first seeds: for medians.
+    /// Number of trials per mutant, each starting from a different seed.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     trials: u64,
-    /// Only these, with commas between them.
+    /// Test only these mutants (comma-separated).
     #[arg(long, value_parser = super::mutant, value_delimiter = ',')]
     only: Vec<Mutation>,
-    /// Take the seeds as they come, not those that have most of what the bug is about.
+    /// Use the general profile instead of the profile that targets each mutant.
     #[arg(long)]
     full: bool,
-    /// How many seeds at once; all cores without it.
+    /// Number of seeds to run in parallel [default: number of cores].
     #[arg(long)]
     jobs: Option<usize>,
 }
@@ -46,7 +46,7 @@ pub(super) fn mutants(search: &Search) -> ExitCode {
     let Search { seeds, trials, .. } = search;
     let chosen = if search.only.is_empty() { Mutation::ALL } else { &search.only };
     let (mut missed, mut took) = (0, Vec::new());
-    println!("{:26} nodes {:11}   found  seeds: median   95th  virtual s: median   95th  found as", "mutant", "profile");
+    println!("{:26} nodes {:11}   found  seeds: median   95th  virtual s: median   95th  violation", "mutant", "profile");
     for mutant in chosen {
         let how = search.how(*mutant);
         let found: Vec<Found> = (0..*trials).filter_map(|trial| try_once(how, trial * APART, *seeds, search.jobs)).collect();
@@ -71,7 +71,7 @@ fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
     let how = How { tier: Tier::Mesh, mutant: None, nodes: 0, profile: Profile::General, traffic: Traffic::Mixed, look_at: None };
     let summary = run_through(0..seeds, how, jobs, true, None).expect("only a journal can fail");
     summary.failed.iter().for_each(|(seed, _)| println!("  replay: {}", replay_line(*seed, how)));
-    println!("without a mutant, {} of {seeds} seeds fail", summary.failed.len());
+    println!("control sweep without a mutant: {} of {seeds} seeds failed", summary.failed.len());
     summary.failed.is_empty()
 }
 
@@ -156,7 +156,7 @@ fn try_once(how: How, first: u64, seeds: u64, jobs: Option<usize>) -> Option<Fou
 fn is_clean_without(number: u64, how: How) -> bool {
     let job = Job::of_seed(number, How { mutant: None, ..how });
     let broken = job.run_apart().broken_rule();
-    broken.iter().for_each(|rule| eprintln!("`{}` fails without a mutant: {rule}", job.replay));
+    broken.iter().for_each(|rule| eprintln!("`{}` also fails without a mutant: {rule}", job.replay));
     broken.is_none()
 }
 

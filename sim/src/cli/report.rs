@@ -14,7 +14,7 @@ pub(super) fn write(job: &Job, ran: &Ran, recorder: &Recorder, path: &Path) -> s
         nodes: plan.nodes,
         replay: job.replay.clone(),
         commit: commit(),
-        plan: format!("{plan:#?}"),
+        plan: serde_json::to_string_pretty(plan).expect("a plan has only string keys"),
         violations: ran.violations(),
         look_at: plan.look_at,
         ..Told::default()
@@ -47,5 +47,5 @@ fn commit() -> String {
     };
     let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else { return "unknown".to_owned() };
     let is_changed = git(&["status", "--porcelain", "--untracked-files=no"]).is_none_or(|changes| !changes.is_empty());
-    if is_changed { format!("{commit} with changes") } else { commit }
+    if is_changed { format!("{commit} with uncommitted changes") } else { commit }
 }

@@ -107,7 +107,7 @@ pub(super) fn run_through(seeds: Range<u64>, how: How, jobs: Option<usize>, all:
         summary.add(number, how, ran);
         let broken = ran.broken_rule();
         if let Some(rule) = broken.as_ref().filter(|_| all) {
-            bar.suspend(|| eprintln!("seed {} fails: {rule}", how.seed(number)));
+            bar.suspend(|| eprintln!("seed {} failed: {rule}", how.seed(number)));
         }
         if summary.seeds.len().is_multiple_of(KEPT_EVERY) && kept.is_ok() {
             kept = keep(&summary);
@@ -130,7 +130,7 @@ impl Summary {
             println!("probe {seeds:7} {name}");
         }
         for (name, (planned, bit)) in &self.faults {
-            println!("fault {name:12} planned {planned:7} bit {bit:7}");
+            println!("fault {name:12} planned {planned:7} took effect {bit:7}");
         }
         self.failed.sort();
         for (seed, violations) in self.failed.iter().take(20) {
@@ -141,13 +141,13 @@ impl Summary {
         }
         if let Some(longest) = self.failovers.iter().max().copied() {
             let (count, median) = (self.failovers.len(), median(&mut self.failovers));
-            println!("failover of a healed cluster: {count}, median {:.3} s, longest {:.3} s", median as f64 / 1e9, longest as f64 / 1e9);
+            println!("failovers after recovery: {count}, median {:.3} s, max {:.3} s", median as f64 / 1e9, longest as f64 / 1e9);
         }
         let (acknowledged, bites) = (median(&mut self.acknowledged), median(&mut self.bites));
         let virtual_s = self.virtual_ns as f64 / 1e9;
         let cpu_s = (self.cpu_ns as f64 / 1e9).max(1e-9);
         println!(
-            "swept {} seeds tier {}: {} failed, {} below full size, median {acknowledged} acknowledged and {bites} faults that bit, \
+            "swept {} seeds tier {}: {} failed, {} below full size, median {acknowledged} acknowledged sends and {bites} effective faults, \
              {:.1} virtual h, {} inputs ({} in seeds of full size), {:.0} inputs and {:.0} virtual s per CPU-second",
             self.seeds.len(),
             how.tier.name(),

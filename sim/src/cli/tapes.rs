@@ -10,10 +10,10 @@ use std::process::ExitCode;
 /// What is to be made smaller.
 #[derive(clap::Args)]
 pub(super) struct What {
-    /// A tape.
+    /// The tape of the failing run.
     #[arg(required_unless_present = "seed", conflicts_with = "seed")]
     file: Option<PathBuf>,
-    /// Or a seed.
+    /// The failing seed, instead of a tape.
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep)
         Err(why) => return failed(&why),
     };
     let ended = run_and_tell(&job, keep);
-    println!("{} decisions were not on the tape, and drawn from the seed", job.chance.missing());
+    println!("{} decisions were missing from the tape and were drawn from the seed", job.chance.missing());
     ended
 }
 
@@ -95,16 +95,16 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
         return failed(&why);
     }
     let Some(small) = small else {
-        println!("seed {seed} breaks no rule: there is nothing to make smaller");
+        println!("seed {seed} has no violation: nothing to shrink");
         return ExitCode::from(1);
     };
     if let Err(why) = write(&small, out) {
         return failed(&why);
     }
-    println!("it breaks: {}", small.breaks.as_deref().unwrap_or_default());
+    println!("violated rule: {}", small.breaks.as_deref().unwrap_or_default());
     println!("{} nodes, {} of {faults} faults:", small.plan.nodes, small.plan.faults.len());
     for (at, fault) in &small.plan.faults {
-        println!("{:10.6}s {fault:?}", *at as f64 / 1e9);
+        println!("{:10.6}s {}", *at as f64 / 1e9, fault.words());
     }
     println!("replay: {replay}");
     ExitCode::SUCCESS

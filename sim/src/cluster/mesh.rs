@@ -298,12 +298,12 @@ impl Mesh {
         }
         host.death = None;
         host.node.pace().disarm();
-        self.befell(id, format!("dies{}", if power { " with its power" } else { "" }));
+        self.befell(id, format!("crashed{}", if power { " (power loss)" } else { "" }));
         self.look_at_last(id);
         if let Some(broker) = self.hosts[&id].node.broker() {
             self.oracle.dies(id, broker.view());
         }
-        self.turns(id, State::Down, if power { "dies with its power" } else { "dies" });
+        self.turns(id, State::Down, if power { "crashed (power loss)" } else { "crashed" });
         self.hosts.get_mut(&id).expect("a node of this mesh").node.crash(power);
         self.counts.crashes += 1;
         if power {
@@ -320,7 +320,7 @@ impl Mesh {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         assert!(host.node.is_down(), "a running node crashes");
         host.node.crash(true);
-        self.turns(id, State::Down, "loses its power");
+        self.turns(id, State::Down, "lost power");
         self.trace.note(self.timeline.now(), id, "power off", &());
     }
 
@@ -362,7 +362,7 @@ impl Mesh {
     /// Lets nothing reach a node before `until`.
     pub fn pause(&mut self, id: u32, until: u64) {
         let now = self.timeline.now();
-        self.recorder.keep(|recording| recording.band((now, until), (id, None), "paused", "nothing reaches it".to_owned()));
+        self.recorder.keep(|recording| recording.band((now, until), (id, None), "paused", "receives no input".to_owned()));
         self.hosts.get_mut(&id).expect("a node of this mesh").paused_until = until;
     }
 

@@ -164,9 +164,9 @@ impl Node {
     pub fn describe(&self) -> String {
         match &self.life {
             Life::Down => "the node is down".to_owned(),
-            Life::Recovering(_) => "the node recovers".to_owned(),
-            Life::Closing(_) => "the node closes".to_owned(),
-            Life::Up(up) => format!("the node is up, {:?} outstanding in its store", up.store.outstanding()),
+            Life::Recovering(_) => "the node is recovering".to_owned(),
+            Life::Closing(_) => "the node is shutting down".to_owned(),
+            Life::Up(up) => format!("the node is up with {} storage operations pending", up.store.outstanding().ops),
         }
     }
 
@@ -201,7 +201,7 @@ impl Node {
                 .into_iter()
                 .filter(|(dir, _)| *dir == DirId(0))
                 .find_map(|(_, outcome)| outcome.err())
-                .map_or(Ok(()), |fault| Err(format!("{fault:?}")))
+                .map_or(Ok(()), |fault| Err(fault.to_string()))
         }));
     }
 
@@ -270,9 +270,9 @@ impl Node {
                             Ok(found) => recovered.dirs.push(found),
                             Err(error) if dir == DirId(0) => {
                                 self.life = Life::Down;
-                                return Some(Done::Failed(format!("{error:?}")));
+                                return Some(Done::Failed(error.to_string()));
                             }
-                            Err(error) => recovered.offline.push((dir, format!("{error:?}"))),
+                            Err(error) => recovered.offline.push((dir, error.to_string())),
                         }
                     }
                     // As in the node: a directory that does not open tells no id.

@@ -13,42 +13,42 @@ const OF: u64 = 32;
 /// A matter to look into.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
-    /// All of them, as they come.
+    /// Every seed, in order.
     #[default]
     General,
-    /// Who leads, and who takes over: deaths, refusals, and news that come late.
+    /// Leader elections: crashes, refused connections and delayed metadata.
     Elections,
-    /// Disks that fail, fill up, rot, or forget.
+    /// Disk errors, full disks, corruption and lost writes.
     Disks,
     /// Consumer groups.
     Groups,
-    /// Replicas, directories and voters that change.
+    /// Reassignments, log directory moves and voter changes.
     Moves,
-    /// Clean stops, rolling restarts, and disks that are lost with their nodes.
+    /// Clean shutdowns, rolling restarts and replaced disks.
     Restarts,
-    /// Clocks that jump or run wrong.
+    /// Clock jumps and drift.
     Clocks,
-    /// Links that are cut, slow, or broken.
+    /// Network partitions, slow links and connection resets.
     Network,
-    /// Nodes that go on by old metadata for so long that followers lag, while minimums change.
+    /// Stale metadata with lagging followers, while min.insync.replicas changes.
     Metadata,
-    /// Unclean elections: whoever comes back is alone for a moment, and others had deleted what it lacks.
+    /// Unclean elections of a replica that lacks records the others have already deleted.
     Unclean,
-    /// Second disks that break or are lost, while replicas move and nodes start.
+    /// Failure or loss of a second disk during replica moves and restarts.
     Directories,
-    /// Replicas that leave a broker and come back while its second disk is offline.
+    /// Replicas that move off a broker and back while its second disk is offline.
     Returns,
-    /// Disks that are full as nodes start.
+    /// Full disks at startup.
     FullDisks,
-    /// Groups of the newer protocol (KIP-848).
+    /// Groups that use the consumer protocol (KIP-848).
     Consumers,
-    /// Bits that flip in old segments.
+    /// Bit flips in old segments.
     Rot,
-    /// Processes that die with records in the page cache, and are stopped when they are hardly back.
+    /// Crashes with unflushed records, followed by a shutdown soon after the restart.
     PageCache,
-    /// Machines that lose their power as their brokers are about to be in sync again.
+    /// Power loss just before a broker rejoins the ISR.
     Rejoins,
-    /// Files beside the logs that a start finds spoilt, or gone.
+    /// Corrupt or missing indexes, snapshots and checkpoints at startup.
     Spoilt,
 }
 

@@ -12,12 +12,12 @@ const HEAVY_ONE_IN: u32 = 8;
 /// How much clients send.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Traffic {
-    /// As the seed says: heavy in one run of eight.
+    /// Chosen by the seed: heavy in one run out of eight.
     #[default]
     Mixed,
-    /// In bursts, some 25 records a second of each producer.
+    /// Bursts averaging about 25 records per second per producer.
     Light,
-    /// Each process sends again within some ms of its answer.
+    /// Each process sends again within a few milliseconds of a response.
     Heavy,
 }
 

@@ -53,7 +53,7 @@ pub(crate) mod assignors {
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Assignor>, D::Error> {
         let names = Vec::<String>::deserialize(from)?;
-        let named = |name: &String| Assignor::named(name).ok_or_else(|| D::Error::custom(format!("no assignor is called {name}")));
+        let named = |name: &String| Assignor::named(name).ok_or_else(|| D::Error::custom(format!("unknown assignor `{name}`")));
         names.iter().map(named).collect()
     }
 }

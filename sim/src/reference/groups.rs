@@ -59,7 +59,7 @@ pub(super) struct Groups(BTreeMap<String, Group>);
 impl Groups {
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all records, those that members are told of")]
     pub(super) fn apply(&mut self, now: Moment, home: PartitionId, Payload { key, value, .. }: Payload) -> Verdict {
-        let record = Record::decode(key.unwrap_or_default(), value).ok().flatten().ok_or("a record of groups cannot be read")?;
+        let record = Record::decode(key.unwrap_or_default(), value).ok().flatten().ok_or("cannot decode a group coordinator record")?;
         match record {
             Record::OffsetCommit(key, value) => {
                 self.at(home, key.group).offsets.set(now, (key.topic, key.partition), value.map(|value| value.offset));
@@ -104,7 +104,7 @@ impl Groups {
                 let (key, offset) = ((by.name(&topic.name, topic.topic_id).to_owned(), sent.partition_index), sent.committed_offset);
                 if !group.offsets.since(asked, &key).skip(1).any(|set| set == Some(&offset)) {
                     return Err(format!(
-                        "group {}: a commit of {offset} to {}-{} is acknowledged, and did not take place",
+                        "group {}: the commit of offset {offset} for {}-{} was acknowledged but not stored",
                         request.group_id, key.0, key.1
                     ));
                 }
@@ -118,7 +118,11 @@ impl Groups {
         let was = |name: &str, topic: &str, index: PartitionIndex, told: Offset| {
             let (group, oldest) = self.of(name, asked, by);
             let was = group.offsets.since(oldest, &(topic.to_owned(), index)).rev().any(|held| *held.unwrap_or(&Offset::UNKNOWN) == told);
-            if was { Ok(()) } else { Err(format!("group {name}: it is said to stand at {told} of {topic}-{index}, and did not")) }
+            if was {
+                Ok(())
+            } else {
+                Err(format!("group {name}: OffsetFetch returned {told} for {topic}-{index}, which was not its committed offset"))
+            }
         };
         for topic in response.topics.iter().filter(|_| response.error_code.is_none()) {
             let mut told = topic.partitions.iter().filter(|told| told.error_code.is_none());
@@ -147,7 +151,9 @@ impl Groups {
         {
             return Ok(());
         }
-        Err(format!("group {group_id}: a member is given what no committed record of generation {generation_id} has for it: {member_id}"))
+        Err(format!(
+            "group {group_id}: SyncGroup returned an assignment that is not committed for generation {generation_id}, member {member_id}"
+        ))
     }
 
     /// A member of the newer protocol is told its epoch, and what it has in that.
@@ -169,7 +175,7 @@ impl Groups {
             return Ok(());
         }
         Err(format!(
-            "group {}: a member is told of a state that it did not have: {member} in epoch {} with {told:?}",
+            "group {}: ConsumerGroupHeartbeat returned an epoch or assignment that was never committed: member {member}, epoch {}",
             request.group_id, response.member_epoch
         ))
     }

@@ -2,6 +2,7 @@
 
 use super::{Answerer, Moment, records_of};
 use crate::by_offset::count_before;
+use crate::show;
 use crate::workload::compacted;
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;
@@ -47,7 +48,7 @@ impl<'a> Log<'a> {
         if (least..=self.end()).contains(&told) {
             return Ok(());
         }
-        Err(format!("it is said to reach {told}, and ends between {least} and {}", self.end()))
+        Err(format!("the returned end offset {told} is not between {least} and {}", self.end()))
     }
 
     /// Whether these are its batches, one after the other from the one that holds `from`; `is_compacted`: or parts of some of them.
@@ -55,11 +56,14 @@ impl<'a> Log<'a> {
         for batch in batches_of(answer.records.as_ref())? {
             let (base, next) = (batch.header().base_offset, batch.header().next_offset());
             if let Some(from) = from.replace(next).filter(|from| next <= *from || (base > *from && !is_compacted)) {
-                return Err(format!("who reads on at {from} is sent {base}..{next}"));
+                return Err(format!("a fetch from offset {from} returned the batch {base}..{next}"));
             }
             let is_it = |whole: &Batch| whole.header() == batch.header() || (is_compacted && is_part(&batch, whole));
             if next > answer.high_watermark || !self.at(base).is_some_and(is_it) {
-                return Err(format!("a reader is sent {base}..{next}, which is not what is committed below {}", answer.high_watermark));
+                return Err(format!(
+                    "a fetch returned the batch {base}..{next}, which is not in the committed log below {}",
+                    answer.high_watermark
+                ));
             }
         }
         Ok(())
@@ -74,7 +78,13 @@ impl Logs {
     pub(super) fn append(&mut self, now: Moment, id: PartitionId, batch: &Batch) -> Verdict {
         let (log, header) = (self.of(id), batch.header());
         if header.base_offset != log.end() || log.last().is_some_and(|last| last.leader_epoch > header.leader_epoch) {
-            return Err(format!("what is committed does not follow on what was: {header:?} behind {:?}", log.last()));
+            return Err(format!(
+                "a committed batch (offset {}, epoch {}) does not continue the log (end offset {}, last epoch {})",
+                header.base_offset,
+                header.leader_epoch,
+                log.end(),
+                show::or_none(log.last().map(|last| last.leader_epoch))
+            ));
         }
         self.0.entry(id).or_default().push((now, batch.clone()));
         Ok(())
@@ -90,7 +100,10 @@ impl Logs {
                 let there = self.of(id).at(answer.base_offset).filter(|there| there.header().base_offset == answer.base_offset);
                 if !batches_of(sent.records.as_ref())?.first().zip(there).is_some_and(|(sent, there)| carries(there, sent)) {
                     let name = by.name(&topic.name, topic.topic_id);
-                    return Err(format!("{name}-{}: what is acknowledged at {} is not committed there", id.index, answer.base_offset));
+                    return Err(format!(
+                        "{name}-{}: the batch acknowledged at offset {} is not committed at that offset",
+                        id.index, answer.base_offset
+                    ));
                 }
             }
         }
@@ -137,7 +150,7 @@ impl Logs {
 }
 
 fn batches_of(records: Option<&Records>) -> Result<Vec<Batch>, String> {
-    Batch::all(&records.and_then(Records::bytes).unwrap_or_default()).map_err(|bad| format!("a damaged batch is sent: {bad:?}"))
+    Batch::all(&records.and_then(Records::bytes).unwrap_or_default()).map_err(|bad| format!("a corrupt batch was sent [{bad}]"))
 }
 
 /// A broker may compress and date a batch anew.

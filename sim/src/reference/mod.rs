@@ -87,7 +87,7 @@ impl Reference {
             (Request::ConsumerGroupHeartbeat(request), Response::ConsumerGroupHeartbeat(response)) => {
                 groups.beaten(asked, request, response, by)
             }
-            _ => Err(format!("{:?} gets the answer to another request", request.api())),
+            _ => Err(format!("a {} request got a response of another API", request.api().name())),
         }
     }
 }

@@ -47,9 +47,9 @@ impl Deeds {
                 let kind = match deed.what.as_str() {
                     _ if members.contains(&Process::Client(deed.process)) => "group member",
                     "send" if number == 0 => "producer",
-                    "send" => "producer, not acks=all",
+                    "send" => "producer, acks 0/1",
                     _ if number == 0 => "reader",
-                    _ => "reader of those",
+                    _ => "reader, acks 0/1",
                 };
                 kinds.entry(deed.process).or_insert(kind);
             }

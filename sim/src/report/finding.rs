@@ -2,7 +2,7 @@
 
 use super::recording::Recording;
 use super::sheet::Told;
-use crate::workload::place;
+use crate::workload::partition_name;
 use klamm_jepsen::history::{Key, Offset, Op, Value};
 
 /// What a history shows that it may not: the smallest evidence.
@@ -46,8 +46,7 @@ impl Finding {
 
 /// The partition that stands for a key of the history.
 pub(super) fn track_of_key(recording: &Recording, key: Key) -> Option<usize> {
-    let (topic, partition) = place(key);
-    let folder = format!("{topic}-{partition}");
+    let folder = partition_name(key);
     recording.tracks.iter().rposition(|track| track.name == folder)
 }
 
@@ -56,13 +55,12 @@ fn track_in(recording: &Recording, text: &str) -> Option<usize> {
     let named = |number: &usize| place_of(text, recording.tracks[*number].name.split(' ').next().unwrap_or_default());
     let first =
         (0..recording.tracks.len()).filter(|number| named(number).is_some()).min_by_key(|number| (named(number), usize::MAX - number));
-    let by_key = || track_of_key(recording, Key(number_behind(text, "Key(")?));
     let by_word = || {
         let words = [("idempotent producer", "sequences-0"), ("metadata", "__cluster_metadata-0"), ("quorum", "__cluster_metadata-0")];
         let (_, name) = words.iter().find(|(word, _)| text.contains(word))?;
         recording.tracks.iter().rposition(|track| track.name == *name)
     };
-    first.or_else(by_key).or_else(by_word)
+    first.or_else(by_word)
 }
 
 /// Where a name stands in a text as a word of its own.
@@ -95,7 +93,7 @@ mod tests {
         assert!(names("invariant: node 2: t1-0: the high watermark goes back", "t1-0"));
         assert!(!names("t1-01 and at1-0 and t1-0-x", "t1-0"));
         assert_eq!(number_behind("invariant: node 12: t1-0", "node "), Some(12));
-        assert_eq!(number_behind("Key(3): a hole", "Key("), Some(3));
+        assert_eq!(number_behind("key 3: a gap", "key "), Some(3));
         assert_eq!(number_behind("no node there", "node "), None);
     }
 }

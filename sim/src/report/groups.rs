@@ -17,11 +17,11 @@ impl Recording {
         match body {
             Request::JoinGroup(join) => joins(join),
             Request::SyncGroup(sync) => syncs(sync),
-            Request::Heartbeat(beat) => format!("{}: {} is there, in generation {}", beat.group_id, beat.member_id, beat.generation_id),
+            Request::Heartbeat(beat) => format!("{}: heartbeat from {}, generation {}", beat.group_id, beat.member_id, beat.generation_id),
             Request::LeaveGroup(leave) => {
                 let members = leave.members.iter().map(|member| member.group_instance_id.as_deref().unwrap_or(&member.member_id));
                 let named = Some(&*leave.member_id).filter(|id| !id.is_empty()).into_iter().chain(members);
-                format!("{}: {} leave", leave.group_id, named.collect::<Vec<_>>().join(" "))
+                format!("{}: {} leaving", leave.group_id, named.collect::<Vec<_>>().join(" "))
             }
             Request::ConsumerGroupHeartbeat(beat) => self.beats(beat),
             Request::OffsetCommit(commit) => commits(commit),
@@ -46,9 +46,9 @@ impl Recording {
         let does = match beat.member_epoch {
             0 => "joins".to_owned(),
             ..0 => "leaves".to_owned(),
-            epoch => format!("is in epoch {epoch}"),
+            epoch => format!("sends a heartbeat in epoch {epoch}"),
         };
-        let has = beat.topic_partitions.as_deref().map(|parts| format!(", has {}", self.named(parts))).unwrap_or_default();
+        let has = beat.topic_partitions.as_deref().map(|parts| format!(", owns {}", self.named(parts))).unwrap_or_default();
         format!("{}: {who} {does}{has}", beat.group_id)
     }
 
@@ -56,7 +56,7 @@ impl Recording {
         if !beaten.error_code.is_none() {
             return beaten.error_code.name().to_owned();
         }
-        let reads = beaten.assignment.as_ref().map(|assignment| format!(", is to read {}", self.named(&assignment.topic_partitions)));
+        let reads = beaten.assignment.as_ref().map(|assignment| format!(", assigned {}", self.named(&assignment.topic_partitions)));
         let who = beaten.member_id.as_deref().unwrap_or_default();
         format!("{who} is in epoch {}{}", beaten.member_epoch, reads.unwrap_or_default())
     }
@@ -71,10 +71,10 @@ impl Recording {
 }
 
 fn joins(join: &JoinGroupRequest) -> String {
-    let who = join.group_instance_id.iter().chain([&join.member_id]).find(|name| !name.is_empty()).map_or("somebody new", |name| &**name);
+    let who = join.group_instance_id.iter().chain([&join.member_id]).find(|name| !name.is_empty()).map_or("a new member", |name| &**name);
     let said = join.protocols.iter().find_map(|protocol| ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok());
     let has = said.filter(|said| !said.owned_partitions.is_empty());
-    let has = has.map(|said| format!(", has {} since generation {}", flat(&said.owned_partitions), said.generation_id));
+    let has = has.map(|said| format!(", owns {} since generation {}", flat(&said.owned_partitions), said.generation_id));
     format!("{}: {who} joins{}", join.group_id, has.unwrap_or_default())
 }
 
@@ -83,25 +83,25 @@ fn is_in(joined: &JoinGroupResponse) -> String {
     if !joined.error_code.is_none() {
         return format!("{} {id}", joined.error_code.name());
     }
-    let leads = if joined.leader == *id { format!(", leads {}", joined.members.len()) } else { String::new() };
-    format!("{id} is in generation {} by {}{leads}", joined.generation_id, joined.protocol_name.as_deref().unwrap_or_default())
+    let leads = if joined.leader == *id { format!(", leader of {} members", joined.members.len()) } else { String::new() };
+    format!("{id} joined generation {} with protocol {}{leads}", joined.generation_id, joined.protocol_name.as_deref().unwrap_or_default())
 }
 
 fn syncs(sync: &SyncGroupRequest) -> String {
     let share = |(member, assignment): (&String, &bytes::Bytes)| {
         let parts = ConsumerProtocolAssignment::decode(assignment.clone()).map(|read| flat(&read.assigned_partitions));
-        format!("; {member} is to read {}", parts.unwrap_or_default())
+        format!("; assigns {member} {}", parts.unwrap_or_default())
     };
     let shares = sync.assignments.iter().map(|one| share((&one.member_id, &one.assignment))).collect::<String>();
     let who = sync.group_instance_id.as_deref().unwrap_or(&sync.member_id);
-    format!("{}: {who} of generation {} asks what to read{shares}", sync.group_id, sync.generation_id)
+    format!("{}: {who} requests its assignment for generation {}{shares}", sync.group_id, sync.generation_id)
 }
 
 fn is_to_read(synced: &SyncGroupResponse) -> String {
     match ConsumerProtocolAssignment::decode(synced.assignment.clone()) {
         _ if synced.error_code != ErrorCode::NONE => synced.error_code.name().to_owned(),
-        Ok(assignment) => format!("is to read {}", flat(&assignment.assigned_partitions)),
-        Err(_) => "is to read nothing".to_owned(),
+        Ok(assignment) => format!("assigned {}", flat(&assignment.assigned_partitions)),
+        Err(_) => "assigned no partitions".to_owned(),
     }
 }
 
@@ -110,7 +110,7 @@ fn commits(commit: &OffsetCommitRequest) -> String {
         topic.partitions.iter().map(move |part| format!("{}-{} at {}", topic.name, part.partition_index, part.committed_offset))
     });
     let (who, epoch) = (&commit.member_id, commit.generation_id_or_member_epoch);
-    format!("{}: {who} of {epoch} commits {}", commit.group_id, list(offsets))
+    format!("{}: {who} in generation or epoch {epoch} commits {}", commit.group_id, list(offsets))
 }
 
 fn flat(topics: &[TopicPartition]) -> String {

@@ -2,6 +2,7 @@
 
 use super::recording::Recording;
 use crate::actor::LinkId;
+use crate::show;
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
 use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
@@ -109,17 +110,22 @@ impl Recording {
                 let asked = vote.topics.iter().flat_map(|topic| &topic.partitions).next();
                 let words = asked.map(|asked| {
                     let pre = if asked.pre_vote { "pre-vote" } else { "vote" };
-                    format!("{pre} for {} in epoch {}, whose log ends at {}", asked.replica_id, asked.replica_epoch, asked.last_offset)
+                    format!("{pre} for node {} in epoch {}, log end offset {}", asked.replica_id, asked.replica_epoch, asked.last_offset)
                 });
                 (Vec::new(), words.unwrap_or_default())
             }
             Request::BeginQuorumEpoch(begin) => {
                 let begun = begin.topics.iter().flat_map(|topic| &topic.partitions).next();
-                (Vec::new(), begun.map(|begun| format!("{} leads in epoch {}", begun.leader_id, begun.leader_epoch)).unwrap_or_default())
+                (
+                    Vec::new(),
+                    begun
+                        .map(|begun| format!("node {} is the leader in epoch {}", begun.leader_id, begun.leader_epoch))
+                        .unwrap_or_default(),
+                )
             }
             Request::BrokerHeartbeat(beat) => {
-                let wants = if beat.want_fence { ", wants to be fenced" } else { "" };
-                (Vec::new(), format!("has metadata up to {}{wants}", beat.current_metadata_offset))
+                let wants = if beat.want_fence { ", asks to be fenced" } else { "" };
+                (Vec::new(), format!("metadata offset {}{wants}", beat.current_metadata_offset))
             }
             other => (Vec::new(), self.said_to_group(other)),
         }
@@ -146,7 +152,7 @@ impl Recording {
         let all = fetch.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |asked| (topic, asked)));
         let words = all.filter_map(|(topic, asked)| {
             let number = self.number_of(topic.topic_id, &topic.topic, asked.partition)?;
-            Some((number, format!("from {}, epoch {}", asked.fetch_offset, asked.current_leader_epoch)))
+            Some((number, format!("from offset {}, epoch {}", asked.fetch_offset, asked.current_leader_epoch)))
         });
         words.take(NAMED_MAX).collect()
     }
@@ -171,7 +177,7 @@ impl Recording {
     fn produced(&self, produce: &ProduceResponse) -> Vec<(u16, String)> {
         let all = produce.responses.iter().flat_map(|topic| topic.partition_responses.iter().map(move |answer| (topic, answer)));
         let words = all.filter_map(|(topic, answer)| {
-            let text = if answer.error_code.is_none() { format!("at {}", answer.base_offset) } else { of_code(answer.error_code) };
+            let text = if answer.error_code.is_none() { format!("at offset {}", answer.base_offset) } else { of_code(answer.error_code) };
             Some((self.number_of(topic.topic_id, &topic.name, answer.index)?, text))
         });
         words.take(NAMED_MAX).collect()
@@ -184,7 +190,8 @@ impl Recording {
                 [] => asked.new_isr.iter().map(|id| id.0).collect(),
                 named => named.iter().map(|state| state.broker_id.0).collect(),
             };
-            let text = format!("wants the ISR {new:?} in epoch {}, partition epoch {}", asked.leader_epoch, asked.partition_epoch);
+            let text =
+                format!("proposes ISR {}, leader epoch {}, partition epoch {}", show::list(new), asked.leader_epoch, asked.partition_epoch);
             Some((self.number_of(topic.topic_id, "", asked.partition_index)?, text))
         });
         words.take(NAMED_MAX).collect()
@@ -194,7 +201,7 @@ impl Recording {
         let all = altered.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |answer| (topic, answer)));
         let words = all.filter_map(|(topic, answer)| {
             let isr: Vec<i32> = answer.isr.iter().map(|id| id.0).collect();
-            let granted = format!("the ISR is {isr:?}, partition epoch {}", answer.partition_epoch);
+            let granted = format!("ISR {}, partition epoch {}", show::list(isr), answer.partition_epoch);
             let text = if answer.error_code.is_none() { granted } else { of_code(answer.error_code) };
             Some((self.number_of(topic.topic_id, "", answer.partition_index)?, text))
         });
@@ -213,7 +220,7 @@ fn of_fetched(answer: &PartitionData) -> String {
     let bytes = answer.records.as_ref().map_or(0, klamm_core::wire::Records::len);
     let diverging = &answer.diverging_epoch;
     if diverging.epoch.0 >= 0 {
-        return format!("diverges: epoch {} ends at {}", diverging.epoch, diverging.end_offset);
+        return format!("diverging epoch {} ends at offset {}", diverging.epoch, diverging.end_offset);
     }
     format!("{bytes} bytes, high watermark {}", answer.high_watermark)
 }

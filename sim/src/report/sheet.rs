@@ -152,20 +152,20 @@ impl Sheet {
             sheet
         });
         let partitions = partitions.collect();
-        say(&mut left_out, points_left_out, "points of curves between which they only go on");
-        say(&mut left_out, recording.tracks_left_out.len(), "topics, since they were too many");
+        say(&mut left_out, points_left_out, "intermediate points of the offset curves");
+        say(&mut left_out, recording.tracks_left_out.len(), "topics over the report's limit");
         let keys = histories.iter().flat_map(History::ops).flat_map(|op| op.action.mops().to_vec());
         let keys = keys.filter_map(|mop| if let Mop::Send { key, .. } = mop { Some(key) } else { None }).collect::<BTreeSet<Key>>();
         let keys = keys.into_iter().filter_map(|key| Some((key.0, track_of_key(&recording, key)?))).collect();
         let (all_deeds, without) = deed_lines(&deeds.all, focus);
-        say(&mut left_out, without, "operations of clients: polls that brought nothing, and those furthest from the violation");
+        say(&mut left_out, without, "client operations: empty polls and those furthest from the violation");
         let moments: Vec<u64> = [Some(focus), told.look_at].into_iter().flatten().collect();
         let (apis, messages, without) = message_lines(&recording.messages.kept, &moments);
         let forgotten = recording.messages.forgotten as usize;
         say(
             &mut left_out,
             without + forgotten,
-            "messages: the commonest ones furthest from the violation; `--look-at SECONDS` shows those of another moment",
+            "messages: the most frequent types furthest from the violation; use `--look-at SECONDS` to keep those around another time",
         );
         let mut notes: Vec<_> = if recording.notes.is_empty() {
             told.notes.iter().map(|(at, node, level, text)| (*at, *node, level_name(*level), text.clone())).collect()
@@ -174,9 +174,9 @@ impl Sheet {
         };
         let without = notes.len().saturating_sub(NOTES_MAX);
         notes.drain(..without);
-        say(&mut left_out, without, "of the oldest notes");
+        say(&mut left_out, without, "oldest log lines");
         let mut violations = told.violations;
-        say(&mut left_out, violations.len().saturating_sub(VIOLATIONS_MAX), "violations that followed the first ones");
+        say(&mut left_out, violations.len().saturating_sub(VIOLATIONS_MAX), "later violations");
         violations.truncate(VIOLATIONS_MAX);
         Self {
             seed: told.seed,

@@ -106,7 +106,7 @@ fn elections(recording: &Recording) -> Vec<Line> {
     let line = |message: &Message| {
         let text = match message.api {
             "Vote" => format!("asks the other controllers to {}", message.text),
-            "BeginQuorumEpoch" => format!("tells the other controllers that {}", message.text),
+            "BeginQuorumEpoch" => format!("announces to the other controllers that {}", message.text),
             _ => return None,
         };
         told.insert(text.clone()).then(|| Line::new(message.sent, Some(number_of(message.from)), "quorum", text))
@@ -125,15 +125,15 @@ fn decisions(track: &Track) -> Vec<Line> {
 
 fn ids<'a>(all: impl IntoIterator<Item = &'a BrokerId>) -> String {
     let all: Vec<String> = all.into_iter().map(ToString::to_string).collect();
-    if all.is_empty() { "nobody".to_owned() } else { all.join(",") }
+    if all.is_empty() { "empty".to_owned() } else { all.join(",") }
 }
 
 fn change(before: Option<&Decided>, now: &Decided) -> String {
-    let mut text = format!("the controller decides (partition epoch {}):", now.partition_epoch);
+    let mut text = format!("controller update (partition epoch {}):", now.partition_epoch);
     let differs = |of: fn(&Decided) -> &Vec<BrokerId>| before.is_none_or(|before| of(before) != of(now));
     if before.is_none_or(|before| (before.leader, before.leader_epoch) != (now.leader, now.leader_epoch)) {
-        let leader = now.leader.map_or("nobody leads".to_owned(), |leader| format!("node {leader} leads"));
-        let _ = write!(text, " {leader} in epoch {}{};", now.leader_epoch, if now.is_recovering { ", elected uncleanly" } else { "" });
+        let leader = now.leader.map_or("no leader".to_owned(), |leader| format!("leader {leader}"));
+        let _ = write!(text, " {leader} in epoch {}{};", now.leader_epoch, if now.is_recovering { ", unclean election" } else { "" });
     }
     if differs(|decided| &decided.isr) {
         let _ = write!(text, " ISR {};", ids(&now.isr));
@@ -145,7 +145,7 @@ fn change(before: Option<&Decided>, now: &Decided) -> String {
         let _ = write!(text, " replicas {};", ids(&now.replicas));
     }
     if before.is_some_and(|before| before.directories != now.directories) {
-        text.push_str(" other directories;");
+        text.push_str(" log directories changed;");
     }
     text.trim_end_matches([';', ':']).to_owned()
 }
@@ -177,10 +177,10 @@ fn bounds(point: &Point) -> String {
 
 fn does(point: &Point) -> String {
     match point.part {
-        Part::Absent | Part::Closed => "its log is not open".to_owned(),
-        Part::Leads => format!("leads in epoch {}", point.epoch),
-        Part::Follows if point.leader < 0 => format!("follows nobody in epoch {}", point.epoch),
-        Part::Follows => format!("follows node {} in epoch {}", point.leader, point.epoch),
+        Part::Absent | Part::Closed => "log not open".to_owned(),
+        Part::Leads => format!("leader in epoch {}", point.epoch),
+        Part::Follows if point.leader < 0 => format!("no leader in epoch {}", point.epoch),
+        Part::Follows => format!("follower of node {} in epoch {}", point.leader, point.epoch),
     }
 }
 
@@ -188,12 +188,12 @@ fn does(point: &Point) -> String {
 fn turn(last: Option<&Point>, before: &Point, now: &Point) -> Option<(&'static str, String)> {
     let is_same = (before.part, before.epoch, before.leader) == (now.part, now.epoch, now.leader);
     match now.part {
-        Part::Absent if is_open(before) => Some(("replica", format!("leaves off: it {}, {}", does(before), bounds(before)))),
+        Part::Absent if is_open(before) => Some(("replica", format!("replica stopped; last state: {}, {}", does(before), bounds(before)))),
         Part::Absent | Part::Closed => None,
         Part::Follows | Part::Leads => {
             let text = match last.filter(|last| now.end < last.end) {
-                Some(last) => format!("its log ends at {}, and ended at {} before", now.end, last.end),
-                None if now.high < before.high && is_same => format!("its high watermark falls from {} to {}", before.high, now.high),
+                Some(last) => format!("log end offset fell to {} from {}", now.end, last.end),
+                None if now.high < before.high && is_same => format!("high watermark fell from {} to {}", before.high, now.high),
                 None if is_same => return None,
                 None => return Some(("replica", format!("{}: {}", does(now), bounds(now)))),
             };
@@ -220,10 +220,10 @@ fn stands(track: &Track, at: u64) -> Vec<Line> {
 fn told_by_clients(witness: &Witness) -> Vec<Line> {
     let lines = witness.ops.iter().map(|op| {
         let stage = match op.stage {
-            Stage::Invoke => "begins",
-            Stage::Ok => "ends well",
-            Stage::Fail => "fails",
-            Stage::Info => "ends, and nobody knows how",
+            Stage::Invoke => "started",
+            Stage::Ok => "succeeded",
+            Stage::Fail => "failed",
+            Stage::Info => "has an unknown outcome",
         };
         let mops: Vec<String> = op.action.mops().iter().map(|mop| shown(mop, witness)).collect();
         let why = op.error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
@@ -251,7 +251,7 @@ fn shown(mop: &klamm_jepsen::history::Mop, witness: &Witness) -> String {
                 let meant: Vec<String> = records.iter().filter(is_meant).take(8).map(record_words).collect();
                 let ends = [records.first(), records.last()].map(|record| record.map(record_words).unwrap_or_default());
                 let _ = write!(text, "of key {}: {} records, {} to {}", key.0, records.len(), ends[0], ends[1]);
-                let _ = write!(text, "{}; ", if meant.is_empty() { String::new() } else { format!(", among them {}", meant.join(", ")) });
+                let _ = write!(text, "{}; ", if meant.is_empty() { String::new() } else { format!(", including {}", meant.join(", ")) });
             }
             text
         }
@@ -271,11 +271,12 @@ fn acknowledged(recording: &Recording, number: usize, until: u64) -> Vec<Line> {
     for message in recording.messages.kept.iter().filter(|message| message.is_answer && message.api == "Produce" && message.sent <= until) {
         let part = message.parts.iter().find(|(part, _)| usize::from(*part) == number);
         let (Some((_, text)), End::Node(node)) = (part, message.from) else { continue };
-        let Some(offset) = text.strip_prefix("at ").and_then(|offset| offset.parse::<i64>().ok()).filter(|offset| *offset >= 0) else {
+        let Some(offset) = text.strip_prefix("at offset ").and_then(|offset| offset.parse::<i64>().ok()).filter(|offset| *offset >= 0)
+        else {
             continue;
         };
-        let is_lost = if offset >= end { ", and no replica that runs holds it now" } else { "" };
-        let text = format!("acknowledges to client {} what it wrote at offset {offset}{is_lost}", number_of(message.to));
+        let is_lost = if offset >= end { ", which no running replica has any more" } else { "" };
+        let text = format!("acknowledged a produce from client {} at offset {offset}{is_lost}", number_of(message.to));
         all.push((offset, Line::new(message.sent, Some(node), if offset >= end { "loss" } else { "client" }, text).staying()));
     }
     let last = |all: Vec<Line>| all[all.len().saturating_sub(ACKNOWLEDGED_SHOWN)..].to_vec();

@@ -13,14 +13,14 @@ pub fn text(sheet: &Sheet) -> String {
     let mut text = String::new();
     head(sheet, &mut text);
     if !sheet.story.is_empty() {
-        text.push_str("\nHow it came about\n");
+        text.push_str("\nEvents leading to the violation\n");
         for (at, node, kind, what) in &sheet.story {
             line(&mut text, *at, *node, kind, what);
         }
     }
     if let Some(found) = &sheet.found {
         for group in groups_in(&found.what) {
-            let _ = writeln!(text, "\nWhat members of {group} said, and were told, before that");
+            let _ = writeln!(text, "\nRequests and responses of group {group} before the violation");
             said_in_group(sheet, group, found.at, &mut text);
         }
     }
@@ -38,7 +38,7 @@ pub fn text(sheet: &Sheet) -> String {
         line(&mut text, at, node, kind, what);
     }
     for what in &sheet.left_out {
-        let _ = writeln!(text, "left out: {what}");
+        let _ = writeln!(text, "omitted: {what}");
     }
     text
 }
@@ -69,7 +69,7 @@ fn said_in_group(sheet: &Sheet, group: &str, until: u64, text: &mut String) {
         let is_new = *came < 0 || last.insert((client, *is_answer), words) != Some(words);
         if members.contains(&client) && is_new {
             let came = if *came < 0 { "lost".to_owned() } else { format!("{:.6}s", *came as f64 / 1e9) };
-            let way = if *is_answer == 1 { "hears" } else { "says" };
+            let way = if *is_answer == 1 { "receives" } else { "sends" };
             lines.push((*sent, format!("client {} {way} ({came}) {}", -client, words.strip_prefix(&prefix).unwrap_or(words))));
         }
     }
@@ -87,7 +87,7 @@ fn head(sheet: &Sheet, text: &mut String) {
         let _ = writeln!(text, "violation: {violation}");
     }
     if let Some(name) = sheet.found.as_ref().and_then(|found| found.partition).map(|number| &sheet.partitions[number].name) {
-        let _ = writeln!(text, "partition concerned: {name}");
+        let _ = writeln!(text, "affected partition: {name}");
     }
 }
 
@@ -96,6 +96,13 @@ fn line(text: &mut String, at: u64, node: i64, kind: &str, what: &str) {
         _ if node >= 0 => format!("node {node}"),
         _ if ["found", "decided"].contains(&kind) => String::new(),
         _ => "clients".to_owned(),
+    };
+    let kind = match kind {
+        "found" => "violation",
+        "decided" => "metadata",
+        "stands" => "state",
+        "note" => "log",
+        other => other,
     };
     let _ = writeln!(text, "{:12.6}s {node:8} {kind:10} {what}", at as f64 / 1e9);
 }

@@ -59,7 +59,7 @@ impl Runner {
         let limit = self.mesh.now() + DONE_LIMIT;
         while self.violations.is_empty() && !is_done() && self.step(limit) {}
         if self.violations.is_empty() && !is_done() {
-            let words = "the application is not done five minutes after everything was healed";
+            let words = "the application has not finished five minutes after all faults ended";
             self.violations.push(words.to_owned());
         }
         let late = self.mesh.now() + LATE;

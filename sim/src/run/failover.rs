@@ -46,13 +46,16 @@ impl Runner {
         };
         while held.iter().any(|id| !self.is_served_by_others(*id, victim)) && self.step(since + limit) {
             if is_silent && let Some(other) = self.fenced_voter_beside(victim) {
-                return self.violations.push(format!("liveness: node {victim} of a whole cluster fell silent, and {other} is fenced"));
+                return self
+                    .violations
+                    .push(format!("liveness: node {victim} of a healthy cluster stopped responding, and broker {other} was fenced"));
             }
         }
         let (left, after) = (held.iter().filter(|id| !self.is_served_by_others(**id, victim)).count(), self.mesh.now() - since);
         if left > 0 && self.violations.is_empty() {
             let ms = limit / 1_000_000;
-            self.violations.push(format!("liveness: {left} partitions are not served {ms} ms after node {victim} of a whole cluster died"));
+            self.violations
+                .push(format!("liveness: {left} partitions are unavailable {ms} ms after node {victim} of a healthy cluster crashed"));
         }
         self.failover_ns = (!held.is_empty() && !is_joining && !is_silent).then_some(after);
     }

@@ -96,7 +96,13 @@ impl Runner {
         let proposals = self.mesh.proposals();
         let Some(joiner) = proposals.iter().find_map(|proposal| self.joiner_of(proposal)) else { return };
         self.mesh.watch_proposals(false);
-        self.mesh.befell(joiner.leader, format!("what it asks is held: {joiner:?}"));
+        self.mesh.befell(
+            joiner.leader,
+            format!(
+                "holding back the AlterPartition request that adds broker {} (broker epoch {}, log end offset {}) to an ISR",
+                joiner.broker, joiner.epoch, joiner.end
+            ),
+        );
         self.hold_proposal(joiner, self.mesh.now() + HELD_MAX, is_lost);
         self.station(joiner.broker).down = down;
         self.mesh.crash(joiner.broker, true);
@@ -161,7 +167,7 @@ impl Runner {
             return self.alarm(now + LOOK_EVERY, Alarm::Reboot);
         }
         self.reboot = None;
-        self.mesh.befell(leader, format!("what it asked is {}", if is_lost { "lost" } else { "on its way again" }));
+        self.mesh.befell(leader, format!("the AlterPartition request was {}", if is_lost { "lost" } else { "released" }));
         if is_lost {
             self.mesh.break_control(leader, controller);
         }

@@ -24,7 +24,7 @@ impl Runner {
         if self.healed {
             return;
         }
-        self.mesh.befell(node, format!("fault {fault:?}"));
+        self.mesh.befell(node, format!("fault {}", fault.words()));
         let until = now + fault.lasts().unwrap_or(0);
         self.recorder.keep(|recording| recording.band((now, until), (node, None), fault.name(), fault.words()));
         let up = self.mesh.node(node).broker().is_some();
@@ -231,7 +231,7 @@ impl Runner {
         (station.down, station.second_disks) = (down, station.second_disks + 1);
         let seconds = station.second_disks;
         station.ledger.bit(Fault::LoseSecondDisk { within: 0, down }.name());
-        self.mesh.befell(node, "its second disk is lost".to_owned());
+        self.mesh.befell(node, "lost its second disk".to_owned());
         let anew = with_second(&self.plan, &self.chance, node, self.mesh.node(node), formats, seconds);
         self.mesh.replace(node, anew);
         let left = self.mesh.node(node).bites();
@@ -248,7 +248,7 @@ impl Runner {
             } else {
                 self.mesh.relocate(node);
             }
-            self.mesh.befell(node, format!("it is struck by {fault:?}"));
+            self.mesh.befell(node, format!("applied fault {}", fault.words()));
             self.station(node).ledger.bit(fault.name());
         }
     }

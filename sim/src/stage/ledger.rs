@@ -46,7 +46,7 @@ impl Ledger {
     /// It had no reason.
     pub(crate) fn halted(&mut self, why: &str, bites: Bites) -> Result<bool, String> {
         // A stop leaves no mark of a clean end beside a log that has rotted, and says so.
-        if (why.contains("Damaged {") || why.contains("the log is damaged")) && bites.rotten > 0 {
+        if (why.contains("Damaged {") || why.contains("the log is corrupt")) && bites.rotten > 0 {
             return Ok(false);
         }
         // A halt is heard of when the last answers have left, which may be after room was made.
@@ -66,7 +66,7 @@ impl Ledger {
         if self.halt_is_due.is_none() && why.contains("injected") {
             return Ok(false);
         }
-        self.halt_is_due.take().ok_or_else(|| format!("the node stopped itself without a disk fault: {why}"))
+        self.halt_is_due.take().ok_or_else(|| format!("the node shut down although no disk fault was injected: {why}"))
     }
 
     /// Injected I/O errors bite when the store runs into them.

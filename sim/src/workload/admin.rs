@@ -69,7 +69,7 @@ impl AdminActor {
                 ErrorCode::REQUEST_TIMED_OUT | ErrorCode::NOT_CONTROLLER | ErrorCode::KAFKA_STORAGE_ERROR => {}
                 // The other brokers are not there yet.
                 ErrorCode::INVALID_REPLICATION_FACTOR if self.at.len() > 1 => {}
-                other => self.book.borrow_mut().violations.push(format!("creating {} was refused: {other:?}", topic.name)),
+                other => self.book.borrow_mut().violations.push(format!("creating topic {} failed with {other}", topic.name)),
             }
         }
         self.again = if self.topics.is_empty() { None } else { Some(now.at.after(RETRY)) };

@@ -45,7 +45,7 @@ impl DirMoves {
         for topic in response.results.iter().flat_map(|dir| &dir.topics) {
             for partition in &topic.partitions {
                 if !seen.insert((&topic.name, partition.partition_index, partition.is_future_key)) {
-                    self.violation(format!("{}-{} lies in two directories", topic.name, partition.partition_index));
+                    self.violation(format!("{}-{} exists in two log directories", topic.name, partition.partition_index));
                 }
             }
         }
@@ -82,7 +82,7 @@ impl Task for DirMoves {
                 [ErrorCode::NONE, ErrorCode::REPLICA_NOT_AVAILABLE, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::KAFKA_STORAGE_ERROR];
             let mut codes = response.results.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
             if let Some(code) = codes.find(|code| !right.contains(code)) {
-                self.violation(format!("a move to another directory was answered {code:?}"));
+                self.violation(format!("AlterReplicaLogDirs returned the unexpected error {code}"));
             }
         }
     }

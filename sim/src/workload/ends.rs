@@ -2,6 +2,7 @@
 //! whoever leads by now: an end that was told never goes back in a later epoch (KIP-207), and nobody answers for an epoch that is not its own.
 
 use super::line::Line;
+use super::partition_name;
 use super::solo::Task;
 use super::{Book, key_of, place};
 use klamm_core::client::TopicPartition;
@@ -81,10 +82,13 @@ impl Ends {
         }
         let (key, epoch, end) = (asked.key, answer.leader_epoch, answer.offset.0);
         if asked.named.0 >= 0 && asked.named != epoch {
-            return Err(format!("{key:?}: asked in epoch {} where the log ends, and answered in epoch {epoch}", asked.named));
+            return Err(format!("{}: ListOffsets for leader epoch {} was answered in epoch {epoch}", partition_name(key), asked.named));
         }
         if let Some((before, told)) = asked.told.range(..=epoch).find(|(_, told)| **told > end) {
-            return Err(format!("{key:?}: the leader of epoch {epoch} tells the end {end}, and {told} was told before in epoch {before}"));
+            return Err(format!(
+                "{}: the end offset went back to {end} in epoch {epoch} from {told} in epoch {before}",
+                partition_name(key)
+            ));
         }
         let mut book = self.book.borrow_mut();
         let told = book.ends.entry(key).or_default().entry(epoch).or_insert(end);
@@ -150,8 +154,10 @@ impl Task for Ends {
                 for answer in response.topics.iter().flat_map(|topic| &topic.partitions).filter(|answer| answer.error_code.is_none()) {
                     if answer.end_offset.0 < least {
                         let end = answer.end_offset;
-                        let what =
-                            format!("{key:?}: epoch {past} is said to have ended at {end}, and {least} was told to be committed by then");
+                        let what = format!(
+                            "{}: OffsetForLeaderEpoch returned end offset {end} for epoch {past}, below the high watermark {least} of that epoch",
+                            partition_name(key)
+                        );
                         self.book.borrow_mut().violations.push(what);
                     }
                 }

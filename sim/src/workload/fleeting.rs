@@ -3,6 +3,7 @@
 use super::Book;
 use super::line::{Line, is_elsewhere};
 use super::solo::Task;
+use crate::show;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
 use klamm_core::rng::{self, Rng};
@@ -127,11 +128,17 @@ impl Fleeting {
         let seen = &self.seen;
         let own = format!("{}:", self.incarnation);
         if let Some((offset, value)) = seen.iter().find(|(_, value)| !value.starts_with(&own)) {
-            self.violation(format!("incarnation {} of a topic shows {value} of another one at offset {offset}", self.incarnation));
+            self.violation(format!(
+                "incarnation {} of a topic has the value {value} of another incarnation at offset {offset}",
+                self.incarnation
+            ));
         }
         let mut missing = self.acknowledged.iter().filter(|(offset, value)| seen.get(*offset) != Some(*value));
         if let Some((offset, value)) = missing.find(|(offset, _)| *self.replicas.end() == 1 || **offset < high) {
-            self.violation(format!("{value} was acknowledged at offset {offset} of a topic that shows {:?} there", seen.get(offset)));
+            self.violation(format!(
+                "{value} was acknowledged at offset {offset}, but the topic holds [{}] there",
+                show::or_none(seen.get(offset))
+            ));
         }
         None
     }

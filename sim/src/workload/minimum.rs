@@ -88,7 +88,11 @@ impl Task for Minimum {
             matches!(answer.error_code, ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
         });
         if let Some(answer) = refused {
-            self.book.borrow_mut().violations.push(format!("min.insync.replicas was refused: {answer:?}"));
+            self.book.borrow_mut().violations.push(format!(
+                "setting min.insync.replicas failed with {} [{}]",
+                answer.error_code,
+                answer.error_message.as_deref().unwrap_or_default()
+            ));
         }
     }
 }

@@ -159,6 +159,12 @@ pub fn place(key: Key) -> (String, i32) {
     (format!("t{topic}"), i32::try_from(partition).expect("few partitions"))
 }
 
+/// The name of the partition that a key stands for, such as `t0-1`.
+pub(crate) fn partition_name(key: Key) -> String {
+    let (topic, partition) = place(key);
+    format!("{topic}-{partition}")
+}
+
 /// The key of a partition, if it is one that the history knows.
 #[must_use]
 pub fn key_of(part: &TopicPartition) -> Option<Key> {

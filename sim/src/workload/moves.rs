@@ -4,6 +4,7 @@ use super::line::Line;
 use super::solo::Task;
 use super::{Book, PARTITIONS, compacted, sequence};
 use crate::plan::Plan;
+use crate::show;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::rng::{self, Rng};
@@ -64,7 +65,13 @@ impl Moves {
         let is_moving = !moving.adding_replicas.is_empty() || !moving.removing_replicas.is_empty();
         let is_both = moving.adding_replicas.iter().any(|id| moving.removing_replicas.contains(id));
         if !is_moving || is_both || !holds(&moving.adding_replicas) || !holds(&moving.removing_replicas) {
-            self.violation(format!("a move of {topic}-{} is told as {moving:?}", moving.partition_index));
+            self.violation(format!(
+                "inconsistent reassignment of {topic}-{}: replicas {}, adding {}, removing {}",
+                moving.partition_index,
+                show::list(&moving.replicas),
+                show::list(&moving.adding_replicas),
+                show::list(&moving.removing_replicas)
+            ));
         }
     }
 }
@@ -121,7 +128,7 @@ impl Task for Moves {
                 .extend(response.replica_election_results.iter().flat_map(|topic| &topic.partition_result).map(|result| result.error_code));
         }
         if let Some(code) = codes.into_iter().find(|code| is_wrong(*code)) {
-            self.violation(format!("a move or an election was answered {code:?}"));
+            self.violation(format!("a reassignment or leader election returned the unexpected error {code}"));
         }
     }
 }

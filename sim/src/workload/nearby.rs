@@ -4,6 +4,7 @@
 //! It names the newest leader epoch that it has heard of in each fetch (KIP-320), and so never takes the word of whoever was deposed and does not know.
 
 use super::place;
+use crate::show;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, LeaderEpoch};
 use klamm_core::time::Instant;
@@ -81,11 +82,16 @@ impl Nearby {
     /// It may not name that one.
     pub fn sent_to(&mut self, now: Instant, replica: BrokerId) -> Result<(), String> {
         if let Some((at, _)) = self.replica {
-            return Err(format!("the follower {at} sends its clients to {replica}"));
+            return Err(format!("follower {at} returned a preferred read replica ({replica})"));
         }
         let rack = self.racks.brokers.iter().find(|(id, _)| *id == replica).map(|(_, rack)| rack);
         if rack != Some(&self.racks.own) || self.leader == Some(replica) {
-            return Err(format!("a client in {} is sent by {:?} to {replica}, which is in {rack:?}", self.racks.own, self.leader));
+            return Err(format!(
+                "invalid preferred read replica {replica} for a client in rack {} [replica's rack {}, leader {}]",
+                self.racks.own,
+                show::or_none(rack),
+                show::or_none(self.leader)
+            ));
         }
         self.replica = Some((replica, now.after(LEASE)));
         Ok(())

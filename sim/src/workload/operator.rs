@@ -3,6 +3,7 @@
 use super::line::Line;
 use super::solo::Task;
 use super::{Book, PARTITIONS};
+use crate::show;
 use klamm_core::error::ErrorCode;
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
@@ -70,7 +71,7 @@ impl Operator {
     fn looked(&self, name: &str, value: &str, response: &DescribeConfigsResponse) {
         let shown = response.results.iter().filter(|result| result.error_code == ErrorCode::NONE).flat_map(|result| &result.configs);
         if let Some(other) = shown.filter(|config| config.name == name).find(|config| config.value.as_deref() != Some(value)) {
-            self.violation(format!("{name} was set to {value}, and is shown as {:?}", other.value));
+            self.violation(format!("{name} was set to {value}, but DescribeConfigs returned {}", show::or_none(other.value.as_ref())));
         }
     }
 
@@ -108,7 +109,7 @@ impl Task for Operator {
                 match code {
                     ErrorCode::NONE if line.nodes() == 1 => self.look(now, line, topic, name, value),
                     ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
-                        self.violation(format!("{name}={value} of {topic} was refused: {code:?}"));
+                        self.violation(format!("setting {name}={value} on {topic} failed with {code}"));
                     }
                     _ => {}
                 }

@@ -1,7 +1,9 @@
 //! Producers: one machine shared by several processes, each with at most one send under way, so that several batches are in flight.
 
+use super::partition_name;
 use super::{Book, encode, place};
 use crate::actor::{Actor, FromClient, ToClient};
+use crate::show;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::{Effect, Input};
 use klamm_core::client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};
@@ -136,7 +138,7 @@ impl ProducerActor {
                 }
                 Effect::Close { conn, .. } => self.out.push_back(FromClient::Close { conn }),
                 Effect::Event(Event::Settled { part, records, outcome }) => self.settled(now, &part, &records, outcome),
-                Effect::Event(Event::Rejected { record, why }) => self.end(now, record, Completion::fail(format!("{why:?}"))),
+                Effect::Event(Event::Rejected { record, why }) => self.end(now, record, Completion::fail(show::send_error(why))),
                 Effect::Event(Event::Flushed { .. }) => {}
             }
         }
@@ -159,15 +161,15 @@ impl ProducerActor {
         for (at, token) in records.iter().enumerate() {
             let Some(sending) = self.sending.get(token).copied() else { continue };
             if (part.topic.to_string(), part.partition.0) != place(sending.key) {
-                self.book.borrow_mut().violations.push(format!("a record for {:?} went to {part}", sending.key));
+                self.book.borrow_mut().violations.push(format!("a record for {} was written to {part}", partition_name(sending.key)));
             }
             if let Err(failure) = &outcome {
                 self.must_not_fail(sending, failure);
             }
             let completion = match outcome {
                 Ok(Written { base, .. }) => self.written(sending, base.map(|base| Offset(base.0 + at as i64))),
-                Err(Failure { why, maybe_written: true }) => Completion::info(format!("{why:?}")),
-                Err(Failure { why, maybe_written: false }) => Completion::fail(format!("{why:?}")),
+                Err(Failure { why, maybe_written: true }) => Completion::info(show::send_error(why)),
+                Err(Failure { why, maybe_written: false }) => Completion::fail(show::send_error(why)),
             };
             self.end(now, *token, completion);
         }
@@ -181,7 +183,12 @@ impl ProducerActor {
         }
         if self.options.config.acks == Acks::All && book.calm_from.is_some_and(|from| sending.begun >= from) {
             let Sending { key, value, begun, .. } = sending;
-            let what = format!("liveness: the send of {value:?} to {key:?}, begun at {begun} when all was healed, ended in {failure:?}");
+            let what = format!(
+                "liveness: a send to {} failed after all faults ended: {} (value {}, sent at {begun})",
+                partition_name(key),
+                show::send_error(failure.why),
+                value.0
+            );
             book.violations.push(what);
         }
     }

@@ -2,8 +2,10 @@
 //! and checks what a client can check of every answer.
 
 use super::nearby::{Nearby, Racks, leader_in, who_leads};
+use super::partition_name;
 use super::{Book, decode, place};
 use crate::actor::{Actor, FromClient, ToClient};
+use crate::show;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex};
@@ -210,7 +212,7 @@ impl ReaderActor {
                 self.at = at;
                 self.state = State::Idle { until: now.at };
             }
-            None => self.give_up(now, "nobody leads"),
+            None => self.give_up(now, "no leader"),
         }
     }
 
@@ -222,7 +224,7 @@ impl ReaderActor {
             return self.go_where_it_reads(now);
         }
         self.newest = self.newest.max(leader_in(response, self.options.keys[0]).map(|(_, epoch)| epoch));
-        if self.newest.is_some() { self.ask(now) } else { self.give_up(now, "nobody leads") }
+        if self.newest.is_some() { self.ask(now) } else { self.give_up(now, "no leader") }
     }
 
     /// Whether it goes from node to node, and holds each leader to all that it has read of its key. One that was deposed and does not know may lack
@@ -244,10 +246,13 @@ impl ReaderActor {
 
     /// The leader says that a replica is nearer.
     fn sent_to(&mut self, now: Now, replica: BrokerId) {
-        let sent = self.nearby.as_mut().map_or(Err("it stands in no rack".to_owned()), |nearby| nearby.sent_to(now.at, replica));
+        let sent = self
+            .nearby
+            .as_mut()
+            .map_or(Err("a client without a rack received a preferred read replica".to_owned()), |nearby| nearby.sent_to(now.at, replica));
         match sent {
             Ok(()) => self.go_where_it_reads(now),
-            Err(what) => self.violation(format!("{:?}: {what}", self.options.keys)),
+            Err(what) => self.violation(format!("{}: {what}", show::list(self.options.keys.iter().copied().map(partition_name)))),
         }
     }
 
@@ -273,7 +278,7 @@ impl ReaderActor {
         if elsewhere {
             // The poll has ended already.
             self.state = State::Ready { from: now.at };
-            return self.give_up(now, "another node leads");
+            return self.give_up(now, "not the leader");
         }
         if let Some(replica) = nearer {
             self.state = State::Ready { from: now.at };
@@ -298,7 +303,10 @@ impl ReaderActor {
                 }
                 let (from, start) = (std::mem::replace(&mut position.next, answer.offset.0), answer.offset.0);
                 if start < from || !self.book.borrow().may_be_gone(key, start - 1) {
-                    self.violation(format!("{key:?}: offset {from} is out of range of a log that begins at {start}"));
+                    self.violation(format!(
+                        "{}: offset {from} was reported out of range, but the log starts at {start}",
+                        partition_name(key)
+                    ));
                 }
                 found.insert(key);
             }
@@ -311,7 +319,7 @@ impl ReaderActor {
         }
         self.lost.retain(|key| !found.contains(key));
         if !self.lost.is_empty() && self.options.from.len() > 1 {
-            return self.give_up(now, "another node leads");
+            return self.give_up(now, "not the leader");
         }
         self.state = State::Ready { from: now.at.after(self.options.think) };
     }
@@ -340,15 +348,19 @@ impl ReaderActor {
             ErrorCode::OFFSET_OUT_OF_RANGE if self.options.from_followers && self.options.from.len() > 1 => Vec::new(),
             ErrorCode::OFFSET_OUT_OF_RANGE => {
                 self.violation(format!(
-                    "{key:?}: offset {} is out of range, the log is {}..{}",
-                    position.next, answer.log_start_offset, answer.high_watermark
+                    "{}: offset {} was reported out of range, but the log is {}..{}",
+                    partition_name(key),
+                    position.next,
+                    answer.log_start_offset,
+                    answer.high_watermark
                 ));
                 Vec::new()
             }
             _ => Vec::new(),
         };
         if self.options.until_end {
-            let text = format!("at {} of {}..{}: {:?}", position.next, answer.log_start_offset, answer.high_watermark, answer.error_code);
+            let text =
+                format!("position {}, log {}..{}, {}", position.next, answer.log_start_offset, answer.high_watermark, answer.error_code);
             let mut book = self.book.borrow_mut();
             book.last_seen.insert(key, text);
             book.in_the_end.entry(key).or_default().extend(records.iter().map(offset_of));
@@ -360,27 +372,47 @@ impl ReaderActor {
             let is_behind = self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
             let is_sent_on = answer.preferred_read_replica.0 >= 0;
             if (high < position.high && !is_behind) || (start < position.start && !self.options.retention) {
-                self.violation(format!("{key:?}: bounds went back from {}..{} to {start}..{high}", position.start, position.high));
+                self.violation(format!(
+                    "{}: the log start offset or high watermark went back from {}..{} to {start}..{high}",
+                    partition_name(key),
+                    position.start,
+                    position.high
+                ));
             }
             // Nothing is compacted and no transaction leaves markers: offsets have no holes.
             if let Some((_, hole)) = (position.next..).zip(records.iter().map(offset_of)).find(|(next, offset)| next != offset) {
-                self.violation(format!("{key:?}: read on at {} and found a hole before offset {hole}", position.next));
+                self.violation(format!("{}: a fetch from offset {} has a gap before offset {hole}", partition_name(key), position.next));
             }
             if let Some(last) = records.last() {
                 position.next = offset_of(last) + 1;
                 if position.next > high {
-                    self.violation(format!("{key:?}: read offset {} at or above the high watermark {high}", offset_of(last)));
+                    self.violation(format!(
+                        "{}: read offset {} at or above the high watermark {high}",
+                        partition_name(key),
+                        offset_of(last)
+                    ));
                 }
             } else if position.next < high && !is_sent_on && answer.records.as_ref().is_none_or(klamm_core::wire::Records::is_empty) {
-                self.violation(format!("{key:?}: an empty answer at {} below the high watermark {high} it names", position.next));
+                self.violation(format!(
+                    "{}: empty fetch response at offset {}, below its high watermark {high}",
+                    partition_name(key),
+                    position.next
+                ));
             }
             if let Some(first) = records.first()
                 && offset_of(first) < start
             {
-                self.violation(format!("{key:?}: a record at {} below the log start {start} that comes with it", offset_of(first)));
+                self.violation(format!(
+                    "{}: a fetch returned offset {}, below its log start offset {start}",
+                    partition_name(key),
+                    offset_of(first)
+                ));
             }
             if start > position.start && !self.book.borrow().may_be_gone(key, start - 1) {
-                self.violation(format!("{key:?}: the log begins at {start}, and nothing allowed to delete the record before"));
+                self.violation(format!(
+                    "{}: the log starts at {start}, but neither retention nor DeleteRecords allows deleting the previous record",
+                    partition_name(key)
+                ));
             }
             // Who reads from a follower may see less of what was deleted.
             if self.options.until_end && self.nearby.is_none() {
@@ -405,7 +437,7 @@ impl ReaderActor {
             // It is asked for again, until another replica leads.
             Err(_) if self.book.borrow().rots => return Vec::new(),
             Err(bad) => {
-                self.violation(format!("{key:?}: a consumer was sent a damaged batch: {bad:?}"));
+                self.violation(format!("{}: a consumer received a corrupt batch [{bad}]", partition_name(key)));
                 return Vec::new();
             }
         };
@@ -413,7 +445,7 @@ impl ReaderActor {
         let newer = batches.iter().find(|batch| self.epoch().0 >= 0 && batch.header().leader_epoch > self.epoch());
         if let Some(batch) = newer.filter(|_| !self.book.borrow().rots) {
             let (named, epoch) = (self.epoch(), batch.header().leader_epoch);
-            self.violation(format!("{key:?}: asked in epoch {named}, and was sent a batch of epoch {epoch}"));
+            self.violation(format!("{}: a fetch in leader epoch {named} returned a batch of epoch {epoch}", partition_name(key)));
         }
         let mut found = Vec::new();
         let mut times = BTreeMap::new();
@@ -425,9 +457,11 @@ impl ReaderActor {
                         times.insert(record.offset.0, record.timestamp.0);
                         found.push(Record::at(history::Offset(record.offset.0), value));
                     }
-                    None => self.violation(format!("{key:?}: offset {} holds what nobody wrote", record.offset)),
+                    None => {
+                        self.violation(format!("{}: offset {} holds a record that was never produced", partition_name(key), record.offset))
+                    }
                 },
-                Err(bad) => self.violation(format!("{key:?}: a record cannot be read: {bad:?}")),
+                Err(bad) => self.violation(format!("{}: cannot decode a record [{bad}]", partition_name(key))),
             }
         }
         self.book.borrow_mut().times.entry(key).or_default().extend(times);
@@ -483,7 +517,7 @@ impl Actor for ReaderActor {
                 } else if let Response::Fetch(response) = *response {
                     self.answered(now, response);
                 } else {
-                    self.give_up(now, "an answer to something else");
+                    self.give_up(now, "unexpected response type");
                 }
                 if self.state == State::Finished {
                     self.book.borrow_mut().finished += 1;

@@ -15,6 +15,7 @@ use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::collections::VecDeque;
+use std::fmt;
 use std::time::Duration;
 
 /// The topic that is its own.
@@ -28,6 +29,12 @@ struct Sent {
     epoch: i16,
     sequence: i32,
     records: i32,
+}
+
+impl fmt::Display for Sent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "epoch {}, sequence {}, {} records", self.epoch, self.sequence, self.records)
+    }
 }
 
 /// What is asked, and so what must be answered.
@@ -116,11 +123,17 @@ impl Sequences {
         match asked {
             Asked::Id => None,
             Asked::Next(sent) if code == ErrorCode::NONE => self.written(sent, base),
-            Asked::Next(sent) => Some(format!("{sent:?} was next, and was refused: {code:?}")),
+            Asked::Next(sent) => Some(format!("the next batch [{sent}] was rejected with {code}")),
             Asked::Again(_, offset) if code == ErrorCode::NONE && base == offset => None,
-            Asked::Again(sent, offset) => Some(format!("{sent:?} was acknowledged at {offset}, and again: {code:?} at {base}")),
-            Asked::Zombie(sent) if code == ErrorCode::NONE => Some(format!("{sent:?} was taken, though epoch {} was in use", self.epoch)),
-            Asked::Gap(sent) if code == ErrorCode::NONE => Some(format!("{sent:?} was taken, though {} was next", self.sequence)),
+            Asked::Again(sent, offset) => {
+                Some(format!("a retry of the batch [{sent}] acknowledged at offset {offset} returned {code} and offset {base}"))
+            }
+            Asked::Zombie(sent) if code == ErrorCode::NONE => {
+                Some(format!("the batch [{sent}] was accepted although the producer epoch is {}", self.epoch))
+            }
+            Asked::Gap(sent) if code == ErrorCode::NONE => {
+                Some(format!("the batch [{sent}] was accepted although the next sequence is {}", self.sequence))
+            }
             Asked::Zombie(_) | Asked::Gap(_) => None,
         }
     }
@@ -133,7 +146,9 @@ impl Sequences {
         if self.acknowledged.len() > REMEMBERED {
             self.acknowledged.pop_front();
         }
-        before.filter(|end| base < *end).map(|end| format!("{sent:?} was written at {base}, and what was written before ends at {end}"))
+        before
+            .filter(|end| base < *end)
+            .map(|end| format!("the batch [{sent}] was written at offset {base}, but earlier batches end at {end}"))
     }
 }
 
@@ -185,7 +200,7 @@ impl Task for Sequences {
                 let found =
                     answers.find_map(|answer| self.judge(asked, answer).filter(|_| answer.error_code == ErrorCode::NONE || !is_behind));
                 if let Some(what) = found {
-                    self.book.borrow_mut().violations.push(format!("an idempotent producer: {what}"));
+                    self.book.borrow_mut().violations.push(format!("idempotent producer: {what}"));
                 }
             }
             (Some(_) | None, _) => {}

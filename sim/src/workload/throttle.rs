@@ -55,6 +55,8 @@ impl Task for Throttle {
         let Response::IncrementalAlterConfigs(response) = response else { return };
         let refused =
             response.responses.iter().filter(|answer| matches!(answer.error_code, ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST));
-        self.book.borrow_mut().violations.extend(refused.map(|answer| format!("a throttle was refused: {answer:?}")));
+        self.book.borrow_mut().violations.extend(refused.map(|answer| {
+            format!("setting a throttle failed with {} [{}]", answer.error_code, answer.error_message.as_deref().unwrap_or_default())
+        }));
     }
 }

@@ -4,6 +4,7 @@
 //! where the log ends, and then for the time, in the epoch in which it told the end: what lies below was readable there.
 
 use super::line::{Line, is_elsewhere};
+use super::partition_name;
 use super::solo::Task;
 use super::{Book, place};
 use klamm_core::error::ErrorCode;
@@ -88,29 +89,37 @@ impl Times {
         if found >= 0
             && let Some(seen) = times.get(&found).filter(|seen| **seen != at)
         {
-            return Err(format!("{key:?}: a look-up by time says that offset {found} is of {at}, and readers saw {seen}"));
+            return Err(format!(
+                "{}: ListOffsets returned timestamp {at} for offset {found}, but consumers saw {seen}",
+                partition_name(key)
+            ));
         }
         if time == YOUNGEST {
             // None may be told while the youngest record is not readable yet.
             let younger = times.range(..known).rfind(|(offset, seen)| **seen > at && !book.may_be_gone(key, **offset));
             return match younger {
-                Some((offset, seen)) if found >= 0 => {
-                    Err(format!("{key:?}: offset {found} of {at} is told to be the youngest, and {offset} is of {seen}"))
-                }
+                Some((offset, seen)) if found >= 0 => Err(format!(
+                    "{}: ListOffsets returned offset {found} with the max timestamp {at}, but offset {offset} has timestamp {seen}",
+                    partition_name(key)
+                )),
                 Some(_) | None => Ok(()),
             };
         }
         if found >= 0 && at < time {
-            return Err(format!("{key:?}: asked for the first record of {time} or later, offset {found} of {at} was told"));
+            return Err(format!(
+                "{}: ListOffsets for timestamp {time} returned offset {found} with the earlier timestamp {at}",
+                partition_name(key)
+            ));
         }
         let below = if found >= 0 { found } else { known };
         let earlier = times.range(..below).find(|(offset, seen)| **seen >= time && !book.may_be_gone(key, **offset));
         match earlier {
             // A look-up passes over batches by the times in their headers: where a bit of those rots, no checksum is looked at until the scrub comes by.
             Some(_) if book.rots => Ok(()),
-            Some((offset, seen)) => {
-                Err(format!("{key:?}: asked for the first record of {time} or later, {found} was told, and offset {offset} is of {seen}"))
-            }
+            Some((offset, seen)) => Err(format!(
+                "{}: ListOffsets for timestamp {time} returned offset {found}, but offset {offset} already has timestamp {seen}",
+                partition_name(key)
+            )),
             None => Ok(()),
         }
     }

@@ -2,6 +2,7 @@
 //! anyhow, all that are committed go.
 
 use super::line::{Line, is_elsewhere};
+use super::partition_name;
 use super::solo::Task;
 use super::{Book, place};
 use klamm_core::error::ErrorCode;
@@ -67,11 +68,11 @@ impl Task for Trim {
             let begins = answer.low_watermark.0;
             let what = match answer.error_code {
                 ErrorCode::NONE if begins < offset => {
-                    format!("{key:?}: records below {offset} were deleted, and the log begins at {begins}")
+                    format!("{}: records below offset {offset} were deleted, but the log starts at {begins}", partition_name(key))
                 }
                 // All of them were acknowledged; a leader that has just been elected may not know it yet (KIP-207).
                 ErrorCode::OFFSET_OUT_OF_RANGE if line.nodes() == 1 => {
-                    format!("{key:?}: records below {offset} cannot be deleted, as if they were not there")
+                    format!("{}: deleting acknowledged records below offset {offset} failed with OFFSET_OUT_OF_RANGE", partition_name(key))
                 }
                 code if is_elsewhere(code) => return line.elsewhere(now),
                 _ => continue,

@@ -8,6 +8,7 @@ use super::Book;
 use super::line::Line;
 use super::solo::Task;
 use crate::plan::{CLUSTER, Plan, QuorumKnobs, controller_endpoint};
+use crate::show;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex, Uuid};
 use klamm_core::quorum::Replica as Voter;
@@ -19,6 +20,7 @@ use klamm_core::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 
 /// So long after the end of the faults nothing of what was asked before is carried out any more: it was given up after ten seconds, and what a cut had
@@ -56,6 +58,24 @@ enum Asked {
     Describe,
     Add(Voter, Twist),
     Remove(Voter, Twist),
+}
+
+impl fmt::Display for Asked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (api, voter, twist) = match self {
+            Self::Describe => return f.write_str("DescribeQuorum"),
+            Self::Add(voter, twist) => ("AddRaftVoter", voter, twist),
+            Self::Remove(voter, twist) => ("RemoveRaftVoter", voter, twist),
+        };
+        let defect = match twist {
+            Twist::None => "",
+            Twist::Directory => " with an unknown directory id",
+            Twist::NoDirectory => " without a directory id",
+            Twist::NoListener => " with an unknown listener name",
+            Twist::Cluster => " with a wrong cluster id",
+        };
+        write!(f, "{api} for [{}]{defect}", show::voter(voter))
+    }
 }
 
 /// What is wrong with a request.
@@ -219,7 +239,7 @@ impl Voters {
     fn described(&mut self, response: &DescribeQuorumResponse) {
         let partition = response.topics.first().and_then(|topic| topic.partitions.first());
         let Some(partition) = partition.filter(|_| response.error_code.is_none()) else {
-            return self.violation(format!("the quorum is described as {response:?}"));
+            return self.violation(format!("DescribeQuorum returned no quorum: {}", response.error_code));
         };
         if partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
             return;
@@ -230,11 +250,20 @@ impl Voters {
         let are_named = all.iter().all(|voter| voter.1 != Uuid::ZERO && voter.1 != NO_DISK);
         let is_both = partition.observers.iter().any(|it| all.contains(&(it.replica_id, it.replica_directory_id)));
         if !partition.error_code.is_none() || all.is_empty() || ids.len() < all.len() || !are_controllers || !are_named || is_both {
-            return self.violation(format!("the quorum is described as {response:?}"));
+            let observers: Vec<Voter> = partition.observers.iter().map(|it| (it.replica_id, it.replica_directory_id)).collect();
+            let (voters, observers) = (show::voters(&all), show::voters(&observers));
+            return self.violation(format!(
+                "DescribeQuorum returned an invalid quorum: {}, voters {voters}, observers {observers}",
+                partition.error_code
+            ));
         }
         let voters: BTreeSet<Voter> = all.into_iter().collect();
         if let Some(possible) = self.possible.as_ref().filter(|possible| !possible.contains(&voters)) {
-            return self.violation(format!("the voters are {voters:?}, which the operator alone made one of {possible:?}"));
+            return self.violation(format!(
+                "the voters are {}, but the requested changes only allow {}",
+                show::voters(&voters),
+                show::list(possible.iter().map(show::voters))
+            ));
         }
         if self.is_alone() {
             self.possible = Some([voters.clone()].into());
@@ -262,7 +291,7 @@ impl Voters {
             Asked::Add(_, Twist::Cluster) | Asked::Remove(_, Twist::Cluster) => &[ErrorCode::INCONSISTENT_CLUSTER_ID],
         };
         if !passing.contains(&code) && !others.contains(&code) {
-            self.violation(format!("{asked:?} was answered {code:?}"));
+            self.violation(format!("{asked} returned the unexpected error {code}"));
         }
     }
 

@@ -4,6 +4,7 @@
 use super::Book;
 use super::line::Line;
 use super::solo::Task;
+use crate::show;
 use klamm_core::error::ErrorCode;
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataResponse};
@@ -54,7 +55,7 @@ fn missing(brokers: usize, response: &MetadataResponse) -> Vec<String> {
     let mut missing = Vec::new();
     if response.brokers.len() != brokers {
         let there: Vec<i32> = response.brokers.iter().map(|broker| broker.node_id.0).collect();
-        missing.push(format!("of {brokers} brokers there are {there:?}"));
+        missing.push(format!("Metadata lists the brokers {}, expected {brokers} brokers", show::list(there)));
     }
     for topic in &response.topics {
         let name = topic.name.as_deref().unwrap_or_default();
@@ -62,7 +63,14 @@ fn missing(brokers: usize, response: &MetadataResponse) -> Vec<String> {
             let (isr, replicas): (BTreeSet<_>, BTreeSet<_>) =
                 (partition.isr_nodes.iter().collect(), partition.replica_nodes.iter().collect());
             if partition.error_code != ErrorCode::NONE || isr != replicas {
-                missing.push(format!("{name}-{} is {partition:?}", partition.partition_index));
+                missing.push(format!(
+                    "{name}-{} has not recovered [{}, leader {}, replicas {}, ISR {}]",
+                    partition.partition_index,
+                    partition.error_code,
+                    partition.leader_id,
+                    show::list(replicas),
+                    show::list(isr)
+                ));
             }
         }
     }

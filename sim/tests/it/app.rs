@@ -71,7 +71,7 @@ fn who_commits_before_the_work_is_done_skips_some() {
         ships_all(seed, ship_and_commit).unwrap();
     }
     let found = (0..20).find_map(|seed| ships_all(seed, commit_and_ship).err());
-    assert!(found.is_some_and(|what| what.contains("the application is not done")));
+    assert!(found.is_some_and(|what| what.contains("the application has not finished")));
 }
 
 /// Charges for each payment that is not noted as done, and notes it in the same transaction of the database.

@@ -7,3 +7,4 @@ mod nested;
 mod report;
 mod seeds;
 mod store;
+mod tidy;

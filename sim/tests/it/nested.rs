@@ -93,7 +93,7 @@ fn a_sweep_goes_on_where_it_was_and_only_as_what_it_was() {
     sweep("0..2", &resume);
     assert_eq!(counts(sweep("1..4", &resume)), counts(sweep("0..4", &[])), "each seed counts once");
     let (output, is_taken) = sweep("0..4", &[&resume[..], &["--nodes", "3"]].concat());
-    assert!(!is_taken && output.contains("name another file"), "{output}");
+    assert!(!is_taken && output.contains("pass a different file"), "{output}");
     std::fs::remove_file(&file).expect("it was written");
 }
 
@@ -101,14 +101,14 @@ fn a_sweep_goes_on_where_it_was_and_only_as_what_it_was() {
 fn both_tiers_find_a_bug_that_clients_see() {
     for tier in ["mesh", "madsim"] {
         let (output, clean) = sim(&build(), &["sweep", "--tier", tier, "--nodes", "1", "--seeds", "0..10", "--mutant", "window-one"]);
-        assert!(!clean && output.contains("an idempotent producer"), "{tier}:\n{output}");
+        assert!(!clean && output.contains("idempotent producer: "), "{tier}:\n{output}");
     }
 }
 
 #[test]
 fn another_process_that_says_something_else_is_found_out() {
     let (output, is_same) = sim(&build(), &["meta", "--nodes", "1", "--seeds", "0..1", "--against", "echo"]);
-    assert!(!is_same && output.contains("in another process"), "{output}");
+    assert!(!is_same && output.contains("another process printed"), "{output}");
 }
 
 /// A tape is kept for a bug that was found once: it must be clean now, and show the bug still where a mutant puts it back.

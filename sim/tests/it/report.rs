@@ -79,7 +79,7 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
     let text = report::text(&sheet);
     let of_violation = format!("violation: {FOUND}");
     assert!(text.contains(&of_violation) && text.contains("replay: cargo sim run --seed 1 --nodes 3   (commit 0123456789ab)"));
-    assert!(text.contains("partition concerned: t0-0") && text.lines().count() > 50);
+    assert!(text.contains("affected partition: t0-0") && text.lines().count() > 50);
 }
 
 #[test]
@@ -88,5 +88,8 @@ fn where_something_takes_too_long_the_story_tells_who_stood_and_who_won() {
     let data = data(&report::page(&sheet));
     let of_quorum = data["story"].as_array().expect("a list").iter().filter(|line| line[2] == "quorum");
     let told: Vec<&str> = of_quorum.filter_map(|line| line[3].as_str()).collect();
-    assert!(told.iter().any(|text| text.contains("to vote for")) && told.iter().any(|text| text.contains("leads in epoch")), "{told:?}");
+    assert!(
+        told.iter().any(|text| text.contains("to vote for")) && told.iter().any(|text| text.contains("is the leader in epoch")),
+        "{told:?}"
+    );
 }

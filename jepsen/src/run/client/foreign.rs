@@ -35,7 +35,7 @@ pub(in super::super) fn python() -> Result<PathBuf, String> {
     };
     let known = [cache.join("klamm-ci/python/bin/python"), PathBuf::from("python3")];
     let found = known.into_iter().find(|python| knows(python));
-    found.ok_or_else(|| "no Python here has confluent-kafka: run .ci/clients/install, or `pip install confluent-kafka`".to_owned())
+    found.ok_or_else(|| "cannot find a Python with confluent-kafka: run .ci/clients/install or `pip install confluent-kafka`".to_owned())
 }
 
 impl Foreign {
@@ -44,7 +44,7 @@ impl Foreign {
     }
 
     pub(super) async fn act(&mut self, action: &Action) -> Completion {
-        self.exchange(action).await.unwrap_or_else(|e| Completion::info(format!("the client is gone: {e}")))
+        self.exchange(action).await.unwrap_or_else(|e| Completion::info(format!("lost contact with the client process: {e}")))
     }
 
     /// It ends when there is nothing more to read.

@@ -24,9 +24,9 @@ const GROUP: &str = "jepsen";
 /// Whose client it is.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Make {
-    /// Klamm's own
+    /// klamm's own client
     Klamm,
-    /// The one under most clients that are not written in Java
+    /// librdkafka, through confluent-kafka for Python
     Librdkafka,
 }
 

@@ -79,11 +79,11 @@ impl Own {
             Action::Micro { mops, .. } => match mops[..] {
                 [Mop::Send { key, value, .. }] => self.send(key, value).await,
                 [Mop::Poll(_)] => self.poll().await,
-                _ => Completion::fail("transactions are not served"),
+                _ => Completion::fail("transactions are not supported"),
             },
             Action::Assign { keys, seek_to_beginning } => self.assign(keys, *seek_to_beginning),
             Action::Subscribe { keys } => self.subscribe(keys),
-            Action::Crash | Action::DebugTopicPartitions { .. } | Action::Other { .. } => Completion::fail("nothing that a client does"),
+            Action::Crash | Action::DebugTopicPartitions { .. } | Action::Other { .. } => Completion::fail("not a client operation"),
         }
     }
 
@@ -184,9 +184,9 @@ impl Own {
                     self.committed.extend(offsets);
                 }
             }
-            Event::NoPosition { part } => return Err(format!("there is no position in {part}")),
-            Event::Corrupt { part, at } => return Err(format!("what {part} holds at offset {at} cannot be read")),
-            Event::Refused { error } => return Err(format!("the group refuses this member: {}", error.name())),
+            Event::NoPosition { part } => return Err(format!("no position for {part}")),
+            Event::Corrupt { part, at } => return Err(format!("corrupt record at offset {at} of {part}")),
+            Event::Refused { error } => return Err(format!("the group coordinator rejected the member: {}", error.name())),
             Event::Closed => {}
         }
         Ok(())

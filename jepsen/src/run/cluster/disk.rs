@@ -38,7 +38,7 @@ impl Disk {
     /// Leaves no room, to the last byte.
     pub(super) fn fill(&self) -> Result<(), String> {
         if !self.is_mounted() {
-            return Err(format!("{} has no disk of its own that could be filled", self.folder.display()));
+            return Err(format!("cannot fill the disk: {} is not on a dedicated file system", self.folder.display()));
         }
         let mut file = File::create(self.ballast()).map_err(|e| format!("{}: {e}", self.folder.display()))?;
         let chunk = vec![0; 1 << 20];
@@ -56,7 +56,7 @@ impl Disk {
     pub(super) fn cut_power(&self) -> Result<(), String> {
         // A folder whose disk is not mounted belongs to the machine's own disk, which must keep its power.
         if !self.is_mounted() {
-            return Err(format!("{} has no disk of its own whose power could be cut", self.folder.display()));
+            return Err(format!("cannot simulate a power loss: {} is not on a dedicated file system", self.folder.display()));
         }
         run("python3", &["-c", CUT_POWER, &self.folder.to_string_lossy()])
     }
@@ -78,7 +78,7 @@ impl Disk {
     fn mount(&self) -> Result<(), String> {
         let Some(image) = &self.image else { return Ok(()) };
         let mounted = run("mount", &["-o", "loop", &image.to_string_lossy(), &self.folder.to_string_lossy()]);
-        mounted.map_err(|why| format!("a node cannot have a disk of its own, which takes root and loop devices: {why}"))
+        mounted.map_err(|why| format!("cannot create a dedicated file system for a node (requires root and loop devices): {why}"))
     }
 
     fn is_mounted(&self) -> bool {

@@ -65,7 +65,7 @@ impl Shape {
             return Ok(());
         }
         let (told, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        Err(format!("node {node} cannot be formatted: {told}{error}"))
+        Err(format!("cannot format node {node}: {told}{error}"))
     }
 
     /// Where libfaketime looks how far a node's clock is off.

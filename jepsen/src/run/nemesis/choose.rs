@@ -170,7 +170,7 @@ impl fmt::Display for Fault {
             let ways: Vec<String> = self.ways.iter().map(|(from, to)| format!("{}>{}", name(from), name(to))).collect();
             return f.write_str(&ways.join(" "));
         }
-        let no_nodes = [(Nemesis::Reassign, "partitions"), (Nemesis::Membership, "a node more or fewer"), (Nemesis::Deploy, "clients")];
+        let no_nodes = [(Nemesis::Reassign, "partitions"), (Nemesis::Membership, "add or remove a node"), (Nemesis::Deploy, "clients")];
         if let Some((_, what)) = no_nodes.iter().find(|(kind, _)| *kind == self.kind) {
             return f.write_str(what);
         }

@@ -40,7 +40,7 @@ pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String>
     let answer = admin.ask(Request::DescribeQuorum(DescribeQuorumRequest { topics }), 2).await?;
     let Response::DescribeQuorum(answer) = answer else { return Err(unexpected(&answer)) };
     let part = answer.topics.into_iter().flat_map(|topic| topic.partitions).next();
-    part.ok_or_else(|| format!("nobody knows of a quorum: {}", answer.error_code.name()))
+    part.ok_or_else(|| format!("DescribeQuorum returned no quorum: {}", answer.error_code.name()))
 }
 
 /// Waits until every node knows of every other as a broker: before, topics cannot have all their replicas.

@@ -43,7 +43,7 @@ pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address)
     };
     let answer = admin.ask(Request::AddRaftVoter(request), 1).await?;
     let Response::AddRaftVoter(told) = &answer else { return Err(unexpected(&answer)) };
-    done("to make it a voter", told.error_code)
+    done("AddRaftVoter", told.error_code)
 }
 
 /// Moves all partitions of a node to the others, and takes its vote. When that is done, the node may end for good.
@@ -65,7 +65,7 @@ pub(super) async fn is_missed(admin: &mut Admin, node: BrokerId) -> Result<bool,
 pub(super) async fn unregister(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
     let answer = admin.ask(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: node }), 0).await?;
     let Response::UnregisterBroker(told) = &answer else { return Err(unexpected(&answer)) };
-    done("to strike the broker off", told.error_code)
+    done("UnregisterBroker", told.error_code)
 }
 
 /// Answers whether the node still has partitions. While one moves it has old replicas and new ones, so where to is decided once.
@@ -105,11 +105,11 @@ async fn leave_quorum(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
         let request = RemoveRaftVoterRequest { cluster_id: None, voter_id: node, voter_directory_id };
         let answer = admin.ask(Request::RemoveRaftVoter(request), 0).await?;
         let Response::RemoveRaftVoter(told) = &answer else { return Err(unexpected(&answer)) };
-        done("to take its vote", told.error_code)?;
+        done("RemoveRaftVoter", told.error_code)?;
     }
     Ok(())
 }
 
 fn done(what: &str, error: ErrorCode) -> Result<(), String> {
-    if error == ErrorCode::NONE { Ok(()) } else { Err(format!("the controller refuses {what}: {}", error.name())) }
+    if error == ErrorCode::NONE { Ok(()) } else { Err(format!("the controller rejected {what}: {}", error.name())) }
 }

@@ -44,37 +44,37 @@ const SLOW_KBIT: RangeInclusive<u32> = 100..=2_000;
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Nemesis {
-    /// Every few seconds another few of those below, a quarter of the time none
+    /// A random mix of the faults below, changing every few seconds; no faults a quarter of the time
     Mixed,
     /// No faults
     None,
-    /// Processes end at once, and start again
+    /// Kill processes and restart them
     Kill,
-    /// Processes stand still
+    /// Pause processes
     Pause,
-    /// Some nodes hear nothing of the others, nor they of them
+    /// Partition the network into two sides
     Partition,
-    /// Packets of some nodes are lost, or packets to them
+    /// Drop packets to or from some nodes, in one direction only
     OneWay,
-    /// Two nodes cannot speak to each other
+    /// Block traffic between two nodes
     Partial,
-    /// Each node reaches a majority, and no two nodes the same
+    /// Let each node reach a different majority
     Ring,
-    /// One node after the other is stopped in order and started
+    /// Rolling restart with clean shutdowns
     Restart,
-    /// Wall clocks jump, by milliseconds to hours
+    /// Shift wall clocks by milliseconds to hours
     Clock,
-    /// Little gets through a node's network
+    /// Limit a node's bandwidth
     Slow,
-    /// Partitions move to other nodes, and back
+    /// Reassign partitions to other nodes and back
     Reassign,
-    /// One more node joins as broker and controller and is given partitions, and the next time it leaves
+    /// Add a broker and controller and move partitions to it; remove it the next time
     Membership,
-    /// Clients are closed in order and replaced, one after the other
+    /// Close and replace clients one at a time
     Deploy,
-    /// Disks have no room left
+    /// Fill disks
     DiskFull,
-    /// Nodes lose their power, and with it what their disks were not told to keep
+    /// Simulate power loss, discarding unflushed writes
     PowerLoss,
 }
 
@@ -244,7 +244,7 @@ impl Faults {
         let words = match moved {
             Ok(Ok(count)) => format!("{count} partitions"),
             Ok(Err(why)) => why,
-            Err(_) => "nobody answers".to_owned(),
+            Err(_) => "no response".to_owned(),
         };
         self.book.nemesis("move", &words);
     }
@@ -287,7 +287,7 @@ impl Faults {
             // A topic may have been made on it in the last moment.
             let missed = tokio::time::timeout(MOVE_MAX, members::is_missed(&mut admin, broker(guest))).await;
             if !matches!(missed, Ok(Ok(false))) {
-                self.book.nemesis("leave", "it is needed again, and stays");
+                self.book.nemesis("leave", "cancelled: the node has replicas again");
                 return self.cluster.start(guest);
             }
             self.cluster.dismiss()?;
@@ -302,7 +302,7 @@ impl Faults {
         let words = match came {
             Ok(Ok(())) => "done".to_owned(),
             Ok(Err(why)) => why,
-            Err(_) => "nobody answers in time".to_owned(),
+            Err(_) => "timed out".to_owned(),
         };
         self.book.nemesis(what, &words);
     }

@@ -73,7 +73,7 @@ pub(super) fn rate(done: &[Done], times: &Times) -> String {
     }
     let most = counts.values().flat_map(BTreeMap::values).copied().max().unwrap_or(1);
     let y = |count: u32| f64::from(HEIGHT) * (1.0 - f64::from(count) / f64::from(most));
-    let mut svg = open("Operations a second", HEIGHT + LANE);
+    let mut svg = open("Operations per second", HEIGHT + LANE);
     svg += &shades(times);
     for count in [0, most / 2, most] {
         svg += &level(y(count), &count.to_string());
@@ -120,7 +120,7 @@ fn shades(times: &Times) -> String {
     if let Some(at) = times.last_phase.map(|at| x(at, times.until)) {
         let _ = write!(
             svg,
-            "<path class=\"turn\" d=\"M{at:.1} 0V{HEIGHT}\"/><text x=\"{:.1}\" y=\"11\" text-anchor=\"end\">everything is read</text>",
+            "<path class=\"turn\" d=\"M{at:.1} 0V{HEIGHT}\"/><text x=\"{:.1}\" y=\"11\" text-anchor=\"end\">final reads</text>",
             at - 4.0
         );
     }
@@ -149,7 +149,7 @@ fn seconds(until: u64) -> String {
 fn legend() -> String {
     let entry = |name: Name| format!("<span><i style=\"background: var(--{})\"></i>{}</span>", name.class(), name.words());
     let entries: String = Name::ALL.map(entry).concat();
-    format!("<p class=\"legend\">{entries}<span><i style=\"background: var(--fault); opacity: 0.3\"></i>a fault</span></p>")
+    format!("<p class=\"legend\">{entries}<span><i style=\"background: var(--fault); opacity: 0.3\"></i>fault active</span></p>")
 }
 
 fn cell(done: &Done, until: u64) -> (u32, u32) {

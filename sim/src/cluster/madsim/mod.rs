@@ -284,7 +284,7 @@ impl Runner {
         let limit = self.now() + DRAIN_LIMIT;
         while self.open() > 0 && self.step(limit).await {}
         if self.open() > 0 {
-            self.violations.push("liveness: sends are still open long after everything was healed".to_owned());
+            self.violations.push("liveness: sends are still pending long after all faults ended".to_owned());
         }
     }
 
@@ -340,7 +340,7 @@ impl Runner {
         }
         stage::rest([&self.book, &self.side], Duration::ZERO);
         let missing = std::mem::take(&mut self.book.borrow_mut().missing);
-        self.violations.extend(missing.into_iter().map(|what| format!("liveness: long after everything was healed, {what}")));
+        self.violations.extend(missing.into_iter().map(|what| format!("liveness: long after all faults ended, {what}")));
     }
 
     /// An operator has leaders elected where a lost disk has left nobody, and nothing to lose.
@@ -355,7 +355,7 @@ impl Runner {
         let limit = self.now() + REPLICAS_LIMIT;
         while self.violations.is_empty() && self.plan.quorum.is_some() && self.book.borrow().voters.is_none() {
             if !self.step(limit).await {
-                self.violations.push("liveness: the operator cannot put the quorum in order".to_owned());
+                self.violations.push("liveness: the admin client could not restore the quorum's voter set".to_owned());
             }
         }
     }
@@ -434,7 +434,7 @@ impl Runner {
         self.madsim.kill(machine);
         self.stations[&node].host.crash(power);
         self.note(node, "down", u64::from(power));
-        self.turns(node, State::Down, if power { "is down, without power" } else { "is down" });
+        self.turns(node, State::Down, if power { "lost power" } else { "process exited" });
         let at = self.now() + down;
         self.alarm(at, Alarm::Start(node));
     }

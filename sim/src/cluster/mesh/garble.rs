@@ -63,7 +63,7 @@ impl Mesh {
         if let Some(garble) = host.garble.filter(|garble| garble.answers > 0 && garble.strike(answer)) {
             host.garble = Some(Garble { answers: garble.answers - 1, ..garble });
             self.counts.garbled += 1;
-            self.befell(id, "a bit has flipped in what it has fetched".to_owned());
+            self.befell(id, "flipped a bit in a fetch response".to_owned());
         }
     }
 }

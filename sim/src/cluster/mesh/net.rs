@@ -110,7 +110,7 @@ fn back(link: &Link) -> Way {
 impl Mesh {
     /// Cuts a client from a node until then; what was sent comes when the cut heals.
     pub fn cut(&mut self, client: ClientId, node: u32, until: u64) {
-        self.tell_way((client, actor::as_client(node)), until, "cut", "nothing passes either way");
+        self.tell_way((client, actor::as_client(node)), until, "cut", "traffic is blocked in both directions");
         self.net.cuts.insert((client, actor::as_client(node)), until);
         self.net.cuts.insert((actor::as_client(node), client), until);
     }
@@ -122,13 +122,13 @@ impl Mesh {
 
     /// What one node sends to another is held until then; what comes back is not.
     pub fn cut_one_way(&mut self, from: u32, to: u32, until: u64) {
-        self.tell_way((actor::as_client(from), actor::as_client(to)), until, "one-way", "what it sends is held");
+        self.tell_way((actor::as_client(from), actor::as_client(to)), until, "one-way", "traffic is blocked in one direction");
         self.net.cuts.insert((actor::as_client(from), actor::as_client(to)), until);
     }
 
     /// Messages between two nodes take up to so much longer until then.
     pub fn slow_link(&mut self, one: u32, other: u32, until: u64, by: u64) {
-        self.tell_way((actor::as_client(one), actor::as_client(other)), until, "slow", "messages take longer");
+        self.tell_way((actor::as_client(one), actor::as_client(other)), until, "slow", "messages are delayed");
         for way in [(one, other), (other, one)] {
             self.net.slow.insert((actor::as_client(way.0), actor::as_client(way.1)), (until, by));
         }
@@ -201,7 +201,7 @@ impl Mesh {
         else {
             return;
         };
-        let text = if other.is_some() { text.to_owned() } else { format!("client {} is cut off", one.0) };
+        let text = if other.is_some() { text.to_owned() } else { format!("client {} is partitioned from the node", one.0) };
         self.recorder.keep(|recording| recording.band((now, until), (node, other), name, text));
     }
 

@@ -142,7 +142,7 @@ impl Mesh {
                 }
                 Some(Done::Opened) => {
                     self.oracle.opened(id, self.hosts[&id].node.disk());
-                    self.turns(id, State::Up, "has recovered");
+                    self.turns(id, State::Up, "finished recovery");
                     step = Step::Opened(id);
                 }
                 Some(Done::Failed(why)) => {
@@ -150,7 +150,7 @@ impl Mesh {
                     return Step::Halted(id, why);
                 }
                 Some(Done::Closed) => {
-                    self.turns(id, State::Down, "has stopped");
+                    self.turns(id, State::Down, "stopped");
                     return Step::Halted(id, "stopped".to_owned());
                 }
                 Some(Done::Read { link, read, bytes }) => self.read_done(id, link, read, bytes),
@@ -305,7 +305,7 @@ impl Mesh {
         self.end_links_of(id);
         self.end_calls_of(id, true);
         match &why {
-            Halt::Stopped => self.turns(id, State::Closing, "stops, as it was asked to"),
+            Halt::Stopped => self.turns(id, State::Closing, "shutting down on request"),
             Halt::Unregistered { why } | Halt::DirsOffline { why } | Halt::Metadata { why } => self.turns(id, State::Down, why),
         }
         let node = &mut self.hosts.get_mut(&id).expect("a node of this mesh").node;

@@ -14,11 +14,13 @@ mod truth;
 
 use super::canon::Digest;
 use super::explore::{Model, Taken};
+use crate::show;
 use klamm_core::id::BrokerId;
 use klamm_core::invariant::Verdict;
 use net::Message;
 use node::{Node, directory, id};
 use script::Script;
+use std::fmt;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -47,6 +49,14 @@ pub struct Bounds {
     pub shrinks: u8,
     /// Tries to do again at once what failed. Each lets time pass, and so leads to states that there were not before.
     pub retries: u8,
+}
+
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { flight, timers, crashes, losses, writes, elections, shrinks, retries } = self;
+        write!(f, "--flight {flight} --timers {timers} --crashes {crashes} --losses {losses} ")?;
+        write!(f, "--writes {writes} --elections {elections} --shrinks {shrinks} --retries {retries}")
+    }
 }
 
 impl Bounds {
@@ -260,17 +270,21 @@ impl Model for PartitionModel {
 
     fn tell(&self, state: &State, choice: &Choice) -> String {
         match *choice {
-            Choice::Deliver(at) => format!("arrives   {}", state.net[at].tell()),
-            Choice::Lose(at) => format!("is lost   {}", state.net[at].tell()),
-            Choice::Inform(i) => format!("metadata  {} reads on", i + 1),
-            Choice::Synced(i) => format!("synced    {}", i + 1),
-            Choice::Write(i) => format!("write     to {}", i + 1),
+            Choice::Deliver(at) => format!("deliver   {}", state.net[at].tell()),
+            Choice::Lose(at) => format!("drop      {}", state.net[at].tell()),
+            Choice::Inform(i) => format!("metadata  node {} applies the next update", i + 1),
+            Choice::Synced(i) => format!("flush     node {}", i + 1),
+            Choice::Write(i) => format!("produce   to node {}", i + 1),
             Choice::Elect { leader, keeps } => {
-                format!("elected   {leader}; {} {}", state.script.leader, if keeps { "stays in sync" } else { "is in sync no more" })
+                format!(
+                    "elect     node {leader}; node {} {}",
+                    state.script.leader,
+                    if keeps { "stays in the ISR" } else { "leaves the ISR" }
+                )
             }
-            Choice::Shrink(follower) => format!("shrunk    {follower} is in sync no more"),
-            Choice::Tick(i) => format!("timer     of {}: {}", i + 1, state.nodes[i].broker.deadline().map_or("none", |(_, why)| why)),
-            Choice::Crash { node, kept } => format!("crash     of {}: {kept} batches left", node + 1),
+            Choice::Shrink(follower) => format!("shrink    node {follower} leaves the ISR"),
+            Choice::Tick(i) => format!("timer     node {}: {}", i + 1, state.nodes[i].broker.deadline().map_or("none", |(_, why)| why)),
+            Choice::Crash { node, kept } => format!("crash     node {}: {kept} batches survive", node + 1),
         }
     }
 
@@ -281,17 +295,19 @@ impl Model for PartitionModel {
                 log.map(|log| log.batches.iter().map(|batch| batch.header().leader_epoch.to_string()).collect::<Vec<_>>().join(" "));
             let view = node.broker.view();
             let partition = view.partitions().find(|partition| partition.id.topic == script::TOPIC);
-            let role = partition.map_or("nothing".to_owned(), |partition| match (partition.leader(), partition.follower()) {
+            let role = partition.map_or("no replica".to_owned(), |partition| match (partition.leader(), partition.follower()) {
                 (Some(leader), _) => {
-                    format!("leads epoch {}, {:?}", leader.epoch, leader.isr().map(|isr| (isr.confirmed(), isr.proposed())))
+                    let isr = leader.isr().map(|isr| show::list(isr.confirmed()));
+                    let proposed = leader.isr().and_then(|isr| isr.proposed()).map(show::list);
+                    format!("leader in epoch {}, ISR {}, proposed ISR {}", leader.epoch, show::or_none(isr), show::or_none(proposed))
                 }
-                (_, Some(follower)) => format!("follows {:?} in epoch {}", follower.leader, follower.epoch),
-                _ => "opens its log".to_owned(),
+                (_, Some(follower)) => format!("follower in epoch {}, leader {}", follower.epoch, show::or_none(follower.leader)),
+                _ => "opening its log".to_owned(),
             });
             let synced = log.map_or(0, |log| log.synced);
             let high = partition.map_or(0, |partition| partition.high().0);
             format!(
-                "            {}: log of epochs [{}] durable below {synced}, committed below {high}, {role}",
+                "            node {}: batch epochs [{}], durable offset {synced}, high watermark {high}, {role}",
                 id(i),
                 records.unwrap_or_default()
             )

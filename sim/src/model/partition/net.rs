@@ -2,6 +2,7 @@
 
 use super::node::Node;
 use crate::model::canon::{self, Digest};
+use crate::show;
 use klamm_core::id::CallId;
 use klamm_core::wire::{Request, Response};
 use std::hash::Hash as _;
@@ -53,26 +54,29 @@ impl Message {
             Body::Ask { body: Request::Fetch(fetch), .. } => {
                 let of = fetch.topics.iter().flat_map(|topic| &topic.partitions).next();
                 let of = of.map(|it| {
-                    format!("from {} in epoch {}, the last of epoch {}", it.fetch_offset, it.current_leader_epoch, it.last_fetched_epoch)
+                    format!(
+                        "from offset {}, leader epoch {}, last fetched epoch {}",
+                        it.fetch_offset, it.current_leader_epoch, it.last_fetched_epoch
+                    )
                 });
-                format!("fetch {}", of.unwrap_or_default())
+                format!("Fetch {}", of.unwrap_or_default())
             }
             Body::Ask { body: Request::AlterPartition(ask), .. } => {
                 let isr = ask.topics.iter().flat_map(|topic| &topic.partitions).flat_map(|it| &it.new_isr_with_epochs);
-                format!("in sync are {:?}?", isr.map(|member| member.broker_id.0).collect::<Vec<_>>())
+                format!("AlterPartition, new ISR {}", show::list(isr.map(|member| member.broker_id)))
             }
-            Body::Ask { body, .. } => format!("{:?}", body.api()),
+            Body::Ask { body, .. } => body.api().name().to_owned(),
             Body::Answer(Response::Fetch(fetch)) => {
                 let of = fetch.responses.iter().flat_map(|topic| &topic.partitions).next();
                 let of = of.map(|it| {
                     let bytes = it.records.as_ref().map_or(0, klamm_core::wire::Records::len);
                     let diverging =
-                        (it.diverging_epoch.epoch.0 >= 0).then(|| format!(", diverges behind {}", it.diverging_epoch.end_offset));
-                    format!("{:?}, {bytes} bytes, committed below {}{}", it.error_code, it.high_watermark, diverging.unwrap_or_default())
+                        (it.diverging_epoch.epoch.0 >= 0).then(|| format!(", diverging epoch ends at {}", it.diverging_epoch.end_offset));
+                    format!("{}, {bytes} bytes, high watermark {}{}", it.error_code, it.high_watermark, diverging.unwrap_or_default())
                 });
-                format!("fetched {}", of.unwrap_or_default())
+                format!("Fetch response: {}", of.unwrap_or_default())
             }
-            Body::Answer(body) => format!("answer of {:?}", body.api()),
+            Body::Answer(body) => format!("{} response", body.api().name()),
         };
         format!("{} -> {}: {what}", self.from + 1, self.to + 1)
     }

@@ -4,6 +4,7 @@ use super::net::{Body, Message};
 use super::node::{CLIENT, Node, ghost, id, opening, peer};
 use super::script::{CONTROLLER_EPOCH, NAME, TOPIC, WALL};
 use super::{BROKERS, CONTROLLER, State};
+use crate::show;
 use klamm_core::broker::View;
 use klamm_core::broker::io::{Effect, Input, Unreachable, fetched_of};
 use klamm_core::error::ErrorCode;
@@ -69,8 +70,8 @@ impl State {
             Effect::Reply { conn: CLIENT, correlation, body, .. } => return self.acknowledged(correlation, &body),
             Effect::Reply { conn, correlation, body, .. } => self.reply(i, conn, correlation, body),
             Effect::HangUp { call } => self.hang_up(i, call, queue),
-            Effect::Halt { why } => return Err(format!("{} halts: {why:?}", id(i))),
-            Effect::Close { why, .. } => return Err(format!("{} closes a connection: {why}", id(i))),
+            Effect::Halt { why } => return Err(format!("node {} halted: {}", id(i), show::halt(&why))),
+            Effect::Close { why, .. } => return Err(format!("node {} closed a connection: {why}", id(i))),
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } | Effect::Note { .. } => {}
         }
         Ok(())
@@ -90,7 +91,7 @@ impl State {
         }
         let answer = match body {
             Request::Fetch(fetch) => {
-                let asked = fetch.topics.iter().flat_map(|topic| &topic.partitions).next().ok_or("a fetch of nothing")?;
+                let asked = fetch.topics.iter().flat_map(|topic| &topic.partitions).next().ok_or("a Fetch request has no partitions")?;
                 if asked.current_leader_epoch == CONTROLLER_EPOCH {
                     self.node(i).metadata = Some((call, asked.fetch_offset));
                     return Ok(());
@@ -106,7 +107,7 @@ impl State {
                 self.net.push(Rc::new(Message::new(i, CONTROLLER, Some((life, call)), Body::Ask { version, body })));
                 return Ok(());
             }
-            other => return Err(format!("{} asks the controller for {:?}", id(i), other.api())),
+            other => return Err(format!("node {} sent an unexpected {} request to the controller", id(i), other.api().name())),
         };
         self.node(i).open.remove(&call);
         queue.push_back((i, answer_of(call, answer)));
@@ -222,7 +223,7 @@ impl State {
     }
 
     fn acknowledged(&mut self, correlation: CorrelationId, body: &Response) -> Verdict {
-        let Response::Produce(body) = body else { return Err(format!("another answer: {body:?}")) };
+        let Response::Produce(body) = body else { return Err(format!("expected a Produce response, got {}", body.api().name())) };
         let Some(answer) = body.responses.iter().flat_map(|topic| &topic.partition_responses).next() else { return Ok(()) };
         if !answer.error_code.is_none() {
             return Ok(());
@@ -252,7 +253,7 @@ impl State {
             }
             self.pass(i)?;
         }
-        Err(format!("{} does not come up: {}", id(i), self.nodes[i].broker.summary()))
+        Err(format!("node {} did not start: {}", id(i), self.nodes[i].broker.summary()))
     }
 
     /// The next timer of a node fires.

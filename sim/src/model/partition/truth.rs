@@ -3,6 +3,7 @@
 use super::node::{Log, Node, id};
 use super::script::TOPIC;
 use super::{BROKERS, State};
+use crate::show;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_core::invariant::{self, Given, Verdict};
 use klamm_core::partition::Partition;
@@ -11,6 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A batch by what it holds and who wrote it.
 type Mark = (LeaderEpoch, u32);
+
+/// Formats a log for a violation message.
+fn marks(log: &[Mark]) -> String {
+    show::list(log.iter().map(|(epoch, crc)| format!("epoch {epoch} checksum {crc}")))
+}
 
 /// What was decided for ever.
 #[derive(Clone, Debug, Hash)]
@@ -57,7 +63,11 @@ impl Truth {
             return Ok(());
         }
         let held: Vec<Mark> = log.batches.iter().map(mark).collect();
-        Err(format!("{who} takes for committed what is below {high} of {held:?}, and committed is {:?}", self.committed))
+        Err(format!(
+            "{who} has high watermark {high}, but its log {} differs from the committed log {}",
+            marks(&held),
+            marks(&self.committed)
+        ))
     }
 }
 
@@ -84,7 +94,11 @@ impl State {
         let truth = std::rc::Rc::make_mut(&mut self.truth);
         log.batches[..log.synced].iter().try_for_each(|batch| {
             let (epoch, crc) = mark(batch);
-            truth.batches.give((epoch, batch.header().base_offset), crc)
+            let offset = batch.header().base_offset;
+            truth
+                .batches
+                .give((epoch, offset), crc)
+                .map_err(|_| format!("two different batches are durable at offset {offset} in epoch {epoch}"))
         })
     }
 
@@ -98,7 +112,7 @@ impl State {
         }
         if let Some(leader) = partition.leader() {
             if high < node.high {
-                return Err(format!("the high watermark of {} went back from {} to {high}", id(i), node.high));
+                return Err(format!("the high watermark of node {} went back from {} to {high}", id(i), node.high));
             }
             let (known, end) = (self.truth.committed.len(), place(high));
             if end > known && log.batches.len() >= end {
@@ -120,7 +134,10 @@ impl State {
             let sent = self.truth.sent.get(&number).copied();
             let is = self.truth.committed.get(place(at)).map(|(_, crc)| *crc);
             if sent.is_none() || is != sent {
-                return Err(format!("record {number} was acknowledged at {at}, and committed is {:?}", self.truth.committed));
+                return Err(format!(
+                    "record {number} was acknowledged at offset {at}, but the committed log is {}",
+                    marks(&self.truth.committed)
+                ));
             }
             if let Some(crc) = sent {
                 std::rc::Rc::make_mut(&mut self.truth).acknowledged.insert(at, crc);

@@ -13,9 +13,11 @@ mod truth;
 
 use super::canon::{Digest, Word};
 use super::explore::{Model, Taken};
+use crate::show;
 use klamm_core::invariant::Verdict;
 use net::{Caller, Message};
 use node::{Entry, Node, TOKEN, Value, offset};
+use std::fmt;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -42,6 +44,14 @@ pub struct Bounds {
     pub losses: u8,
     /// Records that a leader is given.
     pub writes: u8,
+}
+
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { voters, observers, epochs, log, flight, timers, crashes, losses, writes } = self;
+        write!(f, "--voters {voters} --observers {observers} --epochs {epochs} --log {log} ")?;
+        write!(f, "--flight {flight} --timers {timers} --crashes {crashes} --losses {losses} --writes {writes}")
+    }
 }
 
 impl Bounds {
@@ -224,16 +234,18 @@ impl Model for QuorumModel {
 
     fn tell(&self, state: &State, choice: &Choice) -> String {
         match *choice {
-            Choice::Deliver(at) => format!("arrives   {}", state.net[at].tell()),
-            Choice::Lose(at) => format!("is lost   {}", state.net[at].tell()),
-            Choice::Tick(i) => format!("timer     of {}", i + 1),
-            Choice::Saved(i) => format!("saved     {}: {:?}", i + 1, state.nodes[i].disk.saving.front()),
-            Choice::Synced(i) => format!("synced    {}, up to {}", i + 1, state.nodes[i].disk.log.len()),
-            Choice::Write(i) => format!("write     to {}", i + 1),
+            Choice::Deliver(at) => format!("deliver   {}", state.net[at].tell()),
+            Choice::Lose(at) => format!("drop      {}", state.net[at].tell()),
+            Choice::Tick(i) => format!("timer     node {}", i + 1),
+            Choice::Saved(i) => {
+                format!("save      node {}: {}", i + 1, show::or_none(state.nodes[i].disk.saving.front().map(show::election)))
+            }
+            Choice::Synced(i) => format!("flush     node {} up to offset {}", i + 1, state.nodes[i].disk.log.len()),
+            Choice::Write(i) => format!("append    to node {}", i + 1),
             Choice::Crash { node, kept, landed } => {
                 let disk = &state.nodes[node].disk;
                 format!(
-                    "crash     of {}: {kept} of {} records left, {landed} of {} elections saved",
+                    "crash     node {}: {kept} of {} records and {landed} of {} quorum state writes survive",
                     node + 1,
                     disk.log.len(),
                     disk.saving.len()
@@ -246,7 +258,7 @@ impl Model for QuorumModel {
         let line = |node: &Rc<Node>| {
             let records: Vec<String> = node.disk.log.iter().map(|entry| entry.epoch.to_string()).collect();
             format!(
-                "            {}: {:?} in epoch {}, log of epochs [{}] durable below {}, committed below {}",
+                "            node {}: {:?} in epoch {}, record epochs [{}], durable offset {}, high watermark {}",
                 node.replica.0,
                 node.quorum.role(),
                 node.quorum.epoch(),

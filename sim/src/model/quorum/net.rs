@@ -2,10 +2,12 @@
 
 use super::node::{Asked, Entry, Node};
 use crate::model::canon::{self, Digest};
+use crate::show;
 use klamm_core::client::io::Address;
 use klamm_core::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset};
 use klamm_core::request::Token;
 use klamm_core::wire::{Request, Response};
+use std::fmt;
 use std::hash::Hash as _;
 use std::rc::Rc;
 
@@ -43,6 +45,16 @@ pub(super) enum Outcome {
     Refused,
     Diverging { epoch: LeaderEpoch, end: Offset },
     Records { entries: Vec<Entry>, high: Option<Offset> },
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Refused => f.write_str("rejected"),
+            Self::Diverging { epoch, end } => write!(f, "diverging epoch {epoch} ends at offset {end}"),
+            Self::Records { entries, high } => write!(f, "records {}, high watermark {}", show::list(entries), show::or_none(*high)),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -90,20 +102,23 @@ impl Message {
         let what = match &self.body {
             Body::Ask(Request::Vote(body)) => body.topics.first().and_then(|topic| topic.partitions.first()).map(|ask| {
                 let what = if ask.pre_vote { "pre-vote" } else { "vote" };
-                format!("{what} in epoch {}? its log ends at {} in epoch {}", ask.replica_epoch, ask.last_offset, ask.last_offset_epoch)
+                format!(
+                    "{what} request for epoch {}, log end offset {}, last epoch {}",
+                    ask.replica_epoch, ask.last_offset, ask.last_offset_epoch
+                )
             }),
-            Body::Ask(body) => Some(format!("{:?}", body.api())),
+            Body::Ask(body) => Some(body.api().name().to_owned()),
             Body::Answer(Response::Vote(body)) => body.topics.first().and_then(|topic| topic.partitions.first()).map(|answer| {
                 format!(
-                    "granted {}, epoch {}, leader {}, {:?}",
+                    "Vote response: granted {}, epoch {}, leader {}, {}",
                     answer.vote_granted, answer.leader_epoch, answer.leader_id, answer.error_code
                 )
             }),
-            Body::Answer(body) => Some(format!("answer of {:?}", body.api())),
+            Body::Answer(body) => Some(format!("{} response", body.api().name())),
             Body::Fetch { asked: Asked { epoch, offset, last_epoch, .. }, .. } => {
-                Some(format!("fetch in epoch {epoch} from {offset}, the last record of epoch {last_epoch}"))
+                Some(format!("Fetch in epoch {epoch} from offset {offset}, last fetched epoch {last_epoch}"))
             }
-            Body::Fetched { epoch, outcome, .. } => Some(format!("fetched in epoch {epoch}: {outcome:?}")),
+            Body::Fetched { epoch, outcome, .. } => Some(format!("Fetch response in epoch {epoch}: {outcome}")),
         };
         format!("{} -> {}: {}", self.from + 1, self.to + 1, what.unwrap_or_default())
     }

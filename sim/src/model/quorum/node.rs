@@ -9,6 +9,7 @@ use klamm_core::rng::Rng;
 use klamm_core::time::Instant;
 use std::cell::OnceCell;
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
 use std::hash::Hash;
 use std::time::Duration;
 
@@ -17,6 +18,15 @@ use std::time::Duration;
 pub(super) struct Entry {
     pub(super) epoch: LeaderEpoch,
     pub(super) value: Value,
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.value {
+            Value::LeaderChange(leader) => write!(f, "epoch {}: leader change to {leader}", self.epoch),
+            Value::Data(number) => write!(f, "epoch {}: record {number}", self.epoch),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

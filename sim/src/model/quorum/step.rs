@@ -64,7 +64,7 @@ impl State {
                 self.node(i).high = high;
                 self.unpark(i);
             }
-            Action::Change { .. } => return Err("voters change that nobody has changed".to_owned()),
+            Action::Change { .. } => return Err("the voter set changed without a request".to_owned()),
         }
         Ok(())
     }
@@ -319,7 +319,7 @@ impl State {
         let (_, mine) = node.disk.end_of(epoch);
         let to = mine.min(place(end));
         if offset(to) < node.high {
-            return Err(format!("{} must cut its log to {to}, and {} is committed", node.replica.0, node.high));
+            return Err(format!("node {} must truncate its log to {to}, below its high watermark {}", node.replica.0, node.high));
         }
         node.disk.log.truncate(to);
         node.disk.durable = node.disk.durable.min(to);

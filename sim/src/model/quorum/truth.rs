@@ -2,6 +2,7 @@
 
 use super::State;
 use super::node::{Disk, Entry, offset, place};
+use crate::show;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_core::invariant::{self, Given, Verdict};
 use klamm_core::quorum::Replica;
@@ -24,12 +25,14 @@ impl Truth {
 
     /// `voter` tells that it votes, or has it on its disk.
     pub(super) fn votes(&mut self, voter: Replica, epoch: LeaderEpoch, candidate: Replica) -> Verdict {
-        self.votes.give((voter, epoch), candidate)
+        self.votes.give((voter, epoch), candidate).map_err(|_| format!("node {} voted for two candidates in epoch {epoch}", voter.0))
     }
 
     /// `leader` begins to lead.
     pub(super) fn leads(&mut self, leader: Replica, epoch: LeaderEpoch, disk: &Disk, voters: &BTreeSet<Replica>) -> Verdict {
-        self.leaders.give_once(epoch, leader.0)?;
+        self.leaders.give_once(epoch, leader.0).map_err(|_| {
+            format!("epoch {epoch} was won twice: by node {}, then by node {}", show::or_none(self.leaders.get(&epoch)), leader.0)
+        })?;
         invariant::elected(leader, voters, |voter| self.votes.get(&(*voter, epoch)).copied())?;
         // Who hears late of an election that a newer one has overtaken lacks what was committed since.
         let before = self.by.range(..epoch).map(|(_, len)| *len).max().unwrap_or(0);
@@ -41,13 +44,18 @@ impl Truth {
         if disk.log.get(..len) == self.committed.get(..len) {
             return Ok(());
         }
-        Err(format!("{} holds {:?} below {len}, and committed is {:?}", who.0, disk.log, self.committed))
+        Err(format!(
+            "the log of node {} {} differs below offset {len} from the committed log {}",
+            who.0,
+            show::list(&disk.log),
+            show::list(&self.committed)
+        ))
     }
 
     /// A follower was told that what it holds below `high` is committed.
     pub(super) fn knows(&self, who: Replica, disk: &Disk, high: Offset) -> Verdict {
         if place(high) > self.committed.len() {
-            return Err(format!("{} takes for committed what is below {high}, and leaders have committed {:?}", who.0, self.committed));
+            return Err(format!("node {} has high watermark {high}, beyond the committed log {}", who.0, show::list(&self.committed)));
         }
         self.holds(who, disk, place(high))
     }
@@ -58,7 +66,7 @@ impl State {
     pub(super) fn commits(&mut self, i: usize, high: Offset) -> Verdict {
         let node = &self.nodes[i];
         if high < node.high {
-            return Err(format!("the high watermark of {} went back from {} to {high}", node.replica.0, node.high));
+            return Err(format!("the high watermark of node {} went back from {} to {high}", node.replica.0, node.high));
         }
         invariant::committed_in_own_epoch(high, node.led_from)?;
         let log = &node.disk.log[..place(high)];
@@ -82,7 +90,8 @@ impl State {
             let agrees = node.disk.log.iter().zip(committed).take(node.disk.durable).take_while(|(a, b)| a == b).count();
             offset(agrees)
         });
-        invariant::committed_by_majority(offset(committed.len()), self.voters, ends).map_err(|what| format!("lost: {what}"))?;
+        invariant::committed_by_majority(offset(committed.len()), self.voters, ends)
+            .map_err(|what| format!("committed records lost: {what}"))?;
         self.nodes.iter().try_for_each(|node| self.truth.knows(node.replica, &node.disk, node.high))
     }
 
@@ -95,7 +104,11 @@ impl State {
                 if let Some(last) = last
                     && a[..=last] != b[..=last]
                 {
-                    return Err(format!("two logs have a record of the same epoch at {last} and differ before it: {a:?} and {b:?}"));
+                    return Err(format!(
+                        "two logs have the same epoch at offset {last} but differ before it: {} and {}",
+                        show::list(a),
+                        show::list(b)
+                    ));
                 }
             }
         }

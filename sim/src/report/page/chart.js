@@ -64,7 +64,7 @@ function layout() {
     row('gap', 8);
     row('leaders', 20, { partition, label: 'leader, epoch' });
     if (partition.decided.length) {
-      for (const node of Object.keys(partition.replicas).map(Number)) row('isr', 11, { partition, node, label: 'in sync: ' + node });
+      for (const node of Object.keys(partition.replicas).map(Number)) row('isr', 11, { partition, node, label: 'ISR: node ' + node });
     }
     row('gap', 6);
     row('curves', 210, { partition, label: partition.name });
@@ -220,7 +220,7 @@ function drawPair(row) {
   for (const band of run.bands) {
     if (band.other === null || pairOf(band) !== row.pair || !inView(band.from, band.until)) continue;
     stretch(band.from, band.until, row.top + 2, 9, band.name === 'slow' ? colors.info : colors.fault, 2);
-    const way = band.name === 'one-way' ? band.node + ' → ' + band.other + ' held' : band.name;
+    const way = band.name === 'one-way' ? band.node + ' → ' + band.other + ' blocked' : band.name;
     within(way, band.from, band.until, row.top + 10.5, colors.paper);
   }
 }
@@ -231,7 +231,7 @@ function drawLeaders(row) {
     const color = led.leader < 0 ? colors.down : nodeColor(led.leader);
     stretch(led.from, led.until, row.top + 2, row.size - 4, color);
     stretch(led.from, led.from, row.top, row.size, colors.ink);
-    within(led.leader < 0 ? 'nobody' : 'node ' + led.leader + ', epoch ' + led.epoch, led.from, led.until, row.top + 14, colors.paper);
+    within(led.leader < 0 ? 'no leader' : 'node ' + led.leader + ', epoch ' + led.epoch, led.from, led.until, row.top + 14, colors.paper);
   }
 }
 

@@ -20,17 +20,17 @@ function why() {
   const found = element('found');
   if (!run.found) {
     found.className = 'clean';
-    found.textContent = 'Nothing was found: this run is clean.';
+    found.textContent = 'No violations: this run is clean.';
     element('go').disabled = true;
     element('story').parentElement.querySelectorAll('h2, .hint').forEach((part) => part.remove());
     return;
   }
-  const name = run.found.partition === null ? '' : ', of ' + run.partitions[run.found.partition].name;
+  const name = run.found.partition === null ? '' : ', in ' + run.partitions[run.found.partition].name;
   found.append(make('b', 'First violation, at ' + seconds(run.found.at, true) + name), run.found.what);
   run.story.forEach(([at, node, kind, text], number) => {
     const line = make('li', undefined, kind);
     line.tabIndex = 0;
-    line.append(make('time', seconds(at, true)), make('span', node < 0 ? '' : 'node ' + node), make('span', kind === 'found' ? 'here it is found' : text));
+    line.append(make('time', seconds(at, true)), make('span', node < 0 ? '' : 'node ' + node), make('span', kind === 'found' ? 'violation detected' : text));
     if (node > 0) line.children[1].style.color = 'var(--n' + ((node - 1) % 9 + 1) + ')';
     line.onclick = () => stepTo(number);
     line.onkeydown = (event) => { if (event.key === 'Enter') stepTo(number); };
@@ -60,14 +60,14 @@ function more() {
   const faults = Object.entries(run.faults);
   if (faults.length) {
     const list = make('ul');
-    faults.forEach(([name, [planned, bit]]) => list.append(make('li', name + ': planned ' + planned + ', bit ' + bit)));
+    faults.forEach(([name, [planned, bit]]) => list.append(make('li', name + ': planned ' + planned + ', took effect ' + bit)));
     fold('Faults', list);
   }
-  fold('The plan', make('pre', run.plan));
+  fold('Plan', make('pre', run.plan));
   if (run.left_out.length) {
     const list = make('ul');
     run.left_out.forEach((what) => list.append(make('li', what)));
-    fold('What this page leaves out', list);
+    fold('Omitted from this report', list);
   }
 }
 
@@ -79,11 +79,11 @@ function legend() {
     entry.append(sign, text);
     element('legend').append(entry);
   };
-  for (const [text, color] of [['up', 'up'], ['recovering', 'recovering'], ['closing', 'closing'], ['down', 'down'], ['paused', 'paused'], ['fault', 'fault']]) add(text, color);
-  add('log end (thick: leads)', '', 'line');
+  for (const [text, color] of [['up', 'up'], ['recovering', 'recovering'], ['shutting down', 'closing'], ['down', 'down'], ['paused', 'paused'], ['fault', 'fault']]) add(text, color);
+  add('log end (thick: leader)', '', 'line');
   add('high watermark', '', 'line dashed');
-  for (const [text, color] of [['operation ok', 'ok'], ['failed', 'fail'], ['unknown', 'info'], ['never ended', 'open']]) add(text, color);
-  add('pale: of another partition; thin in the rows “in sync”: a replica that is not; pale there: in the ELR', 'line');
+  for (const [text, color] of [['operation ok', 'ok'], ['failed', 'fail'], ['unknown', 'info'], ['never completed', 'open']]) add(text, color);
+  add('pale operation: another partition; in the ISR rows, thin: not in the ISR, pale: in the ELR', 'line');
 }
 
 function choosePartition() {
@@ -112,7 +112,7 @@ function tellMoment() {
     const point = points[lastAt(points, at)];
     if (!point) continue;
     const [, part, epoch, leader, start, end, durable, high] = point;
-    const role = part === 2 ? 'follows ' + (leader < 0 ? 'nobody' : leader) : WORDS[part];
+    const role = part === 2 ? (leader < 0 ? 'no leader' : 'follower of ' + leader) : WORDS[part];
     const made = line(['node ' + node, role, ...(part < 2 ? [] : [epoch, start, end, durable, high])], 'td');
     made.children[0].style.color = 'var(--n' + ((node - 1) % 9 + 1) + ')';
   }
@@ -124,7 +124,7 @@ function tellNotes() {
   const list = element('notes');
   list.textContent = '';
   const seen = run.notes.filter(([at]) => at >= view.from && at <= view.until);
-  element('notes-count').textContent = seen.length > NOTES_MAX ? 'the last ' + NOTES_MAX + ' of ' + seen.length : seen.length;
+  element('notes-count').textContent = seen.length > NOTES_MAX ? 'last ' + NOTES_MAX + ' of ' + seen.length : seen.length;
   for (const [at, node, level, text] of seen.slice(-NOTES_MAX)) {
     const line = make('li', undefined, level);
     line.append(make('time', seconds(at, true)), make('span', 'node ' + node), make('span', text));
@@ -148,7 +148,7 @@ function show() {
   draw();
   element('partition').value = view.partition;
   for (const name of ['messages', 'narrow', 'clients']) element(name).checked = view[name];
-  const shown = view.messages ? ', ' + drawn.messages + (drawn.meant > drawn.messages ? ' of ' + drawn.meant + ' messages: zoom in for all' : ' messages') : '';
+  const shown = view.messages ? ', ' + drawn.messages + (drawn.meant > drawn.messages ? ' of ' + drawn.meant + ' messages (zoom in to see all)' : ' messages') : '';
   element('range').textContent = seconds(Math.max(view.from, 0), true) + ' to ' + seconds(Math.min(view.until, END), true) + shown;
   [...element('story').children].forEach((line, number) => line.classList.toggle('here', number === view.line));
   // For whoever looks at the page by a program.

@@ -1,7 +1,7 @@
 // What a pointer is on, and where everything stands at a moment.
-const WORDS = ['is down', 'log not open', 'follows', 'leads'];
+const WORDS = ['down', 'log not open', 'follower', 'leader'];
 
-const kilo = (list) => list.length ? list.join(', ') : 'nobody';
+const kilo = (list) => list.length ? list.join(', ') : 'empty';
 
 function touched(deed) {
   return deed[6].map(([key, first, last, count]) => {
@@ -13,24 +13,24 @@ function touched(deed) {
 }
 
 function wordsOfDeed(deed) {
-  const end = deed[3] < 0 ? 'never ended' : deed[5] + ' after ' + ((deed[3] - deed[2]) / 1e6).toFixed(3) + ' ms';
-  return deed[4] + ' of process ' + deed[1] + ', begun at ' + seconds(deed[2], true) + ', ' + end + '\n' + [touched(deed), deed[7]].filter(Boolean).join('\n');
+  const end = deed[3] < 0 ? 'never completed' : deed[5] + ' after ' + ((deed[3] - deed[2]) / 1e6).toFixed(3) + ' ms';
+  return deed[4] + ' of process ' + deed[1] + ', started at ' + seconds(deed[2], true) + ', ' + end + '\n' + [touched(deed), deed[7]].filter(Boolean).join('\n');
 }
 
 const nameOfEnd = (end) => end < 0 ? 'client ' + -end : 'node ' + end;
 
 function wordsOfMessage(message) {
   const parts = message[6].map(([number, text]) => run.partitions[number].name + ': ' + text);
-  const came = message[1] < 0 ? 'lost' : 'taken in after ' + ((message[1] - message[0]) / 1e6).toFixed(3) + ' ms';
-  return [run.apis[message[4]] + (message[5] ? ' answer' : '') + ', ' + nameOfEnd(message[2]) + ' → ' + nameOfEnd(message[3]),
+  const came = message[1] < 0 ? 'lost' : 'received after ' + ((message[1] - message[0]) / 1e6).toFixed(3) + ' ms';
+  return [run.apis[message[4]] + (message[5] ? ' response' : '') + ', ' + nameOfEnd(message[2]) + ' → ' + nameOfEnd(message[3]),
     'sent at ' + seconds(message[0], true) + ', ' + came, message[7], ...parts].filter(Boolean).join('\n');
 }
 
 function wordsOfReplica(node, point) {
   const [, part, epoch, leader, start, end, durable, high] = point;
-  if (part < 2) return 'node ' + node + ' ' + WORDS[part];
-  const role = part === 3 ? 'leads' : leader < 0 ? 'follows nobody' : 'follows ' + leader;
-  return 'node ' + node + ' ' + role + ' in epoch ' + epoch + ': log ' + start + '…' + end + ', durable ' + durable + ', high watermark ' + high;
+  if (part < 2) return 'node ' + node + ': ' + WORDS[part];
+  const role = part === 3 ? 'leader' : leader < 0 ? 'no leader' : 'follower of ' + leader;
+  return 'node ' + node + ': ' + role + ' in epoch ' + epoch + ', log ' + start + '…' + end + ', durable ' + durable + ', high watermark ' + high;
 }
 
 // The nearest of the deeds of a lane, within some pixels.
@@ -70,7 +70,7 @@ function wordsAt(px, py) {
   if (row.kind === 'node') {
     const life = lives[row.node][lastAt(lives[row.node], at + room, (life) => life.from)];
     if (life) words.push('node ' + row.node + ' ' + life.state + ' since ' + seconds(life.from, true) + ': ' + life.why);
-    for (const band of near(run.bands, row.node, at, room, (band) => band.other === null)) words.push(band.name + ': ' + band.text);
+    for (const band of near(run.bands, row.node, at, room, (band) => band.other === null)) words.push(band.text.startsWith(band.name) ? band.text : band.name + ': ' + band.text);
     const notes = run.notes.filter(([when, node]) => node === row.node && Math.abs(when - at) < room);
     for (const note of notes.slice(0, 6)) words.push('· ' + note[3]);
   } else if (row.kind === 'pair') {
@@ -91,7 +91,7 @@ function replicasAt(partition, at) {
   const decided = partition.decided[lastAt(partition.decided, at)];
   if (decided) {
     const [, leader, epoch, isr, elr] = decided;
-    words.push('decided: ' + (leader < 0 ? 'nobody' : leader) + ' leads in epoch ' + epoch + ', ISR ' + kilo(isr) + (elr.length ? ', ELR ' + kilo(elr) : ''));
+    words.push('controller: leader ' + (leader < 0 ? 'none' : leader) + ', epoch ' + epoch + ', ISR ' + kilo(isr) + (elr.length ? ', ELR ' + kilo(elr) : ''));
   }
   for (const [node, points] of Object.entries(partition.replicas)) {
     const point = points[lastAt(points, at)];

@@ -6,7 +6,9 @@ pub mod reader;
 pub mod writer;
 
 use crate::plan::CompactionKnobs;
+use crate::show;
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// The topic.
 pub const TOPIC: &str = "compacted";
@@ -22,6 +24,13 @@ pub struct Written {
     pub is_tombstone: bool,
     /// When it was sent first, in ms of the clients' clock.
     pub at: i64,
+}
+
+impl fmt::Display for Written {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.is_tombstone { "tombstone" } else { "record" };
+        write!(f, "{kind} {} with key {}, sent at {} ms", self.number, self.key, self.at)
+    }
 }
 
 /// What is known of one partition.
@@ -86,12 +95,12 @@ impl Ledger {
     fn place(&mut self, base: i64, start: i64) -> Result<(), String> {
         match self.open_at {
             Some(before) if before == base => return Ok(()),
-            Some(before) if before >= start => return Err(format!("what stands at {before} stands at {base}, too")),
+            Some(before) if before >= start => return Err(format!("the batch at offset {before} is duplicated at offset {base}")),
             Some(before) => drop(self.records.split_off(&before)),
             None => {}
         }
         if let Some((last, _)) = self.records.last_key_value().filter(|(last, _)| **last >= base) {
-            return Err(format!("it was written at {base}, and what was written before at {last}"));
+            return Err(format!("a batch was written at offset {base}, but an earlier write is at offset {last}"));
         }
         self.open_at = Some(base);
         self.records.extend((base..).zip(self.open.iter().copied()));
@@ -117,7 +126,7 @@ impl Ledger {
         written
             .filter(|written| written.number == number)
             .copied()
-            .ok_or_else(|| format!("offset {offset} holds the record {number}, and {written:?} was written there"))
+            .ok_or_else(|| format!("offset {offset} holds record {number}, but the record written there is [{}]", show::or_none(written)))
     }
 
     /// Somebody has read everything below `end`: what is there of each key is the last that was written, or nothing where that was a tombstone, and long ago.
@@ -135,8 +144,9 @@ impl Ledger {
             let is_excused = has_expired && (seen.is_none() || now - round.began >= kept.tombstones_ms);
             if seen.is_none_or(|(at, _)| at != offset) && !is_deleted && !is_excused {
                 return Err(format!(
-                    "the last record of key {key} is {written:?} at {offset}, and who has read all below {end} since {} saw {seen:?}",
-                    round.began
+                    "a consumer missed the latest record of key {key} at offset {offset} [{written}]: reading up to offset {end} from time {}, it last saw the key at offset {}",
+                    round.began,
+                    show::or_none(seen.map(|(at, _)| at))
                 ));
             }
         }

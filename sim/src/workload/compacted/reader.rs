@@ -71,10 +71,10 @@ impl Reader {
             if offset >= high {
                 return Err(format!("read offset {offset} at or above the high watermark {high}"));
             }
-            let written = number_of(&record).ok_or_else(|| format!("offset {offset} holds what nobody wrote"))?;
+            let written = number_of(&record).ok_or_else(|| format!("offset {offset} holds a record that was never produced"))?;
             let written = self.book.borrow_mut().compacted.entry(self.partition).or_default().saw(offset, written, start)?;
             if record.payload.value.is_none() != written.is_tombstone || record.payload.key != Some(written.key.to_string().into()) {
-                return Err(format!("offset {offset} holds {record:?}, and {written:?} was written there"));
+                return Err(format!("the key or value at offset {offset} differs from what was written [{written}]"));
             }
             self.round.state.insert(written.key, (offset, written));
             next = offset + 1;
@@ -93,11 +93,11 @@ impl Reader {
             Ok(batches) => batches,
             // It is asked for again, until another replica leads.
             Err(_) if self.book.borrow().rots => return Ok(Vec::new()),
-            Err(bad) => return Err(format!("a consumer was sent a damaged batch: {bad:?}")),
+            Err(bad) => return Err(format!("a consumer received a corrupt batch [{bad}]")),
         };
         let records = batches.iter().map(|batch| Records::of(batch, 16 << 20).and_then(Iterator::collect));
         let all: Result<Vec<Vec<Record>>, _> = records.collect();
-        all.map(|all| all.into_iter().flatten().collect()).map_err(|bad| format!("a record cannot be read: {bad:?}"))
+        all.map(|all| all.into_iter().flatten().collect()).map_err(|bad| format!("cannot decode a record [{bad}]"))
     }
 
     fn finish(&mut self, now: Now, end: i64) {

@@ -77,7 +77,9 @@ impl Writer {
                 book.writing -= 1;
                 book.compacted.entry(self.partition).or_default().acknowledged(answer.base_offset.0, answer.log_start_offset.0)
             }
-            code if out_of_line || code == ErrorCode::INVALID_RECORD => Err(format!("{:?} was next, and was refused: {code:?}", self.open)),
+            code if out_of_line || code == ErrorCode::INVALID_RECORD => {
+                Err(format!("the next batch (sequence {}) was rejected with {code}", self.sequence))
+            }
             _ => Ok(()),
         };
         book.violations.extend(verdict.err().map(|what| format!("{TOPIC}-{}: {what}", self.partition)));

@@ -143,7 +143,7 @@ impl Holdings {
             return Ok(());
         }
         if epoch < beat.epoch {
-            return Err(format!("{} of epoch {} was told that it is of epoch {epoch}", beat.owner, beat.epoch));
+            return Err(format!("the member epoch of {} went back from {} to {epoch}", beat.owner, beat.epoch));
         }
         let holder = self.holders.entry(beat.process).or_default();
         if beat.sent <= holder.left {
@@ -174,13 +174,16 @@ impl Holdings {
             // Where one of them is classic, a static member's successor takes its place at once (KIP-345).
             let before = before.filter(|_| !beat.is_classic || holder.owner != *owner);
             if let Some(before) = before.filter(|_| holder.must_be_in(node, now)) {
-                let has = format!("process {other}, {}, has had it since epoch {before}", holder.owner);
-                return Err(format!("{part:?} was given to process {process}, {owner}, in epoch {epoch}, and {has}"));
+                let has = format!("process {other} ({}) has owned it since epoch {before}", holder.owner);
+                return Err(format!(
+                    "partition {}-{} was assigned to process {process} ({owner}) in epoch {epoch}, but {has}",
+                    part.0, part.1
+                ));
             }
         }
         let of_epoch = self.given.entry(part).or_default().entry(epoch).or_insert_with(|| Gift { owner: owner.clone(), ..Gift::default() });
         if of_epoch.owner != *owner {
-            return Err(format!("{part:?} was given to {} and to {owner} in epoch {epoch}", of_epoch.owner));
+            return Err(format!("partition {}-{} was assigned to both {} and {owner} in epoch {epoch}", part.0, part.1, of_epoch.owner));
         }
         // A static member's successor has what it had. Of two whose questions were open at the same time, either may be the successor.
         if beat.sent >= of_epoch.at {
@@ -219,7 +222,7 @@ impl Holdings {
         let part = (*self.ids.get(topic)?, index);
         let (epoch, Gift { owner, holders, at }) = self.given.get(&part)?.last_key_value()?;
         let is_back = known.and_then(|known| known.again).is_some_and(|again| *at < again + ARRIVES);
-        (!holders.contains(&process) && !is_back).then(|| format!("{owner} had it since epoch {epoch}"))
+        (!holders.contains(&process) && !is_back).then(|| format!("{owner} had owned the partition since epoch {epoch}"))
     }
 
     /// The group was forgotten, and begins anew.

@@ -5,8 +5,10 @@
 
 use super::holdings::Holdings;
 use super::spans::Spans;
+use crate::show;
 use klamm_core::client::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// Not ended yet, or of unknown outcome: it may take effect at any time.
 const OPEN: u64 = u64::MAX;
@@ -22,6 +24,13 @@ pub struct Who {
     pub generation: i32,
     /// The process behind it, which the coordinator cannot see.
     pub process: u64,
+}
+
+impl fmt::Display for Who {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "member {}, generation {}, process {}", self.member, self.generation, self.process)?;
+        self.instance.iter().try_for_each(|instance| write!(f, ", instance {instance}"))
+    }
 }
 
 /// What became of a part of a commit.
@@ -147,12 +156,12 @@ impl Ledger {
         }
         for part in parts {
             if let Some(other) = self.still_has(who.generation, &owner, &part) {
-                return Err(format!("{part} is given to {owner} in generation {}, and {other} has yet to give it up", who.generation));
+                return Err(format!("{part} was assigned to {owner} in generation {} before {other} revoked it", who.generation));
             }
             let place = (who.generation, part);
             match self.owners.get(&place) {
                 Some(other) if *other != owner => {
-                    return Err(format!("{} is owned by {other} and by {owner} in generation {}", place.1, who.generation));
+                    return Err(format!("{} is owned by both {other} and {owner} in generation {}", place.1, who.generation));
                 }
                 Some(_) => {}
                 None => drop(self.owners.insert(place, owner.clone())),
@@ -200,9 +209,9 @@ impl Ledger {
 
     fn why_fenced(&self, who: &Who) -> Option<String> {
         if who.generation < self.newest {
-            return Some(format!("generation {} was complete", self.newest));
+            return Some(format!("generation {} had already completed", self.newest));
         }
-        self.replaced.get(&(who.member.clone(), who.process)).map(|by| format!("{by} had taken its instance over"))
+        self.replaced.get(&(who.member.clone(), who.process)).map(|by| format!("{by} had already taken over its group.instance.id"))
     }
 
     /// What became of it, on one partition.
@@ -219,7 +228,7 @@ impl Ledger {
                 (all[at].end, all[at].taken) = (all[at].end.min(now), true);
                 let Commit { who, fenced, fenced_of, sent } = &self.commits[no.0];
                 if let Some(why) = fenced.as_ref().or_else(|| fenced_of.get(part)) {
-                    return Err(format!("a commit to {part} by {who:?} sent at {sent} was taken, though {why} before"));
+                    return Err(format!("a commit for {part} by [{who}] sent at {sent} was accepted although {why}"));
                 }
             }
         }
@@ -249,7 +258,7 @@ impl Ledger {
         let all = self.written.entry(part.clone()).or_default();
         if !knows_all {
             let is_known = offset < 0 || all.iter().any(|written| written.offset == offset && written.sent <= now);
-            return if is_known { Ok(()) } else { Err(format!("offset {offset} is committed of {part}, and nobody committed it")) };
+            return if is_known { Ok(()) } else { Err(format!("the committed offset of {part} is {offset}, which no member committed")) };
         }
         // The newest to begin of those that had certainly ended before: what ended before it began is gone.
         let floor = all.iter().filter(|written| written.end < sent).map(|written| written.sent).max();
@@ -257,7 +266,7 @@ impl Ledger {
         if offset < 0 {
             return match floor {
                 None => Ok(()),
-                Some(_) => Err(format!("nothing is committed of {part}, though a commit had been taken")),
+                Some(_) => Err(format!("{part} has no committed offset although a commit was accepted")),
             };
         }
         let fitting = all.iter().enumerate().filter(|(_, written)| written.offset == offset && written.sent <= now && !gone(written));
@@ -265,7 +274,10 @@ impl Ledger {
         match fitting.as_slice() {
             [] => {
                 let newest = all.iter().filter(|written| Some(written.sent) == floor).map(|written| written.offset).next_back();
-                Err(format!("offset {offset} is committed of {part}, which no commit explains; the last that was taken said {newest:?}"))
+                Err(format!(
+                    "the committed offset {offset} of {part} matches no valid commit; the last accepted one was [{}]",
+                    show::or_none(newest)
+                ))
             }
             // What was seen has taken effect.
             [one] => {

@@ -283,7 +283,7 @@ impl MemberActor {
             }
             // It goes on from what was committed; by then another replica may lead.
             Event::Corrupt { .. } if self.book.borrow().rots => self.crash(now, TURNED_AWAY),
-            Event::Corrupt { part, at } => self.violation(format!("a member was sent what cannot be read, at {at} of {part}")),
+            Event::Corrupt { part, at } => self.violation(format!("a member received a corrupt record at offset {at} of {part}")),
             Event::Refused { error } => self.refused(now, error),
             Event::Closed => {
                 let away = self.pause(3 * TURNED_AWAY);
@@ -345,7 +345,7 @@ impl MemberActor {
     /// Records go on where those before ended, and hold what somebody wrote.
     fn check(&mut self, part: &TopicPartition, records: &[Record]) {
         if !self.next.contains_key(part) && !self.told.contains(part) {
-            self.violation(format!("a member began to read {part} before it was told where its group is"));
+            self.violation(format!("a member consumed {part} before fetching the group's committed offset"));
         }
         for record in records {
             let at = record.offset.0;
@@ -353,11 +353,11 @@ impl MemberActor {
                 match key_of(part).filter(|key| next < at && self.book.borrow().may_be_gone(*key, at - 1)) {
                     // It lost its place there, as by a rebalance.
                     Some(key) => self.changes.push(vec![key]),
-                    None => self.violation(format!("a member was to go on at {next} of {part}, and was given {at}")),
+                    None => self.violation(format!("a member's position in {part} was {next}, but it received offset {at}")),
                 }
             }
             if record.payload.value.as_deref().and_then(decode).is_none() {
-                self.violation(format!("a member was given what nobody wrote, at {at} of {part}"));
+                self.violation(format!("a member received a record that was never produced, at offset {at} of {part}"));
             }
         }
     }

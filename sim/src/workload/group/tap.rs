@@ -173,7 +173,7 @@ fn synced(now: u64, sent: u64, who: &Who, response: &SyncGroupResponse, ledger: 
         return Ok(());
     }
     let assignment = ConsumerProtocolAssignment::decode(response.assignment.clone())
-        .map_err(|bad| format!("{who:?} was sent an assignment that cannot be read: {bad:?}"))?;
+        .map_err(|bad| format!("cannot decode the assignment sent to [{who}]: {bad}"))?;
     if let Some(holdings) = &mut ledger.holdings {
         let named = assignment.assigned_partitions.iter().flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)));
         let assigned = holdings.known(named);

@@ -7,6 +7,7 @@ use super::ledger::Ledger;
 use super::onlooker::committed;
 use super::tap::Tap;
 use crate::actor::{Actor, FromClient, ToClient};
+use crate::show;
 use crate::workload::line::{Heard, Line, is_elsewhere};
 use crate::workload::{Book, place};
 use klamm_core::client::TopicPartition;
@@ -140,7 +141,7 @@ impl Watch {
                 if self.good {
                     self.book.borrow_mut().groups.entry(self.groups[at].clone()).or_default().changed.clear();
                 }
-                self.say(at, format!("members were let out: {}", answer.error_code));
+                self.say(at, format!("removing members returned {}", answer.error_code));
             }
             (Question::Committed(at), Response::OffsetFetch(answer)) => {
                 let (tap, call) = (&mut self.taps[at], CallId(self.calls));
@@ -151,21 +152,22 @@ impl Watch {
             (Question::State(at), Response::DescribeGroups(response)) => {
                 let state = response.groups.first().map(|group| (group.error_code, group.group_state.as_str(), group.members.len()));
                 self.good &= matches!(state, Some((ErrorCode::NONE, "Stable", 1..)));
-                self.say(at, format!("it is {state:?}"));
+                let state = state.map(|(error, state, members)| format!("{error}, state {state}, {members} members"));
+                self.say(at, format!("DescribeGroups returned {}", show::or_none(state)));
             }
             (Question::State(at), Response::ListGroups(response)) => {
                 let state = response.groups.iter().find(|group| group.group_id == self.groups[at]).map(|group| &*group.group_state);
                 self.good &= state == Some("Stable");
-                self.say(at, format!("it is {state:?}"));
+                self.say(at, format!("ListGroups returned state {}", show::or_none(state)));
             }
             (Question::Deletion(at), Response::DeleteGroups(answer)) => {
                 let code = answer.results.first().map(|result| result.error_code);
                 if code == Some(ErrorCode::NONE) {
-                    let what = format!("group {} was deleted though it had members", self.groups[at]);
+                    let what = format!("group {} was deleted although it had members", self.groups[at]);
                     self.book.borrow_mut().violations.push(what);
                 }
                 self.good = code == Some(ErrorCode::NON_EMPTY_GROUP);
-                self.say(at, format!("its deletion is answered by {code:?}"));
+                self.say(at, format!("DeleteGroups returned {}", show::or_none(code)));
             }
             (Question::Ends | Question::Removal(_) | Question::Committed(_) | Question::State(_) | Question::Deletion(_), _) => {
                 self.good = false;
@@ -192,14 +194,14 @@ impl Watch {
                 let end = self.ends.get(&part).copied().unwrap_or(0);
                 // Of a partition that nothing was ever read from, nothing need be committed.
                 if answer.committed_offset.0.max(0) < end {
-                    behind.push(format!("{part} at {} of {end}", answer.committed_offset));
+                    behind.push(format!("{part} committed {} of {end}", answer.committed_offset));
                 }
             }
         }
         self.good &= response.error_code == ErrorCode::NONE && behind.is_empty();
         // Of a group, the others know nothing.
         if !is_elsewhere(response.error_code) {
-            self.say(at, format!("{:?}, behind: {behind:?}", response.error_code));
+            self.say(at, format!("OffsetFetch returned {}, lagging partitions {}", response.error_code, show::list(&behind)));
         }
     }
 

@@ -1,0 +1,117 @@
+//! Rules for the structure of the source code: which modules may import which.
+
+mod imports;
+
+use imports::{Crate, Imports};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::Path;
+
+/// The root files of all libraries and binaries, relative to the workspace.
+const ROOTS: [&str; 7] = [
+    "core/src/lib.rs",
+    "node/src/lib.rs",
+    "node/src/main.rs",
+    "sim/src/lib.rs",
+    "sim/src/main.rs",
+    "jepsen/src/lib.rs",
+    "jepsen/src/main.rs",
+];
+
+/// Parses the crate with this root file, relative to the workspace.
+fn workspace_crate(root: &str) -> Crate {
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    Crate::parse(Path::new(root), &|path| std::fs::read_to_string(workspace.join(path)).ok())
+}
+
+/// The shortest import cycle through each module that is on one, as `a -> b -> a`.
+fn cycles(imports: &Imports) -> Vec<String> {
+    let shortest = |start: &String| {
+        let (mut paths, mut seen) = (VecDeque::from([vec![start.as_str()]]), BTreeSet::new());
+        while let Some(path) = paths.pop_front() {
+            for next in &imports[path[path.len() - 1]] {
+                let longer = [&path[..], &[next.as_str()]].concat();
+                if next == start {
+                    return Some(longer.join(" -> "));
+                }
+                paths.extend(seen.insert(next).then_some(longer));
+            }
+        }
+        None
+    };
+    imports.keys().filter_map(shortest).collect()
+}
+
+#[test]
+fn top_level_modules_have_no_import_cycles() {
+    let in_crate = |root: &str| {
+        let found = cycles(&workspace_crate(root).imports(&[]));
+        found.into_iter().map(|cycle| format!("{root}: {cycle}")).collect::<Vec<_>>()
+    };
+    let found: Vec<String> = ROOTS.into_iter().flat_map(in_crate).collect();
+    assert!(found.is_empty(), "import cycles; move the shared items into a lower module and re-export them:\n{}", found.join("\n"));
+}
+
+/// Parses a crate from (path, source) pairs; its root is `lib.rs`.
+fn example(files: &[(&str, &str)]) -> Crate {
+    let files: BTreeMap<&Path, &str> = files.iter().map(|(path, source)| (Path::new(*path), *source)).collect();
+    Crate::parse(Path::new("lib.rs"), &|path| files.get(path).map(|source| (*source).to_owned()))
+}
+
+#[test]
+fn a_cycle_is_reported() {
+    let example = example(&[
+        ("lib.rs", "mod a; mod b; mod c; mod d;"),
+        ("a.rs", "mod inner;"),
+        ("a/inner.rs", "use super::super::{b::{One, Two}};"),
+        ("b/mod.rs", "fn f() { crate::c::g() }"),
+        ("c.rs", "use crate::a;"),
+        ("d.rs", "use crate::a::Item;"),
+    ]);
+    assert_eq!(cycles(&example.imports(&[])), ["a -> b -> c -> a", "b -> c -> a -> b", "c -> a -> b -> c"]);
+}
+
+#[test]
+fn imports_are_found_in_any_form_except_tests_and_comments() {
+    let imports_b = |source: &str| {
+        let example = example(&[("lib.rs", "mod a; mod b; pub use b::Item as Exported;"), ("a.rs", source), ("b.rs", "")]);
+        example.imports(&[])["a"].contains("b")
+    };
+    for source in [
+        "use crate::{b::{self as other}};",
+        "use super::b::*;",
+        "use crate::Exported;",
+        "use super::*; fn f(_: b::Item) {}",
+        "struct S(Vec<crate::b::Item>);",
+        "fn f() { assert!(g(crate::b::LIMIT)); }",
+        "macro_rules! m { () => { $crate::b::f() } }",
+        "mod inline { use super::super::b; }",
+        "#[cfg(not(test))] use crate::b;",
+        "#[cfg(any(test, feature = \"sim\"))] use crate::b;",
+    ] {
+        assert!(imports_b(source), "missed: {source}");
+    }
+    for source in [
+        "/// See [`crate::b`].\nfn f() -> &'static str { \"crate::b\" } // crate::b",
+        "#[cfg(test)] mod tests;",
+        "#[cfg(all(test, unix))] mod tests { use crate::b; }",
+        "impl S { #[cfg(test)] fn f() { crate::b::g() } }",
+        "use other_crate::b::Item;",
+        "mod b {} use b::Item;",
+    ] {
+        assert!(!imports_b(source), "wrongly counted: {source}");
+    }
+}
+
+#[test]
+fn imports_between_the_children_of_a_nested_module_are_found() {
+    let example = example(&[
+        ("lib.rs", "mod broker; mod other {}"),
+        ("broker.rs", "mod high; mod low; mod middle; use low::Item; struct Broker;"),
+        ("broker/high.rs", "use crate::broker; fn f() { broker::middle::g() }"),
+        ("broker/middle.rs", "use super::{Broker, Item};"),
+        ("broker/low.rs", "use crate::other;"),
+    ]);
+    let imports = example.imports(&["broker"]);
+    let edges: Vec<String> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| format!("{from} -> {to}"))).collect();
+    assert_eq!(edges, ["high -> middle", "middle -> low"]);
+}
