@@ -59,7 +59,6 @@ def group_memory(cluster: LimitedCluster) -> None:
 
 def members(cluster: LimitedCluster) -> None:
     """Members of one consumer group with 14 KB rack ids, up to group.max.bytes."""
-    # Every join recomputes the assignment, so the 7,000 small members that fill a group would take minutes.
     rack = "r" * 14_000
     # The broker counts 2 KiB for a member, and its strings.
     least, most = (GROUP_BYTES_MAX // (len(rack) + overhead) for overhead in (3072, 2048))

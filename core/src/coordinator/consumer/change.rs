@@ -2,6 +2,7 @@
 
 use super::Group;
 use super::member::{Current, Parts, Subscription};
+use super::size::target_bytes;
 use crate::coordinator::group::MemberId;
 use crate::id::{PartitionIndex, Uuid};
 use std::collections::BTreeMap;
@@ -51,6 +52,10 @@ impl Group {
     /// Takes over what a record says. In a compacted log a member's records may come in any order.
     pub fn replay(&mut self, change: &Change) {
         let (Change::Member(id, _) | Change::Target(id, _) | Change::Current(id, _)) = change else { return self.apply(change) };
+        if let (Change::Target(_, new), Some(last)) = (change, &mut self.last_assignment) {
+            let (old, new) = (self.targets.get(id).map_or(0, target_bytes), new.as_ref().map_or(0, target_bytes));
+            last.unassigned_bytes = (last.unassigned_bytes + old).saturating_sub(new);
+        }
         let before = self.bytes_of(id);
         self.apply(change);
         self.bytes = self.bytes + self.bytes_of(id) - before;
@@ -62,7 +67,7 @@ impl Group {
             Change::Topics(topics) => self.has_topics_record = topics.is_some(),
             Change::Member(id, Some(subscription)) => self.set_subscription(id, subscription),
             Change::Member(id, None) => self.remove(id),
-            Change::AssignmentEpoch(epoch) => self.assignment_epoch = epoch.unwrap_or_default(),
+            Change::AssignmentEpoch(epoch) => (self.assignment_epoch, self.last_assignment) = (epoch.unwrap_or_default(), None),
             Change::Target(id, Some(parts)) => drop(self.targets.insert(id.clone(), parts.clone())),
             Change::Target(id, None) => drop(self.targets.remove(id)),
             Change::Current(id, Some(current)) => self.set_current(id, current.clone()),

@@ -129,7 +129,10 @@ impl Group {
         }
         let has_changed = is_new || wants(&subscription) != wants(&member.subscription);
         let as_updated = Updated { id: &beat.member, subscription: &subscription, replaces: replaces.as_ref() };
-        let epoch = self.plan_epoch(has_changed, &as_updated, turn, &mut changes);
+        let Epoch { epoch, metadata_hash } = self.plan_epoch(has_changed, &as_updated, turn, &mut changes);
+        // A member must not keep a topic that it has unsubscribed from, and a classic member would rejoin until it has reached the group epoch.
+        let may_wait = (is_new || !has_changed) && beat.classic.is_none();
+        let epoch = if may_wait && self.delays_assignment(metadata_hash, turn.now.at) { self.assignment_epoch } else { epoch };
         let target = self.plan_targets(epoch, &as_updated, turn, &mut changes);
         let current = self.plan_step(beat, &member.current, epoch.max(self.assignment_epoch), &target)?;
         if current != member.current {
@@ -200,18 +203,23 @@ impl Group {
     }
 
     /// The group epoch: one more where members or subscriptions have changed, or the topics that are wanted.
-    fn plan_epoch(&self, has_changed: bool, updated: &Updated<'_>, turn: Turn<'_>, changes: &mut Vec<Change>) -> i32 {
+    fn plan_epoch(&self, has_changed: bool, updated: &Updated<'_>, turn: Turn<'_>, changes: &mut Vec<Change>) -> Epoch {
         if !has_changed && self.topics_seen == Some(turn.topics_version) {
-            return self.epoch.epoch;
+            return self.epoch;
         }
-        let subscriptions = self.subscriptions(updated.own(), updated.without()).map(|(_, subscription)| subscription);
-        let metadata_hash = metadata_hash(wanted(subscriptions, turn.topics), turn.topics);
+        let is_new = updated.replaces.is_none() && !self.members.contains_key(updated.id);
+        let metadata_hash = if is_new && self.keeps_metadata_hash(updated.id, updated.subscription, turn) {
+            self.epoch.metadata_hash
+        } else {
+            let subscriptions = self.subscriptions(updated.own(), updated.without()).map(|(_, subscription)| subscription);
+            metadata_hash(wanted(subscriptions, turn.topics), turn.topics)
+        };
         if !has_changed && metadata_hash == self.epoch.metadata_hash {
-            return self.epoch.epoch;
+            return self.epoch;
         }
-        let epoch = self.epoch.epoch.saturating_add(1);
+        let epoch = Epoch { epoch: self.epoch.epoch.saturating_add(1), metadata_hash };
         changes.extend(self.has_topics_record.then_some(Change::Topics(None)));
-        changes.push(Change::Epoch(Some(Epoch { epoch, metadata_hash })));
+        changes.push(Change::Epoch(Some(epoch)));
         epoch
     }
 
@@ -269,6 +277,7 @@ impl Group {
     /// What `is_unheard` it is told again, until it says that it has just that: the heartbeat may have been long on its way, and the answer have reached nobody.
     pub fn beaten(&mut self, Beaten { member: id, is_unheard, .. }: &Beaten, is_told: bool, turn: Turn<'_>) {
         self.topics_seen = Some(turn.topics_version);
+        self.note_assignment(turn.now.at);
         self.untold.remove(id);
         if *is_unheard {
             if !self.unheard.insert(id.clone()) {
@@ -304,7 +313,7 @@ impl<'a> Updated<'a> {
     }
 }
 
-fn wants(subscription: &Subscription) -> (&BTreeSet<String>, Option<&str>) {
+pub(super) fn wants(subscription: &Subscription) -> (&BTreeSet<String>, Option<&str>) {
     (&subscription.topics, subscription.regex.as_deref())
 }
 

@@ -49,9 +49,15 @@ impl Group {
             return Vec::new();
         }
         let mut changes: Vec<Change> = gone.iter().flat_map(removal).collect();
-        let gone: BTreeSet<&MemberId> = gone.iter().collect();
-        let left = self.subscriptions(None, None).filter(|(id, _)| !gone.contains(id));
-        let metadata_hash = metadata_hash(wanted(left.map(|(_, subscription)| subscription), turn.topics), turn.topics);
+        let metadata_hash = if let [id] = gone
+            && self.members.get(id).is_some_and(|member| self.keeps_metadata_hash(id, &member.subscription, turn))
+        {
+            self.epoch.metadata_hash
+        } else {
+            let gone: BTreeSet<&MemberId> = gone.iter().collect();
+            let left = self.subscriptions(None, None).filter(|(id, _)| !gone.contains(id));
+            metadata_hash(wanted(left.map(|(_, subscription)| subscription), turn.topics), turn.topics)
+        };
         let epoch = self.epoch.epoch.saturating_add(1);
         changes.push(Change::Epoch(Some(Epoch { epoch, metadata_hash })));
         changes

@@ -12,6 +12,7 @@
 //! Never sees the wire, a log or an offset.
 
 mod assign;
+mod batching;
 mod change;
 mod classic;
 pub mod convert;
@@ -39,6 +40,7 @@ use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
 use crate::time::Now;
 use crate::{mutant, probe};
+use batching::LastAssignment;
 use change::Holders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -79,7 +81,7 @@ impl Refused {
 pub enum State {
     /// No members. May hold offsets.
     Empty,
-    /// Targets are to be computed by the next heartbeat.
+    /// Targets are to be computed by the next heartbeat, or in a large group by one after the assignment interval.
     Assigning,
     /// Some members are on the way to their targets.
     Reconciling,
@@ -116,6 +118,8 @@ pub struct Group {
     has_topics_record: bool,
     /// The version of the topics that the epoch's hash was last compared with; `None` after loading.
     topics_seen: Option<u64>,
+    /// `None` after loading, and if the last assignment was that of a small group.
+    last_assignment: Option<LastAssignment>,
     /// Members that have not said yet that they heard of their last assignment.
     unheard: BTreeSet<MemberId>,
     /// Members that were told nothing since the group was loaded: who had not heard of its assignment then is in no record.

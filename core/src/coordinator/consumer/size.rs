@@ -38,9 +38,12 @@ impl Group {
             let (old, new) = sizes.into_values().fold((0, 0), |sums, (old, new)| (sums.0 + old, sums.1 + new));
             usize::saturating_sub(new, old)
         };
+        // New members must leave room for a delayed assignment: if that were refused, so would be every heartbeat.
+        let assigns = changes.iter().any(|change| matches!(change, Change::AssignmentEpoch(_)));
+        let reserved = self.last_assignment.filter(|_| !assigns).map_or(0, |last| last.unassigned_bytes);
         match (net(members), net(targets)) {
             (0, targets) => Growth::Assignments(targets),
-            (members, targets) => Growth::Members(members + targets),
+            (members, targets) => Growth::Members(members + targets + reserved),
         }
     }
 }
@@ -54,7 +57,7 @@ fn member_bytes(id: &MemberId, subscription: &Subscription) -> usize {
 }
 
 /// Counts partitions only, so that moving them between members is no growth.
-fn target_bytes(parts: &Parts) -> usize {
+pub(super) fn target_bytes(parts: &Parts) -> usize {
     parts.values().map(BTreeSet::len).sum::<usize>() * ENTRY_BYTES
 }
 

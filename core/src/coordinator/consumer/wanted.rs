@@ -53,9 +53,12 @@ impl Matcher {
 /// # Errors
 /// Why not.
 pub(super) fn validate<'a>(expression: &'a str, others: impl Iterator<Item = &'a Subscription>, topics: &dyn Topics) -> Result<(), String> {
-    let mut all = expressions(others);
-    if !all.insert(expression) {
-        return Ok(());
+    let mut all = BTreeSet::from([expression]);
+    for other in others.filter_map(|subscription| subscription.regex.as_deref()) {
+        if other == expression {
+            return Ok(());
+        }
+        all.insert(other);
     }
     if all.len() > EXPRESSIONS_MAX || all.iter().map(|one| one.len()).sum::<usize>() > TEXT_BYTES_MAX {
         return Err(format!("a group can have at most {EXPRESSIONS_MAX} different expressions, of {TEXT_BYTES_MAX} bytes together"));

@@ -1,5 +1,6 @@
 //! One test for each behaviour of a consumer group, in the words of the protocol.
 
+mod batching;
 mod random;
 mod records;
 mod statics;
