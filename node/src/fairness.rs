@@ -1,17 +1,20 @@
 //! Keeps clients whose requests take long to decide from monopolizing the decision loop.
 //!
 //! The loop takes requests in arrival order, so a hundred queued requests of 5 ms each would delay every other client by half a second. Requests that are
-//! expected to be slow therefore enter its queue one at a time, and a very slow one is followed by a pause in which only ordinary requests are decided.
+//! expected to be slow therefore enter its queue one at a time, each after the sockets have been polled, and a very slow one is followed by a pause in which
+//! only ordinary requests are decided.
 
 use crate::quota::{Charge, Quota};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::time::Duration;
 
 /// A request that takes this long to decide is slow.
 const SLOW: Duration = Duration::from_micros(250);
 /// After this many slow requests in a row, a connection's next one is expected to be slow. A single one may only have been preempted.
 const STREAK: u8 = 2;
+/// A slow request that takes this long probably has a response that takes long to encode.
+const LARGE_RESPONSE: Duration = Duration::from_millis(2);
 /// A request that takes this long is followed by a pause of twice its duration.
 const VERY_SLOW: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -20,9 +23,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct SlowLane(Quota);
 
-/// How many of a connection's latest requests in a row were slow.
+/// How long a connection's latest requests took to decide.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct History(Arc<AtomicU8>);
+pub(crate) struct History(Arc<Latest>);
+
+#[derive(Debug, Default)]
+struct Latest {
+    /// How many in a row were slow.
+    streak: AtomicU8,
+    has_large_response: AtomicBool,
+}
 
 /// Accompanies a request into the decision loop.
 #[derive(Debug)]
@@ -44,7 +54,12 @@ impl SlowLane {
 
 impl History {
     pub(crate) fn is_slow(&self) -> bool {
-        self.0.load(Relaxed) >= STREAK
+        self.0.streak.load(Relaxed) >= STREAK
+    }
+
+    /// Whether the next response is expected to take long to encode. Ask once for each response.
+    pub(crate) fn take_large_response(&self) -> bool {
+        self.0.has_large_response.swap(false, Relaxed)
     }
 
     /// Admits an ordinary request.
@@ -56,14 +71,20 @@ impl History {
 impl Admission {
     /// Records how long the decision took, and lets the next slow request in.
     pub(crate) fn finish(self, took: Duration) {
-        let Self { history: History(streak), turn } = self;
+        let Latest { streak, has_large_response } = &*self.history.0;
         streak.store(if took >= SLOW { streak.load(Relaxed).saturating_add(1) } else { 0 }, Relaxed);
-        if turn.is_some() && took >= VERY_SLOW {
-            tokio::spawn(async move {
+        let Some(turn) = self.turn else { return };
+        has_large_response.store(took >= LARGE_RESPONSE, Relaxed);
+        tokio::spawn(async move {
+            if took >= VERY_SLOW {
                 tokio::time::sleep(PAUSE_MAX.min(2 * took)).await;
-                drop(turn);
-            });
-        }
+            } else {
+                // While tasks are ready, tokio polls sockets only after every 61 of them, and each slow request would wake the next. A task that yields
+                // continues after the ready ones have run and the sockets have been polled.
+                tokio::task::yield_now().await;
+            }
+            drop(turn);
+        });
     }
 }
 
@@ -90,8 +111,36 @@ mod tests {
         let (mut second, mut third) = (pin!(lane.admit(&history)), pin!(lane.admit(&history)));
         assert!(poll(second.as_mut()).is_none());
         first.finish(SLOW);
-        poll(second).expect("its turn").finish(VERY_SLOW);
+        second.await.finish(VERY_SLOW);
         assert!(poll(third.as_mut()).is_none());
         third.await.finish(SLOW);
+    }
+
+    #[tokio::test]
+    async fn ordinary_work_that_is_ready_goes_before_the_next_slow_request() {
+        fn wake_another(left: u8, done: Arc<AtomicU8>) {
+            if left > 0 {
+                tokio::spawn(async move {
+                    done.fetch_add(1, Relaxed);
+                    wake_another(left - 1, done);
+                });
+            }
+        }
+        let (lane, history, done) = (SlowLane::new(), History::default(), Arc::new(AtomicU8::new(0)));
+        lane.admit(&history).await.finish(SLOW);
+        wake_another(10, Arc::clone(&done));
+        let _next = lane.admit(&history).await;
+        assert_eq!(done.load(Relaxed), 10);
+    }
+
+    #[tokio::test]
+    async fn only_the_response_to_a_long_request_of_the_slow_lane_counts_as_large() {
+        let (lane, history) = (SlowLane::new(), History::default());
+        history.admit().finish(VERY_SLOW);
+        assert!(!history.take_large_response(), "it may only have been preempted");
+        lane.admit(&history).await.finish(SLOW);
+        assert!(!history.take_large_response());
+        lane.admit(&history).await.finish(LARGE_RESPONSE);
+        assert_eq!([history.take_large_response(), history.take_large_response()], [true, false]);
     }
 }

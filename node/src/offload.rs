@@ -1,4 +1,4 @@
-//! Runs decompression and compression away from the threads that serve connections, decide and write.
+//! Runs decompression, compression and the coding of large messages away from the threads that serve connections, decide and write.
 //!
 //! There are two lanes, each with bounded concurrency. A task in the short lane has a CPU budget; one that exceeds it continues in the long lane.
 //! So cheap tasks never queue behind expensive ones, and few tasks hold a large decompression window at once.

@@ -1,6 +1,7 @@
 //! The memory that the requests and responses of a listener's connections may hold, divided so that one kind of traffic cannot starve another.
 
 use crate::frames::SHORT_BYTES_MAX;
+use crate::offload::Lane;
 use crate::peer::CLIENT_ID_PREFIX;
 use crate::quota::Quota;
 use klamm_core::wire::ApiKey;
@@ -52,6 +53,14 @@ impl Announced {
     pub(super) fn is_produce(&self) -> bool {
         self.api == Some(ApiKey::Produce)
     }
+
+    /// Where the frame is decoded, if not on the connection's thread. A long frame other than Produce may be all array entries.
+    pub(super) fn decoding_lane(&self) -> Option<Lane> {
+        if self.len > ORDINARY_BYTES_MAX {
+            return Some(Lane::Long);
+        }
+        (self.len > SHORT_BYTES_MAX && !self.is_produce() && !self.is_from_node).then_some(Lane::Short)
+    }
 }
 
 impl Budget {
@@ -100,6 +109,15 @@ mod tests {
     use klamm_core::wire::api::fetch::FetchRequest;
     use klamm_core::wire::{RequestHeader, encode_request};
     use std::pin::pin;
+
+    #[test]
+    fn long_requests_of_clients_are_decoded_on_other_threads_unless_they_are_ordinary_writes() {
+        let lane = |api, len, is_from_node| Announced { len, api: Some(api), is_from_node }.decoding_lane();
+        assert_eq!(lane(ApiKey::Fetch, SHORT_BYTES_MAX, false), None);
+        assert_eq!(lane(ApiKey::Fetch, 1 << 20, false), Some(Lane::Short));
+        assert_eq!((lane(ApiKey::Fetch, 1 << 20, true), lane(ApiKey::Produce, 1 << 20, false)), (None, None));
+        assert_eq!(lane(ApiKey::Produce, 50 << 20, false), Some(Lane::Long));
+    }
 
     #[test]
     fn no_kind_of_request_takes_the_memory_of_another() {

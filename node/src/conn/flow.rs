@@ -5,6 +5,7 @@
 //! core could decide it: nothing is charged for requests that are queued behind a long poll.
 
 use super::budget::Announced;
+use crate::fairness::History;
 use crate::quota::{Charge, Quota};
 use klamm_core::time::Instant;
 use klamm_core::wire::ApiKey;
@@ -44,6 +45,7 @@ fn width(api: Option<ApiKey>) -> u32 {
 /// The state of one connection that both halves see.
 #[derive(Debug)]
 pub(super) struct Flow {
+    pub(super) history: History,
     own: Quota,
     window: Semaphore,
     /// With the places that each takes.
@@ -59,6 +61,7 @@ pub(super) struct Flow {
 impl Flow {
     pub(super) fn new() -> Self {
         Self {
+            history: History::default(),
             own: Quota::new(OWN_BYTES),
             window: Semaphore::new(WINDOW as usize),
             under_way: Mutex::default(),

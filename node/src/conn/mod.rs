@@ -11,7 +11,7 @@ mod send;
 
 use crate::clock::Clock;
 use crate::driver::{Event, Link, Out};
-use crate::fairness::{Admission, History, SlowLane};
+use crate::fairness::{Admission, SlowLane};
 use crate::frames::{self, Frames, SHORT_BYTES_MAX};
 use crate::fs::Fs;
 use crate::meter::Meter;
@@ -133,7 +133,7 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
 
 /// The reading half: hands on requests in the order of their bytes.
 async fn ask<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut frames: Frames<'_>, aside: &mpsc::WeakUnboundedSender<Out>) -> End {
-    let mut reading = Reading { shared, flow, conn, aside, history: History::default(), work: 0, is_unacknowledged: false };
+    let mut reading = Reading { shared, flow, conn, aside, work: 0, is_unacknowledged: false };
     loop {
         let handed_on = match receive(shared, flow, &mut frames).await {
             Ok(Some(received)) => reading.hand_on(received).await,
@@ -155,7 +155,6 @@ struct Reading<'a, F: Fs> {
     flow: &'a Flow,
     conn: ConnId,
     aside: &'a mpsc::WeakUnboundedSender<Out>,
-    history: History,
     /// Spent on records since this task last yielded.
     work: u64,
     /// The last request was a produce request with acks=0.
@@ -173,8 +172,8 @@ impl<F: Fs> Reading<'_, F> {
         let Self { shared, flow, conn, .. } = *self;
         let Received { announced, frame, mut charge, mut place, is_expensive } = received;
         let (api, at) = (announced.api, shared.clock.at());
-        let decoded = if announced.len > ORDINARY_BYTES_MAX {
-            shared.offload.run(&shared.fs, Lane::Long, move || decode(&announced, frame, is_expensive)).await?
+        let decoded = if let Some(lane) = announced.decoding_lane() {
+            shared.offload.run(&shared.fs, lane, move || decode(&announced, frame, is_expensive)).await?
         } else {
             decode(&announced, frame, is_expensive)
         };
@@ -222,14 +221,14 @@ impl<F: Fs> Reading<'_, F> {
     /// Waits until a request other than Produce may enter the decision loop. Requests of other nodes never wait.
     async fn admit(&self, request: &Announced) -> Admission {
         if request.is_from_node {
-            return self.history.admit();
+            return self.flow.history.admit();
         }
         // Behind an unanswered request it would be decided later, as part of another input, and its cost would not be measured.
         self.flow.turn(request).await;
-        if request.len > SHORT_BYTES_MAX || self.history.is_slow() {
-            self.shared.slow_lane.admit(&self.history).await
+        if request.len > SHORT_BYTES_MAX || self.flow.history.is_slow() {
+            self.shared.slow_lane.admit(&self.flow.history).await
         } else {
-            self.history.admit()
+            self.flow.history.admit()
         }
     }
 }

@@ -6,8 +6,8 @@ use super::send::Sender;
 use super::{End, Shared};
 use crate::driver::Out;
 use crate::fs::Fs;
-use crate::meter::Meter;
 use crate::net::Sendable;
+use crate::offload::Lane;
 use crate::quota::Charge;
 use klamm_core::wire::{Chunk, Response, encode_response};
 use std::collections::VecDeque;
@@ -53,7 +53,7 @@ pub(super) async fn respond<F: Fs<File: Sendable>>(
     loop {
         if next.requests == 0 && next.close.is_none() {
             responses.recv_many(&mut taken, RESPONSES_AT_ONCE).await;
-            next.add(&mut taken, flow, &shared.meter);
+            next.add(&mut taken, flow, shared).await;
         }
         std::mem::swap(&mut current, &mut next);
         let memory = std::mem::take(&mut current.memory);
@@ -73,7 +73,7 @@ pub(super) async fn respond<F: Fs<File: Sendable>>(
                             biased;
                             sent = &mut sending => break sent,
                             _ = responses.recv_many(&mut taken, RESPONSES_AT_ONCE), if next.close.is_none() => {
-                                next.add(&mut taken, flow, &shared.meter);
+                                next.add(&mut taken, flow, shared).await;
                             }
                             () = &mut overdue, if unsent.is_large() => {
                                 if unsent.is_over_quota() {
@@ -103,16 +103,25 @@ pub(super) async fn respond<F: Fs<File: Sendable>>(
 
 impl Outbox {
     /// Takes what the driver sent; nothing means that the driver is gone.
-    fn add(&mut self, taken: &mut Vec<Out>, flow: &Flow, meter: &Meter) {
+    async fn add<F: Fs>(&mut self, taken: &mut Vec<Out>, flow: &Flow, shared: &Shared<F>) {
         if taken.is_empty() {
             self.close = Some(End::quiet("the node is shutting down"));
         }
         for out in taken.drain(..) {
             match out {
                 Out::Reply { correlation, version, body } => {
-                    let frame = encode_response(correlation, version, &body);
-                    meter.failed(body.api(), &frame.errors);
-                    let records = records_in_memory(&body);
+                    let api = body.api();
+                    let encode = move || (encode_response(correlation, version, &body), records_in_memory(&body));
+                    let encoded = if flow.history.take_large_response() {
+                        shared.offload.run(&shared.fs, Lane::Short, encode).await
+                    } else {
+                        Ok(encode())
+                    };
+                    let (frame, records) = match encoded {
+                        Ok(encoded) => encoded,
+                        Err(error) => return self.close = Some(End::fault(format!("cannot encode a response: {error}"))),
+                    };
+                    shared.meter.failed(api, &frame.errors);
                     self.memory.records += records;
                     self.memory.other += in_memory(&frame.chunks).saturating_sub(records);
                     self.chunks.extend(frame.chunks);
