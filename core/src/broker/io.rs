@@ -3,12 +3,13 @@
 //! No effect depends on the completion of another: what must wait is held inside until its `Stored` arrives. So a driver may start each effect
 //! as soon as it is polled, in order per connection and per log.
 
-use crate::client::io::Address;
-use crate::id::{BrokerId, CallId, ConnId, CorrelationId, ListenerId, Ticket};
+use crate::id::{CallId, ConnId, CorrelationId, ListenerId, Ticket};
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::wire::batch::{BadBatch, Batch};
 use crate::wire::{Records, Request, RequestHeader, Response, structure};
 use std::net::SocketAddr;
+
+pub use crate::net::{Lane, Peer, Unreachable};
 
 /// What the edge makes of a request before the broker decides it: for `Produce` one checked batch for each partition, for all others nothing.
 ///
@@ -90,53 +91,6 @@ pub enum Input {
     },
     /// The operator wants the node to stop: finish what is outstanding, then `Halt::Stopped`.
     Stop,
-}
-
-/// Another node, and what is asked of it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Peer {
-    /// Its id; negative where only its address is known (`controller.quorum.bootstrap.servers`).
-    pub id: BrokerId,
-    /// Where it listens.
-    pub address: Address,
-    /// What a connection to it is for.
-    pub lane: Lane,
-}
-
-/// Connections to one peer: what may wait long on one must not hold back what is urgent on another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
-    /// Votes, and news of leaders, of the metadata quorum.
-    Quorum,
-    /// Fetches of the metadata log.
-    Metadata,
-    /// A broker's talk with the active controller: registration, heartbeats, ISR changes.
-    Control,
-    /// Fetches of partitions' logs.
-    Replica,
-    /// Requests that are forwarded for clients.
-    Forward,
-}
-
-/// Why a call has no answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Unreachable {
-    /// Nobody listens there: the process is gone.
-    Refused,
-    /// No answer in time: nothing is known.
-    TimedOut,
-    /// The connection broke: nothing is known.
-    Lost,
-}
-
-impl std::fmt::Display for Unreachable {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Refused => "refuses connections",
-            Self::TimedOut => "does not answer in time",
-            Self::Lost => "closes its connections",
-        })
-    }
 }
 
 /// Something to do.

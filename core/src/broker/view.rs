@@ -1,56 +1,53 @@
-//! What a broker shows of itself: for invariants over several nodes, and whoever else only looks.
+//! Read-only access to a broker, for metrics and for invariants that span several nodes.
 
 use super::Broker;
-use super::boot::{METADATA, Phase};
+use super::context::Phase;
+use super::replica::METADATA;
 use crate::controller::Image;
-use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Uuid};
+use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
 use crate::log::Log;
 use crate::partition::{Partition, PartitionId};
 use crate::quorum::{Quorum, Voters};
 
-/// A look at a broker.
+/// A read-only view of a broker.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     broker: &'a Broker,
 }
 
-impl Broker {
-    /// A look at everything that may be seen from outside.
-    #[must_use]
-    pub fn view(&self) -> View<'_> {
-        View { broker: self }
-    }
-}
-
 impl<'a> View<'a> {
-    /// The metadata log's name among the partitions.
+    /// The partition id of the metadata log.
     pub const METADATA: PartitionId = METADATA;
+
+    pub(super) fn new(broker: &'a Broker) -> Self {
+        Self { broker }
+    }
 
     pub(super) fn broker(&self) -> &'a Broker {
         self.broker
     }
 
-    /// Which broker it is.
+    /// The node id.
     #[must_use]
     pub fn id(&self) -> BrokerId {
-        self.broker.config.broker.id
+        self.broker.cx.me()
     }
 
-    /// Every replica that lies here, that of the metadata log among them.
+    /// All local replicas, including the metadata log.
     pub fn partitions(&self) -> impl Iterator<Item = &'a Partition> + use<'a> {
-        self.broker.partitions.values()
+        self.broker.replicas.table().values()
     }
 
-    /// The replicas that may have changed since all that had were looked at (`Broker::forget_touched`), and those that are about to lie elsewhere.
+    /// The replicas that may have changed since `Broker::forget_touched`, and those that are moving to another directory.
     pub fn touched(&self) -> impl Iterator<Item = &'a Partition> + use<'a> {
-        let replicas = &self.broker.partitions;
-        replicas.touched().chain(self.broker.moving().filter(|partition| !replicas.is_touched(partition.id)))
+        let table = self.broker.replicas.table();
+        table.touched().chain(self.broker.replicas.moving().filter(|partition| !table.is_touched(partition.id)))
     }
 
-    /// Whether that replica has begun to lead since the last look, be it only for a moment.
+    /// Whether the replica has become leader since `Broker::forget_touched`, even if only for a moment.
     #[must_use]
     pub fn was_elected(&self, id: PartitionId) -> bool {
-        self.broker.partitions.was_elected(id)
+        self.broker.replicas.table().was_elected(id)
     }
 
     /// The replica whose log has this handle.
@@ -59,78 +56,83 @@ impl<'a> View<'a> {
         self.partitions().find(|partition| partition.log == log)
     }
 
-    /// The log of a replica, while it is open, or about to be replaced by its copy in another directory.
+    /// A replica's log, while it is online or about to be replaced by its future log.
     #[must_use]
     pub fn log(&self, partition: &'a Partition) -> Option<&'a Log> {
-        partition.open_log().or_else(|| self.broker.replaced_log(partition.id))
+        self.broker.replicas.current_log(partition)
     }
 
-    /// The metadata that counts here.
+    /// The committed metadata.
     #[must_use]
     pub fn image(&self) -> &'a Image {
-        self.broker.image()
+        self.broker.metadata.image()
     }
 
-    /// Up to where it holds the metadata log.
+    /// The offset up to which `image` reflects the metadata log.
     #[must_use]
     pub fn applied(&self) -> Offset {
-        self.broker.admin.controller.applied()
+        self.broker.metadata.applied()
     }
 
-    /// Whether it was told to stop.
+    /// Whether a shutdown has begun.
     #[must_use]
     pub fn is_on_its_way_down(&self) -> bool {
-        self.broker.phase == Phase::Stopping || self.broker.life.is_leaving
+        self.broker.cx.phase() == Phase::Stopping || self.broker.lifecycle.is_in_controlled_shutdown()
     }
 
-    /// Which process it is, as it registers.
+    /// The incarnation id of this process.
     #[must_use]
     pub fn incarnation(&self) -> Uuid {
-        self.broker.life.incarnation
+        self.broker.cx.status().incarnation()
     }
 
-    /// Its registration, once it knows it.
+    /// The broker epoch, while it is registered.
     #[must_use]
     pub fn broker_epoch(&self) -> Option<i64> {
-        self.broker.life.epoch
+        self.broker.cx.status().broker_epoch()
     }
 
-    /// The ids of its directories that are offline; of one that never opened in this life, the id that it had before.
+    /// The ids of the offline log directories. One that failed to open has the id that it had before.
     #[must_use]
     pub fn offline_directories(&self) -> Vec<Uuid> {
-        self.broker.offline_dir_ids()
+        self.broker.replicas.storage().offline_dir_ids(&self.broker.cx)
     }
 
-    /// Whether a replica has moved to that directory, and lies elsewhere as far as the metadata tell here.
+    /// Whether a replica has moved to this directory while the local metadata still assigns it to another one.
     #[must_use]
     pub fn has_moved_untold(&self, dir: DirId) -> bool {
-        let dirs = &self.broker.config.broker.dirs;
-        let told = |id| self.image().partition(id).and_then(|decided| decided.directory(self.id()));
-        let is_elsewhere = |told| dirs[usize::from(dir.0)].id != told && dirs.iter().any(|known| known.id == told);
-        self.partitions().any(|p| p.dir == dir && p.open_log().is_some() && told(p.id).is_some_and(is_elsewhere))
+        let cx = &self.broker.cx;
+        let assigned = |id| self.image().partition(id).and_then(|state| state.directory(self.id()));
+        let is_other_dir = |assigned| cx.dir(dir).id != assigned && cx.config().dirs.iter().any(|known| known.id == assigned);
+        self.partitions().any(|p| p.dir == dir && p.open_log().is_some() && assigned(p.id).is_some_and(is_other_dir))
     }
 
-    /// The replicas whose logs lie in that directory, or may do so when the next process starts.
+    /// The replicas whose logs are in this directory, or may be after a restart.
     pub fn held_in(&self, dir: DirId) -> impl Iterator<Item = PartitionId> + use<'a> {
-        let (broker, lies) = (self.broker, move |p: &&Partition| p.dir == dir);
-        broker.partitions.values().filter(lies).map(|p| p.id).chain(broker.switching_to(dir))
+        self.partitions().filter(move |p| p.dir == dir).map(|p| p.id).chain(self.broker.replicas.switching_to(dir))
     }
 
-    /// The voters of the metadata quorum, as its log has them.
+    /// The voters of the metadata quorum, according to the local log.
     #[must_use]
     pub fn quorum_voters(&self) -> Option<&'a Voters> {
-        self.broker.quorum.as_ref().map(Quorum::voters)
+        self.broker.metadata.quorum().map(Quorum::voters)
     }
 
     /// The end offset of the metadata log that it dropped as corrupt, until the log is re-replicated that far.
     #[must_use]
     pub fn metadata_floor(&self) -> Option<Offset> {
-        self.broker.metadata_recovery.floor().map(|(_, end)| end)
+        self.broker.metadata.recovery_floor()
     }
 
-    /// The epoch in which it leads the metadata quorum, if it does.
+    /// The epoch in which this node leads the metadata quorum, if it does.
     #[must_use]
     pub fn quorum_led(&self) -> Option<LeaderEpoch> {
-        self.broker.quorum.as_ref().filter(|quorum| quorum.is_leader()).map(Quorum::epoch)
+        self.broker.metadata.quorum().filter(|quorum| quorum.is_leader()).map(Quorum::epoch)
+    }
+
+    pub(super) fn holders(&self, folder: &str) -> Option<Vec<BrokerId>> {
+        let (topic, index) = folder.rsplit_once('-')?;
+        let state = self.image().topic(topic)?.partitions.get(&PartitionIndex(index.parse().ok()?))?;
+        Some(state.isr.iter().chain(&state.elr).filter(|id| !state.removing.contains(id)).copied().collect())
     }
 }

@@ -3,9 +3,9 @@
 use super::role::Role;
 use super::round::Ask;
 use super::{Action, Quorum, replies};
-use crate::broker::io::{Lane, Peer};
 use crate::id::{BrokerId, CallId, LeaderEpoch, PartitionIndex, Uuid};
 use crate::net::Address;
+use crate::net::{Lane, Peer};
 use crate::time::Instant;
 use crate::wire::Request;
 use crate::wire::api::{begin_quorum_epoch as begin, end_quorum_epoch as end, vote};

@@ -2,9 +2,9 @@
 
 use super::election::Election;
 use super::voters::{Voter, Voters};
-use crate::broker::io::Peer;
 use crate::id::{BrokerId, CallId, LeaderEpoch, Offset, Uuid};
 use crate::net::Address;
+use crate::net::Peer;
 use crate::request::Token;
 use crate::wire::{Request, Response};
 use std::time::Duration;

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::primitive::Shape;
 use crate::error::ErrorCode;
-use crate::store::Region;
+use crate::region::Region;
 
 /// Byte strings below this are copied into the frame's own buffer: a piece of its own costs more than the copy.
 const COPY_BELOW: usize = 1024;

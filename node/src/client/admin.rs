@@ -3,8 +3,8 @@
 //! Unlike the core's clients it is not a state machine. It keeps one connection per broker, awaits each response, and retries only
 //! retriable errors.
 
-use crate::conn::write_memory;
 use crate::frames::Frames;
+use crate::net::write_memory;
 use crate::net::{self, Reader, Writer};
 use crate::pool::Pool;
 use klamm_core::client::io::Address;

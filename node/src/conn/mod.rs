@@ -34,7 +34,6 @@ use klamm_core::wire::{ApiKey, Refused, Request, RequestHeader, Response, decode
 use receive::{Received, receive};
 use respond::respond;
 use send::Sender;
-pub(crate) use send::write_memory;
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;

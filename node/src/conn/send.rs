@@ -2,19 +2,17 @@
 
 use super::flow::Flow;
 use crate::fs::{File, Fs};
-use crate::net::{Sendable, Writer};
+use crate::net::{Sendable, Writer, write_memory};
 use crate::store::{Awaited, Files};
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use klamm_core::probe;
 use klamm_core::store::Region;
 use klamm_core::wire::Chunk;
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Pieces that one write takes.
-const PIECES_PER_WRITE: usize = 64;
 /// How much of a file is sent before others get their turn.
 const TURN_BYTES: usize = 512 << 10;
 
@@ -99,35 +97,10 @@ fn part(from: u64, to: u64) -> usize {
     usize::try_from(to - from).expect("no more than a turn")
 }
 
-/// Writes some of what is in memory at the front of `chunks`, which must not be a region.
-pub(crate) async fn write_memory(writer: &mut Writer, chunks: &mut VecDeque<Chunk>) -> io::Result<()> {
-    let mut slices = [IoSlice::new(&[]); PIECES_PER_WRITE];
-    let pieces = chunks.iter().map_while(in_memory).zip(&mut slices);
-    let count = pieces.map(|(bytes, slice)| *slice = IoSlice::new(bytes)).count();
-    let mut sent = writer.write(&slices[..count], chunks.len() > count).await?;
-    while sent > 0 {
-        let Some(Chunk::Bytes(bytes)) = chunks.front_mut() else { unreachable!("only memory was written") };
-        let taken = sent.min(bytes.len());
-        bytes.advance(taken);
-        sent -= taken;
-        if bytes.is_empty() {
-            chunks.pop_front();
-        }
-    }
-    Ok(())
-}
-
 fn in_file(chunk: &Chunk) -> Option<Region> {
     match chunk {
         Chunk::Bytes(_) => None,
         Chunk::Region(region) => Some(*region),
-    }
-}
-
-fn in_memory(chunk: &Chunk) -> Option<&Bytes> {
-    match chunk {
-        Chunk::Bytes(bytes) => Some(bytes),
-        Chunk::Region(_) => None,
     }
 }
 

@@ -3,6 +3,7 @@
 mod imports;
 
 use imports::{Crate, Imports};
+use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 
@@ -49,6 +50,65 @@ fn top_level_modules_have_no_import_cycles() {
     };
     let found: Vec<String> = ROOTS.into_iter().flat_map(in_crate).collect();
     assert!(found.is_empty(), "import cycles; move the shared items into a lower module and re-export them:\n{}", found.join("\n"));
+}
+
+/// The broker's modules from the lowest layer to the highest. `Broker` itself is above all of them.
+const BROKER_LAYERS: [&[&str]; 7] = [
+    &["config", "io"],
+    &["context"],
+    &["storage"],
+    &["replica"],
+    &["metadata", "fetcher", "alter_partition", "maintenance"],
+    &["coordination", "controller", "lifecycle"],
+    &["api"],
+];
+
+/// The modules that may name `Broker`: its routing, and read-only access to it.
+const BROKER_TOP: [&str; 6] = ["inputs", "requests", "events", "view", "metrics", "apis"];
+
+#[test]
+fn broker_components_import_only_lower_layers() {
+    let layer = |module: &str| {
+        let top = BROKER_TOP.contains(&module).then_some(BROKER_LAYERS.len());
+        let found = BROKER_LAYERS.iter().position(|layer| layer.contains(&module)).or(top);
+        found.unwrap_or_else(|| panic!("broker::{module} is in no layer; add it here and to the table in core/src/broker/mod.rs"))
+    };
+    let imports = workspace_crate("core/src/lib.rs").imports(&["broker"]);
+    let edges = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to)));
+    let wrong: Vec<_> = edges.filter(|(from, to)| layer(from) < BROKER_LAYERS.len() && layer(to) >= layer(from)).collect();
+    assert!(wrong.is_empty(), "a component imports its own or a higher layer; report upwards with an event: {wrong:?}");
+}
+
+#[test]
+fn broker_components_do_not_name_the_broker() {
+    let broker = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src/broker");
+    let mut paths: Vec<_> = BROKER_LAYERS.iter().flat_map(|layer| layer.iter()).map(|module| broker.join(module)).collect();
+    while let Some(path) = paths.pop() {
+        if let Ok(entries) = std::fs::read_dir(&path) {
+            paths.extend(entries.map(|entry| entry.expect("the folder can be listed").path()));
+            continue;
+        }
+        let source = std::fs::read_to_string(path.with_extension("rs")).expect("the module has a source file");
+        let tokens = source.parse().expect("the source is valid Rust");
+        assert!(!has_identifier(tokens, "Broker"), "{} names `Broker`; pass it the components that it needs", path.display());
+    }
+}
+
+/// Whether `name` occurs other than as an enum variant (`Kind::Broker`).
+fn has_identifier(tokens: TokenStream, name: &str) -> bool {
+    let mut is_after_type = false;
+    tokens.into_iter().any(|token| match token {
+        TokenTree::Group(group) => has_identifier(group.stream(), name),
+        TokenTree::Ident(ident) => {
+            let is_variant = std::mem::replace(&mut is_after_type, ident.to_string().starts_with(char::is_uppercase));
+            ident == name && !is_variant
+        }
+        TokenTree::Punct(punct) => {
+            is_after_type &= punct.as_char() == ':';
+            false
+        }
+        TokenTree::Literal(_) => false,
+    })
 }
 
 /// Parses a crate from (path, source) pairs; its root is `lib.rs`.

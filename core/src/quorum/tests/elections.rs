@@ -2,9 +2,9 @@
 
 use super::help::{Solo, election, replica, tail, vote_request};
 use super::world::ms;
-use crate::broker::io::Unreachable;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
+use crate::net::Unreachable;
 use crate::passes;
 use crate::quorum::{Action, State, Tail};
 use crate::wire::Request;

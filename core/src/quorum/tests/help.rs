@@ -1,9 +1,9 @@
 //! A harness for a single quorum member, in which the test plays its peers, disk and log.
 
 use super::world::{address, ms, voter};
-use crate::broker::io::Unreachable;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex, Uuid};
+use crate::net::Unreachable;
 use crate::quorum::{Action, Config, Election, Quorum, Replica, Tail, Voters};
 use crate::request::Token;
 use crate::rng::stream;

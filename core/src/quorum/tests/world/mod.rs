@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use truth::Truth;
 
-use crate::broker::io::Unreachable;
 use crate::id::CallId;
+use crate::net::Unreachable;
 use crate::wire::{Request, Response};
 
 pub(super) const fn ms(ms: u64) -> Duration {

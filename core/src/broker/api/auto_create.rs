@@ -1,0 +1,136 @@
+//! Creates topics on first use: those in `Metadata` requests (`auto.create.topics.enable`), and `__consumer_offsets`.
+//!
+//! Nobody is told when a topic is there. Clients keep asking, and that also repeats a failed attempt.
+
+use crate::broker::context::{CallOutcome, Calls, Context};
+use crate::broker::io::Lane;
+use crate::broker::metadata::MetadataManager;
+use crate::broker::replica::ReplicaManager;
+use crate::controller::{Image, Plan, name};
+use crate::error::ErrorCode;
+use crate::id::CallId;
+use crate::partition::OFFSETS_TOPIC;
+use crate::time::Instant;
+use crate::wire::Response;
+use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreatableTopicResult, CreateTopicsRequest};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Topics that one request creates. The client asks again for the rest, as it does for these.
+const TOPICS_MAX: usize = 250;
+/// Topics whose failure is logged. Clients choose the names, so there must be a limit.
+const LOGGED_MAX: usize = 100;
+/// A full list of logged failures is cleared after this time.
+const LOGGED_EXPIRY: Duration = Duration::from_secs(600);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AutoTopicCreation {
+    logged: BTreeMap<String, ErrorCode>,
+    logged_since: Instant,
+    calls: Calls<()>,
+}
+
+impl AutoTopicCreation {
+    /// Creates those of the topics that neither exist nor are being created.
+    pub(crate) fn create(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager, names: &[String]) {
+        let missing = names.iter().filter(|name| metadata.planned().topic(name).is_none() && name::validate(name).is_ok());
+        let topics: Vec<CreatableTopic> = missing
+            .take(TOPICS_MAX)
+            .map(|name| if name == OFFSETS_TOPIC { offsets_topic(cx, metadata) } else { client_topic(cx, name) })
+            .collect();
+        if topics.is_empty() {
+            return;
+        }
+        let request = CreateTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() };
+        if metadata.is_active() {
+            let Plan { records, response } = cx.planner(metadata.planned()).create_topics(&request);
+            self.log_failures(cx, &response.topics);
+            metadata.propose(cx, replicas, records);
+        } else if self.calls.is_empty() {
+            self.calls.send_to_controller(cx, Lane::Forward, request, ());
+        }
+    }
+
+    pub(crate) fn awaits_call(&self, call: CallId) -> bool {
+        self.calls.contains(call)
+    }
+
+    pub(crate) fn on_response(&mut self, cx: &mut Context, call: CallId, outcome: CallOutcome) {
+        self.calls.take(call);
+        if let Ok(Response::CreateTopics(response)) = outcome {
+            self.log_failures(cx, &response.topics);
+        }
+    }
+
+    /// A topic that has been created after all can be logged again.
+    pub(crate) fn on_metadata_changed(&mut self, image: &Image) {
+        self.logged.retain(|name, _| image.topic(name).is_none());
+    }
+
+    /// Clients only learn that a topic does not exist, so the reason goes to the log.
+    fn log_failures(&mut self, cx: &mut Context, results: &[CreatableTopicResult]) {
+        // Another broker was quicker, or the controller has changed.
+        let transient = [ErrorCode::NONE, ErrorCode::TOPIC_ALREADY_EXISTS, ErrorCode::NOT_CONTROLLER, ErrorCode::REQUEST_TIMED_OUT];
+        for CreatableTopicResult { name, error_code: code, error_message, .. } in results {
+            if transient.contains(code) || !self.should_log(cx.now(), name, *code) {
+                continue;
+            }
+            let why = error_message.as_deref().unwrap_or("no reason was given").trim_end_matches('.');
+            let key = if name == OFFSETS_TOPIC { "offsets.topic.replication.factor" } else { "default.replication.factor" };
+            let hint = if *code == ErrorCode::INVALID_REPLICATION_FACTOR {
+                format!(". Start more brokers, or lower {key}")
+            } else {
+                String::new()
+            };
+            cx.warn(format!("auto topic creation failed for {name} with error {code}: {why}{hint}"));
+        }
+    }
+
+    fn should_log(&mut self, now: Instant, name: &str, code: ErrorCode) -> bool {
+        if self.logged.len() >= LOGGED_MAX && now.since(self.logged_since) > LOGGED_EXPIRY {
+            self.logged.clear();
+        }
+        if self.logged.is_empty() {
+            self.logged_since = now;
+        }
+        let has_room = self.logged.len() < LOGGED_MAX || self.logged.contains_key(name);
+        has_room && self.logged.insert(name.to_owned(), code) != Some(code)
+    }
+}
+
+/// Uses the defaults that are set on this broker, and otherwise the controller's (KAFKA-19655).
+fn client_topic(cx: &Context, name: &str) -> CreatableTopic {
+    let config = cx.config();
+    let num_partitions = if config.fixed.contains_key("num.partitions") { config.num_partitions } else { -1 };
+    let replication_factor = if config.fixed.contains_key("default.replication.factor") { config.replication_factor } else { -1 };
+    CreatableTopic { name: name.to_owned(), num_partitions, replication_factor, ..Default::default() }
+}
+
+fn offsets_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
+    let config = cx.config();
+    // Below the minimum of `segment.bytes`, Kafka's key for tests is needed.
+    let segment_key = if config.offsets_segment_bytes < 1 << 20 { "internal.segment.bytes" } else { "segment.bytes" };
+    let configs = [
+        ("cleanup.policy", "compact".to_owned()),
+        ("compression.type", "producer".to_owned()),
+        (segment_key, config.offsets_segment_bytes.to_string()),
+    ];
+    CreatableTopic {
+        name: OFFSETS_TOPIC.to_owned(),
+        num_partitions: config.offsets_partitions,
+        replication_factor: offsets_replication_factor(cx, metadata),
+        configs: configs.into_iter().map(|(name, value)| CreatableTopicConfig { name: name.to_owned(), value: Some(value) }).collect(),
+        ..Default::default()
+    }
+}
+
+/// With Kafka's default of three, groups would never work on one or two nodes. So an unset factor is limited to the number of brokers, but only once
+/// every voter has registered as a broker. Otherwise a cluster that is still starting would keep one replica for good.
+fn offsets_replication_factor(cx: &Context, metadata: &MetadataManager) -> i16 {
+    let (config, brokers) = (cx.config(), metadata.planned().brokers());
+    let are_all_known = metadata.quorum().is_some_and(|quorum| quorum.voters().iter().all(|voter| brokers.contains_key(&voter.id)));
+    if config.fixed.contains_key("offsets.topic.replication.factor") || !are_all_known {
+        return config.offsets_replication_factor;
+    }
+    config.offsets_replication_factor.min(i16::try_from(brokers.len()).unwrap_or(i16::MAX))
+}

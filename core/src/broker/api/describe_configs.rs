@@ -1,0 +1,216 @@
+//! `DescribeConfigs` for topics, brokers and groups.
+//!
+//! Source: Kafka's `ConfigHelper`; what it shows was compared with a real 4.3.1 broker.
+
+use crate::config::known::{self, Class};
+use crate::config::layers::Layers;
+use crate::config::topic::{self, TopicKey};
+use crate::config::{BrokerConfig, Key, Kind, Source, Synonym, broker, dynamic, group};
+use crate::controller::image::{Resource, ResourceKind};
+use crate::controller::{Image, Refusal, name};
+use crate::error::ErrorCode;
+use crate::wire::api::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
+    DescribeConfigsSynonym,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Groups described by one request. Unlike topics, they need not exist to have a description.
+const GROUPS_MAX: usize = 2_000;
+
+type Described = Vec<DescribeConfigsResourceResult>;
+
+pub(crate) fn describe(config: &BrokerConfig, image: &Image, body: &DescribeConfigsRequest) -> DescribeConfigsResponse {
+    let (configs, mut seen, mut groups) = (Configs { config, image }, BTreeSet::new(), 0);
+    let describe = |asked: &DescribeConfigsResource| {
+        let is_first = seen.insert((asked.resource_type, asked.resource_name.as_str().to_owned()));
+        groups += usize::from(ResourceKind::of(asked.resource_type) == Some(ResourceKind::Group));
+        configs.describe_resource(asked, body, is_first, groups)
+    };
+    DescribeConfigsResponse { results: body.resources.iter().map(describe).collect(), ..Default::default() }
+}
+
+/// The static and dynamic configs.
+struct Configs<'a> {
+    config: &'a BrokerConfig,
+    image: &'a Image,
+}
+
+impl Configs<'_> {
+    fn layers(&self) -> Layers<'_> {
+        self.image.layers(self.config)
+    }
+
+    fn describe_resource(
+        &self,
+        asked: &DescribeConfigsResource,
+        body: &DescribeConfigsRequest,
+        is_first: bool,
+        groups: usize,
+    ) -> DescribeConfigsResult {
+        let wanted = |name: &str| match &asked.configuration_keys {
+            Some(keys) if !keys.is_empty() => keys.iter().any(|key| key == name),
+            Some(_) | None => true,
+        };
+        let described = match ResourceKind::of(asked.resource_type) {
+            _ if !is_first => Err(invalid("Each resource must appear at most once.")),
+            Some(ResourceKind::Topic) => self.describe_topic_settings(&asked.resource_name),
+            Some(ResourceKind::Broker) if asked.resource_name.is_empty() => Ok(self.describe_all_brokers()),
+            Some(ResourceKind::Broker) => self.describe_broker(&asked.resource_name),
+            Some(ResourceKind::BrokerLogger) => Err(invalid("klamm has no log levels that can be changed while it runs.")),
+            Some(ResourceKind::ClientMetrics) => Err(invalid("klamm takes no client metrics.")),
+            Some(ResourceKind::Group) if asked.resource_name.is_empty() => Err(invalid("Group name must not be empty.")),
+            Some(ResourceKind::Group) if groups > GROUPS_MAX => {
+                Err(invalid(format!("At most {GROUPS_MAX} groups can be described at once.")))
+            }
+            Some(ResourceKind::Group) => Ok(self.describe_group_settings(&asked.resource_name)),
+            None => Err(invalid(format!("Unexpected resource type {} for resource {}", asked.resource_type, asked.resource_name))),
+        };
+        let mut result = DescribeConfigsResult {
+            error_message: None,
+            resource_type: asked.resource_type,
+            resource_name: asked.resource_name.clone(),
+            ..Default::default()
+        };
+        match described {
+            Ok(configs) => result.configs = configs.into_iter().filter(|c| wanted(&c.name)).map(|c| trim(c, body)).collect(),
+            Err(refusal) => (result.error_code, result.error_message) = (refusal.code, refusal.message),
+        }
+        result
+    }
+
+    fn describe_topic_settings(&self, topic: &str) -> Result<Described, Refusal> {
+        name::validate(topic).map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
+        if self.image.topic(topic).is_none() {
+            return Err(Refusal::plain(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+        }
+        let own = self.image.properties(&Resource::topic(topic));
+        let describe = |topic_key: &TopicKey| {
+            let (value, _) = topic_key.effective(own, self.layers());
+            let synonyms = topic_key.synonyms(own, self.layers());
+            describe_key(&topic_key.key, value.map(|v| v.to_string()), false, synonyms)
+        };
+        let shown = |k: &&TopicKey| !k.is_internal || own.contains_key(k.key.name);
+        Ok(topic::keys().iter().filter(shown).map(describe).collect())
+    }
+
+    fn describe_group_settings(&self, name: &str) -> Described {
+        let own = self.image.properties(&Resource { kind: ResourceKind::Group, name: name.to_owned() });
+        let entry = |key: &Key| {
+            let of_all = format!("group.{}", key.name);
+            let mut synonyms = self.layers().synonyms(&of_all, &family(&of_all));
+            let set = own.get(key.name).cloned();
+            synonyms.splice(0..0, set.map(|value| Synonym { name: key.name.to_owned(), value: Some(value), source: Source::Group }));
+            let value = synonyms.first().and_then(|first| first.value.clone());
+            describe_key(key, value, false, synonyms)
+        };
+        group::keys().iter().map(entry).collect()
+    }
+
+    /// What was set for all brokers while they ran.
+    fn describe_all_brokers(&self) -> Described {
+        let set = self.image.properties(&Resource::all_brokers());
+        let entry = |(name, value): (&String, &String)| {
+            let Some(key) = broker::key(name) else { return describe_unneeded(name, value, Source::Cluster) };
+            let synonyms = self.layers().synonyms(name, &family(name)).into_iter().filter(|s| s.source == Source::Cluster).collect();
+            describe_key(key, Some(value.clone()), false, synonyms)
+        };
+        set.iter().map(entry).collect()
+    }
+
+    fn describe_broker(&self, asked: &str) -> Result<Described, Refusal> {
+        let me = self.config.id;
+        match asked.parse::<i32>() {
+            Err(_) => return Err(invalid(format!("Broker id must be an integer, but it is: {asked}"))),
+            Ok(id) if id != me.0 || asked != me.to_string() => {
+                return Err(invalid(format!("Unexpected broker id, expected {me} or empty string, but received {asked}")));
+            }
+            Ok(_) => {}
+        }
+        let used = broker::keys().iter().map(|key| self.describe_broker_key(key));
+        // What is set and klamm does not need is shown too: it is what the operator wrote.
+        let mut unneeded = BTreeMap::new();
+        for (source, properties) in self.layers().each() {
+            for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none() && *name != broker::HIDDEN_PROPERTIES) {
+                unneeded.entry(name).or_insert((value, source));
+            }
+        }
+        let unneeded = unneeded.into_iter().map(|(name, (value, source))| describe_unneeded(name, value, source));
+        Ok(used.chain(unneeded).map(|config| self.hide_static_secrets(config)).collect())
+    }
+
+    /// Removes the static values that the node marked as hidden, such as those from config providers.
+    fn hide_static_secrets(&self, mut config: DescribeConfigsResourceResult) -> DescribeConfigsResourceResult {
+        let Some(hidden) = self.config.fixed.get(broker::HIDDEN_PROPERTIES) else { return config };
+        let is_hidden = |name: &str, source: i8| source == Source::Static.wire() && hidden.split(',').any(|hidden| hidden == name);
+        if is_hidden(&config.name, config.config_source) {
+            (config.value, config.is_sensitive) = (None, true);
+        }
+        config.synonyms.iter_mut().filter(|synonym| is_hidden(&synonym.name, synonym.source)).for_each(|synonym| synonym.value = None);
+        config
+    }
+
+    fn describe_broker_key(&self, key: &Key) -> DescribeConfigsResourceResult {
+        let (value, _) = self.layers().of(key);
+        let value = if matches!(key.name, "node.id" | "broker.id") { Some(self.config.id.to_string()) } else { value };
+        let synonyms = self.layers().synonyms(key.name, &family(key.name));
+        describe_key(key, value, !dynamic::is_dynamic(key.name), synonyms)
+    }
+}
+
+/// A property that klamm does not use. As in Kafka, the value of an unknown one may be a secret and is hidden.
+fn describe_unneeded(name: &str, value: &str, source: Source) -> DescribeConfigsResourceResult {
+    let is_sensitive = known::class(name) != Some(Class::Ignored);
+    DescribeConfigsResourceResult {
+        name: name.to_owned(),
+        value: (!is_sensitive).then(|| value.to_owned()),
+        is_sensitive,
+        read_only: !dynamic::is_dynamic(name),
+        config_source: source.wire(),
+        config_type: Kind::String.wire(),
+        documentation: Some("Has no effect: klamm does not use this key.".to_owned()),
+        ..Default::default()
+    }
+}
+
+/// The broker properties that mean the same as `name` in other units, the strongest first.
+fn family(name: &str) -> Vec<&'static Key> {
+    // The scheduler's interval stands in for the other, and not the other way round.
+    let of_topic = topic::keys().iter().find(|k| k.server.iter().any(|(server, _)| *server == name));
+    match of_topic {
+        Some(topic_key) if name != "log.flush.scheduler.interval.ms" => {
+            topic_key.server.iter().filter_map(|(n, _)| broker::key(n)).collect()
+        }
+        Some(_) | None => broker::key(name).into_iter().collect(),
+    }
+}
+
+fn describe_key(key: &Key, value: Option<String>, read_only: bool, synonyms: Vec<Synonym>) -> DescribeConfigsResourceResult {
+    let source = synonyms.first().map_or(Source::Default, |s| s.source);
+    let synonym = |s: Synonym| DescribeConfigsSynonym { name: s.name, value: s.value, source: s.source.wire() };
+    DescribeConfigsResourceResult {
+        name: key.name.to_owned(),
+        value: value.filter(|_| !key.is_sensitive()),
+        read_only,
+        config_source: source.wire(),
+        is_sensitive: key.is_sensitive(),
+        synonyms: synonyms.into_iter().map(synonym).collect(),
+        config_type: key.kind.wire(),
+        documentation: Some(key.doc.to_owned()),
+    }
+}
+
+/// Leaves out what was not asked for.
+fn trim(mut config: DescribeConfigsResourceResult, body: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
+    if !body.include_synonyms {
+        config.synonyms.clear();
+    }
+    if !body.include_documentation {
+        config.documentation = None;
+    }
+    config
+}
+
+fn invalid(words: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::INVALID_REQUEST, words)
+}

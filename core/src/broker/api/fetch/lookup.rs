@@ -1,0 +1,148 @@
+//! What one partition of a fetch finds in its log: an error, a divergence, or how many bytes are available.
+
+use super::Fetch;
+use super::replica_selector::{ReadSource, preferred_replica};
+use super::session::PartitionRequest;
+use crate::broker::context::Context;
+use crate::broker::metadata::MetadataManager;
+use crate::broker::replica::{METADATA, ReplicaManager, check_leader_epoch};
+use crate::error::ErrorCode;
+use crate::id::{BrokerId, LeaderEpoch, Offset};
+use crate::log::Log;
+use crate::log::snapshot::{SnapshotId, Standing};
+use crate::partition::leader::Leader;
+use crate::partition::{Partition, PartitionId};
+use crate::wire::batch::Compression;
+use crate::{mutant, probe};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lookup {
+    Error(ErrorCode),
+    /// The sender's log diverges from this one within `epoch`, which ends at `end` here.
+    Diverging {
+        epoch: LeaderEpoch,
+        end: Offset,
+    },
+    /// The requested metadata records are deleted, and this snapshot replaces them.
+    Snapshot(SnapshotId),
+    /// A replica in the client's rack can serve it.
+    PreferredReplica(BrokerId),
+    Empty,
+    /// At least this many bytes can be read.
+    Records {
+        bytes: u64,
+    },
+}
+
+/// Read access to what a fetch depends on.
+pub(super) struct Logs<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) metadata: &'a MetadataManager,
+    pub(super) replicas: &'a ReplicaManager,
+}
+
+impl Logs<'_> {
+    /// `id` is the result of `Fetch::resolve`.
+    pub(super) fn look_up(&self, fetch: &Fetch, id: Option<PartitionId>, request: &PartitionRequest) -> Lookup {
+        self.try_look_up(fetch, id, request).unwrap_or_else(Lookup::Error)
+    }
+
+    fn try_look_up(&self, fetch: &Fetch, id: Option<PartitionId>, request: &PartitionRequest) -> Result<Lookup, ErrorCode> {
+        let unknown = if fetch.version >= 13 { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
+        let partition = self.replicas.hosted(self.metadata.image(), id, unknown)?;
+        if fetch.version < 10 && fetch.replica.is_none() && partition.config.compression == Some(Compression::Zstd) {
+            return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
+        }
+        let source = ReadSource::of(partition, fetch.rack.is_some())?;
+        if let Err(code) = check_leader_epoch(request.leader_epoch, source.epoch)
+            && !(source.is_follower && mutant!(FollowerAnyEpoch))
+        {
+            if source.is_follower {
+                probe!("a follower rejects a client of another leader epoch");
+            }
+            return Err(code);
+        }
+        if let Some(replica) =
+            fetch.rack.as_ref().and_then(|rack| preferred_replica(self.cx, self.metadata.image(), partition, request.offset, rack))
+        {
+            return Ok(Lookup::PreferredReplica(replica));
+        }
+        if let Some(lookup) = self.compare_logs(fetch, partition, &source, request)? {
+            return Ok(lookup);
+        }
+        let until = source.readable_end(fetch);
+        // A follower whose disk is full asks for no bytes, but keeps fetching the offsets.
+        let is_withheld = fetch
+            .replica
+            .is_some_and(|(replica, _)| request.max_bytes == 0 || self.replicas.should_leader_throttle(self.cx, partition, replica));
+        if is_withheld || request.offset >= until {
+            return Ok(Lookup::Empty);
+        }
+        // Records that have left the cache are more than the cache holds, which satisfies any sensible minimum. Nor would waiting add to a full response.
+        let cached = self.replicas.tails().read(source.log.id(), request.offset, until, u64::from(request.max_bytes));
+        Ok(Lookup::Records { bytes: cached.filter(|cached| !cached.is_full).map_or(u64::MAX >> 16, |cached| cached.bytes) })
+    }
+
+    /// `None` if this log continues the sender's at its fetch offset.
+    fn compare_logs(
+        &self,
+        fetch: &Fetch,
+        partition: &Partition,
+        source: &ReadSource<'_>,
+        request: &PartitionRequest,
+    ) -> Result<Option<Lookup>, ErrorCode> {
+        if partition.id == METADATA {
+            match self.metadata.compare_log(source.log, request.offset, request.last_fetched_epoch) {
+                Standing::Sound => {}
+                Standing::Diverging { epoch, end } => return Ok(Some(Lookup::Diverging { epoch, end })),
+                Standing::Behind(id) => return Ok(Some(Lookup::Snapshot(id))),
+            }
+        }
+        // This comes before the epochs: a truncation would not get the follower to records that still exist.
+        if request.offset < source.log.start() || request.last_fetched_epoch > source.epoch.max(LeaderEpoch(-1)) {
+            return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
+        }
+        if let Some(diverging) = diverging_epoch(request, source.log) {
+            return Ok(Some(diverging));
+        }
+        if fetch.replica.is_some_and(|(replica, _)| self.cannot_be_verified(partition, replica, request)) {
+            probe!("all that a follower holds is deleted at its leader, with its epochs");
+            return Ok(Some(Lookup::Diverging { epoch: request.last_fetched_epoch, end: Offset::UNKNOWN }));
+        }
+        if request.offset > source.log.end() {
+            if source.is_follower {
+                probe!("a follower does not have yet what a client has read");
+            }
+            return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
+        }
+        Ok(None)
+    }
+
+    /// Whether a follower's records end exactly where this leader's begin, in an epoch that the leader no longer knows. Unless the follower is known to
+    /// have all committed records, its records may differ from the deleted ones, and it must drop them.
+    fn cannot_be_verified(&self, partition: &Partition, replica: BrokerId, request: &PartitionRequest) -> bool {
+        let ends_at_start =
+            |leader: &&Leader| request.last_fetched_epoch.0 >= 0 && request.start < request.offset && leader.log.start() == request.offset;
+        let Some(leader) = partition.leader().filter(ends_at_start) else { return false };
+        let is_epoch_unknown = leader.log.epochs().entries().first().is_none_or(|(first, _)| request.last_fetched_epoch < *first);
+        let is_complete = leader.isr().is_none_or(|isr| isr.counting().any(|member| *member == replica))
+            || self
+                .metadata
+                .image()
+                .partition(partition.id)
+                .is_none_or(|state| state.isr.contains(&replica) || state.elr.contains(&replica));
+        is_epoch_unknown && !is_complete
+    }
+}
+
+/// KIP-595: in this log, the epoch of the last fetched record must not end before the fetch offset.
+fn diverging_epoch(request: &PartitionRequest, log: &Log) -> Option<Lookup> {
+    if request.last_fetched_epoch.0 < 0 {
+        return None;
+    }
+    let (epoch, end) = log.epochs().end_of(request.last_fetched_epoch, log.end());
+    if mutant!(EpochUnknownFallback) {
+        return (end < request.offset).then_some(Lookup::Diverging { epoch: request.last_fetched_epoch, end });
+    }
+    (epoch < request.last_fetched_epoch || end < request.offset).then_some(Lookup::Diverging { epoch, end })
+}

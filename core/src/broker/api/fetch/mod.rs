@@ -1,0 +1,264 @@
+//! `Fetch`, from clients and from replicas.
+//!
+//! ```text
+//!   handle ──► delayed, while there is too little to return ──► read: offsets and cached batches ──► locate: file regions ──► respond
+//! ```
+//!
+//! A partition's offsets are taken at the same moment as the range of records, so a response never shows records above its high watermark.
+
+mod lookup;
+mod read;
+mod replica_selector;
+mod session;
+
+use super::Origin;
+use super::delayed::Delayed;
+use crate::broker::config::ms;
+use crate::broker::context::{Context, Deadline};
+use crate::broker::metadata::MetadataManager;
+use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::config::topic::Throttled;
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{BrokerId, ConnId};
+use crate::partition::PartitionId;
+use crate::request::Token;
+use crate::wire::api::fetch::{FetchRequest, FetchResponse};
+use crate::{mutant, probe};
+use lookup::{Logs, Lookup};
+use session::{PartitionRequest, SessionContext, Sessions};
+use std::collections::{BTreeSet, VecDeque};
+
+/// The largest response, whatever the request asks for. Clients are also limited by `fetch.max.bytes`.
+const RESPONSE_BYTES_MAX: u64 = 55 * 1024 * 1024;
+
+/// A fetch request, with the partitions of its session.
+#[derive(Clone, Debug)]
+struct Fetch {
+    version: i16,
+    session: SessionContext,
+    partitions: Vec<PartitionRequest>,
+    is_read_committed: bool,
+    /// The id and broker epoch of a fetching replica. `None` for a client.
+    replica: Option<(BrokerId, i64)>,
+    /// `client.rack`, possibly empty. `None` unless the client can read from followers (KIP-392).
+    rack: Option<String>,
+    is_controller_listener: bool,
+    min_bytes: u64,
+    max_bytes: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct FetchHandler {
+    sessions: Sessions,
+    delayed: Delayed<Fetch>,
+    /// Delayed fetches to look at again. That happens when all events are delivered, so that they see a complete metadata change.
+    woken: BTreeSet<Token>,
+    /// Fetches whose wait is over, to be read at the same point.
+    expired: VecDeque<(Token, Fetch)>,
+    reads: read::Reads,
+}
+
+impl FetchHandler {
+    pub(super) fn new(cx: &Context) -> Self {
+        let sessions = Sessions::new(usize::try_from(cx.config().fetch_sessions_max).unwrap_or(0));
+        Self { sessions, delayed: Delayed::default(), woken: BTreeSet::new(), expired: VecDeque::new(), reads: read::Reads::default() }
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        origin: Origin,
+        body: FetchRequest,
+    ) {
+        let max_wait = ms(body.max_wait_ms.into());
+        let fetch = match self.open(cx, origin, body) {
+            Ok(fetch) => fetch,
+            Err(error_code) => return cx.reply(origin.token, FetchResponse { error_code, ..Default::default() }),
+        };
+        fetch.record_replica_progress(cx, metadata, replicas);
+        if max_wait.is_zero() || self.is_satisfied(&Logs { cx, metadata, replicas }, &fetch) {
+            return self.read(cx, metadata, replicas, origin.token, fetch);
+        }
+        fetch.watch(metadata.image(), replicas, origin.token, true);
+        self.delayed.insert(origin.token, cx.now().after(max_wait), fetch);
+    }
+
+    fn open(&mut self, cx: &mut Context, origin: Origin, body: FetchRequest) -> Result<Fetch, ErrorCode> {
+        let (version, is_controller_listener) = (origin.version, origin.is_controller_listener(cx));
+        if is_controller_listener && body.cluster_id.as_ref().is_some_and(|cluster| *cluster != cx.config().cluster) {
+            probe!("a fetch comes from a node of another cluster");
+            return Err(ErrorCode::INCONSISTENT_CLUSTER_ID);
+        }
+        let sender = if version >= 15 { (body.replica_state.replica_id, body.replica_state.replica_epoch) } else { (body.replica_id, -1) };
+        let replica = (sender.0.0 >= 0).then_some(sender);
+        let limit = if replica.is_some() { u64::MAX } else { u64::try_from(cx.config().fetch_max_bytes).unwrap_or(0) };
+        let max_bytes = u64::try_from(body.max_bytes).unwrap_or(0).min(limit).min(RESPONSE_BYTES_MAX);
+        // As in Kafka, nobody waits for more than a response can hold, which is at least one batch.
+        let min_bytes = u64::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1));
+        let (rack, is_read_committed) = ((version >= 11 && replica.is_none()).then(|| body.rack_id.clone()), body.isolation_level == 1);
+        let (session, partitions) = self
+            .sessions
+            .open(version, body, replica.is_some(), cx.now(), cx.rng())
+            .inspect_err(|_| probe!("a fetch session is refused"))?;
+        Ok(Fetch { version, session, partitions, is_read_committed, replica, rack, is_controller_listener, min_bytes, max_bytes })
+    }
+
+    /// Whether there are enough bytes, or something else that the sender has to know at once.
+    fn is_satisfied(&self, logs: &Logs<'_>, fetch: &Fetch) -> bool {
+        let mut bytes = 0;
+        for request in &fetch.partitions {
+            let id = fetch.resolve(logs.metadata.image(), logs.replicas, request);
+            match logs.look_up(fetch, id, request) {
+                Lookup::Error(_) | Lookup::Diverging { .. } | Lookup::Snapshot(_) | Lookup::PreferredReplica(_) => return true,
+                Lookup::Empty if id.is_some_and(|id| self.has_new_high_watermark(logs, fetch, id, request)) => return true,
+                Lookup::Empty => {}
+                Lookup::Records { bytes: more } => bytes += more.min(u64::from(request.max_bytes)),
+            }
+        }
+        // A request that empties its session is answered too.
+        bytes >= fetch.min_bytes || fetch.partitions.is_empty()
+    }
+
+    /// Replicas of the metadata log learn a new high watermark at once (KIP-1166), and so do followers that may serve clients (KAFKA-9731).
+    fn has_new_high_watermark(&self, logs: &Logs<'_>, fetch: &Fetch, id: PartitionId, request: &PartitionRequest) -> bool {
+        let known = if id == METADATA {
+            Some(request.high)
+        } else if logs.cx.config().is_rack_aware && fetch.replica.is_some() {
+            self.sessions.told_high(&fetch.session, request)
+        } else {
+            None
+        };
+        let is_new = known.is_some_and(|known| logs.replicas.leader(id).is_some_and(|leader| known < leader.high()));
+        if is_new && id != METADATA {
+            probe!("a follower that serves clients learns the high watermark at once");
+        }
+        is_new
+    }
+
+    /// Handles `ReplicaEvent::FetchWoken`.
+    pub(crate) fn wake(&mut self, token: Token) {
+        self.woken.insert(token);
+    }
+
+    /// Looks at one woken or expired fetch, and returns whether there was one.
+    pub(crate) fn resume_next(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) -> bool {
+        let (token, fetch) = if let Some(expired) = self.expired.pop_front() {
+            expired
+        } else {
+            let Some(token) = self.woken.pop_first() else { return false };
+            let Some(fetch) = self.delayed.get(token) else { return true };
+            if !self.is_satisfied(&Logs { cx, metadata, replicas }, fetch) {
+                // A replica that has changed its role has dropped its watchers.
+                fetch.watch(metadata.image(), replicas, token, true);
+                return true;
+            }
+            (token, self.delayed.remove(token).expect("found above"))
+        };
+        fetch.watch(metadata.image(), replicas, token, false);
+        self.read(cx, metadata, replicas, token, fetch);
+        true
+    }
+
+    pub(super) fn deadline(&self) -> Deadline {
+        self.delayed.deadline("maximum wait of a fetch request")
+    }
+
+    pub(super) fn on_timer(&mut self, cx: &Context) {
+        while let Some(expired) = self.delayed.pop_expired(cx) {
+            self.expired.push_back(expired);
+        }
+    }
+
+    pub(super) fn on_closed(&mut self, image: &Image, replicas: &mut ReplicaManager, conn: ConnId) {
+        for (token, fetch) in self.delayed.remove_connection(conn) {
+            fetch.watch(image, replicas, token, false);
+        }
+        self.reads.on_closed(conn);
+    }
+
+    /// Asserts that no fetch waits for records that the leaders of touched partitions already have.
+    pub(crate) fn check(&self, cx: &Context, metadata: &MetadataManager, replicas: &ReplicaManager) {
+        if self.delayed.is_empty() {
+            return;
+        }
+        let logs = Logs { cx, metadata, replicas };
+        for (partition, leader) in replicas.table().touched().filter_map(|p| Some((p, p.leader().filter(|leader| leader.isr().is_some())?)))
+        {
+            // Nobody is woken when a quota allows more.
+            let may_wait =
+                |fetch: &Fetch| fetch.min_bytes > 1 || (fetch.replica.is_some() && partition.config.throttled_leaders != Throttled::None);
+            for fetch in leader
+                .fetches
+                .iter()
+                .chain(&leader.replica_fetches)
+                .filter_map(|token| self.delayed.get(*token))
+                .filter(|fetch| !may_wait(fetch))
+            {
+                let id = Some(partition.id);
+                let mut requests = fetch
+                    .partitions
+                    .iter()
+                    .filter(|request| request.max_bytes > 0 && fetch.resolve(metadata.image(), replicas, request) == id);
+                let has_records =
+                    requests.any(|request| matches!(logs.look_up(fetch, id, request), Lookup::Records { bytes } if bytes > 0));
+                assert!(!has_records, "a fetch waits for records that {} already has", partition.folder());
+            }
+        }
+    }
+}
+
+impl Fetch {
+    /// The partition that an entry refers to. Controller listeners serve only the metadata log, only to replicas, and no other listener serves it.
+    fn resolve(&self, image: &Image, replicas: &ReplicaManager, request: &PartitionRequest) -> Option<PartitionId> {
+        let id = if self.version >= 13 {
+            PartitionId { topic: request.topic_id, index: request.partition }
+        } else {
+            replicas.resolve(image, &request.topic, request.partition)?
+        };
+        let is_allowed =
+            if id.topic == METADATA.topic { self.is_controller_listener && self.replica.is_some() } else { !self.is_controller_listener };
+        is_allowed.then_some(id)
+    }
+
+    fn watch(&self, image: &Image, replicas: &mut ReplicaManager, token: Token, is_watching: bool) {
+        for request in &self.partitions {
+            if let Some(id) = self.resolve(image, replicas, request) {
+                replicas.watch_fetch(id, token, self.replica.is_some(), is_watching);
+            }
+        }
+    }
+
+    /// A replica's fetch offset says that everything below it is durable there.
+    fn record_replica_progress(&self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
+        let Some(replica) = self.replica else { return };
+        for request in &self.partitions {
+            let Some(id) = self.resolve(metadata.image(), replicas, request) else { continue };
+            let lookup = Logs { cx, metadata, replicas }.look_up(self, Some(id), request);
+            let is_valid = match lookup {
+                Lookup::Error(_) | Lookup::Snapshot(_) => false,
+                // KAFKA-13141: it is about to truncate, so its offset says nothing about what it has.
+                Lookup::Diverging { .. } => mutant!(DivergingMovesLeo),
+                Lookup::Empty | Lookup::Records { .. } | Lookup::PreferredReplica(_) => true,
+            };
+            if id == METADATA {
+                let voter = (replica.0, request.directory);
+                metadata.with_quorum(cx, replicas, |quorum, now, _| {
+                    if request.leader_epoch > quorum.epoch() {
+                        quorum.heard(now.at, request.leader_epoch, None, None);
+                    }
+                    if matches!(lookup, Lookup::Diverging { .. } | Lookup::Snapshot(_)) {
+                        quorum.listens(now.at, voter);
+                    }
+                    if is_valid {
+                        quorum.fetched(now, voter, request.offset);
+                    }
+                });
+            } else if is_valid {
+                replicas.on_follower_fetch(cx, metadata.image(), id, replica, request.start..request.offset);
+            }
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! Builds a fetch response. Recent batches come from memory. For older ones the store locates file regions, which the driver sends without copying.
+
+use super::lookup::{Logs, Lookup};
+use super::replica_selector::ReadSource;
+use super::session::PartitionRequest;
+use super::{Fetch, FetchHandler};
+use crate::broker::api::delayed::tokens_of;
+use crate::broker::context::{Context, Operations, StoreOutcome};
+use crate::broker::metadata::MetadataManager;
+use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{BrokerId, ConnId, LogId, Offset, Ticket};
+use crate::partition::PartitionId;
+use crate::request::Token;
+use crate::store::{Region, StoreFault, StoreOp, Stored};
+use crate::wire::api::fetch::PartitionData;
+use crate::wire::{Chunk, Records};
+use crate::{mutant, probe};
+use std::collections::BTreeMap;
+
+/// A follower that lacks more segments than this gets several per response. Kafka sends one per round trip, so a log with small segments can grow faster
+/// than it is fetched. Below this a follower catches up soon anyway, and the other partitions wait for one lookup only.
+const FAR_BEHIND: usize = 256;
+/// Segments per partition and response.
+const SEGMENTS_MAX: usize = 32;
+
+/// The store's lookup for one partition of a response.
+#[derive(Clone, Copy, Debug)]
+struct Locate {
+    token: Token,
+    /// The partition's position in the response.
+    at: usize,
+    id: PartitionId,
+    max_bytes: u32,
+    /// KIP-74: the first batch of a response is sent however large it is.
+    may_exceed: bool,
+}
+
+/// A response that waits for the store.
+#[derive(Clone, Debug)]
+struct PendingRead {
+    fetch: Fetch,
+    partitions: Vec<PartitionData>,
+    locates_in_flight: usize,
+    /// The first batch that exceeded its limit, by position. It is sent if the response would otherwise be empty.
+    oversized: Option<(usize, Region)>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reads {
+    pending: BTreeMap<Token, PendingRead>,
+    locates: Operations<Locate>,
+}
+
+impl Reads {
+    pub(super) fn on_closed(&mut self, conn: ConnId) {
+        self.pending.extract_if(tokens_of(conn), |_, _| true).for_each(drop);
+    }
+}
+
+impl FetchHandler {
+    /// Fixes the offsets of every partition, takes what is cached, and asks the store for the rest.
+    pub(super) fn read(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager, token: Token, fetch: Fetch) {
+        let (logs, mut budget, mut is_first) = (Logs { cx, metadata, replicas }, fetch.max_bytes, true);
+        let (mut partitions, mut locates) = (Vec::with_capacity(fetch.partitions.len()), Vec::new());
+        for (at, request) in fetch.partitions.iter().enumerate() {
+            let (mut data, readable) = logs.describe(&fetch, request);
+            if let Some((id, log, until)) = readable.filter(|_| budget > 0 || is_first) {
+                let (from, limit) = (request.offset, u64::from(request.max_bytes).min(budget));
+                match replicas.tails().share(log, from, until, limit) {
+                    // KIP-74: only the first partition may exceed the limit, by one batch, so that a consumer always makes progress.
+                    Some(cached) if cached.bytes > limit && !is_first => {}
+                    Some(cached) => {
+                        budget = budget.saturating_sub(cached.bytes);
+                        data.records = Some(Records(cached.pieces.into_iter().map(Chunk::Bytes).collect()));
+                        is_first &= !has_records(&data);
+                    }
+                    None => {
+                        budget -= limit;
+                        let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX);
+                        locates.push((
+                            StoreOp::Locate { log, from, until, max_bytes },
+                            Locate { token, at, id, max_bytes, may_exceed: is_first },
+                        ));
+                        is_first = false;
+                    }
+                }
+            }
+            partitions.push(data);
+        }
+        if locates.is_empty() {
+            return self.respond(cx, metadata.image(), replicas, token, fetch, partitions);
+        }
+        self.reads.pending.insert(token, PendingRead { fetch, partitions, locates_in_flight: locates.len(), oversized: None });
+        locates.into_iter().for_each(|(op, locate)| self.reads.locates.submit(cx, op, locate));
+    }
+
+    pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
+        self.reads.locates.contains(ticket)
+    }
+
+    pub(crate) fn on_stored(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) {
+        let Some(locate) = self.reads.locates.take(ticket) else { return };
+        if let Err(fault) = &outcome {
+            replicas.on_read_fault(cx, metadata.image(), locate.id, fault);
+        }
+        let Some(read) = self.reads.pending.get_mut(&locate.token) else { return };
+        if let Some((op, next)) = read.add(&Logs { cx, metadata, replicas }, locate, outcome) {
+            return self.reads.locates.submit(cx, op, next);
+        }
+        read.locates_in_flight -= 1;
+        if read.locates_in_flight > 0 {
+            return;
+        }
+        let PendingRead { fetch, mut partitions, oversized, .. } = self.reads.pending.remove(&locate.token).expect("found above");
+        if let Some((at, region)) = oversized.filter(|_| !partitions.iter().any(has_records)) {
+            partitions[at].records = Some(Records(vec![Chunk::Region(region)]));
+        }
+        self.respond(cx, metadata.image(), replicas, locate.token, fetch, partitions);
+    }
+
+    fn respond(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        token: Token,
+        fetch: Fetch,
+        mut partitions: Vec<PartitionData>,
+    ) {
+        for (request, data) in fetch.partitions.iter().zip(&mut partitions) {
+            // The mutant takes the offsets later than the records.
+            if mutant!(FetchMixedState)
+                && let Some(leader) = fetch.resolve(image, replicas, request).and_then(|id| replicas.leader(id))
+            {
+                (data.high_watermark, data.log_start_offset) = (leader.high(), leader.log.start());
+            }
+            let bytes = data.records.as_ref().map_or(0, |records| records.len() as u64);
+            if bytes > 0
+                && let Some(id) = fetch.resolve(image, replicas, request)
+            {
+                replicas.count_served(cx, id, fetch.replica.map(|(replica, _)| replica), bytes);
+            }
+        }
+        cx.reply(token, self.sessions.answer(fetch.version, fetch.session, fetch.partitions, partitions));
+    }
+}
+
+impl PendingRead {
+    /// Adds the result of a lookup to its partition. Returns another lookup if the partition gets a further segment.
+    fn add(&mut self, logs: &Logs<'_>, locate: Locate, outcome: StoreOutcome) -> Option<(StoreOp, Locate)> {
+        let data = &mut self.partitions[locate.at];
+        match outcome {
+            // The store returns at least one batch, however large.
+            Ok(Stored::Located(Some(located))) if located.region.len > locate.max_bytes && !locate.may_exceed => {
+                probe!("a batch on the disk is too large to be sent with others");
+                if self.oversized.as_ref().is_none_or(|(other, _)| locate.at < *other) {
+                    self.oversized = Some((locate.at, located.region));
+                }
+            }
+            Ok(Stored::Located(Some(located))) => {
+                let next = Locate { max_bytes: locate.max_bytes.saturating_sub(located.region.len), may_exceed: false, ..locate };
+                data.records.get_or_insert_default().0.push(Chunk::Region(located.region));
+                return self.next_segment(logs.replicas, next, located.next).map(|op| (op, next));
+            }
+            // The earlier segments are sent, and the next fetch runs into the problem.
+            Ok(_) | Err(StoreFault::Damaged { .. }) if has_records(data) => {}
+            // Retention or a truncation came first, so the offsets taken earlier may belong to a log that no longer exists.
+            Ok(_) | Err(StoreFault::Gone) => {
+                probe!("a located range is gone");
+                *data = logs.describe(&self.fetch, &self.fetch.partitions[locate.at]).0;
+            }
+            Err(_) => (data.error_code, data.records) = (ErrorCode::KAFKA_STORAGE_ERROR, Some(Records::default())),
+        }
+        None
+    }
+
+    /// The lookup of the segment that starts at `from`, if there is one and the follower is far behind.
+    fn next_segment(&self, replicas: &ReplicaManager, locate: Locate, from: Offset) -> Option<StoreOp> {
+        if self.fetch.replica.is_none() || locate.max_bytes == 0 {
+            return None;
+        }
+        // A log is not truncated within one leader epoch, so the regions fit together.
+        let log = &replicas.leader(locate.id).filter(|leader| leader.epoch == self.fetch.partitions[locate.at].leader_epoch)?.log;
+        let segments = log.segments().all();
+        let missing = segments.len() - segments.binary_search_by_key(&from, |segment| segment.base).ok()?;
+        if missing <= FAR_BEHIND || self.partitions[locate.at].records.as_ref()?.0.len() >= SEGMENTS_MAX {
+            return None;
+        }
+        probe!("a follower that is far behind is sent several segments at once");
+        Some(StoreOp::Locate { log: log.id(), from, until: log.written(), max_bytes: locate.max_bytes })
+    }
+}
+
+impl Logs<'_> {
+    /// A partition's response without records. If there are some, also returns the partition, its log, and the offset up to which it may be read.
+    fn describe(&self, fetch: &Fetch, request: &PartitionRequest) -> (PartitionData, Option<(PartitionId, LogId, Offset)>) {
+        let id = fetch.resolve(self.metadata.image(), self.replicas, request);
+        let lookup = self.look_up(fetch, id, request);
+        let mut data = PartitionData {
+            partition_index: request.partition,
+            high_watermark: Offset::UNKNOWN,
+            last_stable_offset: Offset::UNKNOWN,
+            // As in Kafka, the list is null unless the client reads committed records.
+            aborted_transactions: fetch.is_read_committed.then(Vec::new),
+            records: Some(Records::default()),
+            ..Default::default()
+        };
+        // As in Kafka, an error comes without offsets.
+        let source = id
+            .filter(|_| !matches!(lookup, Lookup::Error(_)))
+            .and_then(|id| ReadSource::of(self.replicas.get(id)?, fetch.rack.is_some()).ok());
+        if let Some(source) = &source {
+            (data.high_watermark, data.last_stable_offset, data.log_start_offset) = (source.high, source.stable, source.log.start());
+        }
+        // Every response about the metadata log names the leader (KIP-595), since nobody else tells a node without a vote.
+        if let Some(quorum) = self.metadata.quorum().filter(|_| id == Some(METADATA)) {
+            (data.current_leader.leader_id, data.current_leader.leader_epoch) =
+                (self.cx.controller().map_or(BrokerId(-1), |(id, _)| *id), quorum.epoch());
+        }
+        match lookup {
+            Lookup::Error(code) => data.error_code = code,
+            Lookup::Diverging { epoch, end } => {
+                probe!("a fetch response has a diverging epoch");
+                (data.diverging_epoch.epoch, data.diverging_epoch.end_offset) = (epoch, end);
+            }
+            Lookup::PreferredReplica(replica) => {
+                probe!("a client is sent to a replica in its rack");
+                data.preferred_read_replica = replica;
+            }
+            Lookup::Snapshot(snapshot) => {
+                probe!("a replica is told to fetch a snapshot");
+                (data.snapshot_id.end_offset, data.snapshot_id.epoch) = (snapshot.end, snapshot.epoch);
+            }
+            Lookup::Empty => {}
+            Lookup::Records { .. } => return (data, id.zip(source).map(|(id, source)| (id, source.log.id(), source.readable_end(fetch)))),
+        }
+        (data, None)
+    }
+}
+
+fn has_records(data: &PartitionData) -> bool {
+    data.records.as_ref().is_some_and(|records| !records.is_empty())
+}

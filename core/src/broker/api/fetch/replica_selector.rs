@@ -1,0 +1,64 @@
+//! Which replica serves a fetch (KIP-392). The leader serves everyone, and a follower serves clients that support it.
+//!
+//! With `replica.selector.class` set to Kafka's `RackAwareReplicaSelector`, a leader in another rack redirects a client to the most up-to-date in-sync
+//! replica in the client's rack.
+
+use super::Fetch;
+use crate::broker::context::Context;
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{BrokerId, LeaderEpoch, Offset};
+use crate::log::Log;
+use crate::partition::{Partition, Role};
+use crate::{mutant, probe};
+
+/// A replica that can be read from.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadSource<'a> {
+    pub(super) epoch: LeaderEpoch,
+    pub(super) log: &'a Log,
+    pub(super) high: Offset,
+    pub(super) stable: Offset,
+    pub(super) is_follower: bool,
+}
+
+impl<'a> ReadSource<'a> {
+    pub(super) fn of(partition: &'a Partition, allows_follower: bool) -> Result<Self, ErrorCode> {
+        match &partition.role {
+            Role::Leader(leader) => {
+                Ok(Self { epoch: leader.epoch, log: &leader.log, high: leader.high(), stable: leader.stable(), is_follower: false })
+            }
+            Role::Follower(follower) if allows_follower => {
+                probe!("a follower serves a client");
+                let committed = if mutant!(FollowerServesEnd) { follower.log.end() } else { follower.high() };
+                // Committed records may not be written here yet.
+                let high = committed.min(follower.log.written()).max(follower.log.start());
+                Ok(Self { epoch: follower.epoch, log: &follower.log, high, stable: high, is_follower: true })
+            }
+            Role::Opening | Role::Follower(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+            Role::Offline { .. } => Err(ErrorCode::KAFKA_STORAGE_ERROR),
+        }
+    }
+
+    /// Clients read what is committed, replicas what is written.
+    pub(super) fn readable_end(&self, fetch: &Fetch) -> Offset {
+        if fetch.replica.is_some() || mutant!(ReadAboveHw) { self.log.written() } else { self.high }
+    }
+}
+
+/// The follower from which a client in `rack` should read at `offset`. Only a leader redirects.
+pub(super) fn preferred_replica(cx: &Context, image: &Image, partition: &Partition, offset: Offset, rack: &str) -> Option<BrokerId> {
+    if rack.is_empty() || !cx.config().is_rack_aware {
+        return None;
+    }
+    let is_in_rack = |id: BrokerId| {
+        image
+            .brokers()
+            .get(&id)
+            .is_some_and(|broker| (!broker.is_fenced || mutant!(PreferredNotInSync)) && broker.rack.as_deref() == Some(rack))
+    };
+    if is_in_rack(cx.me()) {
+        return None;
+    }
+    partition.leader()?.isr()?.fullest(offset, is_in_rack)
+}

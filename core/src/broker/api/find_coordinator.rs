@@ -1,0 +1,65 @@
+//! `FindCoordinator`: the leader of the partition of `__consumer_offsets` that holds a group.
+
+use super::cluster::ClusterView;
+use crate::broker::coordination::GroupRuntime;
+use crate::error::ErrorCode;
+use crate::id::BrokerId;
+use crate::wire::api::find_coordinator::{Coordinator as Found, FindCoordinatorRequest, FindCoordinatorResponse};
+
+const KEY_GROUP: i8 = 0;
+const KEY_TRANSACTION: i8 = 1;
+const KEY_SHARE: i8 = 2;
+/// Kafka's message for an unknown key type.
+const BAD_REQUEST: &str = "This most likely occurs because of a request being malformed by the client library or the message was sent to an incompatible broker. See the broker logs for more details.";
+
+/// Whether the request asks for a group, and so needs `__consumer_offsets` to exist.
+pub(crate) fn needs_offsets_topic(version: i16, body: &FindCoordinatorRequest) -> bool {
+    key_type(version, body) == KEY_GROUP && (version < 4 || !body.coordinator_keys.is_empty())
+}
+
+fn key_type(version: i16, body: &FindCoordinatorRequest) -> i8 {
+    if version == 0 { KEY_GROUP } else { body.key_type }
+}
+
+pub(crate) fn find(
+    cluster: &ClusterView<'_>,
+    groups: &mut GroupRuntime,
+    version: i16,
+    body: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    let key_type = key_type(version, &body);
+    if version >= 4 {
+        let coordinators = body.coordinator_keys.into_iter().map(|key| find_one(cluster, groups, key_type, key)).collect();
+        return FindCoordinatorResponse { coordinators, ..Default::default() };
+    }
+    let Found { node_id, host, port, error_code, error_message, .. } = find_one(cluster, groups, key_type, body.key);
+    // In these versions Kafka sends a message even on success.
+    let error_message = if error_code == ErrorCode::NONE { Some("NONE".to_owned()) } else { error_message };
+    FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
+}
+
+fn find_one(cluster: &ClusterView<'_>, groups: &mut GroupRuntime, key_type: i8, key: String) -> Found {
+    let node = match key_type {
+        KEY_GROUP => groups
+            .coordinator_of(cluster.cx, cluster.image, cluster.replicas, &key)
+            .and_then(|broker| cluster.live_node(broker))
+            .ok_or((ErrorCode::COORDINATOR_NOT_AVAILABLE, "The coordinator is not available.")),
+        // Clients do not retry this error.
+        KEY_TRANSACTION => Err((ErrorCode::INVALID_REQUEST, "Transactions are not supported by this broker.")),
+        KEY_SHARE => Err((ErrorCode::INVALID_REQUEST, "")),
+        _ => Err((ErrorCode::INVALID_REQUEST, BAD_REQUEST)),
+    };
+    match node {
+        Ok(node) => Found {
+            key,
+            node_id: node.id,
+            host: node.host.to_owned(),
+            port: node.port,
+            error_code: ErrorCode::NONE,
+            error_message: Some(String::new()),
+        },
+        Err((error_code, message)) => {
+            Found { key, node_id: BrokerId(-1), host: String::new(), port: -1, error_code, error_message: Some(message.to_owned()) }
+        }
+    }
+}

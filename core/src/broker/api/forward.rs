@@ -1,0 +1,188 @@
+//! Forwards admin requests to the active controller in an `Envelope` (KIP-590), retrying while there is none, and unwraps those that arrive.
+
+use super::connections::QueuedRequest;
+use super::errors::{error_response, not_controller_response};
+use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers};
+use crate::broker::io::Lane;
+use crate::error::ErrorCode;
+use crate::id::{CallId, ConnId, CorrelationId};
+use crate::probe;
+use crate::request::Token;
+use crate::time::Instant;
+use crate::wire::api::envelope::{EnvelopeRequest, EnvelopeResponse};
+use crate::wire::{ApiKey, Response, decode_request, decode_response, encode_request, encode_response};
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// How long a controller is looked for, whatever timeout the request has. Kafka's brokers look for 60 s, by when most clients have disconnected.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Debug)]
+struct Forwarded {
+    request: QueuedRequest,
+    deadline: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Retry(Token);
+
+impl TimerKind for Retry {
+    fn reason(self) -> &'static str {
+        "retry of a forwarded request"
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Forwarder {
+    outgoing: BTreeMap<Token, Forwarded>,
+    /// Requests that this node handles itself after all, having become the active controller.
+    taken_back: VecDeque<(Token, QueuedRequest)>,
+    /// The inner correlation id and version of each request that arrived in an envelope.
+    incoming: BTreeMap<Token, (CorrelationId, i16)>,
+    calls: Calls<Token>,
+    timers: Timers<Retry>,
+}
+
+impl Forwarder {
+    pub(crate) fn forward(&mut self, cx: &mut Context, token: Token, request: QueuedRequest) {
+        self.outgoing.insert(token, Forwarded { request, deadline: cx.now().after(TIMEOUT) });
+        self.send(cx, token);
+    }
+
+    fn send(&mut self, cx: &mut Context, token: Token) {
+        let request = &self.outgoing[&token].request;
+        let frame = encode_request(&request.header, &request.body).bytes().expect("admin requests are in memory");
+        let envelope = EnvelopeRequest {
+            request_data: frame.slice(4..),
+            request_principal: None,
+            client_host_address: Bytes::from_static(&[127, 0, 0, 1]),
+        };
+        if !self.calls.send_to_controller(cx, Lane::Forward, envelope, token) {
+            self.timers.set(cx, RETRY, Retry(token));
+        }
+    }
+
+    fn retry(&mut self, cx: &mut Context, token: Token, is_active_controller: bool) {
+        let Some(forwarded) = self.outgoing.get(&token).filter(|_| !self.calls.is_in_flight(&token)) else { return };
+        if !is_active_controller && cx.now() < forwarded.deadline {
+            return self.send(cx, token);
+        }
+        let Forwarded { request, .. } = self.outgoing.remove(&token).expect("found above");
+        if is_active_controller {
+            return self.taken_back.push_back((token, request));
+        }
+        probe!("no controller was found for a forwarded request");
+        match error_response(&request.body, ErrorCode::REQUEST_TIMED_OUT) {
+            Some(body) => cx.reply(token, body),
+            None => cx.close(token.conn, "no active controller was found in time"),
+        }
+    }
+
+    /// Handles `ControllerEvent::Activated`.
+    pub(crate) fn on_activated(&mut self, cx: &mut Context) {
+        self.outgoing.keys().copied().collect::<Vec<_>>().into_iter().for_each(|token| self.retry(cx, token, true));
+    }
+
+    pub(crate) fn poll_taken_back(&mut self) -> Option<(Token, QueuedRequest)> {
+        self.taken_back.pop_front()
+    }
+
+    pub(crate) fn awaits_call(&self, call: CallId) -> bool {
+        self.calls.contains(call)
+    }
+
+    pub(crate) fn on_response(&mut self, cx: &mut Context, call: CallId, outcome: CallOutcome) {
+        let Some((token, forwarded)) = self.calls.take(call).and_then(|token| Some((token, self.outgoing.get(&token)?))) else { return };
+        let header = &forwarded.request.header;
+        let data = match outcome {
+            Ok(Response::Envelope(envelope)) if envelope.error_code == ErrorCode::NONE => envelope.response_data,
+            Ok(_) | Err(_) => None,
+        };
+        if let Some((_, body)) = data.and_then(|data| decode_response(header.api, header.version, data).ok()) {
+            self.outgoing.remove(&token);
+            cx.reply(token, body);
+        } else {
+            self.timers.set(cx, RETRY, Retry(token));
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Deadline {
+        self.timers.deadline()
+    }
+
+    pub(super) fn on_timer(&mut self, cx: &mut Context, is_active_controller: bool) {
+        while let Some(Retry(token)) = self.timers.pop_expired(cx) {
+            self.retry(cx, token, is_active_controller);
+        }
+    }
+
+    /// Returns the request in an envelope, to be handled under the envelope's token. Otherwise responds with an error.
+    pub(crate) fn unwrap(
+        &mut self,
+        cx: &mut Context,
+        token: Token,
+        envelope: EnvelopeRequest,
+        is_active_controller: bool,
+    ) -> Option<QueuedRequest> {
+        if !is_active_controller {
+            cx.reply(token, envelope_error(ErrorCode::NOT_CONTROLLER));
+            return None;
+        }
+        let Some((header, body)) = decode_request(envelope.request_data).ok().filter(|(_, body)| is_forwarded(body.api())) else {
+            cx.reply(token, envelope_error(ErrorCode::INVALID_REQUEST));
+            return None;
+        };
+        self.incoming.insert(token, (header.correlation, header.version));
+        Some(QueuedRequest::new(cx, header, body, Vec::new()))
+    }
+
+    /// Puts a response into an envelope if its request came in one.
+    pub(crate) fn wrap(&mut self, token: Token, body: &mut Response) {
+        let Some((correlation, version)) = self.incoming.remove(&token) else { return };
+        let frame = encode_response(correlation, version, body).bytes().expect("the controller's responses are in memory");
+        *body = EnvelopeResponse { response_data: Some(frame.slice(4..)), error_code: ErrorCode::NONE }.into();
+    }
+
+    /// Handles `ControllerEvent::Abandoned`.
+    pub(crate) fn redirect(&mut self, cx: &mut Context, token: Token, api: ApiKey) {
+        if self.incoming.remove(&token).is_some() {
+            return cx.reply(token, envelope_error(ErrorCode::NOT_CONTROLLER));
+        }
+        match not_controller_response(api) {
+            Some(body) => cx.reply(token, body),
+            None => cx.close(token.conn, "this node stopped being the active controller during a request"),
+        }
+    }
+
+    pub(super) fn on_closed(&mut self, conn: ConnId) {
+        self.outgoing.retain(|token, _| token.conn != conn);
+        self.taken_back.retain(|(token, _)| token.conn != conn);
+        self.incoming.retain(|token, _| token.conn != conn);
+    }
+}
+
+fn envelope_error(error_code: ErrorCode) -> EnvelopeResponse {
+    EnvelopeResponse { response_data: None, error_code }
+}
+
+/// Whether any broker accepts this admin request on behalf of the active controller.
+pub(super) fn is_forwarded(api: ApiKey) -> bool {
+    matches!(
+        api,
+        ApiKey::CreateTopics
+            | ApiKey::DeleteTopics
+            | ApiKey::CreatePartitions
+            | ApiKey::AlterConfigs
+            | ApiKey::IncrementalAlterConfigs
+            | ApiKey::ElectLeaders
+            | ApiKey::AlterPartitionReassignments
+            | ApiKey::ListPartitionReassignments
+            | ApiKey::UnregisterBroker
+            | ApiKey::UpdateFeatures
+            | ApiKey::DescribeQuorum
+            | ApiKey::AddRaftVoter
+            | ApiKey::RemoveRaftVoter
+    )
+}

@@ -1,0 +1,229 @@
+//! `ListOffsets` (KIP-79, KIP-734) and `OffsetForLeaderEpoch` (KIP-101, KIP-320).
+
+use super::Origin;
+use super::delayed::tokens_of;
+use crate::broker::context::{Context, Operations, StoreOutcome};
+use crate::broker::replica::{ReplicaManager, check_leader_epoch};
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{ConnId, LeaderEpoch, Offset, PartitionIndex, Ticket};
+use crate::partition::PartitionId;
+use crate::partition::leader::Leader;
+use crate::request::Token;
+use crate::store::{StoreOp, Stored};
+use crate::time::Timestamp;
+use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse};
+use crate::wire::api::offset_for_leader_epoch::{
+    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
+};
+use crate::{mutant, probe};
+use std::collections::{BTreeMap, BTreeSet};
+
+// Timestamps with a special meaning.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
+
+enum Listed {
+    Offset(LeaderEpoch, Offset),
+    /// The store has to search for this timestamp. The error applies if it finds nothing.
+    Search(Timestamp, ErrorCode),
+}
+
+const NO_OFFSET: Listed = Listed::Offset(LeaderEpoch(-1), Offset::UNKNOWN);
+
+/// A response under construction.
+#[derive(Clone, Debug, Default)]
+struct PendingList {
+    /// The name and number of partitions of each topic.
+    topics: Vec<(String, usize)>,
+    partitions: Vec<ListOffsetsPartitionResponse>,
+    searches_in_flight: usize,
+}
+
+impl PendingList {
+    fn into_response(self) -> ListOffsetsResponse {
+        let mut partitions = self.partitions.into_iter();
+        let topic =
+            |(name, count)| ListOffsetsTopicResponse { name, partitions: partitions.by_ref().take(count).collect(), ..Default::default() };
+        ListOffsetsResponse { topics: self.topics.into_iter().map(topic).collect(), ..Default::default() }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ListOffsetsHandler {
+    pending: BTreeMap<Token, PendingList>,
+    /// Each search with its request, its position in the response, and its partition.
+    searches: Operations<(Token, usize, PartitionId)>,
+}
+
+impl ListOffsetsHandler {
+    pub(crate) fn handle(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager, origin: Origin, body: &ListOffsetsRequest) {
+        let (mut pending, mut answered, duplicates) = (PendingList::default(), BTreeSet::new(), duplicate_partitions(body));
+        for topic in &body.topics {
+            let before = pending.partitions.len();
+            for request in &topic.partitions {
+                let key = (topic.name.as_str(), request.partition_index);
+                let leader = if !duplicates.contains(&key) {
+                    leader(image, replicas, key, request.current_leader_epoch)
+                } else if answered.insert(key) {
+                    Err(ErrorCode::INVALID_REQUEST)
+                } else {
+                    continue;
+                };
+                let list = |leader| {
+                    if body.replica_id.0 >= 0 {
+                        list_for_replica(leader, request.timestamp)
+                    } else {
+                        list_for_client(leader, origin.version, request.timestamp)
+                    }
+                };
+                let mut response = ListOffsetsPartitionResponse { partition_index: request.partition_index, ..Default::default() };
+                match leader.and_then(|(id, leader)| Ok((id, leader, list(leader)?))) {
+                    Ok((.., Listed::Offset(epoch, offset))) => {
+                        (response.leader_epoch, response.timestamp, response.offset) = (epoch, Timestamp::NONE, offset)
+                    }
+                    Ok((id, leader, Listed::Search(time, otherwise))) => {
+                        let search = StoreOp::FindTime { log: leader.log.id(), from: leader.log.start(), time, until: leader.high() };
+                        self.searches.submit(cx, search, (origin.token, pending.partitions.len(), id));
+                        pending.searches_in_flight += 1;
+                        response.error_code = otherwise;
+                    }
+                    Err(code) => response.error_code = code,
+                }
+                pending.partitions.push(response);
+            }
+            pending.topics.push((topic.name.clone(), pending.partitions.len() - before));
+        }
+        if pending.searches_in_flight == 0 {
+            cx.reply(origin.token, pending.into_response());
+        } else {
+            self.pending.insert(origin.token, pending);
+        }
+    }
+
+    pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
+        self.searches.contains(ticket)
+    }
+
+    pub(crate) fn on_stored(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) {
+        let Some((token, at, id)) = self.searches.take(ticket) else { return };
+        if let Err(fault) = &outcome {
+            replicas.on_read_fault(cx, image, id, fault);
+        }
+        let Some(pending) = self.pending.get_mut(&token) else { return };
+        let response = &mut pending.partitions[at];
+        match outcome {
+            Ok(Stored::Found(Some(found))) => {
+                (response.error_code, response.leader_epoch, response.timestamp, response.offset) =
+                    (ErrorCode::NONE, found.epoch, found.time, found.offset)
+            }
+            Ok(_) => (response.leader_epoch, response.timestamp, response.offset) = (LeaderEpoch(-1), Timestamp::NONE, Offset::UNKNOWN),
+            Err(_) => response.error_code = ErrorCode::KAFKA_STORAGE_ERROR,
+        }
+        pending.searches_in_flight -= 1;
+        if pending.searches_in_flight == 0 {
+            cx.reply(token, self.pending.remove(&token).expect("found above").into_response());
+        }
+    }
+
+    pub(super) fn on_closed(&mut self, conn: ConnId) {
+        self.pending.extract_if(tokens_of(conn), |_, _| true).for_each(drop);
+    }
+}
+
+fn leader<'a>(
+    image: &Image,
+    replicas: &'a ReplicaManager,
+    (topic, index): (&str, PartitionIndex),
+    epoch: LeaderEpoch,
+) -> Result<(PartitionId, &'a Leader), ErrorCode> {
+    let (partition, leader) = replicas.hosted_leader(image, replicas.resolve(image, topic, index))?;
+    check_leader_epoch(epoch, leader.epoch)?;
+    Ok((partition.id, leader))
+}
+
+/// A log without records is in its leader's epoch.
+fn log_start(leader: &Leader) -> Listed {
+    Listed::Offset(leader.log.epochs().at(leader.log.start()).unwrap_or(leader.epoch), leader.log.start())
+}
+
+/// A replica gets the ends of the log, committed or not.
+fn list_for_replica(leader: &Leader, time: Timestamp) -> Result<Listed, ErrorCode> {
+    match time.0 {
+        LATEST => Ok(Listed::Offset(leader.epoch, leader.log.end())),
+        EARLIEST => Ok(log_start(leader)),
+        _ => Err(ErrorCode::INVALID_REQUEST),
+    }
+}
+
+fn list_for_client(leader: &Leader, version: i16, time: Timestamp) -> Result<Listed, ErrorCode> {
+    // KIP-207: a new leader's high watermark may be below one that was reported before, and a record above it may be committed.
+    let if_not_found = match leader.knows_its_end() {
+        true => ErrorCode::NONE,
+        false if version >= 5 => ErrorCode::OFFSET_NOT_AVAILABLE,
+        false => ErrorCode::LEADER_NOT_AVAILABLE,
+    };
+    match time.0 {
+        LATEST if !leader.knows_its_end() => {
+            probe!("a new leader does not know its high watermark yet");
+            Err(if_not_found)
+        }
+        LATEST => Ok(Listed::Offset(leader.epoch, leader.high())),
+        EARLIEST => Ok(log_start(leader)),
+        EARLIEST_LOCAL if version >= 8 => Ok(log_start(leader)),
+        LATEST_TIERED if version >= 9 => Ok(NO_OFFSET),
+        EARLIEST_PENDING_UPLOAD if version >= 11 => Ok(NO_OFFSET),
+        MAX_TIMESTAMP if version >= 7 => match leader.log.segments().youngest(leader.log.start()) {
+            Some((time, offset)) if (leader.log.start()..leader.high()).contains(&offset) => Ok(Listed::Search(time, if_not_found)),
+            // The log is empty, or the record with the largest timestamp is not committed.
+            Some(_) | None if leader.knows_its_end() => Ok(NO_OFFSET),
+            Some(_) | None => Err(if_not_found),
+        },
+        ..0 => Err(ErrorCode::UNSUPPORTED_VERSION),
+        0.. => Ok(Listed::Search(time, if_not_found)),
+    }
+}
+
+/// The partitions that a request has more than once. Each gets one error.
+fn duplicate_partitions(body: &ListOffsetsRequest) -> BTreeSet<(&str, PartitionIndex)> {
+    let mut seen = BTreeSet::new();
+    let all = body.topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p.partition_index)));
+    all.filter(|key| !seen.insert(*key)).collect()
+}
+
+pub(crate) fn offset_for_leader_epoch(
+    image: &Image,
+    replicas: &ReplicaManager,
+    body: &OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let mut response = OffsetForLeaderEpochResponse::default();
+    for topic in &body.topics {
+        let mut result = OffsetForLeaderTopicResult { topic: topic.topic.clone(), ..Default::default() };
+        for request in &topic.partitions {
+            let (epoch, mut end) = (request.leader_epoch, EpochEndOffset { partition: request.partition, ..Default::default() });
+            match leader(image, replicas, (&topic.topic, request.partition), request.current_leader_epoch) {
+                // For readers the current epoch ends at the high watermark.
+                Ok((_, leader)) if epoch == leader.epoch => (end.leader_epoch, end.end_offset) = (epoch, leader.high()),
+                Ok((_, leader)) if epoch.0 != -1 && epoch < leader.epoch && !mutant!(EpochEndWrong) => {
+                    (end.leader_epoch, end.end_offset) = leader.log.epochs().end_of(epoch, leader.log.end())
+                }
+                Ok(_) => {}
+                Err(code) => end.error_code = code,
+            }
+            result.partitions.push(end);
+        }
+        response.topics.push(result);
+    }
+    response
+}

@@ -1,0 +1,77 @@
+//! `DescribeLogDirs` and `AlterReplicaLogDirs` (KIP-113).
+
+use crate::broker::context::Context;
+use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{DirId, PartitionIndex};
+use crate::partition::Partition;
+use crate::wire::api::alter_replica_log_dirs::{
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse,
+};
+use crate::wire::api::describe_log_dirs::{
+    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) fn describe(cx: &Context, replicas: &ReplicaManager, body: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+    let requested: Option<BTreeSet<(&str, PartitionIndex)>> = body
+        .topics
+        .as_ref()
+        .map(|topics| topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index))).collect());
+    let is_requested =
+        |p: &Partition| p.id != METADATA && requested.as_ref().is_none_or(|requested| requested.contains(&(&*p.topic, p.id.index)));
+    let results = replicas.storage().dirs().map(|dir| describe_dir(cx, replicas, dir, is_requested)).collect();
+    DescribeLogDirsResponse { results, ..Default::default() }
+}
+
+fn describe_dir(cx: &Context, replicas: &ReplicaManager, dir: DirId, is_requested: impl Fn(&Partition) -> bool) -> DescribeLogDirsResult {
+    let (storage, log_dir) = (replicas.storage(), cx.dir(dir).path.clone());
+    if !storage.is_online(dir) {
+        return DescribeLogDirsResult { error_code: ErrorCode::KAFKA_STORAGE_ERROR, log_dir, ..Default::default() };
+    }
+    // As in Kafka, a size that no `long` can hold is reported as the largest one (KIP-827).
+    let long = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+    // A current log lags behind the high watermark, a future log behind the current one.
+    let current = replicas
+        .table()
+        .values()
+        .filter(|p| p.dir == dir)
+        .map(|p| (p, p.open_log(), p.open_log().map_or(0, |log| (p.high().0 - log.end().0).max(0)), false));
+    let future =
+        replicas.future_logs(dir).map(|(p, log)| (p, Some(log), p.open_log().map_or(0, |current| current.end().0 - log.end().0), true));
+    let mut topics: BTreeMap<&str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
+    for (partition, log, offset_lag, is_future_key) in current.chain(future).filter(|(partition, ..)| is_requested(partition)) {
+        let partition_size = log.map_or(0, |log| long(log.segments().bytes()));
+        topics.entry(&partition.topic).or_default().push(DescribeLogDirsPartition {
+            partition_index: partition.id.index,
+            partition_size,
+            offset_lag,
+            is_future_key,
+        });
+    }
+    let topics = topics.into_iter().map(|(name, partitions)| DescribeLogDirsTopic { name: name.to_owned(), partitions }).collect();
+    let (total_bytes, usable_bytes) = (storage.total_bytes(dir).map_or(-1, long), storage.free_bytes(dir).map_or(-1, long));
+    DescribeLogDirsResult { log_dir, topics, total_bytes, usable_bytes, ..Default::default() }
+}
+
+pub(crate) fn alter(
+    cx: &mut Context,
+    image: &Image,
+    replicas: &mut ReplicaManager,
+    body: AlterReplicaLogDirsRequest,
+) -> AlterReplicaLogDirsResponse {
+    let mut results: BTreeMap<String, Vec<AlterReplicaLogDirPartitionResult>> = BTreeMap::new();
+    for dir in body.dirs {
+        let to = cx.config().dirs().find(|(_, known)| known.path == dir.path).map(|(id, _)| id).ok_or(ErrorCode::LOG_DIR_NOT_FOUND);
+        for topic in dir.topics {
+            for partition_index in topic.partitions {
+                let error_code =
+                    to.and_then(|to| replicas.move_replica(cx, image, &topic.name, partition_index, to)).err().unwrap_or(ErrorCode::NONE);
+                results.entry(topic.name.clone()).or_default().push(AlterReplicaLogDirPartitionResult { partition_index, error_code });
+            }
+        }
+    }
+    let results = results.into_iter().map(|(topic_name, partitions)| AlterReplicaLogDirTopicResult { topic_name, partitions }).collect();
+    AlterReplicaLogDirsResponse { results, ..Default::default() }
+}

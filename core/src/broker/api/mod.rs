@@ -1,0 +1,119 @@
+//! The Kafka API: client connections, admission of requests, and a handler for each API that is not served by a lower component itself.
+//!
+//! A request passes `connections` (ordering), `admission` (the one place where it can be rejected or forwarded), and then its handler. A handler that
+//! cannot respond at once keeps the request in its own `Delayed` set.
+
+pub(crate) mod admission;
+pub(crate) mod auto_create;
+pub(crate) mod cluster;
+pub(crate) mod connections;
+mod delayed;
+pub(crate) mod delete_records;
+pub(crate) mod describe_cluster;
+pub(crate) mod describe_configs;
+pub(crate) mod describe_topic_partitions;
+mod errors;
+pub(crate) mod fetch;
+pub(crate) mod find_coordinator;
+pub(crate) mod forward;
+pub(crate) mod leader_hints;
+pub(crate) mod list_offsets;
+pub(crate) mod log_dirs;
+pub(crate) mod produce;
+pub(crate) mod producer_ids;
+pub(crate) mod topic_metadata;
+pub(crate) mod versions;
+
+use super::context::{Context, Deadline, earliest};
+use super::metadata::MetadataManager;
+use super::replica::ReplicaManager;
+use crate::controller::Image;
+use crate::id::{ConnId, ListenerId};
+use crate::request::Token;
+use connections::QueuedRequest;
+
+/// Who sent a request, and in which version.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    pub(crate) token: Token,
+    pub(crate) version: i16,
+    /// `None` for a request that this node has sent to itself.
+    pub(crate) listener: Option<ListenerId>,
+}
+
+impl Origin {
+    pub(crate) fn is_controller_listener(self, cx: &Context) -> bool {
+        self.listener.is_some_and(|listener| cx.config().is_controller(listener))
+    }
+}
+
+/// The handlers that have state. Each keeps it private; the router gives each one the components that it needs.
+#[derive(Clone, Debug)]
+pub(crate) struct Api {
+    pub(crate) connections: connections::Connections,
+    pub(crate) admission: admission::Admission,
+    pub(crate) forwarder: forward::Forwarder,
+    pub(crate) produce: produce::ProduceHandler,
+    pub(crate) fetch: fetch::FetchHandler,
+    pub(crate) list_offsets: list_offsets::ListOffsetsHandler,
+    pub(crate) delete_records: delete_records::DeleteRecordsHandler,
+    pub(crate) topic_metadata: topic_metadata::MetadataHandler,
+    pub(crate) auto_create: auto_create::AutoTopicCreation,
+    pub(crate) producer_ids: producer_ids::ProducerIdManager,
+}
+
+impl Api {
+    pub(crate) fn new(cx: &Context) -> Self {
+        Self {
+            connections: connections::Connections::default(),
+            admission: admission::Admission::default(),
+            forwarder: forward::Forwarder::default(),
+            produce: produce::ProduceHandler::default(),
+            fetch: fetch::FetchHandler::new(cx),
+            list_offsets: list_offsets::ListOffsetsHandler::default(),
+            delete_records: delete_records::DeleteRecordsHandler::default(),
+            topic_metadata: topic_metadata::MetadataHandler::default(),
+            auto_create: auto_create::AutoTopicCreation::default(),
+            producer_ids: producer_ids::ProducerIdManager::default(),
+        }
+    }
+
+    /// Takes the next request whose turn has come on its connection.
+    pub(crate) fn next_request(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager) -> Option<(Token, QueuedRequest)> {
+        self.connections.next_request(cx, |conn, request| self.produce.gate.admits(cx, image, replicas, conn, request))
+    }
+
+    /// Drops the delayed requests of a closed connection. Its appends stay in the logs.
+    pub(crate) fn on_closed(&mut self, image: &Image, replicas: &mut ReplicaManager, conn: ConnId) {
+        self.connections.remove(conn);
+        self.forwarder.on_closed(conn);
+        self.produce.on_closed(conn);
+        self.fetch.on_closed(image, replicas, conn);
+        self.list_offsets.on_closed(conn);
+        self.delete_records.on_closed(conn);
+        self.topic_metadata.on_closed(conn);
+    }
+
+    pub(crate) fn deadline(&self) -> Deadline {
+        earliest([
+            self.produce.deadline(),
+            self.fetch.deadline(),
+            self.delete_records.deadline(),
+            self.topic_metadata.deadline(),
+            self.forwarder.deadline(),
+            self.producer_ids.deadline(),
+            self.connections.deadline(),
+        ])
+    }
+
+    /// Fires the expired timers of all handlers.
+    pub(crate) fn on_timer(&mut self, cx: &mut Context, metadata: &MetadataManager) {
+        self.produce.on_timer(cx, &mut self.connections);
+        self.fetch.on_timer(cx);
+        self.delete_records.on_timer(cx);
+        self.topic_metadata.on_timer(cx);
+        self.forwarder.on_timer(cx, metadata.is_active());
+        self.producer_ids.on_timer(cx);
+        self.connections.on_timer(cx, metadata.image());
+    }
+}

@@ -1,0 +1,268 @@
+//! `Produce`: validates each batch, appends it, and responds when its acks are met.
+
+pub(crate) mod gate;
+pub(crate) mod record_check;
+mod validate;
+
+use super::Origin;
+use super::connections::Connections;
+use super::delayed::Delayed;
+use crate::broker::config::ms;
+use crate::broker::context::{Context, Deadline, earliest};
+use crate::broker::replica::{Appended, METADATA, ReplicaManager};
+use crate::config::TopicConfig;
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{ConnId, Offset, PartitionIndex, Uuid};
+use crate::partition::isr::Isr;
+use crate::partition::leader::ProduceWait;
+use crate::partition::{Owner, Partition, PartitionId, Role};
+use crate::probe;
+use crate::time::Timestamp;
+use crate::wire::api::produce::{PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse};
+use crate::wire::batch::{Batch, Compression};
+use record_check::{Progress, Submitted};
+use std::collections::BTreeSet;
+use validate::{Faults, Refused, Rules, refused};
+
+/// A response under construction.
+#[derive(Clone, Debug, Default)]
+struct PendingProduce {
+    /// The name, id and number of partitions of each topic, in the order of the request.
+    topics: Vec<(String, Uuid, usize)>,
+    /// The partitions of all topics, in the same order.
+    partitions: Vec<PartitionProduceResponse>,
+    /// For each partition, whether its acks are still outstanding.
+    is_waiting: Vec<bool>,
+    waiting: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ProduceHandler {
+    pub(crate) gate: gate::ProduceGate,
+    delayed: Delayed<PendingProduce>,
+}
+
+impl ProduceHandler {
+    pub(crate) fn handle(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        origin: Origin,
+        body: &ProduceRequest,
+        batches: Vec<Submitted>,
+    ) {
+        let (token, mut pending, mut batches, mut appended) = (origin.token, PendingProduce::default(), batches.into_iter(), Vec::new());
+        self.gate.on_handled(token.conn);
+        for topic in &body.topic_data {
+            pending.topics.push((topic.name.clone(), topic.topic_id, topic.partition_data.len()));
+            for data in &topic.partition_data {
+                let target = Target::new(image, replicas, origin.version, body.acks, topic, data.index);
+                let mut response = PartitionProduceResponse { index: data.index, ..Default::default() };
+                match target.append(cx, image, replicas, batches.next().expect("the driver supplies one batch for each partition")) {
+                    Ok((id, batch, start)) => {
+                        (response.base_offset, response.log_append_time_ms, response.log_start_offset) =
+                            (batch.base, batch.append_time, start);
+                        appended.push((pending.partitions.len(), id, batch.next));
+                    }
+                    Err(refused) => {
+                        fail(&mut response, refused.code);
+                        (response.error_message, response.log_start_offset) = (refused.why, refused.start);
+                        response.record_errors = refused.faults.map(Faults::into_errors).unwrap_or_default();
+                    }
+                }
+                pending.partitions.push(response);
+            }
+        }
+        if body.acks == 0 {
+            if appended.len() == pending.partitions.len() {
+                return cx.reply_silently(token);
+            }
+            // There is no response, so this is the only way to tell the client.
+            probe!("an error under acks=0 closes the connection");
+            return cx.close(token.conn, "a produce request with acks=0 failed");
+        }
+        pending.is_waiting = vec![false; pending.partitions.len()];
+        for (at, id, next) in appended {
+            pending.is_waiting[at] = replicas.await_acks(id, next, body.acks == -1, ProduceWait { token, at });
+            pending.waiting += usize::from(pending.is_waiting[at]);
+        }
+        if pending.waiting == 0 {
+            cx.reply(token, pending.into_response());
+        } else {
+            self.delayed.insert(token, cx.now().after(ms(body.timeout_ms.into())), pending);
+        }
+    }
+
+    /// Handles `ReplicaEvent::ProduceCompleted`.
+    pub(crate) fn on_completed(&mut self, cx: &mut Context, wait: ProduceWait, code: ErrorCode) {
+        let Some(pending) = self.delayed.get_mut(wait.token) else { return };
+        pending.complete(wait.at, code);
+        if pending.waiting == 0 {
+            cx.reply(wait.token, self.delayed.remove(wait.token).expect("found above").into_response());
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Deadline {
+        earliest([self.delayed.deadline("produce request timeout"), self.gate.deadline()])
+    }
+
+    /// The records of a request that times out may still be committed.
+    pub(super) fn on_timer(&mut self, cx: &mut Context, connections: &mut Connections) {
+        while let Some((token, mut pending)) = self.delayed.pop_expired(cx) {
+            probe!("a produce request times out");
+            (0..pending.partitions.len()).for_each(|at| pending.complete(at, ErrorCode::REQUEST_TIMED_OUT));
+            cx.reply(token, pending.into_response());
+        }
+        self.gate.on_timer(cx, connections);
+    }
+
+    pub(super) fn on_closed(&mut self, conn: ConnId) {
+        self.delayed.remove_connection(conn);
+        self.gate.on_closed(conn);
+    }
+}
+
+impl PendingProduce {
+    fn complete(&mut self, at: usize, code: ErrorCode) {
+        if !std::mem::take(&mut self.is_waiting[at]) {
+            return;
+        }
+        self.waiting -= 1;
+        if code != ErrorCode::NONE {
+            fail(&mut self.partitions[at], code);
+        }
+    }
+
+    fn into_response(self) -> ProduceResponse {
+        let mut partitions = self.partitions.into_iter();
+        let topic = |(name, topic_id, count)| TopicProduceResponse {
+            name,
+            topic_id,
+            partition_responses: partitions.by_ref().take(count).collect(),
+            ..Default::default()
+        };
+        ProduceResponse { responses: self.topics.into_iter().map(topic).collect(), ..Default::default() }
+    }
+}
+
+fn fail(response: &mut PartitionProduceResponse, code: ErrorCode) {
+    response.error_code = code;
+    (response.base_offset, response.log_append_time_ms, response.log_start_offset) = (Offset::UNKNOWN, Timestamp::NONE, Offset::UNKNOWN);
+}
+
+/// One partition of a request.
+#[derive(Clone, Copy)]
+struct Target {
+    /// `None` if the topic name is unknown.
+    id: Option<PartitionId>,
+    version: i16,
+    acks: i16,
+}
+
+impl Target {
+    fn new(image: &Image, replicas: &ReplicaManager, version: i16, acks: i16, topic: &TopicProduceData, index: PartitionIndex) -> Self {
+        let id =
+            if version >= 13 { Some(PartitionId { topic: topic.topic_id, index }) } else { replicas.resolve(image, &topic.name, index) };
+        Self { id, version, acks }
+    }
+
+    /// Returns the partition, where the batch is, and the log start offset.
+    fn append(
+        self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        submitted: Submitted,
+    ) -> Result<(PartitionId, Appended, Offset), Refused> {
+        let (partition, start) = self.check(image, replicas, &submitted)?;
+        let (id, with_start) = (partition.id, |refused: Refused| Refused { start, ..refused });
+        // This reads records only for a driver that runs no `RecordCheck`.
+        let batch = submitted?.complete(Rules { config: &partition.config, wall: cx.wall() }, start)?;
+        check_size(&batch, &partition.config).map_err(with_start)?;
+        Ok((id, replicas.append(cx, id, &batch).map_err(|code| with_start(code.into()))?, start))
+    }
+
+    /// All checks that need no records. Returns the replica and its log start offset.
+    fn check<'a>(self, image: &Image, replicas: &'a ReplicaManager, submitted: &Submitted) -> Result<(&'a Partition, Offset), Refused> {
+        if !(-1..=1).contains(&self.acks) {
+            return Err(ErrorCode::INVALID_REQUIRED_ACKS.into());
+        }
+        let partition = self.replica(image, replicas)?;
+        let candidate = submitted.as_ref().map_err(Refused::clone)?;
+        let leader = match &partition.role {
+            Role::Leader(leader) => leader,
+            Role::Offline { why, .. } => return Err(refused(ErrorCode::KAFKA_STORAGE_ERROR, why.clone())),
+            Role::Opening | Role::Follower(_) => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into()),
+        };
+        if replicas.are_appends_paused(partition.id) {
+            probe!("a producer waits for the end of a move to another directory");
+            // The same error as a moment later, during the switch.
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
+        }
+        if self.acks == -1 && leader.isr().is_some_and(Isr::is_under_min) {
+            probe!("too few replicas are in sync for acks=all");
+            return Err(ErrorCode::NOT_ENOUGH_REPLICAS.into());
+        }
+        let (header, start) = (candidate.batch.header(), leader.log.start());
+        // KIP-110. A finished batch may have been recompressed by the broker.
+        if self.version < 7 && header.compression() == Some(Compression::Zstd) && !matches!(candidate.progress, Progress::Done) {
+            return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE.into());
+        }
+        // Transactions are not supported, so nobody is authorized for a transactional id.
+        if header.is_transactional() {
+            return Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into());
+        }
+        check_size(&candidate.batch, &partition.config)?;
+        if replicas.storage().is_full(partition.dir) {
+            probe!("produce is refused at the disk's reserve");
+            return Err(refused(ErrorCode::KAFKA_STORAGE_ERROR, "the disk is nearly full: free space, or delete topics or records"));
+        }
+        validate::header(header).map_err(|refused| Refused { start, ..refused })?;
+        Ok((partition, start))
+    }
+
+    /// Only coordinators write to internal topics. Every broker says so, whether or not it has a replica.
+    fn replica<'a>(self, image: &Image, replicas: &'a ReplicaManager) -> Result<&'a Partition, ErrorCode> {
+        let id = self.id.filter(|id| *id != METADATA);
+        let is_internal = id.and_then(|id| image.topic_by_id(id.topic)).is_some_and(|topic| Owner::of(&topic.name) != Owner::Clients);
+        match replicas.hosted(
+            image,
+            id,
+            if self.version >= 13 { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION },
+        ) {
+            Ok(_) | Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) if is_internal => Err(ErrorCode::INVALID_TOPIC_EXCEPTION),
+            found => found,
+        }
+    }
+}
+
+/// Checked before and after recompression, which can make a batch larger.
+fn check_size(batch: &Batch, config: &TopicConfig) -> Result<(), Refused> {
+    let (bytes, limit) = (batch.header().bytes, config.max_message_bytes);
+    if bytes <= limit {
+        return Ok(());
+    }
+    Err(refused(ErrorCode::MESSAGE_TOO_LARGE, format!("the batch has {bytes} bytes, `max.message.bytes` is {limit}")))
+}
+
+/// If a request has a partition more than once, only the last batch counts and is answered. Kafka keeps them in a map.
+pub(super) fn remove_duplicate_partitions(body: &mut ProduceRequest, batches: &mut Vec<Submitted>) {
+    if batches.len() < 2 {
+        return;
+    }
+    let (mut seen, mut is_last) = (BTreeSet::new(), Vec::with_capacity(batches.len()));
+    for topic in body.topic_data.iter().rev() {
+        is_last.extend(topic.partition_data.iter().rev().map(|partition| seen.insert((topic.topic_id, &*topic.name, partition.index))));
+    }
+    if !is_last.contains(&false) {
+        return;
+    }
+    probe!("a produce request names a partition twice");
+    let mut keep = is_last.iter().rev();
+    body.topic_data.iter_mut().for_each(|topic| topic.partition_data.retain(|_| keep.next() == Some(&true)));
+    body.topic_data.retain(|topic| !topic.partition_data.is_empty());
+    let mut keep = is_last.iter().rev();
+    batches.retain(|_| keep.next() == Some(&true));
+}

@@ -1,0 +1,182 @@
+//! The batches of a produce request on their way to the log, and the CPU-heavy part of checking them.
+//!
+//! ```text
+//! Unread ── structure of the records ──► Read ── the topic's rules, recompression ──► Done
+//! ```
+//!
+//! A connection takes the first step itself as far as a small budget reaches ([`ProduceBatches`]). The broker takes the second itself if it needs
+//! no records. Everything else is a [`RecordCheck`], which the broker issues only for batches whose topic, leader and size it has accepted.
+
+use super::validate::{Refused, Rules, of_bad_batch, refused, unreadable};
+use crate::config::TopicConfig;
+use crate::error::ErrorCode;
+use crate::id::Offset;
+use crate::time::Timestamp;
+use crate::wire::Records;
+use crate::wire::api::produce::ProduceRequest;
+use crate::wire::batch::{BadBatch, Batch};
+use crate::wire::scan::finished;
+use crate::wire::structure::{PLAIN_BYTES_MAX, Summary, summarize};
+use crate::wire::work::{OverBudget, Work};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The batches of one request may decompress to `PLAIN_BYTES_MAX` plus this multiple of their own size.
+const REQUEST_RATIO_MAX: usize = 32;
+/// A batch gets its own memory if the buffer it arrived in is more than this multiple of its size.
+const SHARED_RATIO_MAX: usize = 16;
+
+/// What a produce request holds for one partition.
+pub(crate) type Submitted = Result<Candidate, Refused>;
+
+/// A batch with a valid checksum that has not been rejected so far.
+#[derive(Clone, Debug)]
+pub(crate) struct Candidate {
+    pub(super) batch: Batch,
+    pub(super) progress: Progress,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Progress {
+    Unread,
+    /// The records are well formed. There is no summary if the driver checked that by itself.
+    Read(Option<Summary>),
+    /// The batch is as its topic stores it.
+    Done,
+}
+
+/// A batch as `Input::Request` carries it.
+pub(crate) fn checked_before(batch: Result<Batch, BadBatch>) -> Submitted {
+    batch.map(|batch| Candidate { batch, progress: Progress::Read(None) }).map_err(of_bad_batch)
+}
+
+impl Candidate {
+    /// Whether completing it reads records.
+    pub(super) fn is_expensive(&self, rules: Rules<'_>) -> bool {
+        match &self.progress {
+            Progress::Unread => true,
+            Progress::Read(summary) => rules.reads_records(self.batch.header(), summary.as_ref()),
+            Progress::Done => false,
+        }
+    }
+
+    /// Takes all remaining steps.
+    pub(super) fn complete(self, rules: Rules<'_>, start: Offset) -> Result<Batch, Refused> {
+        if !self.is_expensive(rules) {
+            return Ok(self.batch);
+        }
+        let work = &mut Work::unlimited();
+        let read = self.read(PLAIN_BYTES_MAX, work).expect("the budget is unlimited")?;
+        Ok(read.apply(rules, start, work).expect("the budget is unlimited")?.batch)
+    }
+
+    /// The first step. The records may decompress to `limit` bytes.
+    fn read(&self, limit: usize, work: &mut Work) -> Result<Submitted, OverBudget> {
+        if !matches!(self.progress, Progress::Unread) {
+            return Ok(Ok(self.clone()));
+        }
+        let summary = finished(summarize(&self.batch, limit, work))?.map_err(unreadable);
+        Ok(summary.map(|summary| Self { batch: summary.correct(self.batch.clone()), progress: Progress::Read(Some(summary)) }))
+    }
+
+    /// The second step. `start` is the log start offset, which a refusal reports.
+    fn apply(&self, rules: Rules<'_>, start: Offset, work: &mut Work) -> Result<Submitted, OverBudget> {
+        let Progress::Read(summary) = &self.progress else { return Ok(Ok(self.clone())) };
+        let applied = rules.apply(&self.batch, summary.as_ref(), work)?;
+        Ok(applied.map(|batch| Self { batch, progress: Progress::Done }).map_err(|refused| Refused { start, ..refused }))
+    }
+}
+
+/// The batches of a produce request, one for each partition in the request's order.
+#[derive(Clone, Debug)]
+pub struct ProduceBatches(pub(crate) Vec<Submitted>);
+
+impl ProduceBatches {
+    /// Moves the batches out of `request`, verifies their checksums, and checks their records as far as `work` reaches.
+    ///
+    /// `buffer_bytes` is the size of the buffer that the request was decoded from. The newest batches of a log stay in memory, so one that is a
+    /// small part of the buffer is copied.
+    #[must_use]
+    pub fn take(request: &mut ProduceRequest, buffer_bytes: usize, work: &mut Work) -> Self {
+        let mut submitted = |records: Option<Records>| {
+            // KIP-98: a produce request holds exactly one batch for each partition.
+            let bytes = records.and_then(|records| records.bytes()).filter(|bytes| !bytes.is_empty()).ok_or(BadBatch::NotOne);
+            let batch = bytes.and_then(|bytes| Batch::produced(&bytes)).map_err(of_bad_batch)?;
+            let is_small_part = (batch.header().bytes as usize).saturating_mul(SHARED_RATIO_MAX) < buffer_bytes;
+            let unread = Candidate { batch: if is_small_part { batch.detached() } else { batch }, progress: Progress::Unread };
+            unread.read(PLAIN_BYTES_MAX, work).unwrap_or(Ok(unread))
+        };
+        let partitions = request.topic_data.iter_mut().flat_map(|topic| &mut topic.partition_data);
+        Self(partitions.map(|partition| submitted(partition.records.take())).collect())
+    }
+
+    /// The total size of the batches.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.iter().flatten().map(|candidate| candidate.batch.header().bytes as usize).sum()
+    }
+}
+
+/// One batch of a [`RecordCheck`].
+#[derive(Clone, Debug)]
+pub(super) struct Item {
+    /// Its position among the request's batches.
+    pub(super) at: usize,
+    pub(super) candidate: Candidate,
+    pub(super) config: Arc<TopicConfig>,
+    pub(super) start: Offset,
+}
+
+/// Decompression, validation and recompression that a produce request waits for. The driver runs it on any thread and returns it through
+/// [`Broker::handle_checked`](crate::broker::Broker::handle_checked).
+#[derive(Clone, Debug)]
+pub struct RecordCheck {
+    open: VecDeque<Item>,
+    done: Vec<(usize, Submitted)>,
+    wall: Timestamp,
+    /// What all batches together may decompress to, and how much of it is used.
+    limit: usize,
+    decompressed: usize,
+}
+
+impl RecordCheck {
+    pub(super) fn new(items: Vec<Item>, wall: Timestamp) -> Self {
+        let bytes: usize = items.iter().map(|item| item.candidate.batch.header().bytes as usize).sum();
+        let limit = bytes.saturating_mul(REQUEST_RATIO_MAX).saturating_add(PLAIN_BYTES_MAX);
+        Self { open: items.into(), done: Vec::new(), wall, limit, decompressed: 0 }
+    }
+
+    /// Checks the remaining batches.
+    ///
+    /// # Errors
+    /// `work` ran out. Finished steps are kept: call again with a larger budget.
+    pub fn run(&mut self, work: &mut Work) -> Result<(), OverBudget> {
+        while let Some(item) = self.open.front_mut() {
+            let (left, before) = (self.limit.saturating_sub(self.decompressed), work.decompressed());
+            let read = item.candidate.read(left.min(PLAIN_BYTES_MAX), work)?;
+            self.decompressed += work.decompressed() - before;
+            let outcome = match read {
+                Ok(read) => {
+                    item.candidate = read;
+                    item.candidate.apply(Rules { config: &item.config, wall: self.wall }, item.start, work)?
+                }
+                Err(refusal) if refusal.code == ErrorCode::MESSAGE_TOO_LARGE && left < PLAIN_BYTES_MAX => Err(refused(
+                    refusal.code,
+                    format!(
+                        "the batches of this request decompress to more than {} bytes, the limit for a request of its size",
+                        self.limit
+                    ),
+                )),
+                Err(refusal) => Err(refusal),
+            };
+            self.done.push((item.at, outcome));
+            self.open.pop_front();
+        }
+        Ok(())
+    }
+
+    /// The outcomes so far, each with its position among the request's batches.
+    pub(super) fn into_outcomes(self) -> Vec<(usize, Submitted)> {
+        self.done
+    }
+}

@@ -1,0 +1,289 @@
+//! What a topic asks of a batch and of the records inside it (Kafka's `LogValidator`). Records are read only where the header does not tell:
+//! keys in compacted topics, times where the past is bounded, and another codec. Never touches a log.
+
+use crate::config::TopicConfig;
+use crate::config::topic::TimestampType;
+use crate::error::ErrorCode;
+use crate::id::{LeaderEpoch, Offset};
+use crate::probe;
+use crate::time::Timestamp;
+use crate::wire::api::produce::BatchIndexAndErrorMessage;
+use crate::wire::batch::{self, BadBatch, Batch, BatchHeader, Compression};
+use crate::wire::compress::BadCompression;
+use crate::wire::record::BadRecords;
+use crate::wire::scan::{self, Body, Head, Origin, Output, ScanError, finished};
+use crate::wire::structure::{PLAIN_BYTES_MAX, Summary};
+use crate::wire::work::{OverBudget, Work};
+
+/// A refusal of one partition's batch.
+#[derive(Clone, Debug)]
+pub(crate) struct Refused {
+    pub(super) code: ErrorCode,
+    pub(super) why: Option<String>,
+    /// The log's start, where the log was asked; else unknown.
+    pub(super) start: Offset,
+    pub(super) faults: Option<Faults>,
+}
+
+impl From<ErrorCode> for Refused {
+    fn from(code: ErrorCode) -> Self {
+        Self { code, why: None, start: Offset::UNKNOWN, faults: None }
+    }
+}
+
+pub(super) fn refused(code: ErrorCode, why: impl Into<String>) -> Refused {
+    Refused { why: Some(why.into()), ..code.into() }
+}
+
+/// So many records at most are named: a record may be much smaller than what is said of it.
+const FAULTS_MAX: usize = 1_000;
+
+/// Which records of a batch are wrong, by their place in it, and all for this reason.
+#[derive(Clone, Debug)]
+pub(super) struct Faults {
+    records: Vec<i32>,
+    why: &'static str,
+}
+
+impl Faults {
+    pub(super) fn into_errors(self) -> Vec<BatchIndexAndErrorMessage> {
+        let error = |batch_index| BatchIndexAndErrorMessage {
+            batch_index,
+            batch_index_error_message: Some(self.why.to_owned()),
+            ..Default::default()
+        };
+        self.records.into_iter().map(error).collect()
+    }
+}
+
+/// Whether a client may write a batch with this header.
+pub(super) fn header(header: &BatchHeader) -> Result<(), Refused> {
+    if header.is_control() {
+        return Err(refused(ErrorCode::INVALID_RECORD, "clients do not write control records"));
+    }
+    if header.is_idempotent() && (header.base_sequence.0 < 0 || header.producer_epoch.0 < 0) {
+        return Err(refused(ErrorCode::INVALID_RECORD, "an idempotent batch needs a sequence and an epoch"));
+    }
+    if header.base_offset != Offset::ZERO {
+        return Err(refused(ErrorCode::INVALID_RECORD, "a producer's batch begins at offset 0"));
+    }
+    Ok(())
+}
+
+/// A topic's rules for records at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct Rules<'a> {
+    pub(super) config: &'a TopicConfig,
+    pub(super) wall: Timestamp,
+}
+
+impl Rules<'_> {
+    /// Whether `apply` has to read the records. Without a summary only the header can rule that out.
+    pub(super) fn reads_records(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
+        self.may_lack_keys(summary) || self.may_be_untimely(header, summary) || self.target_codec(header).is_some()
+    }
+
+    /// The batch as the topic stores it, or why the topic rejects it.
+    pub(super) fn apply(self, batch: &Batch, summary: Option<&Summary>, work: &mut Work) -> Result<Result<Batch, Refused>, OverBudget> {
+        if self.may_lack_keys(summary) {
+            probe!("keys of a batch for a compacted topic are looked at");
+            let why = "a record in a compacted topic needs a key";
+            if let Some(refusal) = fault(batch, ErrorCode::INVALID_RECORD, why, work, |_, body| !body.has_key)? {
+                return Ok(Err(refusal));
+            }
+        }
+        if self.may_be_untimely(batch.header(), summary) {
+            let why = "the time is out of the range that the topic allows";
+            let is_wrong = |head: Head, _| self.is_untimely(head.timestamp(batch.header()));
+            if let Some(refusal) = fault(batch, ErrorCode::INVALID_TIMESTAMP, why, work, is_wrong)? {
+                return Ok(Err(refusal));
+            }
+        }
+        let Some(codec) = self.target_codec(batch.header()) else { return Ok(Ok(batch.clone())) };
+        Ok(finished(self.recompress(batch, codec, work))?.map_err(unreadable))
+    }
+
+    fn may_lack_keys(self, summary: Option<&Summary>) -> bool {
+        self.config.cleanup.compact && summary.is_none_or(|summary| summary.has_null_key)
+    }
+
+    fn may_be_untimely(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
+        let any_untimely = |times: [Timestamp; 2]| times.into_iter().any(|time| self.is_untimely(time));
+        // The header knows the latest time, but not the earliest.
+        self.config.timestamp_type == TimestampType::Create
+            && (any_untimely([header.base_timestamp, header.max_timestamp]) || self.config.timestamp_before_max_ms < i64::MAX)
+            && summary.is_none_or(|summary| any_untimely([summary.earliest, summary.latest]))
+    }
+
+    fn is_untimely(self, time: Timestamp) -> bool {
+        let early = self.wall.0.saturating_sub(time.0) > self.config.timestamp_before_max_ms;
+        let late = time.0.saturating_sub(self.wall.0) > self.config.timestamp_after_max_ms;
+        time != Timestamp::NONE && (early || late)
+    }
+
+    /// The codec that the topic asks for, if the batch has another.
+    fn target_codec(self, header: &BatchHeader) -> Option<Compression> {
+        self.config.compression.filter(|codec| Some(*codec) != header.compression())
+    }
+
+    fn recompress(self, batch: &Batch, codec: Compression, work: &mut Work) -> Result<Batch, ScanError> {
+        probe!("a batch is compressed anew");
+        let level = match codec {
+            Compression::Gzip => Some(self.config.gzip_level),
+            Compression::Lz4 => Some(self.config.lz4_level),
+            Compression::Zstd => Some(self.config.zstd_level),
+            Compression::None | Compression::Snappy => None,
+        };
+        let output = Output { codec, level, bytes_max: self.config.max_message_bytes as usize };
+        let sent = batch.header();
+        let mut header = BatchHeader { attributes: codec.bits(), leader_epoch: LeaderEpoch(-1), max_timestamp: Timestamp::NONE, ..*sent };
+        let records = scan::rewrite(batch, output, work, |head| {
+            let time = head.timestamp(sent);
+            if head.index == 0 {
+                header.base_timestamp = time;
+            }
+            header.max_timestamp = header.max_timestamp.max(time);
+            Some((time.0.wrapping_sub(header.base_timestamp.0), head.index))
+        })?;
+        Ok(batch::build(header, &records))
+    }
+}
+
+/// The refusal that names the records that are `wrong`, if there are any.
+fn fault(
+    batch: &Batch,
+    code: ErrorCode,
+    why: &'static str,
+    work: &mut Work,
+    wrong: impl Fn(Head, Body) -> bool,
+) -> Result<Option<Refused>, OverBudget> {
+    let found = finished(scan::scan(batch, Origin::Log, work, |scanner| {
+        let mut records = Vec::new();
+        while let Some(head) = scanner.next_record()?.filter(|_| records.len() < FAULTS_MAX) {
+            if wrong(head, scanner.body(|_| {})?) {
+                records.push(head.index);
+            }
+        }
+        Ok(records)
+    }))?;
+    Ok(match found {
+        Ok(records) if records.is_empty() => None,
+        Ok(records) => Some(Refused { faults: Some(Faults { records, why }), ..refused(code, format!("records were refused: {why}")) }),
+        Err(error) => Some(unreadable(error)),
+    })
+}
+
+/// The error that a producer gets for a failed scan.
+pub(super) fn unreadable(error: ScanError) -> Refused {
+    match error {
+        ScanError::Bad(BadRecords::Compression(BadCompression::TooLarge)) => refused(
+            ErrorCode::MESSAGE_TOO_LARGE,
+            format!("the batch decompresses to more than {PLAIN_BYTES_MAX} bytes, the limit for one batch"),
+        ),
+        ScanError::OutputTooLarge => {
+            refused(ErrorCode::MESSAGE_TOO_LARGE, "the batch exceeds `max.message.bytes` when converted to the topic's `compression.type`")
+        }
+        ScanError::Unsupported(why) => refused(ErrorCode::INVALID_RECORD, why),
+        ScanError::Bad(_) => refused(ErrorCode::INVALID_RECORD, MISMATCH),
+        ScanError::OverBudget => unreachable!("an unfinished scan is repeated, not reported"),
+    }
+}
+
+/// The codes are Kafka's, which tells what it cannot delimit from what it delimits and finds wrong.
+pub(super) fn of_bad_batch(bad: BadBatch) -> Refused {
+    match bad {
+        BadBatch::Crc { stored, actual } => {
+            refused(ErrorCode::CORRUPT_MESSAGE, format!("the checksum is {actual:#x}, the batch says {stored:#x}"))
+        }
+        BadBatch::Length(length) => refused(ErrorCode::CORRUPT_MESSAGE, format!("no batch has a length of {length}")),
+        BadBatch::Short => refused(ErrorCode::INVALID_RECORD, "the batch is cut off"),
+        BadBatch::Magic(magic) => {
+            let code = if (0..2).contains(&magic) { ErrorCode::INVALID_RECORD } else { ErrorCode::CORRUPT_MESSAGE };
+            refused(code, format!("record batches must have magic 2, this one has {magic}"))
+        }
+        BadBatch::NotOne => refused(ErrorCode::INVALID_RECORD, "exactly one record batch is sent for a partition"),
+        BadBatch::Count => refused(ErrorCode::INVALID_RECORD, "the record count does not fit the batch"),
+        BadBatch::Codec => refused(ErrorCode::INVALID_RECORD, "an unknown compression codec"),
+        BadBatch::Records => refused(ErrorCode::INVALID_RECORD, MISMATCH),
+    }
+}
+
+/// The message for records that cannot be decoded.
+const MISMATCH: &str = "the records are not what the batch's header says: another codec, cut, or miscounted";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Properties;
+    use crate::config::layers::Layers;
+    use crate::wire::record::{BatchBuilder, Identity, Payload, Records};
+    use crate::wire::structure::summarize;
+    use bytes::Bytes;
+
+    const NOW: Timestamp = Timestamp(1_700_000_000_000);
+
+    fn config(own: &[(&'static str, &str)]) -> TopicConfig {
+        let own: Properties = own.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+        let none = Properties::new();
+        TopicConfig::new(&own, Layers { broker: &none, cluster: &none, fixed: &none })
+    }
+
+    fn batch(codec: Compression, records: &[(i64, Option<&'static str>)]) -> Batch {
+        let mut builder = BatchBuilder::new(codec, None);
+        for (later, key) in records {
+            let key = key.map(|key| Bytes::from_static(key.as_bytes()));
+            builder.push(Timestamp(NOW.0 + later), &Payload { key, value: Some(Bytes::from_static(b"v")), headers: Vec::new() });
+        }
+        builder.finish(Identity::NONE)
+    }
+
+    /// The outcome must not depend on whether the records were summarized before.
+    fn records(batch: &Batch, config: &TopicConfig, wall: Timestamp) -> Result<Batch, Refused> {
+        let summary = summarize(batch, PLAIN_BYTES_MAX, &mut Work::unlimited()).expect("a valid batch");
+        let apply = |summary| Rules { config, wall }.apply(batch, summary, &mut Work::unlimited()).expect("the budget is unlimited");
+        assert_eq!(apply(Some(&summary)).map_err(|r| r.code), apply(None).map_err(|r| r.code));
+        apply(None)
+    }
+
+    fn recompressed(batch: Batch, config: &TopicConfig) -> Result<Batch, Refused> {
+        records(&batch, config, NOW)
+    }
+
+    fn refusal(batch: &Batch, config: &TopicConfig) -> (ErrorCode, Vec<i32>) {
+        let refused = records(batch, config, NOW).expect_err("it is wrong");
+        (refused.code, refused.faults.map(|f| f.records).unwrap_or_default())
+    }
+
+    #[test]
+    fn a_compacted_topic_names_the_records_without_keys() {
+        let keyless = batch(Compression::Lz4, &[(0, Some("k")), (0, None), (0, Some("l")), (0, None)]);
+        assert!(records(&keyless, &config(&[]), NOW).is_ok());
+        assert_eq!(refusal(&keyless, &config(&[("cleanup.policy", "compact")])), (ErrorCode::INVALID_RECORD, vec![1, 3]));
+        let keyed = batch(Compression::None, &[(0, Some("k"))]);
+        assert!(records(&keyed, &config(&[("cleanup.policy", "compact,delete")]), NOW).is_ok());
+    }
+
+    #[test]
+    fn times_outside_the_range_are_named_also_in_the_middle() {
+        let late = batch(Compression::None, &[(0, None), (3_600_001, None)]);
+        assert_eq!(refusal(&late, &config(&[])), (ErrorCode::INVALID_TIMESTAMP, vec![1]));
+        assert!(records(&late, &config(&[("message.timestamp.type", "LogAppendTime")]), NOW).is_ok());
+        let early = batch(Compression::Gzip, &[(0, None), (-2000, None), (0, None)]);
+        assert!(records(&early, &config(&[]), NOW).is_ok());
+        assert_eq!(refusal(&early, &config(&[("message.timestamp.before.max.ms", "1000")])), (ErrorCode::INVALID_TIMESTAMP, vec![1]));
+    }
+
+    #[test]
+    fn a_topic_gets_the_codec_it_asks_for() {
+        let sent = batch(Compression::Gzip, &[(0, Some("k")), (5, None)]);
+        for (asked, codec) in [("uncompressed", Compression::None), ("snappy", Compression::Snappy), ("zstd", Compression::Zstd)] {
+            let stored = recompressed(sent.clone(), &config(&[("compression.type", asked)])).unwrap_or_else(|r| panic!("{:?}", r.code));
+            assert_eq!(stored.header().compression(), Some(codec));
+            let read = |batch: &Batch| Records::of(batch, 1000).expect("a codec").collect::<Result<Vec<_>, _>>().expect("records");
+            assert_eq!(read(&stored), read(&sent));
+            assert_eq!(stored.header().max_timestamp, sent.header().max_timestamp);
+        }
+        assert_eq!(recompressed(sent.clone(), &config(&[])).map_err(|r| r.code), Ok(sent.clone()));
+        assert_eq!(recompressed(sent.clone(), &config(&[("compression.type", "gzip")])).map_err(|r| r.code), Ok(sent));
+    }
+}

@@ -1,0 +1,73 @@
+//! What a broker is started with: its configuration, and what the store recovered from disk.
+
+use crate::config::{BrokerConfig, QuorumConfig};
+use crate::id::DirId;
+use crate::log::FoundDir;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Default for [`Config::tail_bytes_max`].
+pub const TAIL_BYTES_DEFAULT: u64 = 16 << 20;
+/// Default for [`Config::reserve_bytes`].
+pub const RESERVE_BYTES_DEFAULT: u64 = 64 << 20;
+
+/// The static configuration of a broker.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Kafka's properties, and the node's identity.
+    pub broker: BrokerConfig,
+    /// The node's part in the metadata quorum.
+    pub quorum: QuorumConfig,
+    /// Bytes of recent batches cached in memory, for all logs together.
+    pub tail_bytes_max: u64,
+    /// A log directory with fewer free bytes rejects produce requests.
+    pub reserve_bytes: u64,
+}
+
+impl Config {
+    /// Builds the configuration from the properties and the recovered directories. A new metadata log is created in `dir`.
+    ///
+    /// # Errors
+    /// A quorum property is invalid, or the newest metadata snapshot is corrupt.
+    pub fn of(broker: BrokerConfig, dir: DirId, found: &[FoundDir]) -> Result<Self, String> {
+        let quorum = QuorumConfig::new(&broker, dir, found)?;
+        Ok(Self { quorum, ..Self::new(broker) })
+    }
+
+    /// Builds the configuration of a node whose directories are empty.
+    ///
+    /// # Panics
+    /// If a quorum property is invalid.
+    #[must_use]
+    pub fn new(broker: BrokerConfig) -> Self {
+        Self {
+            quorum: QuorumConfig::new(&broker, DirId(0), &[]).expect("the quorum properties were validated"),
+            broker,
+            tail_bytes_max: TAIL_BYTES_DEFAULT,
+            reserve_bytes: RESERVE_BYTES_DEFAULT,
+        }
+    }
+}
+
+/// What the store recovered at startup.
+#[derive(Clone, Debug, Default)]
+pub struct RecoveredNode {
+    /// The log directories that were opened.
+    pub dirs: Vec<FoundDir>,
+    /// The directories that could not be opened, with the reason. The directory of the metadata log is never among them.
+    pub offline: Vec<(DirId, String)>,
+}
+
+/// The small files of the metadata log's directory, by name.
+pub(crate) type SmallFiles = BTreeMap<String, Bytes>;
+
+/// Converts a property in milliseconds. Negative values become zero.
+pub(crate) fn ms(ms: i64) -> Duration {
+    Duration::from_millis(u64::try_from(ms).unwrap_or(0))
+}
+
+/// Converts the interval of a periodic task. It is at least 1 ms, because a timer that is reset to the current instant would fire forever.
+pub(crate) fn period(every: i64) -> Duration {
+    ms(every.max(1))
+}

@@ -1,0 +1,188 @@
+//! What every component needs: configuration, time, randomness, the status of this process, and the outbox.
+//!
+//! `Context` holds no partitions, no metadata and no component. Each component keeps its own [`Timers`], [`Operations`] and [`Calls`].
+
+mod calls;
+mod operations;
+mod status;
+mod timers;
+
+pub(crate) use calls::{CONTROL_TIMEOUT, CallOutcome, Calls, LOCAL, broker_peer};
+pub(crate) use operations::{Operations, StoreOutcome};
+pub(crate) use status::{Phase, Status};
+pub(crate) use timers::{Deadline, TimerKind, Timers, earliest};
+
+use super::config::Config;
+use super::io::{Effect, Halt, Level};
+use crate::config::{BrokerConfig, LogDir, QuorumConfig, broker};
+use crate::controller::{Image, Planner};
+use crate::id::{BrokerId, ConnId, DirId, Uuid};
+use crate::request::Token;
+use crate::rng::{self, Rng};
+use crate::time::{Instant, Now, Timestamp};
+use crate::wire::Response;
+use rand::Rng as _;
+use std::collections::VecDeque;
+use std::str::FromStr;
+
+/// The end of a request, on its way to the connection.
+#[derive(Clone, Debug)]
+pub(crate) enum Completion {
+    Response(Token, Response),
+    /// The request needs no response (acks=0).
+    Silent(Token),
+    Close(ConnId, &'static str),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Context {
+    config: Config,
+    now: Now,
+    rng: Rng,
+    status: Status,
+    effects: VecDeque<Effect>,
+    completions: VecDeque<Completion>,
+    tickets: operations::Tickets,
+    network: calls::Network,
+}
+
+impl Context {
+    pub(crate) fn new(config: Config, seed: u64) -> Self {
+        let mut rng = rng::stream(seed, "broker");
+        Self {
+            config,
+            now: Now::default(),
+            status: Status::new(Uuid(rng.random())),
+            rng,
+            effects: VecDeque::new(),
+            completions: VecDeque::new(),
+            tickets: operations::Tickets::default(),
+            network: calls::Network::default(),
+        }
+    }
+
+    /// This node's id.
+    pub(crate) fn me(&self) -> BrokerId {
+        self.config.broker.id
+    }
+
+    pub(crate) fn config(&self) -> &BrokerConfig {
+        &self.config.broker
+    }
+
+    pub(crate) fn quorum_config(&self) -> &QuorumConfig {
+        &self.config.quorum
+    }
+
+    /// See [`Config::reserve_bytes`].
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        self.config.reserve_bytes
+    }
+
+    /// The configured path and id of a log directory.
+    pub(crate) fn dir(&self, dir: DirId) -> &LogDir {
+        &self.config.broker.dirs[usize::from(dir.0)]
+    }
+
+    /// The name of the listener that controllers use.
+    pub(crate) fn controller_listener(&self) -> &str {
+        self.config.quorum.listeners.first().map_or("CONTROLLER", String::as_str)
+    }
+
+    /// The current value of a broker property: dynamic, static or default.
+    pub(crate) fn property<T: FromStr>(&self, image: &Image, name: &str) -> T {
+        let key = broker::key(name).expect("the property is in the key table");
+        let (value, _) = image.layers(self.config()).of(key);
+        value.and_then(|text| text.parse().ok()).expect("the property has a default of this type")
+    }
+
+    pub(crate) fn set_clock(&mut self, now: Now) {
+        self.now = now;
+    }
+
+    pub(crate) fn clock(&self) -> Now {
+        self.now
+    }
+
+    /// Monotonic time.
+    pub(crate) fn now(&self) -> Instant {
+        self.now.at
+    }
+
+    /// Wall-clock time, for record timestamps and retention only.
+    pub(crate) fn wall(&self) -> Timestamp {
+        self.now.wall
+    }
+
+    pub(crate) fn rng(&mut self) -> &mut Rng {
+        &mut self.rng
+    }
+
+    /// A planner of metadata records on top of `image`.
+    pub(crate) fn planner<'a>(&'a mut self, image: &'a Image) -> Planner<'a> {
+        Planner { image, config: &self.config.broker, rng: &mut self.rng }
+    }
+
+    pub(crate) fn status(&self) -> &Status {
+        &self.status
+    }
+
+    /// Only the lifecycle component changes the status.
+    pub(crate) fn status_mut(&mut self) -> &mut Status {
+        &mut self.status
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.status.phase()
+    }
+
+    pub(crate) fn reply(&mut self, token: Token, body: impl Into<Response>) {
+        self.completions.push_back(Completion::Response(token, body.into()));
+    }
+
+    /// Completes a request without a response.
+    pub(crate) fn reply_silently(&mut self, token: Token) {
+        self.completions.push_back(Completion::Silent(token));
+    }
+
+    pub(crate) fn close(&mut self, conn: ConnId, why: &'static str) {
+        self.completions.push_back(Completion::Close(conn, why));
+    }
+
+    pub(crate) fn poll_completion(&mut self) -> Option<Completion> {
+        self.completions.pop_front()
+    }
+
+    pub(crate) fn log(&mut self, level: Level, text: impl Into<String>) {
+        self.emit(Effect::Note { level, text: text.into() });
+    }
+
+    pub(crate) fn info(&mut self, text: impl Into<String>) {
+        self.log(Level::Info, text);
+    }
+
+    pub(crate) fn warn(&mut self, text: impl Into<String>) {
+        self.log(Level::Warn, text);
+    }
+
+    pub(crate) fn error(&mut self, text: impl Into<String>) {
+        self.log(Level::Error, text);
+    }
+
+    pub(crate) fn halt(&mut self, why: Halt) {
+        self.emit(Effect::Halt { why });
+    }
+
+    /// Halts because the metadata log cannot be used.
+    pub(crate) fn halt_on_metadata(&mut self, why: impl Into<String>) {
+        self.halt(Halt::Metadata { why: why.into() });
+    }
+
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        self.effects.push_back(effect);
+    }
+
+    pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
+        self.effects.pop_front()
+    }
+}

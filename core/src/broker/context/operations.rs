@@ -1,0 +1,67 @@
+//! Store operations in flight.
+
+use super::Context;
+use crate::broker::io::Effect;
+use crate::id::Ticket;
+use crate::store::{StoreFault, StoreOp, Stored};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) type StoreOutcome = Result<Stored, StoreFault>;
+
+/// Issues tickets, and counts the operations that a shutdown must wait for.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tickets {
+    next_ticket: u64,
+    in_flight: usize,
+    /// Operations in flight that a shutdown abandons. The next process resumes an interrupted compaction.
+    background: BTreeSet<Ticket>,
+}
+
+impl Context {
+    /// Submits an operation whose outcome nobody needs. A fault still takes its directory offline.
+    pub(crate) fn store(&mut self, op: StoreOp) -> Ticket {
+        let ticket = Ticket(self.tickets.next_ticket);
+        self.tickets.next_ticket += 1;
+        self.tickets.in_flight += 1;
+        if matches!(op, StoreOp::Space { .. } | StoreOp::Clean { .. }) {
+            self.tickets.background.insert(ticket);
+        }
+        self.emit(Effect::Store { ticket, op });
+        ticket
+    }
+
+    /// Records that the store has completed an operation.
+    pub(crate) fn complete_ticket(&mut self, ticket: Ticket) {
+        self.tickets.in_flight = self.tickets.in_flight.checked_sub(1).expect("the store completes each ticket once");
+        self.tickets.background.remove(&ticket);
+    }
+
+    /// Whether the process can exit without abandoning a write.
+    pub(crate) fn is_store_idle(&self) -> bool {
+        self.tickets.in_flight == self.tickets.background.len()
+    }
+}
+
+/// The store operations that a component waits for, each with its purpose.
+#[derive(Clone, Debug)]
+pub(crate) struct Operations<T>(BTreeMap<Ticket, T>);
+
+impl<T> Default for Operations<T> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<T> Operations<T> {
+    pub(crate) fn submit(&mut self, cx: &mut Context, op: StoreOp, purpose: T) {
+        self.0.insert(cx.store(op), purpose);
+    }
+
+    pub(crate) fn contains(&self, ticket: Ticket) -> bool {
+        self.0.contains_key(&ticket)
+    }
+
+    pub(crate) fn take(&mut self, ticket: Ticket) -> Option<T> {
+        self.0.remove(&ticket)
+    }
+}

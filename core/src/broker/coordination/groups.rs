@@ -1,0 +1,181 @@
+//! The group coordinator (`crate::coordinator`) on the runtime, with `__consumer_offsets` as its topic.
+
+use super::{CoordinatorRuntime, StateMachine, partition_count};
+use crate::broker::config::ms;
+use crate::broker::context::{Context, Deadline};
+use crate::broker::replica::ReplicaManager;
+use crate::config::{BrokerConfig, Properties};
+use crate::controller::image::{Resource, ResourceKind};
+use crate::controller::{Change, Image};
+use crate::coordinator::consumer::Assignor;
+use crate::coordinator::{Caller, Client, Coordinator, Decision, GroupConfig, Mark, Topics};
+use crate::error::ErrorCode;
+use crate::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use crate::partition::{OFFSETS_TOPIC, PartitionId};
+use crate::request::Token;
+use crate::time::Now;
+use crate::wire::api::consumer_group_describe::{ConsumerGroupDescribeResponse, DescribedGroup};
+use crate::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
+use crate::wire::batch::Batch;
+use crate::wire::{Request, RequestHeader};
+use std::net::IpAddr;
+use std::ops::Range;
+
+pub(crate) type GroupRuntime = CoordinatorRuntime<Coordinator>;
+
+impl GroupRuntime {
+    pub(crate) fn for_groups(cx: &Context, seed: u64) -> Self {
+        Self::new(Coordinator::new(GroupConfig::of(cx.config()), seed).with_limits(&cx.config().fixed))
+    }
+
+    /// Handles a request of any group API. `peer` is the client's address.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the router sends only group requests here")]
+    pub(crate) fn handle(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        (token, peer): (Token, Option<IpAddr>),
+        header: RequestHeader,
+        body: Request,
+    ) {
+        let client = Client { id: header.client_id.unwrap_or_default(), host: peer.map_or_else(String::new, |ip| format!("/{ip}")) };
+        let (caller, groups, now) = (Caller { token, version: header.version, client }, &mut self.coordinator, cx.clock());
+        match body {
+            Request::JoinGroup(body) => groups.join(now, caller, body, image),
+            Request::SyncGroup(body) => groups.sync(now, caller, body, image),
+            Request::Heartbeat(body) => groups.heartbeat(now, &caller, &body, image),
+            Request::LeaveGroup(body) => groups.leave(now, &caller, body, image),
+            Request::DescribeGroups(body) => groups.describe(now, &caller, body),
+            Request::ListGroups(body) => groups.list(&caller, &body),
+            Request::DeleteGroups(body) => groups.delete_groups(now, &caller, body),
+            Request::OffsetCommit(body) => groups.commit(now, &caller, &body, image),
+            Request::OffsetFetch(body) => groups.fetch(now, &caller, body, image),
+            Request::OffsetDelete(body) => groups.delete_offsets(now, &caller, &body, image),
+            Request::ConsumerGroupHeartbeat(body) if image.has_consumer_groups() => groups.consumer_heartbeat(now, caller, body, image),
+            Request::ConsumerGroupDescribe(body) if image.has_consumer_groups() => groups.describe_consumers(now, &caller, body, image),
+            Request::ConsumerGroupHeartbeat(_) => {
+                cx.reply(token, ConsumerGroupHeartbeatResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() })
+            }
+            Request::ConsumerGroupDescribe(body) => {
+                let unsupported = |group_id| DescribedGroup { group_id, error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() };
+                cx.reply(
+                    token,
+                    ConsumerGroupDescribeResponse { groups: body.group_ids.into_iter().map(unsupported).collect(), ..Default::default() },
+                );
+            }
+            other => unreachable!("{} is not a group API", other.api().name()),
+        }
+        self.carry_out(cx, image, replicas);
+    }
+
+    pub(crate) fn on_metadata_changed(&mut self, changes: &[Change]) {
+        if changes
+            .iter()
+            .any(|change| matches!(change, Change::TopicCreated { .. } | Change::TopicDeleted { .. } | Change::PartitionCreated { .. }))
+        {
+            self.coordinator.topics_changed();
+        }
+    }
+
+    /// The broker that coordinates a group. This broker names itself only once it has begun to load the group's partition.
+    pub(crate) fn coordinator_of(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager, group: &str) -> Option<BrokerId> {
+        let topic = image.topic(OFFSETS_TOPIC)?;
+        self.coordinator.set_partitions(partition_count(topic));
+        let id = PartitionId { topic: topic.id, index: self.coordinator.partition_of(group) };
+        image.partition(id)?.leader.filter(|leader| *leader != cx.me() || (replicas.leader(id).is_some() && self.coordinator.has(id.index)))
+    }
+}
+
+impl StateMachine for Coordinator {
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+
+    fn poll(&mut self) -> Option<Decision> {
+        Coordinator::poll(self)
+    }
+
+    fn load(&mut self, now: Now, shard: PartitionIndex, partitions: i32, log: Range<Offset>, high: Offset) {
+        self.set_partitions(partitions);
+        self.elected(now, shard, log.start, log.end, high);
+    }
+
+    fn on_read(&mut self, now: Now, shard: PartitionIndex, run: u64, batches: &[Batch]) {
+        self.loaded(now, shard, run, batches);
+    }
+
+    fn on_read_failed(&mut self, shard: PartitionIndex, run: u64) -> bool {
+        self.not_loaded(shard, run)
+    }
+
+    fn on_appended(&mut self, shard: PartitionIndex, mark: Mark, end: Offset) {
+        self.placed(shard, mark, end);
+    }
+
+    fn on_committed(&mut self, shard: PartitionIndex, high: Offset) {
+        self.high(shard, high);
+    }
+
+    fn unload(&mut self, shard: PartitionIndex) {
+        self.lost(shard);
+    }
+
+    fn has_shard(&self, shard: PartitionIndex) -> bool {
+        self.has(shard)
+    }
+
+    fn is_loading(&self, shard: PartitionIndex) -> bool {
+        Coordinator::is_loading(self, shard)
+    }
+
+    fn deadline(&self) -> Deadline {
+        Coordinator::deadline(self).map(|at| (at, "group session, rebalance or response timeout"))
+    }
+
+    fn tick(&mut self, now: Now, image: &Image) {
+        Coordinator::tick(self, now, image);
+    }
+}
+
+impl GroupConfig {
+    /// The group settings of a broker's configuration.
+    #[must_use]
+    pub fn of(config: &BrokerConfig) -> Self {
+        let size = |size: i32| usize::try_from(size).unwrap_or(0);
+        Self {
+            partitions: config.offsets_partitions,
+            initial_delay: ms(config.group_initial_rebalance_delay_ms.into()),
+            max_size: size(config.group_max_size),
+            consumer_session: ms(config.consumer_groups.pace.session_ms.into()),
+            consumer_heartbeat_ms: config.consumer_groups.pace.heartbeat_ms,
+            consumer_least: config.consumer_groups.least,
+            consumer_most: config.consumer_groups.most,
+            migration: config.consumer_groups.migration,
+            consumer_max_size: size(config.consumer_groups.max_size),
+            assignors: config.consumer_groups.assignors.iter().filter_map(|name| Assignor::named(name)).collect(),
+            session_min_ms: config.group_min_session_ms,
+            session_max_ms: config.group_max_session_ms,
+            metadata_max: size(config.offset_metadata_max_bytes),
+            retention: ms(config.offsets_retention_ms),
+            retention_check: ms(config.offsets_retention_check_ms),
+            ..Self::default()
+        }
+    }
+}
+
+impl Topics for Image {
+    fn by_name(&self, name: &str) -> Option<(Uuid, i32)> {
+        self.topic(name).map(|topic| (topic.id, partition_count(topic)))
+    }
+
+    fn set_for(&self, group: &str) -> &Properties {
+        self.properties(&Resource { kind: ResourceKind::Group, name: group.to_owned() })
+    }
+
+    fn by_id(&self, id: Uuid) -> Option<(&str, i32)> {
+        self.topic_by_id(id).map(|topic| (&*topic.name, partition_count(topic)))
+    }
+
+    fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
+        Box::new(self.topics().map(|topic| &*topic.name))
+    }
+}

@@ -1,0 +1,145 @@
+//! Delivers the events of the components to the layers above them, and completed requests to their connections.
+
+use super::Broker;
+use super::api::cluster::ClusterView;
+use super::api::leader_hints;
+use super::context::{Completion, LOCAL};
+use super::controller::ControllerEvent;
+use super::io::Effect;
+use super::lifecycle::LifecycleEvent;
+use super::metadata::MetadataEvent;
+use super::replica::ReplicaEvent;
+use crate::id::CallId;
+use crate::wire::Response;
+
+impl Broker {
+    /// Runs until no event is left. Lower layers go first, so a handler never sees a layer below it with undelivered events from an earlier step.
+    pub(super) fn deliver_events(&mut self) {
+        loop {
+            if let Some(event) = self.replicas.poll_event() {
+                self.on_replica_event(event);
+            } else if let Some(event) = self.metadata.poll_event() {
+                self.on_metadata_event(event);
+            } else if let Some(event) = self.controller.poll_event() {
+                self.on_controller_event(event);
+            } else if let Some(event) = self.lifecycle.poll_event() {
+                self.on_lifecycle_event(event);
+            } else if let Some(completion) = self.cx.poll_completion() {
+                self.on_completion(completion);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn on_replica_event(&mut self, event: ReplicaEvent) {
+        let Self { cx, replicas, metadata, api, .. } = self;
+        match event {
+            ReplicaEvent::ProduceCompleted { wait, code } => api.produce.on_completed(cx, wait, code),
+            ReplicaEvent::FetchWoken(token) => api.fetch.wake(token),
+            ReplicaEvent::LowWatermarksChanged => api.delete_records.wake(),
+            ReplicaEvent::Coordinator { topic, id, change } => {
+                self.groups.on_leadership(cx, metadata.image(), replicas, &topic, id, change)
+            }
+            ReplicaEvent::StartedFollowing { id, leader } => self.fetchers.add_partition(cx, replicas, id, leader),
+            ReplicaEvent::StoppedFollowing { id, leader } => self.fetchers.remove_partition(cx, id, leader),
+            ReplicaEvent::FollowerFlushed { id, leader } => self.fetchers.on_flushed(id, leader),
+            ReplicaEvent::IsrProposed { id, is_repeat } => self.alter_partition.on_proposed(cx, replicas, id, is_repeat),
+            ReplicaEvent::CreationFinished(id) => self.controller.on_log_created(cx, id),
+            ReplicaEvent::TopicDeleted { name, id } => {
+                self.groups.run(cx, metadata.image(), replicas, |groups, now| groups.topic_deleted(now, &name, id))
+            }
+            ReplicaEvent::DiskSpaceRecovered => self.lifecycle.on_disk_space_recovered(cx),
+            ReplicaEvent::MetadataLog(event) => metadata.on_log_event(cx, replicas, event),
+        }
+    }
+
+    fn on_metadata_event(&mut self, event: MetadataEvent) {
+        let Self { cx, replicas, metadata, api, .. } = self;
+        match event {
+            MetadataEvent::Loaded => {
+                self.lifecycle.join(cx, metadata.image(), replicas);
+                self.alter_partition.start(cx);
+                api.connections.on_phase_changed(cx);
+                // A node without the broker role never reaches `LifecycleEvent::Serving`.
+                if !cx.quorum_config().roles.broker {
+                    self.maintenance.start_scrubber(cx);
+                }
+            }
+            MetadataEvent::Committed { changes, proposals, mut creating } => {
+                creating.retain(|id| replicas.is_being_created(metadata.image(), *id));
+                self.controller.on_committed(cx, &changes, &proposals, &creating);
+                if changes.is_empty() {
+                    return;
+                }
+                self.groups.on_metadata_changed(&changes);
+                self.lifecycle.on_metadata_changed(cx, metadata, replicas);
+                api.delete_records.wake();
+                api.topic_metadata.recheck(cx, metadata.image(), &self.fetchers);
+                api.auto_create.on_metadata_changed(metadata.image());
+            }
+            MetadataEvent::ProposalsLost(proposals) => self.controller.on_proposals_lost(&proposals),
+            MetadataEvent::ReadyToActivate => self.controller.activate(cx, metadata, replicas),
+            MetadataEvent::Following { has_leader } => {
+                self.controller.deactivate(cx, metadata);
+                // A controller notices a broker's death by the connection of its heartbeats, so the new one needs a heartbeat at once.
+                if has_leader {
+                    self.lifecycle.heartbeat_now(cx);
+                }
+            }
+        }
+    }
+
+    fn on_controller_event(&mut self, event: ControllerEvent) {
+        match event {
+            ControllerEvent::Activated => {
+                self.lifecycle.heartbeat_now(&self.cx);
+                self.api.forwarder.on_activated(&mut self.cx);
+            }
+            ControllerEvent::Abandoned { token, api } => self.api.forwarder.redirect(&mut self.cx, token, api),
+        }
+    }
+
+    fn on_lifecycle_event(&mut self, event: LifecycleEvent) {
+        let Self { cx, replicas, metadata, .. } = self;
+        match event {
+            LifecycleEvent::Registered => {
+                replicas.send_assignments(cx, metadata.image());
+                self.alter_partition.send(cx, replicas);
+                self.fetchers.on_registered();
+            }
+            LifecycleEvent::Serving => {
+                self.maintenance.start(cx, metadata.image());
+                metadata.start_retention(cx);
+                self.api.connections.on_phase_changed(cx);
+            }
+        }
+    }
+
+    fn on_completion(&mut self, completion: Completion) {
+        let Self { cx, api, .. } = self;
+        match completion {
+            Completion::Response(token, mut body) => {
+                if matches!(body, Response::Produce(_) | Response::Fetch(_)) {
+                    let cluster =
+                        ClusterView::new(cx, self.metadata.image(), &self.replicas, &self.fetchers, api.connections.listener(token.conn));
+                    leader_hints::add(&cluster, &mut body);
+                }
+                // A node that is about to become the active controller forwards to itself.
+                api.forwarder.wrap(token, &mut body);
+                if token.conn == LOCAL {
+                    cx.push_local_response(CallId(token.seq), body)
+                } else {
+                    api.connections.complete(cx, token, Some(body))
+                }
+            }
+            Completion::Silent(token) => api.connections.complete(cx, token, None),
+            Completion::Close(conn, why) => {
+                if api.connections.listener(conn).is_some() {
+                    cx.emit(Effect::Close { conn, why });
+                    self.on_closed(conn);
+                }
+            }
+        }
+    }
+}

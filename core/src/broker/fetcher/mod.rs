@@ -1,0 +1,215 @@
+//! `ReplicaFetchers`: fetches the partitions that this broker follows, with one request in flight per leader.
+//!
+//! A fetch offset is the follower's durable end, so the next request leaves only when all records of the previous one are durable here.
+
+mod out_of_range;
+mod request;
+mod response;
+mod truncation;
+
+use super::config::ms;
+use super::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers};
+use super::io::Fetched;
+use super::replica::{LogBound, ReplicaManager};
+use crate::controller::Image;
+use crate::id::{BrokerId, CallId, LeaderEpoch, Offset};
+use crate::partition::{Owner, Partition, PartitionId};
+use crate::probe;
+use crate::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a response may take beyond `replica.fetch.wait.max.ms`.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay after a failure, or while a quota is exceeded. Kafka's `replica.fetch.backoff.ms` is a second, but failed requests are cheap here.
+const BACKOFF: Duration = Duration::from_millis(100);
+
+/// What the leader's fetch session (KIP-227) holds for a partition. A request includes the partition only when this changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Position {
+    offset: Offset,
+    leader_epoch: LeaderEpoch,
+    last_fetched_epoch: LeaderEpoch,
+    log_start: Offset,
+    /// The follower's disk is full, so it asks for no records.
+    is_full: bool,
+}
+
+/// The state of fetching from one leader.
+#[derive(Clone, Debug, Default)]
+struct Fetcher {
+    /// The followed partitions, each with its position in the session if it has one.
+    partitions: BTreeMap<PartitionId, Option<Position>>,
+    /// Partitions that the next request removes from the session.
+    forgotten: BTreeSet<PartitionId>,
+    /// Partitions whose fetched records are not durable yet.
+    flushing: BTreeSet<PartitionId>,
+    /// Partitions left out until the backoff timer expires.
+    delayed: BTreeSet<PartitionId>,
+    out_of_range: out_of_range::OutOfRange,
+    session_id: i32,
+    session_epoch: i32,
+    /// Without a session: the first partition that got records last time. The next request starts after it, so that none starves.
+    served_first: Option<PartitionId>,
+    is_in_flight: bool,
+    not_before: Option<Instant>,
+    health: response::Health,
+}
+
+impl Fetcher {
+    fn reset_session(&mut self) {
+        (self.session_id, self.session_epoch) = (0, 0);
+        self.forgotten.clear();
+        self.partitions.values_mut().for_each(|position| *position = None);
+    }
+
+    fn remove_from_session(&mut self, id: PartitionId) {
+        if self.partitions.get_mut(&id).and_then(Option::take).is_some() {
+            self.forgotten.insert(id);
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    Fetch(BrokerId),
+    ListOffsets(BrokerId, LogBound),
+}
+
+/// Ends the backoff of the fetcher for this leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Backoff(BrokerId);
+
+impl TimerKind for Backoff {
+    fn reason(self) -> &'static str {
+        "replica fetch backoff"
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplicaFetchers {
+    fetchers: BTreeMap<BrokerId, Fetcher>,
+    /// Leaders whose fetchers may be able to send. `send_ready` runs after all events are delivered, so that one request reflects all role changes.
+    ready: BTreeSet<BrokerId>,
+    calls: Calls<Call>,
+    timers: Timers<Backoff>,
+}
+
+impl ReplicaFetchers {
+    pub(crate) fn add_partition(&mut self, cx: &Context, replicas: &ReplicaManager, id: PartitionId, leader: BrokerId) {
+        let fetcher = self.fetchers.entry(leader).or_default();
+        fetcher.partitions.insert(id, None);
+        fetcher.delayed.remove(&id);
+        if replicas.log(id).is_some_and(|log| log.durable() < log.end()) {
+            probe!("a follower changes its leader epoch before its log is durable");
+            fetcher.flushing.insert(id);
+        }
+        if replicas.get(id).is_some_and(|partition| replicas.storage().is_full(partition.dir)) {
+            probe!("a follower has no room for what it would fetch");
+            return self.delay_partition(cx, leader, id);
+        }
+        self.ready.insert(leader);
+    }
+
+    pub(crate) fn remove_partition(&mut self, cx: &mut Context, id: PartitionId, leader: BrokerId) {
+        let Some(fetcher) = self.fetchers.get_mut(&leader).filter(|fetcher| fetcher.partitions.contains_key(&id)) else { return };
+        fetcher.remove_from_session(id);
+        fetcher.partitions.remove(&id);
+        fetcher.delayed.remove(&id);
+        fetcher.flushing.remove(&id);
+        fetcher.out_of_range.remove(id);
+        if fetcher.partitions.is_empty() {
+            self.fetchers.remove(&leader);
+            for call in [Call::Fetch(leader), Call::ListOffsets(leader, LogBound::Start), Call::ListOffsets(leader, LogBound::End)] {
+                self.calls.cancel(cx, &call);
+            }
+        } else {
+            // The others may have waited for this one to be flushed.
+            self.ready.insert(leader);
+        }
+    }
+
+    pub(crate) fn on_flushed(&mut self, id: PartitionId, leader: BrokerId) {
+        if self.fetchers.get_mut(&leader).is_some_and(|fetcher| fetcher.flushing.remove(&id) && fetcher.flushing.is_empty()) {
+            self.ready.insert(leader);
+        }
+    }
+
+    /// Fetches need a broker epoch.
+    pub(crate) fn on_registered(&mut self) {
+        self.ready.extend(self.fetchers.keys());
+    }
+
+    /// Leaves a partition out of the next fetches, and tries it again after the backoff.
+    fn delay_partition(&mut self, cx: &Context, leader: BrokerId, id: PartitionId) {
+        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
+        fetcher.remove_from_session(id);
+        fetcher.delayed.insert(id);
+        self.timers.set(cx, BACKOFF, Backoff(leader));
+    }
+
+    /// Sends nothing to this leader until after the backoff.
+    fn back_off(&mut self, cx: &Context, leader: BrokerId) {
+        let at = self.timers.set(cx, BACKOFF, Backoff(leader));
+        if let Some(fetcher) = self.fetchers.get_mut(&leader) {
+            fetcher.not_before = Some(at);
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Deadline {
+        self.timers.deadline()
+    }
+
+    pub(crate) fn on_timer(&mut self, cx: &Context) {
+        let Some(Backoff(leader)) = self.timers.pop_expired(cx) else { return };
+        if let Some(fetcher) = self.fetchers.get_mut(&leader) {
+            fetcher.not_before = None;
+            fetcher.delayed.clear();
+            self.ready.insert(leader);
+        }
+    }
+
+    pub(crate) fn awaits_call(&self, call: CallId) -> bool {
+        self.calls.contains(call)
+    }
+
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        call: CallId,
+        outcome: CallOutcome,
+        batches: Fetched,
+    ) {
+        match self.calls.take(call) {
+            Some(Call::Fetch(leader)) => self.on_fetch_response(cx, image, replicas, leader, outcome, batches),
+            Some(Call::ListOffsets(leader, LogBound::Start)) => self.on_log_starts(leader, replicas.listed_offsets(&outcome)),
+            Some(Call::ListOffsets(leader, LogBound::End)) => {
+                let ends = replicas.listed_offsets(&outcome);
+                self.on_log_ends(cx, image, replicas, leader, &ends);
+            }
+            None => {}
+        }
+    }
+
+    /// One line per leader, for the state dump.
+    pub(crate) fn summary(&self) -> impl Iterator<Item = String> {
+        self.fetchers.iter().map(|(leader, fetcher)| {
+            let state = if fetcher.is_in_flight { "request in flight" } else if fetcher.not_before.is_some() { "backing off" } else { "idle" };
+            let (all, flushing, delayed) = (fetcher.partitions.len(), fetcher.flushing.len(), fetcher.delayed.len());
+            let out_of_range = fetcher.out_of_range.len();
+            format!("fetcher for broker {leader}: {state}; {all} partitions, {flushing} flushing, {delayed} delayed, {out_of_range} out of range")
+        })
+    }
+}
+
+fn timeout(cx: &Context) -> Duration {
+    ms(cx.config().replica_fetch_wait_max_ms.into()) + TIMEOUT
+}
+
+/// The space left on a nearly full disk is for metadata, offsets and deletions, so followers fetch no client records into it. They keep polling, because a
+/// deletion on the leader frees space here.
+fn is_out_of_space(replicas: &ReplicaManager, partition: &Partition) -> bool {
+    partition.owner == Owner::Clients && replicas.storage().is_full(partition.dir)
+}

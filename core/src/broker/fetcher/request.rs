@@ -1,0 +1,125 @@
+//! Builds and sends a follower's fetch requests.
+
+use super::{Call, Fetcher, Position, ReplicaFetchers, is_out_of_space, timeout};
+use crate::broker::context::{Context, Phase, broker_peer};
+use crate::broker::io::Lane;
+use crate::broker::replica::ReplicaManager;
+use crate::controller::Image;
+use crate::id::{BrokerId, LeaderEpoch, Uuid};
+use crate::partition::PartitionId;
+use crate::probe;
+use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
+use std::collections::BTreeMap;
+
+/// The maximum wait of a fetch that leaves out a partition which will be needed soon. That partition has to wait as long.
+const SHORT_WAIT_MS: i32 = 10;
+
+impl ReplicaFetchers {
+    /// Sends the next fetch to each leader whose fetcher has nothing to wait for.
+    pub(crate) fn send_ready(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
+        while let Some(leader) = self.ready.pop_first() {
+            self.send(cx, image, replicas, leader);
+        }
+    }
+
+    fn send(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager, leader: BrokerId) {
+        let is_idle =
+            |fetcher: &Fetcher| !fetcher.is_in_flight && fetcher.flushing.is_empty() && fetcher.not_before.is_none_or(|at| at <= cx.now());
+        if !self.fetchers.get(&leader).is_some_and(is_idle) || cx.phase() == Phase::Stopping {
+            return;
+        }
+        if replicas.is_follower_quota_exceeded(cx) {
+            let throttled = self.fetchers[&leader].partitions.keys().filter(|id| replicas.is_follower_throttled(cx, image, **id));
+            for id in throttled.copied().collect::<Vec<_>>() {
+                probe!("a throttled follower delays a partition");
+                self.delay_partition(cx, leader, id);
+            }
+        }
+        let fetcher = self.fetchers.get_mut(&leader).expect("found above");
+        // An empty fetch would be answered at once. The timer that ends the delays is set.
+        if fetcher.partitions.keys().all(|id| fetcher.delayed.contains(id)) {
+            return;
+        }
+        let (Some(peer), Some(broker_epoch)) = (broker_peer(cx, image, leader, Lane::Replica), cx.status().broker_epoch()) else {
+            return self.back_off(cx, leader);
+        };
+        let request = fetcher.request(cx, replicas, leader, broker_epoch);
+        fetcher.is_in_flight = true;
+        self.calls.send(cx, peer, request, timeout(cx), Call::Fetch(leader));
+    }
+}
+
+impl Fetcher {
+    fn request(&mut self, cx: &Context, replicas: &ReplicaManager, leader: BrokerId, broker_epoch: i64) -> FetchRequest {
+        let (mut changed, awaits_checkpoint) = self.changed_partitions(cx, replicas);
+        let first = changed.partition_point(|(id, _)| Some(*id) <= self.served_first);
+        changed.rotate_left(first);
+        let mut topics: Vec<FetchTopic> = Vec::new();
+        for (id, partition) in changed {
+            match topics.last_mut().filter(|topic| topic.topic_id == id.topic) {
+                Some(topic) => topic.partitions.push(partition),
+                None => topics.push(FetchTopic { topic_id: id.topic, partitions: vec![partition], ..Default::default() }),
+            }
+        }
+        let mut forgotten: BTreeMap<Uuid, Vec<_>> = BTreeMap::new();
+        std::mem::take(&mut self.forgotten).into_iter().for_each(|id| forgotten.entry(id.topic).or_default().push(id.index));
+        // A follower that retention has overtaken must catch up before the next segments are deleted. If it sat out the long poll of the other
+        // partitions after every restart of its log, it might never.
+        let expects_partition = self.out_of_range.len() > 0 || replicas.expects_follower_back(leader);
+        if expects_partition {
+            probe!("a fetch waits briefly, for a partition that is about to be added");
+        }
+        let config = cx.config();
+        FetchRequest {
+            replica_state: ReplicaState { replica_id: cx.me(), replica_epoch: broker_epoch },
+            max_wait_ms: config.replica_fetch_wait_max_ms.min(if expects_partition || awaits_checkpoint {
+                SHORT_WAIT_MS
+            } else {
+                i32::MAX
+            }),
+            min_bytes: config.replica_fetch_min_bytes,
+            max_bytes: config.replica_fetch_response_max_bytes,
+            session_id: self.session_id,
+            session_epoch: self.session_epoch,
+            topics,
+            forgotten_topics_data: forgotten
+                .into_iter()
+                .map(|(topic_id, partitions)| ForgottenTopic { topic_id, partitions, ..Default::default() })
+                .collect(),
+            ..Default::default()
+        }
+    }
+
+    /// Updates the session. Returns the partitions whose position has changed, and whether a new log start offset is waiting for its checkpoint.
+    fn changed_partitions(&mut self, cx: &Context, replicas: &ReplicaManager) -> (Vec<(PartitionId, FetchPartition)>, bool) {
+        let (mut changed, mut awaits_checkpoint) = (Vec::new(), false);
+        for (id, sent) in &mut self.partitions {
+            let Some((partition, follower)) = replicas.get(*id).and_then(|partition| Some((partition, partition.follower()?))) else {
+                continue;
+            };
+            let (log, is_full) = (&follower.log, is_out_of_space(replicas, partition));
+            // DeleteRecords waits for this offset, so it must survive a crash.
+            let is_reported = sent.is_some_and(|sent| sent.log_start == log.start());
+            let log_start = if is_reported { log.start() } else { replicas.storage().durable_start(partition.dir, log) };
+            awaits_checkpoint |= log_start < log.start() && !is_full;
+            let last_fetched_epoch = log.epochs().latest().unwrap_or(LeaderEpoch(-1));
+            let position = Position { offset: log.end(), leader_epoch: follower.epoch, last_fetched_epoch, log_start, is_full };
+            if *sent == Some(position) || self.delayed.contains(id) || self.out_of_range.contains(*id) {
+                continue;
+            }
+            // It may be in `forgotten` too. The leader removes it first, and then reports all its offsets again.
+            *sent = Some(position);
+            let partition = FetchPartition {
+                partition: id.index,
+                current_leader_epoch: follower.epoch,
+                fetch_offset: log.end(),
+                last_fetched_epoch,
+                log_start_offset: log_start,
+                partition_max_bytes: if is_full { 0 } else { cx.config().replica_fetch_max_bytes.max(1) },
+                ..Default::default()
+            };
+            changed.push((*id, partition));
+        }
+        (changed, awaits_checkpoint)
+    }
+}

@@ -1,0 +1,254 @@
+//! Applies a leader's fetch response to the local replicas, and tracks whether the leader is reachable.
+
+use super::{Fetcher, ReplicaFetchers, is_out_of_space};
+use crate::broker::context::{CallOutcome, Context};
+use crate::broker::io::{Fetched, Unreachable};
+use crate::broker::replica::ReplicaManager;
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::BrokerId;
+use crate::log::Log;
+use crate::partition::PartitionId;
+use crate::time::Instant;
+use crate::wire::Response;
+use crate::wire::api::fetch::{FetchResponse, PartitionData};
+use crate::wire::batch::Batch;
+use crate::{mutant, probe};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long a leader that refuses connections is suspected to be down. The controller finds out in one round trip; if it disagrees by then, it is right.
+const SUSPECT_REFUSED: Duration = Duration::from_secs(1);
+/// How long a leader is suspected while a broken connection is reopened. Clients lose theirs at the same moment and ask for metadata at once. If it
+/// names the old leader, some ask again only seconds later.
+const SUSPECT_DISCONNECTED: Duration = Duration::from_millis(200);
+/// Errors that the next metadata update resolves, and that are not logged.
+const TRANSIENT: [ErrorCode; 5] = [
+    ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    ErrorCode::FENCED_LEADER_EPOCH,
+    ErrorCode::UNKNOWN_LEADER_EPOCH,
+    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+    ErrorCode::UNKNOWN_TOPIC_ID,
+];
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Health {
+    /// The previous fetch got a response.
+    has_responded: bool,
+    /// A connection has been refused since the last response.
+    is_refusing: bool,
+    suspected_until: Option<Instant>,
+    /// The failures logged since fetching last worked.
+    logged_failures: BTreeSet<Unreachable>,
+    logged_errors: BTreeSet<ErrorCode>,
+}
+
+impl ReplicaFetchers {
+    /// Whether a leader seems to be down. Clients are not sent to it, since they would wait for it while another is elected.
+    pub(crate) fn is_suspected(&self, cx: &Context, leader: BrokerId) -> bool {
+        self.fetchers.get(&leader).and_then(|fetcher| fetcher.health.suspected_until).is_some_and(|until| cx.now() < until)
+    }
+
+    pub(crate) fn suspects_any(&self, cx: &Context) -> bool {
+        self.fetchers.keys().any(|leader| self.is_suspected(cx, *leader))
+    }
+
+    pub(super) fn on_fetch_response(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        leader: BrokerId,
+        outcome: CallOutcome,
+        batches: Fetched,
+    ) {
+        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
+        fetcher.is_in_flight = false;
+        let response = match outcome {
+            Ok(Response::Fetch(response)) if response.error_code == ErrorCode::NONE => response,
+            Ok(Response::Fetch(_)) => {
+                probe!("a leader does not know the fetch session");
+                fetcher.reset_session();
+                return self.back_off(cx, leader);
+            }
+            Ok(_) => return self.on_fetch_failed(cx, leader, None),
+            Err(why) => return self.on_fetch_failed(cx, leader, Some(why)),
+        };
+        fetcher.update_session(&response);
+        let mut batches = batches.into_iter();
+        for topic in response.responses {
+            for data in topic.partitions {
+                let id = PartitionId { topic: topic.topic_id, index: data.partition_index };
+                if let Ok(batches) = batches.next().unwrap_or_else(|| Ok(Vec::new())) {
+                    self.on_partition_data(cx, image, replicas, (leader, id), &data, &batches);
+                } else {
+                    probe!("a fetched batch is corrupt");
+                    self.on_partition_error(cx, replicas, leader, id, ErrorCode::CORRUPT_MESSAGE);
+                }
+            }
+        }
+        let fetcher = self.fetchers.get_mut(&leader).expect("only events remove a fetcher");
+        // A partition that got an error has left the session.
+        for id in replicas.corrupt_replicas() {
+            if replicas.follower(id).is_some() && fetcher.partitions.get(&id).is_some_and(Option::is_some) {
+                replicas.on_peer_seen(cx, image, id, leader);
+            }
+        }
+        fetcher.log_recovery(cx, leader);
+        // The positions were needed to match the response. A leader that keeps no session gets all of them again.
+        if fetcher.session_id == 0 {
+            probe!("a follower fetches without a session");
+            fetcher.reset_session();
+        }
+        // Ahead of the next fetch, which shares the connection and may wait long.
+        self.query_log_bounds(cx, image, replicas, leader);
+        self.ready.insert(leader);
+    }
+
+    /// A connection that has just broken is reopened at once, because a refusal shows that the leader's process is gone.
+    fn on_fetch_failed(&mut self, cx: &mut Context, leader: BrokerId, why: Option<Unreachable>) {
+        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
+        fetcher.reset_session();
+        let health = &mut fetcher.health;
+        let had_responded = std::mem::take(&mut health.has_responded);
+        if why == Some(Unreachable::Refused) && !std::mem::replace(&mut health.is_refusing, true) {
+            probe!("a leader refuses connections and is suspected to be down");
+            health.suspected_until = Some(cx.now().after(SUSPECT_REFUSED));
+        } else if why == Some(Unreachable::Lost) && had_responded {
+            health.suspected_until = Some(cx.now().after(SUSPECT_DISCONNECTED));
+            self.ready.insert(leader);
+            return;
+        }
+        // A response of the wrong type counts as a broken connection.
+        let why = why.unwrap_or(Unreachable::Lost);
+        if health.logged_failures.insert(why) {
+            cx.warn(format!("cannot fetch from leader broker {leader}: {why}; retrying"));
+        }
+        self.back_off(cx, leader);
+    }
+
+    fn on_partition_error(&mut self, cx: &mut Context, replicas: &ReplicaManager, leader: BrokerId, id: PartitionId, code: ErrorCode) {
+        if let (Some(fetcher), Some(partition)) = (self.fetchers.get_mut(&leader), replicas.get(id))
+            && !TRANSIENT.contains(&code)
+            && fetcher.health.logged_errors.insert(code)
+        {
+            cx.warn(format!("{}: cannot fetch from leader broker {leader}: {code}; retrying", partition.folder()));
+        }
+        self.delay_partition(cx, leader, id);
+    }
+
+    fn on_partition_data(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        (leader, id): (BrokerId, PartitionId),
+        data: &PartitionData,
+        batches: &[Batch],
+    ) {
+        let (Some(follower), Some(fetcher)) = (replicas.follower(id), self.fetchers.get_mut(&leader)) else { return };
+        let requested = fetcher.partitions.get(&id).copied().flatten();
+        if follower.leader != Some(leader)
+            || requested.is_none_or(|at| (at.offset, at.leader_epoch) != (follower.log.end(), follower.epoch))
+        {
+            // The response is out of date. The session must not assume that its offsets have arrived.
+            return fetcher.remove_from_session(id);
+        }
+        if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
+            return fetcher.on_out_of_range(id);
+        }
+        if data.error_code != ErrorCode::NONE {
+            return self.on_partition_error(cx, replicas, leader, id, data.error_code);
+        }
+        if data.diverging_epoch.epoch.0 >= 0 {
+            return self.on_divergence(cx, image, replicas, leader, id, data);
+        }
+        if !batches.is_empty() && replicas.are_appends_paused(id) {
+            probe!("a follower waits for the end of a move to another directory");
+            return self.delay_partition(cx, leader, id);
+        }
+        let batches = self.usable_batches(cx, replicas, leader, id, batches);
+        if let Some(first) = batches.first().filter(|first| replicas.log(id).is_some_and(|log| log.begins_within(first))) {
+            return replicas.restart_with(cx, id, first);
+        }
+        append_batches(cx, replicas, id, batches);
+        replicas.count_fetched(cx, image, id, batches.iter().map(|batch| u64::from(batch.header().bytes)).sum());
+        replicas.follow_high_watermark(id, data.high_watermark);
+        replicas.follow_log_start(cx, id, data.log_start_offset);
+        if replicas.log(id).is_some_and(|log| log.durable() < log.end())
+            && let Some(fetcher) = self.fetchers.get_mut(&leader)
+        {
+            fetcher.flushing.insert(id);
+        }
+    }
+
+    /// The leading batches that can be appended. The partition is delayed if that is not all of them.
+    fn usable_batches<'a>(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        leader: BrokerId,
+        id: PartitionId,
+        batches: &'a [Batch],
+    ) -> &'a [Batch] {
+        let Some((partition, follower)) = replicas.get(id).and_then(|partition| Some((partition, partition.follower()?))) else {
+            return &[];
+        };
+        if !batches.is_empty() && is_out_of_space(replicas, partition) {
+            probe!("a follower drops fetched records to keep its disk reserve");
+            self.delay_partition(cx, leader, id);
+            return &[];
+        }
+        let valid = if mutant!(FetchedEpochTaken) { batches.len() } else { follower.log.epochs().followed_by(batches, follower.epoch) };
+        if valid < batches.len() {
+            probe!("a fetched batch has an impossible leader epoch");
+            self.on_partition_error(cx, replicas, leader, id, ErrorCode::CORRUPT_MESSAGE);
+        }
+        // The batches before a corrupt one are valid, and may have no other copy.
+        &batches[..valid]
+    }
+}
+
+impl Fetcher {
+    fn update_session(&mut self, response: &FetchResponse) {
+        (self.health.has_responded, self.health.is_refusing, self.health.suspected_until) = (true, false, None);
+        self.session_id = response.session_id;
+        if response.session_id != 0 {
+            (self.session_epoch, self.served_first) = (self.session_epoch.checked_add(1).unwrap_or(1), None);
+            return;
+        }
+        let served_first = response.responses.iter().find_map(|topic| {
+            let served = topic.partitions.iter().find(|data| data.records.as_ref().is_some_and(|records| !records.is_empty()))?;
+            Some(PartitionId { topic: topic.topic_id, index: served.partition_index })
+        });
+        (self.session_epoch, self.served_first) = (0, served_first.or(self.served_first));
+        if mutant!(SessionlessForgotten) {
+            self.reset_session();
+        }
+    }
+
+    fn log_recovery(&mut self, cx: &mut Context, leader: BrokerId) {
+        // A response says nothing about a partition that was not in the request.
+        let is_complete = || self.delayed.is_empty() && self.partitions.values().all(Option::is_some);
+        let have_errors_ended = !self.health.logged_errors.is_empty() && is_complete();
+        if have_errors_ended {
+            self.health.logged_errors.clear();
+        }
+        if !std::mem::take(&mut self.health.logged_failures).is_empty() || have_errors_ended {
+            cx.info(format!("resumed fetching from leader broker {leader}"));
+        }
+    }
+}
+
+/// No checksum covers a base offset, so a corrupt one looks like a gap left by compaction. The leader has verified a gap before the first batch. Later
+/// gaps are accepted only in a log that already has some.
+fn append_batches(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, batches: &[Batch]) {
+    for (at, batch) in batches.iter().enumerate() {
+        // An offset that goes backwards is corrupt. If that batch were skipped, its place would look like a gap.
+        if at > 0 && batch.header().base_offset < batches[at - 1].header().next_offset() {
+            break;
+        }
+        let may_leave_gap = at == 0 || replicas.log(id).is_some_and(Log::has_gaps);
+        replicas.append_as_follower(cx, id, batch, may_leave_gap);
+    }
+}

@@ -1,0 +1,52 @@
+//! Decides how a follower gets rid of records that its leader does not have (KIP-101, KIP-279).
+
+use super::ReplicaFetchers;
+use crate::broker::context::Context;
+use crate::broker::replica::ReplicaManager;
+use crate::controller::Image;
+use crate::id::BrokerId;
+use crate::log::Log;
+use crate::partition::PartitionId;
+use crate::wire::api::fetch::PartitionData;
+use crate::{mutant, probe};
+
+impl ReplicaFetchers {
+    /// The leader's log diverges from the local one within `data.diverging_epoch`.
+    pub(super) fn on_divergence(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        leader: BrokerId,
+        id: PartitionId,
+        data: &PartitionData,
+    ) {
+        // KAFKA-14704: the divergent tail must not count as committed before it is truncated, because clients read from followers. In Kafka other
+        // threads run between the two steps. To let time pass here, the mutant truncates only on the next response.
+        if mutant!(HwBeforeTrunc) && replicas.follow_high_watermark(id, data.high_watermark) {
+            return self.delay_partition(cx, leader, id);
+        }
+        let Some((partition, follower)) = replicas.get(id).and_then(|partition| Some((partition, partition.follower()?))) else { return };
+        let (start, end) = (follower.log.start(), follower.log.end());
+        let to = follower.log.epochs().end_of(data.diverging_epoch.epoch, end).1.min(data.diverging_epoch.end_offset);
+        let is_electable = image.partition(id).is_some_and(|state| state.isr.contains(&cx.me()) || state.elr.contains(&cx.me()));
+        // In a compacted log, truncation could remove tombstones that the leader has already dropped, or records that replaced older ones here
+        // (docs/adr/0007). If neither is possible the log is kept, since a leader that has lost its tail would otherwise hold the only copy.
+        let may_resurrect_keys =
+            partition.config.cleanup.compact && to < follower.high() && (to < data.high_watermark || follower.log.has_gaps());
+        if may_resurrect_keys && !is_electable {
+            return replicas.restart_at(cx, id, data.log_start_offset);
+        }
+        if (start..end).contains(&to) {
+            return replicas.truncate(cx, id, to);
+        }
+        if to >= end && is_electable {
+            probe!("an empty log forgets its last leader epoch");
+            replicas.update_log(cx, id, Log::forget_epochs);
+            return self.delay_partition(cx, leader, id);
+        }
+        // The records deleted here were committed, and the leader was elected without them. The two logs have nothing in common.
+        probe!("a log starts above everything that an unclean leader has");
+        if mutant!(DivergedForEver) { self.delay_partition(cx, leader, id) } else { replicas.restart_at(cx, id, data.log_start_offset) }
+    }
+}

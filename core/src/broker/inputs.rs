@@ -1,0 +1,178 @@
+//! Routes timers, responses and store completions to the components that wait for them, and runs the work that an input leaves behind.
+
+use super::Broker;
+use super::api::connections::QueuedRequest;
+use super::context::{CallOutcome, Deadline, LOCAL, StoreOutcome};
+use super::io::{Fetched, Unreachable};
+use crate::id::{CallId, ConnId, CorrelationId, Ticket};
+use crate::request::Token;
+use crate::store::StoreFault;
+use crate::time::Instant;
+use crate::wire::RequestHeader;
+
+/// A component that has timers. Timers with the same expiry fire in this order.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TimerOwner {
+    Api,
+    Maintenance,
+    Calls,
+    Fetchers,
+    Lifecycle,
+    Controller,
+    AlterPartition,
+    Replicas,
+    Metadata,
+    Groups,
+}
+
+impl Broker {
+    /// Runs what is due, and returns whether that may have made more work. Events are delivered after each unit of work.
+    pub(super) fn run_pending_work(&mut self) -> bool {
+        let mut has_run = self.drain(Self::fire_timer);
+        self.groups.tick(&mut self.cx, self.metadata.image(), &mut self.replicas);
+        self.metadata.tick_quorum(&mut self.cx, &self.replicas);
+        self.api.delete_records.resume(&mut self.cx, self.metadata.image(), &self.replicas);
+        self.deliver_events();
+        has_run |= self.drain(|broker| broker.metadata.step_quorum(&mut broker.cx, &mut broker.replicas));
+        self.metadata.fetch_if_idle(&mut self.cx, &self.replicas);
+        has_run |= self.drain(Self::run_local_call);
+        has_run |= self.drain(|broker| broker.api.fetch.resume_next(&mut broker.cx, &broker.metadata, &mut broker.replicas));
+        self.api.produce.gate.release_opened(&self.cx, self.metadata.image(), &self.replicas, &mut self.api.connections);
+        has_run |= self.drain(Self::handle_next_request);
+        self.fetchers.send_ready(&mut self.cx, self.metadata.image(), &self.replicas);
+        has_run
+    }
+
+    /// Repeats `step` until it returns `false`. Returns whether it ever returned `true`.
+    fn drain(&mut self, step: impl Fn(&mut Self) -> bool) -> bool {
+        let mut has_run = false;
+        while step(self) {
+            has_run = true;
+            self.deliver_events();
+        }
+        has_run
+    }
+
+    pub(super) fn next_timer(&self) -> Option<(TimerOwner, (Instant, &'static str))> {
+        let mut next: Option<(TimerOwner, (Instant, &'static str))> = None;
+        let mut consider = |owner, deadline: Deadline| {
+            if let Some(deadline) = deadline
+                && next.is_none_or(|(_, (at, _))| deadline.0 < at)
+            {
+                next = Some((owner, deadline));
+            }
+        };
+        consider(TimerOwner::Api, self.api.deadline());
+        consider(TimerOwner::Maintenance, self.maintenance.deadline());
+        consider(TimerOwner::Calls, self.cx.call_deadline());
+        consider(TimerOwner::Fetchers, self.fetchers.deadline());
+        consider(TimerOwner::Lifecycle, self.lifecycle.deadline());
+        consider(TimerOwner::Controller, self.controller.deadline());
+        consider(TimerOwner::AlterPartition, self.alter_partition.deadline());
+        consider(TimerOwner::Replicas, self.replicas.deadline());
+        consider(TimerOwner::Metadata, self.metadata.deadline());
+        consider(TimerOwner::Groups, self.groups.deadline());
+        next
+    }
+
+    /// Fires the earliest timer if it has expired.
+    fn fire_timer(&mut self) -> bool {
+        let Some((owner, _)) = self.next_timer().filter(|(_, (at, _))| *at <= self.cx.now()) else { return false };
+        let Self { cx, replicas, metadata, .. } = self;
+        match owner {
+            TimerOwner::Api => self.api.on_timer(cx, metadata),
+            TimerOwner::Maintenance => {
+                self.maintenance.on_timer(cx, metadata.image(), replicas, |partition| self.groups.is_loading(partition))
+            }
+            TimerOwner::Calls => {
+                if let Some(call) = cx.pop_expired_call() {
+                    self.route_response(call, Err(Unreachable::TimedOut), Vec::new());
+                }
+            }
+            TimerOwner::Fetchers => self.fetchers.on_timer(cx),
+            TimerOwner::Lifecycle => self.lifecycle.on_timer(cx, metadata, replicas),
+            TimerOwner::Controller => self.controller.on_timer(cx, metadata, replicas),
+            TimerOwner::AlterPartition => self.alter_partition.on_timer(cx, metadata.image(), replicas),
+            TimerOwner::Replicas => replicas.on_timer(cx, metadata.image()),
+            TimerOwner::Metadata => metadata.on_timer(cx, replicas),
+            TimerOwner::Groups => self.groups.on_timer(cx, metadata.image(), replicas),
+        }
+        true
+    }
+
+    /// Handles a request that this node has sent to itself, or the response to one.
+    fn run_local_call(&mut self) -> bool {
+        if let Some((call, body)) = self.cx.poll_local_request() {
+            let header =
+                RequestHeader { api: body.api(), version: *body.api().versions().end(), correlation: CorrelationId(0), client_id: None };
+            self.handle_request(Token { conn: LOCAL, seq: call.0 }, QueuedRequest::new(&self.cx, header, body, Vec::new()));
+        } else if let Some((call, body)) = self.cx.poll_local_response() {
+            self.on_response(call, Ok(body), Vec::new());
+        } else {
+            return false;
+        }
+        true
+    }
+
+    pub(super) fn on_response(&mut self, call: CallId, outcome: CallOutcome, batches: Fetched) {
+        if self.cx.complete_call(call) {
+            self.route_response(call, outcome, batches);
+        }
+    }
+
+    fn route_response(&mut self, call: CallId, outcome: CallOutcome, batches: Fetched) {
+        let Self { cx, replicas, metadata, api, .. } = self;
+        self.lifecycle.check_cluster_id(cx, &outcome);
+        if self.fetchers.awaits_call(call) {
+            self.fetchers.on_response(cx, metadata.image(), replicas, call, outcome, batches);
+            api.topic_metadata.recheck(cx, metadata.image(), &self.fetchers);
+        } else if metadata.awaits_call(call) {
+            metadata.on_response(cx, replicas, call, outcome, batches);
+        } else if self.lifecycle.awaits_call(call) {
+            self.lifecycle.on_response(cx, metadata, replicas, call, outcome);
+        } else if self.alter_partition.awaits_call(call) {
+            self.alter_partition.on_response(cx, metadata.image(), replicas, call, outcome);
+        } else if replicas.awaits_call(call) {
+            replicas.on_response(cx, metadata.image(), call, outcome);
+        } else if self.controller.awaits_call(call) {
+            self.controller.on_response(cx, metadata, replicas, call, &outcome);
+        } else if api.forwarder.awaits_call(call) {
+            api.forwarder.on_response(cx, call, outcome);
+        } else if api.producer_ids.awaits_call(call) {
+            api.producer_ids.on_response(cx, call, outcome);
+        } else {
+            assert!(api.auto_create.awaits_call(call), "no component waits for call {call}");
+            api.auto_create.on_response(cx, call, outcome);
+        }
+    }
+
+    /// Some operations have no component waiting for them, but any can reveal a failed directory.
+    pub(super) fn on_stored(&mut self, ticket: Ticket, outcome: StoreOutcome) {
+        self.cx.complete_ticket(ticket);
+        if let Err(StoreFault::Offline { dir, why }) = &outcome {
+            self.replicas.on_directory_failed(&mut self.cx, self.metadata.image(), *dir, why);
+            self.deliver_events();
+        }
+        let Self { cx, replicas, metadata, api, .. } = self;
+        if replicas.awaits(ticket) {
+            replicas.on_stored(cx, metadata.image(), ticket, outcome);
+        } else if api.fetch.awaits(ticket) {
+            api.fetch.on_stored(cx, metadata, replicas, ticket, outcome);
+        } else if api.list_offsets.awaits(ticket) {
+            api.list_offsets.on_stored(cx, metadata.image(), replicas, ticket, outcome);
+        } else if metadata.awaits(ticket) {
+            metadata.on_stored(cx, replicas, ticket, outcome);
+        } else if self.maintenance.awaits(ticket) {
+            self.maintenance.on_stored(cx, metadata.image(), replicas, ticket, outcome);
+        } else if self.groups.awaits(ticket) {
+            self.groups.on_stored(cx, metadata.image(), replicas, ticket, outcome);
+        } else if self.lifecycle.awaits(ticket) {
+            self.lifecycle.on_stored(cx, replicas, &outcome);
+        }
+    }
+
+    pub(super) fn on_closed(&mut self, conn: ConnId) {
+        self.api.on_closed(self.metadata.image(), &mut self.replicas, conn);
+        self.controller.on_connection_closed(&mut self.cx, self.metadata.image(), conn);
+    }
+}

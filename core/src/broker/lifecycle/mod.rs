@@ -1,0 +1,168 @@
+//! `Lifecycle`: takes this node through its phases. It registers with the active controller, sends heartbeats, starts serving once it is unfenced
+//! (KIP-631), and shuts down.
+//!
+//! ```text
+//!   Loading ──► Joining ──► Running ──► controlled shutdown ──► Stopping ──► halt
+//! ```
+
+mod controller_registration;
+mod epoch_file;
+mod heartbeat;
+mod registration;
+mod shutdown;
+
+pub use epoch_file::{EPOCH_FILE, ran_with_fsync};
+
+use super::config::{RecoveredNode, SmallFiles, ms};
+use super::context::{CallOutcome, Calls, Context, Deadline, Phase, TimerKind, Timers};
+use super::metadata::MetadataManager;
+use super::replica::ReplicaManager;
+use crate::controller::Image;
+use crate::controller::image::Registration;
+use crate::id::CallId;
+use crate::probe;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LifecycleEvent {
+    /// The broker has a new broker epoch.
+    Registered,
+    /// The broker has entered `Phase::Running`.
+    Serving,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    RegisterBroker,
+    Heartbeat,
+    RegisterController,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Heartbeat,
+    ShutdownTimeout,
+    RegisterController,
+    StartRegistrationTimeout,
+    RegistrationTimeout,
+}
+
+impl TimerKind for Timer {
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Heartbeat => "broker heartbeat",
+            Self::ShutdownTimeout => "controlled shutdown timeout",
+            Self::RegisterController => "controller registration",
+            Self::StartRegistrationTimeout | Self::RegistrationTimeout => "initial registration timeout",
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Lifecycle {
+    epoch_file: epoch_file::EpochFile,
+    registration: registration::RegistrationState,
+    heartbeats: heartbeat::Heartbeats,
+    shutdown: shutdown::Shutdown,
+    calls: Calls<Call>,
+    timers: Timers<Timer>,
+    events: VecDeque<LifecycleEvent>,
+}
+
+impl Lifecycle {
+    pub(crate) fn new(cx: &Context, recovered: &RecoveredNode, files: &SmallFiles) -> Self {
+        Self {
+            epoch_file: epoch_file::EpochFile::new(cx, recovered, files),
+            registration: registration::RegistrationState::default(),
+            heartbeats: heartbeat::Heartbeats::default(),
+            shutdown: shutdown::Shutdown::default(),
+            calls: Calls::default(),
+            timers: Timers::default(),
+            events: VecDeque::new(),
+        }
+    }
+
+    /// Handles `MetadataEvent::Loaded`.
+    pub(crate) fn join(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
+        cx.status_mut().set_phase(Phase::Joining);
+        replicas.configure_quotas(cx, image);
+        self.epoch_file.withdraw_if_unclean(cx);
+        replicas.storage().save_dir_ids(cx);
+        self.timers.set(cx, Duration::ZERO, Timer::RegisterController);
+        // With an empty metadata log this runs before the first input, when the time is not known yet. Log recovery must not count as waiting.
+        if cx.quorum_config().roles.broker {
+            self.timers.set(cx, Duration::ZERO, Timer::StartRegistrationTimeout);
+        }
+        self.heartbeat_now(cx);
+    }
+
+    pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
+        self.serve_if_unfenced(cx, metadata, replicas);
+        self.log_fencing(cx, metadata.image());
+        // A controlled shutdown completes when all other brokers have reported its last leader change. They need not wait for their next heartbeat.
+        if metadata.image().brokers().values().any(|broker| broker.is_stopping && !broker.is_fenced) {
+            probe!("a broker sends a heartbeat at once while another one shuts down");
+            self.heartbeat_now(cx);
+        }
+    }
+
+    fn serve_if_unfenced(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
+        if cx.phase() != Phase::Joining || own_registration(cx, metadata.image()).is_none_or(|registration| registration.is_fenced) {
+            return;
+        }
+        cx.status_mut().set_phase(Phase::Running);
+        replicas.start(cx, metadata.image(), metadata.has_snapshot());
+        // The registration may have listed an offline directory as online: see `ReplicaManager::offline_dirs_to_report`.
+        if replicas.storage().offline_dirs().next().is_some() {
+            self.heartbeat_now(cx);
+        }
+        self.events.push_back(LifecycleEvent::Serving);
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<LifecycleEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) fn deadline(&self) -> Deadline {
+        self.timers.deadline()
+    }
+
+    pub(crate) fn on_timer(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
+        match self.timers.pop_expired(cx) {
+            Some(Timer::Heartbeat) => self.send_heartbeat(cx, metadata, replicas),
+            Some(Timer::ShutdownTimeout) => self.on_shutdown_timeout(cx, metadata, replicas),
+            Some(Timer::RegisterController) => self.register_controller(cx, metadata),
+            Some(Timer::StartRegistrationTimeout) => {
+                self.timers.set(cx, ms(cx.config().registration_timeout_ms.into()), Timer::RegistrationTimeout);
+            }
+            Some(Timer::RegistrationTimeout) => self.on_registration_timeout(cx, metadata, replicas),
+            None => {}
+        }
+    }
+
+    pub(crate) fn awaits_call(&self, call: CallId) -> bool {
+        self.calls.contains(call)
+    }
+
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        call: CallId,
+        outcome: CallOutcome,
+    ) {
+        match self.calls.take(call) {
+            Some(Call::RegisterBroker) => self.on_registration_response(cx, outcome),
+            Some(Call::Heartbeat) => self.on_heartbeat_response(cx, metadata, replicas, outcome),
+            Some(Call::RegisterController) => self.on_controller_registration_response(cx),
+            None => {}
+        }
+    }
+}
+
+/// This broker's current registration, once it is in the committed metadata.
+pub(crate) fn own_registration<'a>(cx: &Context, image: &'a Image) -> Option<&'a Registration> {
+    image.brokers().get(&cx.me()).filter(|registration| Some(registration.epoch) == cx.status().broker_epoch())
+}

@@ -1,0 +1,84 @@
+//! Shutdown. A broker first has the controller move its leaderships away (KIP-841), then finishes its writes, then halts.
+
+use super::{Lifecycle, Timer};
+use crate::broker::context::{Context, Phase};
+use crate::broker::io::Halt;
+use crate::broker::metadata::MetadataManager;
+use crate::broker::replica::ReplicaManager;
+use crate::{mutant, probe};
+use std::time::Duration;
+
+/// How long a controlled shutdown waits for the controller.
+const CONTROLLED_SHUTDOWN_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug, Default)]
+pub(super) enum Shutdown {
+    #[default]
+    NotRequested,
+    /// The broker waits for the controller's permission.
+    Controlled,
+    /// `Phase::Stopping`: the broker waits for the store.
+    Draining(Halt),
+    Halted,
+}
+
+impl Lifecycle {
+    pub(crate) fn is_in_controlled_shutdown(&self) -> bool {
+        matches!(self.shutdown, Shutdown::Controlled)
+    }
+
+    /// Handles `Input::Stop`.
+    pub(crate) fn request_shutdown(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
+        if !matches!(self.shutdown, Shutdown::NotRequested) {
+            return;
+        }
+        let can_hand_over = cx.config().controlled_shutdown && metadata.image().brokers().len() > 1;
+        if !can_hand_over || cx.phase() != Phase::Running || cx.status().broker_epoch().is_none() {
+            return self.stop(cx, metadata, replicas, Halt::Stopped);
+        }
+        self.shutdown = Shutdown::Controlled;
+        self.timers.set(cx, CONTROLLED_SHUTDOWN_MAX, Timer::ShutdownTimeout);
+        self.heartbeat_now(cx);
+    }
+
+    pub(super) fn on_shutdown_timeout(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
+        if !self.is_in_controlled_shutdown() {
+            return;
+        }
+        let led = replicas.table().values().filter(|partition| partition.leader().is_some_and(|leader| leader.isr().is_some())).count();
+        cx.warn(format!(
+            "controlled shutdown timed out after {} s; shutting down anyway. The {led} partitions that this broker leads are unavailable until it \
+             is fenced or restarted",
+            CONTROLLED_SHUTDOWN_MAX.as_secs()
+        ));
+        self.stop(cx, metadata, replicas, Halt::Stopped);
+    }
+
+    /// Enters `Phase::Stopping`.
+    pub(super) fn stop(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager, why: Halt) {
+        if cx.phase() == Phase::Stopping {
+            return;
+        }
+        if cx.phase() == Phase::Loading {
+            probe!("a broker is stopped while it loads its metadata");
+            // `join` has not done this yet, and the shutdown is about to look clean.
+            if !mutant!(CleanWhileLoading) {
+                self.epoch_file.withdraw_if_unclean(cx);
+            }
+        }
+        cx.status_mut().set_phase(Phase::Stopping);
+        self.shutdown = Shutdown::Draining(why);
+        metadata.with_quorum(cx, replicas, |quorum, now, _| quorum.resign(now.at));
+        replicas.save_for_shutdown(cx);
+    }
+
+    /// Ends a shutdown once no write is in flight.
+    pub(crate) fn halt_if_drained(&mut self, cx: &mut Context) {
+        if let Shutdown::Draining(why) = &self.shutdown
+            && cx.is_store_idle()
+        {
+            cx.halt(why.clone());
+            self.shutdown = Shutdown::Halted;
+        }
+    }
+}

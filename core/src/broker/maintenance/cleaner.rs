@@ -1,0 +1,147 @@
+//! The log cleaner. It compacts one log at a time, the one with the highest dirty ratio. Each replica compacts its own log.
+//!
+//! Only committed, sealed and old enough records are compacted (`log::clean`). After each run the cleaner pauses until its I/O fits
+//! `log.cleaner.io.max.bytes.per.second`. Source: Kafka's `LogCleaner` and `LogCleanerManager`.
+
+use crate::broker::context::{Context, Phase, StoreOutcome};
+use crate::broker::replica::ReplicaManager;
+use crate::broker::storage::LogManager;
+use crate::controller::Image;
+use crate::id::{Offset, Ticket};
+use crate::log::Log;
+use crate::log::clean::Dirt;
+use crate::partition::leader::Leader;
+use crate::partition::{Partition, PartitionId};
+use crate::store::{StoreOp, Stored};
+use crate::{mutant, probe};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The longest pause, however low the configured rate.
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Idle,
+    /// The store is compacting a log whose dirty section starts at `dirty`.
+    Running {
+        ticket: Ticket,
+        id: PartitionId,
+        life: u32,
+        dirty: Offset,
+    },
+    Paused,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cleaner {
+    state: State,
+    /// Logs whose last run failed or made no progress. They are skipped until the next periodic check.
+    failed: BTreeSet<PartitionId>,
+    /// Logs that are due but lack the disk space for their copy. Each is logged once.
+    short_of_space: BTreeSet<PartitionId>,
+}
+
+impl Cleaner {
+    pub(super) fn retry_failed_logs(&mut self) {
+        self.failed.clear();
+    }
+
+    pub(super) fn resume(&mut self) {
+        self.state = State::Idle;
+    }
+
+    pub(super) fn clean_dirtiest(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        is_replaying: impl Fn(&Partition) -> bool,
+    ) {
+        if self.state != State::Idle || cx.phase() != Phase::Running || !cx.property::<bool>(image, "log.cleaner.enable") {
+            return;
+        }
+        // A coordinator whose replay took longer than tombstones are retained would miss some.
+        let candidates = replicas
+            .table()
+            .values()
+            .filter(|p| p.config.cleanup.compact && !p.holds_damage() && !self.failed.contains(&p.id) && !is_replaying(p));
+        let due: Vec<(&Partition, &Log, Dirt)> = candidates.filter_map(|p| Some((p, p.open_log()?, dirt_if_due(cx, p)?))).collect();
+        let logged = std::mem::take(&mut self.short_of_space);
+        let feasible = due.into_iter().filter(|(p, log, dirt)| {
+            let has_space = has_space(
+                cx,
+                replicas.storage(),
+                p,
+                log.segments().largest_group(dirt.until, p.config.segment_bytes.into()),
+                logged.contains(&p.id),
+            );
+            if !has_space {
+                self.short_of_space.insert(p.id);
+            }
+            has_space
+        });
+        let Some((partition, log, dirt)) = feasible.max_by_key(|(.., dirt)| dirt.ppm()) else { return };
+        let (id, life) = (partition.id, partition.life);
+        let keeps_tombstones = image.partition(id).is_none_or(|state| state.isr.len() != state.replicas.len());
+        let terms =
+            Box::new(log.terms(&partition.config, cx.wall(), cx.property(image, "log.cleaner.dedupe.buffer.size"), keeps_tombstones));
+        probe!("a log is cleaned");
+        let ticket = cx.store(StoreOp::Clean { log: log.id(), dirty: dirt.from, until: dirt.until, terms });
+        self.state = State::Running { ticket, id, life, dirty: dirt.from };
+        // Segments are replaced one at a time, and are read meanwhile.
+        replicas.update_log(cx, id, |log, _| log.expect_gaps());
+    }
+
+    pub(super) fn awaits(&self, completed: Ticket) -> bool {
+        matches!(self.state, State::Running { ticket, .. } if ticket == completed)
+    }
+
+    /// Returns the pause after which `resume` must be called.
+    pub(super) fn on_cleaned(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        outcome: StoreOutcome,
+    ) -> Option<Duration> {
+        let State::Running { id, life, dirty, .. } = std::mem::replace(&mut self.state, State::Paused) else { return None };
+        if cx.phase() != Phase::Running {
+            return None;
+        }
+        let Ok(Stored::Cleaned(cleaned)) = outcome else {
+            self.failed.insert(id);
+            return Some(Duration::ZERO);
+        };
+        if cleaned.fault.is_some() || cleaned.dirty <= dirty {
+            self.failed.insert(id);
+        }
+        if replicas.is_current(id, life) {
+            replicas.on_compacted(cx, id, &cleaned);
+            cleaned.fault.iter().for_each(|fault| replicas.on_read_fault(cx, image, id, fault));
+        }
+        let rate: f64 = cx.property(image, "log.cleaner.io.max.bytes.per.second");
+        Some(Duration::try_from_secs_f64(cleaned.bytes as f64 / rate.max(1.0)).unwrap_or(PAUSE_MAX).min(PAUSE_MAX))
+    }
+}
+
+fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<Dirt> {
+    let log = partition.open_log()?;
+    let limit = if mutant!(CleanPastHigh) { log.end() } else { partition.leader().map_or(partition.high(), Leader::stable) };
+    log.dirt(limit, &partition.config, cx.wall()).filter(|dirt| dirt.is_due(&partition.config))
+}
+
+/// The compacted copy takes `needed` bytes until it is swapped in, and must not reach into the reserve.
+fn has_space(cx: &mut Context, storage: &LogManager, partition: &Partition, needed: u64, is_logged: bool) -> bool {
+    let reserve = cx.reserve_bytes();
+    let Some(free) = storage.free_bytes(partition.dir).filter(|free| *free < reserve.saturating_add(needed)) else { return true };
+    if !is_logged {
+        let (folder, path) = (partition.folder(), &cx.dir(partition.dir).path);
+        cx.warn(format!(
+            "{folder}: compaction is paused: it needs {needed} bytes above the reserve of {reserve}, and log directory {path} has {free} bytes free. \
+             Free disk space to resume it"
+        ));
+    }
+    false
+}

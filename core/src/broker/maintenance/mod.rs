@@ -1,0 +1,117 @@
+//! `LogMaintenance`: the background tasks on local logs, which are retention, producer expiry, compaction and scrubbing.
+
+mod cleaner;
+mod retention;
+mod scrubber;
+
+use super::config::period;
+use super::context::{Context, Deadline, StoreOutcome, TimerKind, Timers};
+use super::replica::ReplicaManager;
+use crate::controller::Image;
+use crate::id::Ticket;
+use crate::partition::Partition;
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Retention,
+    Clean,
+    ResumeCleaner,
+    ExpireProducers,
+    Scrub,
+}
+
+impl TimerKind for Timer {
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Retention => "retention check",
+            Self::Clean => "check for logs to compact",
+            Self::ResumeCleaner => "log cleaner throttle",
+            Self::ExpireProducers => "producer id expiration",
+            Self::Scrub => "log scrubber",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LogMaintenance {
+    cleaner: cleaner::Cleaner,
+    scrubber: scrubber::Scrubber,
+    timers: Timers<Timer>,
+}
+
+impl LogMaintenance {
+    /// Starts all tasks, when the broker begins to serve.
+    pub(crate) fn start(&mut self, cx: &Context, image: &Image) {
+        [Timer::Retention, Timer::Clean, Timer::ExpireProducers].into_iter().for_each(|timer| self.schedule(cx, image, timer));
+        self.start_scrubber(cx);
+    }
+
+    /// The only task of a node without the broker role.
+    pub(crate) fn start_scrubber(&mut self, cx: &Context) {
+        self.timers.set(cx, Duration::ZERO, Timer::Scrub);
+    }
+
+    fn schedule(&mut self, cx: &Context, image: &Image, timer: Timer) {
+        let interval = match timer {
+            Timer::Retention => period(cx.config().retention_check_ms),
+            Timer::Clean => period(cx.property(image, "log.cleaner.backoff.ms")),
+            Timer::ExpireProducers => period(cx.property(image, "producer.id.expiration.check.interval.ms")),
+            Timer::Scrub if cx.config().scrub_bytes_per_second > 0 => scrubber::INTERVAL,
+            Timer::Scrub | Timer::ResumeCleaner => return,
+        };
+        self.timers.set(cx, interval, timer);
+    }
+
+    pub(crate) fn deadline(&self) -> Deadline {
+        self.timers.deadline()
+    }
+
+    /// `is_replaying` says whether a coordinator is loading a partition, which must not be compacted meanwhile.
+    pub(crate) fn on_timer(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        is_replaying: impl Fn(&Partition) -> bool,
+    ) {
+        let Some(timer) = self.timers.pop_expired(cx) else { return };
+        self.schedule(cx, image, timer);
+        match timer {
+            Timer::Retention => retention::enforce(cx, replicas),
+            Timer::ExpireProducers => retention::expire_producers(cx, image, replicas),
+            Timer::Clean => {
+                self.cleaner.retry_failed_logs();
+                self.cleaner.clean_dirtiest(cx, image, replicas, is_replaying);
+            }
+            Timer::ResumeCleaner => {
+                self.cleaner.resume();
+                self.cleaner.clean_dirtiest(cx, image, replicas, is_replaying);
+            }
+            Timer::Scrub => self.scrubber.begin_interval(cx, replicas),
+        }
+    }
+
+    pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
+        self.cleaner.awaits(ticket) || self.scrubber.awaits(ticket)
+    }
+
+    pub(crate) fn on_stored(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) {
+        if self.scrubber.awaits(ticket) {
+            self.scrubber.on_read(cx, image, replicas, outcome);
+        } else if let Some(pause) = self.cleaner.on_cleaned(cx, image, replicas, outcome) {
+            self.timers.set(cx, pause, Timer::ResumeCleaner);
+        }
+    }
+
+    pub(crate) fn check_timers(&self) {
+        [Timer::Retention, Timer::Clean, Timer::ExpireProducers].into_iter().for_each(|timer| self.timers.check_periodic(timer));
+    }
+}

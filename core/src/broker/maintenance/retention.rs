@@ -1,0 +1,43 @@
+//! Retention of records by age and size, and of producer ids by age. Source: Kafka's `UnifiedLog.deleteOldSegments`.
+
+use crate::broker::context::Context;
+use crate::broker::replica::ReplicaManager;
+use crate::controller::Image;
+use crate::partition::PartitionId;
+use crate::partition::leader::Leader;
+use crate::time::Timestamp;
+use crate::{mutant, probe};
+
+/// Deletes the segments of all logs that are too old or too many. Followers take over their leader's log start offset instead.
+pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager) {
+    for id in replicas.ids() {
+        advance_log_start(cx, replicas, id);
+        replicas.delete_old_segments(cx, id);
+    }
+}
+
+fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId) {
+    let Some(partition) = replicas.get(id).filter(|partition| partition.config.cleanup.delete) else { return };
+    let (config, high, wall) = (partition.config.clone(), partition.leader().map(Leader::high), cx.wall());
+    let new_start = replicas.update_log(cx, id, |log, ops| {
+        log.date_segments(wall);
+        let high = high?;
+        // Any larger `retention.bytes` keeps the newest segment.
+        let retains_nothing = config.retention_bytes == Some(0) && log.segments().active().bytes > 0;
+        if retains_nothing || log.segments().active_aged(&config, wall) {
+            log.roll(ops);
+        }
+        let limit = if mutant!(RetentionPastHw) { log.end() } else { high };
+        Some(log.segments().retained_from(log.start(), limit, &config, wall)).filter(|from| *from > log.start())
+    });
+    if let Some(start) = new_start.flatten() {
+        probe!("retention moves a log's start");
+        replicas.advance_log_start(cx, id, start);
+    }
+}
+
+/// Followers expire producers too. Otherwise the next leader would reject batches that the current one accepts.
+pub(super) fn expire_producers(cx: &Context, image: &Image, replicas: &mut ReplicaManager) {
+    let expiration_ms: i64 = cx.property(image, "producer.id.expiration.ms");
+    replicas.expire_producers(Timestamp(cx.wall().0.saturating_sub(expiration_ms.max(0))));
+}

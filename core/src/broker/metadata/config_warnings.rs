@@ -1,0 +1,48 @@
+//! Warns about dynamic configs that are stored but have no effect.
+
+use crate::broker::context::Context;
+use crate::config::ineffective;
+use crate::config::known::{self, Class};
+use crate::controller::image::{Resource, ResourceKind};
+use crate::controller::{Change, Image};
+use std::collections::BTreeSet;
+
+/// The number of keys that one process warns about.
+const WARNINGS_MAX: usize = 256;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct ConfigWarnings {
+    logged: BTreeSet<String>,
+}
+
+impl ConfigWarnings {
+    /// Logs each ineffective key of the changed resources once.
+    pub(super) fn check(&mut self, cx: &mut Context, image: &Image, changes: &[Change]) {
+        let mut checked = BTreeSet::new();
+        for change in changes {
+            if let Change::Configured { resource } = change
+                && checked.insert(resource)
+            {
+                self.check_resource(cx, image, resource);
+            }
+        }
+    }
+
+    fn check_resource(&mut self, cx: &mut Context, image: &Image, resource: &Resource) {
+        for (name, value) in image.properties(resource) {
+            let reason = match known::class(name) {
+                _ if resource.kind != ResourceKind::Broker => ineffective::reason(name, value),
+                Some(Class::Used) => ineffective::reason(name, value),
+                Some(Class::Ignored | Class::Refused) => Some("klamm does not use this key"),
+                None => Some("unknown configuration key"),
+            };
+            let Some(reason) = reason.filter(|_| self.logged.len() < WARNINGS_MAX && self.logged.insert(name.clone())) else { continue };
+            let owner = match (resource.kind == ResourceKind::Broker, resource.name.as_str()) {
+                (true, "") => "all brokers".to_owned(),
+                (true, id) => format!("broker {id}"),
+                (false, topic) => format!("topic {topic}"),
+            };
+            cx.warn(format!("`{}` is set for {owner} but has no effect: {reason}", name.escape_debug()));
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Drives the Raft state machine (`crate::quorum`): gives it the state of the log, and carries out its actions.
+
+use super::{Call, MetadataEvent, MetadataManager, Operation};
+use crate::broker::context::{Context, Deadline, StoreOutcome};
+use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
+use crate::log::Log;
+use crate::probe;
+use crate::quorum::{Action, Quorum, Tail, Voter, Voters};
+use crate::store::StoreOp;
+use crate::time::Now;
+use crate::wire::batch::{Batch, BatchHeader};
+use crate::wire::records::control::ControlRecord;
+use crate::wire::records::raft::{LeaderChangeMessage, Voter as VoterName};
+
+/// Kafka's file with the newest election, in the metadata log's folder.
+pub(super) const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";
+
+impl MetadataManager {
+    /// Gives the quorum an input. Does nothing while the log is being truncated, since no `Tail` would be true; `on_log_reopened` catches up.
+    pub(crate) fn with_quorum(&mut self, cx: &mut Context, replicas: &ReplicaManager, input: impl FnOnce(&mut Quorum, Now, Tail)) {
+        if replicas.log(METADATA).is_none() {
+            return;
+        }
+        let tail = self.tail(replicas);
+        if let Some(quorum) = &mut self.quorum {
+            input(quorum, cx.clock(), tail);
+            cx.set_controller(quorum.leader());
+        }
+    }
+
+    pub(super) fn tail(&self, replicas: &ReplicaManager) -> Tail {
+        replicas.log(METADATA).map_or_else(Tail::default, |log| Tail {
+            end: log.end(),
+            epoch: self.last_epoch(log).unwrap_or(LeaderEpoch(0)),
+            durable: log.durable(),
+        })
+    }
+
+    /// The epoch of the log's last record, or of the snapshot that an empty log follows.
+    pub(super) fn last_epoch(&self, log: &Log) -> Option<LeaderEpoch> {
+        log.epochs().latest().or_else(|| self.snapshots.ids().rev().find(|id| id.end == log.end()).map(|id| id.epoch))
+    }
+
+    pub(crate) fn quorum_deadline(&self, replicas: &ReplicaManager) -> Deadline {
+        self.quorum()?.deadline().filter(|_| replicas.log(METADATA).is_some()).map(|at| (at, "metadata quorum timeout"))
+    }
+
+    pub(crate) fn tick_quorum(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
+        if self.quorum().and_then(Quorum::deadline).is_some_and(|at| at <= cx.now()) {
+            self.with_quorum(cx, replicas, |quorum, now, tail| quorum.tick(now.at, tail));
+        }
+    }
+
+    /// Carries out one action of the quorum, and returns whether there was one. Its events must be delivered before the next.
+    pub(crate) fn step_quorum(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) -> bool {
+        let Some(action) = self.quorum.as_mut().and_then(Quorum::poll) else { return false };
+        match action {
+            Action::Save { number, election } => {
+                let save = StoreOp::Save { dir: cx.quorum_config().dir, name: ELECTION_FILE.to_owned(), bytes: election.encode().into() };
+                self.operations.submit(cx, save, Operation::SaveElection { number });
+            }
+            Action::Call { call, to, body } => self.calls.send(cx, to, body, cx.quorum_config().request_timeout, Call::Quorum(call)),
+            Action::HangUp { call } => self.calls.cancel(cx, &Call::Quorum(call)),
+            Action::Reply { token, body } => cx.reply(token, body),
+            Action::Lead { epoch, granting } => self.become_leader(cx, replicas, epoch, granting.iter().map(Voter::replica).collect()),
+            Action::Follow { epoch, leader } => self.become_follower(cx, replicas, epoch, leader),
+            Action::High(high) => self.on_high_watermark(cx, replicas, high),
+            Action::Change { epoch, voters } => {
+                if replicas.leader(METADATA).is_some_and(|leader| leader.epoch == epoch) {
+                    self.append_control(cx, replicas, ControlRecord::KRaftVoters(voters.to_record(cx.controller_listener())));
+                }
+            }
+        }
+        true
+    }
+
+    pub(super) fn on_election_saved(&mut self, cx: &mut Context, number: u64, outcome: &StoreOutcome) {
+        if let Err(fault) = outcome {
+            return cx.halt_on_metadata(format!("cannot save the election state of the metadata log: {fault}"));
+        }
+        if let Some(quorum) = &mut self.quorum {
+            quorum.saved(cx.now(), number);
+            cx.set_controller(quorum.leader());
+        }
+    }
+
+    fn become_leader(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, epoch: LeaderEpoch, granting: Vec<(BrokerId, Uuid)>) {
+        probe!("this node leads the metadata quorum");
+        self.leader_watch.on_elected(cx, epoch);
+        cx.expire_calls_to_previous_controllers(cx.me());
+        if !replicas.lead_metadata_log(cx, epoch) {
+            return;
+        }
+        let voters = self.quorum.iter().flat_map(|quorum| quorum.voters().iter().map(Voter::replica)).collect();
+        let names = |voters: Vec<(BrokerId, Uuid)>| {
+            voters.into_iter().map(|(voter_id, voter_directory_id)| VoterName { voter_id, voter_directory_id }).collect()
+        };
+        // Kafka's `DumpLogSegments` always reads this record as version 0. The directory ids of version 1 are in `KRaftVoters`.
+        let change = LeaderChangeMessage { version: 0, leader_id: cx.me(), voters: names(voters), granting_voters: names(granting) };
+        self.append_control(cx, replicas, ControlRecord::LeaderChange(change));
+    }
+
+    fn become_follower(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, epoch: LeaderEpoch, leader: Option<BrokerId>) {
+        leader.into_iter().for_each(|leader| cx.expire_calls_to_previous_controllers(leader));
+        self.events.push_back(MetadataEvent::Following { has_leader: leader.is_some() });
+        if replicas.log(METADATA).is_none() {
+            return;
+        }
+        replicas.become_follower(cx, METADATA, epoch, leader);
+        self.calls.cancel(cx, &Call::Fetch);
+        self.calls.cancel(cx, &Call::FetchSnapshot);
+        // Another leader may not have the same snapshot. A complete one is already being saved.
+        self.receiver.take_if(|receiver| !receiver.is_complete());
+    }
+
+    /// The quorum, which this node leads, has committed up to `high`.
+    fn on_high_watermark(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, high: Offset) {
+        let Some(epoch_start) = replicas.leader(METADATA).map(|leader| leader.epoch_start) else { return };
+        if !replicas.commit_metadata_log(high) {
+            return;
+        }
+        self.apply_committed(cx, replicas, high);
+        // This leader's first record commits everything that earlier leaders left.
+        if high > epoch_start && !self.is_active() && self.applied() == self.end() {
+            self.events.push_back(MetadataEvent::ReadyToActivate);
+        }
+    }
+
+    /// The log is online again after a truncation, or after a snapshot has replaced it.
+    pub(super) fn on_log_reopened(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
+        let end = replicas.log(METADATA).expect("the log has just been opened").end();
+        let is_restoring = self.snapshots.pending_restore().is_some();
+        if !is_restoring {
+            let lost = self.images.cut(end);
+            if !lost.is_empty() {
+                probe!("a new controller does not have what a former one proposed");
+            }
+            self.events.push_back(MetadataEvent::ProposalsLost(lost));
+        }
+        let Some(quorum) = self.quorum() else { return };
+        replicas.become_follower(cx, METADATA, quorum.epoch(), quorum.leader().map(|(id, _)| id));
+        if is_restoring {
+            return self.continue_from_snapshot(cx, replicas, end);
+        }
+        self.with_quorum(cx, replicas, |quorum, now, tail| {
+            quorum.appended(now.at, tail);
+            quorum.truncated(now.at, end);
+        });
+    }
+
+    fn append_control(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, record: ControlRecord) {
+        let records = [record];
+        let batch = ControlRecord::batch(&records, Offset::ZERO, LeaderEpoch(-1), cx.wall());
+        if let Some(appended) = self.append(cx, replicas, &batch) {
+            self.read_control_records(cx, replicas, batch.stamp(appended.base, LeaderEpoch(-1)).header(), &records);
+        }
+    }
+
+    /// Reads a batch that is now in the log, committed or not.
+    pub(super) fn read_batch(&mut self, cx: &mut Context, replicas: &ReplicaManager, batch: &Batch) -> Result<(), String> {
+        let header = batch.header();
+        if !header.is_control() {
+            return self.images.take_in(batch);
+        }
+        let records = ControlRecord::all(batch)
+            .map_err(|why| format!("cannot decode the control batch at offset {}: {why:?}", header.base_offset))?;
+        self.read_control_records(cx, replicas, header, &records);
+        Ok(())
+    }
+
+    /// A voter change takes effect as soon as it is in the log (KIP-853).
+    fn read_control_records(&mut self, cx: &mut Context, replicas: &ReplicaManager, header: &BatchHeader, records: &[ControlRecord]) {
+        self.images.pass(header);
+        for record in records {
+            let ControlRecord::KRaftVoters(record) = record else { continue };
+            let Some(voters) = Voters::from_record(record, cx.controller_listener()) else { continue };
+            if self.quorum.is_none() {
+                self.startup.add_log_voters(header.base_offset, voters);
+            } else {
+                self.with_quorum(cx, replicas, |quorum, now, _| quorum.voters_changed(now.at, header.base_offset, voters));
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Recovery from a corrupt metadata log (docs/adr/0008).
+//!
+//! ```text
+//!   found at start:      save the floor ─► drop the log ─► fetch it from the leader ─► at the floor: apply it, stand for election again
+//!   found while running: roll the segment ─► snapshot the image in memory ─► delete the log below the snapshot
+//! ```
+
+use super::{MetadataManager, Operation};
+use crate::broker::config::SmallFiles;
+use crate::broker::context::{Context, Phase, StoreOutcome};
+use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::id::{LeaderEpoch, Offset};
+use crate::log::Log;
+use crate::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, encode_tail};
+use crate::probe;
+use crate::store::StoreOp;
+
+#[derive(Clone, Debug)]
+pub(super) struct Recovery {
+    /// The last epoch and end offset of the log that was dropped, until the new one reaches them.
+    floor: Option<(LeaderEpoch, Offset)>,
+    /// The last epoch and end offset that the store had synced, as recorded at startup.
+    synced: Option<(LeaderEpoch, Offset)>,
+    /// The segments below this offset hold a corrupt batch, and are to be replaced by a snapshot.
+    corrupt_below: Option<Offset>,
+}
+
+impl Recovery {
+    /// Resumes a recovery that a restart interrupted.
+    pub(super) fn new(files: &SmallFiles) -> Self {
+        let [floor, synced] = [RECOVERY_FLOOR_FILE, SYNCED_METADATA].map(|name| files.get(name).and_then(|bytes| decode_tail(bytes)));
+        Self { floor, synced, corrupt_below: None }
+    }
+
+    pub(super) fn floor(&self) -> Option<(LeaderEpoch, Offset)> {
+        self.floor
+    }
+
+    pub(super) fn wants_snapshot(&self) -> bool {
+        self.corrupt_below.is_some()
+    }
+}
+
+impl MetadataManager {
+    /// The end offset of a log that was dropped as corrupt, until it is re-replicated that far.
+    pub(crate) fn recovery_floor(&self) -> Option<Offset> {
+        self.recovery.floor.map(|(_, end)| end)
+    }
+
+    /// The log cannot be loaded. Re-replicates it if that is safe, and halts otherwise.
+    pub(super) fn recover(&mut self, cx: &mut Context, replicas: &ReplicaManager, why: String) {
+        if cx.phase() == Phase::Stopping {
+            return;
+        }
+        let opened = replicas.log(METADATA).map(|log| (self.last_epoch(log).unwrap_or_default(), log.end()));
+        // A voter must know how long its log was, and whom it voted for.
+        let knows_promises = self.recovery.synced.or(opened).is_some() && self.startup.has_election_file();
+        if !knows_other_controllers(cx) || (cx.quorum_config().roles.controller && !knows_promises) {
+            return cx.halt_on_metadata(why);
+        }
+        probe!("a corrupt metadata log is re-replicated");
+        let snapshot = self.snapshots.newest_including_corrupt().map(|id| (id.epoch, id.end));
+        let floor = [opened, self.recovery.synced, snapshot, self.recovery.floor].into_iter().flatten().max().unwrap_or_default();
+        self.recovery.floor = Some(floor);
+        let at = self.snapshots.pending_restore().map_or(self.applied(), |id| id.end);
+        cx.error(format!("{why}; keeping its segments as *.corrupt and re-replicating offsets {at} to {} from the quorum", floor.1));
+        let save = StoreOp::Save { dir: cx.quorum_config().dir, name: RECOVERY_FLOOR_FILE.to_owned(), bytes: encode_tail(floor) };
+        self.operations.submit(cx, save, Operation::SaveRecoveryFloor { at });
+    }
+
+    /// The floor is durable, so the log can be dropped.
+    pub(super) fn on_recovery_floor_saved(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, at: Offset, outcome: &StoreOutcome) {
+        if let Err(fault) = outcome {
+            return cx.halt_on_metadata(format!("the recovery floor of the metadata log cannot be saved: {fault}"));
+        }
+        // The node is halting because the directory has failed meanwhile.
+        if !replicas.storage().is_online(cx.quorum_config().dir) {
+            return;
+        }
+        self.images.cut(self.applied());
+        self.startup.clear_log_voters();
+        replicas.replace_log(cx, METADATA, at);
+    }
+
+    /// Whether the log is still shorter than the one that was dropped. Nothing is applied until then: an old image could delete replicas that a later
+    /// one assigns to this broker again.
+    pub(super) fn is_below_recovery_floor(&mut self, cx: &mut Context, replicas: &ReplicaManager) -> bool {
+        let Some(floor) = self.recovery.floor else { return false };
+        let tail = self.tail(replicas);
+        if (tail.epoch, tail.end) < floor {
+            return true;
+        }
+        if tail.durable == tail.end {
+            self.recovery.floor = None;
+            cx.info(format!("re-replicated the metadata log up to offset {}", tail.end));
+            cx.store(StoreOp::Remove { dir: cx.quorum_config().dir, name: RECOVERY_FLOOR_FILE.to_owned() });
+        }
+        false
+    }
+
+    /// A read found a corrupt batch in the log of a running node, whose image in memory is intact.
+    pub(super) fn replace_corrupt_segments(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, at: Offset, why: &str) {
+        let Some(log) = replicas.log(METADATA).filter(|log| log.start() < log.end() && !self.recovery.wants_snapshot()) else { return };
+        self.recovery.corrupt_below = Some(log.end());
+        probe!("a snapshot replaces a corrupt part of the metadata log");
+        cx.error(format!("the metadata log is corrupt at offset {at}: {why}; replacing it with a snapshot"));
+        if log.segments().active().base < log.end() {
+            replicas.update_log(cx, METADATA, Log::roll);
+        }
+        self.delete_corrupt_segments(cx, replicas, self.snapshots.newest().map_or(Offset::ZERO, |id| id.end));
+    }
+
+    /// A snapshot up to `end` is on disk. If the log is corrupt, deletes it up to there, and takes another snapshot until that covers the corruption.
+    pub(super) fn delete_corrupt_segments(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, end: Offset) {
+        let Some(corrupt_below) = self.recovery.corrupt_below else { return };
+        if replicas.get(METADATA).is_some_and(|partition| partition.open_log().is_some() && end <= partition.high()) {
+            self.delete_log_below(cx, replicas, end);
+            self.recovery.corrupt_below = Some(corrupt_below).filter(|below| end < *below);
+        }
+        self.snapshot_if_due(cx, replicas, 0);
+    }
+}
+
+fn knows_other_controllers(cx: &Context) -> bool {
+    let quorum = cx.quorum_config();
+    let is_mine = |host: &str, port| cx.config().controllers.iter().any(|own| own.host == host && own.port == port);
+    let has_fixed_voters = quorum.initial.version == 0 && !quorum.initial.voters.is_empty();
+    quorum.initial.voters.iter().any(|voter| voter.voter_id != cx.me())
+        || (!has_fixed_voters && quorum.bootstrap.iter().any(|server| !is_mine(&server.host, server.port)))
+}

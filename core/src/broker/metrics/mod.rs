@@ -1,0 +1,8 @@
+//! What a broker reports about itself: gauges, readiness, and a state dump. All are computed on demand, and no decision depends on them.
+
+mod gauges;
+mod readiness;
+mod summary;
+
+pub use gauges::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges};
+pub(super) use summary::summary;

@@ -1,0 +1,86 @@
+//! Collects the replicas' offsets for the checkpoint files.
+//!
+//! High watermarks are written every `replica.high.watermark.checkpoint.interval.ms`, and at once after a truncation below one. The metadata log has no
+//! entry, because the quorum says what is committed. Log start offsets are written when one moves.
+
+use super::events::ReplicaEvent;
+use super::log_state::LogState;
+use super::{METADATA, ReplicaManager, Timer};
+use crate::broker::config::period;
+use crate::broker::context::Context;
+use crate::broker::storage::{CheckpointFile, start_to_checkpoint};
+use crate::controller::Image;
+use crate::id::{DirId, Offset};
+use crate::log::Log;
+use crate::partition::Partition;
+use crate::store::StoreOp;
+use std::collections::BTreeSet;
+
+impl ReplicaManager {
+    /// The periodic task: writes what has changed, and repeats failed writes.
+    pub(super) fn checkpoint_all(&mut self, cx: &mut Context, image: &Image) {
+        self.timers.set(cx, period(cx.config().high_watermark_checkpoint_ms), Timer::Checkpoint);
+        self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
+        self.write_checkpoints(cx, CheckpointFile::LogStarts);
+        self.ids().into_iter().for_each(|id| _ = self.update_log(cx, id, Log::save_epochs_again));
+        // The files of a directory that has gone offline no longer block a name.
+        self.unblock_after_checkpoints(cx, image);
+    }
+
+    /// Writes the files that the current input has outdated.
+    pub(crate) fn flush_checkpoints(&mut self, cx: &mut Context) {
+        while let Some((dir, file)) = self.storage.pop_outdated_checkpoint() {
+            self.write_checkpoint(cx, dir, file);
+        }
+    }
+
+    /// Writes producer snapshots and checkpoints, so that the next startup need not replay the logs.
+    pub(crate) fn save_for_shutdown(&mut self, cx: &mut Context) {
+        for (dir, (name, bytes)) in self.table.values().filter_map(|p| Some((p.dir, p.open_log()?.last_words()))) {
+            cx.store(StoreOp::Save { dir, name, bytes });
+        }
+        let dirs: BTreeSet<DirId> = self.table.values().map(|partition| partition.dir).collect();
+        dirs.into_iter().for_each(|dir| self.write_checkpoint(cx, dir, CheckpointFile::LogStarts));
+        self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
+    }
+
+    pub(super) fn write_checkpoints(&mut self, cx: &mut Context, file: CheckpointFile) {
+        self.storage.dirs().for_each(|dir| self.write_checkpoint(cx, dir, file));
+    }
+
+    pub(super) fn write_checkpoint(&mut self, cx: &mut Context, dir: DirId, file: CheckpointFile) {
+        let here = self.table.values().filter(|partition| partition.dir == dir);
+        let offsets = match file {
+            CheckpointFile::HighWatermarks => here.filter(|p| p.id != METADATA).map(|p| (p.folder(), p.high())).collect(),
+            CheckpointFile::LogStarts => {
+                let future = self.moves.complete_logs(dir).filter_map(|(_, log)| Some((log.name().to_owned(), start_to_checkpoint(log)?)));
+                here.filter_map(|partition| self.start_entry(partition)).chain(future).collect()
+            }
+        };
+        self.storage.write_checkpoint(cx, dir, file, offsets);
+    }
+
+    /// A log that is not online keeps its entry, unless its replacement waits for the entry to go.
+    fn start_entry(&self, partition: &Partition) -> Option<(String, Offset)> {
+        let start = match partition.open_log() {
+            Some(log) => start_to_checkpoint(log),
+            None if matches!(self.states.get(partition.id), LogState::Replacing { awaits_checkpoint: Some(_), .. }) => None,
+            None => self.storage.checkpointed_start(partition.dir, &partition.folder()),
+        };
+        start.map(|start| (partition.folder(), start))
+    }
+
+    pub(super) fn on_checkpoint_written(&mut self, cx: &mut Context, image: &Image, dir: DirId, file: CheckpointFile, is_saved: bool) {
+        if file == CheckpointFile::LogStarts {
+            self.commit_checkpointed_moves(cx, image, dir, is_saved);
+            self.resume_replacements(cx);
+            self.events.push_back(ReplicaEvent::LowWatermarksChanged);
+        }
+        self.unblock_after_checkpoints(cx, image);
+    }
+
+    /// Records that a small file could not be written to `dir` for lack of space.
+    pub(crate) fn on_disk_full(&mut self, cx: &mut Context, dir: DirId) {
+        self.storage.mark_full(cx, dir);
+    }
+}

@@ -1,0 +1,195 @@
+//! A leader's ISR. It proposes a change when a follower lags or catches up, and counts both the old and the new members until the controller has
+//! decided (KIP-497). `AlterPartitionManager` sends the proposals.
+
+use super::ReplicaManager;
+use super::events::ReplicaEvent;
+use super::roles::is_assigned_to_dir;
+use crate::broker::config::period;
+use crate::broker::context::Context;
+use crate::controller::{Image, directory, image};
+use crate::error::ErrorCode;
+use crate::id::{BrokerId, Offset};
+use crate::log::Log;
+use crate::partition::isr::{Isr, Refusal};
+use crate::partition::leader::Leader;
+use crate::partition::{Partition, PartitionId};
+use crate::wire::api::alter_partition::PartitionResult;
+use crate::{mutant, probe};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+/// What to do after the controller's response to a proposal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IsrResult {
+    Done,
+    SendAgain,
+}
+
+impl ReplicaManager {
+    /// Records a follower's fetch. `held` is its log from the start offset to the fetch offset, all of it durable.
+    pub(crate) fn on_follower_fetch(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        (follower, broker_epoch): (BrokerId, i64),
+        held: Range<Offset>,
+    ) {
+        let Some(leader) = self.table.leader_mut(id) else { return };
+        let (end, high) = (leader.log.end(), leader.high());
+        let Some(isr) = leader.isr_mut() else { return };
+        isr.fetched(cx.now(), follower, broker_epoch, held, end);
+        // Most of thousands of partitions are idle, and are fetched twice a second.
+        if high != end || !isr.is_whole() {
+            self.advance_high_watermark(cx, id);
+            self.expand_isr(cx, image, id);
+        }
+        if self.is_corrupt(id) && is_eligible(image, follower, broker_epoch) {
+            self.on_peer_seen(cx, image, id, follower);
+        }
+    }
+
+    fn expand_isr(&mut self, cx: &Context, image: &Image, id: PartitionId) {
+        let Some((leader, isr)) = self.leader(id).and_then(|leader| Some((leader, leader.isr()?))) else { return };
+        let required = if mutant!(IsrJoinBelowEpochStart) { leader.high() } else { leader.high().max(leader.epoch_start) };
+        let is_lost =
+            |replica| image.partition(id).and_then(|state| state.directory(replica)) == Some(directory::LOST) && !mutant!(GivenUpFollows);
+        // Below `min.insync.replicas` the high watermark stays where the last members left. One that is still silent has reached it, but would stall it
+        // again.
+        let may_join =
+            |replica, epoch| is_eligible(image, replica, epoch) && !is_lost(replica) && !isr.is_silent(replica, cx.now(), max_lag(cx));
+        let Some(expanded) = isr.joined(required, may_join) else { return };
+        probe!("a follower is ready to join the ISR");
+        self.propose_isr(id, expanded);
+    }
+
+    /// Proposes to remove the followers that lag by more than `replica.lag.time.max.ms`, and repeats confirmations that were rejected.
+    pub(crate) fn shrink_isrs(&mut self, cx: &Context, image: &Image) {
+        let leaders = || self.table.values().filter_map(|p| Some((p.id, p.leader()?, p.leader()?.isr()?)));
+        let shrunk: Vec<_> =
+            leaders().filter_map(|(id, leader, isr)| Some((id, isr.shrunk(cx.now(), max_lag(cx), leader.log.end())?))).collect();
+        let unconfirmed: Vec<PartitionId> = leaders().filter(|(.., isr)| isr.is_unconfirmed()).map(|(id, ..)| id).collect();
+        for (id, isr) in shrunk {
+            probe!("a follower lags and must leave the ISR");
+            self.propose_isr(id, isr);
+        }
+        unconfirmed.into_iter().for_each(|id| self.confirm_isr(image, id));
+    }
+
+    /// Confirms an ISR from which the controller has removed members. The controller then clears the ELR, and the high watermark advances again.
+    pub(super) fn confirm_isr(&mut self, image: &Image, id: PartitionId) {
+        let Some(isr) = self.leader(id).and_then(Leader::isr) else { return };
+        let is_current = image.partition(id).is_some_and(|state| state.partition_epoch == isr.partition_epoch());
+        if isr.is_unconfirmed() && isr.proposed().is_none() && is_current {
+            probe!("a leader confirms an ISR that the controller changed");
+            self.propose_isr(id, isr.confirmed().clone());
+        }
+    }
+
+    pub(super) fn propose_isr(&mut self, id: PartitionId, members: BTreeSet<BrokerId>) {
+        let Some(isr) = self.table.isr_mut(id) else { return };
+        isr.propose(members);
+        self.events.push_back(ReplicaEvent::IsrProposed { id, is_repeat: false });
+    }
+
+    /// Applies the controller's response to a proposal. `was_repeated`: an earlier copy of the proposal may have been accepted, or may still be.
+    pub(crate) fn on_isr_result(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        result: &PartitionResult,
+        was_repeated: bool,
+    ) -> IsrResult {
+        let Some(leader) = self.table.leader_mut(id) else { return IsrResult::Done };
+        let epoch = leader.epoch;
+        let Some(isr) = leader.isr_mut() else { return IsrResult::Done };
+        let before = isr.confirmed().clone();
+        match result.error_code {
+            ErrorCode::NONE if result.leader_epoch == epoch => {
+                let replicas = image.partition(id).map_or(&[][..], |state| &state.replicas);
+                isr.granted(replicas, &result.isr, result.partition_epoch, cx.now());
+            }
+            // A member is fenced or has registered again.
+            ErrorCode::INELIGIBLE_REPLICA | ErrorCode::OPERATION_NOT_ATTEMPTED | ErrorCode::INVALID_REQUEST => {
+                // No copy of such a proposal was accepted, or the metadata would have shown it before the new registration. None will be, either.
+                let is_obsolete = result.error_code == ErrorCode::INELIGIBLE_REPLICA && proposes_outdated_epoch(image, isr);
+                if is_obsolete {
+                    probe!("a proposal has an outdated broker epoch of a member");
+                }
+                if isr.refused(was_repeated && !is_obsolete) == Refusal::TakesBack {
+                    probe!("a proposal that may have been accepted before is withdrawn");
+                    return IsrResult::SendAgain;
+                }
+            }
+            // A deposed controller does not know the last change.
+            ErrorCode::NOT_CONTROLLER => return IsrResult::SendAgain,
+            // The controller has a newer state, which will arrive with the metadata.
+            _ => return IsrResult::Done,
+        }
+        self.on_isr_changed(cx, id, &before);
+        IsrResult::Done
+    }
+
+    /// Applies a change within the current leader epoch.
+    pub(super) fn update_isr_from_metadata(&mut self, cx: &mut Context, image: &Image, id: PartitionId, state: &image::Partition) {
+        let Some(isr) = self.table.isr_mut(id) else { return };
+        let before = isr.confirmed().clone();
+        isr.decided(&state.replicas, &state.isr, state.partition_epoch, cx.now());
+        isr.set_placed(is_assigned_to_dir(state, cx.me()));
+        isr.set_has_elr(!state.elr.is_empty());
+        self.confirm_isr(image, id);
+        self.on_isr_changed(cx, id, &before);
+    }
+
+    fn on_isr_changed(&mut self, cx: &mut Context, id: PartitionId, before: &BTreeSet<BrokerId>) {
+        let Some(leader) = self.table.get(&id).and_then(Partition::leader) else { return };
+        if let Some(isr) = leader.isr().filter(|isr| isr.confirmed() != before) {
+            self.counters.count_isr_change(before.len(), isr.confirmed().len());
+            log_change(cx, &leader.log, isr, before);
+        }
+        // KAFKA-13091: a removed member no longer holds back the high watermark, and there may be no further fetch to move it.
+        if !mutant!(HwStuckAfterShrink) {
+            self.advance_high_watermark(cx, id);
+        }
+    }
+}
+
+/// `replica.lag.time.max.ms`
+fn max_lag(cx: &Context) -> Duration {
+    period(cx.config().replica_lag_max_ms)
+}
+
+/// Whether a broker may be in an ISR with this broker epoch (KIP-841, KIP-903).
+fn is_eligible(image: &Image, id: BrokerId, broker_epoch: i64) -> bool {
+    image.brokers().get(&id).is_some_and(|broker| !broker.is_fenced && !broker.is_stopping && broker.epoch == broker_epoch)
+}
+
+fn proposes_outdated_epoch(image: &Image, isr: &Isr) -> bool {
+    let registered = |member: &BrokerId| image.brokers().get(member).map_or(-1, |broker| broker.epoch);
+    isr.proposed().is_some_and(|members| members.iter().any(|member| (0..registered(member)).contains(&isr.proposed_epoch(*member))))
+}
+
+fn log_change(cx: &mut Context, log: &Log, isr: &Isr, before: &BTreeSet<BrokerId>) {
+    let list = |ids: &BTreeSet<BrokerId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let after = isr.confirmed();
+    let verb = if before.is_subset(after) {
+        "expanded"
+    } else if after.is_subset(before) {
+        "shrank"
+    } else {
+        "changed"
+    };
+    let progress = |id: &BrokerId| {
+        isr.end_of(*id).map_or_else(|| format!("broker {id} has not fetched yet"), |end| format!("broker {id} is at {end}"))
+    };
+    let removed: Vec<String> = before.difference(after).map(progress).collect();
+    let removed = if removed.is_empty() { String::new() } else { format!(" (log end offset {}; {})", log.end(), removed.join(", ")) };
+    let text = format!("{}: ISR {verb} from {} to {}{removed}", log.name(), list(before), list(after));
+    if isr.is_under_min() {
+        cx.warn(format!("{text}; below min.insync.replicas, rejecting acks=all"));
+    } else {
+        cx.info(text);
+    }
+}

@@ -1,0 +1,412 @@
+//! The storage lifecycle of a replica.
+//!
+//! ```text
+//!  provision ──► Opening ──────► Online ◄──► Truncating    the log diverges from the leader's
+//!                   ▲             │  ▲ ▲
+//!                   └─────────────┘  │ └───► Replacing     the log is dropped and restarts empty
+//!              an append hit a full  └─────► Moving        a future log in another directory takes over
+//!              disk: recover the log
+//!
+//!  any state ──► Offline(Room)        the disk was full; the operation is repeated when there is space
+//!            ──► Offline(Log)         corrupt ──► Offline(Given): the controller has written it off ──► Replacing
+//!            ──► Offline(Directory)   until the operator repairs the directory and restarts the node
+//! ```
+//!
+//! Only an `Online` replica is leader or follower. Leaving that state ends the role, fails the requests that wait for it, and increments
+//! `Partition::life`, so that store operations still in flight are ignored.
+
+use super::events::{MetadataLogEvent, ReplicaEvent};
+use super::provision::ReplicaSpec;
+use super::{METADATA, Operation, ReplicaManager};
+use crate::broker::context::{Context, Phase, StoreOutcome};
+use crate::broker::io::{Halt, Level};
+use crate::broker::storage::CheckpointFile;
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset};
+use crate::log::{Log, Recovered};
+use crate::partition::follower::Follower;
+use crate::partition::{Loss, Owner, Partition, PartitionId, Role, Shape};
+use crate::probe;
+use crate::store::{StoreFault, StoreOp, Stored};
+use crate::wire::batch::Batch;
+use std::collections::BTreeMap;
+
+const CORRUPTION_ADVICE: &str =
+    "Its files are kept until another replica can replace them. If there is none, stop the partition's leader and run `klamm repair` there";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LogState {
+    /// The store is creating or recovering the log.
+    Opening,
+    Online,
+    /// `leader` is the broker that it fetched from, and probably will again.
+    Truncating {
+        leader: Option<BrokerId>,
+    },
+    /// `awaits_checkpoint` is the new start offset, as long as the log start checkpoint may still hold a higher one.
+    Replacing {
+        leader: Option<BrokerId>,
+        awaits_checkpoint: Option<Offset>,
+    },
+    /// The future log has caught up, and the switch to it is being made durable. While it is copied the replica is `Online`.
+    Moving,
+    Offline(Loss),
+}
+
+impl LogState {
+    fn can_become(self, next: Self) -> bool {
+        match next {
+            Self::Opening | Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::Room)),
+            Self::Online => self != Self::Online,
+            // From `Opening`: a metadata log that is corrupt at startup.
+            Self::Replacing { .. } => {
+                matches!(self, Self::Online | Self::Opening | Self::Replacing { .. } | Self::Offline(Loss::Room | Loss::Given))
+            }
+            Self::Moving => self == Self::Online,
+            Self::Offline(_) => true,
+        }
+    }
+}
+
+/// The state of every replica. Those that are `Online` have no entry.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LogStates(BTreeMap<PartitionId, LogState>);
+
+impl LogStates {
+    pub(super) fn get(&self, id: PartitionId) -> LogState {
+        self.0.get(&id).copied().unwrap_or(LogState::Online)
+    }
+
+    fn transition(&mut self, partition: &Partition, next: LogState) {
+        let before = if next == LogState::Online { self.0.remove(&partition.id) } else { self.0.insert(partition.id, next) };
+        let before = before.unwrap_or(LogState::Online);
+        assert!(before.can_become(next), "the log of {} cannot go from {before:?} to {next:?}", partition.folder());
+    }
+
+    /// Asserts that the replica's role matches its state.
+    pub(super) fn check(&self, partition: &Partition) {
+        let state = self.get(partition.id);
+        let is_consistent = match &partition.role {
+            Role::Leader(_) | Role::Follower(_) => state == LogState::Online,
+            Role::Offline { loss, .. } => state == LogState::Offline(*loss),
+            Role::Opening => !matches!(state, LogState::Online | LogState::Offline(_)),
+        };
+        assert!(is_consistent, "the role of {} does not match the state of its log, {state:?}", partition.folder());
+    }
+}
+
+impl ReplicaManager {
+    /// Adds a replica in the state `Opening`.
+    pub(super) fn add_replica(&mut self, spec: &ReplicaSpec, dir: DirId, log: LogId) {
+        let ReplicaSpec { id, topic, config } = spec.clone();
+        let (owner, high) = (Owner::of(&topic), self.storage.claim_high_watermark(dir, &spec.folder()));
+        let role = Role::Opening;
+        self.table.insert(Partition {
+            id,
+            topic,
+            config,
+            dir,
+            log,
+            owner,
+            life: 0,
+            high,
+            damage: None,
+            led: None,
+            first: None,
+            refused: None,
+            role,
+        });
+        self.states.0.insert(id, LogState::Opening);
+    }
+
+    pub(super) fn remove_replica(&mut self, id: PartitionId) -> Option<Partition> {
+        self.states.0.remove(&id);
+        self.table.remove(id)
+    }
+
+    /// Enters `Online`, as a follower of nobody until `update_role`.
+    pub(super) fn go_online(&mut self, id: PartitionId, log: Log) {
+        let Some(partition) = self.table.get_mut(id) else { return };
+        self.states.transition(partition, LogState::Online);
+        partition.role = Role::Follower(Box::new(Follower::new(LeaderEpoch(-1), None, log, partition.high)));
+    }
+
+    /// Enters a state in which the store works on the log. Requests that wait for the replica fail with `code`. Returns the log if it was online.
+    pub(super) fn suspend(&mut self, cx: &Context, id: PartitionId, next: LogState, code: ErrorCode) -> Option<Log> {
+        self.remember_leadership(cx, id);
+        self.close_log(id, next, Role::Opening, code)
+    }
+
+    /// Enters `Offline`.
+    pub(super) fn take_offline(&mut self, id: PartitionId, why: String, loss: Loss) {
+        self.close_log(id, LogState::Offline(loss), Role::Offline { why, loss }, ErrorCode::KAFKA_STORAGE_ERROR);
+    }
+
+    fn close_log(&mut self, id: PartitionId, next: LogState, role: Role, code: ErrorCode) -> Option<Log> {
+        let partition = self.table.get_mut(id)?;
+        self.states.transition(partition, next);
+        partition.life += 1;
+        self.tails.forget(partition.log);
+        self.end_role(id, role, code)
+    }
+
+    /// Truncates a follower's log so that it ends at or below `to`.
+    pub(crate) fn truncate(&mut self, cx: &mut Context, id: PartitionId, to: Offset) {
+        probe!("a follower truncates its log");
+        let Some(partition) = self.get(id).filter(|partition| partition.open_log().is_some()) else { return };
+        log_truncation(cx, partition, to);
+        self.suspend(cx, id, LogState::Truncating { leader: fetches_from(partition) }, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        if let Some(partition) = self.table.get_mut(id).filter(|partition| to < partition.high) {
+            probe!("a follower truncates below its high watermark");
+            partition.high = to;
+            self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
+        }
+        self.submit_shape(cx, id, Shape::Truncate { to });
+    }
+
+    /// Drops a follower's whole log, which restarts at `at`. Everything below that was committed, and has been deleted by the leader.
+    pub(crate) fn restart_at(&mut self, cx: &mut Context, id: PartitionId, at: Offset) {
+        let Some(partition) = self.get(id).filter(|partition| partition.open_log().is_some()) else { return };
+        log_restart(cx, partition, at);
+        self.replace_log(cx, id, at);
+    }
+
+    /// Restarts a follower's log with a batch that straddles the leader's log start offset. The batch is kept until the log is online, because the
+    /// leader would reject a fetch below its start. (Kafka: `UnexpectedAppendOffsetException`.)
+    pub(crate) fn restart_with(&mut self, cx: &mut Context, id: PartitionId, first: &Batch) {
+        probe!("a follower restarts with a batch that straddles its leader's log start");
+        if let Some(partition) = self.table.get_mut(id) {
+            partition.first = Some(first.clone());
+            self.restart_at(cx, id, first.header().base_offset);
+        }
+    }
+
+    /// Enters `Replacing`: the log, online or not, is replaced by an empty one at `at`.
+    pub(crate) fn replace_log(&mut self, cx: &mut Context, id: PartitionId, at: Offset) {
+        let Some(partition) = self.get(id) else { return };
+        // After a crash, a log that ends below its checkpointed start would count as deleted. So the checkpoint has to go first.
+        let (dir, must_wait) = (partition.dir, self.may_start_above(partition, at));
+        let next = LogState::Replacing { leader: fetches_from(partition), awaits_checkpoint: must_wait.then_some(at) };
+        self.suspend(cx, id, next, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        self.table.get_mut(id).expect("found above").high = at;
+        if must_wait {
+            probe!("a log restarts below its checkpointed start offset");
+            self.storage.mark_checkpoint_outdated(dir, CheckpointFile::LogStarts);
+        } else {
+            self.submit_shape(cx, id, Shape::Restart { at });
+        }
+    }
+
+    fn may_start_above(&self, partition: &Partition, at: Offset) -> bool {
+        partition.id != METADATA && self.storage.may_start_above(partition.dir, &partition.folder(), at)
+    }
+
+    /// Continues the replacements whose old start offset has left the checkpoint. A failed write is repeated by the periodic checkpoint.
+    pub(super) fn resume_replacements(&mut self, cx: &mut Context) {
+        for (id, state) in self.states.0.clone() {
+            let (LogState::Replacing { leader, awaits_checkpoint: Some(at) }, partition) = (state, &self.table[&id]) else { continue };
+            if !self.may_start_above(partition, at) {
+                self.states.transition(partition, LogState::Replacing { leader, awaits_checkpoint: None });
+                self.submit_shape(cx, id, Shape::Restart { at });
+            }
+        }
+    }
+
+    /// Whether a follower of `leader` is being truncated or replaced, and should be back soon. On a full disk it may take until space is freed.
+    pub(crate) fn expects_follower_back(&self, leader: BrokerId) -> bool {
+        self.states.0.iter().any(|(id, state)| {
+            matches!(state, LogState::Truncating { leader: from } | LogState::Replacing { leader: from, .. } if *from == Some(leader))
+                && !self.storage.is_full(self.table[id].dir)
+        })
+    }
+
+    /// Asks the store to create, recover, truncate or replace a log. `on_shaped` follows.
+    pub(super) fn submit_shape(&mut self, cx: &mut Context, id: PartitionId, shape: Shape) {
+        let Some(partition) = self.table.get_mut(id) else { return };
+        partition.damage = partition.damage.filter(|damage| match shape {
+            Shape::Truncate { to } => damage.at < to,
+            Shape::Create | Shape::Restart { .. } => false,
+            Shape::Reopen => true,
+        });
+        let (log, dir) = (partition.log, partition.dir);
+        let op = match shape {
+            Shape::Create => StoreOp::Create { log, dir, name: partition.folder(), topic: id.topic },
+            Shape::Reopen => StoreOp::Reopen { log },
+            Shape::Truncate { to } => StoreOp::Truncate { log, to },
+            Shape::Restart { at } => StoreOp::Restart { log, at },
+        };
+        self.operations.submit(cx, op, Operation::Shape { id, shape });
+    }
+
+    pub(super) fn on_shaped(&mut self, cx: &mut Context, image: &Image, id: PartitionId, shape: Shape, outcome: StoreOutcome) {
+        match (shape, outcome) {
+            (Shape::Create, Ok(_)) => self.on_opened(cx, image, id, Recovered::empty()),
+            // A full disk refused the truncation, and the log had to be reopened first.
+            (Shape::Truncate { to }, Ok(Stored::Reopened(found))) if found.end > to => self.submit_shape(cx, id, shape),
+            (_, Ok(Stored::Reopened(found))) => {
+                self.on_opened(cx, image, id, *found);
+                if let (Shape::Restart { .. }, Some(dir)) = (shape, self.get(id).map(|partition| partition.dir)) {
+                    // The new log may lie below the checkpointed offsets of the old one, and a restart would treat its records as deleted.
+                    self.write_checkpoint(cx, dir, CheckpointFile::LogStarts);
+                    self.write_checkpoint(cx, dir, CheckpointFile::HighWatermarks);
+                }
+            }
+            (_, Ok(other)) => unreachable!("the store completed {shape:?} with {other:?}"),
+            (_, Err(fault)) if id == METADATA => cx.halt_on_metadata(format!("cannot create or truncate the metadata log: {fault}")),
+            (_, Err(fault)) => self.on_open_failed(cx, image, id, shape, &fault),
+        }
+        if shape == Shape::Create {
+            self.events.push_back(ReplicaEvent::CreationFinished(id));
+        }
+    }
+
+    pub(super) fn on_opened(&mut self, cx: &mut Context, image: &Image, id: PartitionId, found: Recovered) {
+        let Some(partition) = self.table.get_mut(id) else { return };
+        let log = Log::new(partition.log, partition.folder(), partition.owner.durability(cx.config().durability), found);
+        let (first, was_refused) = (partition.first.take(), partition.refused.take().is_some());
+        self.go_online(id, log);
+        if id == METADATA {
+            return self.events.push_back(ReplicaEvent::MetadataLog(MetadataLogEvent::Opened));
+        }
+        if let Some(first) = first {
+            self.append_as_follower(cx, id, &first, false);
+        }
+        if was_refused {
+            probe!("a log operation that a full disk refused is completed");
+            cx.info(format!("{} is online again: its log directory has free space", self.table[&id].folder()));
+        }
+        self.restart_move(cx, image, id);
+        self.update_role(cx, image, id);
+        self.check_assignment(cx, image, id);
+    }
+
+    pub(super) fn on_open_failed(&mut self, cx: &mut Context, image: &Image, id: PartitionId, shape: Shape, fault: &StoreFault) {
+        let Some(partition) = self.get(id) else { return };
+        let (why, loss) = match fault {
+            StoreFault::Full | StoreFault::Closed => return self.wait_for_space(cx, id, shape),
+            StoreFault::Offline { why, .. } => (format!("its log directory is offline: {why}"), Loss::Directory),
+            StoreFault::Damaged { at, why } => (format!("it is corrupt at offset {at}: {why}"), Loss::Log),
+            StoreFault::Gone => ("its log is missing".to_owned(), Loss::Directory),
+        };
+        let text = format!("{} is offline: {why}", partition.folder());
+        if id == METADATA {
+            probe!("a node finds its metadata log corrupt");
+            if loss != Loss::Log {
+                return cx.halt_on_metadata(text);
+            }
+            return self.events.push_back(ReplicaEvent::MetadataLog(MetadataLogEvent::Unreadable { why: text }));
+        }
+        self.take_offline(id, why, loss);
+        cx.error(if loss == Loss::Log { format!("{text}. {CORRUPTION_ADVICE}") } else { text });
+        self.check_assignment(cx, image, id);
+    }
+
+    /// A full disk refused `shape`. To other brokers this looks like a slow disk, and no record is lost.
+    fn wait_for_space(&mut self, cx: &mut Context, id: PartitionId, shape: Shape) {
+        if id == METADATA {
+            return cx.halt_on_metadata("cannot open the metadata log: the disk is full");
+        }
+        probe!("a full disk refuses to create, open or truncate a log");
+        self.take_offline(id, "the disk is full".to_owned(), Loss::Room);
+        let Some(partition) = self.table.get_mut(id) else { return };
+        if partition.refused.replace(shape).is_none() {
+            let (name, path) = (partition.folder(), &cx.dir(partition.dir).path);
+            cx.error(format!("{name} is offline: no space left in log directory {path}. It comes back online when space is freed"));
+        }
+    }
+
+    /// Repeats the operations that a full disk refused in this directory.
+    pub(super) fn retry_refused_shapes(&mut self, cx: &mut Context, dir: DirId) {
+        if cx.phase() != Phase::Running {
+            return;
+        }
+        let waiting = self.states.0.iter().filter(|(_, state)| **state == LogState::Offline(Loss::Room)).map(|(id, _)| &self.table[id]);
+        let refused: Vec<(PartitionId, Shape)> = waiting.filter(|p| p.dir == dir).filter_map(|p| Some((p.id, p.refused?))).collect();
+        for (id, shape) in refused {
+            match shape {
+                Shape::Create | Shape::Reopen => {
+                    self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
+                    if shape == Shape::Create {
+                        // The store has discarded the handle of a log that it could not create.
+                        self.table.get_mut(id).expect("listed above").log = self.storage.new_log();
+                    }
+                    self.submit_shape(cx, id, shape);
+                }
+                Shape::Truncate { .. } => {
+                    // The store has closed a log that it could not truncate.
+                    self.suspend(cx, id, LogState::Truncating { leader: None }, ErrorCode::KAFKA_STORAGE_ERROR);
+                    self.operations.submit(cx, StoreOp::Reopen { log: self.table[&id].log }, Operation::Shape { id, shape });
+                }
+                Shape::Restart { at } => self.replace_log(cx, id, at),
+            }
+        }
+    }
+
+    /// An append or sync failed. The appends behind it are lost too; none of them was acknowledged.
+    pub(super) fn on_write_failed(&mut self, cx: &mut Context, image: &Image, id: PartitionId, fault: &StoreFault) {
+        let Some(partition) = self.get(id) else { return };
+        match fault {
+            StoreFault::Full => {
+                probe!("an append finds the disk full");
+                self.storage.mark_full(cx, partition.dir);
+                self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
+                self.submit_shape(cx, id, Shape::Reopen);
+            }
+            StoreFault::Damaged { at, why } => {
+                let why = format!("{} is corrupt at offset {at}: {why}", partition.folder());
+                cx.error(format!("{why}. The partition is offline; nothing was truncated"));
+                self.take_offline(id, why, Loss::Log);
+                self.check_assignment(cx, image, id);
+            }
+            // `on_directory_failed` has handled `Offline`. `Gone` and `Closed` follow a deletion or an earlier fault.
+            StoreFault::Offline { .. } | StoreFault::Closed | StoreFault::Gone => {}
+        }
+        if id == METADATA {
+            cx.halt_on_metadata("an append to the metadata log failed");
+        }
+    }
+
+    /// Takes all replicas in a failed directory offline. The broker halts if it held the metadata log.
+    pub(crate) fn on_directory_failed(&mut self, cx: &mut Context, image: &Image, dir: DirId, why: &str) {
+        if !self.storage.mark_offline(cx, dir, why) {
+            return;
+        }
+        let affected: Vec<PartitionId> = self.table.values().filter(|p| p.dir == dir && !self.has_no_log(cx, p)).map(|p| p.id).collect();
+        affected.iter().for_each(|id| self.take_offline(*id, format!("its log directory is offline: {why}"), Loss::Directory));
+        if dir == cx.quorum_config().dir {
+            return cx.halt(Halt::DirsOffline { why: why.to_owned() });
+        }
+        // A replica that moved here and then ran out of space has not been reported yet, and the failure of its former directory would wait for that.
+        affected.into_iter().for_each(|id| self.check_assignment(cx, image, id));
+    }
+}
+
+/// The leader that a replica fetcher polls for this replica.
+fn fetches_from(partition: &Partition) -> Option<BrokerId> {
+    partition.follower().filter(|_| partition.id != METADATA)?.leader
+}
+
+fn log_truncation(cx: &mut Context, partition: &Partition, to: Offset) {
+    let Some(follower) = partition.follower().filter(|follower| to < follower.log.end()) else { return };
+    let leader = follower.leader.map_or_else(String::new, |leader| format!(", node {leader}"));
+    let text = format!(
+        "{}: truncating the log from offset {} to {to}: it diverges from the leader{leader}",
+        partition.folder(),
+        follower.log.end()
+    );
+    if to < follower.high() {
+        cx.warn(format!("{text}. This is below the local high watermark, {}", follower.high()));
+    } else {
+        cx.info(text);
+    }
+}
+
+fn log_restart(cx: &mut Context, partition: &Partition, at: Offset) {
+    let Some((start, end)) = partition.follower().map(|f| (f.log.start(), f.log.end())).filter(|(start, end)| start < end) else { return };
+    let text = format!(
+        "{}: deleting offsets {start} to {end} and restarting the log at {at}: the leader's log does not continue them",
+        partition.folder()
+    );
+    cx.log(if at < start { Level::Warn } else { Level::Info }, text);
+}

@@ -1,0 +1,357 @@
+//! `ReplicaManager`: the replicas on this broker, their logs, roles and high watermarks.
+//!
+//! In reading order: `provision` turns metadata changes into replicas, `log_state` is the state machine of each replica's log, `roles` makes an online
+//! replica leader or follower, and `append` and `isr` move its watermarks. The other files handle faults and log directories.
+//!
+//! It never calls a higher layer. What the layers above need to know is queued as a [`ReplicaEvent`].
+
+mod append;
+mod assignments;
+mod catch_up;
+mod checkpoints;
+mod corruption;
+mod events;
+mod isr;
+mod log_state;
+mod moves;
+mod offset_query;
+mod producer_limits;
+mod provision;
+mod quotas;
+mod roles;
+mod stale_logs;
+mod strays;
+mod table;
+mod traffic;
+
+pub(crate) use append::Appended;
+pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
+pub(crate) use isr::IsrResult;
+pub(crate) use offset_query::LogBound;
+pub(crate) use table::ReplicaTable;
+pub use traffic::Traffic;
+
+use super::context::{CallOutcome, Calls, Context, Deadline, Operations, StoreOutcome, TimerKind, Timers, earliest};
+use super::storage::{LogManager, StorageEvent};
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{CallId, LeaderEpoch, Offset, PartitionIndex, Ticket, Uuid};
+use crate::log::Log;
+use crate::log::tail::Tails;
+use crate::mutant;
+use crate::partition::follower::Follower;
+use crate::partition::leader::Leader;
+use crate::partition::{Partition, PartitionId, Role, Shape};
+use crate::store::Stored;
+use std::collections::VecDeque;
+
+/// The metadata log, with the topic id that Kafka gives it.
+pub(crate) const METADATA: PartitionId =
+    PartitionId { topic: Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]), index: PartitionIndex(0) };
+
+/// The purpose of a store operation. `life` is `Partition::life` at the time it was submitted.
+#[derive(Clone, Copy, Debug)]
+enum Operation {
+    /// The log is created, recovered, truncated or replaced.
+    Shape {
+        id: PartitionId,
+        shape: Shape,
+    },
+    Write {
+        id: PartitionId,
+        life: u32,
+    },
+    Sync {
+        id: PartitionId,
+        life: u32,
+    },
+    SaveProducers {
+        id: PartitionId,
+        life: u32,
+        at: Offset,
+    },
+    SaveEpochs {
+        id: PartitionId,
+        life: u32,
+    },
+    Move {
+        id: PartitionId,
+        number: u64,
+        step: moves::Step,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    AssignReplicasToDirs,
+    /// Asks whether the leader of that epoch serves a partition whose local log is corrupt.
+    ProbeLeader(PartitionId, LeaderEpoch),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Checkpoint,
+    RetryAssignments,
+    OfferLeadership(PartitionId),
+    ProbeLeader(PartitionId),
+    ResumeMoves,
+}
+
+impl TimerKind for Timer {
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Checkpoint => "offset checkpoints",
+            Self::RetryAssignments => "directory assignment retry",
+            Self::OfferLeadership(_) => "leadership handover of a corrupt replica",
+            Self::ProbeLeader(_) => "replacement of a corrupt log",
+            Self::ResumeMoves => "moves between log directories",
+        }
+    }
+}
+
+/// Compares the leader epoch in a request with the current one (KIP-320). -1 skips the check; lower values count as older than any epoch.
+pub(crate) fn check_leader_epoch(requested: LeaderEpoch, current: LeaderEpoch) -> Result<(), ErrorCode> {
+    if requested.0 == -1 || requested == current || mutant!(FetchWithoutEpoch) {
+        return Ok(());
+    }
+    Err(if requested < current { ErrorCode::FENCED_LEADER_EPOCH } else { ErrorCode::UNKNOWN_LEADER_EPOCH })
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ReplicaManager {
+    storage: LogManager,
+    table: ReplicaTable,
+    states: log_state::LogStates,
+    provisioning: provision::Provisioning,
+    assignments: assignments::Assignments,
+    moves: moves::Moves,
+    /// The newest batches of each log.
+    tails: Tails,
+    quotas: quotas::Quotas,
+    producer_limits: producer_limits::ProducerLimits,
+    counters: traffic::Counters,
+    operations: Operations<Operation>,
+    calls: Calls<Call>,
+    timers: Timers<Timer>,
+    events: VecDeque<ReplicaEvent>,
+}
+
+impl ReplicaManager {
+    pub(crate) fn new(cx: &Context, storage: LogManager, tail_bytes_max: u64) -> Self {
+        Self {
+            storage,
+            table: ReplicaTable::default(),
+            states: log_state::LogStates::default(),
+            provisioning: provision::Provisioning::default(),
+            assignments: assignments::Assignments::default(),
+            moves: moves::Moves::default(),
+            tails: Tails::new(tail_bytes_max),
+            quotas: quotas::Quotas::default(),
+            producer_limits: producer_limits::ProducerLimits::new(&cx.config().fixed),
+            counters: traffic::Counters::default(),
+            operations: Operations::default(),
+            calls: Calls::default(),
+            timers: Timers::default(),
+            events: VecDeque::new(),
+        }
+    }
+
+    /// The broker has caught up with the metadata: resolves what startup left open, and starts the periodic tasks.
+    pub(crate) fn start(&mut self, cx: &mut Context, image: &Image, has_snapshot: bool) {
+        self.resolve_recovered_logs(cx, image, has_snapshot);
+        self.storage.start(cx);
+        self.storage.drop_unclaimed_high_watermarks();
+        self.checkpoint_all(cx, image);
+        self.ids().into_iter().for_each(|id| self.check_assignment(cx, image, id));
+        self.send_assignments(cx, image);
+    }
+
+    pub(crate) fn storage(&self) -> &LogManager {
+        &self.storage
+    }
+
+    pub(crate) fn table(&self) -> &ReplicaTable {
+        &self.table
+    }
+
+    pub(crate) fn get(&self, id: PartitionId) -> Option<&Partition> {
+        self.table.get(&id)
+    }
+
+    pub(crate) fn ids(&self) -> Vec<PartitionId> {
+        self.table.keys().copied().collect()
+    }
+
+    /// The replica's log, if it is online.
+    pub(crate) fn log(&self, id: PartitionId) -> Option<&Log> {
+        self.get(id)?.open_log()
+    }
+
+    pub(crate) fn leader(&self, id: PartitionId) -> Option<&Leader> {
+        self.get(id)?.leader()
+    }
+
+    pub(crate) fn follower(&self, id: PartitionId) -> Option<&Follower> {
+        self.get(id)?.follower()
+    }
+
+    /// Resolves the topic name of a request, whether or not the partition has a replica here.
+    pub(crate) fn resolve(&self, image: &Image, topic: &str, index: PartitionIndex) -> Option<PartitionId> {
+        let topic = self.table.topic_id(topic).or_else(|| image.topic(topic).map(|known| known.id))?;
+        Some(PartitionId { topic, index })
+    }
+
+    /// The local replica that a request refers to (Kafka's `ReplicaManager.getPartitionOrError`).
+    ///
+    /// # Errors
+    /// `unknown_topic`, which depends on whether the request has names or ids; `NOT_LEADER_OR_FOLLOWER` if only other brokers have a replica.
+    pub(crate) fn hosted(&self, image: &Image, id: Option<PartitionId>, unknown_topic: ErrorCode) -> Result<&Partition, ErrorCode> {
+        let id = id.ok_or(unknown_topic)?;
+        if let Some(partition) = self.get(id) {
+            return Ok(partition);
+        }
+        let is_elsewhere = image.topic_by_id(id.topic).ok_or(unknown_topic)?.partitions.contains_key(&id.index);
+        Err(if is_elsewhere { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION })
+    }
+
+    /// As `hosted`, for a request that names its topic and needs the leader.
+    pub(crate) fn hosted_leader(&self, image: &Image, id: Option<PartitionId>) -> Result<(&Partition, &Leader), ErrorCode> {
+        let partition = self.hosted(image, id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+        match &partition.role {
+            Role::Leader(leader) => Ok((partition, leader)),
+            Role::Opening | Role::Follower(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+            Role::Offline { .. } => Err(ErrorCode::KAFKA_STORAGE_ERROR),
+        }
+    }
+
+    pub(crate) fn tails(&self) -> &Tails {
+        &self.tails
+    }
+
+    pub(crate) fn bypass_tails(&mut self, is_set: bool) {
+        self.tails.bypass(is_set);
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<ReplicaEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) fn deadline(&self) -> Deadline {
+        earliest([self.timers.deadline(), self.storage.deadline()])
+    }
+
+    pub(crate) fn on_timer(&mut self, cx: &mut Context, image: &Image) {
+        match self.timers.pop_expired(cx) {
+            Some(Timer::Checkpoint) => self.checkpoint_all(cx, image),
+            Some(Timer::RetryAssignments) => self.send_assignments(cx, image),
+            Some(Timer::OfferLeadership(id)) => self.offer_leadership_again(cx, image, id),
+            Some(Timer::ProbeLeader(id)) => self.replace_lost_replica(cx, image, id),
+            Some(Timer::ResumeMoves) => self.resume_moves(cx, image),
+            None => self.storage.on_timer(cx),
+        }
+    }
+
+    pub(crate) fn awaits_call(&self, call: CallId) -> bool {
+        self.calls.contains(call)
+    }
+
+    pub(crate) fn on_response(&mut self, cx: &mut Context, image: &Image, call: CallId, outcome: CallOutcome) {
+        match self.calls.take(call) {
+            Some(Call::AssignReplicasToDirs) => self.on_assignments_response(cx, image, outcome),
+            Some(Call::ProbeLeader(id, epoch)) => self.on_leader_probed(cx, image, id, epoch, &outcome),
+            None => {}
+        }
+    }
+
+    pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
+        self.operations.contains(ticket) || self.storage.awaits(ticket)
+    }
+
+    pub(crate) fn on_stored(&mut self, cx: &mut Context, image: &Image, ticket: Ticket, outcome: StoreOutcome) {
+        let Some(operation) = self.operations.take(ticket) else {
+            return self.storage.on_stored(cx, ticket, outcome).into_iter().for_each(|event| self.on_storage_event(cx, image, event));
+        };
+        match operation {
+            Operation::Shape { id, shape } => self.on_shaped(cx, image, id, shape, outcome),
+            Operation::Move { id, number, step } => self.on_move_step(cx, image, id, number, step, outcome),
+            Operation::Write { id, life }
+            | Operation::Sync { id, life }
+            | Operation::SaveProducers { id, life, .. }
+            | Operation::SaveEpochs { id, life }
+                if !self.is_current(id, life) => {}
+            Operation::Write { id, .. } | Operation::Sync { id, .. } => match outcome {
+                Ok(Stored::Appended { end }) => self.on_written(cx, image, id, end),
+                Ok(Stored::Synced { end }) => self.on_synced(cx, image, id, end),
+                Ok(_) => {}
+                Err(fault) => self.on_write_failed(cx, image, id, &fault),
+            },
+            Operation::SaveProducers { id, at, .. } => self.on_producers_saved(cx, id, at, &outcome),
+            Operation::SaveEpochs { id, .. } => self.table.log_mut(id).into_iter().for_each(|log| log.epochs_saved(outcome.is_ok())),
+        }
+    }
+
+    /// Whether an operation submitted in that `life` still applies, because the log has not been closed since.
+    pub(crate) fn is_current(&self, id: PartitionId, life: u32) -> bool {
+        self.get(id).is_some_and(|partition| partition.life == life)
+    }
+
+    fn on_storage_event(&mut self, cx: &mut Context, image: &Image, event: StorageEvent) {
+        match event {
+            StorageEvent::CheckpointWritten { dir, file, is_saved, is_outdated } => {
+                if is_outdated {
+                    self.write_checkpoint(cx, dir, file);
+                }
+                self.on_checkpoint_written(cx, image, dir, file, is_saved);
+            }
+            StorageEvent::StaleLogsSaved(steps) => steps.into_iter().for_each(|step| self.on_stale_logs_saved(cx, image, step)),
+            StorageEvent::StaleLogsNotSaved { moves, fault } => {
+                moves.into_iter().for_each(|(id, number)| self.fail_move(cx, image, id, number, &fault));
+                self.pause_moves(cx);
+            }
+            StorageEvent::StaleLogDeleted { log, is_deleted } => self.retire_stale_log(cx, image, &log, is_deleted),
+            StorageEvent::FolderReleased(folder) => self.create_blocked_replica(cx, image, &folder),
+            StorageEvent::SpaceMeasured { dir, free, has_recovered } => {
+                // Creating or truncating a log takes little space, and may use the reserve.
+                if free > 0 {
+                    self.retry_refused_shapes(cx, dir);
+                }
+                if has_recovered {
+                    self.events.push_back(ReplicaEvent::DiskSpaceRecovered);
+                }
+            }
+        }
+    }
+
+    /// Asserts the invariants of every replica that may have changed since `forget_touched`.
+    pub(crate) fn check(&self, cx: &Context, image: &Image) {
+        self.check_moves(cx);
+        self.tails.check();
+        for partition in self.table.touched() {
+            self.states.check(partition);
+            let Some(log) = partition.open_log() else { continue };
+            log.check(partition.high());
+            let is_stale = self.tails.oldest_end(log.id()).is_some_and(|end| end <= log.cleaned());
+            assert!(!is_stale, "{} is compacted below {}, but older batches are still cached", log.name(), log.cleaned());
+            // The metadata log has no ISR: a majority of the quorum can commit what this disk does not have yet.
+            let Some((leader, isr)) = partition.leader().and_then(|leader| Some((leader, leader.isr()?))) else { continue };
+            let (name, high) = (log.name(), leader.high());
+            assert!(roles::is_registered(cx, image), "{name} is led on behalf of an earlier incarnation");
+            assert!(high <= log.durable(), "the high watermark {high} of {name} is above the durable end");
+            let committed = isr.committed(log.durable()).unwrap_or(high);
+            assert!(committed <= high, "the high watermark {high} of {name} lags behind its ISR, which has {committed}");
+        }
+    }
+
+    pub(crate) fn check_timers(&self) {
+        self.timers.check_periodic(Timer::Checkpoint);
+        self.storage.check_timers();
+    }
+
+    pub(crate) fn forget_touched(&mut self) {
+        self.table.forget_touched();
+    }
+
+    pub(crate) fn touch_all(&mut self) {
+        self.table.touch_all();
+    }
+}

@@ -1,0 +1,63 @@
+//! Limits on the number of producer ids per partition and per broker.
+
+use super::table::ReplicaTable;
+use crate::broker::context::Context;
+use crate::config::Properties;
+use crate::config::limits::Limits;
+use crate::error::ErrorCode;
+use crate::partition::{Partition, PartitionId};
+use crate::time::{Instant, Throttle};
+use crate::wire::batch::BatchHeader;
+use std::time::Duration;
+
+/// A partition accepts this many producers even at the broker's limit, so that a flood on some partitions does not lock out the others.
+const PRODUCERS_RESERVED: usize = 32;
+/// How long a count of all producers is used. Counting reads every partition.
+const RECOUNT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub(super) struct ProducerLimits {
+    limits: Limits,
+    /// Producers of all local replicas at the last count, plus those admitted since.
+    producers: usize,
+    recount_at: Instant,
+    warnings: Throttle,
+}
+
+impl ProducerLimits {
+    pub(super) fn new(fixed: &Properties) -> Self {
+        Self { limits: Limits::of(fixed), producers: 0, recount_at: Instant::default(), warnings: Throttle::default() }
+    }
+
+    /// Whether a leader has room for the producer of this batch. Known producers are never evicted: their retries would be appended twice.
+    ///
+    /// # Errors
+    /// `THROTTLING_QUOTA_EXCEEDED`, as in KIP-936: the client retries, and succeeds when idle producers have expired.
+    pub(super) fn admit(&mut self, cx: &mut Context, table: &ReplicaTable, id: PartitionId, header: &BatchHeader) -> Result<(), ErrorCode> {
+        if !header.is_idempotent() {
+            return Ok(());
+        }
+        let Some(log) = table.get(&id).and_then(Partition::leader).map(|leader| &leader.log) else { return Ok(()) };
+        if log.producers().get(header.producer_id).is_some() {
+            return Ok(());
+        }
+        let here = log.producers().len();
+        if here >= PRODUCERS_RESERVED && self.recount_at <= cx.now() {
+            self.producers = table.values().filter_map(Partition::open_log).map(|log| log.producers().len()).sum();
+            self.recount_at = cx.now().after(RECOUNT);
+        }
+        let (key, limit) = if here >= self.limits.partition_producers {
+            ("producer.id.max.per.partition", self.limits.partition_producers)
+        } else if here >= PRODUCERS_RESERVED && self.producers >= self.limits.broker_producers {
+            ("producer.id.max.per.broker", self.limits.broker_producers)
+        } else {
+            self.producers += 1;
+            return Ok(());
+        };
+        if self.warnings.allows(cx.now()) {
+            let advice = "reuse producers, lower producer.id.expiration.ms or raise the limit";
+            cx.warn(format!("{}: rejecting new producer ids: {key} ({limit}) reached; {advice}", log.name()));
+        }
+        Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED)
+    }
+}

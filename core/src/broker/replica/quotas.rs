@@ -1,0 +1,143 @@
+//! Replication quotas (KIP-73): the rate at which this broker serves or fetches throttled replicas that are out of sync, and copies logs between
+//! directories (KIP-113).
+//!
+//! Topic configs say which replicas are throttled; broker configs give the rates. Source: Kafka's `ReplicationQuotaManager`.
+
+use super::ReplicaManager;
+use crate::broker::context::Context;
+use crate::config::broker;
+use crate::config::topic::Throttled;
+use crate::controller::Image;
+use crate::id::BrokerId;
+use crate::partition::leader::Leader;
+use crate::partition::{Partition, PartitionId};
+use crate::probe;
+use crate::time::Instant;
+use std::time::Duration;
+
+/// The rate when none is configured.
+const UNLIMITED: u64 = i64::MAX as u64;
+/// How far traffic may run ahead of the rate.
+const BURST: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+struct Quota {
+    /// Bytes per second.
+    rate: u64,
+    /// When the rate will have paid for all bytes charged so far.
+    paid_off: Instant,
+}
+
+impl Default for Quota {
+    fn default() -> Self {
+        Self { rate: UNLIMITED, paid_off: Instant(0) }
+    }
+}
+
+impl Quota {
+    fn set(&mut self, rate: u64) {
+        if rate != self.rate {
+            *self = Self { rate, paid_off: Instant(0) };
+        }
+    }
+
+    fn is_exceeded(&self, now: Instant) -> bool {
+        self.paid_off > now.after(BURST)
+    }
+
+    fn charge(&mut self, now: Instant, bytes: u64) {
+        if self.rate < UNLIMITED {
+            let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.rate.max(1));
+            self.paid_off = self.paid_off.max(now).after(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX / 4)));
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Quotas {
+    leader: Quota,
+    follower: Quota,
+    moves: Quota,
+}
+
+impl Quotas {
+    pub(super) fn is_move_quota_exceeded(&self, now: Instant) -> bool {
+        self.moves.is_exceeded(now)
+    }
+
+    pub(super) fn charge_move(&mut self, now: Instant, bytes: u64) {
+        self.moves.charge(now, bytes);
+    }
+}
+
+impl ReplicaManager {
+    /// Reads the rates from the broker configs.
+    pub(crate) fn configure_quotas(&mut self, cx: &Context, image: &Image) {
+        let rate = |name: &str| {
+            let key = broker::key(name).expect("the property is in the key table");
+            image.layers(cx.config()).of(key).0.and_then(|text| text.parse().ok()).unwrap_or(UNLIMITED)
+        };
+        self.quotas.leader.set(rate("leader.replication.throttled.rate"));
+        self.quotas.follower.set(rate("follower.replication.throttled.rate"));
+        self.quotas.moves.set(rate("replica.alter.log.dirs.io.max.bytes.per.second"));
+    }
+
+    /// Whether this leader must withhold records from `follower` for now.
+    pub(crate) fn should_leader_throttle(&self, cx: &Context, partition: &Partition, follower: BrokerId) -> bool {
+        self.quotas.leader.is_exceeded(cx.now()) && is_leader_throttled(cx, partition, follower)
+    }
+
+    pub(super) fn charge_leader_quota(&mut self, cx: &Context, id: PartitionId, follower: BrokerId, bytes: u64) {
+        if self.get(id).is_some_and(|partition| is_leader_throttled(cx, partition, follower)) {
+            probe!("a leader counts what it serves to a throttled follower");
+            self.quotas.leader.charge(cx.now(), bytes);
+        }
+    }
+
+    pub(crate) fn is_follower_quota_exceeded(&self, cx: &Context) -> bool {
+        self.quotas.follower.is_exceeded(cx.now())
+    }
+
+    /// Whether the follower quota applies to this replica.
+    pub(crate) fn is_follower_throttled(&self, cx: &Context, image: &Image, id: PartitionId) -> bool {
+        self.get(id).is_some_and(|partition| {
+            partition.config.throttled_followers != Throttled::None
+                && partition.config.throttled_followers.has(id.index, cx.me())
+                && image.partition(id).is_some_and(|state| !state.isr.contains(&cx.me()))
+        })
+    }
+
+    pub(super) fn charge_follower_quota(&mut self, cx: &Context, image: &Image, id: PartitionId, bytes: u64) {
+        if self.is_follower_throttled(cx, image, id) {
+            self.quotas.follower.charge(cx.now(), bytes);
+        }
+    }
+}
+
+/// Whether the leader quota applies to what `follower` fetches. A member of the ISR is never throttled.
+fn is_leader_throttled(cx: &Context, partition: &Partition, follower: BrokerId) -> bool {
+    partition.config.throttled_leaders != Throttled::None
+        && partition.config.throttled_leaders.has(partition.id.index, cx.me())
+        && partition.leader().and_then(Leader::isr).is_some_and(|isr| !isr.confirmed().contains(&follower))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_allows_a_burst_of_one_second_and_then_keeps_to_its_rate() {
+        let mut quota = Quota::default();
+        quota.charge(Instant(0), u64::MAX);
+        assert!(!quota.is_exceeded(Instant(0)), "no rate is set");
+        quota.set(1000);
+        quota.charge(Instant(0), 1000);
+        assert!(!quota.is_exceeded(Instant(0)));
+        quota.charge(Instant(0), 4000);
+        assert!(quota.is_exceeded(Instant(0)));
+        let after = |ms| Instant(0).after(Duration::from_millis(ms));
+        assert!(quota.is_exceeded(after(3900)) && !quota.is_exceeded(after(4000)), "5000 bytes take five seconds, less the burst");
+        quota.set(1_000_000);
+        assert!(!quota.is_exceeded(Instant(0)), "a new rate clears the debt");
+    }
+}

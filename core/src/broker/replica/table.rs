@@ -1,0 +1,148 @@
+//! The replicas on this broker, by partition. The table records which of them were borrowed mutably, so that invariant checks after each input need
+//! not visit all of them.
+
+use crate::id::{PartitionIndex, Uuid};
+use crate::log::Log;
+use crate::partition::follower::Follower;
+use crate::partition::isr::Isr;
+use crate::partition::leader::Leader;
+use crate::partition::{Owner, Partition, PartitionId};
+use std::collections::BTreeMap;
+use std::collections::btree_map::{Values, ValuesMut};
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// Beyond this many touched replicas, all count as touched.
+const TRACKED_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplicaTable {
+    all: BTreeMap<PartitionId, Partition>,
+    /// The ids of the topics that have a replica here, without the metadata log.
+    names: BTreeMap<Arc<str>, Uuid>,
+    touched: Tracked,
+    /// Replicas that became leader since `forget_touched`.
+    elected: Tracked,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Tracked {
+    /// Every replica is included, and `some` is empty.
+    all: bool,
+    /// Sorted, without duplicates.
+    some: Vec<PartitionId>,
+}
+
+impl Tracked {
+    fn add(&mut self, id: PartitionId) {
+        if self.all {
+            return;
+        }
+        let Err(at) = self.some.binary_search(&id) else { return };
+        self.some.insert(at, id);
+        if self.some.len() > TRACKED_MAX {
+            self.add_all();
+        }
+    }
+
+    fn add_all(&mut self) {
+        self.all = true;
+        self.some.clear();
+    }
+}
+
+impl Deref for ReplicaTable {
+    type Target = BTreeMap<PartitionId, Partition>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+impl ReplicaTable {
+    pub(super) fn topic_id(&self, name: &str) -> Option<Uuid> {
+        self.names.get(name).copied()
+    }
+
+    pub(super) fn of_topic(&self, topic: Uuid) -> impl Iterator<Item = &Partition> {
+        self.all
+            .range(PartitionId { topic, index: PartitionIndex(0) }..)
+            .map(|(_, partition)| partition)
+            .take_while(move |p| p.id.topic == topic)
+    }
+
+    pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        self.touched.add(id);
+        self.all.get_mut(&id)
+    }
+
+    pub(super) fn log_mut(&mut self, id: PartitionId) -> Option<&mut Log> {
+        self.get_mut(id)?.open_log_mut()
+    }
+
+    pub(super) fn leader_mut(&mut self, id: PartitionId) -> Option<&mut Leader> {
+        self.get_mut(id)?.leader_mut()
+    }
+
+    pub(super) fn isr_mut(&mut self, id: PartitionId) -> Option<&mut Isr> {
+        self.leader_mut(id)?.isr_mut()
+    }
+
+    pub(super) fn follower_mut(&mut self, id: PartitionId) -> Option<&mut Follower> {
+        self.get_mut(id)?.follower_mut()
+    }
+
+    pub(super) fn values_mut(&mut self) -> ValuesMut<'_, PartitionId, Partition> {
+        self.touched.add_all();
+        self.all.values_mut()
+    }
+
+    pub(super) fn insert(&mut self, partition: Partition) {
+        if partition.owner != Owner::Controller {
+            self.names.insert(partition.topic.clone(), partition.id.topic);
+        }
+        self.touched.add(partition.id);
+        if let Some(before) = self.all.insert(partition.id, partition) {
+            panic!("{} was created twice", before.folder());
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: PartitionId) -> Option<Partition> {
+        let partition = self.all.remove(&id)?;
+        if self.of_topic(id.topic).next().is_none() && self.topic_id(&partition.topic) == Some(id.topic) {
+            self.names.remove(&partition.topic);
+        }
+        Some(partition)
+    }
+
+    /// The replicas that may have changed since `forget_touched`, each once.
+    pub(crate) fn touched(&self) -> impl Iterator<Item = &Partition> {
+        let all = if self.touched.all { self.all.values() } else { Values::default() };
+        all.chain(self.touched.some.iter().filter_map(|id| self.all.get(id)))
+    }
+
+    pub(crate) fn is_touched(&self, id: PartitionId) -> bool {
+        self.touched.all || self.touched.some.contains(&id)
+    }
+
+    /// Records an election, which may be over before the next check.
+    pub(super) fn record_election(&mut self, id: PartitionId) {
+        self.elected.add(id);
+    }
+
+    /// Whether the replica became leader since `forget_touched`. Always `false` after more than `TRACKED_MAX` elections.
+    pub(crate) fn was_elected(&self, id: PartitionId) -> bool {
+        self.elected.some.contains(&id)
+    }
+
+    pub(super) fn forget_touched(&mut self) {
+        for tracked in [&mut self.touched, &mut self.elected] {
+            tracked.all = false;
+            tracked.some.clear();
+        }
+    }
+
+    pub(super) fn touch_all(&mut self) {
+        self.touched.add_all();
+    }
+}

@@ -1,0 +1,160 @@
+//! Routes each request through admission to its handler, with the components that the handler needs.
+
+use super::Broker;
+use super::api::Origin;
+use super::api::admission::Ruling;
+use super::api::cluster::{ClusterView, advertised_controller};
+use super::api::connections::QueuedRequest;
+use crate::broker::api::{
+    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, topic_metadata, versions,
+};
+use crate::controller::{Plan, Planner, lists};
+use crate::partition::OFFSETS_TOPIC;
+use crate::request::Token;
+use crate::wire::api::metadata::MetadataRequest;
+use crate::wire::{Request, Response};
+
+impl Broker {
+    /// Handles one request that is ready, and returns whether there was one.
+    pub(super) fn handle_next_request(&mut self) -> bool {
+        if let Some((origin, body)) = self.api.topic_metadata.poll_ready() {
+            self.describe_topics(origin, &body);
+            return true;
+        }
+        let next = self.api.forwarder.poll_taken_back().or_else(|| self.api.next_request(&self.cx, self.metadata.image(), &self.replicas));
+        next.map(|(token, request)| self.handle_request(token, request)).is_some()
+    }
+
+    pub(super) fn handle_request(&mut self, token: Token, request: QueuedRequest) {
+        let origin = Origin { token, version: request.header.version, listener: self.api.connections.listener(token.conn) };
+        match self.api.admission.check(&mut self.cx, &self.metadata, origin, &request.body) {
+            Ruling::Handle => self.dispatch(origin, request),
+            Ruling::Forward => self.api.forwarder.forward(&mut self.cx, token, request),
+            Ruling::Reject(response) => self.cx.reply(token, *response),
+            Ruling::Disconnect(why) => self.cx.close(token.conn, why),
+        }
+    }
+
+    fn dispatch(&mut self, origin: Origin, QueuedRequest { header, body, batches, .. }: QueuedRequest) {
+        let Self { cx, replicas, metadata, controller, api, .. } = self;
+        let Origin { token, version, listener } = origin;
+        match body {
+            // Records and offsets.
+            Request::Produce(body) => api.produce.handle(cx, metadata.image(), replicas, origin, &body, batches),
+            Request::Fetch(body) => {
+                api.fetch.handle(cx, metadata, replicas, origin, body);
+                api.delete_records.wake();
+            }
+            Request::ListOffsets(body) => api.list_offsets.handle(cx, metadata.image(), replicas, origin, &body),
+            Request::OffsetForLeaderEpoch(body) => {
+                cx.reply(token, list_offsets::offset_for_leader_epoch(metadata.image(), replicas, &body))
+            }
+            Request::DeleteRecords(body) => api.delete_records.handle(cx, metadata.image(), replicas, token, &body),
+            Request::InitProducerId(body) => api.producer_ids.handle(cx, token, &body),
+            Request::DescribeLogDirs(body) => cx.reply(token, log_dirs::describe(cx, replicas, &body)),
+            Request::AlterReplicaLogDirs(body) => {
+                let response = log_dirs::alter(cx, metadata.image(), replicas, body);
+                cx.reply(token, response);
+            }
+
+            // Reads of the metadata.
+            Request::ApiVersions(body) => cx.reply(token, versions::describe(cx, metadata, origin, &body)),
+            Request::Metadata(body) => api.topic_metadata.submit(cx, metadata.image(), &self.fetchers, origin, body),
+            Request::DescribeCluster(body) => {
+                let advertised = advertised_controller(cx, metadata.image(), listener);
+                let response = describe_cluster::describe(&self.cluster(origin), advertised, origin, &body);
+                self.cx.reply(token, response);
+            }
+            Request::DescribeTopicPartitions(body) => {
+                let response = describe_topic_partitions::describe(&self.cluster(origin), &body);
+                self.cx.reply(token, response);
+            }
+            Request::DescribeConfigs(body) => cx.reply(token, describe_configs::describe(cx.config(), metadata.image(), &body)),
+            Request::ListConfigResources(body) => cx.reply(token, lists::config_resources(metadata.image(), version, &body)),
+            Request::ListPartitionReassignments(body) => cx.reply(token, lists::reassignments(metadata.image(), &body)),
+
+            // Groups.
+            Request::FindCoordinator(body) => {
+                if find_coordinator::needs_offsets_topic(version, &body) {
+                    api.auto_create.create(cx, metadata, replicas, &[OFFSETS_TOPIC.to_owned()]);
+                }
+                let cluster = ClusterView::new(cx, metadata.image(), replicas, &self.fetchers, listener);
+                let response = find_coordinator::find(&cluster, &mut self.groups, version, body);
+                cx.reply(token, response);
+            }
+            Request::JoinGroup(_)
+            | Request::SyncGroup(_)
+            | Request::Heartbeat(_)
+            | Request::LeaveGroup(_)
+            | Request::DescribeGroups(_)
+            | Request::ListGroups(_)
+            | Request::DeleteGroups(_)
+            | Request::OffsetCommit(_)
+            | Request::OffsetFetch(_)
+            | Request::OffsetDelete(_)
+            | Request::ConsumerGroupHeartbeat(_)
+            | Request::ConsumerGroupDescribe(_) => {
+                self.groups.handle(cx, metadata.image(), replicas, (token, api.connections.peer_ip(token.conn)), header, body)
+            }
+
+            // The active controller.
+            Request::Envelope(body) => {
+                if let Some(inner) = api.forwarder.unwrap(cx, token, body, metadata.is_active()) {
+                    self.handle_request(token, inner);
+                }
+            }
+            Request::BrokerRegistration(body) => controller.handle_registration(cx, metadata, replicas, token, &body),
+            Request::BrokerHeartbeat(body) => controller.handle_heartbeat(cx, metadata, replicas, token, &body),
+            Request::CreateTopics(body) => self.plan(token, |planner| planner.create_topics(&body)),
+            Request::DeleteTopics(body) => self.plan(token, |planner| planner.delete_topics(version, &body)),
+            Request::CreatePartitions(body) => self.plan(token, |planner| planner.create_partitions(&body)),
+            Request::AlterConfigs(body) => self.plan(token, |planner| planner.alter_configs(&body)),
+            Request::IncrementalAlterConfigs(body) => self.plan(token, |planner| planner.incremental_alter_configs(&body)),
+            Request::ElectLeaders(body) => self.plan(token, |planner| planner.elect_leaders(&body)),
+            Request::AlterPartitionReassignments(body) => self.plan(token, |planner| planner.alter_partition_reassignments(&body)),
+            Request::UpdateFeatures(body) => self.plan(token, |planner| planner.update_features(version, &body)),
+            Request::UnregisterBroker(body) => self.plan(token, |planner| planner.unregister_broker(&body)),
+            Request::AlterPartition(body) => self.plan(token, |planner| planner.alter_partition(&body)),
+            Request::AllocateProducerIds(body) => self.plan(token, |planner| planner.allocate_producer_ids(&body)),
+            Request::ControllerRegistration(body) => self.plan(token, |planner| planner.register_controller(&body)),
+            Request::AssignReplicasToDirs(body) => self.plan(token, |planner| planner.assign_replicas_to_dirs(&body)),
+
+            // The metadata quorum.
+            Request::Vote(body) => metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.vote(now.at, token, body, tail)),
+            Request::BeginQuorumEpoch(body) => {
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.begin_epoch(now.at, token, body, tail))
+            }
+            Request::EndQuorumEpoch(body) => {
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.end_epoch(now.at, token, body, tail))
+            }
+            Request::DescribeQuorum(body) => {
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.describe(now, token, body, tail))
+            }
+            Request::AddRaftVoter(body) => {
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.add_voter(now.at, token, body, tail))
+            }
+            Request::RemoveRaftVoter(body) => {
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.remove_voter(now.at, token, body, tail))
+            }
+            Request::UpdateRaftVoter(body) => {
+                metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.update_voter(now.at, token, body, tail))
+            }
+            Request::FetchSnapshot(body) => metadata.handle_fetch_snapshot(cx, replicas, token, &body),
+        }
+    }
+
+    fn plan<R: Into<Response>>(&mut self, token: Token, plan: impl FnOnce(&mut Planner<'_>) -> Plan<R>) {
+        self.controller.handle(&mut self.cx, &mut self.metadata, &mut self.replicas, token, plan);
+    }
+
+    fn describe_topics(&mut self, origin: Origin, body: &MetadataRequest) {
+        let advertised = advertised_controller(&mut self.cx, self.metadata.image(), origin.listener);
+        let (response, to_create) = topic_metadata::describe(&self.cluster(origin), advertised, origin.version, body);
+        self.api.auto_create.create(&mut self.cx, &mut self.metadata, &mut self.replicas, &to_create);
+        self.cx.reply(origin.token, response);
+    }
+
+    fn cluster(&self, origin: Origin) -> ClusterView<'_> {
+        ClusterView::new(&self.cx, self.metadata.image(), &self.replicas, &self.fetchers, origin.listener)
+    }
+}

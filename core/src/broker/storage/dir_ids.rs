@@ -1,0 +1,64 @@
+//! Remembers the id of each log directory by its path. A directory that fails to open cannot report its id, yet the controller and the stale log
+//! file identify it by nothing else.
+
+use super::LogManager;
+use crate::broker::context::Context;
+use crate::config::LogDir;
+use crate::id::Uuid;
+use crate::store::StoreOp;
+use bytes::Bytes;
+
+/// In the directory of the metadata log. Each line has an id and a path.
+pub(crate) const DIR_IDS_FILE: &str = "directory-ids";
+
+/// Gives each directory without an id the one that the file has for its path, unless another directory has that id now.
+pub(crate) fn restore_dir_ids(dirs: &mut [LogDir], file: &[u8]) {
+    for (id, path) in String::from_utf8_lossy(file).lines().filter_map(|line| line.split_once(' ')) {
+        let Some(id) = Uuid::parse(id).filter(|id| dirs.iter().all(|dir| dir.id != *id)) else { continue };
+        if let Some(dir) = dirs.iter_mut().find(|dir| dir.path == path && dir.id == Uuid::ZERO) {
+            dir.id = id;
+        }
+    }
+}
+
+fn encode(dirs: &[LogDir]) -> Bytes {
+    dirs.iter().filter(|dir| dir.id != Uuid::ZERO).map(|dir| format!("{} {}\n", dir.id, dir.path)).collect::<String>().into()
+}
+
+impl LogManager {
+    /// Writes the file if it was outdated at startup. A node with one directory needs none, since it cannot start without that directory.
+    pub(crate) fn save_dir_ids(&self, cx: &mut Context) {
+        let bytes = encode(&cx.config().dirs);
+        if self.dirs.len() > 1 && self.dir_ids_on_disk.as_ref() != Some(&bytes) {
+            cx.store(StoreOp::Save { dir: cx.quorum_config().dir, name: DIR_IDS_FILE.to_owned(), bytes });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn dirs(ids: [u8; 3]) -> Vec<LogDir> {
+        ["/a", "/b with a blank", "/c"]
+            .into_iter()
+            .zip(ids)
+            .map(|(path, id)| LogDir { path: path.to_owned(), id: Uuid([id; 16]) })
+            .collect()
+    }
+
+    fn restored(found: [u8; 3], file: &[u8]) -> Vec<u8> {
+        let mut dirs = dirs(found);
+        restore_dir_ids(&mut dirs, file);
+        dirs.iter().map(|dir| dir.id.0[0]).collect()
+    }
+
+    #[test]
+    fn a_directory_that_fails_to_open_keeps_its_id() {
+        let file = encode(&dirs([1, 2, 3]));
+        assert_eq!(restored([1, 0, 3], &file), [1, 2, 3]);
+        assert_eq!(restored([1, 9, 0], &file), [1, 9, 3], "the id in the directory itself wins");
+        assert_eq!(restored([1, 0, 2], &file), [1, 0, 2], "its disk is mounted elsewhere");
+        assert_eq!(restored([1, 0, 0], b"\xff nonsense\n/c"), [1, 0, 0]);
+    }
+}

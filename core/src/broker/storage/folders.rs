@@ -1,0 +1,95 @@
+//! Folder names such as `orders-0`: which are taken by a recovered log, which are being deleted, and which a new log may use.
+
+use super::{LogManager, Operation};
+use crate::broker::context::Context;
+use crate::id::{DirId, LogId, Offset, Uuid};
+use crate::log::FoundLog;
+use crate::store::StoreOp;
+use crate::time::Timestamp;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Folders {
+    /// Logs recovered at startup that no replica has claimed yet.
+    unclaimed: BTreeMap<String, Vec<(DirId, FoundLog)>>,
+    /// File times of recovered segments whose records have no timestamps, by base offset.
+    write_times: BTreeMap<LogId, Vec<(Offset, Timestamp)>>,
+    /// Names that a new log cannot use yet, with the number of deletions and file updates that hold each.
+    held: BTreeMap<String, u32>,
+    /// Logs that belong to no topic and were left in place.
+    strays: BTreeMap<String, DirId>,
+}
+
+impl LogManager {
+    pub(crate) fn add_unclaimed(&mut self, dir: DirId, found: FoundLog) {
+        self.folders.unclaimed.entry(found.name.clone()).or_default().push((dir, found));
+    }
+
+    /// Removes and returns the recovered logs with this folder name.
+    pub(crate) fn claim(&mut self, folder: &str) -> Vec<(DirId, FoundLog)> {
+        self.folders.unclaimed.remove(folder).unwrap_or_default()
+    }
+
+    /// Removes and returns all recovered logs that are still unclaimed.
+    pub(crate) fn claim_all(&mut self) -> Vec<(DirId, FoundLog)> {
+        std::mem::take(&mut self.folders.unclaimed).into_values().flatten().collect()
+    }
+
+    pub(super) fn is_unclaimed(&self, folder: &str) -> bool {
+        self.folders.unclaimed.contains_key(folder)
+    }
+
+    pub(crate) fn has_unclaimed(&self, folder: &str, topic: Uuid) -> bool {
+        self.folders.unclaimed.get(folder).is_some_and(|logs| logs.iter().any(|(_, found)| found.topic == topic))
+    }
+
+    pub(crate) fn add_write_time(&mut self, log: LogId, base: Offset, time: Timestamp) {
+        self.folders.write_times.entry(log).or_default().push((base, time));
+    }
+
+    pub(crate) fn take_write_times(&mut self, log: LogId) -> Option<Vec<(Offset, Timestamp)>> {
+        self.folders.write_times.remove(&log)
+    }
+
+    /// Deletes a log. `StorageEvent::FolderReleased` follows when its name can be reused.
+    pub(crate) fn delete_log(&mut self, cx: &mut Context, folder: String, log: LogId) {
+        self.hold_folder(&folder);
+        self.operations.submit(cx, StoreOp::Delete { log, aside: false }, Operation::Delete { folder });
+    }
+
+    /// Renames a log's folder to a name ending in `-stray`, and releases its name like `delete_log`.
+    pub(crate) fn rename_stray(&mut self, cx: &mut Context, folder: String, log: LogId) {
+        self.hold_folder(&folder);
+        self.operations.submit(cx, StoreOp::Delete { log, aside: true }, Operation::Delete { folder });
+    }
+
+    /// Records that a log of no topic stays in place and blocks its folder name.
+    pub(crate) fn keep_stray(&mut self, folder: String, dir: DirId) {
+        self.folders.strays.insert(folder, dir);
+    }
+
+    pub(crate) fn stray_dir(&self, folder: &str) -> Option<DirId> {
+        self.folders.strays.get(folder).copied()
+    }
+
+    /// Keeps new logs from using this name until the matching `release_folder`.
+    pub(crate) fn hold_folder(&mut self, folder: &str) {
+        *self.folders.held.entry(folder.to_owned()).or_default() += 1;
+    }
+
+    /// Returns whether that was the last hold on the name.
+    pub(crate) fn release_folder(&mut self, folder: &str) -> bool {
+        let holds = self.folders.held.get_mut(folder).expect("the folder was held");
+        *holds -= 1;
+        *holds == 0 && self.folders.held.remove(folder).is_some()
+    }
+
+    pub(crate) fn is_folder_held(&self, folder: &str) -> bool {
+        self.folders.held.contains_key(folder)
+    }
+
+    /// Whether any deletion is unfinished.
+    pub(crate) fn is_deleting(&self) -> bool {
+        !self.folders.held.is_empty()
+    }
+}
