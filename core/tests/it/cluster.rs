@@ -324,7 +324,7 @@ fn fenced_brokers_are_described_to_who_asks_for_them() {
 
 #[test]
 fn a_voter_that_has_moved_tells_where_it_is() {
-    passes!("a voter listens elsewhere than the others think");
+    passes!("a voter's address has changed");
     let mut bench = Bench::among(&[], |config| config.quorum.initial.voters[0].endpoints[0].port = 1);
     let ports = |bench: &mut Bench| {
         let partitions = vec![QuorumPartition { partition_index: PartitionIndex(0) }];
@@ -413,7 +413,7 @@ fn leaders_stay_where_they_are_if_nothing_is_to_balance_them() {
 
 #[test]
 fn an_unclean_leader_is_elected_as_soon_as_its_topic_allows_it() {
-    passes!("a partition that nobody led gets an unclean leader, since its topic allows it now");
+    passes!("a leaderless partition gets an unclean leader after a config change");
     let mut pair = Pair::new(&[]);
     let topic = pair.create(&[2, 1], &[("min.insync.replicas", "1")]);
     assert_eq!(pair.other_sets_isr(topic, &[2]), E::NONE);
@@ -580,7 +580,7 @@ fn end_of_t(bench: &Bench) -> i64 {
 /// The only way back is to repair it: what was acknowledged is there then, once.
 #[test]
 fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
-    passes!("a void log stays in a directory that has gone offline");
+    passes!("a stale log stays in a directory that has gone offline");
     for begins in [0, 1] {
         for steps in 0.. {
             let mut pair = Pair::new(&[]);
@@ -612,8 +612,8 @@ fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
 /// A full disk keeps a replica where it is, or makes it wait; either way it plays on when there is room.
 #[test]
 fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
-    passes!("a move fails when the copy is whole");
-    passes!("the file of void logs could not be saved");
+    passes!("a move fails after its future log has caught up");
+    passes!("the stale log file could not be saved");
     for full in [0, 1] {
         for begins in [0, 1] {
             for steps in 0.. {
@@ -641,7 +641,7 @@ fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
 /// What a replica left behind in a directory that is offline is void once the replica comes back elsewhere: whenever the node crashes, one log is left.
 #[test]
 fn a_replica_that_comes_back_while_its_directory_is_offline_has_one_log() {
-    passes!("a new log waits until the controller knows where the replica lies");
+    passes!("a new log waits until the controller knows the replica's directory");
     for steps in 0.. {
         let mut pair = Pair::new(&[]);
         pair.create(&[1, 2], &[]);
@@ -690,7 +690,7 @@ fn a_replica_with_two_logs_is_offline_until_it_moves_away() {
 /// A log that is opened anew is copied anew: the copy before goes, and the one in its place is void all the same.
 #[test]
 fn a_log_that_is_opened_anew_in_the_midst_of_a_move_is_copied_anew() {
-    passes!("a copy is made anew in the place of one that is gone");
+    passes!("a move restarts in the place of a deleted future log");
     for steps in 0.. {
         let (mut pair, is_done) = moving(steps);
         pair.bench.refuse_append("t-0");
@@ -730,7 +730,7 @@ fn a_copy_in_a_directory_that_has_failed_stays_void_when_another_one_cannot_be_m
 
 #[test]
 fn a_copy_that_is_still_being_deleted_stays_void_when_the_next_one_is_given_up() {
-    passes!("a copy is given up while the one before it is being deleted");
+    passes!("a move is cancelled while the previous future log is being deleted");
     let mut pair = with_an_idle_copy();
     pair.bench.refuse_append("t-0");
     pair.bench.begin_produce("t");
@@ -818,7 +818,7 @@ fn hold_switch(pair: &mut Pair, from: u16, to: u16) {
 
 #[test]
 fn a_topic_that_is_deleted_while_its_copy_takes_its_place_leaves_neither_log() {
-    passes!("a replica goes while its copy takes its place");
+    passes!("a replica is deleted while it switches to its future log");
     let mut pair = Pair::new(&[]);
     hold_switch(&mut pair, 0, 1);
     let topics = vec![DeleteTopicState { name: Some("t".to_owned()), ..Default::default() }];
@@ -834,7 +834,7 @@ fn a_topic_that_is_deleted_while_its_copy_takes_its_place_leaves_neither_log() {
 
 #[test]
 fn a_replica_stays_in_use_where_it_is_when_the_directory_of_its_copy_fails_at_the_last_moment() {
-    passes!("a replica stays, since the directory that it moves to went offline");
+    passes!("a switch is rolled back because the target directory went offline");
     let mut pair = Pair::new(&[]);
     hold_switch(&mut pair, 0, 1);
     pair.bench.break_second(true);
@@ -870,7 +870,7 @@ fn a_replica_is_offline_until_its_new_directory_is_back_when_both_fail_at_the_la
 
 #[test]
 fn a_replica_that_comes_back_and_leaves_again_while_its_old_log_is_deleted_gets_no_new_one() {
-    passes!("a replica moves away again before its folder is free");
+    passes!("a replica is reassigned again before its folder is free");
     let mut pair = Pair::new(&[]);
     pair.create(&[1, 2], &[]);
     pair.bench.send(CLIENT, 0, reassigned(&[2]));
@@ -888,7 +888,7 @@ fn a_replica_that_comes_back_and_leaves_again_while_its_old_log_is_deleted_gets_
 
 #[test]
 fn a_copy_begins_anew_when_what_it_was_about_to_read_is_deleted() {
-    passes!("records were deleted before a copy had them");
+    passes!("records were deleted before a move had copied them");
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[("segment.ms", "1")]);
     for _ in 0..3 {

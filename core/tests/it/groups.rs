@@ -226,7 +226,7 @@ fn groups_begin_anew_when_their_topic_is_deleted() {
 
 #[test]
 fn groups_that_cannot_be_read_are_not_taken_for_empty_and_are_read_again() {
-    passes!("groups that could not be read are read again");
+    passes!("a coordinator loads a partition again after a failed read");
     let mut bench = ready();
     assert_eq!(committed(bench.ask(9, commit_request("", -1, 42))), E::NONE);
     bench.refuse_loads(Some("__consumer_offsets"));
@@ -240,7 +240,7 @@ fn groups_that_cannot_be_read_are_not_taken_for_empty_and_are_read_again() {
 /// It would not read that commit, though its followers get it, and the next coordinator would tell another offset.
 #[test]
 fn a_coordinator_that_leads_anew_reads_its_groups_when_all_of_them_is_written() {
-    passes!("a coordinator waits for what it has yet to write");
+    passes!("a coordinator waits for its own writes before it loads");
     const OFFSETS: &str = "__consumer_offsets";
     let mut trio = Trio::new(&[("offsets.topic.num.partitions", "1")]);
     let topic = CreatableTopic { name: "t".to_owned(), num_partitions: 2, replication_factor: 1, ..Default::default() };

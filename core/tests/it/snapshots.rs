@@ -57,7 +57,7 @@ fn a_node_starts_from_its_snapshot_and_the_log_behind_it() {
 
 #[test]
 fn a_damaged_snapshot_is_passed_over_while_the_log_is_whole() {
-    passes!("a snapshot of the metadata was no good");
+    passes!("a metadata snapshot is corrupt at startup");
     let mut bench = Bench::new(&[("metadata.log.max.record.bytes.between.snapshots", "1")]);
     create(&mut bench, "a");
     let damaged = snapshots(&bench);
@@ -234,14 +234,14 @@ fn said_by_who_asks_again(change: fn(&mut Response)) -> String {
 
 #[test]
 fn a_snapshot_that_is_damaged_on_its_way_is_not_taken_and_is_fetched_again() {
-    passes!("a fetched snapshot is damaged");
+    passes!("a fetched snapshot is corrupt");
     let said = said_by_who_asks_again(|response| pieces(response).for_each(|piece| flip(&mut piece.unaligned_records)));
     assert!(said.lines().any(|line| line.starts_with("the leader's snapshot") && line.contains("is damaged")), "{said}");
 }
 
 #[test]
 fn a_replica_that_is_refused_a_piece_of_a_snapshot_begins_again() {
-    passes!("a piece of a snapshot is refused");
+    passes!("a chunk of a snapshot is refused");
     let said = said_by_who_asks_again(|response| pieces(response).for_each(|piece| piece.error_code = ErrorCode::SNAPSHOT_NOT_FOUND));
     assert!(!said.contains("damaged") && !said.contains("no good"), "a leader may well have a newer one by now: {said}");
 }

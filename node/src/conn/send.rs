@@ -4,7 +4,6 @@ use super::flow::Flow;
 use crate::fs::{File, Fs};
 use crate::net::{Sendable, Writer, write_memory};
 use crate::store::{Awaited, Files};
-use bytes::Bytes;
 use klamm_core::probe;
 use klamm_core::store::Region;
 use klamm_core::wire::Chunk;
@@ -107,6 +106,7 @@ fn in_file(chunk: &Chunk) -> Option<Region> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use klamm_core::passes;
     use std::pin::pin;
     use std::sync::Mutex;

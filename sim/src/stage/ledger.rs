@@ -46,7 +46,7 @@ impl Ledger {
     /// It had no reason.
     pub(crate) fn halted(&mut self, why: &str, bites: Bites) -> Result<bool, String> {
         // A stop leaves no mark of a clean end beside a log that has rotted, and says so.
-        if (why.contains("Damaged {") || why.contains("the log is corrupt")) && bites.rotten > 0 {
+        if why.contains("the log is corrupt") && bites.rotten > 0 {
             return Ok(false);
         }
         // A halt is heard of when the last answers have left, which may be after room was made.
@@ -55,10 +55,7 @@ impl Ledger {
         // Without room the metadata log takes nothing: the broker stops, as Kafka does, and starts again when the operator has made room.
         // Nor is there room for the mark of a clean end: the next start scans the logs. Nor, on a new disk, for its lock.
         if was_full
-            && (why.contains("metadata log")
-                || why.ends_with("Full")
-                || why.ends_with("the disk is full")
-                || why.contains(&ErrorKind::StorageFull.to_string()))
+            && (why.contains("metadata log") || why.ends_with("the disk is full") || why.contains(&ErrorKind::StorageFull.to_string()))
         {
             return Ok(false);
         }

@@ -80,7 +80,7 @@ fn the_ids_of_directories_are_written_down_once_a_full_disk_has_room() {
 /// Without it the next process would count as one that has lost something.
 #[test]
 fn the_broker_epoch_is_written_down_once_a_full_disk_has_room() {
-    passes!("a broker writes down its epoch when its disk has room again");
+    passes!("a broker saves its epoch when its disk has room again");
     let mut trio = Trio::new(&[]);
     let node = others(controller(&trio))[0];
     trio.kill(node);
@@ -269,7 +269,7 @@ fn a_replica_that_returns_gets_a_new_log_where_a_copy_of_its_old_one_was_left() 
 /// the second place was lost, and an empty log in the first one counted as holding everything.
 #[test]
 fn a_replica_does_not_leave_a_place_before_the_controller_is_seen_to_know_it() {
-    passes!("a copy waits until the controller knows where its log lies");
+    passes!("a move waits until the controller knows the current directory");
     let mut trio = Trio::new(&[]);
     let [node, follower] = others(controller(&trio))[..] else { panic!("two others") };
     trio.lose(node, ApiKey::AssignReplicasToDirs);
@@ -327,7 +327,7 @@ fn a_follower_that_never_rests_takes_nothing_for_a_moment_so_that_it_can_move() 
 
 #[test]
 fn a_log_that_there_was_no_room_to_make_is_made_when_there_is() {
-    passes!("what a full disk refused a log is done");
+    passes!("a log operation that a full disk refused is completed");
     for node in [1, 2, 3] {
         let mut trio = Trio::new(&[]);
         trio.fill_disk(node);

@@ -93,7 +93,7 @@ fn a_follower_that_lacks_what_was_deleted_begins_where_its_leader_does() {
 /// Seed 100 of three nodes: such a follower took nothing of what it was sent, and asked for it again and again.
 #[test]
 fn a_follower_begins_with_the_batch_in_which_its_leaders_log_begins() {
-    passes!("a follower begins with a batch in which its leader's log begins");
+    passes!("a follower restarts with a batch that straddles its leader's log start");
     let mut trio = with_records(&[], 4);
     let late = trio.followers("t")[0];
     trio.kill(late);
@@ -446,7 +446,7 @@ fn a_connection_that_was_given_up_does_not_speak_for_a_broker() {
 /// A refusal may be older than what was heard since, from a process that has its door open by now.
 #[test]
 fn a_broker_that_speaks_while_its_door_is_tried_is_fenced_by_its_session_only() {
-    passes!("a broker whose door is shut speaks again");
+    passes!("a broker that refused a probe has reconnected");
     let mut trio = with_records(&[], 4);
     let controller = controller(&trio);
     let dead = others(controller)[0];
@@ -754,7 +754,7 @@ fn fetched(response: &mut Response, of_metadata: bool) -> impl Iterator<Item = &
 
 #[test]
 fn a_batch_that_is_damaged_on_its_way_is_not_taken_in_and_is_fetched_again() {
-    passes!("a fetched batch is damaged");
+    passes!("a fetched batch is corrupt");
     let mut trio = with_records(&[], 4);
     let follower = trio.followers("t")[0];
     trio.tamper(follower, Some(|response| fetched(response, false).filter_map(|data| data.records.as_mut()).for_each(flip)));
@@ -769,7 +769,7 @@ fn a_batch_that_is_damaged_on_its_way_is_not_taken_in_and_is_fetched_again() {
 
 #[test]
 fn metadata_that_are_damaged_on_their_way_are_not_taken_in_and_are_fetched_again() {
-    passes!("a fetched batch of the metadata log is damaged");
+    passes!("a fetched batch of the metadata log is corrupt");
     let mut trio = with_records(&[], 1);
     let controller = controller(&trio);
     let node = others(controller)[0];
@@ -792,7 +792,7 @@ fn out_of_range(data: &mut PartitionData) {
 /// As Kafka answers where it does not know the follower's epoch.
 #[test]
 fn a_follower_that_is_only_told_that_it_is_out_of_range_cuts_its_log_where_the_leaders_ends() {
-    passes!("a follower's log ends behind its leader's");
+    passes!("a follower's log ends above its leader's");
     let mut trio = with_records(&[], 4);
     let (former, others) = (trio.leader("t"), trio.followers("t"));
     others.iter().for_each(|node| trio.starve(*node, true));
@@ -825,7 +825,7 @@ fn a_follower_that_was_out_of_range_keeps_its_log_where_the_leader_holds_its_end
 /// An emptied log keeps its newest epoch, of which its leader may never have had a record. There is nothing to cut: it would be told the same for ever.
 #[test]
 fn an_empty_log_that_is_in_sync_forgets_an_epoch_that_its_leader_does_not_know() {
-    passes!("an empty log forgets of which epoch it was");
+    passes!("an empty log forgets its last leader epoch");
     let mut trio = with_records(&[], 4);
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
     // A replica that is taken away ends the epoch.

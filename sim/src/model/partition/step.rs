@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 /// These timers fire of themselves as soon as they are next, while the bound allows: somebody tries again, and it does not matter when.
-const FREE: [&str; 2] = ["a rest from fetching", "a change of an ISR"];
+const FREE: [&str; 2] = ["replica fetch backoff", "ISR change retry"];
 /// A process that has started is up by then.
 const BOOT_STEPS: usize = 64;
 
