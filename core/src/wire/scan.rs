@@ -3,6 +3,8 @@
 //! Memory use does not depend on the number or size of records, keys, values or headers: nothing is kept but a small buffer and the codec's own
 //! state. This is how the broker reads records that clients wrote; `record::Records` builds whole records, for consumers.
 
+mod buffered;
+
 use super::batch::{Batch, BatchHeader, Compression};
 use super::compress::{self, BadCompression, Encoder};
 use super::record::{BadRecords, put_varint};
@@ -64,7 +66,7 @@ pub(crate) fn finished<T>(scanned: Result<T, ScanError>) -> Result<Result<T, Sca
 }
 
 /// The fields of a record before its key.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     /// Its position in the batch, from zero.
     pub(crate) index: i32,
@@ -85,7 +87,7 @@ impl Head {
 }
 
 /// Which of a record's key and value are not null.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Body {
     pub(crate) has_key: bool,
     pub(crate) has_value: bool,
@@ -171,6 +173,27 @@ impl<'a> Scanner<'a> {
             return Err(MALFORMED);
         }
         Ok(Some(Head { index, offset_delta, create_time }))
+    }
+
+    /// `next_record` and `body` in one step. The previous record must have been read completely.
+    #[inline]
+    pub(crate) fn next_checked_record(&mut self) -> Result<Option<(Head, Body)>, ScanError> {
+        if self.next_index < self.header.records
+            && let Some(record) = buffered::parse(&self.buffer[self.at..], self.header, self.next_index)
+        {
+            self.work.spend(work::RECORD + record.headers * work::HEADER)?;
+            self.next_index += 1;
+            self.at += record.bytes;
+            self.record_end = self.position();
+            return Ok(Some((record.head, record.body)));
+        }
+        self.next_streamed_record()
+    }
+
+    #[inline(never)]
+    fn next_streamed_record(&mut self) -> Result<Option<(Head, Body)>, ScanError> {
+        let Some(head) = self.next_record()? else { return Ok(None) };
+        Ok(Some((head, self.body(|_| {})?)))
     }
 
     /// Reads and checks the rest of the current record. `key` receives the key in pieces.

@@ -44,7 +44,7 @@ pub(crate) fn summarize(batch: &Batch, limit: usize, work: &mut Work) -> Result<
     let is_compressed = batch.header().compression() != Some(Compression::None);
     scan(batch, Origin::Producer { limit }, work, |scanner| {
         let mut summary = Summary { has_null_key: false, earliest: Timestamp::NONE, latest: Timestamp(i64::MIN) };
-        while let Some(head) = scanner.next_record()? {
+        while let Some((head, body)) = scanner.next_checked_record()? {
             // Kafka requires consecutive offsets only in compressed batches.
             if is_compressed && head.offset_delta != head.index {
                 return Err(MALFORMED);
@@ -54,7 +54,7 @@ pub(crate) fn summarize(batch: &Batch, limit: usize, work: &mut Work) -> Result<
                 summary.earliest = time;
             }
             summary.latest = summary.latest.max(time);
-            summary.has_null_key |= !scanner.body(|_| {})?.has_key;
+            summary.has_null_key |= !body.has_key;
         }
         Ok(summary)
     })

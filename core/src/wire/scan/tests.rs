@@ -75,6 +75,28 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
+    fn the_fast_path_agrees_with_the_streaming_path(
+        sizes in prop::collection::vec(0..300_usize, 1..6),
+        changes in prop::collection::vec((any::<prop::sample::Index>(), prop_oneof![0..4_u8, any::<u8>()]), 0..3),
+    ) {
+        let valid = built(Compression::None, &sizes);
+        let mut bytes = valid.records().to_vec();
+        prop_assert!(buffered::parse(&bytes, valid.header(), 0).is_some());
+        for (at, byte) in changes {
+            *at.get_mut(&mut bytes) = byte;
+        }
+        let batch = batch::build(*valid.header(), &bytes);
+        let read = |next: fn(&mut Scanner<'_>) -> Result<Option<(Head, Body)>, ScanError>| {
+            let mut work = Work::unlimited();
+            let all = scan(&batch, Origin::Producer { limit: PLAIN_BYTES_MAX }, &mut work, |scanner| {
+                std::iter::from_fn(|| next(scanner).transpose()).collect::<Result<Vec<_>, _>>()
+            });
+            (all, work.spent())
+        };
+        prop_assert_eq!(read(|scanner| scanner.next_checked_record()), read(|scanner| scanner.next_streamed_record()));
+    }
+
+    #[test]
     fn streaming_compaction_writes_the_same_batch_as_whole_records_do(
         which in 0..5usize,
         chosen in prop::collection::vec((0..20_000usize, any::<bool>()), 1..5),
