@@ -223,6 +223,7 @@ impl Plan {
         Self { disks: 2, move_dirs, faults, ..self }
     }
 
+    #[cold]
     fn drawn(seed: u64) -> Self {
         let mut rng = rng::stream(seed, "plan");
         let rng = &mut rng;
@@ -375,6 +376,7 @@ impl Plan {
 
     /// The same on so many nodes; on 0, the seed says on how many.
     #[must_use]
+    #[cold]
     pub fn on(self, nodes: u32) -> Self {
         let mut rng = rng::stream(self.seed, "cluster");
         let nodes = if nodes == 0 { some_nodes(&mut rng::stream(self.seed, "nodes")) } else { nodes };
@@ -540,6 +542,8 @@ fn operator(rng: &mut Rng) -> Option<u64> {
     *pick(rng, &[None, Some(SECOND), Some(4 * SECOND)])
 }
 
+// Inlined into every caller, the generator makes them very slow to compile.
+#[inline(never)]
 fn pick<'a, T>(rng: &mut Rng, from: &'a [T]) -> &'a T {
     &from[rng.random_range(0..from.len())]
 }
