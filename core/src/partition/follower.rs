@@ -1,7 +1,7 @@
-//! A follower's data: whom it follows, and what it knows to be committed. What it fetches is decided in the broker, for all of a leader's
+//! The follower state of a partition: its leader and its high watermark. The broker's fetcher decides what to fetch, for all of a leader's
 //! partitions together.
 //!
-//! Holds: `high` ≤ the log's end; a tail that diverges is cut before a high watermark is taken up (KAFKA-14704).
+//! Invariants: `high` ≤ the log end offset, and a diverging tail is truncated before the leader's high watermark is adopted (KAFKA-14704).
 
 use crate::id::{BrokerId, LeaderEpoch, Offset};
 use crate::log::Log;
@@ -9,34 +9,34 @@ use crate::request::Token;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// A follower's data.
+/// The state of a follower replica.
 #[derive(Clone, Debug)]
 pub struct Follower {
-    /// The leadership that it follows.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// Who leads; `None` while nobody does.
+    /// The leader, or `None` if the partition has none.
     pub leader: Option<BrokerId>,
     /// Its log.
     pub log: Log,
-    /// Fetches of clients, to be looked at again when more is committed.
+    /// Delayed consumer fetches, rechecked when the high watermark advances.
     pub fetches: BTreeSet<Token>,
     high: Offset,
     leader_start: Offset,
 }
 
-/// What a follower does whose end its leader does not hold.
+/// What a follower does after `OFFSET_OUT_OF_RANGE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Astray {
-    /// The leader has deleted what it lacks, or has nothing of what it holds: drop the whole log, and begin here.
+    /// The leader has deleted the records that the follower needs, or the logs do not overlap. Delete the whole log and start at this offset.
     Begin(Offset),
-    /// The leader never had all of it: cut the log so that it ends here; what else differs, the epochs tell.
+    /// The follower is ahead of the leader. Truncate to this offset; the leader epochs reveal any further divergence.
     Cut(Offset),
-    /// The leader holds it by now: fetch again.
+    /// The offset is now within the leader's log. Fetch again.
     Fetch,
 }
 
 impl Follower {
-    /// Follows `leader` with this log, of which everything below `high` is known to be committed.
+    /// Creates the follower state for `log`, in which everything below `high` is known to be committed.
     #[must_use]
     pub fn new(epoch: LeaderEpoch, leader: Option<BrokerId>, log: Log, high: Offset) -> Self {
         let high = high.clamp(log.start(), log.end());
@@ -44,17 +44,18 @@ impl Follower {
         Self { epoch, leader, log, fetches: BTreeSet::new(), high, leader_start }
     }
 
-    /// Up to where records are known to be committed.
+    /// The high watermark.
     #[must_use]
     pub fn high(&self) -> Offset {
         self.high
     }
 
-    /// Where to go on, when the leader's log holds `held`.
+    /// Decides how to continue, given the offset range `held` of the leader's log.
     #[must_use]
     pub fn astray(&self, held: &Range<Offset>) -> Astray {
         let end = self.log.end();
-        // KAFKA-2143: an end behind the leader's was taken for one below its begin. A log that begins behind the leader's end has nothing in common with it.
+        // KAFKA-2143: an end offset above the leader's was mistaken for one below the leader's start offset. A log that starts above the
+        // leader's end offset does not overlap with the leader's log.
         if end < held.start || self.log.start() > held.end {
             Astray::Begin(held.start)
         } else if end > held.end {
@@ -64,20 +65,20 @@ impl Follower {
         }
     }
 
-    /// The leader said that everything below `high` is committed. Returns whether that is news.
+    /// Applies the high watermark of a fetch response. Returns whether the local one advanced.
     pub fn told_high(&mut self, high: Offset) -> bool {
         let high = high.clamp(self.log.start(), self.log.end());
-        let news = high > self.high;
+        let has_advanced = high > self.high;
         self.high = self.high.max(high);
-        news
+        has_advanced
     }
 
-    /// The leader said that its log starts at `start`. It says so once: what cannot be followed yet is followed later.
+    /// Records the leader's log start offset. The leader sends it only once, so it is kept until it can be applied.
     pub fn told_start(&mut self, start: Offset) {
         self.leader_start = self.leader_start.max(start);
     }
 
-    /// Where this log may start. Behind what is durable here a crash would leave an empty log that remembers no producer.
+    /// The highest allowed log start offset. Above the durable end offset, a crash would leave an empty log without producer state.
     #[must_use]
     pub fn start(&self) -> Offset {
         self.leader_start.min(self.high).min(self.log.durable())
@@ -96,7 +97,7 @@ mod tests {
     use crate::log::{Ops, Recovered};
     use crate::time::Timestamp;
 
-    fn astray(log: Range<i64>, held: Range<i64>) -> Astray {
+    fn out_of_range(log: Range<i64>, held: Range<i64>) -> Astray {
         let (start, end) = (Offset(log.start), Offset(log.end));
         let found = Recovered { start, end, segments: vec![Segment::empty(start)], ..Recovered::empty() };
         let log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, found);
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_waits_for_what_is_durable() {
+    fn the_log_start_offset_does_not_pass_the_durable_end() {
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         let none = Properties::new();
         let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
@@ -115,19 +116,23 @@ mod tests {
         assert_eq!(follower.start(), Offset(0));
         follower.log.wrote(Offset(1));
         follower.log.synced_to(Offset(1));
-        assert_eq!(follower.start(), Offset(1), "though the leader says nothing more of it");
+        assert_eq!(follower.start(), Offset(1), "the leader does not have to send it again");
     }
 
     #[test]
-    fn only_a_log_that_has_nothing_in_common_with_the_leaders_is_dropped() {
-        assert_eq!(astray(0..9, 10..20), Astray::Begin(Offset(10)));
-        assert_eq!(astray(9..9, 10..10), Astray::Begin(Offset(10)), "the leader has deleted everything");
-        assert_eq!(astray(15..21, 10..20), Astray::Cut(Offset(20)));
-        assert_eq!(astray(0..21, 0..0), Astray::Cut(Offset(0)));
-        assert_eq!(astray(21..21, 0..0), Astray::Begin(Offset(0)), "an unclean leader has nothing, and this replica deleted everything");
-        assert_eq!(astray(21..25, 10..20), Astray::Begin(Offset(10)));
+    fn only_a_log_that_does_not_overlap_the_leaders_is_deleted() {
+        assert_eq!(out_of_range(0..9, 10..20), Astray::Begin(Offset(10)));
+        assert_eq!(out_of_range(9..9, 10..10), Astray::Begin(Offset(10)), "the leader has deleted everything");
+        assert_eq!(out_of_range(15..21, 10..20), Astray::Cut(Offset(20)));
+        assert_eq!(out_of_range(0..21, 0..0), Astray::Cut(Offset(0)));
+        assert_eq!(
+            out_of_range(21..21, 0..0),
+            Astray::Begin(Offset(0)),
+            "an unclean leader has nothing, and this replica deleted everything"
+        );
+        assert_eq!(out_of_range(21..25, 10..20), Astray::Begin(Offset(10)));
         for end in [10, 15, 20] {
-            assert_eq!(astray(0..end, 10..20), Astray::Fetch, "the leader wrote on meanwhile");
+            assert_eq!(out_of_range(0..end, 10..20), Astray::Fetch, "the leader has appended in the meantime");
         }
     }
 }

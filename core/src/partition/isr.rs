@@ -1,10 +1,10 @@
-//! Who must have a record before it counts: the in-sync replicas, and the changes of them that are not confirmed yet.
+//! The in-sync replicas (ISR), which must have a record before it is committed, and pending changes to them.
 //!
 //! ```text
-//!   maximal ISR = confirmed members ∪ those of the proposal: pending joiners count, leavers count until they are confirmed to be out (KIP-497)
+//!   maximal ISR = confirmed ISR ∪ proposed ISR: a joining replica counts at once, a leaving one until its removal is confirmed (KIP-497)
 //! ```
 //!
-//! Decides who may join and who must leave. Never speaks to the controller.
+//! Decides which replicas may join and which must leave. The caller sends the proposals to the controller.
 
 use crate::id::{BrokerId, Offset};
 use crate::time::Instant;
@@ -13,27 +13,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-/// What the leader knows of another replica.
+/// The leader's view of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Replica {
-    /// Its durable end: what it last asked from. `None` before its first fetch in this epoch.
+    /// Its last fetch offset, which is its durable end offset. `None` before its first fetch in this epoch.
     end: Option<Offset>,
-    /// Where its log begins; `Offset::UNKNOWN` before its first fetch in this epoch.
+    /// Its log start offset. `Offset::UNKNOWN` before its first fetch in this epoch.
     start: Offset,
-    /// When it last had everything that the leader had.
+    /// When it was last caught up with the leader.
     caught_up: Instant,
-    /// When it last fetched, and the leader's end then.
+    /// The time of its last fetch, and the leader's end offset at that time.
     fetched: (Instant, Offset),
-    /// The registration under which it fetches (KIP-903).
+    /// The broker epoch of its last fetch (KIP-903).
     broker_epoch: i64,
 }
 
-/// What follows when the controller refuses a proposal.
+/// The result of the controller rejecting a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// What is confirmed counts, and nothing else.
+    /// The rejection is final. Only the confirmed ISR counts.
     ForGood,
-    /// What is confirmed has to be asked for.
+    /// An earlier attempt may still be accepted. The confirmed ISR must be proposed to withdraw it.
     TakesBack,
 }
 
@@ -44,9 +44,9 @@ pub struct Isr {
     replicas: BTreeMap<BrokerId, Replica>,
     confirmed: BTreeSet<BrokerId>,
     proposed: Option<BTreeSet<BrokerId>>,
-    /// Who was proposed before, by a question that may yet be granted.
+    /// The members of earlier proposals that may still be accepted.
     doubted: BTreeSet<BrokerId>,
-    /// Under which registrations those had fetched that were proposed, when they were.
+    /// The broker epoch of each proposed member at the time of the proposal.
     proposed_epochs: BTreeMap<BrokerId, i64>,
     partition_epoch: i32,
     min: usize,
@@ -55,7 +55,7 @@ pub struct Isr {
 }
 
 impl Isr {
-    /// The replicas that the controller assigned, none of them heard of yet. All get the time that a laggard gets.
+    /// Starts from the controller's assignment. No follower has fetched yet, and each gets the full lag time from `now`.
     #[must_use]
     pub fn new(me: BrokerId, replicas: &[BrokerId], isr: &[BrokerId], partition_epoch: i32, now: Instant) -> Self {
         let mut new = Self {
@@ -74,7 +74,7 @@ impl Isr {
         new
     }
 
-    /// Only `me`.
+    /// An ISR whose only replica is `me`.
     #[must_use]
     pub fn alone(me: BrokerId) -> Self {
         Self::new(me, &[me], &[me], 0, Instant::default())
@@ -83,60 +83,60 @@ impl Isr {
     fn assign(&mut self, replicas: &[BrokerId], now: Instant) {
         self.replicas.retain(|id, _| replicas.contains(id));
         for id in replicas.iter().filter(|id| **id != self.me) {
-            let unheard = Replica { end: None, start: Offset::UNKNOWN, caught_up: now, fetched: (now, Offset(i64::MAX)), broker_epoch: -1 };
-            self.replicas.entry(*id).or_insert(unheard);
+            let initial = Replica { end: None, start: Offset::UNKNOWN, caught_up: now, fetched: (now, Offset(i64::MAX)), broker_epoch: -1 };
+            self.replicas.entry(*id).or_insert(initial);
         }
     }
 
-    /// What the controller confirmed.
+    /// The ISR that the controller confirmed.
     #[must_use]
     pub fn confirmed(&self) -> &BTreeSet<BrokerId> {
         &self.confirmed
     }
 
-    /// The change that the controller has not confirmed.
+    /// The proposed ISR that the controller has not confirmed yet.
     #[must_use]
     pub fn proposed(&self) -> Option<&BTreeSet<BrokerId>> {
         self.proposed.as_ref()
     }
 
-    /// The partition's epoch at the controller, as far as it is known here.
+    /// The latest known partition epoch.
     #[must_use]
     pub fn partition_epoch(&self) -> i32 {
         self.partition_epoch
     }
 
-    /// `min.insync.replicas`
+    /// Sets `min.insync.replicas`.
     pub fn set_min(&mut self, min: usize) {
         self.min = min;
     }
 
-    /// Whether the controller knows in which directory the leader's log lies: nothing is committed before.
+    /// Sets whether the controller knows the directory of the leader's log. Nothing is committed until it does.
     pub fn set_placed(&mut self, is_placed: bool) {
         self.is_placed = is_placed;
     }
 
-    /// Whether the metadata lists eligible leader replicas.
+    /// Sets whether the metadata lists eligible leader replicas (ELR).
     pub fn set_has_elr(&mut self, has_elr: bool) {
         self.has_elr = has_elr;
     }
 
-    /// Whether the controller has removed members and keeps them eligible. They would miss what is committed now, so nothing is until
-    /// the leader has confirmed the ISR.
+    /// Whether the controller has removed members and keeps them in the ELR. They would miss newly committed records, so nothing is committed
+    /// until the leader has confirmed the ISR.
     #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
         self.has_elr && !self.is_under_min()
     }
 
-    /// How many must be in sync: what is configured, but no more than there are replicas, of which a reassignment may make more.
-    fn least(&self) -> usize {
+    /// The effective minimum ISR size: `min.insync.replicas`, capped at the number of replicas, which a reassignment may raise.
+    fn effective_min(&self) -> usize {
         self.min.clamp(1, self.replicas.len() + 1)
     }
 
-    /// Whether too few are in sync: nothing more is committed then, and acks=all is refused.
+    /// Whether the ISR is below the minimum. The high watermark then does not advance, and acks=all is rejected.
     #[must_use]
     pub fn is_under_min(&self) -> bool {
-        self.confirmed.len() < self.least()
+        self.confirmed.len() < self.effective_min()
     }
 
     /// Whether all replicas are confirmed to be in sync.
@@ -150,13 +150,14 @@ impl Isr {
         self.confirmed.contains(&id) || self.proposed.as_ref().is_some_and(joins) || joins(&self.doubted)
     }
 
-    /// Who counts: the maximal ISR, in no order, and some more than once.
+    /// The members of the maximal ISR, unordered and possibly repeated.
     pub fn counting(&self) -> impl Iterator<Item = &BrokerId> {
         self.confirmed.iter().chain(self.proposed.iter().flatten()).chain(&self.doubted)
     }
 
-    /// Up to where every member of the maximal ISR has the log durable, the leader up to `own`; `None` while one of them has not been heard of,
-    /// the leader is not [placed](Self::set_placed), or too few are in sync (KIP-966: what is committed then could be lost with an election from the ELR).
+    /// The lowest durable end offset in the maximal ISR; `own` is the leader's. `None` if a member has not fetched yet, the leader's
+    /// [directory is not assigned](Self::set_placed), or the ISR is [unconfirmed](Self::is_unconfirmed) or below the minimum (KIP-966: records
+    /// committed then could be lost in an election from the ELR).
     #[must_use]
     pub fn committed(&self, own: Offset) -> Option<Offset> {
         if !self.is_placed || (self.is_under_min() && !mutant!(HwUnderMin)) || (self.is_unconfirmed() && !mutant!(IsrUnconfirmed)) {
@@ -166,14 +167,14 @@ impl Isr {
         members.map(|(_, replica)| replica.end).try_fold(own, |least, end| Some(least.min(end?)))
     }
 
-    /// The least log start of the leader, `own`, and of those replicas that live; `Offset::UNKNOWN` while one of them has not been heard of.
+    /// The lowest log start offset of the leader (`own`) and the live followers. `Offset::UNKNOWN` if one of them has not fetched yet.
     #[must_use]
-    pub fn low(&self, own: Offset, lives: impl Fn(BrokerId) -> bool) -> Offset {
-        self.replicas.iter().filter(|(id, _)| lives(**id)).map(|(_, replica)| replica.start).fold(own, Offset::min)
+    pub fn low(&self, own: Offset, is_live: impl Fn(BrokerId) -> bool) -> Offset {
+        self.replicas.iter().filter(|(id, _)| is_live(**id)).map(|(_, replica)| replica.start).fold(own, Offset::min)
     }
 
-    /// Of the confirmed members that `may` and hold `offset`, or end there, the one that has most; then the one that had everything last. Who is not in sync
-    /// may lag further and further behind (KAFKA-14372).
+    /// Selects a read replica among the confirmed members that satisfy `may` and whose log contains `offset` or ends there: the highest end
+    /// offset wins, then the latest caught-up time. Replicas outside the ISR are excluded because their lag is unbounded (KAFKA-14372).
     #[must_use]
     pub fn fullest(&self, offset: Offset, may: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
         let is_member = |id: &BrokerId| self.confirmed.contains(id) || mutant!(PreferredNotInSync);
@@ -182,22 +183,22 @@ impl Isr {
         members.max_by_key(|(id, replica)| (replica.end, replica.caught_up, **id)).map(|(id, _)| *id)
     }
 
-    /// Up to where as many members of the ISR as must be in sync have the log durable: where a broken leader acknowledges.
+    /// The offset that the minimum number of ISR members have made durable. Used only by the `AckMinIsrOnly` mutant.
     pub(super) fn reached_by_min(&self, own: Offset) -> Option<Offset> {
         let members = self.replicas.iter().filter(|(id, _)| self.confirmed.contains(*id)).filter_map(|(_, replica)| replica.end);
         let mut ends: Vec<Offset> = members.chain([own]).collect();
         ends.sort_unstable_by(|one, other| other.cmp(one));
-        ends.get(self.least() - 1).copied()
+        ends.get(self.effective_min() - 1).copied()
     }
 
-    /// `id` fetches from the end of what it `has`: all of that is durable. `end` is the leader's.
+    /// Records a fetch from `id`, whose log durably holds the range `has`. `end` is the leader's end offset.
     pub fn fetched(&mut self, now: Instant, id: BrokerId, broker_epoch: i64, has: Range<Offset>, end: Offset) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let offset = has.end;
         if offset >= end {
             replica.caught_up = now;
         } else if offset >= replica.fetched.1 {
-            // What the leader had at the fetch before is there now: it was in sync then.
+            // It has reached the leader's end offset as of its previous fetch, so it was caught up at that time.
             replica.caught_up = replica.caught_up.max(replica.fetched.0);
         }
         replica.fetched = (now, end);
@@ -205,7 +206,7 @@ impl Isr {
         replica.broker_epoch = broker_epoch;
     }
 
-    /// For so long nobody could fetch: that is not held against anyone.
+    /// Excludes `pause`, during which no follower could fetch, from every follower's lag.
     pub fn paused(&mut self, pause: Duration) {
         for replica in self.replicas.values_mut() {
             replica.caught_up = replica.caught_up.after(pause);
@@ -213,7 +214,7 @@ impl Isr {
         }
     }
 
-    /// The registration under which `id` had fetched when it was proposed; −1 where it had not. A later one may have come back with less (KIP-903).
+    /// The broker epoch of `id` when it was proposed, or −1 if it had not fetched. A later incarnation may have fewer records (KIP-903).
     #[must_use]
     pub fn proposed_epoch(&self, id: BrokerId) -> i64 {
         if mutant!(ProposalNamesNewest) {
@@ -222,7 +223,7 @@ impl Isr {
         self.proposed_epochs.get(&id).copied().unwrap_or(-1)
     }
 
-    /// The durable end of `id`, if it is a replica that was heard of.
+    /// The durable end offset of `id`, if it is a follower that has fetched.
     #[must_use]
     pub fn end_of(&self, id: BrokerId) -> Option<Offset> {
         self.replicas.get(&id).and_then(|replica| replica.end)
@@ -234,8 +235,8 @@ impl Isr {
         self.replicas.get(&id).is_none_or(|replica| now.since(replica.fetched.0) > lag_max)
     }
 
-    /// The ISR to propose when those join that may, of all replicas that have everything up to `reached`: the high watermark, and the start of this
-    /// leader's epoch (KAFKA-7128: the high watermark may lag right after an election).
+    /// The expanded ISR to propose, if any. Adds the followers that satisfy `may` and have fetched up to `reached`: both the high watermark and
+    /// the start of the leader epoch (KAFKA-7128: the high watermark may lag right after an election).
     #[must_use]
     pub fn joined(&self, reached: Offset, may: impl Fn(BrokerId, i64) -> bool) -> Option<BTreeSet<BrokerId>> {
         if self.proposed.is_some() {
@@ -252,7 +253,7 @@ impl Isr {
         Some(isr)
     }
 
-    /// The ISR to propose without those that have not had everything for longer than `lag_max`. `end` is the leader's.
+    /// The shrunk ISR to propose, if a member has not been caught up for longer than `lag_max`. `end` is the leader's end offset.
     #[must_use]
     pub fn shrunk(&self, now: Instant, lag_max: Duration, end: Offset) -> Option<BTreeSet<BrokerId>> {
         if self.proposed.is_some() {
@@ -264,33 +265,33 @@ impl Isr {
         (isr.len() < self.confirmed.len()).then_some(isr)
     }
 
-    /// When the next replica may have to leave.
+    /// The earliest time at which a member can exceed `lag_max`.
     #[must_use]
     pub fn next_laggard(&self, lag_max: Duration) -> Option<Instant> {
         let members = self.replicas.iter().filter(|(id, _)| self.confirmed.contains(*id));
         members.map(|(_, replica)| replica.caught_up.after(lag_max)).min()
     }
 
-    /// A change goes to the controller.
+    /// Records a proposal that is being sent to the controller.
     pub fn propose(&mut self, isr: BTreeSet<BrokerId>) {
-        assert!(self.proposed.is_none(), "one change of the ISR at a time");
+        assert!(self.proposed.is_none(), "only one ISR change may be in flight");
         self.proposed_epochs = isr.iter().filter_map(|id| Some((*id, self.replicas.get(id)?.broker_epoch))).collect();
         self.proposed = Some(isr);
     }
 
-    /// A copy of the proposal was refused, and an older one may yet be granted: what is confirmed is asked for, which moves the partition's epoch, so that
-    /// no copy counts any more. Until then all of them do.
-    fn take_back(&mut self) {
+    /// Withdraws a rejected proposal of which an earlier attempt may still be accepted. Proposing the confirmed ISR bumps the partition epoch,
+    /// which invalidates all attempts. Until then, their members stay in the maximal ISR.
+    fn withdraw(&mut self) {
         self.doubted.extend(self.proposed.take().into_iter().flatten());
         self.propose(self.confirmed.clone());
     }
 
-    /// The controller refused the proposal. Where no older copy of it may yet be granted, it was not and will not be carried out; but one that it takes
-    /// back may.
+    /// Handles the rejection of the proposal. It is final unless an earlier attempt may still be accepted (`may_be_granted`), or the
+    /// proposal was itself withdrawing one that may.
     pub fn refused(&mut self, may_be_granted: bool) -> Refusal {
         if may_be_granted || !self.doubted.is_empty() {
             if !mutant!(ProposalNotTakenBack) {
-                self.take_back();
+                self.withdraw();
             }
             return Refusal::TakesBack;
         }
@@ -298,31 +299,33 @@ impl Isr {
         Refusal::ForGood
     }
 
-    /// The controller's answer to the proposal, which may come before the metadata by which it was decided. Whoever is out by it counts until the metadata
-    /// says so: a minimum that was raised before may have made it eligible (KIP-966), and what was committed without it would be lost with its election.
+    /// Handles the acceptance of the proposal, which may arrive before the metadata that it was based on. A removed member counts until that
+    /// metadata arrives: if the minimum was raised earlier, the member may be in the ELR (KIP-966), and electing it would lose records
+    /// committed without it.
     pub fn granted(&mut self, replicas: &[BrokerId], isr: &[BrokerId], partition_epoch: i32, now: Instant) {
         let mut former = self.confirmed.iter().chain(&self.doubted);
         let is_ahead = partition_epoch > self.partition_epoch && !mutant!(GrantedAhead);
         if is_ahead && !former.all(|member| isr.contains(member)) {
-            probe!("a smaller ISR is granted ahead of the metadata");
+            probe!("an ISR shrink is accepted ahead of the metadata");
             return;
         }
-        // Nor may a larger one let go what waited: by the minimum of now it may still be too small, and who is eligible lacks that.
+        // An expansion must not advance the high watermark early either. Under the current minimum the ISR may still be too small, and the
+        // ELR would lack those records.
         if is_ahead && self.is_under_min() && !mutant!(GrownAhead) {
-            probe!("an ISR that was too small grows ahead of the metadata");
+            probe!("an ISR below the minimum expands ahead of the metadata");
             return;
         }
         self.decided(replicas, isr, partition_epoch, now);
     }
 
-    /// What the controller has decided; an older decision than the last one changes nothing.
+    /// Applies the controller's partition state, unless its partition epoch is not newer than the known one.
     pub fn decided(&mut self, replicas: &[BrokerId], isr: &[BrokerId], partition_epoch: i32, now: Instant) {
         if partition_epoch <= self.partition_epoch {
             return;
         }
         self.partition_epoch = partition_epoch;
         self.confirmed = isr.iter().copied().collect();
-        // Whatever was proposed was made for an older epoch: it has been carried out, or will be refused.
+        // Any proposal was made for an older partition epoch, so it has been applied or will be rejected.
         self.proposed = None;
         self.doubted.clear();
         self.assign(replicas, now);
@@ -334,11 +337,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_minimum_is_what_is_configured_as_soon_as_there_are_replicas_enough() {
+    fn the_configured_minimum_applies_once_there_are_enough_replicas() {
         let [me, second, third] = [1, 2, 3].map(BrokerId);
         let mut isr = Isr::new(me, &[me], &[me], 0, Instant(0));
         isr.set_min(2);
-        assert!(!isr.is_under_min(), "a topic with one replica takes records");
+        assert!(!isr.is_under_min(), "a topic with one replica accepts records");
         isr.decided(&[me, second, third], &[me], 1, Instant(1));
         assert!(isr.is_under_min());
         assert_eq!(isr.committed(Offset(5)), None);
@@ -351,7 +354,7 @@ mod tests {
         let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
         let mut isr = Isr::new(me, &[me, other], &[me, other], 0, at(0));
         isr.fetched(at(10), other, 7, Offset(0)..Offset(5), Offset(5));
-        // From 20 on, for so long.
+        // The pause lasts from second 20 to second 60.
         isr.paused(Duration::from_secs(40));
         assert_eq!(isr.shrunk(at(60), lag_max, Offset(6)), None, "a record is appended before it could fetch");
         assert_eq!(isr.shrunk(at(80), lag_max, Offset(6)), None);
@@ -359,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_may_yet_be_granted_to_join_counts_until_the_epoch_moves() {
+    fn a_possibly_accepted_member_counts_until_the_partition_epoch_changes() {
         let [me, other] = [1, 2].map(BrokerId);
         let mut isr = Isr::new(me, &[me, other], &[me], 0, Instant(0));
         isr.fetched(Instant(1), other, 7, Offset(0)..Offset(5), Offset(5));
@@ -371,14 +374,15 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_doubt_is_taken_back_until_that_is_granted() {
+    fn a_withdrawal_is_repeated_until_it_is_accepted() {
         let [me, other, third] = [1, 2, 3].map(BrokerId);
         let mut isr = Isr::new(me, &[me, other, third], &[me, other], 0, Instant(0));
         isr.fetched(Instant(1), other, 7, Offset(0)..Offset(9), Offset(9));
         isr.fetched(Instant(1), third, 5, Offset(0)..Offset(9), Offset(9));
         isr.propose([me, other, third].into());
         assert_eq!(isr.refused(true), Refusal::TakesBack);
-        // What takes it back names a life of `other` that is over, so no copy of that will be granted; `third` is gone and holds everything up else.
+        // The withdrawal has a stale broker epoch of `other`, so no attempt of it can be accepted. `third` is down, and would block the high
+        // watermark unless the withdrawal is repeated.
         isr.fetched(Instant(2), other, 8, Offset(0)..Offset(12), Offset(12));
         assert_eq!(isr.refused(false), Refusal::TakesBack);
         assert_eq!((isr.proposed(), isr.proposed_epoch(other), isr.committed(Offset(12))), (Some(&[me, other].into()), 8, Some(Offset(9))));
@@ -389,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_out_counts_until_the_metadata_says_so() {
+    fn a_removed_member_counts_until_the_metadata_confirms_the_removal() {
         let [me, other] = [1, 2].map(BrokerId);
         let mut isr = Isr::new(me, &[me, other], &[me, other], 0, Instant(0));
         isr.fetched(Instant(1), other, 7, Offset(0)..Offset(5), Offset(9));
@@ -407,13 +411,13 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_proposed_as_it_was_when_it_had_caught_up() {
+    fn a_proposal_keeps_the_broker_epoch_in_which_the_member_caught_up() {
         let [me, other] = [1, 2].map(BrokerId);
         let mut isr = Isr::new(me, &[me, other], &[me], 0, Instant(0));
         isr.fetched(Instant(1), other, 7, Offset(0)..Offset(5), Offset(5));
-        let joined = isr.joined(Offset(5), |_, _| true).expect("it has everything");
+        let joined = isr.joined(Offset(5), |_, _| true).expect("the follower is caught up");
         isr.propose(joined);
-        // On a new disk.
+        // The follower restarts with an empty disk.
         isr.fetched(Instant(2), other, 8, Offset(0)..Offset(0), Offset(5));
         assert_eq!(isr.proposed_epoch(other), 7);
     }

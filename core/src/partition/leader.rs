@@ -1,6 +1,6 @@
-//! The leader of a partition decides when an append is committed. Never sees records or a disk.
+//! The leader state of a partition, which decides when an append is committed. It reads no records and does no I/O.
 //!
-//! Holds: `high` ≤ the durable end of every member of the maximal ISR that was heard of, and `high` never goes back.
+//! Invariants: `high` ≤ the durable end offset of every member of the maximal ISR that has fetched, and `high` never decreases.
 
 use crate::id::{LeaderEpoch, Offset};
 use crate::log::Log;
@@ -10,58 +10,58 @@ use crate::partition::wait::Waits;
 use crate::request::Token;
 use std::collections::BTreeSet;
 
-/// Who waits for a watermark of a partition: one partition's place in a produce request's answer.
+/// One partition of a produce request that waits for a watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProduceWait {
     /// The request.
     pub token: Token,
-    /// The partition's place in the request.
+    /// The partition's position in the request.
     pub at: usize,
 }
 
-/// Who says what is committed.
+/// The rule that determines the high watermark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Commit {
-    /// Everything that all in-sync replicas have.
+    /// A record is committed when all in-sync replicas have it.
     Isr(Isr),
-    /// The metadata quorum: a majority of its voters.
+    /// A record is committed when a majority of the metadata quorum's voters have it.
     Quorum,
 }
 
-/// A leader's data.
+/// The state of a leader replica.
 #[derive(Clone, Debug)]
 pub struct Leader {
-    /// The epoch of this leadership.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// The log's end when it began. Before `high` has reached it, what is committed is not fully known (KIP-207).
+    /// The log end offset at the start of this epoch. Until `high` reaches it, `high` may be below the previous leader's (KIP-207).
     pub epoch_start: Offset,
     /// Its log.
     pub log: Log,
-    /// Wait for the log to be written (acks=1).
+    /// Produce requests that wait for the local write (acks=1).
     pub until_written: Waits<ProduceWait>,
-    /// Wait for the high watermark (acks=all).
+    /// Produce requests that wait for the high watermark (acks=all).
     pub until_high: Waits<ProduceWait>,
-    /// Fetches of clients, to be looked at again when the high watermark moves.
+    /// Delayed consumer fetches, rechecked when the high watermark advances.
     pub fetches: BTreeSet<Token>,
-    /// Fetches of replicas, to be looked at again when something was written.
+    /// Delayed follower fetches, rechecked after a write.
     pub replica_fetches: BTreeSet<Token>,
-    /// Who says what is committed.
+    /// The rule that determines the high watermark.
     pub commit: Commit,
     high: Offset,
 }
 
-/// The high watermark moved.
+/// The high watermark advanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Advanced {
-    /// To here.
+    /// The new high watermark.
     pub high: Offset,
 }
 
 impl Leader {
-    /// Leads `log`, of which everything below `high` is known to be committed.
+    /// Creates the leader state for `log`, in which everything below `high` is known to be committed.
     #[must_use]
     pub fn new(epoch: LeaderEpoch, log: Log, high: Offset, commit: Commit) -> Self {
-        // A majority of the quorum may have what this disk has not yet.
+        // A majority of the quorum may have records that are not yet durable locally.
         let limit = if matches!(commit, Commit::Quorum) { log.end() } else { log.durable() };
         let high = high.clamp(log.start(), limit.max(log.start()));
         Self {
@@ -77,7 +77,7 @@ impl Leader {
         }
     }
 
-    /// The high watermark: end of what all in-sync replicas have; readers stop here.
+    /// The high watermark. All in-sync replicas have the records below it, and consumers read only those.
     #[must_use]
     pub fn high(&self) -> Offset {
         self.high
@@ -89,7 +89,7 @@ impl Leader {
         self.high
     }
 
-    /// The in-sync replicas, where they decide.
+    /// The ISR. `None` for the metadata log.
     #[must_use]
     pub fn isr(&self) -> Option<&Isr> {
         match &self.commit {
@@ -98,7 +98,7 @@ impl Leader {
         }
     }
 
-    /// The in-sync replicas, where they decide.
+    /// The ISR. `None` for the metadata log.
     pub fn isr_mut(&mut self) -> Option<&mut Isr> {
         match &mut self.commit {
             Commit::Isr(isr) => Some(isr),
@@ -106,32 +106,32 @@ impl Leader {
         }
     }
 
-    /// Whether what was committed before this leadership is known: until then nobody may be told where the log ends (KIP-207).
+    /// Whether the high watermark has reached the start of this epoch. Until then, the latest offset must not be reported (KIP-207).
     #[must_use]
     pub fn knows_its_end(&self) -> bool {
         self.high >= self.epoch_start || mutant!(ElectServesLowHw)
     }
 
-    /// Up to where acks=all is met: what is committed.
+    /// The offset below which acks=all is satisfied: the high watermark.
     pub fn acknowledged(&self) -> Offset {
         let by_min = if mutant!(AckMinIsrOnly) { self.isr().and_then(|isr| isr.reached_by_min(self.log.durable())) } else { None };
         by_min.unwrap_or_default().max(self.high)
     }
 
-    /// Moves the high watermark as far as the in-sync replicas allow.
+    /// Advances the high watermark as far as the ISR allows.
     pub fn advance(&mut self) -> Option<Advanced> {
         let committed = self.isr()?.committed(self.log.durable())?;
         self.advance_to(committed)
     }
 
-    /// Moves the high watermark to `high`, if that lies further on.
+    /// Advances the high watermark to `high`, if that is higher.
     pub fn advance_to(&mut self, high: Offset) -> Option<Advanced> {
         if high <= self.high {
             return None;
         }
-        // A majority of voters may have what this leader's own disk has not.
+        // A majority of voters may have records that are not yet durable locally.
         let limit = if matches!(self.commit, Commit::Quorum) { self.log.end() } else { self.log.durable() };
-        assert!(high <= limit, "the high watermark {high} of {} would pass {limit}", self.log.name());
+        assert!(high <= limit, "the high watermark {high} of {} would exceed {limit}", self.log.name());
         self.high = high;
         Some(Advanced { high })
     }

@@ -1,4 +1,4 @@
-//! One replica of one partition on this broker: what role it plays, and the data of that role.
+//! A local replica of a partition: its role, and the state of that role.
 
 pub mod follower;
 pub mod isr;
@@ -17,75 +17,75 @@ use isr::Isr;
 use leader::Leader;
 use std::sync::Arc;
 
-/// A partition by its topic's identity: a topic that is deleted and created again has other partitions.
+/// Identifies a partition by topic id, so the partitions of a deleted and recreated topic are distinct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId {
-    /// Which topic.
+    /// The topic id.
     pub topic: Uuid,
-    /// Which of its partitions.
+    /// The partition index.
     pub index: PartitionIndex,
 }
 
 /// A replica of a partition on this broker.
 #[derive(Clone, Debug)]
 pub struct Partition {
-    /// Which.
+    /// The partition.
     pub id: PartitionId,
     /// The topic's name.
     pub topic: Arc<str>,
     /// The topic's configuration.
     pub config: Arc<TopicConfig>,
-    /// Where its log lies.
+    /// The log directory.
     pub dir: DirId,
-    /// Its log's handle.
+    /// The store's handle for the log.
     pub log: LogId,
-    /// Whose records it holds.
+    /// The component that writes its records.
     pub owner: Owner,
-    /// Grows when what was given to the store before no longer counts: the log was cut, or is recovered anew.
+    /// The incarnation of the log. Incremented when the log is truncated or recovered again, which invalidates store operations in flight.
     pub life: u32,
-    /// What was known to be committed when it last played a role.
+    /// The high watermark when the replica was last a leader or follower.
     pub high: Offset,
-    /// A bad batch that was found in its log, which is used nevertheless until another replica is to lead.
+    /// A corrupt batch found in the log. The log stays in use until another replica can take over as leader.
     pub damage: Option<Damage>,
-    /// How it led last: while its log is opened anew it does not lead, but what it asked the controller for may be granted.
+    /// The previous leader state. The replica does not lead while its log is reopened, but its pending ISR change may still be accepted.
     pub led: Option<Led>,
-    /// The batch with which its log is to begin, as soon as that is open.
+    /// The batch to append first, once the log is open.
     pub first: Option<Batch>,
-    /// What of its log a full disk refused to do, until that is done.
+    /// The log operation that failed because the disk was full, until it succeeds.
     pub refused: Option<Shape>,
-    /// What it does now.
+    /// The current role.
     pub role: Role,
 }
 
-/// A bad batch in a log that is in use.
+/// A corrupt batch in a log that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// Where it was found.
+    /// The offset of the corruption.
     pub at: Offset,
-    /// No other live replica had everything then.
+    /// No other live replica had all records when it was found.
     pub is_last: bool,
 }
 
-/// What is done to a log as a whole; meanwhile its replica plays no role.
+/// An operation on a whole log. While it runs, the replica is neither leader nor follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// It is made, empty.
+    /// Creates an empty log.
     Create,
-    /// It is recovered from its files.
+    /// Recovers the log from its files.
     Reopen,
-    /// It is cut.
+    /// Truncates the log.
     Truncate {
-        /// Its end is there, or below.
+        /// The log ends at or below this offset afterwards.
         to: Offset,
     },
-    /// All that it holds is dropped.
+    /// Deletes all records and starts the log at a new offset.
     Restart {
-        /// It begins and ends there.
+        /// The new log start and end offset.
         at: Offset,
     },
 }
 
-/// Whose records a partition holds: who is told when its high watermark moves.
+/// The component that writes a partition's records, and is notified when its high watermark advances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Owner {
     /// Clients produce to it.
@@ -96,13 +96,13 @@ pub enum Owner {
     Controller,
 }
 
-/// The topic that holds the cluster's metadata; it is not listed among the topics.
+/// The topic that holds the cluster metadata. Topic listings omit it.
 pub const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The topic that holds groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 impl Owner {
-    /// Whose the topic of that name is.
+    /// The owner of the topic with this name.
     #[must_use]
     pub fn of(topic: &str) -> Self {
         match topic {
@@ -122,18 +122,18 @@ impl Owner {
     }
 }
 
-/// What a replica does.
+/// The role of a replica.
 #[derive(Clone, Debug)]
 pub enum Role {
-    /// Its log is being made, cut or recovered.
+    /// The log is being created, truncated or recovered.
     Opening,
-    /// It takes appends and serves reads.
+    /// Accepts appends and serves reads.
     Leader(Box<Leader>),
-    /// It fetches what its leader has.
+    /// Replicates from the leader.
     Follower(Box<Follower>),
-    /// Its log cannot be used.
+    /// The log is unusable.
     Offline {
-        /// What happened.
+        /// The cause.
         why: String,
         /// What is lost.
         loss: Loss,
@@ -143,29 +143,29 @@ pub enum Role {
 /// Why a replica is offline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Loss {
-    /// Its log directory, until the operator has done something.
+    /// The log directory is offline until the operator intervenes.
     Directory,
-    /// Only its log: a bad batch lies below the recovery point.
+    /// Only this log is unusable: it has a corrupt batch below the recovery point.
     Log,
-    /// Nothing: there was no room to do with its log what had to be done. As soon as there is, it is done.
+    /// No data is lost. A log operation failed because the disk is full, and is retried when there is space.
     Room,
-    /// Its log, and the controller counts on this replica no longer: it may be filled anew.
+    /// The log is lost and the controller no longer relies on this replica, so it may be re-replicated.
     Given,
 }
 
-/// What a leader leaves for the time when it leads on in the same epoch.
+/// The state that a leader keeps in case it resumes in the same leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Led {
-    /// In which it led.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// Who was in sync, and what was proposed of that.
+    /// The ISR, including any pending change.
     pub isr: Isr,
-    /// When it ceased to.
+    /// When it stopped leading.
     pub until: Instant,
 }
 
 impl Role {
-    /// What is left of it if it ends now.
+    /// The leader state to keep if this role ends now.
     #[must_use]
     pub fn led(&self, now: Instant) -> Option<Led> {
         match self {
@@ -177,13 +177,13 @@ impl Role {
 }
 
 impl Partition {
-    /// The log's folder.
+    /// The name of the log's folder.
     #[must_use]
     pub fn folder(&self) -> String {
         format!("{}-{}", self.topic, self.id.index)
     }
 
-    /// The leader's data, if this replica leads.
+    /// The leader state, if this replica is the leader.
     #[must_use]
     pub fn leader(&self) -> Option<&Leader> {
         match &self.role {
@@ -192,7 +192,7 @@ impl Partition {
         }
     }
 
-    /// The leader's data, if this replica leads.
+    /// The leader state, if this replica is the leader.
     pub fn leader_mut(&mut self) -> Option<&mut Leader> {
         match &mut self.role {
             Role::Leader(leader) => Some(leader),
@@ -200,7 +200,7 @@ impl Partition {
         }
     }
 
-    /// The follower's data, if this replica follows.
+    /// The follower state, if this replica is a follower.
     #[must_use]
     pub fn follower(&self) -> Option<&Follower> {
         match &self.role {
@@ -209,7 +209,7 @@ impl Partition {
         }
     }
 
-    /// The follower's data, if this replica follows.
+    /// The follower state, if this replica is a follower.
     pub fn follower_mut(&mut self) -> Option<&mut Follower> {
         match &mut self.role {
             Role::Follower(follower) => Some(follower),
@@ -236,13 +236,13 @@ impl Partition {
         }
     }
 
-    /// Whether its log, which is open, still holds a bad batch that was found in it.
+    /// Whether the log is open and still contains the corrupt batch that was found in it.
     #[must_use]
     pub fn holds_damage(&self) -> bool {
         self.damage.zip(self.open_log()).is_some_and(|(damage, log)| damage.at >= log.start())
     }
 
-    /// Up to where records are known to be committed.
+    /// The high watermark.
     #[must_use]
     pub fn high(&self) -> Offset {
         match &self.role {

@@ -1,9 +1,9 @@
-//! Answers parked on an offset. A watermark that moves releases, in one cut, all that waited for it.
+//! Operations that wait for an offset. When a watermark advances, all that it has reached are released together.
 
 use crate::id::Offset;
 use std::collections::BTreeMap;
 
-/// What waits for a watermark to reach an offset, in the order of offsets, then of arrival.
+/// Waiters for a watermark, ordered by offset and then by arrival.
 #[derive(Clone, Debug)]
 pub struct Waits<T> {
     parked: BTreeMap<(Offset, u64), T>,
@@ -23,24 +23,24 @@ impl<T> Waits<T> {
         self.arrivals += 1;
     }
 
-    /// Takes out everything that waited for `reached` or less, in order.
+    /// Removes and returns the waiters for offsets up to `reached`, in order.
     pub fn release(&mut self, reached: Offset) -> Vec<T> {
         let rest = self.parked.split_off(&(reached.plus(1), 0));
         std::mem::replace(&mut self.parked, rest).into_values().collect()
     }
 
-    /// Takes out everything: the watermark will not move any more.
+    /// Removes and returns all waiters, for when the watermark will no longer advance.
     pub fn fail(&mut self) -> Vec<T> {
         std::mem::take(&mut self.parked).into_values().collect()
     }
 
-    /// How many wait.
+    /// The number of waiters.
     #[must_use]
     pub fn len(&self) -> usize {
         self.parked.len()
     }
 
-    /// Whether none waits.
+    /// Whether there are no waiters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.parked.is_empty()
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watermark_releases_what_it_reached_in_order() {
+    fn waiters_are_released_in_order_up_to_the_watermark() {
         let mut waits = Waits::default();
         for (until, name) in [(20, "c"), (10, "a"), (10, "b"), (30, "d")] {
             waits.park(Offset(until), name);
