@@ -1,7 +1,7 @@
-//! The closed vocabulary between the broker and its driver.
+//! The interface between the broker and its driver: inputs and effects.
 //!
-//! No effect depends on the completion of another: what must wait is held inside until its `Stored` arrives. So a driver may start each effect
-//! as soon as it is polled, in order per connection and per log.
+//! No effect depends on the completion of another: the broker holds a dependent effect back until the `Stored` input arrives. A driver may
+//! therefore start each effect as soon as it is polled, in order per connection and per log.
 
 use crate::id::{CallId, ConnId, CorrelationId, ListenerId, Ticket};
 use crate::store::{StoreFault, StoreOp, Stored};
@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 
 pub use crate::net::{Lane, Peer, Unreachable};
 
-/// What the edge makes of a request before the broker decides it: for `Produce` one checked batch for each partition, for all others nothing.
+/// Validates the batches of a request before the broker handles it. Returns one result per partition for `Produce`, and none for other APIs.
 ///
-/// Takes as long as decompressing them takes. A driver that serves many clients uses [`ProduceBatches`](super::ProduceBatches) instead.
+/// Decompresses every batch, which can be slow. A driver that serves many clients uses [`ProduceBatches`](super::ProduceBatches) instead.
 #[must_use]
 pub fn batches_of(body: &Request) -> Vec<Result<Batch, BadBatch>> {
     let Request::Produce(produce) = body else { return Vec::new() };
@@ -25,178 +25,178 @@ pub fn batches_of(body: &Request) -> Vec<Result<Batch, BadBatch>> {
     produce.topic_data.iter().flat_map(|topic| &topic.partition_data).map(|partition| checked(&partition.records)).collect()
 }
 
-/// The batches of an answer to `Fetch`, for each partition in the answer's order; one that is damaged spoils its partition only.
+/// The batches of a `Fetch` response, per partition in response order. A corrupt batch fails only its own partition.
 pub type Fetched = Vec<Result<Vec<Batch>, BadBatch>>;
 
-/// What the edge makes of an answer before the broker takes it: for `Fetch`, for each partition in the answer's order, its whole batches with their
-/// checksums checked. A batch that is cut off at the end is left out: a limit on bytes may cut one.
+/// Extracts the complete batches of a `Fetch` response and verifies their checksums before the broker handles it. A partial batch at the end
+/// is dropped, since a byte limit may truncate the last one.
 ///
 /// # Panics
-/// If records are still in files: an answer that came in has all of them in memory.
+/// If the records are file regions. A received response always has its records in memory.
 #[must_use]
 pub fn fetched_of(body: &Response) -> Fetched {
     let Response::Fetch(fetch) = body else { return Vec::new() };
     let checked = |records: &Option<Records>| match records {
-        Some(records) => Batch::all(&records.bytes().expect("an answer that came in is in memory")),
+        Some(records) => Batch::all(&records.bytes().expect("a received response is in memory")),
         None => Ok(Vec::new()),
     };
     fetch.responses.iter().flat_map(|topic| &topic.partitions).map(|partition| checked(&partition.records)).collect()
 }
 
-/// Something that happened.
+/// An event that the driver passes to the broker.
 #[derive(Clone, Debug, Hash)]
 pub enum Input {
-    /// The instant that `deadline()` named has come, or the driver felt like it.
+    /// The instant returned by `deadline()` has been reached. Spurious ticks are allowed.
     Tick,
     /// A client connected.
     Opened {
-        /// Its name from now on.
+        /// The id of the new connection.
         conn: ConnId,
-        /// Where it came in.
+        /// The listener that accepted it.
         listener: ListenerId,
-        /// From where.
+        /// The client's address.
         peer: SocketAddr,
     },
-    /// A request came in, decoded; inputs of one connection arrive in the order of its bytes.
+    /// A decoded request. The requests of one connection arrive in the order in which they were received.
     Request {
-        /// By which connection.
+        /// The connection.
         conn: ConnId,
-        /// Who asks what, in which version.
+        /// The API, version, correlation id and client id.
         header: RequestHeader,
-        /// What is asked.
+        /// The request body.
         body: Request,
-        /// For `Produce` one entry for each partition in the request's order: its batch, with its checksum checked. Empty for all others.
+        /// For `Produce`, the batch of each partition in request order, with its checksum verified. Empty for other APIs.
         batches: Vec<Result<Batch, BadBatch>>,
     },
-    /// The connection is gone. Nothing is answered there any more.
+    /// A connection was closed. No more responses are sent on it.
     Closed {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
-    /// Another broker answered a call, or did not.
+    /// A call to another node completed or failed.
     Answer {
-        /// Which call.
+        /// The call.
         call: CallId,
-        /// What came of it.
+        /// The response, or why there is none.
         outcome: Result<Response, Unreachable>,
-        /// For an answer to `Fetch`, for each partition in the answer's order: its whole batches, with their checksums checked. Empty for all others.
+        /// For `Fetch`, the complete batches of each partition in response order, with their checksums verified. Empty for other APIs.
         batches: Fetched,
     },
-    /// The store is done with an operation.
+    /// A store operation completed.
     Stored {
-        /// Which.
+        /// The operation.
         ticket: Ticket,
-        /// How it ended.
+        /// Its result.
         outcome: Result<Stored, StoreFault>,
     },
-    /// The operator wants the node to stop: finish what is outstanding, then `Halt::Stopped`.
+    /// A shutdown was requested. The broker finishes outstanding work and then emits `Halt::Stopped`.
     Stop,
 }
 
-/// Something to do.
+/// An action that the driver performs for the broker.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Sends an answer. Answers of a connection come in the order of its requests.
+    /// Sends a response. The responses of a connection are emitted in request order.
     Reply {
-        /// To whom.
+        /// The connection.
         conn: ConnId,
-        /// Which request it answers.
+        /// The correlation id of the request.
         correlation: CorrelationId,
-        /// The version it was asked in.
+        /// The API version of the request.
         version: i16,
-        /// The answer; may hold file regions.
+        /// The response. It may contain file regions.
         body: Response,
     },
-    /// A request that wants no answer (acks=0) is dealt with: its place is free.
+    /// A request without a response (acks=0) is complete and no longer counts as in flight.
     Done {
-        /// Whose.
+        /// The connection.
         conn: ConnId,
-        /// Which request.
+        /// The correlation id of the request.
         correlation: CorrelationId,
     },
-    /// Stop reading from this connection.
+    /// Stops reading from a connection.
     Mute {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
-    /// Read from it again.
+    /// Resumes reading from a connection.
     Unmute {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
-    /// Asks another node; the core owns the time-out. Calls to one peer arrive in the order in which they were made, and are answered in it.
+    /// Sends a request to another node. The core handles the timeout. Calls to one peer are delivered and completed in order.
     Call {
-        /// Comes back with the answer.
+        /// Identifies the call in `Input::Answer`.
         call: CallId,
-        /// Whom, and by which of its connections.
+        /// The target node, and which connection to it to use.
         to: Peer,
-        /// In the highest version that `ApiKey::versions` names, unless the peer is told to be older.
+        /// The API version: the highest in `ApiKey::versions`, unless the peer is known to be older.
         version: i16,
-        /// What.
+        /// The request body.
         body: Request,
     },
-    /// The core no longer waits for this call: the connection that it is outstanding on is closed, and what else waits there comes back as lost.
+    /// Abandons a call by closing its connection. Other calls in flight on that connection fail as lost.
     HangUp {
-        /// Which.
+        /// The call.
         call: CallId,
     },
-    /// Asks the store.
+    /// Submits an operation to the store.
     Store {
-        /// Comes back with the outcome.
+        /// Identifies the operation in `Input::Stored`.
         ticket: Ticket,
-        /// What.
+        /// The operation.
         op: StoreOp,
     },
     /// Closes a connection.
     Close {
-        /// Which.
+        /// The connection.
         conn: ConnId,
-        /// For the log.
+        /// The reason, for logging.
         why: &'static str,
     },
-    /// Something the operator should read in the log.
+    /// Writes a log line.
     Note {
-        /// How bad it is.
+        /// The severity.
         level: Level,
-        /// One sentence.
+        /// The message.
         text: String,
     },
-    /// Stop the process now.
+    /// Stops the process immediately.
     Halt {
-        /// Why.
+        /// The reason.
         why: Halt,
     },
 }
 
-/// How bad something is, for the log.
+/// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Level {
-    /// A milestone.
+    /// A normal state change.
     Info,
-    /// Worth a look.
+    /// A condition that may need attention.
     Warn,
-    /// Something is lost or offline.
+    /// Data is lost, or a resource is offline.
     Error,
 }
 
 /// Why a broker stops itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Halt {
-    /// It was asked to, and everything is on disk: the store may mark a clean shutdown.
+    /// A requested shutdown is complete and all data is on disk. The store may write the clean shutdown marker.
     Stopped,
-    /// It could not register in time. Everything is on disk, as with `Stopped`.
+    /// Registration timed out. All data is on disk, as with `Stopped`.
     Unregistered {
-        /// What kept it from it, and what the operator can do.
+        /// The cause, and what the operator can do.
         why: String,
     },
-    /// The log directory with the metadata log, or the last one, is offline.
+    /// The directory of the metadata log, or the last log directory, is offline.
     DirsOffline {
-        /// What happened.
+        /// The cause.
         why: String,
     },
     /// The metadata log cannot be read.
     Metadata {
-        /// What is wrong.
+        /// The cause.
         why: String,
     },
 }
@@ -227,23 +227,23 @@ mod tests {
     }
 
     #[test]
-    fn each_partition_of_a_fetched_answer_has_its_whole_batches() {
+    fn fetch_response_yields_the_complete_batches_of_each_partition() {
         let (a, b) = (batch("a"), batch("b"));
-        let mut cut = bytes(&[&a, &b]);
-        cut.truncate(cut.len() - 1);
-        let mut damaged = bytes(&[&a, &b]);
-        *damaged.last_mut().expect("not empty") ^= 1;
-        let topics = vec![topic(vec![Some(bytes(&[&a, &b])), None]), topic(vec![Some(damaged), Some(cut), Some(vec![])])];
+        let mut partial = bytes(&[&a, &b]);
+        partial.truncate(partial.len() - 1);
+        let mut corrupt = bytes(&[&a, &b]);
+        *corrupt.last_mut().expect("not empty") ^= 1;
+        let topics = vec![topic(vec![Some(bytes(&[&a, &b])), None]), topic(vec![Some(corrupt), Some(partial), Some(vec![])])];
         let fetched = fetched_of(&FetchResponse { responses: topics, ..FetchResponse::default() }.into());
-        let [whole, null, damaged, cut, empty] = &fetched[..] else { panic!("five partitions: {fetched:?}") };
-        assert_eq!(whole, &Ok(vec![a.clone(), b]));
+        let [complete, null, corrupt, partial, empty] = &fetched[..] else { panic!("five partitions: {fetched:?}") };
+        assert_eq!(complete, &Ok(vec![a.clone(), b]));
         assert_eq!((null, empty), (&Ok(vec![]), &Ok(vec![])));
-        assert!(matches!(damaged, Err(BadBatch::Crc { .. })), "{damaged:?}");
-        assert_eq!(cut, &Ok(vec![a]));
+        assert!(matches!(corrupt, Err(BadBatch::Crc { .. })), "{corrupt:?}");
+        assert_eq!(partial, &Ok(vec![a]));
     }
 
     #[test]
-    fn other_answers_have_no_batches() {
+    fn other_responses_have_no_batches() {
         assert_eq!(fetched_of(&VoteResponse::default().into()), []);
     }
 }

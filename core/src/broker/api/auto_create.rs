@@ -1,6 +1,6 @@
 //! Creates topics on first use: those in `Metadata` requests (`auto.create.topics.enable`), and `__consumer_offsets`.
 //!
-//! Nobody is told when a topic is there. Clients keep asking, and that also repeats a failed attempt.
+//! Clients are not notified when a topic has been created. They keep retrying, which also repeats a failed attempt.
 
 use crate::broker::context::{CallOutcome, Calls, Context};
 use crate::broker::io::Lane;

@@ -1,6 +1,6 @@
 //! `DescribeConfigs` for topics, brokers and groups.
 //!
-//! Source: Kafka's `ConfigHelper`; what it shows was compared with a real 4.3.1 broker.
+//! Follows Kafka's `ConfigHelper`. The output was compared with that of a Kafka 4.3.1 broker.
 
 use crate::config::known::{self, Class};
 use crate::config::layers::Layers;
@@ -22,10 +22,10 @@ type Described = Vec<DescribeConfigsResourceResult>;
 
 pub(crate) fn describe(config: &BrokerConfig, image: &Image, body: &DescribeConfigsRequest) -> DescribeConfigsResponse {
     let (configs, mut seen, mut groups) = (Configs { config, image }, BTreeSet::new(), 0);
-    let describe = |asked: &DescribeConfigsResource| {
-        let is_first = seen.insert((asked.resource_type, asked.resource_name.as_str().to_owned()));
-        groups += usize::from(ResourceKind::of(asked.resource_type) == Some(ResourceKind::Group));
-        configs.describe_resource(asked, body, is_first, groups)
+    let describe = |requested: &DescribeConfigsResource| {
+        let is_first = seen.insert((requested.resource_type, requested.resource_name.as_str().to_owned()));
+        groups += usize::from(ResourceKind::of(requested.resource_type) == Some(ResourceKind::Group));
+        configs.describe_resource(requested, body, is_first, groups)
     };
     DescribeConfigsResponse { results: body.resources.iter().map(describe).collect(), ..Default::default() }
 }
@@ -43,37 +43,37 @@ impl Configs<'_> {
 
     fn describe_resource(
         &self,
-        asked: &DescribeConfigsResource,
+        requested: &DescribeConfigsResource,
         body: &DescribeConfigsRequest,
         is_first: bool,
         groups: usize,
     ) -> DescribeConfigsResult {
-        let wanted = |name: &str| match &asked.configuration_keys {
+        let is_requested = |name: &str| match &requested.configuration_keys {
             Some(keys) if !keys.is_empty() => keys.iter().any(|key| key == name),
             Some(_) | None => true,
         };
-        let described = match ResourceKind::of(asked.resource_type) {
+        let described = match ResourceKind::of(requested.resource_type) {
             _ if !is_first => Err(invalid("Each resource must appear at most once.")),
-            Some(ResourceKind::Topic) => self.describe_topic_settings(&asked.resource_name),
-            Some(ResourceKind::Broker) if asked.resource_name.is_empty() => Ok(self.describe_all_brokers()),
-            Some(ResourceKind::Broker) => self.describe_broker(&asked.resource_name),
-            Some(ResourceKind::BrokerLogger) => Err(invalid("klamm has no log levels that can be changed while it runs.")),
-            Some(ResourceKind::ClientMetrics) => Err(invalid("klamm takes no client metrics.")),
-            Some(ResourceKind::Group) if asked.resource_name.is_empty() => Err(invalid("Group name must not be empty.")),
+            Some(ResourceKind::Topic) => self.describe_topic_settings(&requested.resource_name),
+            Some(ResourceKind::Broker) if requested.resource_name.is_empty() => Ok(self.describe_all_brokers()),
+            Some(ResourceKind::Broker) => self.describe_broker(&requested.resource_name),
+            Some(ResourceKind::BrokerLogger) => Err(invalid("klamm does not support dynamic log levels.")),
+            Some(ResourceKind::ClientMetrics) => Err(invalid("klamm does not support client metrics.")),
+            Some(ResourceKind::Group) if requested.resource_name.is_empty() => Err(invalid("Group name must not be empty.")),
             Some(ResourceKind::Group) if groups > GROUPS_MAX => {
                 Err(invalid(format!("At most {GROUPS_MAX} groups can be described at once.")))
             }
-            Some(ResourceKind::Group) => Ok(self.describe_group_settings(&asked.resource_name)),
-            None => Err(invalid(format!("Unexpected resource type {} for resource {}", asked.resource_type, asked.resource_name))),
+            Some(ResourceKind::Group) => Ok(self.describe_group_settings(&requested.resource_name)),
+            None => Err(invalid(format!("Unexpected resource type {} for resource {}", requested.resource_type, requested.resource_name))),
         };
         let mut result = DescribeConfigsResult {
             error_message: None,
-            resource_type: asked.resource_type,
-            resource_name: asked.resource_name.clone(),
+            resource_type: requested.resource_type,
+            resource_name: requested.resource_name.clone(),
             ..Default::default()
         };
         match described {
-            Ok(configs) => result.configs = configs.into_iter().filter(|c| wanted(&c.name)).map(|c| trim(c, body)).collect(),
+            Ok(configs) => result.configs = configs.into_iter().filter(|c| is_requested(&c.name)).map(|c| trim(c, body)).collect(),
             Err(refusal) => (result.error_code, result.error_message) = (refusal.code, refusal.message),
         }
         result
@@ -97,8 +97,8 @@ impl Configs<'_> {
     fn describe_group_settings(&self, name: &str) -> Described {
         let own = self.image.properties(&Resource { kind: ResourceKind::Group, name: name.to_owned() });
         let entry = |key: &Key| {
-            let of_all = format!("group.{}", key.name);
-            let mut synonyms = self.layers().synonyms(&of_all, &family(&of_all));
+            let broker_key = format!("group.{}", key.name);
+            let mut synonyms = self.layers().synonyms(&broker_key, &synonym_keys(&broker_key));
             let set = own.get(key.name).cloned();
             synonyms.splice(0..0, set.map(|value| Synonym { name: key.name.to_owned(), value: Some(value), source: Source::Group }));
             let value = synonyms.first().and_then(|first| first.value.clone());
@@ -107,36 +107,36 @@ impl Configs<'_> {
         group::keys().iter().map(entry).collect()
     }
 
-    /// What was set for all brokers while they ran.
+    /// The dynamic cluster-wide defaults.
     fn describe_all_brokers(&self) -> Described {
         let set = self.image.properties(&Resource::all_brokers());
         let entry = |(name, value): (&String, &String)| {
-            let Some(key) = broker::key(name) else { return describe_unneeded(name, value, Source::Cluster) };
-            let synonyms = self.layers().synonyms(name, &family(name)).into_iter().filter(|s| s.source == Source::Cluster).collect();
+            let Some(key) = broker::key(name) else { return describe_unused(name, value, Source::Cluster) };
+            let synonyms = self.layers().synonyms(name, &synonym_keys(name)).into_iter().filter(|s| s.source == Source::Cluster).collect();
             describe_key(key, Some(value.clone()), false, synonyms)
         };
         set.iter().map(entry).collect()
     }
 
-    fn describe_broker(&self, asked: &str) -> Result<Described, Refusal> {
+    fn describe_broker(&self, requested: &str) -> Result<Described, Refusal> {
         let me = self.config.id;
-        match asked.parse::<i32>() {
-            Err(_) => return Err(invalid(format!("Broker id must be an integer, but it is: {asked}"))),
-            Ok(id) if id != me.0 || asked != me.to_string() => {
-                return Err(invalid(format!("Unexpected broker id, expected {me} or empty string, but received {asked}")));
+        match requested.parse::<i32>() {
+            Err(_) => return Err(invalid(format!("Broker id must be an integer, but it is: {requested}"))),
+            Ok(id) if id != me.0 || requested != me.to_string() => {
+                return Err(invalid(format!("Unexpected broker id, expected {me} or empty string, but received {requested}")));
             }
             Ok(_) => {}
         }
         let used = broker::keys().iter().map(|key| self.describe_broker_key(key));
-        // What is set and klamm does not need is shown too: it is what the operator wrote.
-        let mut unneeded = BTreeMap::new();
+        // Keys that are set but unused by klamm are listed too, because the operator configured them.
+        let mut unused = BTreeMap::new();
         for (source, properties) in self.layers().each() {
             for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none() && *name != broker::HIDDEN_PROPERTIES) {
-                unneeded.entry(name).or_insert((value, source));
+                unused.entry(name).or_insert((value, source));
             }
         }
-        let unneeded = unneeded.into_iter().map(|(name, (value, source))| describe_unneeded(name, value, source));
-        Ok(used.chain(unneeded).map(|config| self.hide_static_secrets(config)).collect())
+        let unused = unused.into_iter().map(|(name, (value, source))| describe_unused(name, value, source));
+        Ok(used.chain(unused).map(|config| self.hide_static_secrets(config)).collect())
     }
 
     /// Removes the static values that the node marked as hidden, such as those from config providers.
@@ -153,13 +153,13 @@ impl Configs<'_> {
     fn describe_broker_key(&self, key: &Key) -> DescribeConfigsResourceResult {
         let (value, _) = self.layers().of(key);
         let value = if matches!(key.name, "node.id" | "broker.id") { Some(self.config.id.to_string()) } else { value };
-        let synonyms = self.layers().synonyms(key.name, &family(key.name));
+        let synonyms = self.layers().synonyms(key.name, &synonym_keys(key.name));
         describe_key(key, value, !dynamic::is_dynamic(key.name), synonyms)
     }
 }
 
 /// A property that klamm does not use. As in Kafka, the value of an unknown one may be a secret and is hidden.
-fn describe_unneeded(name: &str, value: &str, source: Source) -> DescribeConfigsResourceResult {
+fn describe_unused(name: &str, value: &str, source: Source) -> DescribeConfigsResourceResult {
     let is_sensitive = known::class(name) != Some(Class::Ignored);
     DescribeConfigsResourceResult {
         name: name.to_owned(),
@@ -173,9 +173,9 @@ fn describe_unneeded(name: &str, value: &str, source: Source) -> DescribeConfigs
     }
 }
 
-/// The broker properties that mean the same as `name` in other units, the strongest first.
-fn family(name: &str) -> Vec<&'static Key> {
-    // The scheduler's interval stands in for the other, and not the other way round.
+/// The broker properties that express `name` in other units, in order of precedence.
+fn synonym_keys(name: &str) -> Vec<&'static Key> {
+    // `log.flush.scheduler.interval.ms` is a fallback for `log.flush.interval.ms`, but not the reverse.
     let of_topic = topic::keys().iter().find(|k| k.server.iter().any(|(server, _)| *server == name));
     match of_topic {
         Some(topic_key) if name != "log.flush.scheduler.interval.ms" => {
@@ -200,7 +200,7 @@ fn describe_key(key: &Key, value: Option<String>, read_only: bool, synonyms: Vec
     }
 }
 
-/// Leaves out what was not asked for.
+/// Removes the synonyms and documentation unless they were requested.
 fn trim(mut config: DescribeConfigsResourceResult, body: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
     if !body.include_synonyms {
         config.synonyms.clear();
@@ -211,6 +211,6 @@ fn trim(mut config: DescribeConfigsResourceResult, body: &DescribeConfigsRequest
     config
 }
 
-fn invalid(words: impl Into<String>) -> Refusal {
-    Refusal::new(ErrorCode::INVALID_REQUEST, words)
+fn invalid(message: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::INVALID_REQUEST, message)
 }

@@ -1,4 +1,4 @@
-//! `DescribeTopicPartitions`: topics in the order of their names, page by page (KIP-966).
+//! `DescribeTopicPartitions`: topics sorted by name, with pagination (KIP-966).
 
 use super::cluster::{ClusterView, TOPIC_OPERATIONS, unknown_topic_error};
 use crate::controller::image::{Partition, Topic};
@@ -13,7 +13,7 @@ use crate::wire::api::describe_topic_partitions::{
 use std::collections::BTreeSet;
 
 pub(crate) fn describe(cluster: &ClusterView<'_>, body: &DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
-    if is_sound(body) { page(cluster, body) } else { refused(body) }
+    if has_valid_cursor(body) { page(cluster, body) } else { invalid_request(body) }
 }
 
 fn page(cluster: &ClusterView<'_>, body: &DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
@@ -32,13 +32,13 @@ fn page(cluster: &ClusterView<'_>, body: &DescribeTopicPartitionsRequest) -> Des
             break;
         }
         let Some(topic) = cluster.image.topic(name) else {
-            response.topics.push(missing(name));
+            response.topics.push(unknown_topic(name));
             continue;
         };
         let first = body.cursor.as_ref().filter(|c| c.topic_name == name).map_or(PartitionIndex(0), |c| c.partition_index);
-        let wanted = usize::try_from(left).expect("positive");
-        let shown: Vec<_> = topic.partitions.range(first..).take(wanted).map(|(i, p)| page_partition(cluster, topic.id, *i, p)).collect();
-        let count = i32::try_from(shown.len()).expect("no more than wanted");
+        let limit = usize::try_from(left).expect("positive");
+        let shown: Vec<_> = topic.partitions.range(first..).take(limit).map(|(i, p)| page_partition(cluster, topic.id, *i, p)).collect();
+        let count = i32::try_from(shown.len()).expect("at most the limit");
         response.topics.push(described(topic, shown));
         let next = PartitionIndex(first.0.saturating_add(count));
         if topic.partitions.contains_key(&next) {
@@ -70,14 +70,14 @@ fn page_partition(
     }
 }
 
-/// A cursor must stand on a partition that could be, of a topic that is asked for.
-fn is_sound(body: &DescribeTopicPartitionsRequest) -> bool {
+/// A cursor must name a requested topic and a non-negative partition.
+fn has_valid_cursor(body: &DescribeTopicPartitionsRequest) -> bool {
     let Some(cursor) = &body.cursor else { return true };
     let is_named = body.topics.is_empty() || body.topics.iter().any(|t| t.name == cursor.topic_name);
     is_named && cursor.partition_index.0 >= 0
 }
 
-fn refused(body: &DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
+fn invalid_request(body: &DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
     let topic = |name: &String| DescribeTopicPartitionsResponseTopic {
         error_code: ErrorCode::INVALID_REQUEST,
         name: Some(name.clone()),
@@ -86,7 +86,7 @@ fn refused(body: &DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResp
     DescribeTopicPartitionsResponse { topics: body.topics.iter().map(|t| topic(&t.name)).collect(), ..Default::default() }
 }
 
-fn missing(name: &str) -> DescribeTopicPartitionsResponseTopic {
+fn unknown_topic(name: &str) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic {
         error_code: unknown_topic_error(name),
         name: Some(name.to_owned()),

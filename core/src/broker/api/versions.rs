@@ -1,4 +1,4 @@
-//! `ApiVersions`: what this broker speaks, and the cluster's features (KIP-584). What is not served is not listed.
+//! `ApiVersions`: the APIs and versions that the listener serves, and the cluster's features (KIP-584).
 
 use super::Origin;
 use crate::broker::context::Context;
@@ -14,9 +14,9 @@ use crate::wire::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersions
 /// Whether the voters of the metadata quorum can be changed (KIP-853).
 const KRAFT_FEATURE: &str = "kraft.version";
 
-/// What a client is told that asked for `ApiVersions` in a version that is not spoken: the one range it needs to ask again.
+/// The response to an `ApiVersions` request of an unsupported version. It lists only the range that the client needs to retry.
 ///
-/// To be sent as version 0 (KIP-511); the connection stays.
+/// Must be encoded as version 0 (KIP-511). The connection stays open.
 #[must_use]
 pub fn unsupported_api_versions() -> ApiVersionsResponse {
     ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, api_keys: vec![range(ApiKey::ApiVersions)], ..Default::default() }
@@ -50,12 +50,12 @@ pub(crate) fn describe(cx: &Context, metadata: &MetadataManager, origin: Origin,
     }
 }
 
-/// Whether an API is served to who comes in by a listener of the metadata quorum (`controllers`), or by one of clients and brokers.
+/// Whether an API is served on a controller listener (`controllers`), or on a listener for clients and brokers.
 ///
-/// Source: `listeners` of each of Kafka's message definitions; a request that is not for its listener closes the connection there too.
+/// Source: the `listeners` field of Kafka's message definitions. Kafka also closes a connection that sends a request to the wrong listener.
 pub(super) fn is_served_on_listener(key: ApiKey, controllers: bool) -> bool {
     use ApiKey as K;
-    let is_of_quorum = matches!(
+    let is_controller_only = matches!(
         key,
         K::Vote
             | K::BeginQuorumEpoch
@@ -70,7 +70,7 @@ pub(super) fn is_served_on_listener(key: ApiKey, controllers: bool) -> bool {
             | K::AssignReplicasToDirs
             | K::UpdateRaftVoter
     );
-    let is_of_both = matches!(
+    let is_on_both = matches!(
         key,
         K::Fetch
             | K::ApiVersions
@@ -90,17 +90,17 @@ pub(super) fn is_served_on_listener(key: ApiKey, controllers: bool) -> bool {
             | K::AddRaftVoter
             | K::RemoveRaftVoter
     );
-    is_of_both || is_of_quorum == controllers
+    is_on_both || is_controller_only == controllers
 }
 
 fn range(key: ApiKey) -> ApiVersion {
     let (min, max) = (*key.versions().start(), *key.versions().end());
-    // Older librdkafka compresses nothing unless it sees Produce 0, though nobody speaks it any more (KAFKA-18659).
+    // Older librdkafka versions disable compression unless Produce v0 is listed, although it is no longer supported (KAFKA-18659).
     let min = if key == ApiKey::Produce { 0 } else { min };
     ApiVersion { api_key: key.number(), min_version: min, max_version: max }
 }
 
-/// Kafka's pattern for a client's name and version: letters, digits, dots and dashes, the last two not at an end.
+/// Kafka's pattern for a client's software name and version: letters, digits, dots and dashes, starting and ending with a letter or digit.
 fn is_valid_software_name(text: &str) -> bool {
     let inner = text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-'));
     let is_end = |end: Option<u8>| end.is_some_and(|b| b.is_ascii_alphanumeric());
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_clients_are_judged_by_kafkas_pattern() {
+    fn client_software_names_must_match_kafkas_pattern() {
         for good in ["a", "apache-kafka-java", "2.15.0", "x-1.y"] {
             assert!(is_valid_software_name(good), "{good}");
         }
@@ -122,17 +122,17 @@ mod tests {
     }
 
     #[test]
-    fn what_the_nodes_of_a_cluster_ask_each_other_is_open_to_nobody_else() {
+    fn each_api_is_served_only_on_its_listeners() {
         use ApiKey as K;
-        let open = |key| (is_served_on_listener(key, false), is_served_on_listener(key, true));
+        let served = |key| (is_served_on_listener(key, false), is_served_on_listener(key, true));
         for key in [K::Vote, K::Envelope, K::BrokerHeartbeat, K::AlterPartition, K::UpdateRaftVoter] {
-            assert_eq!(open(key), (false, true), "{key:?}");
+            assert_eq!(served(key), (false, true), "{key:?}");
         }
         for key in [K::Produce, K::Metadata, K::JoinGroup, K::DescribeLogDirs, K::AlterReplicaLogDirs] {
-            assert_eq!(open(key), (true, false), "{key:?}");
+            assert_eq!(served(key), (true, false), "{key:?}");
         }
         for key in [K::ApiVersions, K::Fetch, K::DescribeQuorum, K::CreateTopics, K::DescribeCluster] {
-            assert_eq!(open(key), (true, true), "{key:?}");
+            assert_eq!(served(key), (true, true), "{key:?}");
         }
     }
 

@@ -1,6 +1,6 @@
-//! What an operator watches of a broker, gathered in one look: it costs a few words for each replica here, and nothing between two looks.
+//! A snapshot of the broker's metrics. It is computed on demand, at a small cost per replica and no cost between scrapes.
 //!
-//! Decides nothing. What a number is called, and what it means that it is high, is said where it is shown.
+//! Metric names and help texts are defined where the metrics are exported.
 
 use crate::broker::Broker;
 use crate::broker::context::Context;
@@ -16,111 +16,111 @@ use crate::quorum::Quorum;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A broker as its operator watches it.
+/// The metrics of one broker.
 #[derive(Clone, Debug)]
 pub struct Gauges {
-    /// Which node.
+    /// The node id.
     pub node: BrokerId,
-    /// Why it does not serve, in words for its operator; `None` if it does.
+    /// Why the node is not ready, as a message for the operator. `None` if it is ready.
     pub unready: Option<String>,
-    /// The cluster, as the active controller sees it: only there.
+    /// Cluster-wide metrics. Only the active controller has them.
     pub cluster: Option<ClusterGauges>,
     /// The metadata quorum.
     pub quorum: QuorumGauges,
-    /// The replicas that lie here, but for that of the metadata log; by the names of their topics.
+    /// The local replicas except the metadata log, sorted by topic name.
     pub replicas: Vec<ReplicaGauges>,
-    /// What went in and out since the process began, by the names of the topics.
+    /// Traffic since the process started, by topic name.
     pub traffic: BTreeMap<Arc<str>, Traffic>,
     /// The log directories.
     pub dirs: Vec<DirGauges>,
-    /// Open connections, by the name of their listener.
+    /// Open connections, by listener name.
     pub connections: BTreeMap<String, usize>,
-    /// How often an ISR became smaller here.
+    /// The number of ISR shrinks on this broker.
     pub isr_shrinks: u64,
-    /// How often an ISR became larger here.
+    /// The number of ISR expansions on this broker.
     pub isr_expands: u64,
 }
 
-/// What only the active controller knows.
+/// Cluster-wide metrics of the active controller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterGauges {
-    /// All topics.
+    /// The number of topics.
     pub topics: usize,
-    /// All partitions.
+    /// The number of partitions.
     pub partitions: usize,
     /// Partitions without a leader.
     pub leaderless: usize,
     /// Partitions whose leader is not the preferred one.
     pub imbalanced: usize,
-    /// Brokers that serve.
+    /// Registered brokers that are not fenced.
     pub active_brokers: usize,
-    /// Brokers that are registered and may not lead.
+    /// Registered brokers that are fenced.
     pub fenced_brokers: usize,
 }
 
 /// The metadata quorum, as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuorumGauges {
-    /// Who leads it, where that is known.
+    /// The quorum leader, if known.
     pub leader: Option<BrokerId>,
-    /// In which epoch.
+    /// The current epoch.
     pub epoch: LeaderEpoch,
-    /// Up to where the metadata log is known to be committed.
+    /// The high watermark of the metadata log, if known.
     pub high: Option<Offset>,
-    /// Where the log ends here.
+    /// The local log end offset.
     pub end: Offset,
-    /// What each voter lacks; empty but for the leader.
+    /// The lag of each voter. Empty except on the leader.
     pub lags: Vec<(BrokerId, u64)>,
 }
 
-/// A replica.
+/// The metrics of a local replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaGauges {
-    /// Its topic.
+    /// The topic name.
     pub topic: Arc<str>,
-    /// Which partition of it.
+    /// The partition index.
     pub partition: PartitionIndex,
-    /// The first offset.
+    /// The log start offset.
     pub start: Offset,
-    /// Behind the last one.
+    /// The log end offset.
     pub end: Offset,
-    /// Up to where it is committed.
+    /// The high watermark.
     pub high: Offset,
-    /// Bytes of all its segments.
+    /// The total size of the segments.
     pub bytes: u64,
-    /// How many segments.
+    /// The number of segments.
     pub segments: usize,
-    /// Bytes that the cleaner may clean and has not; `None` of a topic that is not compacted.
+    /// Cleanable bytes that have not been compacted yet. `None` if the topic is not compacted.
     pub uncleaned_bytes: Option<u64>,
-    /// Its log cannot be used.
+    /// Whether the replica is offline.
     pub is_offline: bool,
-    /// What a leader knows of the others.
+    /// Replication metrics, if this replica is the leader.
     pub leader: Option<LeaderGauges>,
 }
 
 /// A partition as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderGauges {
-    /// Assigned replicas.
+    /// The number of assigned replicas.
     pub replicas: usize,
-    /// Those in sync.
+    /// The size of the ISR.
     pub in_sync: usize,
-    /// Fewer than `min.insync.replicas`: acks=all is refused.
+    /// Whether the ISR is smaller than `min.insync.replicas`, so that acks=all is rejected.
     pub is_under_min: bool,
 }
 
-/// A log directory.
+/// The metrics of a log directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirGauges {
-    /// As the operator wrote it.
+    /// The path as configured.
     pub path: String,
-    /// It cannot be used any more.
+    /// Whether the directory is offline.
     pub is_offline: bool,
-    /// It takes no more records of clients.
+    /// Whether it rejects produce requests for lack of space.
     pub is_full: bool,
-    /// Free bytes of its file system, when it was last looked at.
+    /// Free bytes of its file system at the last check.
     pub free: Option<u64>,
-    /// All bytes of its file system.
+    /// The size of its file system.
     pub total: Option<u64>,
 }
 

@@ -69,7 +69,7 @@ impl ReplicaManager {
         }
     }
 
-    /// The directory id that the controller should be told, if any.
+    /// The directory id to report to the controller, if any.
     pub(super) fn dir_to_report(&self, cx: &Context, image: &Image, id: PartitionId) -> Option<Uuid> {
         let (partition, state, me) = (self.get(id).filter(|_| id != METADATA)?, image.partition(id)?, cx.me());
         let (assigned, actual) = (state.directory(me)?, cx.dir(partition.dir).id);

@@ -54,7 +54,7 @@ impl ReplicaManager {
         batches.first().and_then(|first| self.find_corrupt_header(id, first.header().base_offset, batches)).map_or(Ok(loaded), Err)
     }
 
-    /// Must be told of every fault that a read of an online log runs into. Acts on corruption only.
+    /// Must be called for every failed read of an online log. Acts on corruption only.
     pub(crate) fn on_read_fault(&mut self, cx: &mut Context, image: &Image, id: PartitionId, fault: &StoreFault) {
         let StoreFault::Damaged { at, why } = fault else { return };
         if id == METADATA {

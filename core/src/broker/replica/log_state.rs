@@ -125,7 +125,7 @@ impl ReplicaManager {
         self.table.remove(id)
     }
 
-    /// Enters `Online`, as a follower of nobody until `update_role`.
+    /// Enters `Online`, as a follower without a leader until `update_role`.
     pub(super) fn go_online(&mut self, id: PartitionId, log: Log) {
         let Some(partition) = self.table.get_mut(id) else { return };
         self.states.transition(partition, LogState::Online);

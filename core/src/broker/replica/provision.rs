@@ -211,7 +211,7 @@ impl ReplicaManager {
         self.take_offline(spec.id, why, loss);
     }
 
-    /// Nothing tells which of the logs is current. (Kafka's `LogManager.loadLogs` refuses to start.)
+    /// There is no way to determine which of the logs is current. (Kafka's `LogManager.loadLogs` refuses to start.)
     fn add_with_duplicate_logs(&mut self, cx: &mut Context, spec: &ReplicaSpec, found: &[(DirId, FoundLog)]) {
         probe!("two logs of one replica are found at the start");
         let paths: Vec<&str> = found.iter().map(|(dir, _)| &*cx.dir(*dir).path).collect();

@@ -96,7 +96,7 @@ impl FetchHandler {
         let replica = (sender.0.0 >= 0).then_some(sender);
         let limit = if replica.is_some() { u64::MAX } else { u64::try_from(cx.config().fetch_max_bytes).unwrap_or(0) };
         let max_bytes = u64::try_from(body.max_bytes).unwrap_or(0).min(limit).min(RESPONSE_BYTES_MAX);
-        // As in Kafka, nobody waits for more than a response can hold, which is at least one batch.
+        // As in Kafka, a fetch never waits for more than a response can hold, which is at least one batch.
         let min_bytes = u64::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1));
         let (rack, is_read_committed) = ((version >= 11 && replica.is_none()).then(|| body.rack_id.clone()), body.isolation_level == 1);
         let (session, partitions) = self
@@ -187,7 +187,7 @@ impl FetchHandler {
         let logs = Logs { cx, metadata, replicas };
         for (partition, leader) in replicas.table().touched().filter_map(|p| Some((p, p.leader().filter(|leader| leader.isr().is_some())?)))
         {
-            // Nobody is woken when a quota allows more.
+            // Delayed fetches are not woken when a quota allows more.
             let may_wait =
                 |fetch: &Fetch| fetch.min_bytes > 1 || (fetch.replica.is_some() && partition.config.throttled_leaders != Throttled::None);
             for fetch in leader

@@ -221,7 +221,7 @@ impl Logs<'_> {
         if let Some(source) = &source {
             (data.high_watermark, data.last_stable_offset, data.log_start_offset) = (source.high, source.stable, source.log.start());
         }
-        // Every response about the metadata log names the leader (KIP-595), since nobody else tells a node without a vote.
+        // Every response about the metadata log names the leader (KIP-595), since an observer has no other way to learn it.
         if let Some(quorum) = self.metadata.quorum().filter(|_| id == Some(METADATA)) {
             (data.current_leader.leader_id, data.current_leader.leader_epoch) =
                 (self.cx.controller().map_or(BrokerId(-1), |(id, _)| *id), quorum.epoch());

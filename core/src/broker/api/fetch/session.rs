@@ -1,4 +1,4 @@
-//! Fetch sessions (KIP-227): the broker remembers what a client asks for, and both sides say only what has changed.
+//! Fetch sessions (KIP-227): the broker caches a client's partitions, so that requests and responses carry only what has changed.
 
 use crate::controller::name::LENGTH_MAX;
 use crate::error::ErrorCode;
@@ -12,16 +12,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A session that was silent for so long gives its place to a new one (Kafka's `min.incremental.fetch.session.eviction.ms`). That of a client gives it to a
-/// follower's at any time, as in Kafka.
+/// A session that has been idle this long can be evicted for a new one (Kafka's `min.incremental.fetch.session.eviction.ms`). As in Kafka,
+/// a consumer's session can be evicted for a follower's at any time.
 const EVICTION: Duration = Duration::from_secs(120);
 
-/// Partitions that all sessions remember together. A fetch that does not fit is served without a session.
+/// The limit on cached partitions across all sessions. A fetch that does not fit is served without a session.
 const PARTITIONS_MAX: usize = 200_000;
-/// A session with more unknown partitions is closed: each of its short incremental requests would be answered with all their errors.
+/// A session with more unknown partitions is closed, because every small incremental request would get all their errors in its response.
 const UNKNOWN_MAX: usize = 1_000;
 
-/// One partition that a client wants.
+/// One partition of a fetch request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PartitionRequest {
     /// Empty from version 13 on. Shared by all partitions of the topic.
@@ -30,7 +30,7 @@ pub(super) struct PartitionRequest {
     pub(super) topic_id: Uuid,
     pub(super) partition: PartitionIndex,
     pub(super) offset: Offset,
-    /// Where the replica's log begins.
+    /// The fetching replica's log start offset.
     pub(super) start: Offset,
     pub(super) max_bytes: u32,
     pub(super) leader_epoch: LeaderEpoch,
@@ -39,18 +39,18 @@ pub(super) struct PartitionRequest {
     pub(super) high: Offset,
     /// The replica's directory.
     pub(super) directory: Uuid,
-    /// Its place in the session, if it comes from one.
+    /// Its position in the session's order, if it belongs to a session.
     turn: u64,
 }
 
-/// How a fetch's answer is to be written.
+/// The kind of response that a fetch gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SessionContext {
-    /// Everything is answered; no session.
+    /// A full response without a session.
     Sessionless,
-    /// Everything is answered, and the client may go on with this session.
+    /// A full response that creates this session.
     New(i32),
-    /// Only what changed is answered.
+    /// A response with only the partitions that changed.
     Incremental(i32),
 }
 
@@ -70,7 +70,7 @@ struct Session {
     by_id: bool,
     is_replicas: bool,
     used: Instant,
-    /// In the order in which they are served: who got records goes to the back, so that none starves.
+    /// In serving order. A partition that returned records moves to the end, so that none starves.
     cached: BTreeMap<u64, Cached>,
     turns: BTreeMap<Key, u64>,
     next_turn: u64,
@@ -88,7 +88,7 @@ impl Sessions {
         Self { limit, sessions: BTreeMap::new() }
     }
 
-    /// What a request wants, its session's memory included.
+    /// Opens or continues a session. Returns the partitions to read, including those cached in the session.
     pub(super) fn open(
         &mut self,
         version: i16,
@@ -99,21 +99,21 @@ impl Sessions {
     ) -> Result<(SessionContext, Vec<PartitionRequest>), ErrorCode> {
         let (id, epoch) = if version >= 7 { (request.session_id, request.session_epoch) } else { (0, -1) };
         if epoch > 0 {
-            return self.go_on(version, id, epoch, &request, now);
+            return self.resume(version, id, epoch, &request, now);
         }
         if id != 0 {
-            // A full request ends the session it names.
+            // A full fetch closes the session that it names.
             self.sessions.remove(&id);
         }
-        let mut wants = wants_of(&request);
+        let mut entries = partitions_of(&request);
         if epoch != 0 || id != 0 && epoch == -1 {
-            return Ok((SessionContext::Sessionless, wants));
+            return Ok((SessionContext::Sessionless, entries));
         }
-        Ok((self.begin(version, is_replicas, &mut wants, now, rng), wants))
+        Ok((self.create(version, is_replicas, &mut entries, now, rng), entries))
     }
 
-    fn begin(&mut self, version: i16, is_replicas: bool, wants: &mut [PartitionRequest], now: Instant, rng: &mut Rng) -> SessionContext {
-        if wants.is_empty() || !is_cacheable(wants) || !self.make_room(wants.len(), is_replicas, now) {
+    fn create(&mut self, version: i16, is_replicas: bool, entries: &mut [PartitionRequest], now: Instant, rng: &mut Rng) -> SessionContext {
+        if entries.is_empty() || !is_cacheable(entries) || !self.make_room(entries.len(), is_replicas, now) {
             return SessionContext::Sessionless;
         }
         let id = loop {
@@ -124,7 +124,7 @@ impl Sessions {
         };
         let (cached, turns) = (BTreeMap::new(), BTreeMap::new());
         let mut session = Session { epoch: 1, by_id: version >= 13, is_replicas, used: now, cached, turns, next_turn: 0 };
-        wants.iter_mut().for_each(|want| want.turn = session.put(want.clone()));
+        entries.iter_mut().for_each(|entry| entry.turn = session.put(entry.clone()));
         self.sessions.insert(id, session);
         SessionContext::New(id)
     }
@@ -136,16 +136,16 @@ impl Sessions {
         if fits(sessions, total) {
             return true;
         }
-        let is_silent = |session: &Session| now.since(session.used) >= EVICTION;
-        let gives_way = self.sessions.iter().filter(|(_, session)| is_silent(session) || (for_replica && !session.is_replicas));
-        let mut evictable: Vec<_> = gives_way.map(|(id, session)| (session.used, *id, session.cached.len())).collect();
+        let is_idle = |session: &Session| now.since(session.used) >= EVICTION;
+        let candidates = self.sessions.iter().filter(|(_, session)| is_idle(session) || (for_replica && !session.is_replicas));
+        let mut evictable: Vec<_> = candidates.map(|(id, session)| (session.used, *id, session.cached.len())).collect();
         evictable.sort_unstable();
         let last = evictable.iter().position(|(_, _, cached)| {
             (sessions, total) = (sessions - 1, total - cached);
             fits(sessions, total)
         });
         let Some(last) = last else {
-            probe!("no room for another fetch session");
+            probe!("the fetch session cache is full");
             return false;
         };
         for (_, id, _) in &evictable[..=last] {
@@ -154,7 +154,7 @@ impl Sessions {
         true
     }
 
-    fn go_on(
+    fn resume(
         &mut self,
         version: i16,
         id: i32,
@@ -174,25 +174,25 @@ impl Sessions {
         for topic in &request.forgotten_topics_data {
             let name: Arc<str> = topic.topic.as_str().into();
             for partition in &topic.partitions {
-                session.forget(&(topic.topic_id, Arc::clone(&name), PartitionIndex(partition.0)));
+                session.remove(&(topic.topic_id, Arc::clone(&name), PartitionIndex(partition.0)));
             }
         }
-        let (added, before) = (wants_of(request), session.cached.len());
+        let (added, before) = (partitions_of(request), session.cached.len());
         if !is_cacheable(&added) {
             return Err(self.evict(id));
         }
-        for want in added {
-            session.put(want);
+        for entry in added {
+            session.put(entry);
         }
         if session.cached.len() > before && self.partitions() > PARTITIONS_MAX {
             return Err(self.evict(id));
         }
         let session = &self.sessions[&id];
-        let wants = session.cached.values().map(|cached| cached.want.clone()).collect();
+        let entries = session.cached.values().map(|cached| cached.want.clone()).collect();
         if session.cached.is_empty() {
             self.sessions.remove(&id);
         }
-        Ok((SessionContext::Incremental(id), wants))
+        Ok((SessionContext::Incremental(id), entries))
     }
 
     /// Closes a session. On the returned error its client starts again with a full fetch.
@@ -205,26 +205,26 @@ impl Sessions {
         self.sessions.values().map(|session| session.cached.len()).sum()
     }
 
-    /// The high watermark that was last told in answer to `want`, if its session remembers.
-    pub(super) fn told_high(&self, context: &SessionContext, want: &PartitionRequest) -> Option<Offset> {
+    /// The high watermark that was last sent for `entry`, if its session has cached it.
+    pub(super) fn told_high(&self, context: &SessionContext, entry: &PartitionRequest) -> Option<Offset> {
         let (SessionContext::New(id) | SessionContext::Incremental(id)) = context else { return None };
-        Some(self.sessions.get(id)?.cached.get(&want.turn)?.high)
+        Some(self.sessions.get(id)?.cached.get(&entry.turn)?.high)
     }
 
-    /// Writes the answer: all of it, or what the client does not know yet.
+    /// Builds the response. An incremental one omits the partitions that have not changed.
     pub(super) fn answer(
         &mut self,
         version: i16,
         context: SessionContext,
-        wants: Vec<PartitionRequest>,
-        mut answers: Vec<PartitionData>,
+        entries: Vec<PartitionRequest>,
+        mut results: Vec<PartitionData>,
     ) -> FetchResponse {
         let is_unknown =
-            |answer: &&PartitionData| matches!(answer.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
+            |result: &&PartitionData| matches!(result.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
         let session_id = match context {
             SessionContext::Sessionless => 0,
             // Id 0 tells the client that the session is closed.
-            SessionContext::New(id) | SessionContext::Incremental(id) if answers.iter().filter(is_unknown).count() > UNKNOWN_MAX => {
+            SessionContext::New(id) | SessionContext::Incremental(id) if results.iter().filter(is_unknown).count() > UNKNOWN_MAX => {
                 self.sessions.remove(&id);
                 0
             }
@@ -232,25 +232,25 @@ impl Sessions {
         };
         let mut session = self.sessions.get_mut(&session_id);
         let incremental = matches!(context, SessionContext::Incremental(_));
-        // The first partition of each topic, and its position among the answers that are kept.
-        let (mut wants, mut starts, mut kept) = (wants.iter(), Vec::<(&PartitionRequest, usize)>::new(), 0);
+        // The first partition of each topic, and its position among the results that are kept.
+        let (mut entries, mut starts, mut kept) = (entries.iter(), Vec::<(&PartitionRequest, usize)>::new(), 0);
         let mut previous = None;
-        answers.retain(|answer| {
-            let want = wants.next().expect("there is one answer for each want");
-            let news = session.as_mut().is_none_or(|session| session.note(want, answer));
-            if incremental && !news {
+        results.retain(|result| {
+            let entry = entries.next().expect("there is one result for each partition");
+            let has_changed = session.as_mut().is_none_or(|session| session.update(entry, result));
+            if incremental && !has_changed {
                 return false;
             }
-            if previous.replace(want).is_none_or(|previous| !is_same_topic(version, previous, want)) {
-                starts.push((want, kept));
+            if previous.replace(entry).is_none_or(|previous| !is_same_topic(version, previous, entry)) {
+                starts.push((entry, kept));
             }
             kept += 1;
             true
         });
-        let topic = |(want, start): (&PartitionRequest, usize)| FetchableTopicResponse {
-            topic: want.topic.to_string(),
-            topic_id: want.topic_id,
-            partitions: if start == 0 { std::mem::take(&mut answers) } else { answers.split_off(start) },
+        let topic = |(entry, start): (&PartitionRequest, usize)| FetchableTopicResponse {
+            topic: entry.topic.to_string(),
+            topic_id: entry.topic_id,
+            partitions: if start == 0 { std::mem::take(&mut results) } else { results.split_off(start) },
             ..Default::default()
         };
         let mut responses: Vec<_> = starts.into_iter().rev().map(topic).collect();
@@ -260,34 +260,34 @@ impl Sessions {
 }
 
 impl Session {
-    /// What is wanted of a partition from now on. Answers its turn.
-    fn put(&mut self, mut want: PartitionRequest) -> u64 {
-        let turn = *self.turns.entry(key_of(&want)).or_insert(self.next_turn);
-        want.turn = turn;
+    /// Adds or updates a partition. Returns its position in the serving order.
+    fn put(&mut self, mut entry: PartitionRequest) -> u64 {
+        let turn = *self.turns.entry(key_of(&entry)).or_insert(self.next_turn);
+        entry.turn = turn;
         match self.cached.get_mut(&turn) {
             Some(cached) => {
-                if cached.want.leader_epoch != want.leader_epoch {
-                    // What it was told in another epoch it may not have taken in: all of it is news.
+                if cached.want.leader_epoch != entry.leader_epoch {
+                    // The client may have discarded a response from another leader epoch, so the offsets are sent again.
                     (cached.high, cached.start) = (Offset::UNKNOWN, Offset::UNKNOWN);
                 }
-                cached.want = want;
+                cached.want = entry;
             }
             None => {
                 self.next_turn += 1;
-                // The first answer always says something, whatever the bounds are.
-                self.cached.insert(turn, Cached { want, high: Offset::UNKNOWN, start: Offset::UNKNOWN, failed: false });
+                // The first response always includes the partition, whatever its offsets are.
+                self.cached.insert(turn, Cached { want: entry, high: Offset::UNKNOWN, start: Offset::UNKNOWN, failed: false });
             }
         }
         turn
     }
 
-    fn forget(&mut self, key: &Key) {
+    fn remove(&mut self, key: &Key) {
         if let Some(turn) = self.turns.remove(key) {
             self.cached.remove(&turn);
         }
     }
 
-    fn go_to_the_back(&mut self, turn: u64) {
+    fn move_to_end(&mut self, turn: u64) {
         let Some(mut cached) = self.cached.remove(&turn) else { return };
         let last = self.next_turn;
         self.next_turn += 1;
@@ -296,72 +296,72 @@ impl Session {
         self.cached.insert(last, cached);
     }
 
-    /// Remembers what is said of a partition, and tells whether it is news.
-    fn note(&mut self, want: &PartitionRequest, answer: &PartitionData) -> bool {
-        let Some(cached) = self.cached.get_mut(&want.turn) else { return true };
-        let records = answer.records.as_ref().is_some_and(|records| !records.0.is_empty());
-        let failed = answer.error_code != ErrorCode::NONE;
-        let diverging = answer.diverging_epoch.epoch.0 >= 0;
-        let moved = cached.high != answer.high_watermark || cached.start != answer.log_start_offset;
-        let healed = cached.failed && !failed;
-        (cached.high, cached.start, cached.failed) = (answer.high_watermark, answer.log_start_offset, failed);
+    /// Caches the result for a partition. Returns whether an incremental response must include it.
+    fn update(&mut self, entry: &PartitionRequest, result: &PartitionData) -> bool {
+        let Some(cached) = self.cached.get_mut(&entry.turn) else { return true };
+        let records = result.records.as_ref().is_some_and(|records| !records.0.is_empty());
+        let failed = result.error_code != ErrorCode::NONE;
+        let diverging = result.diverging_epoch.epoch.0 >= 0;
+        let moved = cached.high != result.high_watermark || cached.start != result.log_start_offset;
+        let recovered = cached.failed && !failed;
+        (cached.high, cached.start, cached.failed) = (result.high_watermark, result.log_start_offset, failed);
         if records {
-            self.go_to_the_back(want.turn);
+            self.move_to_end(entry.turn);
         }
-        let is_sent_on = answer.preferred_read_replica.0 >= 0;
-        records || failed || diverging || moved || healed || is_sent_on
+        let is_redirected = result.preferred_read_replica.0 >= 0;
+        records || failed || diverging || moved || recovered || is_redirected
     }
 }
 
-fn key_of(want: &PartitionRequest) -> Key {
-    (want.topic_id, want.topic.clone(), want.partition)
+fn key_of(entry: &PartitionRequest) -> Key {
+    (entry.topic_id, entry.topic.clone(), entry.partition)
 }
 
-/// Whether all names are short enough to be those of topics. Sessions compare and keep them.
-fn is_cacheable(wants: &[PartitionRequest]) -> bool {
-    wants.iter().all(|want| want.topic.len() <= LENGTH_MAX)
+/// Whether all topic names are within the length limit. Sessions store and compare them.
+fn is_cacheable(entries: &[PartitionRequest]) -> bool {
+    entries.iter().all(|entry| entry.topic.len() <= LENGTH_MAX)
 }
 
 /// As in Kafka, a partition that is named twice is read once: at its first position, with its last values.
-fn wants_of(request: &FetchRequest) -> Vec<PartitionRequest> {
-    let mut wants = Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
-    let (mut topics, mut positions) = (BTreeMap::new(), Vec::with_capacity(wants.capacity()));
+fn partitions_of(request: &FetchRequest) -> Vec<PartitionRequest> {
+    let mut entries = Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
+    let (mut topics, mut positions) = (BTreeMap::new(), Vec::with_capacity(entries.capacity()));
     for (at, topic) in request.topics.iter().enumerate() {
         let first = *topics.entry((topic.topic_id, topic.topic.as_str())).or_insert(at);
         let name: Arc<str> = topic.topic.as_str().into();
         for partition in &topic.partitions {
-            let want = PartitionRequest {
+            let entry = PartitionRequest {
                 topic: Arc::clone(&name),
                 topic_id: topic.topic_id,
                 partition: partition.partition,
                 offset: partition.fetch_offset,
                 start: partition.log_start_offset,
                 max_bytes: u32::try_from(partition.partition_max_bytes).unwrap_or(0),
-                // Other requests have one value for "not said"; in a fetch every negative one means it.
+                // Other APIs use only -1 for "no epoch". In a fetch, every negative value means that.
                 leader_epoch: partition.current_leader_epoch.max(LeaderEpoch(-1)),
                 last_fetched_epoch: partition.last_fetched_epoch,
                 high: partition.high_watermark,
                 directory: partition.replica_directory_id,
                 turn: 0,
             };
-            positions.push(((first, partition.partition), wants.len()));
-            wants.push(want);
+            positions.push(((first, partition.partition), entries.len()));
+            entries.push(entry);
         }
     }
     positions.sort_unstable();
     let mut repeated = Vec::new();
     for same in positions.chunk_by(|a, b| a.0 == b.0) {
         if let [(_, first), .., (_, last)] = same {
-            wants.swap(*first, *last);
+            entries.swap(*first, *last);
             repeated.extend(same[1..].iter().map(|(_, position)| *position));
         }
     }
     if !repeated.is_empty() {
         repeated.sort_unstable();
         let mut positions = 0..;
-        wants.retain(|_| positions.next().is_some_and(|position| repeated.binary_search(&position).is_err()));
+        entries.retain(|_| positions.next().is_some_and(|position| repeated.binary_search(&position).is_err()));
     }
-    wants
+    entries
 }
 
 fn is_same_topic(version: i16, a: &PartitionRequest, b: &PartitionRequest) -> bool {
@@ -389,81 +389,83 @@ mod tests {
         FetchRequest { session_id, session_epoch, topics: vec![topic], forgotten_topics_data: vec![forgotten], ..Default::default() }
     }
 
-    fn numbers(wants: &[PartitionRequest]) -> Vec<i32> {
-        wants.iter().map(|want| want.partition.0).collect()
+    fn numbers(entries: &[PartitionRequest]) -> Vec<i32> {
+        entries.iter().map(|entry| entry.partition.0).collect()
     }
 
-    /// Answers of the wants, of which those of `full` have records; which partitions are told.
-    fn answer(sessions: &mut Sessions, (context, wants): (SessionContext, Vec<PartitionRequest>), full: &[i32]) -> Vec<i32> {
+    /// Builds a response in which the partitions in `full` have records. Returns the partitions that it includes.
+    fn answer(sessions: &mut Sessions, (context, entries): (SessionContext, Vec<PartitionRequest>), full: &[i32]) -> Vec<i32> {
         let records =
-            |want: &PartitionRequest| full.contains(&want.partition.0).then(|| Records(vec![Chunk::Bytes(Bytes::from_static(b"x"))]));
+            |entry: &PartitionRequest| full.contains(&entry.partition.0).then(|| Records(vec![Chunk::Bytes(Bytes::from_static(b"x"))]));
         let data =
-            |want: &PartitionRequest| PartitionData { partition_index: want.partition, records: records(want), ..Default::default() };
-        let answers = wants.iter().map(data).collect();
-        let response = sessions.answer(13, context, wants, answers);
-        response.responses.iter().flat_map(|topic| &topic.partitions).map(|answer| answer.partition_index.0).collect()
+            |entry: &PartitionRequest| PartitionData { partition_index: entry.partition, records: records(entry), ..Default::default() };
+        let results = entries.iter().map(data).collect();
+        let response = sessions.answer(13, context, entries, results);
+        response.responses.iter().flat_map(|topic| &topic.partitions).map(|result| result.partition_index.0).collect()
     }
 
     #[test]
     fn a_repeated_partition_keeps_its_first_position_and_its_last_values() {
         let mut request = request(0, -1, &[2, 0, 2, 1, 0, 2], &[]);
         request.topics[0].partitions.iter_mut().zip(0..).for_each(|(partition, offset)| partition.fetch_offset = Offset(offset));
-        let wants: Vec<_> = wants_of(&request).iter().map(|want| (want.partition.0, want.offset.0)).collect();
-        assert_eq!(wants, [(2, 5), (0, 4), (1, 3)]);
+        let entries: Vec<_> = partitions_of(&request).iter().map(|entry| (entry.partition.0, entry.offset.0)).collect();
+        assert_eq!(entries, [(2, 5), (0, 4), (1, 3)]);
     }
 
     #[test]
-    fn answers_are_grouped_by_topic_and_those_of_the_first_are_not_copied() {
+    fn results_are_grouped_by_topic_without_copying_the_first_topic() {
         let (mut request, other) = (request(0, -1, &[0, 1], &[]), request(0, -1, &[5, 6, 7], &[]).topics.remove(0));
         request.topics.push(FetchTopic { topic_id: Uuid([2; 16]), ..other });
-        let wants = wants_of(&request);
-        let answers: Vec<_> = wants.iter().map(|want| PartitionData { partition_index: want.partition, ..Default::default() }).collect();
-        let memory = answers.as_ptr();
-        let topics = Sessions::new(1).answer(13, SessionContext::Sessionless, wants, answers).responses;
-        let indexes = |at: usize| topics[at].partitions.iter().map(|answer| answer.partition_index.0).collect::<Vec<_>>();
+        let entries = partitions_of(&request);
+        let results: Vec<_> =
+            entries.iter().map(|entry| PartitionData { partition_index: entry.partition, ..Default::default() }).collect();
+        let memory = results.as_ptr();
+        let topics = Sessions::new(1).answer(13, SessionContext::Sessionless, entries, results).responses;
+        let indexes = |at: usize| topics[at].partitions.iter().map(|result| result.partition_index.0).collect::<Vec<_>>();
         assert_eq!((topics.len(), topics[0].topic_id, indexes(0), indexes(1)), (2, TOPIC, vec![0, 1], vec![5, 6, 7]));
         assert_eq!(topics[0].partitions.as_ptr(), memory);
     }
 
     #[test]
-    fn a_clients_session_gives_way_to_a_followers_and_else_only_after_silence() {
+    fn a_clients_session_candidates_to_a_followers_and_else_only_after_silence() {
         let mut sessions = Sessions::new(1);
         let mut rng = rng::stream(7, "fetch sessions");
-        let mut begins = |is_replicas, at| {
+        let mut creates = |is_replicas, at| {
             let now = Instant::default().after(Duration::from_secs(at));
-            let (context, _) = sessions.open(15, request(0, 0, &[0], &[]), is_replicas, now, &mut rng).expect("nothing is refused");
+            let (context, _) =
+                sessions.open(15, request(0, 0, &[0], &[]), is_replicas, now, &mut rng).expect("a full fetch is never rejected");
             matches!(context, SessionContext::New(_))
         };
-        assert!(begins(false, 0));
-        assert!(!begins(false, 119));
-        assert!(begins(false, 120));
-        assert!(begins(true, 121));
-        assert!(!begins(false, 122) && !begins(true, 122));
-        assert!(begins(false, 241));
+        assert!(creates(false, 0));
+        assert!(!creates(false, 119));
+        assert!(creates(false, 120));
+        assert!(creates(true, 121));
+        assert!(!creates(false, 122) && !creates(true, 122));
+        assert!(creates(false, 241));
     }
 
     #[test]
-    fn who_got_records_is_served_last_and_only_news_are_told() {
+    fn partitions_with_records_move_to_the_end_and_only_changes_are_sent() {
         let mut sessions = Sessions::new(1);
         let mut rng = rng::stream(7, "fetch sessions");
         let mut open =
             |sessions: &mut Sessions, request| sessions.open(13, request, false, Instant::default(), &mut rng).expect("a session");
-        let (context, wants) = open(&mut sessions, request(0, 0, &[0, 1, 2], &[]));
+        let (context, entries) = open(&mut sessions, request(0, 0, &[0, 1, 2], &[]));
         let SessionContext::New(id) = context else { panic!("{context:?}") };
-        assert_eq!(numbers(&wants), [0, 1, 2]);
-        assert_eq!(answer(&mut sessions, (context, wants), &[0]), [0, 1, 2], "the first answer tells all");
+        assert_eq!(numbers(&entries), [0, 1, 2]);
+        assert_eq!(answer(&mut sessions, (context, entries), &[0]), [0, 1, 2], "the first response is full");
         let opened = open(&mut sessions, request(id, 1, &[], &[]));
         assert_eq!(numbers(&opened.1), [1, 2, 0]);
         assert_eq!(answer(&mut sessions, opened, &[1, 0]), [1, 0]);
         let opened = open(&mut sessions, request(id, 2, &[2], &[1]));
-        assert_eq!(numbers(&opened.1), [2, 0], "it wants no more of 1, and what it says anew of 2 moves nothing");
+        assert_eq!(numbers(&opened.1), [2, 0], "1 is removed, and updating 2 keeps its position");
         assert_eq!(answer(&mut sessions, opened, &[]), [0; 0]);
         let opened = open(&mut sessions, request(id, 3, &[1], &[]));
         assert_eq!(numbers(&opened.1), [2, 0, 1]);
-        assert_eq!(answer(&mut sessions, opened, &[]), [1], "to a new one the first answer is news");
+        assert_eq!(answer(&mut sessions, opened, &[]), [1], "a newly added partition is included");
         let mut newer = request(id, 4, &[2], &[]);
         newer.topics[0].partitions[0].current_leader_epoch = LeaderEpoch(5);
         let opened = open(&mut sessions, newer);
-        assert_eq!(answer(&mut sessions, opened, &[]), [2], "and to one that has gone on to another epoch");
+        assert_eq!(answer(&mut sessions, opened, &[]), [2], "a partition with a new leader epoch is included");
     }
 }

@@ -1,10 +1,10 @@
-//! The batches of a produce request on their way to the log, and the CPU-heavy part of checking them.
+//! The validation stages of a produce request's batches, and the CPU-heavy part of that validation.
 //!
 //! ```text
 //! Unread ── structure of the records ──► Read ── the topic's rules, recompression ──► Done
 //! ```
 //!
-//! A connection takes the first step itself as far as a small budget reaches ([`ProduceBatches`]). The broker takes the second itself if it needs
+//! The connection runs the first step within a small budget ([`ProduceBatches`]). The broker runs the second step inline if it reads
 //! no records. Everything else is a [`RecordCheck`], which the broker issues only for batches whose topic, leader and size it has accepted.
 
 use super::validate::{Refused, Rules, of_bad_batch, refused, unreadable};
@@ -26,7 +26,7 @@ const REQUEST_RATIO_MAX: usize = 32;
 /// A batch gets its own memory if the buffer it arrived in is more than this multiple of its size.
 const SHARED_RATIO_MAX: usize = 16;
 
-/// What a produce request holds for one partition.
+/// The batch of one partition in a produce request, or its rejection.
 pub(crate) type Submitted = Result<Candidate, Refused>;
 
 /// A batch with a valid checksum that has not been rejected so far.
@@ -41,7 +41,7 @@ pub(super) enum Progress {
     Unread,
     /// The records are well formed. There is no summary if the driver checked that by itself.
     Read(Option<Summary>),
-    /// The batch is as its topic stores it.
+    /// The batch is in the form in which it will be stored.
     Done,
 }
 
@@ -60,7 +60,7 @@ impl Candidate {
         }
     }
 
-    /// Takes all remaining steps.
+    /// Runs all remaining steps.
     pub(super) fn complete(self, rules: Rules<'_>, start: Offset) -> Result<Batch, Refused> {
         if !self.is_expensive(rules) {
             return Ok(self.batch);
@@ -79,7 +79,7 @@ impl Candidate {
         Ok(summary.map(|summary| Self { batch: summary.correct(self.batch.clone()), progress: Progress::Read(Some(summary)) }))
     }
 
-    /// The second step. `start` is the log start offset, which a refusal reports.
+    /// The second step. `start` is the log start offset, which a rejection reports.
     fn apply(&self, rules: Rules<'_>, start: Offset, work: &mut Work) -> Result<Submitted, OverBudget> {
         let Progress::Read(summary) = &self.progress else { return Ok(Ok(self.clone())) };
         let applied = rules.apply(&self.batch, summary.as_ref(), work)?;
@@ -92,7 +92,7 @@ impl Candidate {
 pub struct ProduceBatches(pub(crate) Vec<Submitted>);
 
 impl ProduceBatches {
-    /// Moves the batches out of `request`, verifies their checksums, and checks their records as far as `work` reaches.
+    /// Moves the batches out of `request`, verifies their checksums, and checks their records until `work` runs out.
     ///
     /// `buffer_bytes` is the size of the buffer that the request was decoded from. The newest batches of a log stay in memory, so one that is a
     /// small part of the buffer is copied.
@@ -160,14 +160,14 @@ impl RecordCheck {
                     item.candidate = read;
                     item.candidate.apply(Rules { config: &item.config, wall: self.wall }, item.start, work)?
                 }
-                Err(refusal) if refusal.code == ErrorCode::MESSAGE_TOO_LARGE && left < PLAIN_BYTES_MAX => Err(refused(
-                    refusal.code,
+                Err(rejection) if rejection.code == ErrorCode::MESSAGE_TOO_LARGE && left < PLAIN_BYTES_MAX => Err(refused(
+                    rejection.code,
                     format!(
                         "the batches of this request decompress to more than {} bytes, the limit for a request of its size",
                         self.limit
                     ),
                 )),
-                Err(refusal) => Err(refusal),
+                Err(rejection) => Err(rejection),
             };
             self.done.push((item.at, outcome));
             self.open.pop_front();

@@ -1,5 +1,5 @@
-//! What a topic asks of a batch and of the records inside it (Kafka's `LogValidator`). Records are read only where the header does not tell:
-//! keys in compacted topics, times where the past is bounded, and another codec. Never touches a log.
+//! Validates a batch and its records against the topic's configuration (Kafka's `LogValidator`). Does not access the log. Records are read only
+//! when the header is not enough: for keys in compacted topics, for timestamps if their age is limited, and for recompression.
 
 use crate::config::TopicConfig;
 use crate::config::topic::TimestampType;
@@ -15,12 +15,12 @@ use crate::wire::scan::{self, Body, Head, Origin, Output, ScanError, finished};
 use crate::wire::structure::{PLAIN_BYTES_MAX, Summary};
 use crate::wire::work::{OverBudget, Work};
 
-/// A refusal of one partition's batch.
+/// The rejection of one partition's batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Refused {
     pub(super) code: ErrorCode,
     pub(super) why: Option<String>,
-    /// The log's start, where the log was asked; else unknown.
+    /// The log start offset, or unknown if the batch was rejected before the log was consulted.
     pub(super) start: Offset,
     pub(super) faults: Option<Faults>,
 }
@@ -35,10 +35,10 @@ pub(super) fn refused(code: ErrorCode, why: impl Into<String>) -> Refused {
     Refused { why: Some(why.into()), ..code.into() }
 }
 
-/// So many records at most are named: a record may be much smaller than what is said of it.
-const FAULTS_MAX: usize = 1_000;
+/// The most record errors in a response. An error can be much larger than its record.
+const RECORD_ERRORS_MAX: usize = 1_000;
 
-/// Which records of a batch are wrong, by their place in it, and all for this reason.
+/// The indexes of a batch's invalid records, and the reason that they share.
 #[derive(Clone, Debug)]
 pub(super) struct Faults {
     records: Vec<i32>,
@@ -56,16 +56,16 @@ impl Faults {
     }
 }
 
-/// Whether a client may write a batch with this header.
+/// Checks that a client may write a batch with this header.
 pub(super) fn header(header: &BatchHeader) -> Result<(), Refused> {
     if header.is_control() {
-        return Err(refused(ErrorCode::INVALID_RECORD, "clients do not write control records"));
+        return Err(refused(ErrorCode::INVALID_RECORD, "clients are not allowed to write control records"));
     }
     if header.is_idempotent() && (header.base_sequence.0 < 0 || header.producer_epoch.0 < 0) {
-        return Err(refused(ErrorCode::INVALID_RECORD, "an idempotent batch needs a sequence and an epoch"));
+        return Err(refused(ErrorCode::INVALID_RECORD, "an idempotent batch must have a non-negative sequence number and producer epoch"));
     }
     if header.base_offset != Offset::ZERO {
-        return Err(refused(ErrorCode::INVALID_RECORD, "a producer's batch begins at offset 0"));
+        return Err(refused(ErrorCode::INVALID_RECORD, "the base offset of a produced batch must be 0"));
     }
     Ok(())
 }
@@ -80,23 +80,23 @@ pub(super) struct Rules<'a> {
 impl Rules<'_> {
     /// Whether `apply` has to read the records. Without a summary only the header can rule that out.
     pub(super) fn reads_records(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
-        self.may_lack_keys(summary) || self.may_be_untimely(header, summary) || self.target_codec(header).is_some()
+        self.may_lack_keys(summary) || self.may_be_out_of_range(header, summary) || self.target_codec(header).is_some()
     }
 
     /// The batch as the topic stores it, or why the topic rejects it.
     pub(super) fn apply(self, batch: &Batch, summary: Option<&Summary>, work: &mut Work) -> Result<Result<Batch, Refused>, OverBudget> {
         if self.may_lack_keys(summary) {
-            probe!("keys of a batch for a compacted topic are looked at");
-            let why = "a record in a compacted topic needs a key";
-            if let Some(refusal) = fault(batch, ErrorCode::INVALID_RECORD, why, work, |_, body| !body.has_key)? {
-                return Ok(Err(refusal));
+            probe!("the keys of a batch for a compacted topic are checked");
+            let why = "a record in a compacted topic must have a key";
+            if let Some(rejection) = reject_records(batch, ErrorCode::INVALID_RECORD, why, work, |_, body| !body.has_key)? {
+                return Ok(Err(rejection));
             }
         }
-        if self.may_be_untimely(batch.header(), summary) {
-            let why = "the time is out of the range that the topic allows";
-            let is_wrong = |head: Head, _| self.is_untimely(head.timestamp(batch.header()));
-            if let Some(refusal) = fault(batch, ErrorCode::INVALID_TIMESTAMP, why, work, is_wrong)? {
-                return Ok(Err(refusal));
+        if self.may_be_out_of_range(batch.header(), summary) {
+            let why = "the timestamp is outside the range that the topic allows";
+            let is_invalid = |head: Head, _| self.is_out_of_range(head.timestamp(batch.header()));
+            if let Some(rejection) = reject_records(batch, ErrorCode::INVALID_TIMESTAMP, why, work, is_invalid)? {
+                return Ok(Err(rejection));
             }
         }
         let Some(codec) = self.target_codec(batch.header()) else { return Ok(Ok(batch.clone())) };
@@ -107,27 +107,27 @@ impl Rules<'_> {
         self.config.cleanup.compact && summary.is_none_or(|summary| summary.has_null_key)
     }
 
-    fn may_be_untimely(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
-        let any_untimely = |times: [Timestamp; 2]| times.into_iter().any(|time| self.is_untimely(time));
-        // The header knows the latest time, but not the earliest.
+    fn may_be_out_of_range(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
+        let any_out_of_range = |times: [Timestamp; 2]| times.into_iter().any(|time| self.is_out_of_range(time));
+        // The header has the latest timestamp, but not the earliest.
         self.config.timestamp_type == TimestampType::Create
-            && (any_untimely([header.base_timestamp, header.max_timestamp]) || self.config.timestamp_before_max_ms < i64::MAX)
-            && summary.is_none_or(|summary| any_untimely([summary.earliest, summary.latest]))
+            && (any_out_of_range([header.base_timestamp, header.max_timestamp]) || self.config.timestamp_before_max_ms < i64::MAX)
+            && summary.is_none_or(|summary| any_out_of_range([summary.earliest, summary.latest]))
     }
 
-    fn is_untimely(self, time: Timestamp) -> bool {
+    fn is_out_of_range(self, time: Timestamp) -> bool {
         let early = self.wall.0.saturating_sub(time.0) > self.config.timestamp_before_max_ms;
         let late = time.0.saturating_sub(self.wall.0) > self.config.timestamp_after_max_ms;
         time != Timestamp::NONE && (early || late)
     }
 
-    /// The codec that the topic asks for, if the batch has another.
+    /// The topic's codec, if the batch uses a different one.
     fn target_codec(self, header: &BatchHeader) -> Option<Compression> {
         self.config.compression.filter(|codec| Some(*codec) != header.compression())
     }
 
     fn recompress(self, batch: &Batch, codec: Compression, work: &mut Work) -> Result<Batch, ScanError> {
-        probe!("a batch is compressed anew");
+        probe!("a batch is recompressed");
         let level = match codec {
             Compression::Gzip => Some(self.config.gzip_level),
             Compression::Lz4 => Some(self.config.lz4_level),
@@ -149,18 +149,18 @@ impl Rules<'_> {
     }
 }
 
-/// The refusal that names the records that are `wrong`, if there are any.
-fn fault(
+/// Returns a rejection that lists the records for which `is_invalid` holds, if there are any.
+fn reject_records(
     batch: &Batch,
     code: ErrorCode,
     why: &'static str,
     work: &mut Work,
-    wrong: impl Fn(Head, Body) -> bool,
+    is_invalid: impl Fn(Head, Body) -> bool,
 ) -> Result<Option<Refused>, OverBudget> {
     let found = finished(scan::scan(batch, Origin::Log, work, |scanner| {
         let mut records = Vec::new();
-        while let Some(head) = scanner.next_record()?.filter(|_| records.len() < FAULTS_MAX) {
-            if wrong(head, scanner.body(|_| {})?) {
+        while let Some(head) = scanner.next_record()?.filter(|_| records.len() < RECORD_ERRORS_MAX) {
+            if is_invalid(head, scanner.body(|_| {})?) {
                 records.push(head.index);
             }
         }
@@ -168,7 +168,7 @@ fn fault(
     }))?;
     Ok(match found {
         Ok(records) if records.is_empty() => None,
-        Ok(records) => Some(Refused { faults: Some(Faults { records, why }), ..refused(code, format!("records were refused: {why}")) }),
+        Ok(records) => Some(Refused { faults: Some(Faults { records, why }), ..refused(code, format!("records were rejected: {why}")) }),
         Err(error) => Some(unreadable(error)),
     })
 }
@@ -189,27 +189,27 @@ pub(super) fn unreadable(error: ScanError) -> Refused {
     }
 }
 
-/// The codes are Kafka's, which tells what it cannot delimit from what it delimits and finds wrong.
+/// Uses Kafka's error codes, which distinguish a batch that cannot be framed from one that is framed but invalid.
 pub(super) fn of_bad_batch(bad: BadBatch) -> Refused {
     match bad {
         BadBatch::Crc { stored, actual } => {
-            refused(ErrorCode::CORRUPT_MESSAGE, format!("the checksum is {actual:#x}, the batch says {stored:#x}"))
+            refused(ErrorCode::CORRUPT_MESSAGE, format!("CRC mismatch: stored {stored:#x}, computed {actual:#x}"))
         }
-        BadBatch::Length(length) => refused(ErrorCode::CORRUPT_MESSAGE, format!("no batch has a length of {length}")),
-        BadBatch::Short => refused(ErrorCode::INVALID_RECORD, "the batch is cut off"),
+        BadBatch::Length(length) => refused(ErrorCode::CORRUPT_MESSAGE, format!("invalid batch length {length}")),
+        BadBatch::Short => refused(ErrorCode::INVALID_RECORD, "the batch is truncated"),
         BadBatch::Magic(magic) => {
             let code = if (0..2).contains(&magic) { ErrorCode::INVALID_RECORD } else { ErrorCode::CORRUPT_MESSAGE };
             refused(code, format!("record batches must have magic 2, this one has {magic}"))
         }
-        BadBatch::NotOne => refused(ErrorCode::INVALID_RECORD, "exactly one record batch is sent for a partition"),
-        BadBatch::Count => refused(ErrorCode::INVALID_RECORD, "the record count does not fit the batch"),
-        BadBatch::Codec => refused(ErrorCode::INVALID_RECORD, "an unknown compression codec"),
+        BadBatch::NotOne => refused(ErrorCode::INVALID_RECORD, "a produce request must contain exactly one record batch per partition"),
+        BadBatch::Count => refused(ErrorCode::INVALID_RECORD, "the record count does not match the batch"),
+        BadBatch::Codec => refused(ErrorCode::INVALID_RECORD, "unknown compression codec"),
         BadBatch::Records => refused(ErrorCode::INVALID_RECORD, MISMATCH),
     }
 }
 
 /// The message for records that cannot be decoded.
-const MISMATCH: &str = "the records are not what the batch's header says: another codec, cut, or miscounted";
+const MISMATCH: &str = "the records do not match the batch header: wrong codec, truncated data or wrong record count";
 
 #[cfg(test)]
 mod tests {
@@ -249,35 +249,36 @@ mod tests {
         records(&batch, config, NOW)
     }
 
-    fn refusal(batch: &Batch, config: &TopicConfig) -> (ErrorCode, Vec<i32>) {
-        let refused = records(batch, config, NOW).expect_err("it is wrong");
+    fn rejection(batch: &Batch, config: &TopicConfig) -> (ErrorCode, Vec<i32>) {
+        let refused = records(batch, config, NOW).expect_err("the batch is invalid");
         (refused.code, refused.faults.map(|f| f.records).unwrap_or_default())
     }
 
     #[test]
-    fn a_compacted_topic_names_the_records_without_keys() {
+    fn a_compacted_topic_reports_records_without_keys() {
         let keyless = batch(Compression::Lz4, &[(0, Some("k")), (0, None), (0, Some("l")), (0, None)]);
         assert!(records(&keyless, &config(&[]), NOW).is_ok());
-        assert_eq!(refusal(&keyless, &config(&[("cleanup.policy", "compact")])), (ErrorCode::INVALID_RECORD, vec![1, 3]));
+        assert_eq!(rejection(&keyless, &config(&[("cleanup.policy", "compact")])), (ErrorCode::INVALID_RECORD, vec![1, 3]));
         let keyed = batch(Compression::None, &[(0, Some("k"))]);
         assert!(records(&keyed, &config(&[("cleanup.policy", "compact,delete")]), NOW).is_ok());
     }
 
     #[test]
-    fn times_outside_the_range_are_named_also_in_the_middle() {
+    fn out_of_range_timestamps_are_reported_anywhere_in_the_batch() {
         let late = batch(Compression::None, &[(0, None), (3_600_001, None)]);
-        assert_eq!(refusal(&late, &config(&[])), (ErrorCode::INVALID_TIMESTAMP, vec![1]));
+        assert_eq!(rejection(&late, &config(&[])), (ErrorCode::INVALID_TIMESTAMP, vec![1]));
         assert!(records(&late, &config(&[("message.timestamp.type", "LogAppendTime")]), NOW).is_ok());
         let early = batch(Compression::Gzip, &[(0, None), (-2000, None), (0, None)]);
         assert!(records(&early, &config(&[]), NOW).is_ok());
-        assert_eq!(refusal(&early, &config(&[("message.timestamp.before.max.ms", "1000")])), (ErrorCode::INVALID_TIMESTAMP, vec![1]));
+        assert_eq!(rejection(&early, &config(&[("message.timestamp.before.max.ms", "1000")])), (ErrorCode::INVALID_TIMESTAMP, vec![1]));
     }
 
     #[test]
-    fn a_topic_gets_the_codec_it_asks_for() {
+    fn batches_are_recompressed_to_the_topics_codec() {
         let sent = batch(Compression::Gzip, &[(0, Some("k")), (5, None)]);
-        for (asked, codec) in [("uncompressed", Compression::None), ("snappy", Compression::Snappy), ("zstd", Compression::Zstd)] {
-            let stored = recompressed(sent.clone(), &config(&[("compression.type", asked)])).unwrap_or_else(|r| panic!("{:?}", r.code));
+        for (configured, codec) in [("uncompressed", Compression::None), ("snappy", Compression::Snappy), ("zstd", Compression::Zstd)] {
+            let stored =
+                recompressed(sent.clone(), &config(&[("compression.type", configured)])).unwrap_or_else(|r| panic!("{:?}", r.code));
             assert_eq!(stored.header().compression(), Some(codec));
             let read = |batch: &Batch| Records::of(batch, 1000).expect("a codec").collect::<Result<Vec<_>, _>>().expect("records");
             assert_eq!(read(&stored), read(&sent));
