@@ -96,7 +96,7 @@ impl QuorumController {
     }
 
     /// Handles `MetadataEvent::Following`. The outcome of uncommitted proposals is now unknown. Nodes are redirected at once, since the next controller
-    /// will tell them the truth. A client that retried could be told that its own topic already exists, so it waits for the outcome.
+    /// knows the outcome. A client's retry could fail because its own topic already exists, so its request waits for the outcome.
     pub(crate) fn deactivate(&mut self, cx: &mut Context, metadata: &mut MetadataManager) {
         if self.sessions.take().is_none() {
             return;

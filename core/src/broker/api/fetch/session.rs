@@ -427,21 +427,21 @@ mod tests {
     }
 
     #[test]
-    fn a_clients_session_candidates_to_a_followers_and_else_only_after_silence() {
+    fn a_session_is_evicted_only_when_idle_or_for_a_follower() {
         let mut sessions = Sessions::new(1);
         let mut rng = rng::stream(7, "fetch sessions");
-        let mut creates = |is_replicas, at| {
+        let mut creates_session = |is_replicas, at| {
             let now = Instant::default().after(Duration::from_secs(at));
             let (context, _) =
                 sessions.open(15, request(0, 0, &[0], &[]), is_replicas, now, &mut rng).expect("a full fetch is never rejected");
             matches!(context, SessionContext::New(_))
         };
-        assert!(creates(false, 0));
-        assert!(!creates(false, 119));
-        assert!(creates(false, 120));
-        assert!(creates(true, 121));
-        assert!(!creates(false, 122) && !creates(true, 122));
-        assert!(creates(false, 241));
+        assert!(creates_session(false, 0));
+        assert!(!creates_session(false, 119));
+        assert!(creates_session(false, 120));
+        assert!(creates_session(true, 121));
+        assert!(!creates_session(false, 122) && !creates_session(true, 122));
+        assert!(creates_session(false, 241));
     }
 
     #[test]
