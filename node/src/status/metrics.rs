@@ -254,13 +254,13 @@ mod tests {
     }
 
     #[test]
-    fn each_number_is_explained_to_its_operator() {
-        let docs = include_str!("../../../docs/OPERATIONS.md");
+    fn every_exported_metric_is_documented() {
+        let docs = include_str!("../../../docs/reference/metrics.md");
         let shown = shown();
         let names: Vec<&str> = shown.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
         assert!(names.len() > 40, "{names:?}");
-        let untold: Vec<_> = names.into_iter().filter(|name| !docs.contains(&format!("`{name}`"))).collect();
-        assert_eq!(untold, [""; 0], "docs/OPERATIONS.md does not list these metrics");
+        let undocumented: Vec<_> = names.into_iter().filter(|name| !docs.contains(&format!("`{name}`"))).collect();
+        assert_eq!(undocumented, [""; 0], "docs/reference/metrics.md does not list these metrics");
     }
 
     #[test]
