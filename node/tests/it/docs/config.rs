@@ -107,8 +107,9 @@ fn node_default(name: &str) -> Option<String> {
 
 fn description(key: &Key) -> String {
     let mut text = key.doc.to_owned();
+    let states_reason = key.doc.contains("no effect") || key.doc.starts_with("Only affects");
     // The reason is given for every value but the default.
-    if let Some(reason) = ineffective::reason(key.name, "another value").filter(|_| !key.doc.contains("no effect")) {
+    if let Some(reason) = ineffective::reason(key.name, "another value").filter(|_| !states_reason) {
         text.push_str(&format!(" In klamm, {reason}."));
     }
     if let Valid::Words(words) = key.valid {
