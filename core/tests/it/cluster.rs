@@ -214,7 +214,7 @@ fn each_listener_serves_what_kafkas_serves() {
     bench.notes.clear();
     bench.send(CLIENT, 2, VoteRequest::default());
     bench.send(NODE, 12, MetadataRequest::default());
-    assert_eq!(bench.notes, ["closed: an API that is not served on this listener"; 2]);
+    assert_eq!(bench.notes, ["closed: the API is not served on this listener"; 2]);
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn a_broker_tells_in_which_directory_a_replica_lies() {
     pair.create(&[1], &[]);
     let summary = pair.bench.broker.summary();
     let of_t = summary.lines().find(|line| line.contains("t-0")).expect("it is here");
-    let lies = [7, 8].iter().filter(|id| of_t.contains(&format!("{:?}", [Uuid([**id; 16])])));
+    let lies = [7, 8].iter().filter(|id| of_t.contains(&format!("directories [{}]", Uuid([**id; 16]))));
     assert_eq!(lies.count(), 1, "{of_t}");
 }
 
@@ -422,7 +422,7 @@ fn an_unclean_leader_is_elected_as_soon_as_its_topic_allows_it() {
     pair.set(TOPIC, "t", "unclean.leader.election.enable", "true");
     pair.bench.pass(Duration::ZERO);
     assert_eq!(pair.partition().leader_id, BrokerId(1));
-    let told = "t-0 is led here by an unclean election: what was committed beyond the end of this replica, at 0, is lost";
+    let told = "t-0: became leader by an unclean election; any committed records at or above offset 0 are lost";
     assert!(pair.bench.notes.iter().any(|note| note == told), "{:?}", pair.bench.notes);
 }
 
@@ -494,8 +494,7 @@ fn a_replica_moves_to_another_directory_with_all_it_holds() {
     let summary = pair.bench.broker.summary();
     let of_t = summary.lines().find(|line| line.contains("t-0")).expect("it is here");
     assert!(
-        of_t.contains(&format!("{:?}))", Offset(16)))
-            && of_t.contains(&format!("{:?}", [Uuid([7 + u8::try_from(to).expect("small"); 16])])),
+        of_t.contains(", end 16;") && of_t.contains(&format!("directories [{}]", Uuid([7 + u8::try_from(to).expect("small"); 16]))),
         "{of_t}"
     );
     assert_eq!(moved(&mut pair.bench, to), E::NONE, "it lies there already");
@@ -508,7 +507,7 @@ fn a_log_that_never_rests_moves_all_the_same() {
     passes!("a producer waits for the end of a move to another directory");
     let (mut pair, _) = moving(0);
     let mut asked = Vec::new();
-    while !format!("{:?}", pair.bench.notes).contains("t-0 lies in") {
+    while !format!("{:?}", pair.bench.notes).contains("t-0: moved to") {
         assert!(asked.len() < 2_000, "the copy never catches up");
         asked.push(pair.bench.begin_produce("t"));
         // The store keeps up, and the record is never synced before the next one comes.
@@ -560,7 +559,7 @@ fn a_crash_at_any_point_of_a_move_loses_nothing() {
         pair.bench.crash();
         lies(&pair.bench);
         let of_t = pair.bench.broker.summary().lines().find(|line| line.contains("t-0")).map(str::to_owned).expect("it is here");
-        assert!(of_t.contains(&format!("{:?}))", Offset(7))), "after {steps} steps: {of_t}");
+        assert!(of_t.contains(", end 7;"), "after {steps} steps: {of_t}");
         if is_done {
             assert!(steps > 10, "a move takes some steps");
             break;
@@ -573,7 +572,7 @@ fn end_of_t(bench: &Bench) -> i64 {
     lies(bench);
     let summary = bench.broker.summary();
     let of_t = summary.lines().find(|line| line.contains("t-0")).expect("it is here");
-    let ends = (0..100).find(|end| of_t.contains(&format!("{:?}))", Offset(*end))));
+    let ends = (0..100).find(|end| of_t.contains(&format!(", end {end};")));
     ends.unwrap_or_else(|| panic!("{of_t}; {:?}", bench.notes))
 }
 
@@ -840,7 +839,14 @@ fn a_replica_stays_in_use_where_it_is_when_the_directory_of_its_copy_fails_at_th
     pair.bench.break_second(true);
     pair.bench.pass(Duration::from_secs(2));
     pair.bench.let_go();
-    assert!(pair.bench.notes.iter().any(|note| note.starts_with("t-0 stays where it is")), "{:?}", pair.bench.notes);
+    assert!(
+        pair.bench
+            .notes
+            .iter()
+            .any(|note| note.starts_with("t-0: the move to another log directory failed, and the replica stays where it is")),
+        "{:?}",
+        pair.bench.notes
+    );
     assert_eq!(pair.bench.produce("t", 0, 1), E::NONE);
     pair.bench.break_second(false);
     pair.bench.crash();

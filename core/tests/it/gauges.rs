@@ -54,5 +54,5 @@ fn a_broker_without_heartbeats_says_why_it_is_not_ready() {
     trio.lose(node, ApiKey::BrokerHeartbeat);
     trio.pass(Duration::from_secs(30));
     let why = gauges(&trio, node).unready.expect("it is fenced");
-    assert!(why.starts_with("the controller has it fenced"), "{why}");
+    assert!(why.starts_with("the broker is fenced"), "{why}");
 }

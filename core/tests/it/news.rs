@@ -26,12 +26,12 @@ fn a_leader_says_who_leaves_and_who_joins_the_isr() {
     let rest = [1, 2, 3].into_iter().filter(|node| *node != late).map(|node| node.to_string()).collect::<Vec<_>>().join(",");
     trio.kill(late);
     trio.pass(Duration::from_secs(40));
-    let shrinks = format!("t-0: the ISR shrinks from 1,2,3 to {rest} (the leader's log ends at 4; broker {late} has told of 4)");
+    let shrinks = format!("t-0: ISR shrank from 1,2,3 to {rest} (log end offset 4; broker {late} is at 4)");
     assert_eq!(says(&trio, leader, &shrinks), 1, "{:?}", trio.notes);
     trio.start(late);
     trio.pass(Duration::from_secs(20));
-    assert_eq!(says(&trio, leader, &format!("t-0: the ISR grows from {rest} to 1,2,3")), 1, "{:?}", trio.notes);
-    assert_eq!(says(&trio, leader, "t-0: the ISR"), 2, "{:?}", trio.notes);
+    assert_eq!(says(&trio, leader, &format!("t-0: ISR expanded from {rest} to 1,2,3")), 1, "{:?}", trio.notes);
+    assert_eq!(says(&trio, leader, "t-0: ISR"), 2, "{:?}", trio.notes);
 }
 
 #[test]
@@ -40,11 +40,11 @@ fn a_follower_says_once_that_its_leader_gives_nothing_and_when_it_does_again() {
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
     trio.lose(follower, ApiKey::Fetch);
     trio.pass(Duration::from_secs(5));
-    let cut_off = format!("replicas cannot be fetched from their leader, broker {leader}, which closes its connections");
+    let cut_off = format!("cannot fetch from leader broker {leader}: connection closed");
     assert_eq!(says(&trio, follower, &cut_off), 1, "{:?}", trio.notes);
     trio.lose_nothing();
     trio.pass(Duration::from_secs(5));
-    assert_eq!(says(&trio, follower, &format!("replicas are fetched from broker {leader} again")), 1, "{:?}", trio.notes);
+    assert_eq!(says(&trio, follower, &format!("resumed fetching from leader broker {leader}")), 1, "{:?}", trio.notes);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_replica_that_is_cut_says_how_much_and_why() {
     trio.start(old);
     trio.pass(Duration::from_secs(20));
     let new = trio.leader("t");
-    let cut = format!("t-0 is cut from its end, 5, to 4: its leader, broker {new}, has not what it holds there");
+    let cut = format!("t-0: truncating the log from offset 5 to 4: it diverges from the leader, broker {new}");
     assert_eq!(says(&trio, old, &cut), 1, "{:?}", trio.notes);
 }
 
@@ -81,20 +81,19 @@ fn a_broker_says_that_it_is_fenced_and_that_it_is_no_longer() {
 #[test]
 fn a_node_says_whom_it_follows_and_that_there_is_nobody() {
     let mut trio = with_records();
-    let told =
-        trio.notes.iter().find(|(_, text)| text.starts_with("this node is the active controller, in epoch")).expect("there is one").0;
+    let told = trio.notes.iter().find(|(_, text)| text.starts_with("this node is now the active controller")).expect("there is one").0;
     let others = [1, 2, 3].into_iter().filter(|node| *node != told).collect::<Vec<_>>();
-    let follows = format!("this node follows node {told}, the active controller of epoch");
+    let follows = format!("the active controller is node {told} (epoch");
     others.iter().for_each(|node| assert_eq!(says(&trio, *node, &follows), 1, "{:?}", trio.notes));
     trio.kill(told);
     trio.kill(others[0]);
     trio.pass(Duration::from_secs(60));
-    assert_eq!(says(&trio, others[1], "no active controller was heard of for 10 s"), 1, "{:?}", trio.notes);
+    assert_eq!(says(&trio, others[1], "no active controller for 10 s"), 1, "{:?}", trio.notes);
     let before = trio.notes.len();
     trio.start(others[0]);
     trio.pass(Duration::from_secs(10));
-    let elected = trio.notes[before..].iter().filter(|(_, text)| text.contains("this node is the active controller")).count();
-    let following = trio.notes[before..].iter().filter(|(_, text)| text.starts_with("this node follows node")).count();
+    let elected = trio.notes[before..].iter().filter(|(_, text)| text.contains("this node is now the active controller")).count();
+    let following = trio.notes[before..].iter().filter(|(_, text)| text.starts_with("the active controller is node")).count();
     assert_eq!((elected, following), (1, 1), "{:?}", trio.notes);
 }
 
@@ -105,7 +104,7 @@ fn a_broker_that_is_not_released_in_time_says_what_it_leaves_behind() {
     trio.lose(leader, ApiKey::BrokerHeartbeat);
     trio.stop(leader);
     trio.pass(Duration::from_secs(9));
-    let late = "the controller has not released this broker within 10 s, and it stops";
+    let late = "controlled shutdown timed out after 10 s";
     assert_eq!(says(&trio, leader, late), 0, "{:?}", trio.notes);
     trio.pass(Duration::from_secs(2));
     assert_eq!(says(&trio, leader, late), 1, "{:?}", trio.notes);
@@ -135,6 +134,6 @@ fn who_succeeds_a_silent_controller_fences_nobody_else() {
     let (silent, others): (Vec<i32>, Vec<i32>) = (1..=3).partition(|node| trio.broker(*node).view().quorum_led().is_some());
     trio.freeze(silent[0]);
     trio.pass(Duration::from_secs(10));
-    let fenced = |broker: i32| others.iter().map(|node| says(&trio, *node, &format!("broker {broker} is fenced"))).sum::<usize>();
+    let fenced = |broker: i32| others.iter().map(|node| says(&trio, *node, &format!("fenced broker {broker}:"))).sum::<usize>();
     assert_eq!([silent[0], others[0], others[1]].map(fenced), [1, 0, 0], "{:?}", trio.notes);
 }

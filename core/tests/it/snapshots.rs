@@ -67,7 +67,7 @@ fn a_damaged_snapshot_is_passed_over_while_the_log_is_whole() {
     bench.crash();
     assert_eq!(topics(&mut bench), ["a"]);
     assert!(!snapshots(&bench).iter().any(|id| damaged.contains(id)), "nothing needs the damaged ones any more");
-    assert!(bench.notes.iter().any(|note| note.contains("is damaged and passed over")), "{:?}", bench.notes);
+    assert!(bench.notes.iter().any(|note| note.contains("ignoring the corrupt metadata snapshot")), "{:?}", bench.notes);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_node_that_has_only_damaged_snapshots_below_its_log_does_not_start() {
         bench.damage(&id.file());
     }
     bench.crash();
-    assert!(bench.halted.as_ref().is_some_and(|why| why.contains("no whole snapshot")), "{:?}", bench.halted);
+    assert!(bench.halted.as_ref().is_some_and(|why| why.contains("no valid snapshot")), "{:?}", bench.halted);
 }
 
 #[test]
@@ -236,14 +236,14 @@ fn said_by_who_asks_again(change: fn(&mut Response)) -> String {
 fn a_snapshot_that_is_damaged_on_its_way_is_not_taken_and_is_fetched_again() {
     passes!("a fetched snapshot is corrupt");
     let said = said_by_who_asks_again(|response| pieces(response).for_each(|piece| flip(&mut piece.unaligned_records)));
-    assert!(said.lines().any(|line| line.starts_with("the leader's snapshot") && line.contains("is damaged")), "{said}");
+    assert!(said.lines().any(|line| line.starts_with("the leader's metadata snapshot") && line.contains("is corrupt")), "{said}");
 }
 
 #[test]
 fn a_replica_that_is_refused_a_piece_of_a_snapshot_begins_again() {
     passes!("a chunk of a snapshot is refused");
     let said = said_by_who_asks_again(|response| pieces(response).for_each(|piece| piece.error_code = ErrorCode::SNAPSHOT_NOT_FOUND));
-    assert!(!said.contains("damaged") && !said.contains("no good"), "a leader may well have a newer one by now: {said}");
+    assert!(!said.contains("corrupt") && !said.contains("invalid"), "a leader may well have a newer one by now: {said}");
 }
 
 #[test]

@@ -507,7 +507,7 @@ impl Trio {
 
     /// Who leads the topic's partition, by what the nodes themselves say.
     pub(crate) fn leader(&self, topic: &str) -> i32 {
-        let leads = |node: &&i32| self.members[node].broker.is_some() && self.state(**node, topic).starts_with("leads");
+        let leads = |node: &&i32| self.members[node].broker.is_some() && self.state(**node, topic).starts_with("leader");
         *NODES.iter().find(leads).unwrap_or_else(|| panic!("{topic} has no leader"))
     }
 
@@ -529,11 +529,18 @@ impl Trio {
         line.unwrap_or_else(|| panic!("node {node} has no {topic}: {summary}"))
     }
 
+    /// The ISR that the leader has confirmed.
+    pub(crate) fn isr(&self, topic: &str) -> Vec<i32> {
+        let state = self.state(self.leader(topic), topic);
+        let members = state.split(['[', ']']).nth(1).unwrap_or_else(|| panic!("no ISR: {state}"));
+        members.split(',').map(|id| id.parse().expect("a broker id")).collect()
+    }
+
     /// Where a node's replica begins, is committed, is durable, and ends.
     pub(crate) fn ends(&self, node: i32, topic: &str) -> [i64; 4] {
         let state = self.state(node, topic);
-        let text = state.split("end Some((").nth(1).unwrap_or_else(|| panic!("it is not open: {state}"));
-        let numbers = text.split("))").next().expect("a piece").split(|c: char| !c.is_ascii_digit()).filter(|piece| !piece.is_empty());
+        let text = state.split("; start").nth(1).unwrap_or_else(|| panic!("it is not open: {state}"));
+        let numbers = text.split(';').next().expect("a piece").split(|c: char| !c.is_ascii_digit()).filter(|piece| !piece.is_empty());
         let numbers: Vec<i64> = numbers.map(|piece| piece.parse().expect("a number")).collect();
         numbers.try_into().expect("four numbers")
     }

@@ -8,7 +8,7 @@ fn a_leader_whose_log_rots_gives_up_and_is_filled_anew() {
     let leader = trio.leader("t");
     trio.rot(leader, "t", 3, false);
     trio.pass(Duration::from_secs(20));
-    assert!(says(&trio, leader, "t-0 is damaged at offset 3"), "{:?}", trio.notes);
+    assert!(says(&trio, leader, "t-0 is corrupt at offset 3"), "{:?}", trio.notes);
     assert_ne!(trio.leader("t"), leader);
     assert_eq!(trio.produce("t", 2, -1), E::NONE);
     trio.pass(Duration::from_secs(2));
@@ -81,7 +81,7 @@ fn two_damaged_logs_that_the_minimum_needs_lead_by_turns_until_the_third_has_eve
     trio.rot(other, "t", 6, false);
     trio.pass(Duration::from_secs(3600));
     let turns: u32 =
-        trio.state(leader, "t").split("LeaderEpoch(").nth(1).and_then(|rest| rest.split(')').next()?.parse().ok()).expect("an epoch");
+        trio.state(leader, "t").split("in epoch ").nth(1).and_then(|rest| rest.split([',', ';']).next()?.parse().ok()).expect("an epoch");
     assert!((10..50).contains(&turns), "they lead by turns, for longer each time: {turns}");
     assert_eq!(trio.produce("t", 2, -1), E::NONE);
     trio.start(away);
@@ -96,7 +96,7 @@ fn a_batch_whose_offset_rots_is_found_by_the_scrub() {
         let leader = trio.leader("t");
         trio.displace(leader, "t", 4, to);
         trio.pass(Duration::from_secs(30));
-        assert!(says(&trio, leader, "t-0 is damaged at offset 4"), "{to}: {:?}", trio.notes);
+        assert!(says(&trio, leader, "t-0 is corrupt at offset 4"), "{to}: {:?}", trio.notes);
         assert_filled(&trio, leader, 8);
     }
 }
@@ -107,9 +107,9 @@ fn a_batch_whose_epoch_rots_is_found_by_the_scrub_and_goes_into_no_copy() {
     let leader = trio.leader("t");
     trio.misname(leader, "t", 4, 16);
     ask_to_move(&mut trio, leader, "/data-0");
-    assert!(says(&trio, leader, "t-0 stays where it is"), "{:?}", trio.notes);
+    assert!(says(&trio, leader, "t-0: the move to another log directory failed, and the replica stays where it is"), "{:?}", trio.notes);
     trio.pass(Duration::from_secs(30));
-    assert!(says(&trio, leader, "t-0 is damaged at offset 4: a batch that says to be of epoch 16"), "{:?}", trio.notes);
+    assert!(says(&trio, leader, "t-0 is corrupt at offset 4: the batch there has the wrong leader epoch, 16"), "{:?}", trio.notes);
     assert_filled(&trio, leader, 8);
 }
 
@@ -131,7 +131,7 @@ fn a_log_that_is_found_damaged_at_the_start_is_filled_anew() {
     trio.rot(follower, "t", 2, true);
     trio.start(follower);
     trio.pass(Duration::from_secs(20));
-    assert!(says(&trio, follower, "damaged at offset 2"), "{:?}", trio.notes);
+    assert!(says(&trio, follower, "corrupt at offset 2"), "{:?}", trio.notes);
     assert_filled(&trio, follower, 8);
 }
 
@@ -150,7 +150,7 @@ fn a_leader_without_a_log_makes_way_where_unclean_elections_are_allowed() {
             trio.start(node);
             trio.pass(Duration::from_secs(20));
         }
-        assert_eq!(trio.state(other, "t").starts_with("leads"), is_allowed == "true", "{}", trio.state(other, "t"));
+        assert_eq!(trio.state(other, "t").starts_with("leader"), is_allowed == "true", "{}", trio.state(other, "t"));
         assert_eq!(says(&trio, leader, "t-0: deleting the corrupt local replica"), is_allowed == "true");
     }
 }

@@ -59,7 +59,7 @@ fn assert_comes_back(trio: &mut Trio, node: i32, ends: [i64; 4]) {
     assert_eq!(trio.ends(node, "t"), ends);
     let leader = trio.leader("t");
     let state = trio.state(leader, "t");
-    assert!(state.contains(&format!("BrokerId({node})")), "it is in sync: {state}");
+    assert!(trio.isr("t").contains(&node), "it is in sync: {state}");
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
 }
 
@@ -121,7 +121,7 @@ fn a_replica_in_a_directory_that_is_missing_at_the_start_leads_nothing_whatever_
         trio.start(leader);
         trio.pass(Duration::from_secs(20));
         let states = [leader, follower].map(|node| trio.state(node, "t"));
-        assert!(states[0].starts_with("leads"), "told {is_told}, moved {has_moved}: {states:?}");
+        assert!(states[0].starts_with("leader"), "told {is_told}, moved {has_moved}: {states:?}");
         assert_eq!(trio.produce("t", 1, 1), E::NONE);
         trio.kill(follower);
         trio.start(follower);
@@ -204,7 +204,7 @@ fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_
     trio.replace_disk(follower);
     trio.start(follower);
     trio.pass(Duration::from_secs(20));
-    assert!(says(&trio, follower, "which was replaced before the controller knew"), "{:?}", trio.notes);
+    assert!(says(&trio, follower, "which was replaced before the controller learned"), "{:?}", trio.notes);
     assert!(trio.state(follower, "t").starts_with("offline"), "{}", trio.state(follower, "t"));
     assert_eq!(trio.copies(follower, "t"), 0);
     trio.start(leader);
@@ -278,10 +278,10 @@ fn a_replica_does_not_leave_a_place_before_the_controller_is_seen_to_know_it() {
     ask_to_move(&mut trio, node, "/data-0");
     assert_eq!(trio.produce("t", 8, 1), E::NONE);
     trio.pass(Duration::from_secs(5));
-    assert!(!says(&trio, node, "t-0 lies in /data-0 now"), "{:?}", trio.notes);
+    assert!(!says(&trio, node, "t-0: moved to log directory /data-0"), "{:?}", trio.notes);
     trio.lose_nothing();
     trio.pass(Duration::from_secs(60));
-    assert!(says(&trio, node, "t-0 lies in /data-0 now"), "{:?}", trio.notes);
+    assert!(says(&trio, node, "t-0: moved to log directory /data-0"), "{:?}", trio.notes);
     assert_filled(&trio, node, 16);
 }
 
@@ -319,7 +319,7 @@ fn a_follower_that_never_rests_takes_nothing_for_a_moment_so_that_it_can_move() 
     });
     let refused = refused.expect("the copy never catches up");
     trio.let_some_go(follower);
-    assert!(says(&trio, follower, "t-0 lies in /data-0 now"), "{:?}", trio.notes);
+    assert!(says(&trio, follower, "t-0: moved to log directory /data-0"), "{:?}", trio.notes);
     trio.let_go(follower);
     trio.pass(Duration::from_secs(3));
     assert_filled(&trio, follower, refused + 1);
@@ -404,7 +404,7 @@ fn a_leader_that_moves_to_another_directory_remembers_what_it_asked_of_the_contr
     others(leader).into_iter().for_each(|node| trio.freeze(node));
     assert_eq!(trio.produce("t", 1, 1), E::NONE, "so that they lag");
     trio.pass(Duration::from_secs(6));
-    let asked = format!("Some(({{BrokerId(1), BrokerId(2), BrokerId(3)}}, Some({{BrokerId({leader})}})))");
+    let asked = format!("ISR [1,2,3], proposed [{leader}];");
     assert!(trio.state(leader, "t").contains(&asked), "{}", trio.state(leader, "t"));
     move_to(&mut trio, leader, "/data-0");
     assert!(trio.state(leader, "t").contains(&asked), "{}", trio.state(leader, "t"));

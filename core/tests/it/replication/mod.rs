@@ -85,7 +85,7 @@ fn a_follower_that_lacks_what_was_deleted_begins_where_its_leader_does() {
     assert_eq!(trio.bases(late, "t"), [9, 10, 11]);
     // Its epochs begin there too: it may lead.
     let state = trio.state(leader, "t");
-    assert!(state.contains(&format!("BrokerId({late})")), "it is in sync again: {state}");
+    assert!(trio.isr("t").contains(&late), "it is in sync again: {state}");
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     assert_eq!(trio.ends(late, "t")[3], 13);
 }
@@ -106,7 +106,7 @@ fn a_follower_begins_with_the_batch_in_which_its_leaders_log_begins() {
     assert_eq!(trio.bases(late, "t"), [4, 8]);
     assert_eq!(trio.ends(late, "t"), [6, 12, 12, 12]);
     let state = trio.state(leader, "t");
-    assert!(state.contains(&format!("BrokerId({late})")), "it is in sync again: {state}");
+    assert!(trio.isr("t").contains(&late), "it is in sync again: {state}");
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn assert_filled(trio: &Trio, node: i32, records: i64) {
     assert_eq!(trio.ends(node, "t"), [0, records, records, records]);
     assert_eq!(trio.bases(node, "t"), (0..records).collect::<Vec<_>>());
     let state = trio.state(trio.leader("t"), "t");
-    let isr = state.split("decided").nth(1).and_then(|decided| decided.split('[').nth(1)).and_then(|rest| rest.split(']').next());
+    let isr = state.split("metadata:").nth(1).and_then(|decided| decided.split('[').nth(1)).and_then(|rest| rest.split(']').next());
     assert!(isr.is_some_and(|isr| isr.contains(&format!("{node}"))), "in sync: {state}");
 }
 
@@ -208,7 +208,7 @@ fn ask_to_move(trio: &mut Trio, node: i32, path: &str) {
 
 fn move_to(trio: &mut Trio, node: i32, path: &str) {
     ask_to_move(trio, node, path);
-    assert!(says(trio, node, &format!("t-0 lies in {path} now")), "{:?}", trio.notes);
+    assert!(says(trio, node, &format!("t-0: moved to log directory {path}")), "{:?}", trio.notes);
 }
 
 fn says(trio: &Trio, node: i32, what: &str) -> bool {
@@ -289,7 +289,7 @@ fn a_follower_that_is_still_silent_does_not_join_with_one_that_is_back() {
     trio.pass(Duration::from_secs(1));
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
     trio.pass(Duration::from_secs(5));
-    assert!(says(&trio, leader, "acks=all is refused"), "{:?}", trio.notes);
+    assert!(says(&trio, leader, "rejecting acks=all"), "{:?}", trio.notes);
     trio.starve(followers[0], false);
     trio.pass(Duration::from_secs(1));
     assert!(!says(&trio, leader, "to 1,2,3"), "{:?}", trio.notes);
@@ -393,7 +393,7 @@ fn a_follower_answers_clients_of_its_own_epoch_only() {
 
 /// Who is the active controller, by what it told its operator last.
 fn controller(trio: &Trio) -> i32 {
-    let told = trio.notes.iter().rev().find(|(_, text)| text.contains("is the active controller, in epoch"));
+    let told = trio.notes.iter().rev().find(|(_, text)| text.contains("this node is now the active controller"));
     told.expect("there is one").0
 }
 
@@ -426,7 +426,7 @@ fn a_broker_whose_door_still_opens_as_it_dies_is_fenced_at_once() {
 }
 
 fn is_fenced(trio: &Trio, node: i32) -> bool {
-    let fenced = format!("broker {node} is fenced: its connection closed");
+    let fenced = format!("fenced broker {node}: its connection closed");
     trio.notes.iter().any(|(_, text)| text.starts_with(&fenced))
 }
 
@@ -457,7 +457,7 @@ fn a_broker_that_speaks_while_its_door_is_tried_is_fenced_by_its_session_only() 
     trio.thaw(controller);
     trio.pass(Duration::from_secs(20));
     assert!(!is_fenced(&trio, dead), "{:?}", trio.notes);
-    assert!(says(&trio, controller, &format!("broker {dead} is fenced: nothing was heard of it")), "{:?}", trio.notes);
+    assert!(says(&trio, controller, &format!("fenced broker {dead}: no heartbeat")), "{:?}", trio.notes);
 }
 
 #[test]
@@ -501,7 +501,7 @@ fn deletion_in_doubt() -> (Trio, i32, CorrelationId) {
     others(leader).into_iter().for_each(|node| trio.freeze(node));
     let asked = trio.send(leader, 5, removal(), Vec::new());
     trio.pass(Duration::from_secs(5));
-    assert!(says(&trio, leader, "the active controller no more"), "{:?}", trio.notes);
+    assert!(says(&trio, leader, "no longer the active controller"), "{:?}", trio.notes);
     assert_eq!(trio.answer(asked), None);
     (trio, leader, asked)
 }
@@ -538,7 +538,7 @@ fn who_waits_for_what_the_next_controller_does_not_have_asks_again() {
     trio.thaw(leader);
     trio.pass(Duration::from_secs(10));
     assert_eq!(trio.answer(asked), None);
-    assert!(says(&trio, leader, "closed: the controller that was deciding a request is active no more"), "{:?}", trio.notes);
+    assert!(says(&trio, leader, "closed: this node stopped being the active controller during a request"), "{:?}", trio.notes);
     assert_eq!(deleted(trio.ask(others(leader)[0], 5, removal())), E::NONE);
 }
 
@@ -629,7 +629,7 @@ fn a_replica_joins_again_after_the_minimum_in_sync_was_lowered() {
     assert_eq!(trio.produce("t", 1, -1), E::NONE, "one is enough now");
     trio.start(follower);
     trio.pass(Duration::from_secs(5));
-    let both = format!("leads in 0 Some(({{BrokerId({}), BrokerId({})}}, None))", leader.min(follower), leader.max(follower));
+    let both = format!("leader in epoch 0, ISR [{},{}], proposed none;", leader.min(follower), leader.max(follower));
     assert!(trio.state(leader, "t").starts_with(&both), "{}", trio.state(leader, "t"));
 }
 
@@ -656,7 +656,7 @@ fn a_leader_goes_by_members_and_minimum_of_the_same_moment() {
     trio.pass(Duration::from_millis(100));
     trio.thaw(leader);
     let state = trio.state(leader, "t");
-    assert!(state.starts_with(&format!("leads in 1 Some(({{BrokerId({leader})}}, ")), "{state}");
+    assert!(state.starts_with(&format!("leader in epoch 1, ISR [{leader}],")), "{state}");
     assert_eq!(trio.ends(leader, "t")[1..], [4, 5, 5], "{state}");
 }
 
@@ -761,7 +761,7 @@ fn a_batch_that_is_damaged_on_its_way_is_not_taken_in_and_is_fetched_again() {
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
     trio.pass(Duration::from_secs(3));
     assert_eq!(trio.ends(follower, "t"), [0, 4, 4, 4]);
-    assert!(says(&trio, follower, &format!("{}. It is asked again", E::CORRUPT_MESSAGE)), "{:?}", trio.notes);
+    assert!(says(&trio, follower, &format!("{}; retrying", E::CORRUPT_MESSAGE)), "{:?}", trio.notes);
     trio.tamper(follower, None);
     trio.pass(Duration::from_secs(3));
     assert_filled(&trio, follower, 5);
@@ -778,7 +778,7 @@ fn metadata_that_are_damaged_on_their_way_are_not_taken_in_and_are_fetched_again
     assert_eq!(answer!(IncrementalAlterConfigs, trio.ask(controller, 1, with_minimum("1"))).responses[0].error_code, E::NONE);
     trio.pass(Duration::from_secs(3));
     assert_eq!(trio.broker(node).committed_metadata().0, before);
-    let told = trio.notes.iter().filter(|(_, text)| text.contains(&format!("what node {controller} sends is damaged"))).count();
+    let told = trio.notes.iter().filter(|(_, text)| text.contains(&format!("node {controller} sends corrupt records"))).count();
     assert_eq!(told, 1, "it is said once, not at each attempt: {:?}", trio.notes);
     trio.tamper(node, None);
     trio.pass(Duration::from_secs(3));
