@@ -86,7 +86,10 @@ fn broker_components_do_not_name_the_broker() {
     while let Some(path) = paths.pop() {
         if let Ok(entries) = std::fs::read_dir(&path) {
             paths.extend(entries.map(|entry| entry.expect("the folder can be listed").path()));
-            continue;
+            // A module can have both `name.rs` and a folder.
+            if !path.with_extension("rs").exists() {
+                continue;
+            }
         }
         let source = std::fs::read_to_string(path.with_extension("rs")).expect("the module has a source file");
         let tokens = source.parse().expect("the source is valid Rust");
