@@ -241,3 +241,8 @@ impl Broker {
         self.replicas.touch_all();
     }
 }
+
+#[cfg(test)]
+mod fixture;
+#[cfg(test)]
+mod tests;
