@@ -213,3 +213,6 @@ fn timeout(cx: &Context) -> Duration {
 fn is_out_of_space(replicas: &ReplicaManager, partition: &Partition) -> bool {
     partition.owner == Owner::Clients && replicas.storage().is_full(partition.dir)
 }
+
+#[cfg(test)]
+mod tests;
