@@ -355,3 +355,6 @@ impl ReplicaManager {
         self.table.touch_all();
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -146,3 +146,6 @@ impl ReplicaTable {
         self.touched.add_all();
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+//! Appends, acknowledgements and the ISR.
+
+use crate::broker::fixture::{Fixture, ME, PEER, T0, TOPIC, batch, partition, reopened, token};
+use crate::broker::replica::ReplicaEvent;
+use crate::controller::Record;
+use crate::error::ErrorCode;
+use crate::id::Offset;
+use crate::log::Recovered;
+use crate::log::tests::numbered;
+use crate::partition::leader::{Leader, ProduceWait};
+use crate::store::{StoreFault, StoreOp};
+use crate::wire::records::metadata::PartitionChangeRecord;
+use std::time::Duration;
+
+/// Leads `t-0`, and has proposed that `PEER` joins the ISR.
+fn proposing() -> Fixture {
+    let mut f = Fixture::hosting(&[ME, PEER], &[ME]);
+    f.replicas.propose_isr(T0, [ME, PEER].into());
+    f
+}
+
+fn produce(f: &mut Fixture, seq: u64, is_acks_all: bool) {
+    let appended = f.replicas.append(&mut f.cx, T0, &batch(0, 0)).unwrap();
+    assert!(f.replicas.await_acks(T0, appended.next, is_acks_all, ProduceWait { token: token(seq), at: 0 }));
+}
+
+fn completed(f: &mut Fixture) -> Vec<(u64, ErrorCode)> {
+    let completion = |event| if let ReplicaEvent::ProduceCompleted { wait, code } = event { Some((wait.token.seq, code)) } else { None };
+    f.events().into_iter().filter_map(completion).collect()
+}
+
+#[test]
+fn acks_1_waits_for_the_write_and_acks_all_for_the_isr() {
+    let mut f = Fixture::hosting(&[ME, PEER], &[ME, PEER]);
+    produce(&mut f, 0, true);
+    produce(&mut f, 1, false);
+    assert_eq!(completed(&mut f), []);
+    f.flush();
+    assert_eq!(completed(&mut f), [(1, ErrorCode::NONE)]);
+    f.peer_fetches(1);
+    assert_eq!(completed(&mut f), [(0, ErrorCode::NONE)]);
+    assert_eq!(f.replicas.leader(T0).unwrap().high(), Offset(1));
+}
+
+#[test]
+fn a_leader_that_steps_down_fails_the_waiting_produce_requests() {
+    let mut f = Fixture::hosting(&[ME, PEER], &[ME, PEER]);
+    produce(&mut f, 0, true);
+    f.apply([partition(T0, &[ME, PEER], &[PEER, ME], 1)]);
+    assert_eq!(completed(&mut f), [(0, ErrorCode::NOT_LEADER_OR_FOLLOWER)]);
+    assert_eq!(f.replicas.append(&mut f.cx, T0, &batch(0, 0)), Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+}
+
+/// The producer renumbers its batches after that error, while a former leader that still has the missing one could be elected again.
+#[test]
+fn a_sequence_gap_is_reported_only_after_the_whole_isr_has_fetched() {
+    let mut f = proposing();
+    f.replicas.append(&mut f.cx, T0, &numbered(0)).unwrap();
+    assert_eq!(f.replicas.append(&mut f.cx, T0, &numbered(2)), Err(ErrorCode::NOT_ENOUGH_REPLICAS));
+    f.peer_fetches(0);
+    assert_eq!(f.replicas.append(&mut f.cx, T0, &numbered(2)), Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER));
+}
+
+#[test]
+fn the_time_a_leader_spends_reopening_its_log_does_not_count_as_follower_lag() {
+    let mut f = proposing();
+    f.replicas.append(&mut f.cx, T0, &batch(0, 0)).unwrap();
+    f.complete(|op| matches!(op, StoreOp::Append { .. }), Err(StoreFault::Full));
+    f.advance_ms(40_000);
+    let change = PartitionChangeRecord { topic_id: TOPIC, partition_id: T0.index, isr: Some(vec![ME, PEER]), ..Default::default() };
+    f.apply([Record::PartitionChange(change)]);
+    f.complete(|op| matches!(op, StoreOp::Reopen { .. }), reopened(Recovered::empty()));
+    let isr = f.replicas.leader(T0).and_then(Leader::isr).unwrap();
+    assert_eq!((isr.proposed(), isr.confirmed()), (None, &[ME, PEER].into()));
+    assert_eq!(isr.shrunk(f.cx.now(), Duration::from_secs(30), Offset(1)), None);
+}
+
+/// Exhaustive exploration compares states by their `Debug` output.
+#[test]
+fn traffic_counters_do_not_make_states_differ() {
+    let (mut f, same) = (Fixture::loading(), Fixture::loading());
+    f.replicas.counters.topic(TOPIC).bytes_in += 1;
+    assert_eq!(format!("{:?}", f.replicas), format!("{:?}", same.replicas));
+}

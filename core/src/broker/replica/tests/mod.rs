@@ -1,0 +1,14 @@
+mod invariants;
+mod leader;
+mod log_state;
+mod moves;
+mod provision;
+
+use super::ReplicaManager;
+use crate::log::tail::Tails;
+
+impl ReplicaManager {
+    pub(crate) fn tails_mut(&mut self) -> &mut Tails {
+        &mut self.tails
+    }
+}
