@@ -148,3 +148,6 @@ fn proposal(cx: &Context, id: PartitionId, leader: &Leader, broker_epoch: i64) -
         ..Default::default()
     })
 }
+
+#[cfg(test)]
+mod tests;
