@@ -115,3 +115,6 @@ impl LogMaintenance {
         [Timer::Retention, Timer::Clean, Timer::ExpireProducers].into_iter().for_each(|timer| self.timers.check_periodic(timer));
     }
 }
+
+#[cfg(test)]
+mod tests;
