@@ -186,3 +186,6 @@ impl Context {
         self.effects.pop_front()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -187,3 +187,6 @@ impl LogManager {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

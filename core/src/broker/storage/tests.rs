@@ -1,0 +1,117 @@
+use super::{AfterSave, CheckpointFile, LogManager, STALE_LOGS_FILE, StaleLog, StorageEvent};
+use crate::broker::RecoveredNode;
+use crate::broker::config::SmallFiles;
+use crate::broker::context::{Context, StoreOutcome};
+use crate::broker::fixture::{TOPIC, batch, config_with_dirs, dir_id, found_log, recovered};
+use crate::broker::io::Effect;
+use crate::id::{DirId, LogId, Offset, Ticket};
+use crate::invariant::tests::panics;
+use crate::log::Recovered;
+use crate::log::checkpoint::HIGHS_FILE;
+use crate::store::{StoreOp, Stored};
+
+const DIR: DirId = DirId(0);
+
+struct Test {
+    cx: Context,
+    storage: LogManager,
+}
+
+impl Test {
+    fn new(dirs: u16, recovered: RecoveredNode) -> Self {
+        let files: SmallFiles = recovered.dirs[0].saved.clone();
+        let mut cx = Context::new(config_with_dirs(dirs, &[]), 7);
+        Self { storage: LogManager::new(&mut cx, recovered, &files), cx }
+    }
+
+    fn empty() -> Self {
+        Self::new(1, recovered(Vec::new(), &[]))
+    }
+
+    fn ops(&mut self) -> Vec<(Ticket, StoreOp)> {
+        let op = |effect| if let Effect::Store { ticket, op } = effect { Some((ticket, op)) } else { None };
+        std::iter::from_fn(|| self.cx.poll_effect()).filter_map(op).collect()
+    }
+
+    /// Completes the only operation that has been submitted.
+    #[track_caller]
+    fn complete(&mut self, outcome: StoreOutcome) -> (StoreOp, Option<StorageEvent>) {
+        let [(ticket, op)] = self.ops().try_into().unwrap();
+        (op, self.storage.on_stored(&mut self.cx, ticket, outcome))
+    }
+
+    fn measure(&mut self, free: u64) -> Option<StorageEvent> {
+        self.storage.start(&self.cx);
+        self.storage.on_timer(&mut self.cx);
+        self.complete(Ok(Stored::Space { total: 1 << 40, free })).1
+    }
+}
+
+#[test]
+fn a_folder_name_is_released_after_the_last_of_its_deletions() {
+    let mut t = Test::empty();
+    [1, 2].into_iter().for_each(|log| t.storage.delete_log(&mut t.cx, "t-0".to_owned(), LogId(log)));
+    assert!(t.storage.is_folder_held("t-0"));
+    let events: Vec<_> = t.ops().into_iter().map(|(ticket, _)| t.storage.on_stored(&mut t.cx, ticket, Ok(Stored::Done))).collect();
+    assert_eq!(events, [None, Some(StorageEvent::FolderReleased("t-0".to_owned()))]);
+    assert!(!t.storage.is_deleting());
+}
+
+#[test]
+fn a_recovered_log_is_claimed_once_and_its_handle_is_not_reused() {
+    let mut t = Test::new(1, recovered(vec![found_log("t-0", Ok(Recovered::empty()))], &[]));
+    assert_eq!([(); 2].map(|()| t.storage.claim("t-0").len()), [1, 0]);
+    assert_eq!(t.storage.new_log(), LogId(2));
+}
+
+#[test]
+fn a_checkpoint_preserves_the_high_watermarks_of_unclaimed_logs() {
+    let mut t = Test::new(1, recovered(Vec::new(), &[(HIGHS_FILE, b"0\n2\nt 0 5\nu 0 6\n")]));
+    assert_eq!(t.storage.claim_high_watermark(DIR, "t-0"), Offset(5));
+    t.storage.write_checkpoint(&mut t.cx, DIR, CheckpointFile::HighWatermarks, vec![("t-0".to_owned(), Offset(9))]);
+    let (op, _) = t.complete(Ok(Stored::Done));
+    assert_eq!(op, StoreOp::Save { dir: DIR, name: HIGHS_FILE.to_owned(), bytes: "0\n2\nt 0 9\nu 0 6\n".into() });
+}
+
+#[test]
+fn a_log_that_was_durably_marked_as_stale_is_deleted_at_the_next_startup() {
+    let mut t = Test::empty();
+    t.storage.stale_mut().insert(StaleLog::new(&t.cx, "t-0", TOPIC, DIR));
+    let step = AfterSave::ReleaseFolder("t-0".to_owned());
+    t.storage.save_stale_logs(&mut t.cx, Some(step.clone()));
+    let (StoreOp::Save { bytes, .. }, event) = t.complete(Ok(Stored::Done)) else { panic!("the file is not written") };
+    assert_eq!(event, Some(StorageEvent::StaleLogsSaved(vec![step])));
+
+    let mut t = Test::new(1, recovered(vec![found_log("t-0", Ok(Recovered::empty()))], &[(STALE_LOGS_FILE, &bytes)]));
+    assert!(t.storage.claim("t-0").is_empty());
+    assert_eq!(t.complete(Ok(Stored::Done)).0, StoreOp::Delete { log: LogId(1), aside: false });
+}
+
+#[test]
+fn appends_since_the_last_measurement_count_against_the_reserve() {
+    let mut t = Test::empty();
+    let (reserve, bytes) = (t.cx.reserve_bytes(), u64::from(batch(0, 0).header().bytes));
+    t.measure(reserve + bytes);
+    for is_full in [false, true] {
+        t.storage.count_appends(&mut t.cx, DIR, &[StoreOp::Append { log: LogId(0), at: Offset(0), batches: vec![batch(0, 0)] }]);
+        assert_eq!(t.storage.is_full(DIR), is_full);
+    }
+    assert_eq!(t.measure(reserve), Some(StorageEvent::SpaceMeasured { dir: DIR, free: reserve, has_recovered: true }));
+}
+
+#[test]
+fn a_directory_that_failed_to_open_is_offline_and_is_not_written() {
+    let mut t = Test::new(2, RecoveredNode { offline: vec![(DirId(1), "I/O error".to_owned())], ..recovered(Vec::new(), &[]) });
+    assert_eq!((t.storage.offline_dir_ids(&t.cx), t.storage.is_missing(DirId(1))), (vec![dir_id(1)], true));
+    assert!(!t.storage.mark_offline(&mut t.cx, DirId(1), "another error"));
+    t.storage.write_checkpoint(&mut t.cx, DirId(1), CheckpointFile::LogStarts, vec![("t-0".to_owned(), Offset(9))]);
+    assert_eq!(t.ops(), []);
+}
+
+#[test]
+fn the_free_space_check_is_always_scheduled() {
+    let mut t = Test::empty();
+    panics("a periodic task is not scheduled: free space check", || t.storage.check_timers());
+    t.measure(1 << 30);
+    t.storage.check_timers();
+}
