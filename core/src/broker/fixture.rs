@@ -268,6 +268,11 @@ impl Fixture {
         })
     }
 
+    /// The batches that the store has appended to a replica's log.
+    pub(crate) fn appended(&self, id: PartitionId) -> Vec<Batch> {
+        self.logs[&self.replicas.table()[&id].log].clone()
+    }
+
     /// Completes one operation of the `ReplicaManager`, and returns whether there was one. Those that reopen a log are left to the test.
     pub(crate) fn flush_one(&mut self) -> bool {
         self.replicas.flush_checkpoints(&mut self.cx);

@@ -313,3 +313,6 @@ impl MetadataManager {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
