@@ -199,3 +199,6 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
 fn partition_count(topic: &Topic) -> i32 {
     i32::try_from(topic.partitions.len()).expect("partition indexes have 32 bits")
 }
+
+#[cfg(test)]
+mod tests;
