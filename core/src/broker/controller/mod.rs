@@ -216,3 +216,6 @@ fn resignation_reason(cx: &Context, quorum: Option<&Quorum>) -> String {
         None => "it is not part of the quorum".to_owned(),
     }
 }
+
+#[cfg(test)]
+mod tests;
