@@ -166,3 +166,6 @@ impl Lifecycle {
 pub(crate) fn own_registration<'a>(cx: &Context, image: &'a Image) -> Option<&'a Registration> {
     image.brokers().get(&cx.me()).filter(|registration| Some(registration.epoch) == cx.status().broker_epoch())
 }
+
+#[cfg(test)]
+mod tests;
