@@ -134,3 +134,6 @@ fn offsets_replication_factor(cx: &Context, metadata: &MetadataManager) -> i16 {
     }
     config.offsets_replication_factor.min(i16::try_from(brokers.len()).unwrap_or(i16::MAX))
 }
+
+#[cfg(test)]
+mod tests;

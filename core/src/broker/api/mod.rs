@@ -117,3 +117,6 @@ impl Api {
         self.connections.on_timer(cx, metadata.image());
     }
 }
+
+#[cfg(test)]
+mod tests;

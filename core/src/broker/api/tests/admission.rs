@@ -1,0 +1,56 @@
+use crate::broker::api::Origin;
+use crate::broker::api::admission::{Admission, Ruling};
+use crate::broker::context::LOCAL;
+use crate::broker::fixture::{Fixture, token};
+use crate::error::ErrorCode;
+use crate::id::ListenerId;
+use crate::request::Token;
+use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use crate::wire::api::metadata::MetadataRequest;
+use crate::wire::{Request, Response};
+
+fn client() -> Origin {
+    Origin { token: token(0), version: 0, listener: Some(ListenerId(0)) }
+}
+
+fn this_node() -> Origin {
+    Origin { token: Token { conn: LOCAL, seq: 0 }, version: 0, listener: None }
+}
+
+fn ruling(is_active_controller: bool, origin: Origin, request: impl Into<Request>) -> Ruling {
+    let mut f = Fixture::loading();
+    let mut metadata = f.lead_metadata();
+    if is_active_controller {
+        metadata.activate();
+    }
+    Admission::default().check(&mut f.cx, &metadata, origin, &request.into())
+}
+
+fn create_topic(configs: usize, value_bytes: usize) -> CreateTopicsRequest {
+    let configs = vec![CreatableTopicConfig { name: "k".to_owned(), value: Some("v".repeat(value_bytes)) }; configs];
+    CreateTopicsRequest { topics: vec![CreatableTopic { name: "t".to_owned(), configs, ..Default::default() }], ..Default::default() }
+}
+
+#[test]
+fn a_client_listener_does_not_serve_the_apis_between_nodes() {
+    assert!(matches!(ruling(true, client(), BrokerHeartbeatRequest::default()), Ruling::Disconnect(_)));
+    assert!(matches!(ruling(true, this_node(), BrokerHeartbeatRequest::default()), Ruling::Handle));
+}
+
+#[test]
+fn a_node_that_is_not_the_active_controller_forwards_clients_and_rejects_nodes() {
+    assert!(matches!(ruling(false, client(), MetadataRequest::default()), Ruling::Handle));
+    assert!(matches!(ruling(false, client(), create_topic(0, 0)), Ruling::Forward));
+    let Ruling::Reject(response) = ruling(false, this_node(), BrokerHeartbeatRequest::default()) else { panic!("it was not rejected") };
+    assert!(matches!(*response, Response::BrokerHeartbeat(body) if body.error_code == ErrorCode::NOT_CONTROLLER));
+}
+
+#[test]
+fn too_many_or_too_large_configs_are_a_policy_violation() {
+    assert!(matches!(ruling(true, client(), create_topic(10_000, 1)), Ruling::Handle));
+    for request in [create_topic(10_001, 1), create_topic(1024, 32 << 10)] {
+        let Ruling::Reject(response) = ruling(true, client(), request) else { panic!("it was not rejected") };
+        assert!(matches!(*response, Response::CreateTopics(body) if body.topics[0].error_code == ErrorCode::POLICY_VIOLATION));
+    }
+}

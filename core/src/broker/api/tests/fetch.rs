@@ -1,0 +1,79 @@
+use crate::broker::api::Origin;
+use crate::broker::api::fetch::FetchHandler;
+use crate::broker::fixture::{Fixture, ME, T0, TOPIC, at_ms, batch, token};
+use crate::broker::metadata::MetadataManager;
+use crate::broker::replica::ReplicaEvent;
+use crate::id::{ConnId, ListenerId, Offset};
+use crate::invariant::tests::panics;
+use crate::wire::Response;
+use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+
+struct Test {
+    f: Fixture,
+    metadata: MetadataManager,
+    handler: FetchHandler,
+}
+
+impl Test {
+    /// A consumer waits up to 500 ms for the first record of `t-0`.
+    fn waiting() -> Self {
+        let mut f = Fixture::hosting(&[ME], &[ME]);
+        let (mut metadata, mut handler) = (f.open_metadata(), FetchHandler::new(&f.cx));
+        let partitions = vec![FetchPartition { partition_max_bytes: 1000, ..Default::default() }];
+        let topics = vec![FetchTopic { topic_id: TOPIC, partitions, ..Default::default() }];
+        let request = FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() };
+        let origin = Origin { token: token(0), version: 13, listener: Some(ListenerId(0)) };
+        handler.handle(&mut f.cx, &mut metadata, &mut f.replicas, origin, request);
+        Self { f, metadata, handler }
+    }
+
+    fn commit_record(&mut self) {
+        self.f.replicas.append(&mut self.f.cx, T0, &batch(0, 0)).unwrap();
+        self.f.flush();
+    }
+
+    fn check(&self) {
+        self.handler.check(&self.f.cx, &self.metadata, &self.f.replicas);
+    }
+
+    /// Delivers the replicas' events, and returns the response that follows, if any.
+    fn response(&mut self) -> Option<PartitionData> {
+        for event in self.f.events() {
+            if let ReplicaEvent::FetchWoken(token) = event {
+                self.handler.wake(token);
+            }
+        }
+        while self.handler.resume_next(&mut self.f.cx, &self.metadata, &mut self.f.replicas) {}
+        let (_, Response::Fetch(mut response)) = self.f.responses().pop()? else { panic!("not a fetch response") };
+        response.responses[0].partitions.pop()
+    }
+}
+
+#[test]
+fn a_delayed_fetch_completes_empty_after_its_maximum_wait() {
+    let mut t = Test::waiting();
+    assert_eq!((t.response(), t.handler.deadline().map(|(at, _)| at)), (None, Some(at_ms(500))));
+    t.f.advance_ms(500);
+    t.handler.on_timer(&t.f.cx);
+    assert!(t.response().unwrap().records.is_none_or(|records| records.is_empty()));
+}
+
+#[test]
+fn a_delayed_fetch_must_complete_when_a_record_is_committed() {
+    let mut t = Test::waiting();
+    t.check();
+    t.commit_record();
+    panics("a fetch waits for records that t-0 already has", || t.check());
+    let data = t.response().unwrap();
+    assert_eq!((data.high_watermark, data.records.unwrap().is_empty(), t.handler.deadline()), (Offset(1), false, None));
+    t.check();
+}
+
+#[test]
+fn closing_the_connection_drops_its_delayed_fetch() {
+    let mut t = Test::waiting();
+    t.handler.on_closed(&t.f.image, &mut t.f.replicas, ConnId(1));
+    assert!(t.f.replicas.leader(T0).unwrap().fetches.is_empty());
+    t.commit_record();
+    assert_eq!((t.response(), t.handler.deadline()), (None, None));
+}
