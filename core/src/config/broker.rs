@@ -226,7 +226,12 @@ impl BrokerConfig {
         Ok(config)
     }
 
-    /// The endpoint that those who come in by `listener` are told.
+    /// The name of a listener. It is empty for a controller listener that `controllers` leaves out.
+    pub(crate) fn listener_name(&self, listener: ListenerId) -> &str {
+        self.endpoints.iter().chain(&self.controllers).nth(usize::from(listener.0)).map_or("", |endpoint| &endpoint.name)
+    }
+
+    /// The endpoint that is advertised to the clients of `listener`.
     #[must_use]
     pub fn endpoint(&self, listener: ListenerId) -> &Endpoint {
         let mut all = self.endpoints.iter().chain(&self.controllers);

@@ -61,7 +61,7 @@ fn a_replica_that_is_cut_says_how_much_and_why() {
     trio.start(old);
     trio.pass(Duration::from_secs(20));
     let new = trio.leader("t");
-    let cut = format!("t-0: truncating the log from offset 5 to 4: it diverges from the leader, broker {new}");
+    let cut = format!("t-0: truncating the log from offset 5 to 4: it diverges from the leader, node {new}");
     assert_eq!(says(&trio, old, &cut), 1, "{:?}", trio.notes);
 }
 

@@ -323,7 +323,7 @@ mod tests {
         let controller = ["listeners=PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093"];
         let with = |more: &[&'static str]| [&controller[..], more].concat();
         assert!(problem(&with(&["controller.quorum.voters=1@a"])).contains("is not ID@HOST:PORT"));
-        assert!(problem(&with(&["controller.quorum.voters=2@a:1"])).ends_with("must be in it"));
+        assert!(problem(&with(&["controller.quorum.voters=2@a:1"])).ends_with("must be listed"));
         assert!(problem(&["process.roles=broker", "controller.quorum.voters=1@a:1"]).ends_with("must not be listed"));
         assert!(problem(&with(&["controller.quorum.bootstrap.servers=a"])).contains("is not HOST:PORT"));
         assert!(problem(&["process.roles=broker"]).contains("needs the addresses of the controllers"));

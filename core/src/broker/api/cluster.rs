@@ -41,7 +41,7 @@ impl<'a> ClusterView<'a> {
         fetchers: &'a ReplicaFetchers,
         listener: Option<ListenerId>,
     ) -> Self {
-        Self { cx, image, replicas, fetchers, listener: listener.map_or("", |id| &cx.config().endpoint(id).name) }
+        Self { cx, image, replicas, fetchers, listener: listener.map_or("", |id| cx.config().listener_name(id)) }
     }
 
     fn node(&self, id: BrokerId) -> Option<Node<'a>> {
@@ -89,7 +89,7 @@ impl<'a> ClusterView<'a> {
 /// The broker that clients are told is the controller. Any live one forwards admin requests (KIP-590). Kafka picks one at random; this broker names
 /// itself unless it is fenced or shutting down.
 pub(crate) fn advertised_controller(cx: &mut Context, image: &Image, listener: Option<ListenerId>) -> BrokerId {
-    let listener = listener.map_or("", |id| &cx.config().endpoint(id).name);
+    let listener = listener.map_or("", |id| cx.config().listener_name(id));
     let has_listener = |broker: &Registration| broker.endpoints.iter().any(|(name, ..)| name == listener);
     let live: Vec<BrokerId> =
         image.brokers().iter().filter(|(_, broker)| broker.is_active() && has_listener(broker)).map(|(id, _)| *id).collect();

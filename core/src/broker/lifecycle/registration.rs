@@ -125,8 +125,8 @@ impl Lifecycle {
             ),
             Failure::Rejected(code) => format!("the controller responded with {code}"),
             Failure::Unreachable(how) => {
-                let who = cx.controller().map_or_else(String::new, |(id, at)| format!(", node {id} at {}:{},", at.host, at.port));
-                format!("the active controller{who} {how}")
+                let who = cx.controller().map_or_else(String::new, |(id, at)| format!(", node {id} at {}:{}", at.host, at.port));
+                format!("cannot reach the active controller{who}: {how}")
             }
             Failure::NoController => "no active controller was found: a majority of the voters must be running and reachable at \
                                       controller.quorum.bootstrap.servers (or controller.quorum.voters)"

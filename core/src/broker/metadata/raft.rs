@@ -163,8 +163,8 @@ impl MetadataManager {
         if !header.is_control() {
             return self.images.take_in(batch);
         }
-        let records = ControlRecord::all(batch)
-            .map_err(|why| format!("cannot decode the control batch at offset {}: {why:?}", header.base_offset))?;
+        let records =
+            ControlRecord::all(batch).map_err(|why| format!("cannot decode the control batch at offset {}: {why}", header.base_offset))?;
         self.read_control_records(cx, replicas, header, &records);
         Ok(())
     }

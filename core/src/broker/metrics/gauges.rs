@@ -135,7 +135,7 @@ impl View<'_> {
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         let listeners = cx.config().endpoints.iter().chain(&cx.config().controllers);
         let mut connections: BTreeMap<String, usize> = listeners.map(|listener| (listener.name.clone(), 0)).collect();
-        api.connections.listeners().for_each(|id| *connections.entry(cx.config().endpoint(id).name.clone()).or_default() += 1);
+        api.connections.listeners().for_each(|id| *connections.entry(cx.config().listener_name(id).to_owned()).or_default() += 1);
         Gauges {
             node: self.id(),
             unready: self.unready(),

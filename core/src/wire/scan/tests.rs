@@ -86,7 +86,8 @@ proptest! {
             *at.get_mut(&mut bytes) = byte;
         }
         let batch = batch::build(*valid.header(), &bytes);
-        let read = |next: fn(&mut Scanner<'_>) -> Result<Option<(Head, Body)>, ScanError>| {
+        type Next = fn(&mut Scanner<'_>) -> Result<Option<(Head, Body)>, ScanError>;
+        let read = |next: Next| {
             let mut work = Work::unlimited();
             let all = scan(&batch, Origin::Producer { limit: PLAIN_BYTES_MAX }, &mut work, |scanner| {
                 std::iter::from_fn(|| next(scanner).transpose()).collect::<Result<Vec<_>, _>>()

@@ -310,8 +310,8 @@ impl Machine for Broker {
 
     fn take(word: &str) -> Take {
         match word {
-            // What is applied of the metadata log says the rest of `admin`; nobody is in a group; and what only counts up, or is the same for all.
-            "config" | "rng" | "now" | "admin" | "groups" | "next_ticket" | "next_call" | "correlation" | "next" | "caught_up_wall" => {
+            // The images follow from the applied offset, and there are no groups. The rest only counts up or is the same on every node.
+            "config" | "rng" | "now" | "images" | "groups" | "next_ticket" | "next_call" | "correlation" | "next" | "caught_up_wall" => {
                 Take::Skip
             }
             "Instant" => Take::Instant,
