@@ -219,7 +219,7 @@ fn sighup_is_a_clean_shutdown_except_under_nohup() {
             );
             node.signal(Signal::TERM);
         }
-        assert!(node.wait().success() && node.output().contains(&format!("{cause}: ")), "{}", node.output());
+        assert!(node.wait().success() && node.output().contains(&format!("received {cause}; shutting down")), "{}", node.output());
         assert!(site.path("data/.kafka_cleanshutdown").exists());
     }
 }
