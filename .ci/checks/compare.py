@@ -7,6 +7,7 @@ pairs' ratios (new / old). The check fails when the geometric mean of a column's
 
 import contextlib
 import json
+import os
 import statistics
 import subprocess
 import time
@@ -70,6 +71,18 @@ def recreate(cluster: Cluster, topic: str, previous: str) -> None:
     cluster.create(topic, replicas)
 
 
+def await_deletions(cluster: Cluster, topic: str) -> None:
+    """Freeing a deleted topic's blocks stalls the disk, and would slow down whichever binary is measured next."""
+
+    def gone() -> None:
+        folders = [folder.name for node in cluster.ids for folder in cluster.data(node).glob(f"{topic}-*")]
+        if folders:
+            raise harness.NotYetError(f"not deleted yet: {folders}")
+
+    retry("deleting a topic's files", gone)
+    os.sync()
+
+
 def report(pairs: dict[Row, list[tuple[Sample, Sample]]]) -> tuple[float, float]:
     """Prints the table, and returns the mean ratios of throughput and of CPU."""
     print(
@@ -116,6 +129,7 @@ def main() -> None:
                     topic = f"bench-{passes}-{index}"
                     for side in (0, 1):
                         recreate(clusters[side, row.nodes], topic, newest[row.nodes])
+                        await_deletions(clusters[side, row.nodes], newest[row.nodes])
                     newest[row.nodes] = topic
                 order = (0, 1) if (passes + index) % 2 else (1, 0)
                 samples = {side: measure(args.old, clusters[side, row.nodes], topic, row) for side in order}
