@@ -25,4 +25,5 @@ pub mod request;
 pub mod rng;
 pub mod store;
 pub mod time;
+mod transaction;
 pub mod wire;

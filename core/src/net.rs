@@ -36,11 +36,11 @@ pub enum Lane {
     Quorum,
     /// Fetches of the metadata log.
     Metadata,
-    /// A broker's requests to the active controller: registration, heartbeats, ISR changes.
+    /// A broker's requests to the active controller: registration, heartbeats, ISR changes. To another broker: checks of transactions.
     Control,
     /// Replica fetches.
     Replica,
-    /// Requests forwarded for clients.
+    /// Requests forwarded for clients to the controller. To another broker: transaction markers.
     Forward,
 }
 

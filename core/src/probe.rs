@@ -309,6 +309,32 @@ mutants! {
     RecoveringVoterVotes = "recovering-voter-votes",
     /// A leader commits records while replicas that the controller removed from the ISR are still eligible.
     IsrUnconfirmed = "isr-unconfirmed",
+    /// In transaction version 2, a delayed EndTxn of the previous epoch ends the next transaction (KAFKA-17754).
+    LateEndTxn = "late-endtxn",
+    /// A leader appends a transactional batch without asking the coordinator, so a late batch opens a transaction that never ends (KIP-890).
+    LateProduce = "late-produce",
+    /// A partition counts as added while the previous transaction is still completing (KAFKA-18575).
+    Tv2CompleteRace = "tv2-complete-race",
+    /// A new producer instance gets its epoch without its predecessor's transaction being aborted (KAFKA-5231).
+    InitPidNoAbort = "initpid-no-abort",
+    /// OffsetFetch with `require_stable` ignores the offsets of open transactions (KIP-447).
+    PendingOffsetRead = "pending-offset-read",
+    /// Markers are written before the coordinator's decision is committed.
+    MarkersBeforeCommit = "markers-before-commit",
+    /// A new coordinator does not finish the transactions that its predecessor had decided.
+    PreparedNotResumed = "prepared-not-resumed",
+    /// A `read_committed` fetch reads up to the high watermark instead of the last stable offset.
+    ReadPastLso = "read-past-lso",
+    /// A fetch omits an aborted transaction whose marker comes after that of a later transaction.
+    AbortIndexStopsEarly = "abort-index-stops-early",
+    /// Recovery continues without the aborted transactions of a missing or corrupt `.txnindex` file.
+    AbortIndexTrusted = "abort-index-trusted",
+    /// A producer snapshot omits the open transactions.
+    SnapshotForgetsOpenTxn = "snapshot-forgets-open-txn",
+    /// Compaction removes a marker while records of its transaction remain (KAFKA-8351).
+    MarkerRemovedEarly = "marker-early",
+    /// Compaction takes the records of open and aborted transactions for committed ones (KAFKA-5196).
+    CleanPastLso = "clean-past-lso",
 }
 
 #[cfg(feature = "sim")]

@@ -8,8 +8,10 @@ use super::controller::ControllerEvent;
 use super::io::Effect;
 use super::lifecycle::LifecycleEvent;
 use super::metadata::MetadataEvent;
-use super::replica::ReplicaEvent;
+use super::replica::{Leadership, ReplicaEvent};
 use crate::id::CallId;
+use crate::partition::TRANSACTIONS_TOPIC;
+use crate::transaction;
 use crate::wire::Response;
 
 impl Broker {
@@ -24,6 +26,11 @@ impl Broker {
                 self.on_controller_event(event);
             } else if let Some(event) = self.lifecycle.poll_event() {
                 self.on_lifecycle_event(event);
+            } else if let Some(event) = self.transactions.poll_event() {
+                self.on_transaction_event(event);
+            } else if let Some((shard, id)) = self.markers.poll_written() {
+                let Self { cx, replicas, metadata, transactions, .. } = self;
+                transactions.run(cx, metadata.image(), replicas, |coordinator, now| coordinator.on_markers_written(now, shard, &id));
             } else if let Some(completion) = self.cx.poll_completion() {
                 self.on_completion(completion);
             } else {
@@ -35,11 +42,19 @@ impl Broker {
     fn on_replica_event(&mut self, event: ReplicaEvent) {
         let Self { cx, replicas, metadata, api, .. } = self;
         match event {
-            ReplicaEvent::ProduceCompleted { wait, code } => api.produce.on_completed(cx, wait, code),
+            ReplicaEvent::ProduceCompleted { wait, code } => {
+                api.produce.on_completed(cx, wait, code);
+                api.markers.on_completed(cx, wait, code);
+            }
             ReplicaEvent::FetchWoken(token) => api.fetch.wake(token),
             ReplicaEvent::LowWatermarksChanged => api.delete_records.wake(),
             ReplicaEvent::Coordinator { topic, id, change } => {
-                self.groups.on_leadership(cx, metadata.image(), replicas, &topic, id, change)
+                self.groups.on_leadership(cx, metadata.image(), replicas, &topic, id, change);
+                self.transactions.on_leadership(cx, metadata.image(), replicas, &topic, id, change);
+                // The first producer would otherwise have to retry.
+                if change == Leadership::Gained && &*topic == TRANSACTIONS_TOPIC {
+                    api.producer_ids.prefetch(cx);
+                }
             }
             ReplicaEvent::StartedFollowing { id, leader } => self.fetchers.add_partition(cx, replicas, id, leader),
             ReplicaEvent::StoppedFollowing { id, leader } => self.fetchers.remove_partition(cx, id, leader),
@@ -113,6 +128,20 @@ impl Broker {
                 metadata.start_retention(cx);
                 self.api.connections.on_phase_changed(cx);
             }
+        }
+    }
+
+    fn on_transaction_event(&mut self, event: transaction::Event) {
+        let Self { cx, replicas, metadata, markers, api, .. } = self;
+        match event {
+            transaction::Event::Completed(part, outcome) => api.transactions.on_completed(cx, metadata.image(), part, outcome),
+            transaction::Event::WriteMarkers(decided) => {
+                // Without a leader, `Unloaded` follows.
+                if let Some(leader) = replicas.resolve(metadata.image(), TRANSACTIONS_TOPIC, decided.shard).and_then(|id| replicas.leader(id)) {
+                    markers.add(cx, metadata.image(), decided, leader.epoch);
+                }
+            }
+            transaction::Event::Unloaded(shard) => markers.cancel(shard),
         }
     }
 

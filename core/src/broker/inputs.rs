@@ -23,6 +23,8 @@ pub(super) enum TimerOwner {
     Replicas,
     Metadata,
     Groups,
+    Transactions,
+    Markers,
 }
 
 impl Broker {
@@ -30,6 +32,7 @@ impl Broker {
     pub(super) fn run_pending_work(&mut self) -> bool {
         let mut has_run = self.drain(Self::fire_timer);
         self.groups.tick(&mut self.cx, self.metadata.image(), &mut self.replicas);
+        self.transactions.tick(&mut self.cx, self.metadata.image(), &mut self.replicas);
         self.metadata.tick_quorum(&mut self.cx, &self.replicas);
         self.api.delete_records.resume(&mut self.cx, self.metadata.image(), &self.replicas);
         self.deliver_events();
@@ -39,6 +42,8 @@ impl Broker {
         has_run |= self.drain(|broker| broker.api.fetch.resume_next(&mut broker.cx, &broker.metadata, &mut broker.replicas));
         self.api.produce.gate.release_opened(&self.cx, self.metadata.image(), &self.replicas, &mut self.api.connections);
         has_run |= self.drain(Self::handle_next_request);
+        has_run |= self.api.verifier.send_ready(&mut self.cx, self.metadata.image(), &mut self.api.connections);
+        has_run |= self.markers.send_ready(&mut self.cx, self.metadata.image());
         self.fetchers.send_ready(&mut self.cx, self.metadata.image(), &self.replicas);
         has_run
     }
@@ -72,6 +77,8 @@ impl Broker {
         consider(TimerOwner::Replicas, self.replicas.deadline());
         consider(TimerOwner::Metadata, self.metadata.deadline());
         consider(TimerOwner::Groups, self.groups.deadline());
+        consider(TimerOwner::Transactions, self.transactions.deadline());
+        consider(TimerOwner::Markers, self.markers.deadline());
         next
     }
 
@@ -82,7 +89,7 @@ impl Broker {
         match owner {
             TimerOwner::Api => self.api.on_timer(cx, metadata),
             TimerOwner::Maintenance => {
-                self.maintenance.on_timer(cx, metadata.image(), replicas, |partition| self.groups.is_loading(partition))
+                self.maintenance.on_timer(cx, metadata.image(), replicas, |partition| self.groups.is_loading(partition) || self.transactions.is_loading(partition))
             }
             TimerOwner::Calls => {
                 if let Some(call) = cx.pop_expired_call() {
@@ -96,15 +103,17 @@ impl Broker {
             TimerOwner::Replicas => replicas.on_timer(cx, metadata.image()),
             TimerOwner::Metadata => metadata.on_timer(cx, replicas),
             TimerOwner::Groups => self.groups.on_timer(cx, metadata.image(), replicas),
+            TimerOwner::Transactions => self.transactions.on_timer(cx, metadata.image(), replicas),
+            TimerOwner::Markers => self.markers.on_timer(cx, metadata.image()),
         }
         true
     }
 
     /// Handles a request that this node has sent to itself, or the response to one.
     fn run_local_call(&mut self) -> bool {
-        if let Some((call, body)) = self.cx.poll_local_request() {
+        if let Some((call, version, body)) = self.cx.poll_local_request() {
             let header =
-                RequestHeader { api: body.api(), version: *body.api().versions().end(), correlation: CorrelationId(0), client_id: None };
+                RequestHeader { api: body.api(), version, correlation: CorrelationId(0), client_id: None };
             self.handle_request(Token { conn: LOCAL, seq: call.0 }, QueuedRequest::new(&self.cx, header, body, Vec::new()));
         } else if let Some((call, body)) = self.cx.poll_local_response() {
             self.on_response(call, Ok(body), Vec::new());
@@ -136,6 +145,10 @@ impl Broker {
             replicas.on_response(cx, metadata.image(), call, outcome);
         } else if self.controller.awaits_call(call) {
             self.controller.on_response(cx, metadata, replicas, call, &outcome);
+        } else if self.markers.awaits_call(call) {
+            self.markers.on_response(cx, call, &outcome);
+        } else if api.verifier.awaits_call(call) {
+            api.verifier.on_response(cx, &mut api.connections, call, &outcome);
         } else if api.forwarder.awaits_call(call) {
             api.forwarder.on_response(cx, call, outcome);
         } else if api.producer_ids.awaits_call(call) {
@@ -166,6 +179,8 @@ impl Broker {
             self.maintenance.on_stored(cx, metadata.image(), replicas, ticket, outcome);
         } else if self.groups.awaits(ticket) {
             self.groups.on_stored(cx, metadata.image(), replicas, ticket, outcome);
+        } else if self.transactions.awaits(ticket) {
+            self.transactions.on_stored(cx, metadata.image(), replicas, ticket, outcome);
         } else if self.lifecycle.awaits(ticket) {
             self.lifecycle.on_stored(cx, replicas, &outcome);
         }

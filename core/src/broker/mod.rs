@@ -5,7 +5,7 @@
 //! ```text
 //!   6  Broker, view, metrics                      routes inputs (`inputs`), requests (`requests`) and events (`events`)
 //!   5  api                                        connections, admission, request handlers
-//!   4  coordination, controller, lifecycle        group coordinator; active controller; registration and shutdown
+//!   4  coordination, controller, lifecycle        group and transaction coordinators; active controller; registration and shutdown
 //!   3  metadata, fetcher, alter_partition, maintenance
 //!   2  replica                                    roles, appends, high watermarks, the storage lifecycle of each replica
 //!   1  storage                                    log directories, checkpoints, folder names
@@ -60,7 +60,7 @@ use api::connections::QueuedRequest;
 use api::produce::record_check::checked_before;
 use context::{Context, Phase, earliest};
 use controller::QuorumController;
-use coordination::GroupRuntime;
+use coordination::{GroupRuntime, MarkerSender, TransactionRuntime};
 use fetcher::ReplicaFetchers;
 use io::{Effect, Input};
 use lifecycle::Lifecycle;
@@ -84,6 +84,8 @@ pub struct Broker {
     controller: QuorumController,
     lifecycle: Lifecycle,
     groups: GroupRuntime,
+    transactions: TransactionRuntime,
+    markers: MarkerSender,
     api: Api,
 }
 
@@ -105,6 +107,8 @@ impl Broker {
             maintenance: LogMaintenance::default(),
             controller: QuorumController::default(),
             groups: GroupRuntime::for_groups(&cx, seed),
+            transactions: TransactionRuntime::for_transactions(&cx),
+            markers: MarkerSender::default(),
             api: Api::new(&cx),
             lifecycle,
             replicas,
@@ -173,6 +177,7 @@ impl Broker {
         earliest([
             self.next_timer().map(|(_, deadline)| deadline),
             self.groups.coordinator_deadline(),
+            self.transactions.coordinator_deadline(),
             self.metadata.quorum_deadline(&self.replicas),
         ])
     }

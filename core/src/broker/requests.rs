@@ -5,6 +5,9 @@ use super::api::Origin;
 use super::api::admission::Ruling;
 use super::api::cluster::{ClusterView, advertised_controller};
 use super::api::connections::QueuedRequest;
+use super::api::transactions::coordinator::CoordinatorRequest;
+use super::api::transactions::markers::MarkerTargets;
+use super::api::transactions::{inspect, offsets};
 use crate::broker::api::{
     describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, topic_metadata, versions,
 };
@@ -12,6 +15,7 @@ use crate::controller::{Plan, Planner, lists};
 use crate::partition::OFFSETS_TOPIC;
 use crate::request::Token;
 use crate::wire::api::metadata::MetadataRequest;
+use crate::wire::extension::{ExtensionRequest, ExtensionResponse};
 use crate::wire::{Request, Response};
 
 impl Broker {
@@ -21,14 +25,17 @@ impl Broker {
             self.describe_topics(origin, &body);
             return true;
         }
-        let next = self.api.forwarder.poll_taken_back().or_else(|| self.api.next_request(&self.cx, self.metadata.image(), &self.replicas));
+        let next = self.api.forwarder.poll_taken_back().or_else(|| self.api.next_request(&self.cx, self.metadata.image(), &self.replicas, &self.groups));
         next.map(|(token, request)| self.handle_request(token, request)).is_some()
     }
 
     pub(super) fn handle_request(&mut self, token: Token, request: QueuedRequest) {
         let origin = Origin { token, version: request.header.version, listener: self.api.connections.listener(token.conn) };
         match self.api.admission.check(&mut self.cx, &self.metadata, origin, &request.body) {
-            Ruling::Handle => self.dispatch(origin, request),
+            Ruling::Handle => match request.extension() {
+                Some(extension) => self.dispatch_extension(Origin { version: extension.version(), ..origin }, request),
+                None => self.dispatch(origin, request),
+            },
             Ruling::Forward => self.api.forwarder.forward(&mut self.cx, token, request),
             Ruling::Reject(response) => self.cx.reply(token, *response),
             Ruling::Disconnect(why) => self.cx.close(token.conn, why),
@@ -40,7 +47,7 @@ impl Broker {
         let Origin { token, version, listener } = origin;
         match body {
             // Records and offsets.
-            Request::Produce(body) => api.produce.handle(cx, metadata.image(), replicas, origin, &body, batches),
+            Request::Produce(body) => api.produce.handle(cx, metadata.image(), replicas, &mut api.verifier, origin, (&body, batches)),
             Request::Fetch(body) => {
                 api.fetch.handle(cx, metadata, replicas, origin, body);
                 api.delete_records.wake();
@@ -50,6 +57,7 @@ impl Broker {
                 cx.reply(token, list_offsets::offset_for_leader_epoch(metadata.image(), replicas, &body))
             }
             Request::DeleteRecords(body) => api.delete_records.handle(cx, metadata.image(), replicas, token, &body),
+            Request::InitProducerId(body) if body.transactional_id.is_some() => self.coordinate(origin, CoordinatorRequest::Init(body)),
             Request::InitProducerId(body) => api.producer_ids.handle(cx, token, &body),
             Request::DescribeLogDirs(body) => cx.reply(token, log_dirs::describe(cx, replicas, &body)),
             Request::AlterReplicaLogDirs(body) => {
@@ -75,8 +83,8 @@ impl Broker {
 
             // Groups.
             Request::FindCoordinator(body) => {
-                if find_coordinator::needs_offsets_topic(version, &body) {
-                    api.auto_create.create(cx, metadata, replicas, &[OFFSETS_TOPIC.to_owned()]);
+                if let Some(topic) = find_coordinator::needed_topic(metadata.image(), version, &body) {
+                    api.auto_create.create(cx, metadata, replicas, &[topic.to_owned()]);
                 }
                 let cluster = ClusterView::new(cx, metadata.image(), replicas, &self.fetchers, listener);
                 let response = find_coordinator::find(&cluster, &mut self.groups, version, body);
@@ -141,6 +149,42 @@ impl Broker {
             }
             Request::FetchSnapshot(body) => metadata.handle_fetch_snapshot(cx, replicas, token, &body),
         }
+    }
+
+    fn dispatch_extension(&mut self, origin: Origin, request: QueuedRequest) {
+        let Self { cx, replicas, metadata, groups, api, .. } = self;
+        let Some(body) = request.extension_body() else { return cx.close(origin.token.conn, "the request is malformed") };
+        let (image, version) = (metadata.image(), origin.version);
+        match body {
+            ExtensionRequest::AddPartitionsToTxn(body) => self.coordinate(origin, CoordinatorRequest::add_partitions(version, body)),
+            ExtensionRequest::AddOffsetsToTxn(body) => {
+                // A producer may commit offsets before any consumer has looked for its group.
+                api.auto_create.create(cx, metadata, replicas, &[OFFSETS_TOPIC.to_owned()]);
+                self.coordinate(origin, CoordinatorRequest::AddOffsets(body));
+            }
+            ExtensionRequest::EndTxn(body) => self.coordinate(origin, CoordinatorRequest::End(body)),
+            ExtensionRequest::DescribeTransactions(body) => self.coordinate(origin, CoordinatorRequest::describe(body)),
+            ExtensionRequest::TxnOffsetCommit(body) => offsets::commit(cx, image, replicas, groups, &mut api.verifier, origin, body),
+            ExtensionRequest::WriteTxnMarkers(body) => {
+                let targets = MarkerTargets { image, replicas, groups, verifier: &mut api.verifier };
+                api.markers.handle(cx, targets, origin, request.header.client_id, body);
+            }
+            ExtensionRequest::ListTransactions(body) => {
+                let response = inspect::list_transactions(cx, self.transactions.coordinator(), body);
+                cx.reply(origin.token, ExtensionResponse::from(response).envelope(version));
+            }
+            ExtensionRequest::DescribeProducers(body) => {
+                cx.reply(origin.token, ExtensionResponse::from(inspect::describe_producers(image, replicas, &body)).envelope(version))
+            }
+        }
+    }
+
+    fn coordinate(&mut self, origin: Origin, request: CoordinatorRequest) {
+        let Self { cx, replicas, metadata, transactions, api, .. } = self;
+        if request.may_need_id() {
+            transactions.supply_id(|| api.producer_ids.take(cx));
+        }
+        api.transactions.handle(cx, metadata.image(), replicas, transactions, origin, request);
     }
 
     fn plan<R: Into<Response>>(&mut self, token: Token, plan: impl FnOnce(&mut Planner<'_>) -> Plan<R>) {

@@ -18,6 +18,8 @@ pub(crate) struct Limits {
     pub(crate) broker_producers: usize,
     /// `producer.id.max.per.partition`
     pub(crate) partition_producers: usize,
+    /// `transaction.aborted.max.per.broker`
+    pub(crate) broker_aborts: usize,
 }
 
 impl Limits {
@@ -31,6 +33,7 @@ impl Limits {
             partitions: limit("max.partitions"),
             broker_producers: limit("producer.id.max.per.broker"),
             partition_producers: limit("producer.id.max.per.partition"),
+            broker_aborts: limit("transaction.aborted.max.per.broker"),
         }
     }
 }

@@ -83,8 +83,8 @@ impl Planner<'_> {
         self.judge_name(&asked.name, taken)?;
         let own = self.judge_settings(asked)?;
         let replicas = if asked.assignments.is_empty() { self.place_new(asked)? } else { self.judge_assignments(asked)? };
-        // Groups must work in a cluster that is at its limit.
-        if asked.name != name::CONSUMER_OFFSETS {
+        // Groups and transactions must work in a cluster that is at its limit.
+        if ![name::CONSUMER_OFFSETS, name::TRANSACTION_STATE].contains(&asked.name.as_str()) {
             room.take(replicas.len())?;
         }
         let id = fresh_id(self.image, self.rng);

@@ -14,6 +14,8 @@ use std::ops::RangeInclusive;
 
 /// The feature that decides how the metadata log's records are written.
 pub const METADATA_FEATURE: &str = "metadata.version";
+/// At level 2, every transaction ends with an epoch bump (KIP-890). Levels 0 and 1 have the original protocol.
+pub const TRANSACTION_FEATURE: &str = "transaction.version";
 /// Below it records cannot say who is eligible: `eligible.leader.replicas.version` 1 needs 4.0-IV1.
 const METADATA_VERSION_OF_ELR: i16 = 23;
 /// In-sync replicas that an acknowledgement needs.
@@ -21,7 +23,7 @@ pub(super) const MIN_ISR: &str = "min.insync.replicas";
 
 /// What this build can work with, by name: each node says so when it registers.
 pub const SUPPORTED: &[(&str, i16, i16)] =
-    &[(ELR_FEATURE, 0, 1), (GROUP_FEATURE, 0, 1), (METADATA_FEATURE, METADATA_VERSION_MIN, METADATA_VERSION)];
+    &[(ELR_FEATURE, 0, 1), (GROUP_FEATURE, 0, 1), (METADATA_FEATURE, METADATA_VERSION_MIN, METADATA_VERSION), (TRANSACTION_FEATURE, 0, 2)];
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing while the ELR is not empty, and
 /// confirms the ISR with AlterPartition (docs/adr/0008).
@@ -53,7 +55,7 @@ impl Planner<'_> {
         if !self.image.features().is_empty() {
             return Vec::new();
         }
-        let mut records = vec![level(METADATA_FEATURE, METADATA_VERSION), level(ELR_FEATURE, 1), level(GROUP_FEATURE, 1)];
+        let mut records = vec![level(METADATA_FEATURE, METADATA_VERSION), level(ELR_FEATURE, 1), level(GROUP_FEATURE, 1), level(TRANSACTION_FEATURE, 2)];
         records.extend(self.one_min_isr());
         records
     }

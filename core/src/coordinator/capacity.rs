@@ -4,6 +4,8 @@
 //! Sizes include the group id once per record that would be written, which also bounds the tombstones that deleting a group writes.
 
 use super::consumer::Refused;
+use super::pending::pending_bytes;
+use super::records::Event;
 use super::{Coordinator, Decision, Slot};
 use crate::error::ErrorCode;
 use crate::id::PartitionIndex;
@@ -87,6 +89,16 @@ impl Coordinator {
             Growth::Assignments(_) => limit,
         };
         if bytes + more > usable { Err(Full { key: "group.coordinator.max.bytes", limit }) } else { Ok(()) }
+    }
+
+    /// Whether these offsets may be held until their transaction ends.
+    pub(super) fn room_for_pending(&self, events: &[Event]) -> Result<(), Full> {
+        let bytes = |event: &Event| match event {
+            Event::Offset { group, topic, value: Some(value), .. } => pending_bytes(group, topic) + value.metadata.len(),
+            Event::Offset { .. } | Event::Group { .. } | Event::Consumer { .. } => 0,
+        };
+        let limit = self.limits.coordinator_bytes;
+        if self.usage().1 + events.iter().map(bytes).sum::<usize>() > limit { Err(Full { key: "group.coordinator.max.bytes", limit }) } else { Ok(()) }
     }
 
     /// As [`Self::room_for`], and logs a refusal.

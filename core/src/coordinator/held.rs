@@ -18,6 +18,8 @@ use crate::wire::api::offset_commit::OffsetCommitResponse;
 use crate::wire::api::offset_delete::OffsetDeleteResponse;
 use crate::wire::api::offset_fetch::OffsetFetchResponse;
 use crate::wire::api::sync_group::SyncGroupResponse;
+use crate::wire::api::txn_offset_commit::TxnOffsetCommitResponse;
+use crate::wire::extension::ExtensionResponse;
 use std::collections::BTreeMap;
 
 /// An answer that may have to wait.
@@ -27,6 +29,7 @@ pub(super) enum Body {
     Sync(SyncGroupResponse),
     Leave(LeaveGroupResponse),
     Commit(OffsetCommitResponse),
+    TxnCommit(TxnOffsetCommitResponse, i16),
     /// With the version it was asked in: where its errors stand depends on it.
     Fetch(OffsetFetchResponse, i16),
     DeleteOffsets(OffsetDeleteResponse),
@@ -51,7 +54,7 @@ impl Coordinator {
     pub(super) fn hold(&mut self, now: Now, token: Token, body: Body, needs: impl IntoIterator<Item = (PartitionIndex, Mark)>) {
         let mut unmet: BTreeMap<PartitionIndex, Mark> = BTreeMap::new();
         for (at, mark) in needs {
-            if !self.shard(at).is_safe(mark) {
+            if !self.shard(at).flights.is_safe(mark) {
                 let most = unmet.entry(at).or_insert(mark);
                 *most = mark.max(*most);
             }
@@ -87,7 +90,7 @@ impl Coordinator {
             Body::Fetch(..) => ErrorCode::NOT_COORDINATOR,
             Body::Join(_) | Body::Sync(_) | Body::Leave(_) | Body::Commit(_) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
             Body::DeleteOffsets(_) | Body::Describe(_) | Body::DeleteGroups(_) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
-            Body::Beat(_) | Body::DescribeConsumers(_) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+            Body::Beat(_) | Body::DescribeConsumers(_) | Body::TxnCommit(..) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         };
         self.spoil(id, error);
     }
@@ -141,6 +144,10 @@ impl Body {
             Self::Sync(body) => *body = SyncGroupResponse { error_code: error, ..SyncGroupResponse::default() },
             Self::Leave(body) => *body = LeaveGroupResponse { error_code: error, ..LeaveGroupResponse::default() },
             Self::Commit(body) => {
+                let partitions = body.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+                partitions.for_each(|partition| instead(&mut partition.error_code, error));
+            }
+            Self::TxnCommit(body, _) => {
                 let partitions = body.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
                 partitions.for_each(|partition| instead(&mut partition.error_code, error));
             }
@@ -217,6 +224,7 @@ impl From<Body> for Response {
             Body::Sync(body) => body.into(),
             Body::Leave(body) => body.into(),
             Body::Commit(body) => body.into(),
+            Body::TxnCommit(body, version) => ExtensionResponse::from(body).envelope(version),
             Body::Fetch(body, _) => body.into(),
             Body::DeleteOffsets(body) => body.into(),
             Body::Describe(body) => body.into(),

@@ -12,6 +12,7 @@ use crate::probe;
 use crate::time::{Now, Timestamp};
 use crate::wire::batch::Batch;
 use crate::wire::record::Records;
+use crate::wire::records::marker::Marker;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -58,7 +59,7 @@ impl Coordinator {
         self.lost(partition);
         self.next_run += 1;
         let mut loading = Loading::new(self.next_run, end);
-        loading.shard.reached(high);
+        loading.shard.flights.reached(high);
         self.load(now, partition, loading, start);
     }
 
@@ -111,7 +112,7 @@ impl Coordinator {
         if broken > 0 {
             self.decisions.push_back(Decision::Warn(format!("skipping {broken} unreadable records in __consumer_offsets-{partition}")));
         }
-        shard.loaded_up_to(end);
+        shard.flights.loaded_up_to(end);
         shard.next_expiry = now.at.after(self.config.retention_check);
         self.timers.insert((shard.next_expiry, Due::Expiry(partition)));
         let groups: Vec<String> = shard.groups.keys().cloned().collect();
@@ -136,7 +137,7 @@ impl Coordinator {
     /// The append that `mark` names is in the log, and ends at `end`.
     pub fn placed(&mut self, partition: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) {
-            shard.placed(mark, end);
+            shard.flights.placed(mark, end);
             self.release(partition);
         }
     }
@@ -145,10 +146,10 @@ impl Coordinator {
     pub fn high(&mut self, partition: PartitionIndex, high: Offset) {
         match self.slots.get_mut(&partition) {
             Some(Slot::Active(shard)) => {
-                shard.reached(high);
+                shard.flights.reached(high);
                 self.release(partition);
             }
-            Some(Slot::Loading(loading)) => loading.shard.reached(high),
+            Some(Slot::Loading(loading)) => loading.shard.flights.reached(high),
             None => {}
         }
     }
@@ -206,9 +207,12 @@ impl Coordinator {
     fn expire(&mut self, now: Now, partition: PartitionIndex) {
         let mut events = Vec::new();
         self.shard_mut(partition).groups.values_mut().for_each(|kept| kept.looked_at(now.wall));
-        for (group, kept) in &self.shard(partition).groups {
-            let expired = kept.offsets.expired(&kept.group, kept.offsets_age(), self.config.retention, now.wall);
-            let all_gone = expired.len() == kept.offsets.len();
+        let Shard { groups, pending, .. } = self.shard(partition);
+        for (group, kept) in groups {
+            let mut expired = kept.offsets.expired(&kept.group, kept.offsets_age(), self.config.retention, now.wall);
+            // The tombstone would also delete the pending offset.
+            expired.retain(|(topic, partition)| !pending.contains(group, topic, *partition));
+            let all_gone = expired.len() == kept.offsets.len() && pending.of_group(group).next().is_none();
             let tombstone = |(topic, partition)| Event::Offset { group: group.clone(), topic, partition, value: None };
             events.extend(expired.into_iter().map(tombstone));
             if all_gone && kept.group.is_idle() {
@@ -256,12 +260,14 @@ impl Loading {
     }
 
     fn replay(&mut self, batch: &Batch) {
-        if batch.header().is_control() {
-            return;
+        let header = batch.header();
+        if header.is_control() {
+            return Marker::of(batch).into_iter().for_each(|marker| self.shard.end_transaction(marker.producer, marker.is_commit, Mark::LOADED));
         }
         let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else { return self.broken += 1 };
         for record in records {
             match record.map(|record| records::decode(&record.payload)) {
+                Ok(Ok(Some(event))) if header.is_transactional() => self.shard.pending.add(header.producer_id, event),
                 Ok(Ok(Some(event))) => self.shard.replay_loaded(&event),
                 Ok(Ok(None)) => {}
                 Ok(Err(_)) | Err(_) => self.broken += 1,

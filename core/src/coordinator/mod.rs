@@ -10,6 +10,7 @@ mod admin;
 mod capacity;
 pub mod consumer;
 mod consumers;
+pub(crate) mod flights;
 pub mod group;
 mod held;
 mod kept;
@@ -17,14 +18,16 @@ mod life;
 mod members;
 mod mixed;
 pub mod offsets;
+mod pending;
 mod progress;
 pub mod records;
 mod shard;
 #[cfg(test)]
 mod tests;
+mod transactional;
 
+pub use flights::Mark;
 pub use life::Rebuilt;
-pub use shard::Mark;
 
 use crate::config::Properties;
 use crate::config::consumer_groups::{Migration, Pace};
@@ -258,10 +261,7 @@ impl Coordinator {
     /// Which partition of `__consumer_offsets` holds the group: |Java's hash| mod their number.
     #[must_use]
     pub fn partition_of(&self, group: &str) -> PartitionIndex {
-        let hash = group.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
-        // Kafka's `Utils.abs`: the one number without a positive counterpart is 0.
-        let positive = if hash == i32::MIN { 0 } else { hash.abs() };
-        PartitionIndex(positive % self.config.partitions.max(1))
+        partition_for(group, self.config.partitions)
     }
 
     /// The group's partition, if it can answer.
@@ -324,11 +324,7 @@ impl Coordinator {
             return;
         }
         let mark = self.shard_mut(at).replay_planned(events);
-        let mut builder = BatchBuilder::new(Compression::None, None);
-        for event in events {
-            builder.push(now.wall, &records::encode(event));
-        }
-        self.decisions.push_back(Decision::Append { partition: at, mark, batch: builder.finish(Identity::NONE) });
+        self.decisions.push_back(Decision::Append { partition: at, mark, batch: batch_of(now, events).finish(Identity::NONE) });
     }
 
     /// Puts the group's deadline among the timers.
@@ -351,4 +347,18 @@ impl Coordinator {
     fn reply(&mut self, token: Token, body: Response) {
         self.decisions.push_back(Decision::Reply { token, body });
     }
+}
+
+/// The partition of an internal topic that holds a group or a transactional id.
+pub(crate) fn partition_for(key: &str, partitions: i32) -> PartitionIndex {
+    let hash = key.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
+    // Kafka's `Utils.abs`: the one number without a positive counterpart is 0.
+    let positive = if hash == i32::MIN { 0 } else { hash.abs() };
+    PartitionIndex(positive % partitions.max(1))
+}
+
+fn batch_of(now: Now, events: &[Event]) -> BatchBuilder {
+    let mut builder = BatchBuilder::new(Compression::None, None);
+    events.iter().for_each(|event| builder.push(now.wall, &records::encode(event)));
+    builder
 }

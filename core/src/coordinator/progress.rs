@@ -8,7 +8,7 @@ use super::records::Event;
 use super::{Caller, Coordinator, Mark, Topics};
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
-use crate::mutant;
+use crate::{mutant, probe};
 use crate::time::{Now, Timestamp};
 use crate::wire::api::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse, OffsetCommitResponsePartition,
@@ -34,14 +34,33 @@ struct Grown {
 impl Coordinator {
     /// `OffsetCommit`
     pub fn commit(&mut self, now: Now, caller: &Caller, body: &OffsetCommitRequest, topics: &dyn Topics) {
-        let fits = written_bytes(caller.version, body, topics) <= COMMIT_BYTES_MAX;
-        let may = if fits { self.may_commit(caller.version, body) } else { Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) };
+        let may = self.may_commit(caller.version, body);
+        let (answer, events) = self.plan_commits(now, caller.version, body, may, topics);
+        let shows = may.ok().filter(|_| !events.is_empty()).map(|at| {
+            self.write(now, at, &events);
+            if self.kept(at, &body.group_id).and_then(Kept::classic).is_some() {
+                self.on_group(now, at, &body.group_id, |group, turn| group.committed(&body.member_id, turn));
+            }
+            (at, self.shard(at).touched(&body.group_id))
+        });
+        self.hold(now, caller.token, Body::Commit(answer), shows);
+    }
+
+    /// The response to a commit, and the events of the offsets that it accepts. `may` is the group's partition, if the sender may commit at all.
+    pub(super) fn plan_commits(
+        &mut self,
+        now: Now,
+        version: i16,
+        body: &OffsetCommitRequest,
+        may: Result<PartitionIndex, ErrorCode>,
+        topics: &dyn Topics,
+    ) -> (OffsetCommitResponse, Vec<Event>) {
+        let may = if written_bytes(version, body, topics) <= COMMIT_BYTES_MAX { may } else { Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) };
         let mut events = Vec::new();
         let mut answer = OffsetCommitResponse::default();
-        let mut written = false;
         let mut grown = Grown::default();
         for topic in &body.topics {
-            let known = if caller.version >= 10 {
+            let known = if version >= 10 {
                 topics.by_id(topic.topic_id).map(|(name, partitions)| (name, topic.topic_id, partitions)).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
             } else {
                 let found = topics.by_name(&topic.name);
@@ -56,7 +75,6 @@ impl Coordinator {
                     events.push(event);
                     Ok(())
                 });
-                written |= outcome.is_ok();
                 OffsetCommitResponsePartition {
                     partition_index: partition.partition_index,
                     error_code: outcome.err().unwrap_or(ErrorCode::NONE),
@@ -68,14 +86,7 @@ impl Coordinator {
         if let Some(full) = grown.full {
             self.warn_of(now, &body.group_id, full);
         }
-        let shows = may.ok().filter(|_| written).map(|at| {
-            self.write(now, at, &events);
-            if self.kept(at, &body.group_id).and_then(Kept::classic).is_some() {
-                self.on_group(now, at, &body.group_id, |group, turn| group.committed(&body.member_id, turn));
-            }
-            (at, self.shard(at).touched(&body.group_id))
-        });
-        self.hold(now, caller.token, Body::Commit(answer), shows);
+        (answer, events)
     }
 
     /// Whether there is room for the offset of `event`, which follows `previous` in its request. One that replaces another always fits.
@@ -98,7 +109,7 @@ impl Coordinator {
         Ok(())
     }
 
-    fn may_commit(&self, version: i16, body: &OffsetCommitRequest) -> Result<PartitionIndex, ErrorCode> {
+    pub(super) fn may_commit(&self, version: i16, body: &OffsetCommitRequest) -> Result<PartitionIndex, ErrorCode> {
         // The empty group id is Kafka's oldest: offsets may be kept for it, members not.
         let at = self.ready(&body.group_id)?;
         let generation = body.generation_id_or_member_epoch;
@@ -153,7 +164,7 @@ impl Coordinator {
 
     /// `OffsetFetch`
     pub fn fetch(&mut self, now: Now, caller: &Caller, body: OffsetFetchRequest, topics: &dyn Topics) {
-        let version = caller.version;
+        let (version, require_stable) = (caller.version, body.require_stable && !mutant!(PendingOffsetRead));
         let asked = if version >= 8 { body.groups } else { vec![widen(body.group_id, body.topics)] };
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
@@ -162,6 +173,7 @@ impl Coordinator {
             let found = self.ready(&group.group_id);
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group.group_id))));
             groups.push(match found {
+                Ok(at) if require_stable => self.withhold_unstable(at, self.fetch_group(at, version, group, topics, &mut allowance), topics),
                 Ok(at) => self.fetch_group(at, version, group, topics, &mut allowance),
                 Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) if mutant!(LoadNotFinished) => {
                     OffsetFetchResponseGroup { group_id: group.group_id, error_code: ErrorCode::NONE, topics: refuse_all(group.topics) }
@@ -171,6 +183,19 @@ impl Coordinator {
         }
         let answer = if version >= 8 { wide(groups) } else { narrow(version, groups.remove(0)) };
         self.hold(now, caller.token, Body::Fetch(answer, version), needs);
+    }
+
+    /// KIP-447: a consumer must not start from an offset that an open transaction may be about to replace.
+    fn withhold_unstable(&self, at: PartitionIndex, mut group: OffsetFetchResponseGroup, topics: &dyn Topics) -> OffsetFetchResponseGroup {
+        let pending: BTreeSet<(&str, PartitionIndex)> = self.shard(at).pending.of_group(&group.group_id).collect();
+        for topic in &mut group.topics {
+            let name = topics.by_id(topic.topic_id).map_or(topic.name.as_str(), |(name, _)| name);
+            for partition in topic.partitions.iter_mut().filter(|partition| pending.contains(&(name, partition.partition_index))) {
+                probe!("an offset is withheld because a transaction is about to commit another");
+                *partition = OffsetFetchResponsePartitions { error_code: ErrorCode::UNSTABLE_OFFSET_COMMIT, ..none(partition.partition_index) };
+            }
+        }
+        group
     }
 
     fn fetch_group(
@@ -287,7 +312,8 @@ impl Coordinator {
             } else {
                 ErrorCode::NONE
             };
-            if error_code == ErrorCode::NONE && kept.offsets.get(&asked.name, partition).is_some() {
+            let exists = kept.offsets.get(&asked.name, partition).is_some() || self.shard(at).pending.contains(group, &asked.name, partition);
+            if error_code == ErrorCode::NONE && exists {
                 events.push(Event::Offset { group: group.to_owned(), topic: asked.name.clone(), partition, value: None });
             }
             answer.partitions.push(OffsetDeleteResponsePartition { partition_index: partition, error_code });

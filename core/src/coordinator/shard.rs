@@ -1,21 +1,14 @@
 //! The groups of one partition of `__consumer_offsets`: plan, replay, and what is safe. Never waits, and never sees a request.
 
 use super::consumer::{self, Change};
+use super::flights::{Flights, Mark};
 use super::group::{Group, Snapshot};
 use super::kept::{AnyGroup, Kept};
+use super::pending::PendingOffsets;
 use super::records::Event;
-use crate::id::Offset;
+use crate::id::ProducerId;
 use crate::time::{Instant, Timestamp};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-/// The number of an append within one life of a shard, from 1. Safe when the high watermark has passed that append.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Mark(pub u64);
-
-impl Mark {
-    /// What was in the log when the shard was loaded.
-    pub const LOADED: Self = Self(0);
-}
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The state that one partition's records rebuild.
 #[derive(Clone, Debug, Default)]
@@ -25,10 +18,8 @@ pub(super) struct Shard {
     bytes: usize,
     /// The newest append that deleted a group.
     pub(super) vanished: Mark,
-    planned: Mark,
-    /// Appends that are not safe yet, with their ends; unknown until the log has placed them.
-    flights: VecDeque<(Mark, Option<Offset>)>,
-    high: Offset,
+    pub(super) pending: PendingOffsets,
+    pub(super) flights: Flights,
     /// Who waits, and for which mark. The number is the coordinator's.
     pub(super) waits: BTreeSet<(Mark, u64)>,
     /// When expired offsets are looked for, as it stands in the coordinator's timers.
@@ -38,7 +29,7 @@ pub(super) struct Shard {
 impl Shard {
     /// Estimated memory of all groups.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.pending.bytes()
     }
 
     /// Accounts for a group whose estimated size has changed.
@@ -72,19 +63,24 @@ impl Shard {
         self.groups.get(group).map_or(self.vanished, |kept| kept.touched)
     }
 
-    /// Whether the append is past the high watermark.
-    pub(super) fn is_safe(&self, mark: Mark) -> bool {
-        self.flights.front().is_none_or(|(first, _)| mark < *first)
-    }
-
     /// Takes events over as if their records were read, and names the append that is to carry them.
     pub(super) fn replay_planned(&mut self, events: &[Event]) -> Mark {
-        self.planned = Mark(self.planned.0 + 1);
-        self.flights.push_back((self.planned, None));
+        let mark = self.flights.plan();
+        events.iter().for_each(|event| self.pending.supersede(event));
+        self.replay_all(events, mark);
+        mark
+    }
+
+    fn replay_all(&mut self, events: &[Event], mark: Mark) {
         for events in events.chunk_by(|a, b| a.group() == b.group()) {
-            self.resizing(events[0].group(), |shard| events.iter().for_each(|event| shard.replay(event, shard.planned)));
+            self.resizing(events[0].group(), |shard| events.iter().for_each(|event| shard.replay(event, mark)));
         }
-        self.planned
+    }
+
+    /// Commits or drops the offsets of a producer's transaction, whose marker is in the append `mark`.
+    pub(super) fn end_transaction(&mut self, producer: ProducerId, is_commit: bool, mark: Mark) {
+        let committed = self.pending.end(producer, is_commit);
+        self.replay_all(&committed, mark);
     }
 
     /// Takes over what a record of the log says.
@@ -92,6 +88,7 @@ impl Shard {
         if let Event::Group { group, value: Some(snapshot) } = event {
             return self.restore(group, snapshot);
         }
+        self.pending.supersede(event);
         self.resizing(event.group(), |shard| shard.replay(event, Mark::LOADED));
     }
 
@@ -156,37 +153,11 @@ impl Shard {
         }
     }
 
-    /// What was loaded is safe when the high watermark reaches `end`.
-    pub(super) fn loaded_up_to(&mut self, end: Offset) {
-        assert!(self.flights.is_empty(), "nothing is planned while the shard loads");
-        self.flights.push_back((Mark::LOADED, Some(end)));
-        self.land();
-    }
-
-    /// The log has placed the append: it ends at `end`.
-    pub(super) fn placed(&mut self, mark: Mark, end: Offset) {
-        let flight = self.flights.iter_mut().find(|(planned, _)| *planned == mark);
-        flight.expect("a planned append is in flight").1 = Some(end);
-        self.land();
-    }
-
-    /// The high watermark has moved.
-    pub(super) fn reached(&mut self, high: Offset) {
-        self.high = self.high.max(high);
-        self.land();
-    }
-
-    fn land(&mut self) {
-        while self.flights.front().is_some_and(|(_, end)| end.is_some_and(|end| end <= self.high)) {
-            self.flights.pop_front();
-        }
-    }
-
     /// Who waits for nothing any more.
     pub(super) fn released(&mut self) -> Vec<u64> {
         let mut released = Vec::new();
         while let Some((mark, held)) = self.waits.first().copied()
-            && self.is_safe(mark)
+            && self.flights.is_safe(mark)
         {
             self.waits.pop_first();
             released.push(held);

@@ -2,17 +2,21 @@
 //!
 //! A record is kept until a newer one has the same key. A tombstone is kept until its batch's delete horizon, which is set by the first
 //! compaction that sees it (KIP-534). An empty batch is kept while producer state depends on it, or if it is the last compacted batch.
-//! Transactional batches and batches that cannot be decoded are left unchanged.
+//! The records of an aborted transaction are removed. A marker is treated like a tombstone once nothing is left of its transaction.
+//! Batches that cannot be decoded are left unchanged.
 //!
 //! Source: Kafka's `LogCleaner`, `Cleaner` and `LogCleanerManager`.
 
 mod key;
+mod outcomes;
+
+pub use outcomes::Outcomes;
 
 use super::producers::Producers;
 use super::segments::Segments;
 use crate::config::TopicConfig;
 use crate::id::{Offset, ProducerId};
-use crate::mutant;
+use crate::{mutant, probe};
 use crate::time::Timestamp;
 use crate::wire::batch::{Batch, BatchHeader};
 use crate::wire::reduce::retain;
@@ -23,6 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Memory that a key takes beside its own bytes: offset, length, pointer, its share of a node and of the allocator's book-keeping.
 const KEY_OVERHEAD: u64 = 64;
+/// Markers that one compaction may remove. Each takes memory until then.
+const SPENT_MARKERS_MAX: usize = 1 << 20;
 
 /// What decides about records beside the records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -50,13 +56,45 @@ pub struct Newest {
     /// Behind the last batch that was taken in.
     end: Offset,
     room: u64,
+    outcomes: Outcomes,
+    /// The end of the part that was compacted before, which has no aborted records.
+    clean_end: Offset,
+    /// The markers in that part of whose transactions no batch is left, in order.
+    spent_markers: Vec<Offset>,
+    /// Each producer's last marker, which holds its epochs.
+    last_markers: BTreeMap<ProducerId, Offset>,
 }
 
 impl Newest {
     /// Of nothing so far, with so much memory for keys.
     #[must_use]
     pub fn new(room: u64) -> Self {
-        Self { offsets: BTreeMap::new(), producers: Producers::default(), end: Offset::ZERO, room }
+        Self {
+            offsets: BTreeMap::new(),
+            producers: Producers::default(),
+            end: Offset::ZERO,
+            room,
+            outcomes: Outcomes::default(),
+            clean_end: Offset::ZERO,
+            spent_markers: Vec::new(),
+            last_markers: BTreeMap::new(),
+        }
+    }
+
+    /// Supplies the outcomes of the transactions in the dirty section. Without them, transactional batches are left unchanged.
+    pub fn set_outcomes(&mut self, outcomes: Outcomes) {
+        self.outcomes = outcomes;
+    }
+
+    /// Whether this batch of the dirty section can be compacted: it is in no transaction, or the outcome of that is known.
+    #[must_use]
+    pub fn is_decided(&self, header: &BatchHeader) -> bool {
+        self.is_aborted(header).is_some()
+    }
+
+    fn is_aborted(&self, header: &BatchHeader) -> Option<bool> {
+        let may_be_aborted = header.is_transactional() && !header.is_control() && header.base_offset >= self.clean_end;
+        if may_be_aborted && !mutant!(CleanPastLso) { self.outcomes.is_aborted(header) } else { Some(false) }
     }
 
     /// Whether another batch may be taken in. The last one may take more than there is: a log whose batches are larger is cleaned all the same.
@@ -68,6 +106,26 @@ impl Newest {
     /// Takes in the batch that follows, which was cleaned before: only its producer matters.
     pub fn pass(&mut self, header: &BatchHeader) {
         self.producers.replay(header);
+        self.end = header.next_offset();
+    }
+
+    /// As [`pass`](Self::pass), for a log that may have transactions.
+    pub fn pass_batch(&mut self, batch: &Batch) {
+        let header = batch.header();
+        let is_spent = self.producers.transactions().first_offset(header.producer_id).is_none() || mutant!(MarkerRemovedEarly);
+        if header.is_control() && is_spent && self.spent_markers.len() < SPENT_MARKERS_MAX {
+            self.spent_markers.push(header.base_offset);
+        }
+        self.advance(batch);
+        self.clean_end = self.end;
+    }
+
+    fn advance(&mut self, batch: &Batch) {
+        let header = batch.header();
+        if header.is_control() {
+            self.last_markers.insert(header.producer_id, header.base_offset);
+        }
+        self.producers.replay_batch(batch);
         self.end = header.next_offset();
     }
 
@@ -83,7 +141,7 @@ impl Newest {
     pub fn take_in_within(&mut self, batch: &Batch, work: &mut Work) -> Result<(), OverBudget> {
         let header = batch.header();
         // A batch that cannot be decoded to its end supersedes no record, so it is checked first.
-        if !is_exempt(header) && finished(each_record(batch, work, |_, _, _| {}))?.is_ok() {
+        if !header.is_control() && self.is_aborted(header) == Some(false) && finished(each_record(batch, work, |_, _, _| {}))?.is_ok() {
             let read = each_record(batch, &mut Work::unlimited(), |head, body, key| {
                 if body.has_key {
                     self.note(key, head.offset(header));
@@ -91,7 +149,7 @@ impl Newest {
             });
             read.expect("the batch was just decoded");
         }
-        self.pass(header);
+        self.advance(batch);
         Ok(())
     }
 
@@ -112,6 +170,14 @@ impl Newest {
         }
         let producer = self.producers.get(header.producer_id).filter(|_| terms.producers.contains(&header.producer_id));
         producer.is_some_and(|producer| producer.batches.iter().any(|batch| batch.last_offset == header.last_offset()))
+    }
+
+    /// Whether a marker no longer says anything about a batch or a producer.
+    fn is_obsolete(&self, marker: &BatchHeader, terms: &Terms) -> bool {
+        let is_last = self.last_markers.get(&marker.producer_id) == Some(&marker.base_offset);
+        marker.is_transactional()
+            && self.spent_markers.binary_search(&marker.base_offset).is_ok()
+            && !(is_last && terms.producers.contains(&marker.producer_id))
     }
 
     fn has_newer(&self, key: &[u8], offset: Offset) -> bool {
@@ -143,19 +209,22 @@ pub fn left_of(batch: &Batch, newest: &Newest, terms: &Terms) -> Left {
 pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut Work) -> Result<Left, OverBudget> {
     let header = batch.header();
     // Of what stands behind the keys that were read no older record has gone, so that no tombstone may.
-    if is_exempt(header) || header.base_offset >= newest.end {
+    let Some(is_aborted) = newest.is_aborted(header).filter(|_| header.base_offset < newest.end) else { return Ok(Left::Whole) };
+    if header.is_control() && !newest.is_obsolete(header, terms) {
         return Ok(Left::Whole);
     }
     let horizon = header.delete_horizon();
     let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon && !terms.keeps_tombstones) || mutant!(TombstoneEarly);
     let (mut kept, mut latest, mut has_tombstone) = (Vec::new(), None, false);
     let read = each_record(batch, work, |head, body, key| {
+        let is_tombstone = !body.has_value || header.is_control();
+        let is_superseded = !header.is_control() && newest.has_newer(key, head.offset(header));
         // Compacted topics take none without a key; this one was not always compacted.
-        let stays = body.has_key && !newest.has_newer(key, head.offset(header)) && (body.has_value || !is_over);
+        let stays = body.has_key && !is_aborted && !is_superseded && !(is_tombstone && is_over);
         kept.push(stays);
         if stays {
             latest = latest.max(Some(head.timestamp(header)));
-            has_tombstone |= !body.has_value;
+            has_tombstone |= is_tombstone;
         }
     });
     if finished(read)?.is_err() {
@@ -166,17 +235,19 @@ pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut 
     // So a committed batch stands behind each gap: whoever is in sync has that one's epoch, and is not told to cut within the gap.
     let is_last = header.next_offset() == newest.end;
     if !kept.contains(&true) && !is_remembered && !is_last {
+        if header.is_control() {
+            probe!("compaction removes a transaction marker");
+        }
         return Ok(Left::Nothing);
+    }
+    if header.is_control() && !kept.contains(&true) {
+        return Ok(Left::Whole);
     }
     if !kept.contains(&false) && fresh.is_none() {
         return Ok(Left::Whole);
     }
     let reduced = finished(retain(batch, &kept, latest.filter(|_| !is_remembered), fresh, work))?;
     Ok(Left::Some(reduced.expect("the batch was just decoded")))
-}
-
-fn is_exempt(header: &BatchHeader) -> bool {
-    header.is_control() || header.is_transactional()
 }
 
 /// Shows `visit` each record with its key, in the form that [`Key`] gives it.

@@ -5,6 +5,7 @@
 //!                high ≤ written ≤ end  end: accepted, given to the store
 //! ```
 
+pub mod aborted;
 pub mod checkpoint;
 pub mod clean;
 pub mod epochs;
@@ -13,6 +14,7 @@ pub mod segments;
 pub mod snapshot;
 pub(crate) mod store_op;
 pub mod tail;
+pub mod transactions;
 
 use crate::config::{Durability, TopicConfig};
 use crate::id::{DirId, LeaderEpoch, LogId, Offset, Uuid};
@@ -24,7 +26,7 @@ use clean::{Dirt, Terms};
 use epochs::Epochs;
 use producers::Producers;
 use segments::{Segment, Segments};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use store_op::{Cleaned, StoreFault, StoreOp};
 
 /// A log as its files say, after recovery: everything in it is written and synced.
@@ -118,6 +120,10 @@ pub struct Log {
     snapshots: BTreeMap<Offset, bool>,
     /// The file of the epochs could not be saved, and lacks some.
     epochs_unsaved: bool,
+    /// The markers that may be above the high watermark, each with the first offset of the oldest transaction that was open before it.
+    unreplicated: VecDeque<(Offset, Offset)>,
+    /// The transaction indexes that the last rolls have completed, by base offset, until they are given to the store.
+    sealed_indexes: Vec<(Offset, Bytes)>,
 }
 
 impl Log {
@@ -143,6 +149,8 @@ impl Log {
             cleaned: found.cleaned,
             snapshots: found.snapshot.map(|at| (at, true)).into_iter().collect(),
             epochs_unsaved: !found.epochs_saved && !mutant!(EpochsTakenForSaved),
+            unreplicated: VecDeque::new(),
+            sealed_indexes: Vec::new(),
         }
     }
 
@@ -238,6 +246,31 @@ impl Log {
         &self.producers
     }
 
+    /// The last stable offset, given the high watermark: every transaction that began below it has a committed marker.
+    #[must_use]
+    pub fn stable(&self, high: Offset) -> Offset {
+        let ending = self.unreplicated.get(self.unreplicated.partition_point(|(marker, _)| *marker < high)).map(|(_, oldest)| *oldest);
+        let oldest = ending.or_else(|| self.producers.transactions().oldest().map(|(first, _)| first));
+        oldest.map_or(high, |first| first.max(self.start).min(high))
+    }
+
+    /// The high watermark has advanced.
+    pub(crate) fn on_committed(&mut self, high: Offset) {
+        while self.unreplicated.pop_front_if(|(marker, _)| *marker < high).is_some() {}
+    }
+
+    /// Takes the transaction indexes that are to be saved, with their paths. Nothing waits for that, since recovery rebuilds a missing one.
+    pub(crate) fn take_sealed_indexes(&mut self) -> Vec<(String, Bytes)> {
+        self.sealed_indexes.drain(..).map(|(base, bytes)| (aborted::index_path(&self.name, base), bytes)).collect()
+    }
+
+    /// The transaction index of the active segment, if it has entries. It is saved at shutdown, for Kafka and its tools.
+    pub(crate) fn active_index(&self) -> Option<(String, Bytes)> {
+        let base = self.segments.active().base;
+        let bytes = self.producers.transactions().aborted().encode_index(base, self.end);
+        (!bytes.is_empty()).then(|| (aborted::index_path(&self.name, base), bytes))
+    }
+
     /// Forgets producers that have been silent since `before`.
     pub fn expire_producers(&mut self, before: Timestamp) {
         self.producers.expire(before);
@@ -279,7 +312,10 @@ impl Log {
         }
         self.segments.append(&header);
         self.segments.note_append(wall);
-        self.producers.replay(&header);
+        if let Some((oldest, _)) = self.producers.transactions().oldest().filter(|_| header.is_control()) {
+            self.unreplicated.push_back((header.base_offset, oldest));
+        }
+        self.producers.replay_batch(stamped);
         ops.writes.push(StoreOp::Append { log: self.id, at: self.end, batches: vec![stamped.clone()] });
         self.end = header.next_offset();
     }
@@ -288,6 +324,8 @@ impl Log {
     pub fn roll(&mut self, ops: &mut Ops) {
         self.segments.roll(self.end);
         ops.writes.push(StoreOp::Roll { log: self.id, at: self.end });
+        let sealed = self.segments.all().windows(2).map(|pair| (pair[0].base, pair[1].base));
+        self.sealed_indexes.extend(self.producers.aborted_mut().seal(sealed));
         self.save_producers(ops);
     }
 
@@ -344,6 +382,8 @@ impl Log {
     /// Takes over what another copy of this log, of the same end, knows of the producers: it may have seen more.
     pub fn learn_producers(&mut self, producers: &Producers) {
         self.producers = producers.clone();
+        self.producers.aborted_mut().unseal();
+        self.sealed_indexes.clear();
     }
 
     /// Whether the snapshots that were given to the store have become durable is not known, and nobody will say so.
@@ -415,6 +455,8 @@ impl Log {
             ops.writes.push(StoreOp::Discard { log: self.id, start: self.start, below: gone });
             self.snapshots = self.snapshots.split_off(&below);
             self.file_epochs.cut_start(self.segments.all()[0].base);
+            // The store deletes their indexes with the segments.
+            self.producers.aborted_mut().forget_below(self.segments.all()[0].base);
         }
     }
 
@@ -448,15 +490,16 @@ impl Log {
         Dirt::of(&self.segments, self.start, self.cleaned, limit, config, wall)
     }
 
-    /// The store has cleaned it, or a part. The producer snapshots of segments that were joined to others go, below the newest one that is durable.
-    /// Returns their names.
+    /// The store has cleaned it, or a part. The producer snapshots of segments that were joined to others go, below the newest one that is durable,
+    /// and so do the transaction indexes of the part that no longer has aborted records. Returns their names.
     pub fn take_over_cleaned(&mut self, cleaned: &Cleaned) -> Vec<String> {
         self.has_gaps |= cleaned.has_gaps;
         self.cleaned = cleaned.dirty;
         let joined = self.segments.replace(&cleaned.segments, cleaned.until);
         let newest = self.snapshots.iter().rev().find(|(_, is_saved)| **is_saved).map_or(Offset::ZERO, |(at, _)| *at);
         let gone: Vec<Offset> = joined.into_iter().filter(|base| *base < newest && self.snapshots.remove(base).is_some()).collect();
-        gone.into_iter().map(|at| self.snapshot_name(at)).collect()
+        let indexes = self.producers.aborted_mut().forget_below(self.cleaned).into_iter().map(|base| aborted::index_path(&self.name, base));
+        gone.into_iter().map(|at| self.snapshot_name(at)).chain(indexes).collect()
     }
 
     fn snapshot_name(&self, at: Offset) -> String {

@@ -1,12 +1,16 @@
 //! The state of idempotent producers in a partition: the last five batches of each, used to detect duplicates.
 //!
 //! It always equals the result of replaying the log. The snapshot file has Kafka's format (`ProducerStateManager`), with one entry per
-//! retained batch, oldest first. Kafka's reader keeps only a producer's last entry; klamm keeps all of them.
+//! retained batch, oldest first. Kafka's reader keeps only a producer's last entry; klamm keeps all of them. The state of
+//! transactions follows the entries, where Kafka's reader ignores it.
 
+use super::aborted::Aborted;
+use super::transactions::Transactions;
 use crate::error::ErrorCode;
 use crate::id::{Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::time::Timestamp;
-use crate::wire::batch::BatchHeader;
+use crate::wire::batch::{Batch, BatchHeader};
+use crate::wire::records::marker::Marker;
 use crate::{mutant, probe};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
@@ -30,18 +34,25 @@ pub struct Remembered {
     pub timestamp: Timestamp,
 }
 
+/// What a snapshot has for a producer without batches, as in Kafka.
+const NO_BATCH: Remembered =
+    Remembered { last_sequence: Sequence(-1), last_offset: Offset::UNKNOWN, offset_delta: 0, timestamp: Timestamp::NONE };
+
 /// One producer's newest incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Producer {
     /// Its epoch.
     pub epoch: ProducerEpoch,
-    /// Its newest batches, oldest first; at most `BATCHES_REMEMBERED`.
+    /// Its newest batches, oldest first; at most `BATCHES_REMEMBERED`. Empty if only a transaction marker has this epoch.
     pub batches: VecDeque<Remembered>,
 }
 
 /// All producers of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Producers(BTreeMap<ProducerId, Producer>);
+pub struct Producers {
+    by_id: BTreeMap<ProducerId, Producer>,
+    transactions: Transactions,
+}
 
 /// What to do with a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,16 +75,32 @@ pub enum Verdict {
 pub struct BadSnapshot;
 
 impl Producers {
-    /// Takes in a batch that is in the log. Batches without a producer id change nothing.
-    pub fn replay(&mut self, header: &BatchHeader) {
-        if !header.is_idempotent() || header.is_control() {
-            return;
-        }
-        let producer = self.0.entry(header.producer_id).or_insert(Producer { epoch: header.producer_epoch, batches: VecDeque::new() });
+    /// Takes in a batch that is in the log, which may be a transaction marker.
+    pub fn replay_batch(&mut self, batch: &Batch) {
+        let Some(marker) = Marker::of(batch) else { return self.replay(batch.header()) };
+        self.in_epoch(batch.header());
+        self.transactions.on_marker(batch.header(), marker);
+    }
+
+    /// The producer of a batch. A new epoch starts without batches.
+    fn in_epoch(&mut self, header: &BatchHeader) -> &mut Producer {
+        let producer = self.by_id.entry(header.producer_id).or_insert(Producer { epoch: header.producer_epoch, batches: VecDeque::new() });
         if producer.epoch != header.producer_epoch {
             producer.epoch = header.producer_epoch;
             producer.batches.clear();
         }
+        producer
+    }
+
+    /// Takes in a batch that is in the log. Batches without a producer id change nothing, and markers need [`replay_batch`](Self::replay_batch).
+    pub fn replay(&mut self, header: &BatchHeader) {
+        if !header.is_idempotent() || header.is_control() {
+            return;
+        }
+        if header.is_transactional() {
+            self.transactions.on_batch(header);
+        }
+        let producer = self.in_epoch(header);
         if producer.batches.len() == BATCHES_REMEMBERED {
             producer.batches.pop_front();
         }
@@ -91,18 +118,21 @@ impl Producers {
     ///
     /// # Errors
     /// `INVALID_PRODUCER_EPOCH` for a fenced incarnation, `OUT_OF_ORDER_SEQUENCE_NUMBER` where a batch is missing before this one, or this one is
-    /// older than what is remembered.
+    /// older than what is remembered. `INVALID_TXN_STATE` for a batch outside of the producer's open transaction.
     pub fn judge(&self, header: &BatchHeader) -> Result<Verdict, ErrorCode> {
         if !header.is_idempotent() {
             return Ok(Verdict::Accept);
         }
         // KIP-360: a producer whose state has expired goes on where it was.
-        let Some(producer) = self.0.get(&header.producer_id) else { return Ok(Verdict::Accept) };
+        let Some(producer) = self.by_id.get(&header.producer_id) else { return Ok(Verdict::Accept) };
         if header.producer_epoch < producer.epoch {
             probe!("a fenced producer epoch is refused");
             return Err(ErrorCode::INVALID_PRODUCER_EPOCH);
         }
-        if header.producer_epoch > producer.epoch {
+        if !header.is_transactional() && self.transactions.first_offset(header.producer_id).is_some() {
+            return Err(ErrorCode::INVALID_TXN_STATE);
+        }
+        if header.producer_epoch > producer.epoch || producer.batches.is_empty() {
             let fresh = header.base_sequence == Sequence(0);
             return if fresh { Ok(Verdict::Accept) } else { Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER) };
         }
@@ -113,7 +143,7 @@ impl Producers {
             .rev()
             .take(window)
             .find(|batch| batch.last_sequence == header.last_sequence() && batch.offset_delta == header.last_offset_delta);
-        let newest = producer.batches.back().expect("a producer is known by a batch");
+        let newest = producer.batches.back().expect("checked above");
         if let Some(batch) = known {
             probe!("a duplicate is answered with its own offset");
             let batch = if mutant!(DupWrongOffset) { newest } else { batch };
@@ -127,53 +157,87 @@ impl Producers {
         Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)
     }
 
+    /// Checks a marker before it is appended. `bumps_epoch`: it is of transaction version 2, where every transaction ends in a new epoch.
+    pub(crate) fn check_marker(&self, marker: Marker, bumps_epoch: bool) -> Result<(), ErrorCode> {
+        let Some(producer) = self.get(marker.producer) else { return Ok(()) };
+        // KIP-1228: a late copy of the previous transaction's marker has the epoch of the open one.
+        let is_late = bumps_epoch && marker.epoch == producer.epoch && self.transactions.first_offset(marker.producer).is_some();
+        if marker.epoch < producer.epoch || is_late {
+            return Err(ErrorCode::INVALID_PRODUCER_EPOCH);
+        }
+        if marker.coordinator_epoch < self.transactions.coordinator_epoch(marker.producer) {
+            return Err(ErrorCode::TRANSACTION_COORDINATOR_FENCED);
+        }
+        Ok(())
+    }
+
+    /// The transactions of these producers.
+    #[must_use]
+    pub fn transactions(&self) -> &Transactions {
+        &self.transactions
+    }
+
+    /// The aborted transactions, which recovery completes from their index files.
+    pub fn aborted_mut(&mut self) -> &mut Aborted {
+        self.transactions.aborted_mut()
+    }
+
     /// The producer with that id, if it is remembered.
     #[must_use]
     pub fn get(&self, id: ProducerId) -> Option<&Producer> {
-        self.0.get(&id)
+        self.by_id.get(&id)
     }
 
     /// Which producers are remembered.
     pub fn ids(&self) -> impl Iterator<Item = ProducerId> {
-        self.0.keys().copied()
+        self.by_id.keys().copied()
     }
 
     /// How many producers are remembered.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.by_id.len()
     }
 
     /// Whether none is remembered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_id.is_empty()
     }
 
-    /// Forgets producers whose newest batch is older than `before` (`producer.id.expiration.ms`).
+    /// The timestamp of a producer's last batch or marker.
+    pub(crate) fn last_timestamp(&self, id: ProducerId) -> Timestamp {
+        last_timestamp(id, self.get(id), &self.transactions)
+    }
+
+    /// Forgets producers whose last batch or marker is older than `before` (`producer.id.expiration.ms`), unless they have an open transaction.
     pub fn expire(&mut self, before: Timestamp) {
-        let is_silent = |producer: &Producer| producer.batches.back().is_none_or(|batch| batch.timestamp < before);
-        self.0.retain(|_, producer| is_silent(producer) == mutant!(ProducersForgotten));
+        let Self { by_id, transactions } = self;
+        let is_open = |id| transactions.first_offset(id).is_some();
+        by_id.retain(|id, producer| is_open(*id) || (last_timestamp(*id, Some(producer), transactions) < before) == mutant!(ProducersForgotten));
+        transactions.retain(|id| by_id.contains_key(&id));
     }
 
     /// The snapshot file's bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let count: usize = self.0.values().map(|producer| producer.batches.len()).sum();
+        let count: usize = self.by_id.values().map(|producer| producer.batches.len().max(1)).sum();
         let mut body = BytesMut::with_capacity(4 + count * ENTRY_BYTES);
         body.put_u32(u32::try_from(count).expect("fewer than 2^32 batches are remembered"));
-        for (id, producer) in &self.0 {
-            for batch in &producer.batches {
+        for (id, producer) in &self.by_id {
+            let marker = producer.batches.is_empty().then(|| Remembered { timestamp: self.transactions.since(*id), ..NO_BATCH });
+            for batch in producer.batches.iter().chain(&marker) {
                 body.put_i64(id.0);
                 body.put_i16(producer.epoch.0);
                 body.put_i32(batch.last_sequence.0);
                 body.put_i64(batch.last_offset.0);
                 body.put_i32(batch.offset_delta);
                 body.put_i64(batch.timestamp.0);
-                body.put_i32(-1); // coordinator epoch
-                body.put_i64(-1); // first offset of the open transaction
+                body.put_i32(self.transactions.coordinator_epoch(*id));
+                body.put_i64(self.transactions.first_offset(*id).unwrap_or(Offset::UNKNOWN).0);
             }
         }
+        self.transactions.encode(&mut body);
         let mut file = BytesMut::with_capacity(6 + body.len());
         file.put_i16(VERSION);
         file.put_u32(crc32c::crc32c(&body));
@@ -190,10 +254,8 @@ impl Producers {
             return Err(BadSnapshot);
         }
         let count = file.get_u32() as usize;
-        if file.len() != count.saturating_mul(ENTRY_BYTES) {
-            return Err(BadSnapshot);
-        }
-        let mut producers = Self::default();
+        let transactions = file.get(count.saturating_mul(ENTRY_BYTES)..).and_then(Transactions::decode).ok_or(BadSnapshot)?;
+        let mut producers = Self { by_id: BTreeMap::new(), transactions };
         for _ in 0..count {
             let id = ProducerId(file.get_i64());
             let epoch = ProducerEpoch(file.get_i16());
@@ -204,15 +266,20 @@ impl Producers {
                 timestamp: Timestamp(file.get_i64()),
             };
             file.advance(12);
-            let producer = producers.0.entry(id).or_insert(Producer { epoch, batches: VecDeque::new() });
+            let producer = producers.by_id.entry(id).or_insert(Producer { epoch, batches: VecDeque::new() });
             if producer.epoch != epoch {
                 return Err(BadSnapshot);
             }
-            producer.batches.push_back(batch);
+            producer.batches.extend((batch.last_offset != NO_BATCH.last_offset).then_some(batch));
             if producer.batches.len() > BATCHES_REMEMBERED {
                 producer.batches.pop_front();
             }
         }
         Ok(producers)
     }
+}
+
+fn last_timestamp(id: ProducerId, producer: Option<&Producer>, transactions: &Transactions) -> Timestamp {
+    let batch = producer.and_then(|producer| producer.batches.back());
+    batch.map_or(Timestamp::NONE, |batch| batch.timestamp).max(transactions.since(id))
 }

@@ -70,6 +70,8 @@ impl Follower {
         let high = high.clamp(self.log.start(), self.log.end());
         let has_advanced = high > self.high;
         self.high = self.high.max(high);
+        // Clients are served up to the lower of the two.
+        self.log.on_committed(self.high.min(self.log.written()));
         has_advanced
     }
 

@@ -86,7 +86,7 @@ impl Leader {
     /// The last stable offset: the first offset of an open transaction, else the high watermark.
     #[must_use]
     pub fn stable(&self) -> Offset {
-        self.high
+        self.log.stable(self.high)
     }
 
     /// The ISR. `None` for the metadata log.
@@ -133,6 +133,7 @@ impl Leader {
         let limit = if matches!(self.commit, Commit::Quorum) { self.log.end() } else { self.log.durable() };
         assert!(high <= limit, "the high watermark {high} of {} would exceed {limit}", self.log.name());
         self.high = high;
+        self.log.on_committed(high);
         Some(Advanced { high })
     }
 }

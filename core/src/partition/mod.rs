@@ -90,7 +90,7 @@ pub enum Shape {
 pub enum Owner {
     /// Clients produce to it.
     Clients,
-    /// The group coordinator: `__consumer_offsets`.
+    /// A coordinator: of groups for `__consumer_offsets`, and of transactions for `__transaction_state`.
     Groups,
     /// The controller: `__cluster_metadata`.
     Controller,
@@ -100,6 +100,8 @@ pub enum Owner {
 pub const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The topic that holds groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
+/// The topic that holds the state of transactional ids.
+pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
 impl Owner {
     /// The owner of the topic with this name.
@@ -107,7 +109,7 @@ impl Owner {
     pub fn of(topic: &str) -> Self {
         match topic {
             METADATA_TOPIC => Self::Controller,
-            OFFSETS_TOPIC => Self::Groups,
+            OFFSETS_TOPIC | TRANSACTIONS_TOPIC => Self::Groups,
             _ => Self::Clients,
         }
     }

@@ -1,4 +1,4 @@
-//! The one table of the APIs that klamm speaks: key, versions, first flexible version. What it does not list cannot be decoded, and is not served.
+//! The table of the APIs of the first release: key, versions, first flexible version. Later APIs are in [`super::extension`].
 
 use std::ops::RangeInclusive;
 
@@ -8,16 +8,18 @@ use super::primitive::{Malformed, Reader, Shape};
 use super::value::Wire;
 
 macro_rules! apis {
-    ($($key:literal $api:ident: $versions:expr, flexible $flexible:expr, $module:ident::{$request:ident, $response:ident};)*) => {
+    ($(#[$attribute:meta])* $Key:ident, $Request:ident, $Response:ident;
+     $($key:literal $api:ident: $versions:expr, flexible $flexible:expr, $module:ident::{$request:ident, $response:ident};)*) => {
         /// An API of Kafka's protocol.
         // Each is explained in its file.
         #[allow(missing_docs)]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum ApiKey {
+        $(#[$attribute])*
+        pub enum $Key {
             $($api = $key,)*
         }
 
-        impl ApiKey {
+        impl $Key {
             /// Every API, in order of the keys.
             pub const ALL: &[Self] = &[$(Self::$api),*];
 
@@ -46,32 +48,42 @@ macro_rules! apis {
                 }
             }
 
-            fn first_flexible(self) -> i16 {
-                match self {
+            /// The key on the wire.
+            #[must_use]
+            pub fn number(self) -> i16 {
+                self as i16
+            }
+
+            /// The form of this API's bodies at `version`.
+            #[must_use]
+            pub fn shape(self, version: i16) -> Shape {
+                let first_flexible = match self {
                     $(Self::$api => $flexible,)*
-                }
+                };
+                Shape { version, flexible: version >= first_flexible }
             }
         }
 
         /// A request's body.
         #[allow(missing_docs)]
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-        pub enum Request {
+        $(#[$attribute])*
+        pub enum $Request {
             $($api(api::$module::$request),)*
         }
 
-        impl Request {
+        impl $Request {
             /// Which API it asks.
             #[must_use]
-            pub fn api(&self) -> ApiKey {
+            pub fn api(&self) -> $Key {
                 match self {
-                    $(Self::$api(_) => ApiKey::$api,)*
+                    $(Self::$api(_) => $Key::$api,)*
                 }
             }
 
-            pub(super) fn read(api: ApiKey, r: &mut Reader) -> Result<Self, Malformed> {
+            pub(super) fn read(api: $Key, r: &mut Reader) -> Result<Self, Malformed> {
                 match api {
-                    $(ApiKey::$api => Wire::read(r).map(Self::$api),)*
+                    $($Key::$api => Wire::read(r).map(Self::$api),)*
                 }
             }
 
@@ -85,22 +97,23 @@ macro_rules! apis {
         /// A response's body.
         #[allow(missing_docs)]
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-        pub enum Response {
+        $(#[$attribute])*
+        pub enum $Response {
             $($api(api::$module::$response),)*
         }
 
-        impl Response {
+        impl $Response {
             /// Which API it answers.
             #[must_use]
-            pub fn api(&self) -> ApiKey {
+            pub fn api(&self) -> $Key {
                 match self {
-                    $(Self::$api(_) => ApiKey::$api,)*
+                    $(Self::$api(_) => $Key::$api,)*
                 }
             }
 
-            pub(super) fn read(api: ApiKey, r: &mut Reader) -> Result<Self, Malformed> {
+            pub(super) fn read(api: $Key, r: &mut Reader) -> Result<Self, Malformed> {
                 match api {
-                    $(ApiKey::$api => Wire::read(r).map(Self::$api),)*
+                    $($Key::$api => Wire::read(r).map(Self::$api),)*
                 }
             }
 
@@ -111,22 +124,24 @@ macro_rules! apis {
             }
         }
 
-        $(impl From<api::$module::$request> for Request {
+        $(impl From<api::$module::$request> for $Request {
             fn from(body: api::$module::$request) -> Self {
                 Self::$api(body)
             }
         }
 
-        impl From<api::$module::$response> for Response {
+        impl From<api::$module::$response> for $Response {
             fn from(body: api::$module::$response) -> Self {
                 Self::$api(body)
             }
         })*
     };
 }
+pub(super) use apis;
 
 // Versions as in Kafka 4.3. InitProducerId 6 is unstable there: not spoken unless `unstable.api.versions.enable` is set.
 apis! {
+    ApiKey, Request, Response;
     0 Produce: 3..=13, flexible 9, produce::{ProduceRequest, ProduceResponse};
     1 Fetch: 4..=18, flexible 12, fetch::{FetchRequest, FetchResponse};
     2 ListOffsets: 1..=11, flexible 6, list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
@@ -179,20 +194,6 @@ apis! {
     80 AddRaftVoter: 0..=1, flexible 0, add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
     81 RemoveRaftVoter: 0..=0, flexible 0, remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
     82 UpdateRaftVoter: 0..=0, flexible 0, update_raft_voter::{UpdateRaftVoterRequest, UpdateRaftVoterResponse};
-}
-
-impl ApiKey {
-    /// The key on the wire.
-    #[must_use]
-    pub fn number(self) -> i16 {
-        self as i16
-    }
-
-    /// The form of this API's bodies at `version`.
-    #[must_use]
-    pub fn shape(self, version: i16) -> Shape {
-        Shape { version, flexible: version >= self.first_flexible() }
-    }
 }
 
 #[cfg(test)]

@@ -17,6 +17,8 @@ const STAMP_BYTES: usize = 16;
 const CODEC_BITS: i16 = 7;
 /// The attribute of a batch whose records have the time of its append (`LogAppendTime`).
 const APPEND_TIME: i16 = 0x08;
+/// The attribute of a batch that belongs to a transaction.
+pub(super) const TRANSACTIONAL: i16 = 0x10;
 /// The attribute of a batch whose records are markers, or another matter of the log's own.
 pub(super) const CONTROL: i16 = 0x20;
 /// The attribute of a batch whose base timestamp is its delete horizon (KIP-534).
@@ -213,7 +215,7 @@ impl BatchHeader {
     /// Whether it belongs to a transaction.
     #[must_use]
     pub fn is_transactional(&self) -> bool {
-        self.attributes & 0x10 != 0
+        self.attributes & TRANSACTIONAL != 0
     }
 
     /// Whether it holds a marker or another control record, which consumers are not shown.

@@ -173,6 +173,11 @@ impl Writer {
         self.errors.push(code);
     }
 
+    /// The first error code that was written, or `NONE`.
+    pub(super) fn first_error(&self) -> ErrorCode {
+        self.errors.first().copied().unwrap_or(ErrorCode::NONE)
+    }
+
     /// Bytes as they are.
     #[inline]
     pub fn put(&mut self, bytes: &[u8]) {

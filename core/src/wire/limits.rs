@@ -4,6 +4,7 @@
 //! is copied or compared for each entry below it. Handlers may rely on these limits and do a small amount of work per entry, string and byte of text.
 
 use super::apis::ApiKey;
+use super::extension::ExtensionKey;
 
 /// What the rest of a request may still contain.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +64,11 @@ impl Limits {
             return Self::new(1_000, 2_000, 256 << 10);
         }
         Self { repeats_names: api != K::Fetch, ..Self::new(200_000, 50_000, 16 << 20) }
+    }
+
+    /// The limits for the body of an extension's request. Each entry may become a write, so there are fewer.
+    pub(super) fn of_extension(key: ExtensionKey) -> Self {
+        if key == ExtensionKey::ListTransactions { Self::new(1_000, 2_000, 256 << 10) } else { Self::new(50_000, 20_000, 16 << 20) }
     }
 
     /// Counts a string of `len` bytes.

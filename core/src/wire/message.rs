@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 
+use super::api::envelope::{EnvelopeRequest, EnvelopeResponse};
 use super::apis::{ApiKey, Request, Response};
+use super::extension::{Extension, ExtensionKey};
 use super::frame::{Frame, Writer};
 use super::limits::Limits;
 use super::primitive::{Malformed, Reader, Shape};
 use super::value::Wire;
+use crate::error::ErrorCode;
 use crate::id::CorrelationId;
 
 /// What goes before a request's body.
@@ -48,7 +51,7 @@ impl std::fmt::Display for Refused {
         match self {
             Self::UnknownApi { key, version } => write!(f, "unsupported API key {key} (version {version})"),
             Self::UnsupportedVersion(header) => write!(f, "{} version {} is not supported", header.api.name(), header.version),
-            Self::Malformed { api: None, error } => write!(f, "request header: {error}"),
+            Self::Malformed { api: None, error } => write!(f, "malformed request: {error}"),
             Self::Malformed { api: Some(api), error } => write!(f, "{} request: {error}", api.name()),
         }
     }
@@ -63,7 +66,12 @@ const fn header(flexible: bool) -> Shape {
 
 /// The response header has tagged fields where the body has, but for `ApiVersions`: its reader may not know yet what the writer speaks (KIP-511).
 fn response_header(api: ApiKey, version: i16) -> Shape {
-    header(api != ApiKey::ApiVersions && api.shape(version).flexible)
+    header(api != ApiKey::ApiVersions && on_the_wire(api, version).1.flexible)
+}
+
+/// The key of a message, and the shape of its body. An envelope that carries an extension is sent as that extension.
+fn on_the_wire(api: ApiKey, version: i16) -> (i16, Shape) {
+    Extension::of(api, version).map_or((api.number(), api.shape(version)), |extension| (extension.key().number(), extension.shape()))
 }
 
 /// Reads a request from a frame without its length prefix.
@@ -74,9 +82,12 @@ pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), Refused>
     let unnamed = |error| Refused::Malformed { api: None, error };
     let key = i16::read(&mut r).map_err(unnamed)?;
     let version = i16::read(&mut r).map_err(unnamed)?;
-    let Some(api) = ApiKey::from_number(key) else { return Err(Refused::UnknownApi { key, version }) };
+    let Some(api) = ApiKey::from_number(key) else {
+        let extension = ExtensionKey::from_number(key).and_then(|key| Extension::new(key, version));
+        return read_extension(&mut r, extension.ok_or(Refused::UnknownApi { key, version })?).map_err(unnamed);
+    };
     let malformed = |error| Refused::Malformed { api: Some(api), error };
-    let header = rest_of_header(&mut r, api, version).map_err(malformed)?;
+    let header = rest_of_header(&mut r, api, version, api.shape(version)).map_err(malformed)?;
     if !api.versions().contains(&version) {
         return Err(Refused::UnsupportedVersion(header));
     }
@@ -86,11 +97,19 @@ pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), Refused>
     Ok((header, body))
 }
 
-fn rest_of_header(r: &mut Reader, api: ApiKey, version: i16) -> Result<RequestHeader, Malformed> {
+/// The body is decoded here too, so that the broker gets only valid ones.
+fn read_extension(r: &mut Reader, extension: Extension) -> Result<(RequestHeader, Request), Malformed> {
+    let header = rest_of_header(r, ApiKey::Envelope, extension.envelope_version(), extension.shape())?;
+    let envelope = EnvelopeRequest { request_data: r.slice(r.remaining())?, ..Default::default() };
+    extension.request(&envelope)?;
+    Ok((header, envelope.into()))
+}
+
+fn rest_of_header(r: &mut Reader, api: ApiKey, version: i16, shape: Shape) -> Result<RequestHeader, Malformed> {
     let correlation = CorrelationId::read(r)?;
     // The client's name has its old form in every version.
     let client_id = Option::read(r)?;
-    if api.shape(version).flexible {
+    if shape.flexible {
         r.tags(|_, _| Ok(false))?;
     }
     Ok(RequestHeader { api, version, correlation, client_id })
@@ -105,15 +124,20 @@ pub fn encode_request(header: &RequestHeader, body: &Request) -> Frame {
     let RequestHeader { api, version, correlation, client_id } = header;
     assert_eq!(*api, body.api());
     let mut w = start(*api, *version, self::header(false));
-    api.number().write(&mut w);
-    version.write(&mut w);
+    let (key, shape) = on_the_wire(*api, *version);
+    key.write(&mut w);
+    shape.version.write(&mut w);
     correlation.write(&mut w);
     client_id.write(&mut w);
-    if api.shape(*version).flexible {
+    if shape.flexible {
         w.varint(0);
     }
-    w.set_shape(api.shape(*version));
-    body.write(&mut w);
+    w.set_shape(shape);
+    if let (Request::Envelope(envelope), Some(_)) = (body, Extension::of(*api, *version)) {
+        w.put_shared(&envelope.request_data);
+    } else {
+        body.write(&mut w);
+    }
     w.frame()
 }
 
@@ -126,6 +150,11 @@ pub fn decode_response(api: ApiKey, version: i16, frame: Bytes) -> Result<(Corre
     let correlation = CorrelationId::read(&mut r)?;
     if header.flexible {
         r.tags(|_, _| Ok(false))?;
+    }
+    if let Some(extension) = Extension::of(api, version) {
+        let data = r.slice(r.remaining())?;
+        extension.read_response(data.clone())?;
+        return Ok((correlation, EnvelopeResponse { response_data: Some(data), ..Default::default() }.into()));
     }
     r.set_shape(api.shape(version));
     let body = Response::read(api, &mut r)?;
@@ -145,6 +174,13 @@ pub fn encode_response(correlation: CorrelationId, version: i16, body: &Response
     if header.flexible {
         w.varint(0);
     }
+    if let (Response::Envelope(envelope), Some(_)) = (body, Extension::of(api, version)) {
+        w.put_shared(envelope.response_data.as_ref().expect("an extension's envelope has data"));
+        if envelope.error_code != ErrorCode::NONE {
+            w.failed(envelope.error_code);
+        }
+        return w.frame();
+    }
     w.set_shape(api.shape(version));
     w.begin_answer();
     body.write(&mut w);
@@ -152,7 +188,7 @@ pub fn encode_response(correlation: CorrelationId, version: i16, body: &Response
 }
 
 fn start(api: ApiKey, version: i16, shape: Shape) -> Writer {
-    assert!(api.versions().contains(&version), "{} has no version {version}", api.name());
+    assert!(api.versions().contains(&version) || Extension::of(api, version).is_some(), "{} has no version {version}", api.name());
     let mut w = Writer::new(shape);
     w.put(&[0; 4]);
     w

@@ -6,6 +6,7 @@ mod apis;
 pub(crate) mod arbitrary;
 pub mod batch;
 pub mod compress;
+pub mod extension;
 pub mod frame;
 mod limits;
 mod macros;

@@ -134,7 +134,16 @@ impl BatchBuilder {
         self.close(Identity::NONE, batch::CONTROL)
     }
 
-    fn close(self, identity: Identity, attributes: i16) -> Batch {
+    /// The same as part of the producer's transaction.
+    ///
+    /// # Panics
+    /// If it is empty.
+    #[must_use]
+    pub fn finish_transactional(self, identity: Identity) -> Batch {
+        self.close(identity, batch::TRANSACTIONAL)
+    }
+
+    pub(super) fn close(self, identity: Identity, attributes: i16) -> Batch {
         assert!(self.records > 0, "a batch without records");
         let header = BatchHeader {
             base_offset: Offset::ZERO,

@@ -20,7 +20,7 @@ const PROTECTIONS: &[(&str, &str)] = &[
     ("sasl.enabled.mechanisms", "klamm does not support SASL, so clients would not be authenticated"),
     ("security.inter.broker.protocol", "klamm supports only PLAINTEXT, so traffic between brokers would be unprotected"),
     ("ssl.client.auth", "klamm does not support TLS, so clients would not be authenticated"),
-    ("transaction.two.phase.commit.enable", "klamm does not support transactions"),
+    ("transaction.two.phase.commit.enable", "klamm does not support two-phase commit (KIP-939)"),
 ];
 
 /// Besides the security keys that klamm lacks, these must not fall back to their defaults because of a typo.

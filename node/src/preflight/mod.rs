@@ -40,11 +40,12 @@ pub fn check(log_dirs: &[PathBuf]) -> Result<(), String> {
 fn unsupported_partitions(dir: &Path, klamm_has_run: bool) -> Vec<String> {
     let partitions: Vec<String> = names(dir).into_iter().filter(|name| is_partition(name)).collect();
     let mut found = Vec::new();
-    if let Some(index) = partitions.iter().find_map(|partition| transaction_index(dir, partition)) {
+    let (started_by_kafka, stopped_by_kafka) = (dir.join(KAFKA_FILE).exists(), has_kafka_shutdown_file(dir));
+    // klamm reads only the indexes that its own producer snapshots list.
+    let has_foreign_indexes = started_by_kafka || stopped_by_kafka || !klamm_has_run;
+    if let Some(index) = partitions.iter().filter(|_| has_foreign_indexes).find_map(|partition| transaction_index(dir, partition)) {
         found.push(format!("aborted transactions, which klamm would serve as committed ({index})"));
     }
-    let (started_by_kafka, stopped_by_kafka) = (dir.join(KAFKA_FILE).exists(), has_kafka_shutdown_file(dir));
-    // A client may create a topic of this name on klamm, so the name alone proves nothing.
     let transaction_log = partitions.iter().find(|name| name.rsplit_once('-').is_some_and(|(topic, _)| topic == TRANSACTION_STATE));
     if let Some(log) = transaction_log.filter(|_| started_by_kafka || stopped_by_kafka) {
         found.push(format!("the state of transactions ({log})"));

@@ -18,7 +18,7 @@ use super::{Outcome, Shared, Slip, space};
 use crate::fs::{File, Fs, Open, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
-use klamm_core::log::clean::{Left, Newest, Terms};
+use klamm_core::log::clean::{Left, Newest, Outcomes, Terms};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::{Cleaned, StoreFault, Stored};
 use klamm_core::wire::batch::Batch;
@@ -162,17 +162,24 @@ impl<F: Fs> Cleaner<'_, F> {
 
     /// Takes in the producers of what is clean, and the keys of what is dirty, as far as there is memory. Answers up to where.
     async fn read_keys(&mut self, segments: &[(Segment, Offset)], newest: &mut Newest) -> Result<Offset, StoreFault> {
-        let mut reached = self.order.dirty;
+        let (mut reached, mut has_outcomes) = (self.order.dirty, false);
         for (segment, end) in segments {
             let mut source = self.source(segment, *end).await?;
             while let Some(batch) = source.next(self).await? {
                 let next = batch.header().next_offset();
                 if next <= self.order.dirty {
-                    newest.pass(batch.header());
+                    newest.pass_batch(&batch);
                     continue;
                 }
                 if !newest.has_room() {
                     probe!("a cleaning has no memory for all that is dirty");
+                    return Ok(reached);
+                }
+                if !newest.is_decided(batch.header()) && !std::mem::replace(&mut has_outcomes, true) {
+                    let until = segments.last().map_or(*end, |(_, end)| *end);
+                    newest.set_outcomes(self.read_outcomes(segment.base, until).await?);
+                }
+                if !newest.is_decided(batch.header()) {
                     return Ok(reached);
                 }
                 self.decoder.take_in(newest, batch).await?;
@@ -181,6 +188,29 @@ impl<F: Fs> Cleaner<'_, F> {
             reached = reached.max(*end);
         }
         Ok(reached)
+    }
+
+    /// Reads from the segment at `base` on, until every transaction with a batch below `until` has ended. That may be in the active segment.
+    async fn read_outcomes(&mut self, base: Offset, until: Offset) -> Result<Outcomes, StoreFault> {
+        let segments: Vec<(Segment, Offset)> = {
+            let state = lock(&self.log.state);
+            let body = state.body.as_ref().ok_or(StoreFault::Gone)?;
+            let all = || body.sealed.range(base..).map(|(_, segment)| *segment).chain([body.active]);
+            all().zip(all().skip(1).map(|next| next.base).chain([body.end])).collect()
+        };
+        let mut outcomes = Outcomes::new(until);
+        for (segment, end) in segments {
+            let mut source = self.source(&segment, end).await?;
+            while source.position < source.bytes
+                && let Some(batch) = source.next(self).await?
+            {
+                outcomes.read(&batch);
+                if outcomes.is_complete() {
+                    return Ok(outcomes);
+                }
+            }
+        }
+        Ok(outcomes)
     }
 
     /// Copies what is left of a group, and puts it in the group's place.

@@ -20,6 +20,8 @@ pub(crate) struct Inventory {
     pub(crate) anew: Option<Offset>,
     /// Producer snapshots.
     pub(crate) snapshots: BTreeSet<Offset>,
+    /// The base offsets of the indexes of aborted transactions.
+    pub(crate) transaction_indexes: BTreeSet<Offset>,
     /// Left by operations that were interrupted.
     pub(crate) junk: Vec<String>,
 }
@@ -48,6 +50,7 @@ impl Inventory {
                     inventory.swaps.extend(end.map(|end| (base, Offset(end))));
                 }
                 (Some(base), _) if name.ends_with(ANEW) => inventory.anew = Some(base),
+                (Some(base), "txnindex") => drop(inventory.transaction_indexes.insert(base)),
                 (Some(base), "snapshot") => drop(inventory.snapshots.insert(base)),
                 _ if [".tmp", ".deleted", ".cleaned"].iter().any(|end| name.ends_with(end)) => inventory.junk.push(name),
                 _ => {}

@@ -4,6 +4,8 @@
 //! Everything below the recovery point or the durable bound was synced. An invalid batch there is corruption: it is never truncated, and
 //! the log is reported as `Damaged`.
 
+mod aborted;
+
 use super::Options;
 use super::bound::Bound;
 use super::dir::Dir;
@@ -131,13 +133,14 @@ impl<F: Fs> Loader<'_, F> {
             (walks, replay) = (self.restart(&mut inventory, start).await?, None);
             end = start;
         }
-        let replay = match replay {
+        let mut replay = match replay {
             Some(replay) => replay,
             None => self.replay_all(&inventory, &walks, end).await?,
         };
         if let Some(at) = replay.falls_back.filter(|_| !mutant!(RottenEpochTaken)) {
             return Err(damaged(at, "the leader epoch of the batch there is inconsistent with the adjacent batches"));
         }
+        self.complete_aborted(&inventory, &walks, replay.producers.aborted_mut(), end).await?;
         self.finish(&inventory, walks, replay, start, end).await
     }
 
@@ -558,10 +561,10 @@ impl<F: Fs> Loader<'_, F> {
                     Err(_) if mutant!(TornTailKept) => return Ok(()),
                     header => header.map_err(|why| damaged(base, why))?,
                 };
-                position += u64::from(header.bytes);
                 if header.base_offset >= begin && header.base_offset < until {
-                    replay.visit(&header);
+                    replay.visit(&mut window, position, &header).await.map_err(|why| damaged(header.base_offset, why))?;
                 }
+                position += u64::from(header.bytes);
             }
         }
         Ok(())

@@ -1,5 +1,7 @@
 //! Rebuilds leader epochs and producer state from the checkpoint, the snapshots and the batch headers after them.
 
+use super::window::{Unreadable, Window};
+use crate::fs::File;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::producers::Producers;
@@ -31,8 +33,15 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    /// Takes in the next batch.
-    pub(crate) fn visit(&mut self, header: &BatchHeader) {
+    /// Takes in the next batch, which is at `position`. Only a transaction marker is read beyond its header.
+    pub(crate) async fn visit<F: File>(&mut self, window: &mut Window<F>, position: u64, header: &BatchHeader) -> Result<(), Unreadable> {
+        let marker = if header.is_control() && header.is_transactional() { Some(window.batch(position).await?) } else { None };
+        self.visit_header(header);
+        marker.iter().for_each(|marker| self.producers.replay_batch(marker));
+        Ok(())
+    }
+
+    fn visit_header(&mut self, header: &BatchHeader) {
         self.reach(header.base_offset);
         let is_too_new = self.synced.is_some_and(|(end, epoch)| header.next_offset() == end && header.leader_epoch > epoch);
         if self.last.replace(header.leader_epoch) > Some(header.leader_epoch) || is_too_new {

@@ -12,6 +12,7 @@ use super::{Outcome, Shared, Slip};
 use crate::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::id::Offset;
+use klamm_core::log::aborted::index_path;
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
 use klamm_core::probe;
 use klamm_core::store::{StoreFault, Stored};
@@ -238,6 +239,7 @@ pub(crate) async fn unlink<F: Fs>(fs: &F, folder: &str, bases: &[Offset]) -> io:
             remove_if_there(fs, &kind.path(folder, *base)).await?;
         }
         remove_if_there(fs, &snapshot_path(folder, *base)).await?;
+        remove_if_there(fs, &index_path(folder, *base)).await?;
         sync_dir(fs, folder).await?;
     }
     Ok(())

@@ -28,6 +28,12 @@ pub(crate) struct Stop {
     pub(crate) why: String,
 }
 
+impl From<Unreadable> for Stop {
+    fn from(why: Unreadable) -> Self {
+        Self { unreadable: matches!(why, Unreadable::Io(_)), why: why.to_string() }
+    }
+}
+
 /// What a walk does, and what it takes for whole.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
@@ -53,17 +59,18 @@ pub(crate) async fn walk<F: File>(
     while walk.segment.bytes < bytes {
         let position = walk.segment.bytes;
         let header = if rules.check { window.checked(position).await } else { window.header(position).await };
-        let unreadable = matches!(header, Err(Unreadable::Io(_)));
-        match header.map_err(|why| why.to_string()).and_then(|header| sane(&walk, header, rules.gaps)) {
+        let checked = header.map_err(Stop::from).and_then(|header| sane(&walk, header, rules.gaps).map_err(|why| Stop { unreadable: false, why }));
+        let replayed = match (checked, &mut replay) {
+            (Ok(header), Some(replay)) => replay.visit(&mut window, position, &header).await.map(|()| header).map_err(Stop::from),
+            (checked, _) => checked,
+        };
+        match replayed {
             Ok(header) => {
                 walk.tail.note(&mut walk.segment, &header, position, rules.interval);
                 walk.next = header.next_offset();
-                if let Some(replay) = &mut replay {
-                    replay.visit(&header);
-                }
             }
-            Err(why) => {
-                walk.stopped = Some(Stop { unreadable, why: format!("byte {position} of segment {}: {why}", walk.segment.base) });
+            Err(stop) => {
+                walk.stopped = Some(Stop { why: format!("byte {position} of segment {}: {}", walk.segment.base, stop.why), ..stop });
                 break;
             }
         }

@@ -12,6 +12,7 @@ use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::time::Throttle;
 use crate::wire::api::incremental_alter_configs::AlterableConfig;
+use crate::wire::extension::Extension;
 use crate::wire::{Request, Response};
 
 /// Config changes or reassignments in one request (Kafka's `MAX_RECORDS_PER_USER_OP`).
@@ -40,10 +41,12 @@ pub(crate) struct Admission {
 impl Admission {
     pub(crate) fn check(&mut self, cx: &mut Context, metadata: &MetadataManager, origin: Origin, request: &Request) -> Ruling {
         let api = request.api();
-        if origin.token.conn != LOCAL && !is_served_on_listener(api, origin.is_controller_listener(cx)) {
+        let (is_extension, is_controller_listener) = (Extension::of(api, origin.version).is_some(), origin.is_controller_listener(cx));
+        let is_served = if is_extension { !is_controller_listener } else { is_served_on_listener(api, is_controller_listener) };
+        if origin.token.conn != LOCAL && !is_served {
             return Ruling::Disconnect("the API is not served on this listener");
         }
-        if !metadata.is_active() {
+        if !metadata.is_active() && !is_extension {
             if is_forwarded(api) {
                 return Ruling::Forward;
             }

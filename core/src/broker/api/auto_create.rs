@@ -1,4 +1,4 @@
-//! Creates topics on first use: those in `Metadata` requests (`auto.create.topics.enable`), and `__consumer_offsets`.
+//! Creates topics on first use: those in `Metadata` requests (`auto.create.topics.enable`), and the coordinators' topics.
 //!
 //! Clients are not notified when a topic has been created. They keep retrying, which also repeats a failed attempt.
 
@@ -6,16 +6,19 @@ use crate::broker::context::{CallOutcome, Calls, Context};
 use crate::broker::io::Lane;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use crate::config::broker::number;
 use crate::controller::{Image, Plan, name};
 use crate::error::ErrorCode;
 use crate::id::CallId;
-use crate::partition::OFFSETS_TOPIC;
+use crate::partition::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::time::Instant;
 use crate::wire::Response;
 use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreatableTopicResult, CreateTopicsRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
+const TRANSACTIONS_FACTOR: &str = "transaction.state.log.replication.factor";
 /// Topics that one request creates. The client asks again for the rest, as it does for these.
 const TOPICS_MAX: usize = 250;
 /// Topics whose failure is logged. Clients choose the names, so there must be a limit.
@@ -36,7 +39,11 @@ impl AutoTopicCreation {
         let missing = names.iter().filter(|name| metadata.planned().topic(name).is_none() && name::validate(name).is_ok());
         let topics: Vec<CreatableTopic> = missing
             .take(TOPICS_MAX)
-            .map(|name| if name == OFFSETS_TOPIC { offsets_topic(cx, metadata) } else { client_topic(cx, name) })
+            .map(|name| match name.as_str() {
+                OFFSETS_TOPIC => offsets_topic(cx, metadata),
+                TRANSACTIONS_TOPIC => transactions_topic(cx, metadata),
+                _ => client_topic(cx, name),
+            })
             .collect();
         if topics.is_empty() {
             return;
@@ -76,7 +83,11 @@ impl AutoTopicCreation {
                 continue;
             }
             let why = error_message.as_deref().unwrap_or("no reason was given").trim_end_matches('.');
-            let key = if name == OFFSETS_TOPIC { "offsets.topic.replication.factor" } else { "default.replication.factor" };
+            let key = match name.as_str() {
+                OFFSETS_TOPIC => OFFSETS_FACTOR,
+                TRANSACTIONS_TOPIC => TRANSACTIONS_FACTOR,
+                _ => "default.replication.factor",
+            };
             let hint = if *code == ErrorCode::INVALID_REPLICATION_FACTOR {
                 format!(". Start more brokers, or lower {key}")
             } else {
@@ -108,31 +119,37 @@ fn client_topic(cx: &Context, name: &str) -> CreatableTopic {
 
 fn offsets_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
     let config = cx.config();
-    // Below the minimum of `segment.bytes`, Kafka's key for tests is needed.
-    let segment_key = if config.offsets_segment_bytes < 1 << 20 { "internal.segment.bytes" } else { "segment.bytes" };
-    let configs = [
-        ("cleanup.policy", "compact".to_owned()),
-        ("compression.type", "producer".to_owned()),
-        (segment_key, config.offsets_segment_bytes.to_string()),
-    ];
-    CreatableTopic {
-        name: OFFSETS_TOPIC.to_owned(),
-        num_partitions: config.offsets_partitions,
-        replication_factor: offsets_replication_factor(cx, metadata),
-        configs: configs.into_iter().map(|(name, value)| CreatableTopicConfig { name: name.to_owned(), value: Some(value) }).collect(),
-        ..Default::default()
-    }
+    let factor = replication_factor(cx, metadata, OFFSETS_FACTOR, config.offsets_replication_factor);
+    coordinator_topic(OFFSETS_TOPIC, config.offsets_partitions, factor, config.offsets_segment_bytes.into(), &[("compression.type", "producer")])
 }
 
-/// With Kafka's default of three, groups would never work on one or two nodes. So an unset factor is limited to the number of brokers, but only once
+fn transactions_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
+    let number = |key| number(&cx.config().fixed, key);
+    let factor = replication_factor(cx, metadata, TRANSACTIONS_FACTOR, i16::try_from(number(TRANSACTIONS_FACTOR)).unwrap_or(i16::MAX));
+    let min_isr = number("transaction.state.log.min.isr").min(factor.into()).to_string();
+    let partitions = i32::try_from(number("transaction.state.log.num.partitions")).unwrap_or(i32::MAX);
+    let configs = [("compression.type", "uncompressed"), ("min.insync.replicas", &min_isr), ("unclean.leader.election.enable", "false")];
+    coordinator_topic(TRANSACTIONS_TOPIC, partitions, factor, number("transaction.state.log.segment.bytes"), &configs)
+}
+
+fn coordinator_topic(name: &str, num_partitions: i32, replication_factor: i16, segment_bytes: i64, more: &[(&str, &str)]) -> CreatableTopic {
+    // Below the minimum of `segment.bytes`, Kafka's key for tests is needed.
+    let segment_key = if segment_bytes < 1 << 20 { "internal.segment.bytes" } else { "segment.bytes" };
+    let segment_bytes = segment_bytes.to_string();
+    let configs = [&[("cleanup.policy", "compact")], more, &[(segment_key, &segment_bytes)]].concat();
+    let config = |(name, value): (&str, &str)| CreatableTopicConfig { name: name.to_owned(), value: Some(value.to_owned()) };
+    CreatableTopic { name: name.to_owned(), num_partitions, replication_factor, configs: configs.into_iter().map(config).collect(), ..Default::default() }
+}
+
+/// With Kafka's default of three, groups and transactions would never work on one or two nodes. So an unset factor is limited to the number of brokers, but only once
 /// every voter has registered as a broker. Otherwise a cluster that is still starting would keep one replica for good.
-fn offsets_replication_factor(cx: &Context, metadata: &MetadataManager) -> i16 {
+fn replication_factor(cx: &Context, metadata: &MetadataManager, key: &str, configured: i16) -> i16 {
     let (config, brokers) = (cx.config(), metadata.planned().brokers());
     let are_all_known = metadata.quorum().is_some_and(|quorum| quorum.voters().iter().all(|voter| brokers.contains_key(&voter.id)));
-    if config.fixed.contains_key("offsets.topic.replication.factor") || !are_all_known {
-        return config.offsets_replication_factor;
+    if config.fixed.contains_key(key) || !are_all_known {
+        return configured;
     }
-    config.offsets_replication_factor.min(i16::try_from(brokers.len()).unwrap_or(i16::MAX))
+    configured.min(i16::try_from(brokers.len()).unwrap_or(i16::MAX))
 }
 
 #[cfg(test)]

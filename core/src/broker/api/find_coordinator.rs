@@ -1,9 +1,12 @@
-//! `FindCoordinator`: the leader of the partition of `__consumer_offsets` that holds a group.
+//! `FindCoordinator`: the leader of the partition of `__consumer_offsets` that holds a group, or of `__transaction_state` that holds a
+//! transactional id.
 
 use super::cluster::ClusterView;
-use crate::broker::coordination::GroupRuntime;
+use crate::broker::coordination::{GroupRuntime, are_transactions_supported, transaction_partition};
+use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
+use crate::partition::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::wire::api::find_coordinator::{Coordinator as Found, FindCoordinatorRequest, FindCoordinatorResponse};
 
 const KEY_GROUP: i8 = 0;
@@ -12,9 +15,14 @@ const KEY_SHARE: i8 = 2;
 /// Kafka's message for an unknown key type.
 const BAD_REQUEST: &str = "This most likely occurs because of a request being malformed by the client library or the message was sent to an incompatible broker. See the broker logs for more details.";
 
-/// Whether the request asks for a group, and so needs `__consumer_offsets` to exist.
-pub(crate) fn needs_offsets_topic(version: i16, body: &FindCoordinatorRequest) -> bool {
-    key_type(version, body) == KEY_GROUP && (version < 4 || !body.coordinator_keys.is_empty())
+/// The internal topic that must exist for the request to succeed.
+pub(crate) fn needed_topic(image: &Image, version: i16, body: &FindCoordinatorRequest) -> Option<&'static str> {
+    match key_type(version, body) {
+        _ if version >= 4 && body.coordinator_keys.is_empty() => None,
+        KEY_GROUP => Some(OFFSETS_TOPIC),
+        KEY_TRANSACTION if are_transactions_supported(image) => Some(TRANSACTIONS_TOPIC),
+        _ => None,
+    }
 }
 
 fn key_type(version: i16, body: &FindCoordinatorRequest) -> i8 {
@@ -44,8 +52,12 @@ fn find_one(cluster: &ClusterView<'_>, groups: &mut GroupRuntime, key_type: i8, 
             .coordinator_of(cluster.cx, cluster.image, cluster.replicas, &key)
             .and_then(|broker| cluster.live_node(broker))
             .ok_or((ErrorCode::COORDINATOR_NOT_AVAILABLE, "The coordinator is not available.")),
-        // Clients do not retry this error.
-        KEY_TRANSACTION => Err((ErrorCode::INVALID_REQUEST, "Transactions are not supported by this broker.")),
+        KEY_TRANSACTION if !are_transactions_supported(cluster.image) => {
+            Err((ErrorCode::COORDINATOR_NOT_AVAILABLE, "Transactions are available once every broker has been upgraded."))
+        }
+        KEY_TRANSACTION => transaction_partition(cluster.image, &key)
+            .and_then(|id| cluster.live_node(cluster.image.partition(id)?.leader?))
+            .ok_or((ErrorCode::COORDINATOR_NOT_AVAILABLE, "The coordinator is not available.")),
         KEY_SHARE => Err((ErrorCode::INVALID_REQUEST, "")),
         _ => Err((ErrorCode::INVALID_REQUEST, BAD_REQUEST)),
     };

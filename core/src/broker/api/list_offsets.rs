@@ -74,11 +74,12 @@ impl ListOffsetsHandler {
                 } else {
                     continue;
                 };
+                let end = |leader: &Leader| if body.isolation_level == 1 { leader.stable() } else { leader.high() };
                 let list = |leader| {
                     if body.replica_id.0 >= 0 {
                         list_for_replica(leader, request.timestamp)
                     } else {
-                        list_for_client(leader, origin.version, request.timestamp)
+                        list_for_client(leader, end(leader), origin.version, request.timestamp)
                     }
                 };
                 let mut response = ListOffsetsPartitionResponse { partition_index: request.partition_index, ..Default::default() };
@@ -87,7 +88,7 @@ impl ListOffsetsHandler {
                         (response.leader_epoch, response.timestamp, response.offset) = (epoch, Timestamp::NONE, offset)
                     }
                     Ok((id, leader, Listed::Search(time, otherwise))) => {
-                        let search = StoreOp::FindTime { log: leader.log.id(), from: leader.log.start(), time, until: leader.high() };
+                        let search = StoreOp::FindTime { log: leader.log.id(), from: leader.log.start(), time, until: end(leader) };
                         self.searches.submit(cx, search, (origin.token, pending.partitions.len(), id));
                         pending.searches_in_flight += 1;
                         response.error_code = otherwise;
@@ -167,7 +168,8 @@ fn list_for_replica(leader: &Leader, time: Timestamp) -> Result<Listed, ErrorCod
     }
 }
 
-fn list_for_client(leader: &Leader, version: i16, time: Timestamp) -> Result<Listed, ErrorCode> {
+/// `end` is the offset up to which the client may read.
+fn list_for_client(leader: &Leader, end: Offset, version: i16, time: Timestamp) -> Result<Listed, ErrorCode> {
     // KIP-207: a new leader's high watermark may be below one that was reported before, and a record above it may be committed.
     let if_not_found = match leader.knows_its_end() {
         true => ErrorCode::NONE,
@@ -179,13 +181,13 @@ fn list_for_client(leader: &Leader, version: i16, time: Timestamp) -> Result<Lis
             probe!("a new leader does not know its high watermark yet");
             Err(if_not_found)
         }
-        LATEST => Ok(Listed::Offset(leader.epoch, leader.high())),
+        LATEST => Ok(Listed::Offset(leader.epoch, end)),
         EARLIEST => Ok(log_start(leader)),
         EARLIEST_LOCAL if version >= 8 => Ok(log_start(leader)),
         LATEST_TIERED if version >= 9 => Ok(NO_OFFSET),
         EARLIEST_PENDING_UPLOAD if version >= 11 => Ok(NO_OFFSET),
         MAX_TIMESTAMP if version >= 7 => match leader.log.segments().youngest(leader.log.start()) {
-            Some((time, offset)) if (leader.log.start()..leader.high()).contains(&offset) => Ok(Listed::Search(time, if_not_found)),
+            Some((time, offset)) if (leader.log.start()..end).contains(&offset) => Ok(Listed::Search(time, if_not_found)),
             // The log is empty, or the record with the largest timestamp is not committed.
             Some(_) | None if leader.knows_its_end() => Ok(NO_OFFSET),
             Some(_) | None => Err(if_not_found),

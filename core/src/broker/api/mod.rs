@@ -22,14 +22,17 @@ pub(crate) mod log_dirs;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
 pub(crate) mod topic_metadata;
+pub(crate) mod transactions;
 pub(crate) mod versions;
 
 use super::context::{Context, Deadline, earliest};
+use super::coordination::GroupRuntime;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::id::{ConnId, ListenerId};
 use crate::request::Token;
+use crate::wire::extension::{ExtensionKey, ExtensionRequest};
 use connections::QueuedRequest;
 
 /// Who sent a request, and in which version.
@@ -60,6 +63,9 @@ pub(crate) struct Api {
     pub(crate) topic_metadata: topic_metadata::MetadataHandler,
     pub(crate) auto_create: auto_create::AutoTopicCreation,
     pub(crate) producer_ids: producer_ids::ProducerIdManager,
+    pub(crate) transactions: transactions::coordinator::CoordinatorHandler,
+    pub(crate) markers: transactions::markers::MarkerHandler,
+    pub(crate) verifier: transactions::verify::Verifier,
 }
 
 impl Api {
@@ -75,12 +81,25 @@ impl Api {
             topic_metadata: topic_metadata::MetadataHandler::default(),
             auto_create: auto_create::AutoTopicCreation::default(),
             producer_ids: producer_ids::ProducerIdManager::default(),
+            transactions: transactions::coordinator::CoordinatorHandler::default(),
+            markers: transactions::markers::MarkerHandler::default(),
+            verifier: transactions::verify::Verifier::default(),
         }
     }
 
     /// Takes the next request whose turn has come on its connection.
-    pub(crate) fn next_request(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager) -> Option<(Token, QueuedRequest)> {
-        self.connections.next_request(cx, |conn, request| self.produce.gate.admits(cx, image, replicas, conn, request))
+    pub(crate) fn next_request(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager, groups: &GroupRuntime) -> Option<(Token, QueuedRequest)> {
+        self.connections.next_request(cx, |conn, request| {
+            if let Some(extension) = request.extension().filter(|extension| extension.key() == ExtensionKey::TxnOffsetCommit)
+                && let Some(ExtensionRequest::TxnOffsetCommit(body)) = request.extension_body()
+            {
+                let (writer, partition) = (transactions::offsets::writer(extension.version(), &body), groups.loaded_partition(image, &body.group_id));
+                return self.verifier.admits(cx, image, replicas, conn, writer, partition.into_iter());
+            }
+            self.produce.gate.admits(cx, image, replicas, conn, request)
+                && produce::transactional_writes(image, replicas, request)
+                    .is_none_or(|(writer, partitions)| self.verifier.admits(cx, image, replicas, conn, writer, partitions.into_iter()))
+        })
     }
 
     /// Drops the delayed requests of a closed connection. Its appends stay in the logs.
@@ -92,6 +111,8 @@ impl Api {
         self.list_offsets.on_closed(conn);
         self.delete_records.on_closed(conn);
         self.topic_metadata.on_closed(conn);
+        self.markers.on_closed(conn);
+        self.verifier.on_closed(conn);
     }
 
     pub(crate) fn deadline(&self) -> Deadline {
@@ -103,6 +124,7 @@ impl Api {
             self.forwarder.deadline(),
             self.producer_ids.deadline(),
             self.connections.deadline(),
+            self.markers.deadline(),
         ])
     }
 
@@ -115,6 +137,7 @@ impl Api {
         self.forwarder.on_timer(cx, metadata.is_active());
         self.producer_ids.on_timer(cx);
         self.connections.on_timer(cx, metadata.image());
+        self.markers.on_timer(cx);
     }
 }
 

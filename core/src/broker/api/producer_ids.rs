@@ -1,4 +1,4 @@
-//! `InitProducerId` for idempotent producers. Ids come from a block that the controller has recorded for this broker, so none is issued twice.
+//! Producer ids, for `InitProducerId` and for the transaction coordinator. They come from a block that the controller has recorded for this broker, so none is issued twice.
 //!
 //! As in Kafka (KIP-730), the rest of a block is lost when the broker stops.
 
@@ -30,15 +30,17 @@ pub(crate) struct ProducerIdManager {
     /// What is left of the current block.
     ids: Range<i64>,
     waiting: VecDeque<Token>,
+    /// The transaction coordinator has found the block empty.
+    is_wanted: bool,
     calls: Calls<()>,
     timers: Timers<Retry>,
 }
 
 impl ProducerIdManager {
+    /// `InitProducerId` without a transactional id.
     pub(crate) fn handle(&mut self, cx: &mut Context, token: Token, body: &InitProducerIdRequest) {
-        // Transactions are not supported, and a transactional producer must not get an id that would not fence its predecessor.
         let has_id_or_epoch_only = (body.producer_id == ProducerId::NONE) != (body.producer_epoch == ProducerEpoch(-1));
-        if body.transactional_id.is_some() || has_id_or_epoch_only {
+        if has_id_or_epoch_only {
             return cx.reply(
                 token,
                 InitProducerIdResponse { error_code: ErrorCode::INVALID_REQUEST, producer_epoch: ProducerEpoch(-1), ..Default::default() },
@@ -48,13 +50,27 @@ impl ProducerIdManager {
         self.issue(cx);
     }
 
+    /// An id for the transaction coordinator. If there is none, a block is requested for the next time.
+    pub(crate) fn take(&mut self, cx: &mut Context) -> Option<ProducerId> {
+        let id = self.ids.next().map(ProducerId);
+        self.prefetch(cx);
+        id
+    }
+
+    /// Requests a block if the current one is empty.
+    pub(crate) fn prefetch(&mut self, cx: &mut Context) {
+        if self.ids.is_empty() && !std::mem::replace(&mut self.is_wanted, true) {
+            self.issue(cx);
+        }
+    }
+
     /// Serves the waiting requests from the current block, and asks for another block if it runs out.
     fn issue(&mut self, cx: &mut Context) {
         while let Some((token, id)) = self.waiting.front().and_then(|token| Some((*token, self.ids.next()?))) {
             self.waiting.pop_front();
             cx.reply(token, InitProducerIdResponse { producer_id: ProducerId(id), producer_epoch: ProducerEpoch(0), ..Default::default() });
         }
-        if self.waiting.is_empty() || !self.calls.is_empty() {
+        if (self.waiting.is_empty() && !self.is_wanted) || !self.calls.is_empty() {
             return;
         }
         let request = AllocateProducerIdsRequest { broker_id: cx.me(), broker_epoch: cx.status().broker_epoch().unwrap_or(-1) };
@@ -73,7 +89,7 @@ impl ProducerIdManager {
             Ok(Response::AllocateProducerIds(block)) if block.error_code == ErrorCode::NONE && block.producer_id_len > 0 => {
                 let start = block.producer_id_start.0;
                 assert!(self.ids.end <= start, "a block of producer ids overlaps the previous one");
-                self.ids = start..start + i64::from(block.producer_id_len);
+                (self.ids, self.is_wanted) = (start..start + i64::from(block.producer_id_len), false);
                 self.issue(cx);
             }
             Ok(_) | Err(_) => drop(self.timers.set(cx, RETRY, Retry)),

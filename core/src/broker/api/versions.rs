@@ -10,6 +10,7 @@ use crate::id::Uuid;
 use crate::quorum::Quorum;
 use crate::wire::ApiKey;
 use crate::wire::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey};
+use crate::wire::extension::ExtensionKey;
 
 /// Whether the voters of the metadata quorum can be changed (KIP-853).
 const KRAFT_FEATURE: &str = "kraft.version";
@@ -37,12 +38,13 @@ pub(crate) fn describe(cx: &Context, metadata: &MetadataManager, origin: Origin,
     let levels = metadata.image().features().iter().map(|(name, level)| (name.as_str(), *level));
     let is_dynamic = |quorum: &Quorum| quorum.voters().iter().all(|voter| voter.directory != Uuid::ZERO);
     let kraft = metadata.quorum().is_some_and(is_dynamic).then_some((KRAFT_FEATURE, KRAFT_VERSIONS.max_supported_version));
+    let is_controller = origin.is_controller_listener(cx);
+    let mut api_keys: Vec<_> = ApiKey::ALL.iter().filter(|key| is_served_on_listener(**key, is_controller)).map(|key| range(*key)).collect();
+    let extension = |key: &ExtensionKey| ApiVersion { api_key: key.number(), min_version: *key.versions().start(), max_version: *key.versions().end() };
+    api_keys.extend(ExtensionKey::ALL.iter().filter(|_| !is_controller).map(extension));
+    api_keys.sort_by_key(|api| api.api_key);
     ApiVersionsResponse {
-        api_keys: ApiKey::ALL
-            .iter()
-            .filter(|key| is_served_on_listener(**key, origin.is_controller_listener(cx)))
-            .map(|key| range(*key))
-            .collect(),
+        api_keys,
         supported_features: supported.map(feature).collect(),
         finalized_features_epoch: metadata.applied().0 - 1,
         finalized_features: levels.chain(kraft).map(finalized).collect(),

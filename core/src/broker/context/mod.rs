@@ -7,7 +7,7 @@ mod operations;
 mod status;
 mod timers;
 
-pub(crate) use calls::{CONTROL_TIMEOUT, CallOutcome, Calls, LOCAL, broker_peer};
+pub(crate) use calls::{CONTROL_TIMEOUT, CallOutcome, Calls, LOCAL, broker_peer, extension_response};
 pub(crate) use operations::{Operations, StoreOutcome};
 pub(crate) use status::{Phase, Status};
 pub(crate) use timers::{Deadline, TimerKind, Timers, earliest};

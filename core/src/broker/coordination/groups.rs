@@ -78,6 +78,12 @@ impl GroupRuntime {
         }
     }
 
+    /// The partition of `__consumer_offsets` that holds a group, if this broker has loaded it.
+    pub(crate) fn loaded_partition(&self, image: &Image, group: &str) -> Option<PartitionId> {
+        let index = Some(self.coordinator.partition_of(group)).filter(|index| self.is_loaded(*index))?;
+        Some(PartitionId { topic: image.topic(OFFSETS_TOPIC)?.id, index })
+    }
+
     /// The broker that coordinates a group. This broker names itself only once it has begun to load the group's partition.
     pub(crate) fn coordinator_of(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager, group: &str) -> Option<BrokerId> {
         let topic = image.topic(OFFSETS_TOPIC)?;

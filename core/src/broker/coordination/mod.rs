@@ -4,8 +4,12 @@
 //! the partition when leadership ends. It knows nothing about the records: any [`StateMachine`] can use it. Source: Kafka's `CoordinatorRuntime`.
 
 mod groups;
+mod markers;
+mod transactions;
 
 pub(crate) use groups::GroupRuntime;
+pub(crate) use markers::{MARKER_WAIT, MarkerSender};
+pub(crate) use transactions::{TransactionRuntime, are_transactions_supported, is_transaction_v2, transaction_partition};
 
 use super::context::{Context, Deadline, Operations, StoreOutcome, TimerKind, Timers};
 use super::replica::{Leadership, ReplicaManager};
@@ -85,7 +89,7 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
             match decision {
                 Decision::Reply { token, body } => cx.reply(token, body),
                 Decision::Append { partition, mark, batch } => {
-                    match partition_of(partition).and_then(|id| replicas.append(cx, id, &batch).ok()) {
+                    match partition_of(partition).and_then(|id| replicas.append_unchecked(cx, id, &batch).ok()) {
                         Some(appended) => self.coordinator.on_appended(partition, mark, appended.next),
                         // It is loaded again on the next `Leadership::Gained`.
                         None => self.coordinator.unload(partition),
@@ -135,6 +139,11 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
     /// Whether the coordinator is replaying this partition.
     pub(crate) fn is_loading(&self, partition: &Partition) -> bool {
         &*partition.topic == C::TOPIC && self.coordinator.is_loading(partition.id.index)
+    }
+
+    /// Whether the coordinator has loaded this partition of its topic.
+    pub(crate) fn is_loaded(&self, shard: PartitionIndex) -> bool {
+        self.coordinator.has_shard(shard) && !self.coordinator.is_loading(shard)
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {

@@ -10,7 +10,6 @@ use crate::controller::Image;
 use crate::id::{Offset, Ticket};
 use crate::log::Log;
 use crate::log::clean::Dirt;
-use crate::partition::leader::Leader;
 use crate::partition::{Partition, PartitionId};
 use crate::store::{StoreOp, Stored};
 use crate::{mutant, probe};
@@ -128,7 +127,8 @@ impl Cleaner {
 
 fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<Dirt> {
     let log = partition.open_log()?;
-    let limit = if mutant!(CleanPastHigh) { log.end() } else { partition.leader().map_or(partition.high(), Leader::stable) };
+    let stable = if mutant!(CleanPastLso) { partition.high() } else { log.stable(partition.high()) };
+    let limit = if mutant!(CleanPastHigh) { log.end() } else { stable };
     log.dirt(limit, &partition.config, cx.wall()).filter(|dirt| dirt.is_due(&partition.config))
 }
 

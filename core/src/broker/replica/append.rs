@@ -31,8 +31,7 @@ impl ReplicaManager {
     /// Appends a validated batch to a partition that this broker leads.
     pub(crate) fn append(&mut self, cx: &mut Context, id: PartitionId, batch: &Batch) -> Result<Appended, ErrorCode> {
         self.producer_limits.admit(cx, &self.table, id, batch.header())?;
-        let Partition { config, role, .. } = self.table.get_mut(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        let Role::Leader(leader) = role else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
+        let leader = self.leader(id).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let verdict = leader.log.producers().judge(batch.header());
         // After this error a producer renumbers its batches (KIP-360). Until the whole ISR has fetched from this leader, a member may still have the
         // batch and be elected with it.
@@ -45,6 +44,13 @@ impl ReplicaManager {
         if let Verdict::Duplicate { base, last, timestamp } = verdict? {
             return Ok(Appended { base, next: last.plus(1), append_time: timestamp });
         }
+        self.append_unchecked(cx, id, batch)
+    }
+
+    /// Appends a batch that the broker itself has made, and that has no sequence numbers to check: a coordinator's records, or a marker.
+    pub(crate) fn append_unchecked(&mut self, cx: &mut Context, id: PartitionId, batch: &Batch) -> Result<Appended, ErrorCode> {
+        let Partition { config, role, .. } = self.table.get_mut(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+        let Role::Leader(leader) = role else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
         let append_time = if config.timestamp_type == TimestampType::Append { cx.wall() } else { Timestamp::NONE };
         let with_time = (config.timestamp_type == TimestampType::Append).then(|| batch.append_time(append_time));
         let mut ops = Ops::default();
@@ -106,6 +112,9 @@ impl ReplicaManager {
         self.storage.count_appends(cx, dir, &ops.writes);
         for op in ops.writes {
             self.operations.submit(cx, op, Operation::Write { id, life });
+        }
+        for (name, bytes) in partition.open_log_mut().map(Log::take_sealed_indexes).unwrap_or_default() {
+            cx.store(StoreOp::Save { dir, name, bytes });
         }
         for SmallFile { name, bytes, holds } in ops.saves {
             let operation = match holds {

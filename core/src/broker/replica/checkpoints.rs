@@ -36,8 +36,10 @@ impl ReplicaManager {
 
     /// Writes producer snapshots and checkpoints, so that the next startup need not replay the logs.
     pub(crate) fn save_for_shutdown(&mut self, cx: &mut Context) {
-        for (dir, (name, bytes)) in self.table.values().filter_map(|p| Some((p.dir, p.open_log()?.last_words()))) {
-            cx.store(StoreOp::Save { dir, name, bytes });
+        for (dir, log) in self.table.values().filter_map(|p| Some((p.dir, p.open_log()?))) {
+            for (name, bytes) in log.active_index().into_iter().chain([log.last_words()]) {
+                cx.store(StoreOp::Save { dir, name, bytes });
+            }
         }
         let dirs: BTreeSet<DirId> = self.table.values().map(|partition| partition.dir).collect();
         dirs.into_iter().for_each(|dir| self.write_checkpoint(cx, dir, CheckpointFile::LogStarts));

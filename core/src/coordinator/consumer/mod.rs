@@ -32,6 +32,7 @@ pub use change::{Change, Epoch};
 pub use classic::{Speaker, Spoken};
 pub use heartbeat::{Beat, Beaten};
 pub use leave::Leave;
+pub(crate) use wanted::Matcher;
 pub use member::{Classic, Current, Holding, Member, Parts, Progress, Subscription, parts};
 
 use super::group::{MemberId, Sessions};

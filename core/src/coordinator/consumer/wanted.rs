@@ -20,14 +20,14 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 const TOO_COMPLEX: &str = "it is too complex, alone or together with the other expressions of the group";
 
 /// A compiled expression for whole names.
-struct Matcher {
+pub(crate) struct Matcher {
     dfa: DFA,
     cache: Cache,
 }
 
 impl Matcher {
     /// Compiles one of a group's `count` different expressions.
-    fn new(expression: &str, count: usize) -> Result<Self, String> {
+    pub(crate) fn new(expression: &str, count: usize) -> Result<Self, String> {
         let share = STATE_BYTES / count.clamp(1, EXPRESSIONS_MAX);
         // No topic name has a character beyond ASCII, or DEL; without Unicode the parser accepts only the latter in a class.
         let ascii = unquoted(expression).replace(|c: char| !c.is_ascii(), "\x7f");
@@ -43,7 +43,7 @@ impl Matcher {
     }
 
     /// `None` if the expression needs more states than its share.
-    fn is_match(&mut self, name: &str) -> Option<bool> {
+    pub(crate) fn is_match(&mut self, name: &str) -> Option<bool> {
         self.dfa.try_search_fwd(&mut self.cache, &Input::new(name).anchored(Anchored::Yes)).ok().map(|found| found.is_some())
     }
 }

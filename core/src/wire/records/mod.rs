@@ -3,5 +3,7 @@
 pub mod consumer;
 pub mod control;
 pub mod coordinator;
+pub mod marker;
 pub mod metadata;
 pub mod raft;
+pub mod transaction;

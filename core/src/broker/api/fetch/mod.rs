@@ -98,7 +98,8 @@ impl FetchHandler {
         let max_bytes = u64::try_from(body.max_bytes).unwrap_or(0).min(limit).min(RESPONSE_BYTES_MAX);
         // As in Kafka, a fetch never waits for more than a response can hold, which is at least one batch.
         let min_bytes = u64::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1));
-        let (rack, is_read_committed) = ((version >= 11 && replica.is_none()).then(|| body.rack_id.clone()), body.isolation_level == 1);
+        let rack = (version >= 11 && replica.is_none()).then(|| body.rack_id.clone());
+        let is_read_committed = body.isolation_level == 1 && replica.is_none();
         let (session, partitions) = self
             .sessions
             .open(version, body, replica.is_some(), cx.now(), cx.rng())

@@ -10,11 +10,12 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::controller::Image;
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, ConnId, LogId, Offset, Ticket};
+use crate::id::{BrokerId, ConnId, Offset, Ticket};
+use crate::log::Log;
 use crate::partition::PartitionId;
 use crate::request::Token;
 use crate::store::{Region, StoreFault, StoreOp, Stored};
-use crate::wire::api::fetch::PartitionData;
+use crate::wire::api::fetch::{AbortedTransaction, PartitionData};
 use crate::wire::{Chunk, Records};
 use crate::{mutant, probe};
 use std::collections::BTreeMap;
@@ -67,6 +68,7 @@ impl FetchHandler {
         for (at, request) in fetch.partitions.iter().enumerate() {
             let (mut data, readable) = logs.describe(&fetch, request);
             if let Some((id, log, until)) = readable.filter(|_| budget > 0 || is_first) {
+                let (log, until) = (log.id(), list_aborted(&mut data, log, request.offset, until));
                 let (from, limit) = (request.offset, u64::from(request.max_bytes).min(budget));
                 match replicas.tails().share(log, from, until, limit) {
                     // KIP-74: only the first partition may exceed the limit, by one batch, so that a consumer always makes progress.
@@ -144,6 +146,7 @@ impl FetchHandler {
                 (data.high_watermark, data.log_start_offset) = (leader.high(), leader.log.start());
             }
             let bytes = data.records.as_ref().map_or(0, |records| records.len() as u64);
+            data.aborted_transactions.iter_mut().filter(|_| bytes == 0).for_each(Vec::clear);
             if bytes > 0
                 && let Some(id) = fetch.resolve(image, replicas, request)
             {
@@ -169,6 +172,7 @@ impl PendingRead {
             Ok(Stored::Located(Some(located))) => {
                 let next = Locate { max_bytes: locate.max_bytes.saturating_sub(located.region.len), may_exceed: false, ..locate };
                 data.records.get_or_insert_default().0.push(Chunk::Region(located.region));
+                data.aborted_transactions.iter_mut().for_each(|aborted| aborted.retain(|txn| txn.first_offset < located.next));
                 return self.next_segment(logs.replicas, next, located.next).map(|op| (op, next));
             }
             // The earlier segments are sent, and the next fetch runs into the problem.
@@ -202,7 +206,7 @@ impl PendingRead {
 
 impl Logs<'_> {
     /// A partition's response without records. If there are some, also returns the partition, its log, and the offset up to which it may be read.
-    fn describe(&self, fetch: &Fetch, request: &PartitionRequest) -> (PartitionData, Option<(PartitionId, LogId, Offset)>) {
+    fn describe(&self, fetch: &Fetch, request: &PartitionRequest) -> (PartitionData, Option<(PartitionId, &Log, Offset)>) {
         let id = fetch.resolve(self.metadata.image(), self.replicas, request);
         let lookup = self.look_up(fetch, id, request);
         let mut data = PartitionData {
@@ -241,10 +245,20 @@ impl Logs<'_> {
                 (data.snapshot_id.end_offset, data.snapshot_id.epoch) = (snapshot.end, snapshot.epoch);
             }
             Lookup::Empty => {}
-            Lookup::Records { .. } => return (data, id.zip(source).map(|(id, source)| (id, source.log.id(), source.readable_end(fetch)))),
+            Lookup::Records { .. } => return (data, id.zip(source).map(|(id, source)| (id, source.log, source.readable_end(fetch)))),
         }
         (data, None)
     }
+}
+
+/// Lists the aborted transactions in a range of the log, if the client reads committed records. Returns where the range must end for the list to be
+/// complete. This precedes the read: compaction may meanwhile remove the records and then the entries, but never the entries first.
+fn list_aborted(data: &mut PartitionData, log: &Log, from: Offset, until: Offset) -> Offset {
+    let Some(listed) = &mut data.aborted_transactions else { return until };
+    let (aborted, until) = log.producers().transactions().aborted().within(from, until);
+    listed.extend(aborted.into_iter().map(|txn| AbortedTransaction { producer_id: txn.producer, first_offset: txn.first }));
+    listed.sort_unstable_by_key(|txn| txn.first_offset);
+    until
 }
 
 fn has_records(data: &PartitionData) -> bool {

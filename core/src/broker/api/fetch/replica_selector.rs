@@ -33,16 +33,19 @@ impl<'a> ReadSource<'a> {
                 let committed = if mutant!(FollowerServesEnd) { follower.log.end() } else { follower.high() };
                 // Committed records may not be written here yet.
                 let high = committed.min(follower.log.written()).max(follower.log.start());
-                Ok(Self { epoch: follower.epoch, log: &follower.log, high, stable: high, is_follower: true })
+                Ok(Self { epoch: follower.epoch, log: &follower.log, high, stable: follower.log.stable(high), is_follower: true })
             }
             Role::Opening | Role::Follower(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             Role::Offline { .. } => Err(ErrorCode::KAFKA_STORAGE_ERROR),
         }
     }
 
-    /// Clients read what is committed, replicas what is written.
+    /// Replicas read what is written, and clients what is committed. With `read_committed` they stop at the first open transaction.
     pub(super) fn readable_end(&self, fetch: &Fetch) -> Offset {
-        if fetch.replica.is_some() || mutant!(ReadAboveHw) { self.log.written() } else { self.high }
+        if fetch.replica.is_some() || mutant!(ReadAboveHw) {
+            return self.log.written();
+        }
+        if fetch.is_read_committed && !mutant!(ReadPastLso) { self.stable } else { self.high }
     }
 }
 

@@ -61,7 +61,7 @@ impl ProduceGate {
         let (mut opening, mut items) = (None, Vec::new());
         let partitions = body.topic_data.iter().flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data.index)));
         for (at, ((topic, index), submitted)) in partitions.zip(&request.batches).enumerate() {
-            let target = Target::new(image, replicas, request.header.version, body.acks, topic, index);
+            let target = Target::new(image, replicas, request.header.version, body, topic, index);
             let (Some(partition), Ok(candidate)) = (target.id.and_then(|id| replicas.get(id)), submitted) else { continue };
             if matches!(partition.role, Role::Opening) {
                 // Logs open roughly in order: waiting for the last one saves looking at the request once for each.

@@ -2,11 +2,15 @@
 
 pub(crate) mod gate;
 pub(crate) mod record_check;
+mod transactional;
 mod validate;
+
+pub(super) use transactional::transactional_writes;
 
 use super::Origin;
 use super::connections::Connections;
 use super::delayed::Delayed;
+use super::transactions::verify::Verifier;
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline, earliest};
 use crate::broker::replica::{Appended, METADATA, ReplicaManager};
@@ -49,18 +53,19 @@ impl ProduceHandler {
         cx: &mut Context,
         image: &Image,
         replicas: &mut ReplicaManager,
+        verifier: &mut Verifier,
         origin: Origin,
-        body: &ProduceRequest,
-        batches: Vec<Submitted>,
+        (body, batches): (&ProduceRequest, Vec<Submitted>),
     ) {
         let (token, mut pending, mut batches, mut appended) = (origin.token, PendingProduce::default(), batches.into_iter(), Vec::new());
         self.gate.on_handled(token.conn);
         for topic in &body.topic_data {
             pending.topics.push((topic.name.clone(), topic.topic_id, topic.partition_data.len()));
             for data in &topic.partition_data {
-                let target = Target::new(image, replicas, origin.version, body.acks, topic, data.index);
+                let target = Target::new(image, replicas, origin.version, body, topic, data.index);
                 let mut response = PartitionProduceResponse { index: data.index, ..Default::default() };
-                match target.append(cx, image, replicas, batches.next().expect("the driver supplies one batch for each partition")) {
+                let batch = batches.next().expect("the driver supplies one batch for each partition");
+                match target.append(cx, image, replicas, (verifier, token.conn), batch) {
                     Ok((id, batch, start)) => {
                         (response.base_offset, response.log_append_time_ms, response.log_start_offset) =
                             (batch.base, batch.append_time, start);
@@ -75,6 +80,7 @@ impl ProduceHandler {
                 pending.partitions.push(response);
             }
         }
+        verifier.on_handled(token.conn);
         if body.acks == 0 {
             if appended.len() == pending.partitions.len() {
                 return cx.reply_silently(token);
@@ -159,13 +165,14 @@ struct Target {
     id: Option<PartitionId>,
     version: i16,
     acks: i16,
+    has_transactional_id: bool,
 }
 
 impl Target {
-    fn new(image: &Image, replicas: &ReplicaManager, version: i16, acks: i16, topic: &TopicProduceData, index: PartitionIndex) -> Self {
+    fn new(image: &Image, replicas: &ReplicaManager, version: i16, body: &ProduceRequest, topic: &TopicProduceData, index: PartitionIndex) -> Self {
         let id =
             if version >= 13 { Some(PartitionId { topic: topic.topic_id, index }) } else { replicas.resolve(image, &topic.name, index) };
-        Self { id, version, acks }
+        Self { id, version, acks: body.acks, has_transactional_id: body.transactional_id.is_some() }
     }
 
     /// Returns the partition, where the batch is, and the log start offset.
@@ -174,6 +181,7 @@ impl Target {
         cx: &mut Context,
         image: &Image,
         replicas: &mut ReplicaManager,
+        (verifier, conn): (&Verifier, ConnId),
         submitted: Submitted,
     ) -> Result<(PartitionId, Appended, Offset), Refused> {
         let (partition, start) = self.check(image, replicas, &submitted)?;
@@ -181,6 +189,9 @@ impl Target {
         // This reads records only for a driver that runs no `RecordCheck`.
         let batch = submitted?.complete(Rules { config: &partition.config, wall: cx.wall() }, start)?;
         check_size(&batch, &partition.config).map_err(with_start)?;
+        if let Some(log) = partition.open_log().filter(|_| batch.header().is_transactional()) {
+            transactional::check(verifier, conn, self.version, id, log, batch.header())?;
+        }
         Ok((id, replicas.append(cx, id, &batch).map_err(|code| with_start(code.into()))?, start))
     }
 
@@ -210,8 +221,7 @@ impl Target {
         if self.version < 7 && header.compression() == Some(Compression::Zstd) && !matches!(candidate.progress, Progress::Done) {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
-        // Transactions are not supported, so nobody is authorized for a transactional id.
-        if header.is_transactional() {
+        if header.is_transactional() && !self.has_transactional_id {
             return Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into());
         }
         check_size(&candidate.batch, &partition.config)?;

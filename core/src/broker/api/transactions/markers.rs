@@ -1,0 +1,171 @@
+//! `WriteTxnMarkers`: appends the markers that end transactions, and responds when they are committed.
+
+use super::verify::Verifier;
+use crate::broker::api::Origin;
+use crate::broker::api::delayed::Delayed;
+use crate::broker::context::{Context, Deadline, LOCAL};
+use crate::broker::coordination::{GroupRuntime, MARKER_WAIT};
+use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{ConnId, Offset, PartitionIndex};
+use crate::partition::isr::Isr;
+use crate::partition::leader::ProduceWait;
+use crate::partition::{OFFSETS_TOPIC, PartitionId, TRANSACTIONS_TOPIC};
+use crate::probe;
+use crate::wire::Response;
+use crate::wire::api::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopic, WritableTxnMarkerTopicResult,
+    WriteTxnMarkersRequest, WriteTxnMarkersResponse,
+};
+use crate::wire::extension::ExtensionResponse;
+use crate::wire::records::marker::Marker;
+use std::collections::BTreeMap;
+
+/// The components that a marker concerns.
+pub(crate) struct MarkerTargets<'a> {
+    pub(crate) image: &'a Image,
+    pub(crate) replicas: &'a mut ReplicaManager,
+    pub(crate) groups: &'a mut GroupRuntime,
+    pub(crate) verifier: &'a mut Verifier,
+}
+
+#[derive(Clone, Debug)]
+struct PendingMarkers {
+    request: WriteTxnMarkersRequest,
+    version: i16,
+    /// For each partition of each marker, its result once it has one.
+    codes: Vec<Option<ErrorCode>>,
+    waiting: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MarkerHandler {
+    delayed: Delayed<PendingMarkers>,
+    /// The client id of each connection that has sent markers.
+    senders: BTreeMap<ConnId, String>,
+}
+
+impl MarkerHandler {
+    pub(crate) fn handle(
+        &mut self,
+        cx: &mut Context,
+        mut targets: MarkerTargets<'_>,
+        Origin { token, version, .. }: Origin,
+        client_id: Option<String>,
+        request: WriteTxnMarkersRequest,
+    ) {
+        if token.conn != LOCAL && self.is_superseded(token.conn, client_id.unwrap_or_default()) {
+            probe!("markers arrive on a connection that their coordinator has abandoned");
+            return cx.close(token.conn, "its client sends transaction markers on a newer connection");
+        }
+        let mut codes = Vec::new();
+        for written in &request.markers {
+            for (topic, index) in written.topics.iter().flat_map(|topic| topic.partition_indexes.iter().map(|index| (&topic.name, *index))) {
+                let wait = ProduceWait { token, at: codes.len() };
+                codes.push(match targets.append(cx, written, topic, index) {
+                    Ok((id, next)) => (!targets.replicas.await_acks(id, next, true, wait)).then_some(ErrorCode::NONE),
+                    Err(code) => Some(code),
+                });
+            }
+        }
+        let pending = PendingMarkers { request, version, waiting: codes.iter().filter(|code| code.is_none()).count(), codes };
+        if pending.waiting == 0 {
+            cx.reply(token, pending.into_response());
+        } else {
+            self.delayed.insert(token, cx.now().after(MARKER_WAIT), pending);
+        }
+    }
+
+    /// A coordinator that times out sends its markers again on a new connection. The first copy may still arrive. In the original protocol it would look
+    /// valid, and end the producer's next transaction.
+    fn is_superseded(&mut self, conn: ConnId, client_id: String) -> bool {
+        let is_superseded = self.senders.range(conn..).any(|(other, id)| *other != conn && *id == client_id);
+        self.senders.insert(conn, client_id);
+        is_superseded
+    }
+
+    /// Handles `ReplicaEvent::ProduceCompleted`.
+    pub(crate) fn on_completed(&mut self, cx: &mut Context, wait: ProduceWait, code: ErrorCode) {
+        let Some(pending) = self.delayed.get_mut(wait.token) else { return };
+        pending.codes[wait.at] = Some(code);
+        pending.waiting -= 1;
+        if pending.waiting == 0 {
+            cx.reply(wait.token, self.delayed.remove(wait.token).expect("found above").into_response());
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Deadline {
+        self.delayed.deadline("timeout of transaction markers")
+    }
+
+    pub(crate) fn on_timer(&mut self, cx: &mut Context) {
+        while let Some((token, pending)) = self.delayed.pop_expired(cx) {
+            cx.reply(token, pending.into_response());
+        }
+    }
+
+    pub(crate) fn on_closed(&mut self, conn: ConnId) {
+        self.delayed.remove_connection(conn);
+        self.senders.remove(&conn);
+    }
+}
+
+impl MarkerTargets<'_> {
+    /// Returns the partition, and the offset that its high watermark must reach.
+    fn append(&mut self, cx: &mut Context, written: &WritableTxnMarker, topic: &str, index: PartitionIndex) -> Result<(PartitionId, Offset), ErrorCode> {
+        let marker = Marker {
+            producer: written.producer_id,
+            epoch: written.producer_epoch,
+            is_commit: written.transaction_result,
+            coordinator_epoch: written.coordinator_epoch,
+        };
+        if marker.producer.0 < 0 || marker.epoch.0 < 0 {
+            return Err(ErrorCode::INVALID_REQUEST);
+        }
+        let resolved = self.replicas.resolve(self.image, topic, index).filter(|id| *id != METADATA && topic != TRANSACTIONS_TOPIC);
+        let (partition, leader) = self.replicas.hosted_leader(self.image, resolved)?;
+        let (id, producers, has_groups) = (partition.id, leader.log.producers(), topic == OFFSETS_TOPIC);
+        // A load would miss the marker.
+        if self.replicas.are_appends_paused(id) || (has_groups && !self.groups.is_loaded(index)) {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        if leader.isr().is_some_and(Isr::is_under_min) {
+            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
+        }
+        let bumps_epoch = written.transaction_version >= 2;
+        producers.check_marker(marker, bumps_epoch)?;
+        if !bumps_epoch {
+            self.verifier.on_marker(id, marker.producer);
+        }
+        let changes_nothing = producers.transactions().first_offset(marker.producer).is_none()
+            && producers.transactions().coordinator_epoch(marker.producer) == marker.coordinator_epoch
+            && producers.get(marker.producer).is_some_and(|producer| producer.epoch == marker.epoch);
+        // Retries must not fill a log whose high watermark is stuck.
+        if changes_nothing && leader.high() < leader.log.end() {
+            return Ok((id, leader.log.end()));
+        }
+        let next = self.replicas.append_unchecked(cx, id, &marker.batch(cx.wall()))?.next;
+        if has_groups {
+            self.groups.run(cx, self.image, self.replicas, |groups, _| groups.on_marker(index, marker, next));
+        }
+        Ok((id, next))
+    }
+}
+
+impl PendingMarkers {
+    /// Markers that are not committed yet have timed out.
+    fn into_response(self) -> Response {
+        let mut codes = self.codes.into_iter().map(|code| code.unwrap_or(ErrorCode::REQUEST_TIMED_OUT));
+        let mut topic = |topic: WritableTxnMarkerTopic| {
+            let results = topic.partition_indexes.into_iter().zip(&mut codes);
+            let partitions = results.map(|(partition_index, error_code)| WritableTxnMarkerPartitionResult { partition_index, error_code });
+            WritableTxnMarkerTopicResult { name: topic.name, partitions: partitions.collect() }
+        };
+        let marker = |marker: WritableTxnMarker| WritableTxnMarkerResult {
+            producer_id: marker.producer_id,
+            topics: marker.topics.into_iter().map(&mut topic).collect(),
+        };
+        ExtensionResponse::from(WriteTxnMarkersResponse { markers: self.request.markers.into_iter().map(marker).collect() }).envelope(self.version)
+    }
+}

@@ -1,0 +1,95 @@
+//! Offsets that were committed in transactions that have not ended yet (KIP-447).
+//!
+//! Of two records for one partition the later one in the log wins, whichever transaction ends first. Compaction keeps that one too, so a compacted log
+//! rebuilds the same offsets.
+
+use super::capacity::OFFSET_BYTES;
+use super::offsets::Committed;
+use super::records::Event;
+use crate::id::{PartitionIndex, ProducerId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Group, topic and partition.
+type Key = (String, String, PartitionIndex);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct PendingOffsets {
+    /// The pending offsets of each partition, in the order of their records.
+    offsets: BTreeMap<Key, Vec<(ProducerId, Committed)>>,
+    /// May name partitions whose pending offset has been superseded.
+    by_producer: BTreeMap<ProducerId, BTreeSet<Key>>,
+    bytes: usize,
+}
+
+impl PendingOffsets {
+    /// Estimated memory.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn contains(&self, group: &str, topic: &str, partition: PartitionIndex) -> bool {
+        !self.offsets.is_empty() && self.offsets.contains_key(&(group.to_owned(), topic.to_owned(), partition))
+    }
+
+    /// The partitions for which a group has pending offsets.
+    pub(super) fn of_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = (&'a str, PartitionIndex)> {
+        let keys = self.offsets.range((group.to_owned(), String::new(), PartitionIndex(i32::MIN))..).map(|(key, _)| key);
+        keys.take_while(move |(other, ..)| other == group).map(|(_, topic, partition)| (topic.as_str(), *partition))
+    }
+
+    /// Adds an offset to a producer's transaction.
+    pub(super) fn add(&mut self, producer: ProducerId, event: Event) {
+        let Event::Offset { group, topic, partition, value: Some(value) } = event else { return };
+        let key = (group, topic, partition);
+        self.remove(&key, |_, other| other == producer);
+        self.bytes += value.metadata.len();
+        if self.by_producer.entry(producer).or_default().insert(key.clone()) {
+            self.bytes += key_bytes(&key);
+        }
+        self.offsets.entry(key).or_default().push((producer, value));
+    }
+
+    /// A commit or deletion outside of a transaction replaces the pending offsets before it.
+    pub(super) fn supersede(&mut self, event: &Event) {
+        if let Event::Offset { group, topic, partition, .. } = event
+            && !self.offsets.is_empty()
+        {
+            self.remove(&(group.clone(), topic.clone(), *partition), |_, _| true);
+        }
+    }
+
+    /// Ends a producer's transaction. Returns the offsets that take effect.
+    pub(super) fn end(&mut self, producer: ProducerId, is_commit: bool) -> Vec<Event> {
+        let mut committed = Vec::new();
+        for key in self.by_producer.remove(&producer).unwrap_or_default() {
+            self.bytes -= key_bytes(&key);
+            let Some(own) = self.offsets.get(&key).and_then(|all| all.iter().position(|(other, _)| *other == producer)) else { continue };
+            let value = self.remove(&key, |at, _| at == own || (at < own && is_commit)).filter(|_| is_commit);
+            let (group, topic, partition) = key;
+            committed.extend(value.map(|value| Event::Offset { group, topic, partition, value: Some(value) }));
+        }
+        committed
+    }
+
+    /// Removes some of a partition's offsets, chosen by position and producer. Returns the last of them.
+    fn remove(&mut self, key: &Key, is_removed: impl Fn(usize, ProducerId) -> bool) -> Option<Committed> {
+        let (all, mut positions, mut last) = (self.offsets.get_mut(key)?, 0.., None);
+        for (_, value) in all.extract_if(.., |(producer, _)| positions.next().is_some_and(|at| is_removed(at, *producer))) {
+            self.bytes -= value.metadata.len();
+            last = Some(value);
+        }
+        if all.is_empty() {
+            self.offsets.remove(key);
+        }
+        last
+    }
+}
+
+/// Estimated memory of a pending offset, without its metadata.
+pub(super) fn pending_bytes(group: &str, topic: &str) -> usize {
+    2 * (OFFSET_BYTES + group.len() + topic.len())
+}
+
+fn key_bytes((group, topic, _): &Key) -> usize {
+    pending_bytes(group, topic)
+}

@@ -1,0 +1,267 @@
+//! The transaction coordinator: transactional ids and their transactions, as the records of `__transaction_state` rebuild them.
+//!
+//! Like the group coordinator, it applies a change at once, has it appended, and responds only when the state that it reports is committed. A transaction
+//! is decided when its `Prepare` record is committed. Then its markers are written, and a `Complete` record lets the next one begin.
+//!
+//! It knows no wire messages and no partition leaders: the broker submits [`Operation`]s and carries out [`Event`]s.
+
+mod loading;
+mod requests;
+mod rules;
+mod shard;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use requests::COMMIT_TIMEOUT;
+pub(crate) use rules::{Operation, Reply};
+pub(crate) use state::{Partitions, Producer, Status, Transaction};
+
+use crate::config::Properties;
+use crate::config::broker::number;
+use crate::coordinator::{Decision, Mark};
+use crate::error::ErrorCode;
+use crate::id::{PartitionIndex, ProducerId};
+use crate::request::Token;
+use crate::time::{Instant, Now, Throttle};
+use crate::wire::batch::Compression;
+use crate::wire::record::{BatchBuilder, Identity};
+use crate::wire::records::transaction;
+use crate::{mutant, probe};
+use loading::Loading;
+use requests::Waiter;
+use rules::Rules;
+use shard::{AfterCommit, Entry, Shard};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Tombstones in one append.
+const TOMBSTONES_MAX: usize = 1000;
+/// A check for expired ids reads all of them.
+const EXPIRATION_CHECK_MIN: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Config {
+    timeout_max_ms: i64,
+    expiration_ms: i64,
+    expiration_check: Duration,
+    bytes_max: usize,
+}
+
+impl Config {
+    pub(crate) fn of(fixed: &Properties) -> Self {
+        let check_ms = number(fixed, "transaction.remove.expired.transaction.cleanup.interval.ms");
+        Self {
+            timeout_max_ms: number(fixed, "transaction.max.timeout.ms"),
+            expiration_ms: number(fixed, "transactional.id.expiration.ms"),
+            expiration_check: Duration::from_millis(check_ms.unsigned_abs()).max(EXPIRATION_CHECK_MIN),
+            bytes_max: usize::try_from(number(fixed, "transaction.coordinator.max.bytes")).unwrap_or(usize::MAX),
+        }
+    }
+}
+
+/// One operation of a request, which may have several.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Part {
+    pub(crate) token: Token,
+    pub(crate) at: usize,
+}
+
+/// A transaction whose outcome is decided.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Decided {
+    pub(crate) shard: PartitionIndex,
+    pub(crate) id: Arc<str>,
+    pub(crate) producer: Producer,
+    pub(crate) is_commit: bool,
+    pub(crate) is_v2: bool,
+    pub(crate) partitions: Partitions,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Event {
+    Completed(Part, Result<Reply, ErrorCode>),
+    /// Write its markers, then call `on_markers_written`.
+    WriteMarkers(Decided),
+    /// Stop writing the markers of this shard. Its next coordinator writes them.
+    Unloaded(PartitionIndex),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Transaction(PartitionIndex, Arc<str>),
+    Request(u64),
+    Expiration(PartitionIndex),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct TransactionCoordinator {
+    config: Config,
+    is_v2: bool,
+    spare_id: Option<ProducerId>,
+    loading: BTreeMap<PartitionIndex, Loading>,
+    next_load: u64,
+    shards: BTreeMap<PartitionIndex, Shard>,
+    waiters: BTreeMap<u64, Waiter>,
+    next_waiter: u64,
+    /// The waiters whose operation is repeated when their id's transaction is complete.
+    blocked: BTreeSet<(Arc<str>, u64)>,
+    timers: BTreeSet<(Instant, Timer)>,
+    warnings: Throttle,
+    decisions: VecDeque<Decision>,
+    events: VecDeque<Event>,
+}
+
+impl TransactionCoordinator {
+    pub(crate) fn new(config: Config) -> Self {
+        Self {
+            config,
+            is_v2: false,
+            spare_id: None,
+            loading: BTreeMap::new(),
+            next_load: 0,
+            shards: BTreeMap::new(),
+            waiters: BTreeMap::new(),
+            next_waiter: 0,
+            blocked: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            warnings: Throttle::default(),
+            decisions: VecDeque::new(),
+            events: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn poll_decision(&mut self) -> Option<Decision> {
+        self.decisions.pop_front()
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    /// Sets whether the cluster is at transaction version 2.
+    pub(crate) fn set_v2(&mut self, is_v2: bool) {
+        self.is_v2 = is_v2;
+    }
+
+    /// Takes a producer id from `take`, unless it still has an unused one.
+    pub(crate) fn supply_id(&mut self, take: impl FnOnce() -> Option<ProducerId>) {
+        self.spare_id = self.spare_id.or_else(take);
+    }
+
+    /// All transactional ids, committed or not. `None` while some are being loaded.
+    pub(crate) fn transactions(&self) -> Option<impl Iterator<Item = (&str, &Transaction)>> {
+        self.loading.is_empty().then(|| self.shards.values().flat_map(Shard::entries).map(|(id, entry)| (&**id, &entry.txn)))
+    }
+
+    /// The number of transactional ids.
+    pub(crate) fn ids(&self) -> usize {
+        self.shards.values().map(|shard| shard.entries().len()).sum()
+    }
+
+    /// All markers of `Event::WriteMarkers` are committed.
+    pub(crate) fn on_markers_written(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>) {
+        let Some(Entry { txn: txn @ Transaction { status: Status::Prepare { is_commit }, .. }, .. }) = self.entry(at, id) else { return };
+        self.write(now, at, id, rules::complete(txn, *is_commit));
+        self.unblock(now, id);
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    pub(crate) fn tick(&mut self, now: Now) {
+        while self.deadline().is_some_and(|at| at <= now.at) {
+            match self.timers.pop_first().expect("there is a deadline").1 {
+                Timer::Transaction(at, id) => self.abort_timed_out(now, at, &id),
+                Timer::Request(waiter) => self.time_out(waiter),
+                Timer::Expiration(at) => self.expire(now, at),
+            }
+        }
+    }
+
+    fn entry(&self, at: PartitionIndex, id: &str) -> Option<&Entry> {
+        self.shards.get(&at)?.get(id)
+    }
+
+    fn shard(&mut self, at: PartitionIndex) -> &mut Shard {
+        self.shards.get_mut(&at).expect("the shard is loaded")
+    }
+
+    fn abort_timed_out(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>) {
+        probe!("a transaction times out");
+        let txn = &self.entry(at, id).expect("only an ongoing transaction has a timer").txn;
+        let next = Rules { wall: now.wall, is_v2: self.is_v2, spare_id: &mut None }.fence(txn);
+        self.write(now, at, id, next);
+    }
+
+    /// Applies a new state, and has it appended.
+    fn write(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>, mut txn: Transaction) {
+        txn.updated = now.wall;
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.push(now.wall, &transaction::encode(id, Some(&txn.to_value())));
+        let mark = self.append(at, builder);
+        let timeout = self.entry(at, id).and_then(|entry| entry.timeout);
+        self.shard(at).insert(id.clone(), Entry { txn, mark, timeout });
+        self.schedule(now, at, id);
+    }
+
+    fn append(&mut self, at: PartitionIndex, records: BatchBuilder) -> Mark {
+        let mark = self.shard(at).flights.plan();
+        self.decisions.push_back(Decision::Append { partition: at, mark, batch: records.finish(Identity::NONE) });
+        mark
+    }
+
+    /// Arranges what follows from the state of an id: its timeout, or its markers.
+    fn schedule(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>) {
+        let &Entry { txn: Transaction { status, started, timeout_ms, .. }, mark, timeout } = self.entry(at, id).expect("the id exists");
+        match (status, timeout) {
+            (Status::Ongoing, Some(_)) | (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, None) => {}
+            (Status::Ongoing, None) => {
+                // Another coordinator's clock may have been ahead.
+                let elapsed_ms = now.wall.0.saturating_sub(started.0).max(0);
+                let timeout = now.at.after(Duration::from_millis(u64::try_from(i64::from(timeout_ms) - elapsed_ms).unwrap_or(0)));
+                self.timers.insert((timeout, Timer::Transaction(at, id.clone())));
+                self.shard(at).set_timeout(id, Some(timeout));
+            }
+            (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, Some(timeout)) => {
+                self.timers.remove(&(timeout, Timer::Transaction(at, id.clone())));
+                self.shard(at).set_timeout(id, None);
+            }
+        }
+        if matches!(status, Status::Prepare { .. }) {
+            let mark = if mutant!(MarkersBeforeCommit) { Mark::LOADED } else { mark };
+            self.shard(at).waits.insert((mark, AfterCommit::WriteMarkers(id.clone())));
+        }
+    }
+
+    /// Carries out what has waited for the committed appends of a shard.
+    fn release(&mut self, at: PartitionIndex) {
+        while let Some(after) = self.shard(at).pop_committed() {
+            match after {
+                AfterCommit::Respond(waiter) => self.respond(waiter),
+                AfterCommit::WriteMarkers(id) => {
+                    let txn = &self.entry(at, &id).expect("an id stays until its markers are written").txn;
+                    let (is_commit, partitions) = (txn.status == Status::Prepare { is_commit: true }, txn.partitions.clone());
+                    let decided = Decided { shard: at, producer: txn.producer, is_commit, is_v2: txn.is_v2, partitions, id };
+                    self.events.push_back(Event::WriteMarkers(decided));
+                }
+            }
+        }
+    }
+
+    /// Deletes the ids that have been unused for `transactional.id.expiration.ms`.
+    fn expire(&mut self, now: Now, at: PartitionIndex) {
+        let before = now.wall.0.saturating_sub(self.config.expiration_ms);
+        let expired = self.shard(at).entries().filter(|(_, entry)| !entry.txn.is_open() && entry.txn.updated.0 <= before);
+        for ids in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>().chunks(TOMBSTONES_MAX) {
+            probe!("a transactional id expires");
+            let mut builder = BatchBuilder::new(Compression::None, None);
+            ids.iter().for_each(|id| builder.push(now.wall, &transaction::encode(id, None)));
+            let mark = self.append(at, builder);
+            ids.iter().for_each(|id| self.shard(at).remove(id, mark));
+        }
+        self.timers.insert((now.at.after(self.config.expiration_check), Timer::Expiration(at)));
+    }
+}

@@ -1,0 +1,93 @@
+//! The transactional ids in one partition of `__transaction_state`.
+
+use super::state::Transaction;
+use crate::coordinator::flights::{Flights, Mark};
+use crate::time::Instant;
+use crate::wire::batch::Batch;
+use crate::wire::record::Records;
+use crate::wire::records::transaction;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The records of one batch when they are read back. They are written uncompressed.
+const BATCH_BYTES_MAX: usize = 256 << 20;
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) txn: Transaction,
+    /// The append that wrote this state.
+    pub(super) mark: Mark,
+    /// When an ongoing transaction times out.
+    pub(super) timeout: Option<Instant>,
+}
+
+/// What happens when an append is committed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum AfterCommit {
+    Respond(u64),
+    WriteMarkers(Arc<str>),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Shard {
+    entries: BTreeMap<Arc<str>, Entry>,
+    /// Estimated memory of the entries.
+    bytes: usize,
+    /// The last append that deleted an id.
+    deleted: Mark,
+    pub(super) flights: Flights,
+    pub(super) waits: BTreeSet<(Mark, AfterCommit)>,
+}
+
+impl Shard {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn entries(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &Entry)> {
+        self.entries.iter()
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<&Entry> {
+        self.entries.get(id)
+    }
+
+    /// The append that must be committed before anything is said about an id.
+    pub(super) fn mark_of(&self, id: &str) -> Mark {
+        self.get(id).map_or(self.deleted, |entry| entry.mark)
+    }
+
+    pub(super) fn insert(&mut self, id: Arc<str>, entry: Entry) {
+        self.bytes += entry.txn.bytes(&id);
+        self.bytes -= self.entries.insert(id.clone(), entry).map_or(0, |before| before.txn.bytes(&id));
+    }
+
+    pub(super) fn set_timeout(&mut self, id: &str, timeout: Option<Instant>) {
+        self.entries.get_mut(id).into_iter().for_each(|entry| entry.timeout = timeout);
+    }
+
+    pub(super) fn remove(&mut self, id: &str, mark: Mark) {
+        self.bytes -= self.entries.remove(id).map_or(0, |before| before.txn.bytes(id));
+        self.deleted = mark;
+    }
+
+    /// Applies a batch of the log. Returns the number of records that cannot be read.
+    pub(super) fn replay(&mut self, batch: &Batch) -> u64 {
+        let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else { return 1 };
+        let mut unreadable = 0;
+        for record in records {
+            let decoded = record.ok().and_then(|record| transaction::decode(&record.payload).ok());
+            match decoded.map(|(id, value)| (id, value.map(Transaction::from_value))) {
+                Some((id, Some(Some(txn)))) => self.insert(id.into(), Entry { txn, mark: Mark::LOADED, timeout: None }),
+                Some((id, None)) => self.remove(&id, Mark::LOADED),
+                Some((_, Some(None))) | None => unreadable += 1,
+            }
+        }
+        unreadable
+    }
+
+    pub(super) fn pop_committed(&mut self) -> Option<AfterCommit> {
+        self.waits.first().filter(|(mark, _)| self.flights.is_safe(*mark))?;
+        self.waits.pop_first().map(|(_, after)| after)
+    }
+}
