@@ -2,6 +2,7 @@
 
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::ApiKey;
+use klamm_core::wire::extension::ExtensionKey;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,35 +62,56 @@ struct Asked {
 
 /// Requests by API, as the connections see them.
 #[derive(Debug)]
-pub struct Meter(BTreeMap<ApiKey, Asked>);
+pub struct Meter(BTreeMap<i16, Asked>);
+
+/// The key and name of every API.
+fn apis() -> impl Iterator<Item = (i16, &'static str)> {
+    ApiKey::ALL.iter().map(|api| (api.number(), api.name())).chain(ExtensionKey::ALL.iter().map(|api| (api.number(), api.name())))
+}
 
 impl Default for Meter {
     fn default() -> Self {
-        Self(ApiKey::ALL.iter().map(|api| (*api, Asked::default())).collect())
+        Self(apis().map(|(key, _)| (key, Asked::default())).collect())
     }
 }
 
 impl Meter {
     /// A request was answered, and the answer has left, so long after all of it was read.
     pub fn answered(&self, api: ApiKey, took: Duration) {
-        self.0[&api].took.add(took);
+        self.answered_key(api.number(), took);
+    }
+
+    /// The same by the key on the wire, which may be an extension's.
+    pub(crate) fn answered_key(&self, key: i16, took: Duration) {
+        self.0[&key].took.add(took);
     }
 
     /// An answer holds these error codes.
     pub fn failed(&self, api: ApiKey, errors: &[ErrorCode]) {
+        self.failed_key(api.number(), errors);
+    }
+
+    pub(crate) fn failed_key(&self, key: i16, errors: &[ErrorCode]) {
         if errors.is_empty() {
             return;
         }
-        let mut counts = self.0[&api].errors.lock().expect("nobody panics while holding it");
+        let mut counts = self.0[&key].errors.lock().expect("nobody panics while holding it");
         errors.iter().for_each(|code| *counts.entry(*code).or_default() += 1);
     }
 
-    /// What was counted of each API that was asked, and how often each error was answered.
+    /// What was counted of each API that was asked, and how often each error was answered. It leaves out the extension APIs.
     pub fn counted(&self) -> impl Iterator<Item = (ApiKey, Counted, BTreeMap<ErrorCode, u64>)> {
-        let counted = |(api, asked): (&ApiKey, &Asked)| {
-            (*api, asked.took.counted(), asked.errors.lock().expect("nobody panics while holding it").clone())
-        };
-        self.0.iter().map(counted).filter(|(_, counted, _)| counted.count > 0)
+        ApiKey::ALL.iter().filter_map(|api| self.counts(api.number(), *api))
+    }
+
+    /// The same for all APIs, by name.
+    pub fn counted_by_name(&self) -> impl Iterator<Item = (&'static str, Counted, BTreeMap<ErrorCode, u64>)> {
+        apis().filter_map(|(key, name)| self.counts(key, name))
+    }
+
+    fn counts<T>(&self, key: i16, label: T) -> Option<(T, Counted, BTreeMap<ErrorCode, u64>)> {
+        let (asked, took) = (&self.0[&key], self.0[&key].took.counted());
+        (took.count > 0).then(|| (label, took, asked.errors.lock().expect("nobody panics while holding it").clone()))
     }
 }
 

@@ -48,7 +48,9 @@ fn wrong_producers(producers: &Producers, at: Offset, log: &[BatchHeader]) -> Op
             return Some(format!("has a batch of producer {} at offset {}, where the log has a different batch", id.0, batch.last_offset));
         }
         let newest = producer.batches.back()?.last_offset;
-        let later = log.iter().find(|there| there.producer_id == id && there.base_offset > newest && there.next_offset() <= at)?;
+        let later = log
+            .iter()
+            .find(|there| there.producer_id == id && !there.is_control() && there.base_offset > newest && there.next_offset() <= at)?;
         Some(format!("is missing the batch of producer {} that the log has at offset {}", id.0, later.base_offset))
     })
 }

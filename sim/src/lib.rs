@@ -11,6 +11,7 @@ pub mod disk;
 pub mod model;
 pub mod outcome;
 pub mod plan;
+mod process;
 mod reference;
 pub mod report;
 pub mod run;

@@ -13,6 +13,7 @@ mod profile;
 mod quorum;
 mod topics;
 mod traffic;
+pub(crate) mod transactions;
 mod words;
 
 use klamm_core::config::Durability;

@@ -480,6 +480,7 @@ impl Runner {
         let mut all = self.mesh.oracle().unsettled(&brokers);
         all.extend(self.book.borrow().missing.iter().cloned());
         all.extend(self.unsettled_voters());
+        all.extend(brokers.iter().flat_map(|node| self.hanging(*node)));
         // That takes long, and is not asked before all else is well.
         if all.is_empty() {
             all.extend(brokers.into_iter().flat_map(|node| [self.doubles(node), self.leftovers(node), self.unscrubbed(node)].concat()));
@@ -488,6 +489,13 @@ impl Runner {
             all.extend(self.mesh.oracle().unbalanced());
         }
         all
+    }
+
+    /// The open transactions in a node's logs. All clients have stopped, so each must end or time out, unless its coordinator's log was lost.
+    fn hanging(&self, node: u32) -> Vec<String> {
+        let Some(broker) = self.mesh.node(node).broker().filter(|_| !self.is_stranded) else { return Vec::new() };
+        let open = broker.view().partitions().filter_map(|p| Some((p.folder(), p.open_log()?.producers().transactions().oldest()?.0)));
+        open.map(|(folder, first)| format!("{folder} has a hanging transaction from offset {first} on node {node}")).collect()
     }
 
     /// What a node has deleted, or should have, and still has on its disk.

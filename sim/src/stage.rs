@@ -17,7 +17,7 @@ use crate::workload::partition_name;
 use crate::workload::reader::{Options as ReaderOptions, ReaderActor};
 use crate::workload::solo::Soloist;
 use crate::workload::whole::Whole;
-use crate::workload::{Book, PARTITIONS, place};
+use crate::workload::{Book, PARTITIONS, place, transactions};
 pub(crate) use cast::{cast, is_operator, players};
 use cast::{group_name, kept, near_readers};
 use klamm_core::client::TopicPartition;
@@ -156,11 +156,15 @@ pub(crate) fn last_readers(plan: &Plan, at: &[Address], book: &Book, side: &Book
         (ClientId(470 + partition), Box::new(Soloist::new(at.to_vec(), reader)))
     };
     last.extend((0..PARTITIONS).filter_map(|partition| Some((partition, plan.compaction?))).map(reader));
+    last.extend(transactions::last_reader(plan, at, book));
     last
 }
 
 /// What readers have not reached, when the cluster shows nothing more.
 pub(crate) fn unshown(book: &Book, side: &Book) -> String {
+    if let Some(missing) = &book.borrow().transactions.missing {
+        return format!("liveness: a minute after all faults ended, {missing}");
+    }
     let (seen, of_side) = (book.borrow().last_seen.clone(), side.borrow().last_seen.clone());
     format!(
         "liveness: consumers made no progress for a minute after all faults ended {}",
@@ -170,7 +174,8 @@ pub(crate) fn unshown(book: &Book, side: &Book) -> String {
 
 /// How many records the last readers were shown.
 pub(crate) fn shown(book: &Book, side: &Book) -> usize {
-    [book, side].into_iter().map(|book| book.borrow().in_the_end.values().map(Vec::len).sum::<usize>()).sum()
+    let records = |book: &Book| book.borrow().in_the_end.values().map(Vec::len).sum::<usize>();
+    records(book) + records(side) + book.borrow().transactions.read
 }
 
 /// Waits as long as something gets on, however slowly.

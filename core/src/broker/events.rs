@@ -137,7 +137,9 @@ impl Broker {
             transaction::Event::Completed(part, outcome) => api.transactions.on_completed(cx, metadata.image(), part, outcome),
             transaction::Event::WriteMarkers(decided) => {
                 // Without a leader, `Unloaded` follows.
-                if let Some(leader) = replicas.resolve(metadata.image(), TRANSACTIONS_TOPIC, decided.shard).and_then(|id| replicas.leader(id)) {
+                if let Some(leader) =
+                    replicas.resolve(metadata.image(), TRANSACTIONS_TOPIC, decided.shard).and_then(|id| replicas.leader(id))
+                {
                     markers.add(cx, metadata.image(), decided, leader.epoch);
                 }
             }

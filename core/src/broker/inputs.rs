@@ -88,9 +88,9 @@ impl Broker {
         let Self { cx, replicas, metadata, .. } = self;
         match owner {
             TimerOwner::Api => self.api.on_timer(cx, metadata),
-            TimerOwner::Maintenance => {
-                self.maintenance.on_timer(cx, metadata.image(), replicas, |partition| self.groups.is_loading(partition) || self.transactions.is_loading(partition))
-            }
+            TimerOwner::Maintenance => self.maintenance.on_timer(cx, metadata.image(), replicas, |partition| {
+                self.groups.is_loading(partition) || self.transactions.is_loading(partition)
+            }),
             TimerOwner::Calls => {
                 if let Some(call) = cx.pop_expired_call() {
                     self.route_response(call, Err(Unreachable::TimedOut), Vec::new());
@@ -112,8 +112,7 @@ impl Broker {
     /// Handles a request that this node has sent to itself, or the response to one.
     fn run_local_call(&mut self) -> bool {
         if let Some((call, version, body)) = self.cx.poll_local_request() {
-            let header =
-                RequestHeader { api: body.api(), version, correlation: CorrelationId(0), client_id: None };
+            let header = RequestHeader { api: body.api(), version, correlation: CorrelationId(0), client_id: None };
             self.handle_request(Token { conn: LOCAL, seq: call.0 }, QueuedRequest::new(&self.cx, header, body, Vec::new()));
         } else if let Some((call, body)) = self.cx.poll_local_response() {
             self.on_response(call, Ok(body), Vec::new());

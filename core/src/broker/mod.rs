@@ -43,7 +43,7 @@ pub use api::produce::gate::ProduceEvent;
 pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
 pub use lifecycle::{EPOCH_FILE, ran_with_fsync};
-pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges};
+pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges};
 pub use replica::Traffic;
 pub use view::View;
 

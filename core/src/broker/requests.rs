@@ -25,7 +25,11 @@ impl Broker {
             self.describe_topics(origin, &body);
             return true;
         }
-        let next = self.api.forwarder.poll_taken_back().or_else(|| self.api.next_request(&self.cx, self.metadata.image(), &self.replicas, &self.groups));
+        let next = self
+            .api
+            .forwarder
+            .poll_taken_back()
+            .or_else(|| self.api.next_request(&self.cx, self.metadata.image(), &self.replicas, &self.groups));
         next.map(|(token, request)| self.handle_request(token, request)).is_some()
     }
 

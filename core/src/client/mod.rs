@@ -2,10 +2,11 @@
 //!
 //! They use no sockets, clocks or tasks, so the same code runs in the command line tools, the simulator and the consistency tester.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::id::PartitionIndex;
+use crate::id::{Offset, PartitionIndex};
 
 pub mod assign;
 mod cluster;
@@ -42,4 +43,19 @@ impl fmt::Display for TopicPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.topic, self.partition)
     }
+}
+
+/// How far a group member has read, to be committed in a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupOffsets {
+    /// `group.id`
+    pub group: String,
+    /// The member's id. It is empty for a consumer that chooses its own partitions.
+    pub member: String,
+    /// `group.instance.id`
+    pub instance: Option<String>,
+    /// The generation or member epoch in which the records were read, or -1. The commit fails if another member may have read them since (KIP-447).
+    pub generation: i32,
+    /// The next offset to read in each partition.
+    pub offsets: BTreeMap<TopicPartition, Offset>,
 }

@@ -2,37 +2,59 @@
 
 use std::collections::BTreeMap;
 
+use crate::controller::features::TRANSACTION_FEATURE;
 use crate::error::ErrorCode;
 use crate::wire::api::api_versions::ApiVersionsRequest;
+use crate::wire::extension::ExtensionKey;
 use crate::wire::{ApiKey, Request, Response};
 
 /// A request as the client machines speak it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Api {
-    key: ApiKey,
+    key: i16,
     min: i16,
     max: i16,
+    /// The level of `transaction.version` that the cluster must have.
+    transaction_version: i16,
+}
+
+const fn api(key: i16, min: i16, max: i16) -> Api {
+    Api { key, min, max, transaction_version: 0 }
 }
 
 /// What a broker speaks: the range of versions of each request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Versions(BTreeMap<i16, (i16, i16)>);
+pub(super) struct Versions {
+    ranges: BTreeMap<i16, (i16, i16)>,
+    transaction_version: i16,
+}
 
 /// The machines name topics by name, and so stop short of the versions that name them by id.
 impl Versions {
-    pub(super) const PRODUCE: Api = Api { key: ApiKey::Produce, min: 3, max: 11 };
-    pub(super) const FETCH: Api = Api { key: ApiKey::Fetch, min: 4, max: 12 };
-    pub(super) const LIST_OFFSETS: Api = Api { key: ApiKey::ListOffsets, min: 1, max: 7 };
-    pub(super) const METADATA: Api = Api { key: ApiKey::Metadata, min: 4, max: 12 };
-    pub(super) const OFFSET_COMMIT: Api = Api { key: ApiKey::OffsetCommit, min: 2, max: 9 };
-    pub(super) const OFFSET_FETCH: Api = Api { key: ApiKey::OffsetFetch, min: 2, max: 7 };
-    pub(super) const FIND_COORDINATOR: Api = Api { key: ApiKey::FindCoordinator, min: 0, max: 3 };
-    pub(super) const JOIN_GROUP: Api = Api { key: ApiKey::JoinGroup, min: 2, max: 9 };
-    pub(super) const HEARTBEAT: Api = Api { key: ApiKey::Heartbeat, min: 0, max: 4 };
-    pub(super) const LEAVE_GROUP: Api = Api { key: ApiKey::LeaveGroup, min: 0, max: 5 };
-    pub(super) const SYNC_GROUP: Api = Api { key: ApiKey::SyncGroup, min: 0, max: 5 };
-    pub(super) const CONSUMER_GROUP_HEARTBEAT: Api = Api { key: ApiKey::ConsumerGroupHeartbeat, min: 0, max: 1 };
-    pub(super) const INIT_PRODUCER_ID: Api = Api { key: ApiKey::InitProducerId, min: 0, max: 4 };
+    pub(super) const PRODUCE: Api = api(ApiKey::Produce as i16, 3, 11);
+    pub(super) const FETCH: Api = api(ApiKey::Fetch as i16, 4, 12);
+    pub(super) const LIST_OFFSETS: Api = api(ApiKey::ListOffsets as i16, 1, 7);
+    pub(super) const METADATA: Api = api(ApiKey::Metadata as i16, 4, 12);
+    pub(super) const OFFSET_COMMIT: Api = api(ApiKey::OffsetCommit as i16, 2, 9);
+    pub(super) const OFFSET_FETCH: Api = api(ApiKey::OffsetFetch as i16, 2, 7);
+    pub(super) const FIND_COORDINATOR: Api = api(ApiKey::FindCoordinator as i16, 0, 3);
+    pub(super) const JOIN_GROUP: Api = api(ApiKey::JoinGroup as i16, 2, 9);
+    pub(super) const HEARTBEAT: Api = api(ApiKey::Heartbeat as i16, 0, 4);
+    pub(super) const LEAVE_GROUP: Api = api(ApiKey::LeaveGroup as i16, 0, 5);
+    pub(super) const SYNC_GROUP: Api = api(ApiKey::SyncGroup as i16, 0, 5);
+    pub(super) const CONSUMER_GROUP_HEARTBEAT: Api = api(ApiKey::ConsumerGroupHeartbeat as i16, 0, 1);
+    pub(super) const INIT_PRODUCER_ID: Api = api(ApiKey::InitProducerId as i16, 0, 4);
+    pub(super) const FIND_TRANSACTION_COORDINATOR: Api = api(ApiKey::FindCoordinator as i16, 1, 3);
+    pub(super) const ADD_PARTITIONS_TO_TXN: Api = api(ExtensionKey::AddPartitionsToTxn as i16, 0, 3);
+    pub(super) const ADD_OFFSETS_TO_TXN: Api = api(ExtensionKey::AddOffsetsToTxn as i16, 0, 3);
+    pub(super) const TXN_OFFSET_COMMIT: Api = api(ExtensionKey::TxnOffsetCommit as i16, 3, 3);
+    pub(super) const END_TXN: Api = api(ExtensionKey::EndTxn as i16, 0, 3);
+    // Transaction version 2 is in effect exactly when these versions are used (KIP-890).
+    pub(super) const PRODUCE_V2: Api = api(ApiKey::Produce as i16, 12, 12);
+    pub(super) const TXN_OFFSET_COMMIT_V2: Api = api(ExtensionKey::TxnOffsetCommit as i16, 5, 5);
+    pub(super) const END_TXN_V2: Api = api(ExtensionKey::EndTxn as i16, 5, 5);
+    /// Succeeds if a new producer may use them.
+    pub(super) const TRANSACTIONS_V2: Api = Api { transaction_version: 2, ..Self::END_TXN_V2 };
 
     /// The question that opens every connection, in a version that every broker since 2.4 can answer.
     pub(super) fn question() -> (i16, Request) {
@@ -47,12 +69,16 @@ impl Versions {
         if response.error_code != ErrorCode::NONE {
             return None;
         }
-        Some(Self(response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect()))
+        let feature = response.finalized_features.iter().find(|feature| feature.name == TRANSACTION_FEATURE);
+        Some(Self {
+            ranges: response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect(),
+            transaction_version: feature.map_or(0, |feature| feature.max_version_level),
+        })
     }
 
     /// The newest version of a request that both sides know; `None` if there is none.
     pub(super) fn pick(&self, api: Api) -> Option<i16> {
-        let (min, max) = self.0.get(&api.key.number())?;
+        let (min, max) = self.ranges.get(&api.key).filter(|_| self.transaction_version >= api.transaction_version)?;
         let version = api.max.min(*max);
         (version >= api.min && version >= *min).then_some(version)
     }

@@ -55,7 +55,8 @@ impl Planner<'_> {
         if !self.image.features().is_empty() {
             return Vec::new();
         }
-        let mut records = vec![level(METADATA_FEATURE, METADATA_VERSION), level(ELR_FEATURE, 1), level(GROUP_FEATURE, 1), level(TRANSACTION_FEATURE, 2)];
+        let mut records =
+            vec![level(METADATA_FEATURE, METADATA_VERSION), level(ELR_FEATURE, 1), level(GROUP_FEATURE, 1), level(TRANSACTION_FEATURE, 2)];
         records.extend(self.one_min_isr());
         records
     }

@@ -101,7 +101,12 @@ impl Coordinator {
             }
         }
         let pending = self.shard(at).pending.of_group(group).filter(|(topic, partition)| kept.offsets.get(topic, *partition).is_none());
-        events.extend(pending.map(|(topic, partition)| Event::Offset { group: group.to_owned(), topic: topic.to_owned(), partition, value: None }));
+        events.extend(pending.map(|(topic, partition)| Event::Offset {
+            group: group.to_owned(),
+            topic: topic.to_owned(),
+            partition,
+            value: None,
+        }));
         events.extend(tombstones(group, kept));
         self.write(now, at, &events);
         Ok(())

@@ -98,7 +98,11 @@ impl Coordinator {
             Event::Offset { .. } | Event::Group { .. } | Event::Consumer { .. } => 0,
         };
         let limit = self.limits.coordinator_bytes;
-        if self.usage().1 + events.iter().map(bytes).sum::<usize>() > limit { Err(Full { key: "group.coordinator.max.bytes", limit }) } else { Ok(()) }
+        if self.usage().1 + events.iter().map(bytes).sum::<usize>() > limit {
+            Err(Full { key: "group.coordinator.max.bytes", limit })
+        } else {
+            Ok(())
+        }
     }
 
     /// As [`Self::room_for`], and logs a refusal.

@@ -262,7 +262,9 @@ impl Loading {
     fn replay(&mut self, batch: &Batch) {
         let header = batch.header();
         if header.is_control() {
-            return Marker::of(batch).into_iter().for_each(|marker| self.shard.end_transaction(marker.producer, marker.is_commit, Mark::LOADED));
+            return Marker::of(batch)
+                .into_iter()
+                .for_each(|marker| self.shard.end_transaction(marker.producer, marker.is_commit, Mark::LOADED));
         }
         let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else { return self.broken += 1 };
         for record in records {

@@ -8,7 +8,6 @@ use super::records::Event;
 use super::{Caller, Coordinator, Mark, Topics};
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
-use crate::{mutant, probe};
 use crate::time::{Now, Timestamp};
 use crate::wire::api::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse, OffsetCommitResponsePartition,
@@ -21,6 +20,7 @@ use crate::wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse, OffsetFetchResponseGroup,
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
+use crate::{mutant, probe};
 use std::collections::BTreeSet;
 
 /// What the offsets of one request that were accepted so far add to their group.
@@ -173,7 +173,9 @@ impl Coordinator {
             let found = self.ready(&group.group_id);
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group.group_id))));
             groups.push(match found {
-                Ok(at) if require_stable => self.withhold_unstable(at, self.fetch_group(at, version, group, topics, &mut allowance), topics),
+                Ok(at) if require_stable => {
+                    self.withhold_unstable(at, self.fetch_group(at, version, group, topics, &mut allowance), topics)
+                }
                 Ok(at) => self.fetch_group(at, version, group, topics, &mut allowance),
                 Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) if mutant!(LoadNotFinished) => {
                     OffsetFetchResponseGroup { group_id: group.group_id, error_code: ErrorCode::NONE, topics: refuse_all(group.topics) }
@@ -192,7 +194,8 @@ impl Coordinator {
             let name = topics.by_id(topic.topic_id).map_or(topic.name.as_str(), |(name, _)| name);
             for partition in topic.partitions.iter_mut().filter(|partition| pending.contains(&(name, partition.partition_index))) {
                 probe!("an offset is withheld because a transaction is about to commit another");
-                *partition = OffsetFetchResponsePartitions { error_code: ErrorCode::UNSTABLE_OFFSET_COMMIT, ..none(partition.partition_index) };
+                *partition =
+                    OffsetFetchResponsePartitions { error_code: ErrorCode::UNSTABLE_OFFSET_COMMIT, ..none(partition.partition_index) };
             }
         }
         group
@@ -312,7 +315,8 @@ impl Coordinator {
             } else {
                 ErrorCode::NONE
             };
-            let exists = kept.offsets.get(&asked.name, partition).is_some() || self.shard(at).pending.contains(group, &asked.name, partition);
+            let exists =
+                kept.offsets.get(&asked.name, partition).is_some() || self.shard(at).pending.contains(group, &asked.name, partition);
             if error_code == ErrorCode::NONE && exists {
                 events.push(Event::Offset { group: group.to_owned(), topic: asked.name.clone(), partition, value: None });
             }

@@ -43,10 +43,18 @@ impl Coordinator {
         let topics = answer.topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
             name: topic.name,
             partitions: (topic.partitions.iter())
-                .map(|p| TxnOffsetCommitResponsePartition { partition_index: p.partition_index, error_code: code_in(caller.version, p.error_code) })
+                .map(|p| TxnOffsetCommitResponsePartition {
+                    partition_index: p.partition_index,
+                    error_code: code_in(caller.version, p.error_code),
+                })
                 .collect(),
         });
-        self.hold(now, caller.token, Body::TxnCommit(TxnOffsetCommitResponse { topics: topics.collect(), throttle_time_ms: 0 }, caller.version), shows);
+        self.hold(
+            now,
+            caller.token,
+            Body::TxnCommit(TxnOffsetCommitResponse { topics: topics.collect(), throttle_time_ms: 0 }, caller.version),
+            shows,
+        );
     }
 
     /// A producer that does not name a member is not fenced by the group. One that does may commit while the group is completing a rebalance.

@@ -179,7 +179,8 @@ mod tests {
 
     /// Transactions of one record each, with their markers at 1, 3, 5 and so on.
     fn aborted(count: i64) -> Aborted {
-        let entry = |at| AbortedTxn { producer: ProducerId(at), first: Offset(2 * at), last: Offset(2 * at + 1), stable: Offset(2 * at + 2) };
+        let entry =
+            |at| AbortedTxn { producer: ProducerId(at), first: Offset(2 * at), last: Offset(2 * at + 1), stable: Offset(2 * at + 2) };
         Aborted { entries: (0..count).map(entry).collect(), files: Vec::new() }
     }
 

@@ -16,12 +16,12 @@ use super::producers::Producers;
 use super::segments::Segments;
 use crate::config::TopicConfig;
 use crate::id::{Offset, ProducerId};
-use crate::{mutant, probe};
 use crate::time::Timestamp;
 use crate::wire::batch::{Batch, BatchHeader};
 use crate::wire::reduce::retain;
 use crate::wire::scan::{Body, Head, Origin, ScanError, finished, scan};
 use crate::wire::work::{OverBudget, Work};
+use crate::{mutant, probe};
 use key::Key;
 use std::collections::{BTreeMap, BTreeSet};
 

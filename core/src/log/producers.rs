@@ -214,7 +214,9 @@ impl Producers {
     pub fn expire(&mut self, before: Timestamp) {
         let Self { by_id, transactions } = self;
         let is_open = |id| transactions.first_offset(id).is_some();
-        by_id.retain(|id, producer| is_open(*id) || (last_timestamp(*id, Some(producer), transactions) < before) == mutant!(ProducersForgotten));
+        by_id.retain(|id, producer| {
+            is_open(*id) || (last_timestamp(*id, Some(producer), transactions) < before) == mutant!(ProducersForgotten)
+        });
         transactions.retain(|id| by_id.contains_key(&id));
     }
 

@@ -150,14 +150,13 @@ impl TransactionCoordinator {
         self.spare_id = self.spare_id.or_else(take);
     }
 
-    /// All transactional ids, committed or not. `None` while some are being loaded.
-    pub(crate) fn transactions(&self) -> Option<impl Iterator<Item = (&str, &Transaction)>> {
-        self.loading.is_empty().then(|| self.shards.values().flat_map(Shard::entries).map(|(id, entry)| (&**id, &entry.txn)))
+    /// The transactional ids of the loaded shards, committed or not.
+    pub(crate) fn transactions(&self) -> impl Iterator<Item = (&str, &Transaction)> {
+        self.shards.values().flat_map(Shard::entries).map(|(id, entry)| (&**id, &entry.txn))
     }
 
-    /// The number of transactional ids.
-    pub(crate) fn ids(&self) -> usize {
-        self.shards.values().map(|shard| shard.entries().len()).sum()
+    pub(crate) fn is_loading_any(&self) -> bool {
+        !self.loading.is_empty()
     }
 
     /// All markers of `Event::WriteMarkers` are committed.

@@ -46,7 +46,8 @@ impl TransactionCoordinator {
         } else if !self.has_shard(at) {
             ErrorCode::NOT_COORDINATOR
         } else {
-            return self.run(now, Waiter { part, shard: at, id: id.into(), deadline: now.at.after(patience), stage: Stage::Blocked(operation) });
+            return self
+                .run(now, Waiter { part, shard: at, id: id.into(), deadline: now.at.after(patience), stage: Stage::Blocked(operation) });
         };
         self.events.push_back(Event::Completed(part, Err(code)));
     }
@@ -109,7 +110,9 @@ impl TransactionCoordinator {
     }
 
     pub(super) fn respond(&mut self, number: u64) {
-        let Waiter { part, stage: Stage::Held(_, outcome), .. } = self.take(number) else { unreachable!("only held responses wait for a commit") };
+        let Waiter { part, stage: Stage::Held(_, outcome), .. } = self.take(number) else {
+            unreachable!("only held responses wait for a commit")
+        };
         self.events.push_back(Event::Completed(part, outcome));
     }
 

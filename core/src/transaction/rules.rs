@@ -10,12 +10,26 @@ use crate::{mutant, probe};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     /// Starts a new incarnation. A producer that has one names it as `current`.
-    Init { timeout_ms: i32, current: Option<Producer> },
+    Init {
+        timeout_ms: i32,
+        current: Option<Producer>,
+    },
     /// Adds partitions to the transaction, which begins with the first.
-    Add { producer: Producer, partitions: Partitions, is_v2: bool },
+    Add {
+        producer: Producer,
+        partitions: Partitions,
+        is_v2: bool,
+    },
     /// Asks for the partitions of the producer's open transaction.
-    Verify { producer: Producer, partitions: Partitions },
-    End { producer: Producer, is_commit: bool, is_v2: bool },
+    Verify {
+        producer: Producer,
+        partitions: Partitions,
+    },
+    End {
+        producer: Producer,
+        is_commit: bool,
+        is_v2: bool,
+    },
     Describe,
 }
 
@@ -139,11 +153,13 @@ impl Rules<'_> {
 
     /// The request of a retry has the epoch before the current one, so it cannot be mistaken for the end of the next transaction.
     fn end_v2(&mut self, txn: &Transaction, producer: Producer, is_commit: bool) -> Result<Step, ErrorCode> {
-        let has_rotated = producer.id == txn.previous_id && producer.epoch == Producer::LAST_EPOCH && txn.producer.epoch == ProducerEpoch(0);
+        let has_rotated =
+            producer.id == txn.previous_id && producer.epoch == Producer::LAST_EPOCH && txn.producer.epoch == ProducerEpoch(0);
         let is_retry = has_rotated || producer.bumped() == txn.producer;
         match txn.status {
             Status::Prepare { is_commit: decided } | Status::Complete { is_commit: decided } if is_retry => {
-                let next = if txn.next_id == ProducerId::NONE { txn.producer } else { Producer { id: txn.next_id, epoch: ProducerEpoch(0) } };
+                let next =
+                    if txn.next_id == ProducerId::NONE { txn.producer } else { Producer { id: txn.next_id, epoch: ProducerEpoch(0) } };
                 return match (decided == is_commit, next.epoch <= Producer::LAST_EPOCH) {
                     (false, _) => Err(ErrorCode::INVALID_TXN_STATE),
                     (true, false) => Err(ErrorCode::PRODUCER_FENCED),
@@ -212,8 +228,12 @@ fn verify(txn: &Transaction, producer: Producer, partitions: &Partitions) -> Res
 fn end(txn: &Transaction, producer: Producer, is_commit: bool) -> Result<Step, ErrorCode> {
     check_producer(txn, producer)?;
     match txn.status {
-        Status::Ongoing => write(Transaction { status: Status::Prepare { is_commit }, is_v2: false, ..txn.clone() }, Reply::Producer(producer)),
-        Status::Prepare { is_commit: decided } | Status::Complete { is_commit: decided } if decided == is_commit => reply(Reply::Producer(producer)),
+        Status::Ongoing => {
+            write(Transaction { status: Status::Prepare { is_commit }, is_v2: false, ..txn.clone() }, Reply::Producer(producer))
+        }
+        Status::Prepare { is_commit: decided } | Status::Complete { is_commit: decided } if decided == is_commit => {
+            reply(Reply::Producer(producer))
+        }
         Status::Empty | Status::Prepare { .. } | Status::Complete { .. } => Err(ErrorCode::INVALID_TXN_STATE),
     }
 }

@@ -104,6 +104,12 @@ impl Extension {
     }
 }
 
+/// The key on the wire of a message, which may be an extension.
+#[must_use]
+pub fn api_number(api: ApiKey, version: i16) -> i16 {
+    Extension::of(api, version).map_or(api.number(), |extension| extension.key.number())
+}
+
 /// Kafka's name of the API of a message, which may be an extension.
 #[must_use]
 pub fn api_name(api: ApiKey, version: i16) -> &'static str {
@@ -151,7 +157,8 @@ mod tests {
 
     fn frame(version: i16) -> (RequestHeader, Bytes) {
         let (extension, body) = end_txn().envelope(version);
-        let header = RequestHeader { api: body.api(), version: extension.envelope_version(), correlation: CorrelationId(7), client_id: None };
+        let header =
+            RequestHeader { api: body.api(), version: extension.envelope_version(), correlation: CorrelationId(7), client_id: None };
         (header.clone(), encode_request(&header, &body).bytes().unwrap().slice(4..))
     }
 

@@ -171,6 +171,11 @@ pub fn reidentify(batch: &Batch, identity: Identity) -> Batch {
     batch::build(header, &batch.records())
 }
 
+/// The same batch as part of its producer's transaction. Copies the batch.
+pub(crate) fn into_transaction(batch: &Batch) -> Batch {
+    batch::build(BatchHeader { attributes: batch.header().attributes | batch::TRANSACTIONAL, ..*batch.header() }, &batch.records())
+}
+
 pub(super) fn put_record(out: &mut BytesMut, timestamp_delta: i64, offset_delta: i32, payload: &Payload) {
     let mut body = BytesMut::with_capacity(record_bytes(payload));
     body.put_i8(0);

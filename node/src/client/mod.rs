@@ -9,6 +9,7 @@ use crate::asks::Ask;
 use crate::clock::Clock;
 use klamm_core::client::consumer::{self, Consumer};
 use klamm_core::client::io::{Effect, Input};
+use klamm_core::client::producer::transactional::{self, TransactionalProducer};
 use klamm_core::client::producer::{self, Producer};
 use klamm_core::id::ConnId;
 use klamm_core::time::{Instant, Now};
@@ -37,6 +38,23 @@ pub trait Machine {
 impl Machine for Producer {
     type Command = producer::Command;
     type Event = producer::Event;
+
+    fn handle(&mut self, now: Now, input: Input<Self::Command>) {
+        self.handle(now, input);
+    }
+
+    fn poll(&mut self) -> Option<Effect<Self::Event>> {
+        self.poll()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.deadline().map(|(at, _)| at)
+    }
+}
+
+impl Machine for TransactionalProducer {
+    type Command = transactional::Command;
+    type Event = transactional::Event;
 
     fn handle(&mut self, now: Now, input: Input<Self::Command>) {
         self.handle(now, input);

@@ -32,6 +32,8 @@ const EXPENSIVE_FOR: u32 = 16;
 #[derive(Debug)]
 pub(super) struct Arrived {
     pub(super) api: Option<ApiKey>,
+    /// The API's key on the wire, for metrics.
+    pub(super) key: i16,
     pub(super) at: Instant,
     /// The memory that it holds until its response has been sent.
     pub(super) charge: Option<Charge>,
@@ -187,7 +189,7 @@ mod tests {
             let begin = || {
                 let mut place = poll(pin!(flow.place(api)))?;
                 poll(pin!(flow.widen(&mut place, partitions)))?;
-                flow.begin(place, Arrived { api, at: Instant(0), charge: None });
+                flow.begin(place, Arrived { api, key: 0, at: Instant(0), charge: None });
                 Some(())
             };
             std::iter::from_fn(begin).count()
@@ -200,7 +202,7 @@ mod tests {
         let (flow, shared, long) = (Flow::new(), Quota::new(0), Duration::from_secs(30));
         let frame = Announced::new(OWN_BYTES + 1, &ApiKey::Fetch.number().to_be_bytes());
         let place = poll(pin!(flow.place(frame.api))).expect("the window is empty");
-        flow.begin(place, Arrived { api: frame.api, at: Instant(0), charge: poll(pin!(flow.charge(&frame, &shared))) });
+        flow.begin(place, Arrived { api: frame.api, key: 0, at: Instant(0), charge: poll(pin!(flow.charge(&frame, &shared))) });
         assert!(!flow.hoards(Instant(0).after(long), long));
         let mut other = pin!(shared.take(1));
         assert!(poll(other.as_mut()).is_none());

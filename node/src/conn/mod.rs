@@ -29,6 +29,7 @@ use klamm_core::error::ErrorCode;
 use klamm_core::id::{ConnId, ListenerId};
 use klamm_core::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
 use klamm_core::wire::api::produce::ProduceRequest;
+use klamm_core::wire::extension::api_number;
 use klamm_core::wire::work::Work;
 use klamm_core::wire::{ApiKey, Refused, Request, RequestHeader, Response, decode_request, encode_response};
 use receive::{Received, receive};
@@ -189,19 +190,27 @@ impl<F: Fs> Reading<'_, F> {
                 // The records' memory is released once they are appended. The rest of the request lives until it is answered, but is
                 // worth counting only if it is large.
                 let rest = announced.len.saturating_sub(batches.bytes());
-                flow.begin(place, Arrived { api, at, charge: (rest > OWN_BYTES).then(|| charge.split(rest)) });
+                flow.begin(
+                    place,
+                    Arrived {
+                        api,
+                        key: api_number(header.api, header.version),
+                        at,
+                        charge: (rest > OWN_BYTES).then(|| charge.split(rest)),
+                    },
+                );
                 Event::Produce { conn, header, body, batches, charge }
             }
             Ok((header, Decoded::Other(body))) => {
                 let admission = self.admit(&announced).await;
-                flow.begin(place, Arrived { api, at, charge: Some(charge) });
+                flow.begin(place, Arrived { api, key: api_number(header.api, header.version), at, charge: Some(charge) });
                 Event::Request { input: Input::Request { conn, header, body, batches: Vec::new() }, admission }
             }
             Err(Refused::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
                 drop((place, charge));
                 flow.quiet().await;
                 // A peer that does not read these responses is not read from either.
-                flow.begin(flow.place(api).await, Arrived { api, at, charge: None });
+                flow.begin(flow.place(api).await, Arrived { api, key: api_number(header.api, header.version), at, charge: None });
                 if let Some(out) = self.aside.upgrade() {
                     drop(out.send(Out::Aside { frame: unsupported(&header) }));
                 }

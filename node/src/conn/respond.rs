@@ -9,6 +9,7 @@ use crate::fs::Fs;
 use crate::net::Sendable;
 use crate::offload::Lane;
 use crate::quota::Charge;
+use klamm_core::wire::extension::api_number;
 use klamm_core::wire::{Chunk, Response, encode_response};
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -91,9 +92,7 @@ pub(super) async fn respond<F: Fs<File: Sendable>>(
         }
         let now = shared.clock.at();
         flow.answered(std::mem::take(&mut current.requests), |request| {
-            if let Some(api) = request.api {
-                shared.meter.answered(api, now.since(request.at));
-            }
+            shared.meter.answered_key(request.key, now.since(request.at));
         });
         if let Some(end) = current.close.take() {
             return end;
@@ -110,7 +109,7 @@ impl Outbox {
         for out in taken.drain(..) {
             match out {
                 Out::Reply { correlation, version, body } => {
-                    let api = body.api();
+                    let key = api_number(body.api(), version);
                     let encode = move || (encode_response(correlation, version, &body), records_in_memory(&body));
                     let encoded = if flow.history.take_large_response() {
                         shared.offload.run(&shared.fs, Lane::Short, encode).await
@@ -121,7 +120,7 @@ impl Outbox {
                         Ok(encoded) => encoded,
                         Err(error) => return self.close = Some(End::fault(format!("cannot encode a response: {error}"))),
                     };
-                    shared.meter.failed(api, &frame.errors);
+                    shared.meter.failed_key(key, &frame.errors);
                     self.memory.records += records;
                     self.memory.other += in_memory(&frame.chunks).saturating_sub(records);
                     self.chunks.extend(frame.chunks);

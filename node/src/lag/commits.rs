@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::clock::Clock;
 use klamm_core::client::TopicPartition;
-use klamm_core::client::consumer::{Command, Config, Consumer, Event, Reset, Target};
+use klamm_core::client::consumer::{Command, Config, Consumer, Event, Isolation, Reset, Target};
 use klamm_core::client::io::{Address, Common};
 use klamm_core::id::Offset;
 use klamm_core::partition::OFFSETS_TOPIC;
@@ -36,7 +36,8 @@ impl Commits {
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).expect("the system gives random bytes");
         let common = Common { client_id: "klamm-lag".to_owned(), ..Common::new(servers) };
-        let config = Config { reset: Reset::Earliest, ..Config::new(common) };
+        // The offsets of an aborted transaction were never the group's.
+        let config = Config { reset: Reset::Earliest, isolation: Isolation::ReadCommitted, ..Config::new(common) };
         let mut client = Client::new(Consumer::new(config, u64::from_le_bytes(seed)), clock, "klamm-lag");
         let parts: BTreeSet<_> = (0_i32..).take(partitions).map(|n| TopicPartition::new(OFFSETS_TOPIC, n)).collect();
         client.tell(Command::Assign { parts: parts.clone() });

@@ -3,7 +3,7 @@
 
 use crate::http::metrics::{Family, Page};
 use crate::meter::{Counted, Meter};
-use klamm_core::broker::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, Traffic};
+use klamm_core::broker::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, Traffic, TransactionGauges};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -54,6 +54,19 @@ const REPLICATED_IN: Family =
     Family::counter("kafka_server_brokertopicmetrics_replicationbytesin_total", "Replication bytes received from leaders");
 const REPLICATED_OUT: Family =
     Family::counter("kafka_server_brokertopicmetrics_replicationbytesout_total", "Replication bytes sent to followers");
+
+const TRANSACTIONAL_IDS: Family = Family::gauge("klamm_transactional_ids", "Number of transactional ids that this broker coordinates");
+const OPEN: Family =
+    Family::gauge("klamm_transactions_open", "Number of transactions coordinated by this broker that have begun and are not complete");
+const OLDEST_OPEN: Family = Family::gauge(
+    "klamm_transaction_oldest_open_seconds",
+    "Age of the oldest open transaction that this broker coordinates; 0 if there is none",
+);
+const ABORTED: Family = Family::gauge("klamm_log_aborted_transactions", "Number of aborted transactions in the logs of this broker");
+const STABLE_LAG: Family = Family::gauge(
+    "kafka_cluster_partition_laststableoffsetlag",
+    "High watermark minus last stable offset of a partition that this broker leads; absent if that is 0",
+);
 
 const REQUESTS: Family = Family::counter("kafka_network_requestmetrics_requests_total", "Number of completed requests");
 const ERRORS: Family =
@@ -189,12 +202,22 @@ fn add_dir(page: &mut Page, dir: &DirGauges) {
     page.add(&DIR_FULL, &labels, u8::from(dir.is_full));
 }
 
+pub(super) fn add_transactions(page: &mut Page, gauges: &TransactionGauges) {
+    page.add(&TRANSACTIONAL_IDS, &[], gauges.ids);
+    page.add(&OPEN, &[], gauges.open);
+    page.add(&OLDEST_OPEN, &[], gauges.oldest_open.as_secs_f64());
+    page.add(&ABORTED, &[], gauges.aborted);
+    for (topic, partition, lag) in gauges.stable_lags.iter().take(REPLICAS_MAX) {
+        page.add(&STABLE_LAG, &[("topic", topic), ("partition", &partition.to_string())], lag);
+    }
+}
+
 /// Adds what the connections have counted.
 pub(super) fn add_requests(page: &mut Page, meter: &Meter) {
-    for (api, took, errors) in meter.counted() {
-        page.add(&REQUESTS, &[("request", api.name())], took.count);
-        page.times(&TOOK, &[("request", api.name())], &took);
-        errors.iter().for_each(|(code, count)| page.add(&ERRORS, &[("request", api.name()), ("error", code.name())], count));
+    for (api, took, errors) in meter.counted_by_name() {
+        page.add(&REQUESTS, &[("request", api)], took.count);
+        page.times(&TOOK, &[("request", api)], &took);
+        errors.iter().for_each(|(code, count)| page.add(&ERRORS, &[("request", api), ("error", code.name())], count));
     }
 }
 

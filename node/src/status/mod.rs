@@ -104,8 +104,9 @@ impl Status {
         if let Some(running) = self.running.get() {
             metrics::add_requests(&mut page, running.viewer.meter());
         }
-        if let Ok(gauges) = self.look(|view| view.gauges()).await {
+        if let Ok((gauges, transactions)) = self.look(|view| (view.gauges(), view.transaction_gauges())).await {
             metrics::add(&mut page, &gauges);
+            metrics::add_transactions(&mut page, &transactions);
         }
         let answer = page.answer();
         *last = Some((Instant::now(), answer.body.clone()));

@@ -59,7 +59,8 @@ pub(crate) async fn walk<F: File>(
     while walk.segment.bytes < bytes {
         let position = walk.segment.bytes;
         let header = if rules.check { window.checked(position).await } else { window.header(position).await };
-        let checked = header.map_err(Stop::from).and_then(|header| sane(&walk, header, rules.gaps).map_err(|why| Stop { unreadable: false, why }));
+        let checked =
+            header.map_err(Stop::from).and_then(|header| sane(&walk, header, rules.gaps).map_err(|why| Stop { unreadable: false, why }));
         let replayed = match (checked, &mut replay) {
             (Ok(header), Some(replay)) => replay.visit(&mut window, position, &header).await.map(|()| header).map_err(Stop::from),
             (checked, _) => checked,

@@ -39,23 +39,18 @@
 //! }
 //! ```
 
-mod client;
-mod process;
-mod shell;
-
 pub use crate::plan::Fault;
+pub use crate::process::{Consumer, Process, Producer, Received, TransactionalProducer};
 pub use crate::run::Ended;
-pub use client::{Consumer, Producer, Received};
-pub use process::Process;
 
 use crate::actor::ClientId;
 use crate::cluster::mesh::Mesh;
 use crate::plan::{LOAD, Plan};
+use crate::process::{Main, Supervisor};
 use crate::run::{Apps, run_apps};
 use crate::stage::{Player, SECOND};
-use crate::workload::Book;
 use crate::workload::admin::{AdminActor, NewTopic};
-use process::{Main, Supervisor};
+use crate::workload::{Book, topics_made};
 use std::future::Future;
 use std::ops::Range;
 use std::time::Duration;
@@ -152,7 +147,7 @@ impl World {
         let mut cast = vec![(ClientId(FIRST - 1), admin)];
         let crashes_until = if self.has_faults { plan.load } else { 0 };
         for (id, (name, main)) in (FIRST..).zip(self.processes) {
-            cast.push((ClientId(id), Box::new(Supervisor::new(&name, main, (self.seed, crashes_until), at.clone(), book.clone()))));
+            cast.push((ClientId(id), Box::new(Supervisor::new(&name, main, (self.seed, crashes_until), at.clone(), topics_made(&book)))));
         }
         run_apps(plan, Apps { cast, is_done: &is_done }).and_then(|ended| match book.borrow().violations.first() {
             Some(what) => Err(what.clone()),

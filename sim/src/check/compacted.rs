@@ -11,15 +11,17 @@ use crate::show;
 use bytes::Bytes;
 use klamm_core::broker::View;
 use klamm_core::coordinator::Rebuilt;
-use klamm_core::id::{LogId, Offset, Ticket};
+use klamm_core::id::{LogId, Offset, ProducerId, Ticket};
 use klamm_core::invariant::Verdict;
 use klamm_core::log::Log;
 use klamm_core::log::clean::Terms;
 use klamm_core::log::producers::Producers;
-use klamm_core::partition::{Owner, Partition};
+use klamm_core::partition::{OFFSETS_TOPIC, Partition};
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Record;
+use klamm_core::wire::records::marker::Marker;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// What is committed of a compacted partition, as far as it decides what may go.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +29,12 @@ pub(super) struct Keys {
     /// The newest record of each key.
     newest: BTreeMap<Bytes, Offset>,
     producers: Producers,
+    /// The batches of open transactions. Their records replace others only when they are committed.
+    open: BTreeMap<ProducerId, Vec<Batch>>,
+    /// The offsets of aborted records.
+    aborted: BTreeSet<Offset>,
+    /// The base offsets of each marker's transaction.
+    markers: BTreeMap<Offset, Vec<Offset>>,
     /// Tombstones that the cleaner of some replica was allowed to take.
     pub(super) expired: BTreeSet<Offset>,
 }
@@ -34,10 +42,36 @@ pub(super) struct Keys {
 impl Keys {
     /// Another batch is committed.
     pub(super) fn take_in(&mut self, batch: &Batch) {
-        self.producers.replay(batch.header());
-        for record in records_of(batch) {
-            self.newest.extend(record.payload.key.map(|key| (key, record.offset)));
+        self.producers.replay_batch(batch);
+        let header = batch.header();
+        let Some(marker) = Marker::of(batch) else {
+            return if header.is_transactional() {
+                self.open.entry(header.producer_id).or_default().push(batch.clone())
+            } else {
+                self.note(batch)
+            };
+        };
+        let batches = self.open.remove(&marker.producer).unwrap_or_default();
+        self.markers.insert(header.base_offset, batches.iter().map(|batch| batch.header().base_offset).collect());
+        for batch in &batches {
+            if marker.is_commit {
+                self.note(batch);
+            } else {
+                self.aborted.extend(records_of(batch).iter().map(|record| record.offset));
+            }
         }
+    }
+
+    fn note(&mut self, batch: &Batch) {
+        for (key, offset) in records_of(batch).into_iter().filter_map(|record| Some((record.payload.key?, record.offset))) {
+            self.newest.entry(key).and_modify(|newest| *newest = offset.max(*newest)).or_insert(offset);
+        }
+    }
+
+    /// A batch that is still there although the marker of its transaction is gone.
+    fn orphan(&self, found: &Content, offsets: Range<Offset>) -> Option<Offset> {
+        let gone = self.markers.range(offsets.clone()).filter(|(marker, _)| !found.contains_key(marker));
+        gone.flat_map(|(_, batches)| batches).find(|base| offsets.contains(base) && found.contains_key(base)).copied()
     }
 
     /// Whether a cleaner may have left `left` of a committed batch; `None`: nothing. `expired`: the tombstones that it was allowed to take.
@@ -73,8 +107,13 @@ impl Keys {
     }
 
     fn may_go(&self, record: &Record, expired: &BTreeSet<Offset>) -> bool {
+        if self.markers.contains_key(&record.offset) {
+            return expired.contains(&record.offset);
+        }
         let newest = record.payload.key.as_ref().and_then(|key| self.newest.get(key));
-        newest.is_some_and(|newest| *newest > record.offset) || (record.payload.value.is_none() && expired.contains(&record.offset))
+        self.aborted.contains(&record.offset)
+            || newest.is_some_and(|newest| *newest > record.offset)
+            || (record.payload.value.is_none() && expired.contains(&record.offset))
     }
 }
 
@@ -110,7 +149,7 @@ impl Tombstones {
         self.gone.split_off(&header.base_offset);
         self.cleaned = self.cleaned.min(header.base_offset);
         let horizon = header.delete_horizon().map(|horizon| horizon.0);
-        let tombstones = records_of(batch).into_iter().filter(|record| record.payload.value.is_none());
+        let tombstones = records_of(batch).into_iter().filter(|record| record.payload.value.is_none() || header.is_control());
         self.waiting.extend(tombstones.map(|record| (record.offset, horizon)));
     }
 
@@ -189,7 +228,7 @@ impl Oracle {
             let verdict = on_disk(disk, &partition.folder()).and_then(|found| {
                 let gone = self.compare_log(node, partition, &found)?;
                 // Groups are rebuilt from whole logs, which takes long.
-                if only.is_none() && partition.owner == Owner::Groups {
+                if only.is_none() && &*partition.topic == OFFSETS_TOPIC {
                     self.compare_groups(node, partition, &found)?;
                 }
                 self.seen(node).replicas.entry(partition.id).or_default().tombstones.gone = gone;
@@ -223,6 +262,9 @@ impl Oracle {
                     show::or_none(left)
                 ));
             }
+        }
+        if let Some(base) = keys.orphan(found, all.clone()) {
+            return Err(format!("the batch at offset {base} has outlived the marker of its transaction"));
         }
         match found.range(all).find(|(base, _)| !replica.content.contains_key(base)) {
             Some((base, stray)) => Err(format!("offset {base} holds a batch that was never appended [{stray}]")),

@@ -28,7 +28,7 @@ use klamm_core::id::{BrokerId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_core::invariant::{self, Given, Rising, Verdict};
 use klamm_core::partition::isr::Isr;
 use klamm_core::partition::leader::Leader;
-use klamm_core::partition::{Partition, PartitionId};
+use klamm_core::partition::{Owner, Partition, PartitionId, TRANSACTIONS_TOPIC};
 use klamm_core::quorum::{Election, Replica as Voter};
 use klamm_core::store::StoreOp;
 use klamm_core::wire::api::fetch::PartitionData;
@@ -491,7 +491,9 @@ impl Oracle {
         let before = truth.high;
         truth.compare(replica, high, led)?;
         let mut committed = truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
-        committed.try_for_each(|batch| self.reference.commit(partition.id, partition.owner, batch))
+        // To the model, the transaction coordinator's log is one like any other.
+        let owner = if &*partition.topic == TRANSACTIONS_TOPIC { Owner::Clients } else { partition.owner };
+        committed.try_for_each(|batch| self.reference.commit(partition.id, owner, batch))
     }
 
     fn see_leader(&mut self, node: u32, partition: &Partition, leader: &Leader, isr: &Isr) -> Verdict {

@@ -108,6 +108,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::SpoiltProducersNone | M::SpoiltEpochsNone => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
+        M::AbortIndexTrusted => Profile::Spoilt,
         M::DivergedForEver => Profile::Unclean,
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
         _ => Profile::General,
@@ -129,6 +130,8 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::SpoiltProducersNone => 1,
         M::TailsGrow | M::ProducersForgotten | M::SegmentsStay | M::LaggardsStay | M::StartForgotten => 1,
         M::SettingsOutlive | M::EmptiedExpires | M::LivingDeleted | M::LookupTakenForNone => 1,
+        M::LateEndTxn | M::LateProduce | M::InitPidNoAbort | M::ReadPastLso | M::AbortIndexStopsEarly | M::AbortIndexTrusted => 1,
+        M::SnapshotForgetsOpenTxn | M::MarkerRemovedEarly | M::CleanPastLso => 1,
         _ => 3,
     }
 }

@@ -1,16 +1,18 @@
 //! A group is an offset for each partition and a share for each member, as the committed records of `__consumer_offsets` say.
 
-use super::{Answerer, Moment};
+use super::{Answerer, Moment, records_of};
 use bytes::Bytes;
-use klamm_core::id::{Offset, PartitionIndex, Uuid};
+use klamm_core::id::{Offset, PartitionIndex, ProducerId, Uuid};
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::PartitionId;
 use klamm_core::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
 use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
 use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
+use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Payload;
 use klamm_core::wire::records::coordinator::CoordinatorRecord as Record;
+use klamm_core::wire::records::marker::Marker;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A map that remembers what it held.
@@ -54,11 +56,37 @@ impl Group {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Groups(BTreeMap<String, Group>);
+pub(super) struct Groups {
+    groups: BTreeMap<String, Group>,
+    /// The records of open transactions, in the order of their logs.
+    pending: Vec<(PartitionId, ProducerId, Payload)>,
+}
 
 impl Groups {
+    /// A transaction's record takes effect with its marker, unless a later record with the same key already has.
+    pub(super) fn commit(&mut self, now: Moment, home: PartitionId, batch: &Batch) -> Verdict {
+        let (header, mut payloads) = (batch.header(), records_of(batch).into_iter().map(|record| record.payload));
+        if let Some(marker) = Marker::of(batch) {
+            while let Some(at) = self.pending.iter().position(|(log, producer, _)| (*log, *producer) == (home, marker.producer)) {
+                let (.., payload) = self.pending.remove(at);
+                if marker.is_commit {
+                    self.pending.extract_if(..at, |(.., earlier)| earlier.key == payload.key).for_each(drop);
+                    self.apply(now, home, payload)?;
+                }
+            }
+        } else if header.is_transactional() {
+            self.pending.extend(payloads.map(|payload| (home, header.producer_id, payload)));
+        } else {
+            payloads.try_for_each(|payload| {
+                self.pending.retain(|(.., earlier)| earlier.key != payload.key);
+                self.apply(now, home, payload)
+            })?;
+        }
+        Ok(())
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all records, those that members are told of")]
-    pub(super) fn apply(&mut self, now: Moment, home: PartitionId, Payload { key, value, .. }: Payload) -> Verdict {
+    fn apply(&mut self, now: Moment, home: PartitionId, Payload { key, value, .. }: Payload) -> Verdict {
         let record = Record::decode(key.unwrap_or_default(), value).ok().flatten().ok_or("cannot decode a group coordinator record")?;
         match record {
             Record::OffsetCommit(key, value) => {
@@ -80,13 +108,13 @@ impl Groups {
     }
 
     fn at(&mut self, home: PartitionId, name: String) -> &mut Group {
-        self.0.entry(name).or_insert(Group::new(Some(home)))
+        self.groups.entry(name).or_insert(Group::new(Some(home)))
     }
 
     /// A group, and the oldest moment of it that an answer may show.
     fn of(&self, name: &str, asked: Moment, by: &impl Answerer) -> (&Group, Moment) {
         static NONE: Group = Group::new(None);
-        let group = self.0.get(name).unwrap_or(&NONE);
+        let group = self.groups.get(name).unwrap_or(&NONE);
         (group, group.home.and_then(|home| by.leads(home)).map_or(0, |_| asked))
     }
 

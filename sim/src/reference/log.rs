@@ -2,6 +2,7 @@
 
 use super::{Answerer, Moment, records_of};
 use crate::by_offset::count_before;
+use crate::plan::transactions::KEYED;
 use crate::show;
 use crate::workload::compacted;
 use klamm_core::id::Offset;
@@ -123,7 +124,8 @@ impl Logs {
                 log.ends(known.map_or(Offset::ZERO, BatchHeader::next_offset), answer.high_watermark).map_err(words)?;
                 // Within a fetch session an offset is named only when it changes.
                 let from = wanted.clone().find(|wanted| wanted.partition == id.index).map(|wanted| wanted.fetch_offset);
-                log.reads(from, answer, name == compacted::TOPIC).or_else(|what| if by.is_rotten() { Ok(()) } else { Err(words(what)) })?;
+                log.reads(from, answer, [compacted::TOPIC, KEYED].contains(&name))
+                    .or_else(|what| if by.is_rotten() { Ok(()) } else { Err(words(what)) })?;
             }
         }
         Ok(())
@@ -140,7 +142,7 @@ impl Logs {
         for (topic, answers) in request.topics.iter().zip(&response.topics).filter(|_| request.replica_id.0 == -1) {
             for (wanted, answer) in topic.partitions.iter().zip(&answers.partitions).filter(|(_, answer)| answer.error_code.is_none()) {
                 let Some(id) = by.partition(&topic.name, Default::default(), wanted.partition_index) else { continue };
-                let is_fresh = wanted.timestamp == LATEST && by.leads(id).is_some();
+                let is_fresh = wanted.timestamp == LATEST && request.isolation_level == 0 && by.leads(id).is_some();
                 let least = if is_fresh { self.of(id).as_of(asked).end() } else { Offset::UNKNOWN };
                 self.of(id).ends(least, answer.offset).map_err(|what| format!("{}-{}: {what}", topic.name, id.index))?;
             }

@@ -60,7 +60,7 @@ impl Reference {
         self.now += 1;
         match owner {
             Owner::Controller => return Ok(()),
-            Owner::Groups => records_of(batch).into_iter().try_for_each(|record| self.groups.apply(self.now, id, record.payload))?,
+            Owner::Groups => self.groups.commit(self.now, id, batch)?,
             Owner::Clients => {}
         }
         self.logs.append(self.now, id, batch)

@@ -3,6 +3,7 @@
 use super::{ADMIN, FIRST_PRODUCER, Player, SECOND, keys, may_lose_side, reading, side_keys, side_reading};
 use crate::actor::{ClientId, node_address};
 use crate::chance::{Chance, Matter};
+use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::plan::{CompactionKnobs, DRIFT_MAX, Fault, GroupKnobs, Plan, ProducerKnobs, TopicKnobs};
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::compacted::{self, reader::Reader as KeyReader, writer::Writer as KeyWriter};
@@ -25,7 +26,7 @@ use crate::workload::throttle::Throttle;
 use crate::workload::times::Times;
 use crate::workload::trim::Trim;
 use crate::workload::voters::Voters;
-use crate::workload::{Book, PARTITIONS};
+use crate::workload::{Book, PARTITIONS, transactions};
 use klamm_core::client::consumer::{GroupConfig, Protocol};
 use klamm_core::client::io::{Address, Common};
 use klamm_core::client::producer::{Acks, Config as ProducerConfig};
@@ -85,6 +86,7 @@ pub(crate) fn cast(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance
     cast.extend(soloists(plan, &at, book));
     cast.extend(dir_movers(plan, &at, book));
     cast.extend(of_compacted(plan, &at, book));
+    cast.extend(transactions::clients(plan, &at, book));
     if plan.nodes > 1 {
         cast.extend(questioners(plan, &at, book));
     }
@@ -146,7 +148,20 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
     let (name, configs) = (sequence::TOPIC.to_owned(), topic_configs(&kept, &knobs));
     all.push(NewTopic { name, partitions: PARTITIONS, replication: plan.replication, configs });
     all.extend(plan.compaction.map(|compaction| compacted_topic(plan, &knobs, &compaction)));
+    all.extend(plan.transactions().into_iter().flat_map(|_| transaction_topics(plan, &knobs)));
     all
+}
+
+fn transaction_topics(plan: &Plan, knobs: &TopicKnobs) -> [NewTopic; 3] {
+    let topic = |name: &str, mut configs: Vec<_>, policy: &str| {
+        configs.extend([("cleanup.policy", policy.to_owned()), ("message.timestamp.after.max.ms", i64::MAX.to_string())]);
+        NewTopic { name: name.to_owned(), partitions: PARTITIONS, replication: plan.replication, configs }
+    };
+    let kept = || topic_configs(&Plan { trim: None, ..plan.clone() }, knobs);
+    let segment_bytes = plan.compaction.map_or(plan.segment_bytes, |compaction| compaction.segment_bytes);
+    let keyed = topic_configs(&Plan { segment_bytes, ..plan.clone() }, knobs);
+    let policy = if plan.compaction.is_some() { "compact,delete" } else { "delete" };
+    [topic(INPUT, kept(), "delete"), topic(OUTPUT, kept(), "delete"), topic(KEYED, keyed, policy)]
 }
 
 fn compacted_topic(plan: &Plan, knobs: &TopicKnobs, compaction: &CompactionKnobs) -> NewTopic {

@@ -70,6 +70,13 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("log.cleaner.backoff.ms", knobs.backoff_ms.to_string()));
         all.push(("log.cleaner.dedupe.buffer.size", knobs.key_bytes.to_string()));
     }
+    if let Some(knobs) = plan.transactions() {
+        all.push(("transaction.state.log.num.partitions", "2".to_owned()));
+        all.push(("transaction.state.log.replication.factor", plan.replication.to_string()));
+        all.extend(plan.compaction.map(|knobs| ("transaction.state.log.segment.bytes", knobs.segment_bytes.to_string())));
+        all.push(("transactional.id.expiration.ms", knobs.id_expiration_ms.to_string()));
+        all.push(("transaction.remove.expired.transaction.cleanup.interval.ms", "1000".to_owned()));
+    }
     if plan.idles {
         all.push(("offsets.retention.minutes", "1".to_owned()));
         all.push(("offsets.retention.check.interval.ms", "1000".to_owned()));

@@ -31,6 +31,7 @@ impl DirMoves {
     pub fn new(plan: &Plan, node: u32, every: Duration, book: Book) -> Self {
         let mut topics: Vec<String> = (0..plan.topics.len()).map(|at| format!("t{at}")).collect();
         topics.extend([sequence::TOPIC.to_owned(), "__consumer_offsets".to_owned()]);
+        topics.extend(plan.transaction_topics().map(str::to_owned));
         let rng = rng::stream(plan.seed, &format!("moves between disks of {node}"));
         Self { topics, every, book, rng, next: Instant::default().after(every) }
     }

@@ -20,6 +20,7 @@ pub mod sequence;
 pub mod solo;
 pub mod throttle;
 pub mod times;
+pub(crate) mod transactions;
 pub mod trim;
 pub mod voters;
 pub mod whole;
@@ -81,6 +82,7 @@ pub struct Shared {
     pub in_the_end: BTreeMap<Key, Vec<i64>>,
     /// What is known of each partition of the compacted topic.
     pub compacted: BTreeMap<i32, compacted::Ledger>,
+    pub(crate) transactions: transactions::Ledger,
     /// What is known of each consumer group.
     pub groups: BTreeMap<String, Ledger>,
     /// Processes that read as members of a group.
@@ -150,6 +152,12 @@ impl Shared {
     pub fn keys(&self) -> Vec<Key> {
         self.next_value.keys().copied().collect()
     }
+}
+
+/// Lets processes start once the topics exist.
+pub(crate) fn topics_made(book: &Book) -> crate::process::Gate {
+    let book = book.clone();
+    Box::new(move || book.borrow().topics_made)
 }
 
 /// The topic and partition of a key.

@@ -40,6 +40,7 @@ impl Moves {
         topics.push(sized(&sequence::TOPIC, plan.replication));
         topics.push(sized(&"__consumer_offsets", plan.replication));
         topics.extend(plan.compaction.map(|_| sized(&compacted::TOPIC, plan.replication)));
+        topics.extend(plan.transaction_topics().map(|topic| sized(&topic, plan.replication)));
         let nodes: Vec<BrokerId> = plan.brokers().map(|node| BrokerId(node as i32)).collect();
         // Where the only copy may be the one that is gone, or rots.
         let least = if plan.loses_a_copy() || plan.rots() { nodes.len().min(2) } else { 1 };

@@ -120,7 +120,13 @@ fn client_topic(cx: &Context, name: &str) -> CreatableTopic {
 fn offsets_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
     let config = cx.config();
     let factor = replication_factor(cx, metadata, OFFSETS_FACTOR, config.offsets_replication_factor);
-    coordinator_topic(OFFSETS_TOPIC, config.offsets_partitions, factor, config.offsets_segment_bytes.into(), &[("compression.type", "producer")])
+    coordinator_topic(
+        OFFSETS_TOPIC,
+        config.offsets_partitions,
+        factor,
+        config.offsets_segment_bytes.into(),
+        &[("compression.type", "producer")],
+    )
 }
 
 fn transactions_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
@@ -132,13 +138,25 @@ fn transactions_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopi
     coordinator_topic(TRANSACTIONS_TOPIC, partitions, factor, number("transaction.state.log.segment.bytes"), &configs)
 }
 
-fn coordinator_topic(name: &str, num_partitions: i32, replication_factor: i16, segment_bytes: i64, more: &[(&str, &str)]) -> CreatableTopic {
+fn coordinator_topic(
+    name: &str,
+    num_partitions: i32,
+    replication_factor: i16,
+    segment_bytes: i64,
+    more: &[(&str, &str)],
+) -> CreatableTopic {
     // Below the minimum of `segment.bytes`, Kafka's key for tests is needed.
     let segment_key = if segment_bytes < 1 << 20 { "internal.segment.bytes" } else { "segment.bytes" };
     let segment_bytes = segment_bytes.to_string();
     let configs = [&[("cleanup.policy", "compact")], more, &[(segment_key, &segment_bytes)]].concat();
     let config = |(name, value): (&str, &str)| CreatableTopicConfig { name: name.to_owned(), value: Some(value.to_owned()) };
-    CreatableTopic { name: name.to_owned(), num_partitions, replication_factor, configs: configs.into_iter().map(config).collect(), ..Default::default() }
+    CreatableTopic {
+        name: name.to_owned(),
+        num_partitions,
+        replication_factor,
+        configs: configs.into_iter().map(config).collect(),
+        ..Default::default()
+    }
 }
 
 /// With Kafka's default of three, groups and transactions would never work on one or two nodes. So an unset factor is limited to the number of brokers, but only once

@@ -95,7 +95,9 @@ impl Connection {
         match cx.phase() {
             Phase::Running => true,
             // A controller need not be a broker, and then stays in this phase.
-            Phase::Joining => cx.config().is_controller(self.listener) || (request.extension().is_none() && is_served_while_joining(&request.body)),
+            Phase::Joining => {
+                cx.config().is_controller(self.listener) || (request.extension().is_none() && is_served_while_joining(&request.body))
+            }
             // New requests would keep a stopping node from ever finishing.
             Phase::Loading | Phase::Stopping => false,
         }

@@ -88,12 +88,19 @@ impl Api {
     }
 
     /// Takes the next request whose turn has come on its connection.
-    pub(crate) fn next_request(&mut self, cx: &Context, image: &Image, replicas: &ReplicaManager, groups: &GroupRuntime) -> Option<(Token, QueuedRequest)> {
+    pub(crate) fn next_request(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        replicas: &ReplicaManager,
+        groups: &GroupRuntime,
+    ) -> Option<(Token, QueuedRequest)> {
         self.connections.next_request(cx, |conn, request| {
             if let Some(extension) = request.extension().filter(|extension| extension.key() == ExtensionKey::TxnOffsetCommit)
                 && let Some(ExtensionRequest::TxnOffsetCommit(body)) = request.extension_body()
             {
-                let (writer, partition) = (transactions::offsets::writer(extension.version(), &body), groups.loaded_partition(image, &body.group_id));
+                let (writer, partition) =
+                    (transactions::offsets::writer(extension.version(), &body), groups.loaded_partition(image, &body.group_id));
                 return self.verifier.admits(cx, image, replicas, conn, writer, partition.into_iter());
             }
             self.produce.gate.admits(cx, image, replicas, conn, request)

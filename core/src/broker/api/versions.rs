@@ -39,8 +39,10 @@ pub(crate) fn describe(cx: &Context, metadata: &MetadataManager, origin: Origin,
     let is_dynamic = |quorum: &Quorum| quorum.voters().iter().all(|voter| voter.directory != Uuid::ZERO);
     let kraft = metadata.quorum().is_some_and(is_dynamic).then_some((KRAFT_FEATURE, KRAFT_VERSIONS.max_supported_version));
     let is_controller = origin.is_controller_listener(cx);
-    let mut api_keys: Vec<_> = ApiKey::ALL.iter().filter(|key| is_served_on_listener(**key, is_controller)).map(|key| range(*key)).collect();
-    let extension = |key: &ExtensionKey| ApiVersion { api_key: key.number(), min_version: *key.versions().start(), max_version: *key.versions().end() };
+    let mut api_keys: Vec<_> =
+        ApiKey::ALL.iter().filter(|key| is_served_on_listener(**key, is_controller)).map(|key| range(*key)).collect();
+    let extension =
+        |key: &ExtensionKey| ApiVersion { api_key: key.number(), min_version: *key.versions().start(), max_version: *key.versions().end() };
     api_keys.extend(ExtensionKey::ALL.iter().filter(|_| !is_controller).map(extension));
     api_keys.sort_by_key(|api| api.api_key);
     ApiVersionsResponse {

@@ -150,7 +150,10 @@ impl MarkerSender {
             name: tasks[0].topic.to_string(),
             partition_indexes: tasks.iter().map(|task| task.index).collect(),
         };
-        WritableTxnMarker { topics: tasks.chunk_by(|a, b| a.topic == b.topic).map(topic).collect(), ..self.endings[&tasks[0].ending].marker }
+        WritableTxnMarker {
+            topics: tasks.chunk_by(|a, b| a.topic == b.topic).map(topic).collect(),
+            ..self.endings[&tasks[0].ending].marker
+        }
     }
 
     pub(crate) fn awaits_call(&self, call: CallId) -> bool {
@@ -160,7 +163,8 @@ impl MarkerSender {
     pub(crate) fn on_response(&mut self, cx: &Context, call: CallId, outcome: &CallOutcome) {
         let Some((broker, mut tasks)) = self.calls.take(call) else { return };
         self.busy.remove(&broker);
-        let markers = if let Some(ExtensionResponse::WriteTxnMarkers(response)) = extension_response(ExtensionKey::WriteTxnMarkers, outcome) {
+        let markers = if let Some(ExtensionResponse::WriteTxnMarkers(response)) = extension_response(ExtensionKey::WriteTxnMarkers, outcome)
+        {
             response.markers
         } else {
             // Its partitions may have other leaders by now.
@@ -168,7 +172,8 @@ impl MarkerSender {
             Vec::new()
         };
         // The results are in the order of the request.
-        let mut codes = markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions).map(|result| result.error_code);
+        let mut codes =
+            markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions).map(|result| result.error_code);
         for task in tasks {
             match codes.next() {
                 // A later epoch has reached the partition, so this transaction has ended there.

@@ -3,6 +3,8 @@
 mod gauges;
 mod readiness;
 mod summary;
+mod transactions;
 
 pub use gauges::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges};
 pub(super) use summary::summary;
+pub use transactions::TransactionGauges;

@@ -103,7 +103,7 @@ impl Group {
     }
 
     /// Whether the application chooses its partitions itself. Who subscribed and was turned away is no member, and does not.
-    fn by_hand(&self) -> bool {
+    pub(super) fn by_hand(&self) -> bool {
         matches!(self.member.phase, Phase::Out) && self.member.topics.is_empty()
     }
 

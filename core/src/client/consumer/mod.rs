@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::io::{Common, Effect, Input};
 use super::links::{LinkEffect, Outcome};
 use super::producer::Token;
-use super::{Topic, TopicPartition};
+use super::{GroupOffsets, Topic, TopicPartition};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset};
 use crate::rng::stream;
@@ -366,6 +366,20 @@ impl Consumer {
     #[must_use]
     pub fn membership(&self) -> Option<(&str, i32, &BTreeSet<TopicPartition>)> {
         self.group.as_ref()?.membership()
+    }
+
+    /// The positions after the records that were handed on, for a transaction to commit. `None` without a group, or if the member has lost its
+    /// partitions.
+    ///
+    /// Take them as soon as `Event::Records` arrives. Later the member may be in a generation in which others have read the same records.
+    #[must_use]
+    pub fn group_offsets(&self) -> Option<GroupOffsets> {
+        let (config, group) = self.config.group.as_ref().zip(self.group.as_ref())?;
+        let (member, generation) =
+            if group.by_hand() { ("", -1) } else { group.membership().map(|(id, generation, _)| (id, generation))? };
+        let offsets = self.positions().filter_map(|(part, position)| Some((part.clone(), position?))).collect();
+        let instance = config.instance.clone().filter(|_| generation >= 0);
+        Some(GroupOffsets { group: config.id.clone(), member: member.to_owned(), instance, generation, offsets })
     }
 
     fn command(&mut self, now: Instant, command: Command) {

@@ -4,7 +4,7 @@
 //! sequence numbers must be reset, a record that may already be written fails with an indeterminate outcome. The producer never blocks: it
 //! rejects records when its buffer is full. See `queue.rs` for batching, `place.rs` for partitioning and `send.rs` for requests.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::cluster::Cluster;
@@ -23,6 +23,7 @@ mod queue;
 mod send;
 #[cfg(test)]
 mod tests;
+pub mod transactional;
 
 use place::Chooser;
 pub use queue::Token;
@@ -209,8 +210,23 @@ enum Identity {
 /// The parent's note on a call.
 #[derive(Clone, Debug)]
 enum Note {
-    Produce { broker: BrokerId, batches: Vec<(TopicPartition, BatchNo)> },
+    Produce {
+        broker: BrokerId,
+        batches: Vec<(TopicPartition, BatchNo)>,
+    },
     InitProducerId,
+    /// A request of the transactional producer that wraps this one.
+    Transaction(transactional::Call),
+}
+
+/// What a transactional producer lets the producer send.
+#[derive(Clone, Debug)]
+struct Scope {
+    transactional_id: String,
+    /// In transaction version 2, a batch adds its partition to the transaction.
+    is_v2: bool,
+    /// Otherwise only these partitions may be written to.
+    added: BTreeSet<TopicPartition>,
 }
 
 #[derive(Clone, Debug)]
@@ -228,6 +244,7 @@ pub struct Producer {
     queues: BTreeMap<TopicPartition, Queue>,
     topics: BTreeMap<Topic, Chooser>,
     identity: Identity,
+    scope: Option<Scope>,
     /// Bytes that count against the buffer.
     buffered: usize,
     in_flight: BTreeMap<BrokerId, usize>,
@@ -255,6 +272,7 @@ impl Producer {
             queues: BTreeMap::new(),
             topics: BTreeMap::new(),
             identity,
+            scope: None,
             buffered: 0,
             in_flight: BTreeMap::new(),
             stalled: BTreeMap::new(),
@@ -281,16 +299,18 @@ impl Producer {
             Input::App(Command::Flush { token }) => self.flushes.push_back(Flush { token, before: self.serial }),
             Input::App(Command::Close) => return self.close(),
             Input::Tick | Input::Connected { .. } | Input::Closed { .. } | Input::Answer { .. } | Input::Written { .. } => {
-                for outcome in self.cluster.absorb(now.at, input) {
-                    match outcome {
-                        Outcome::Answered { of, response } => self.answered(now.at, of, &response),
-                        Outcome::Written { of } => self.left(of),
-                        Outcome::Lost { of } => self.lost(now.at, of),
-                    }
-                }
+                self.cluster.absorb(now.at, input).into_iter().for_each(|outcome| self.on_outcome(now.at, outcome));
             }
         }
         self.drive(now);
+    }
+
+    fn on_outcome(&mut self, now: Instant, outcome: Outcome<Note>) {
+        match outcome {
+            Outcome::Answered { of, response } => self.answered(now, of, &response),
+            Outcome::Written { of } => self.left(of),
+            Outcome::Lost { of } => self.lost(now, of),
+        }
     }
 
     /// The next thing to do; `None` until the next input.
@@ -339,7 +359,10 @@ impl Producer {
         self.place_waiting(now);
         self.expire(now.at);
         self.ask_for_identity(now.at);
-        self.mend(now.at);
+        // In a transaction, only the coordinator bumps the epoch.
+        if self.scope.is_none() {
+            self.mend(now.at);
+        }
         self.send(now.at);
         self.tell_flushed();
         self.wake = self.next_deadline(now.at);

@@ -35,7 +35,7 @@ pub(super) struct Waiting {
     partition: Option<PartitionIndex>,
     timestamp: Timestamp,
     payload: Payload,
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 impl Chooser {

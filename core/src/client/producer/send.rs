@@ -17,6 +17,7 @@ use crate::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdRe
 use crate::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData};
 use crate::wire::batch::{Batch, Compression};
 use crate::wire::frame::Records;
+use crate::wire::record::into_transaction;
 use crate::wire::{Request, Response};
 
 /// A batch on its way into a request.
@@ -96,7 +97,8 @@ impl Producer {
         let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
         let mut leaderless = false;
         for (part, queue) in &self.queues {
-            if queue.candidate(now, linger, overlap).is_none() {
+            let is_in_scope = self.scope.as_ref().is_none_or(|scope| scope.is_v2 || scope.added.contains(part));
+            if queue.candidate(now, linger, overlap).is_none() || !is_in_scope {
                 continue;
             }
             match self.cluster.metadata().leader(part) {
@@ -113,7 +115,8 @@ impl Producer {
     /// Sends to one leader. Answers whether it takes anything at all.
     fn send_to(&mut self, now: Instant, leader: BrokerId, parts: &[TopicPartition], line: Line) -> bool {
         let peer = Peer::Broker(leader);
-        let Some(version) = self.cluster.ready(now, peer, Versions::PRODUCE) else { return false };
+        let api = if self.scope.as_ref().is_some_and(|scope| scope.is_v2) { Versions::PRODUCE_V2 } else { Versions::PRODUCE };
+        let Some(version) = self.cluster.ready(now, peer, api) else { return false };
         let speaks_codec = |version: &i16| self.config.compression != Compression::Zstd || *version >= 7;
         let Some(version) = version.ok().filter(speaks_codec) else {
             self.refuse(parts, ErrorCode::UNSUPPORTED_VERSION);
@@ -191,6 +194,7 @@ impl Producer {
             if topic_data.last().is_none_or(|topic| *topic.name != *part.topic) {
                 topic_data.push(TopicProduceData { name: part.topic.to_string(), ..Default::default() });
             }
+            let batch = if self.scope.is_some() { into_transaction(&batch) } else { batch };
             let records = Some(batch.pieces().cloned().collect::<Records>());
             let topic = topic_data.last_mut().expect("one was just pushed");
             topic.partition_data.push(PartitionProduceData { index: part.partition, records });
@@ -201,7 +205,7 @@ impl Producer {
             Acks::All => -1,
         };
         let timeout_ms = i32::try_from(self.config.common.request_timeout.as_millis()).unwrap_or(i32::MAX);
-        ProduceRequest { transactional_id: None, acks, timeout_ms, topic_data }
+        ProduceRequest { transactional_id: self.scope.as_ref().map(|scope| scope.transactional_id.clone()), acks, timeout_ms, topic_data }
     }
 
     pub(super) fn answered(&mut self, now: Instant, of: Note, response: &Response) {
@@ -215,6 +219,7 @@ impl Producer {
     pub(super) fn lost(&mut self, now: Instant, of: Note) {
         match of {
             Note::InitProducerId => self.identified(now, None),
+            Note::Transaction(_) => {}
             Note::Produce { broker, batches } => {
                 self.landed(broker);
                 for (part, no) in batches {

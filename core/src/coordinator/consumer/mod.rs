@@ -32,8 +32,8 @@ pub use change::{Change, Epoch};
 pub use classic::{Speaker, Spoken};
 pub use heartbeat::{Beat, Beaten};
 pub use leave::Leave;
-pub(crate) use wanted::Matcher;
 pub use member::{Classic, Current, Holding, Member, Parts, Progress, Subscription, parts};
+pub(crate) use wanted::Matcher;
 
 use super::group::{MemberId, Sessions};
 use super::{GroupConfig, Topics};

@@ -3,6 +3,7 @@
 use super::{assert_page_is_current, table};
 use crate::node::{Folder, ask, at, start, stop};
 use klamm_core::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use klamm_core::wire::extension::ExtensionKey;
 use klamm_core::wire::{ApiKey, Response};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -14,12 +15,14 @@ async fn reference_is_current() {
     let controller = api_versions(&at(&node, "CONTROLLER")).await;
     stop(node).await;
 
-    let served = |response: &ApiVersionsResponse, api: ApiKey| {
-        if response.api_keys.iter().any(|listed| listed.api_key == api.number()) { "yes" } else { "no" }.to_owned()
+    let served = |response: &ApiVersionsResponse, key: i16| {
+        if response.api_keys.iter().any(|listed| listed.api_key == key) { "yes" } else { "no" }.to_owned()
     };
-    let apis = ApiKey::ALL.iter().map(|&api| {
-        let versions = range(*api.versions().start(), *api.versions().end());
-        [api.number().to_string(), api.name().to_owned(), versions, served(&broker, api), served(&controller, api)]
+    let mut apis: Vec<_> = ApiKey::ALL.iter().map(|api| (api.number(), api.name(), api.versions())).collect();
+    apis.extend(ExtensionKey::ALL.iter().map(|api| (api.number(), api.name(), api.versions())));
+    apis.sort_by_key(|(key, ..)| *key);
+    let apis = apis.into_iter().map(|(key, name, versions)| {
+        [key.to_string(), name.to_owned(), range(*versions.start(), *versions.end()), served(&broker, key), served(&controller, key)]
     });
     let apis = table(["Key", "API", "Versions", "Broker listener", "Controller listener"], apis);
     let features =

@@ -169,7 +169,14 @@ struct Target {
 }
 
 impl Target {
-    fn new(image: &Image, replicas: &ReplicaManager, version: i16, body: &ProduceRequest, topic: &TopicProduceData, index: PartitionIndex) -> Self {
+    fn new(
+        image: &Image,
+        replicas: &ReplicaManager,
+        version: i16,
+        body: &ProduceRequest,
+        topic: &TopicProduceData,
+        index: PartitionIndex,
+    ) -> Self {
         let id =
             if version >= 13 { Some(PartitionId { topic: topic.topic_id, index }) } else { replicas.resolve(image, &topic.name, index) };
         Self { id, version, acks: body.acks, has_transactional_id: body.transactional_id.is_some() }

@@ -24,7 +24,11 @@ fn producer_of(header: &BatchHeader) -> Producer {
 }
 
 /// The producer of a request's first transactional batch, and the partitions that it writes to.
-pub(crate) fn transactional_writes<'a>(image: &Image, replicas: &ReplicaManager, request: &'a QueuedRequest) -> Option<(Writer<'a>, Vec<PartitionId>)> {
+pub(crate) fn transactional_writes<'a>(
+    image: &Image,
+    replicas: &ReplicaManager,
+    request: &'a QueuedRequest,
+) -> Option<(Writer<'a>, Vec<PartitionId>)> {
     let Request::Produce(body) = &request.body else { return None };
     let (transactional_id, version) = (body.transactional_id.as_deref()?, request.header.version);
     let targets = body.topic_data.iter().flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data.index)));
@@ -41,7 +45,14 @@ pub(crate) fn transactional_writes<'a>(image: &Image, replicas: &ReplicaManager,
 }
 
 /// Whether a transactional batch may be appended, with the errors that clients of `version` know.
-pub(super) fn check(verifier: &Verifier, conn: ConnId, version: i16, id: PartitionId, log: &Log, header: &BatchHeader) -> Result<(), Refused> {
+pub(super) fn check(
+    verifier: &Verifier,
+    conn: ConnId,
+    version: i16,
+    id: PartitionId,
+    log: &Log,
+    header: &BatchHeader,
+) -> Result<(), Refused> {
     let producer = producer_of(header);
     verifier.verdict(conn, id, log, producer).map_err(|code| match code {
         ErrorCode::TRANSACTION_ABORTABLE if version < KNOWS_ABORTABLE => {

@@ -14,8 +14,8 @@ use crate::transaction::{Operation, Part, Partitions, Producer, Reply};
 use crate::wire::Response;
 use crate::wire::api::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use crate::wire::api::add_partitions_to_txn::{
-    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTopic,
-    AddPartitionsToTxnTopicResult, AddPartitionsToTxnTransaction,
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTopicResult, AddPartitionsToTxnTransaction,
 };
 use crate::wire::api::describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState};
 use crate::wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
@@ -99,7 +99,9 @@ impl CoordinatorRequest {
 
     fn response(self, image: &Image, version: i16, outcomes: Vec<Outcome>) -> Response {
         // Older versions do not know the error.
-        let code = |code: ErrorCode, since: i16| if code == ErrorCode::PRODUCER_FENCED && version < since { ErrorCode::INVALID_PRODUCER_EPOCH } else { code };
+        let code = |code: ErrorCode, since: i16| {
+            if code == ErrorCode::PRODUCER_FENCED && version < since { ErrorCode::INVALID_PRODUCER_EPOCH } else { code }
+        };
         let (error_code, Producer { id: producer_id, epoch: producer_epoch }) = match outcomes.first() {
             Some(Ok(Reply::Producer(producer))) => (ErrorCode::NONE, *producer),
             other => {
@@ -109,15 +111,18 @@ impl CoordinatorRequest {
         };
         let response: ExtensionResponse = match self {
             Self::Init(_) => {
-                return InitProducerIdResponse { error_code: code(error_code, 4), producer_id, producer_epoch, ..Default::default() }.into();
+                return InitProducerIdResponse { error_code: code(error_code, 4), producer_id, producer_epoch, ..Default::default() }
+                    .into();
             }
             Self::AddOffsets(_) => AddOffsetsToTxnResponse { error_code: code(error_code, 2), throttle_time_ms: 0 }.into(),
             Self::End(_) => EndTxnResponse { error_code: code(error_code, 2), producer_id, producer_epoch, throttle_time_ms: 0 }.into(),
             Self::AddPartitions(all) => {
                 let outcomes = outcomes.into_iter().map(|outcome| outcome.map_err(|error| code(error, 2)));
-                let mut results: Vec<_> = all.into_iter().zip(outcomes).map(|(txn, outcome)| add_result(image, version, txn, &outcome)).collect();
+                let mut results: Vec<_> =
+                    all.into_iter().zip(outcomes).map(|(txn, outcome)| add_result(image, version, txn, &outcome)).collect();
                 let only = results.pop_if(|_| version < 4).map(|result| result.topic_results).unwrap_or_default();
-                AddPartitionsToTxnResponse { results_by_transaction: results, results_by_topic_v3_and_below: only, ..Default::default() }.into()
+                AddPartitionsToTxnResponse { results_by_transaction: results, results_by_topic_v3_and_below: only, ..Default::default() }
+                    .into()
             }
             Self::Describe(ids) => {
                 let transaction_states = ids.into_iter().zip(outcomes).map(|(id, outcome)| description(id, outcome)).collect();
@@ -152,7 +157,8 @@ impl CoordinatorHandler {
         Origin { token, version, .. }: Origin,
         request: CoordinatorRequest,
     ) {
-        let patience = if matches!(request, CoordinatorRequest::AddPartitions(_)) && version >= 4 { BROKER_PATIENCE } else { CLIENT_PATIENCE };
+        let patience =
+            if matches!(request, CoordinatorRequest::AddPartitions(_)) && version >= 4 { BROKER_PATIENCE } else { CLIENT_PATIENCE };
         let (mut outcomes, mut waiting) = (Vec::new(), 0);
         transactions.run(cx, image, replicas, |coordinator, now| {
             coordinator.set_v2(is_transaction_v2(image));
@@ -199,12 +205,18 @@ fn add_operation(image: &Image, version: i16, txn: &AddPartitionsToTxnTransactio
         partitions.entry(topic.name.clone()).or_default().extend(&topic.partitions);
     }
     let producer = Producer { id: txn.producer_id, epoch: txn.producer_epoch };
-    Ok(if txn.verify_only { Operation::Verify { producer, partitions } } else { Operation::Add { producer, partitions, is_v2: version >= 4 } })
+    Ok(if txn.verify_only {
+        Operation::Verify { producer, partitions }
+    } else {
+        Operation::Add { producer, partitions, is_v2: version >= 4 }
+    })
 }
 
 fn add_result(image: &Image, version: i16, txn: AddPartitionsToTxnTransaction, outcome: &Outcome) -> AddPartitionsToTxnResult {
     let code = |topic: &str, index| match outcome {
-        Ok(Reply::Missing(missing)) if missing.get(topic).is_some_and(|indexes| indexes.contains(&index)) => ErrorCode::TRANSACTION_ABORTABLE,
+        Ok(Reply::Missing(missing)) if missing.get(topic).is_some_and(|indexes| indexes.contains(&index)) => {
+            ErrorCode::TRANSACTION_ABORTABLE
+        }
         Ok(_) => ErrorCode::NONE,
         Err(code @ ErrorCode::OPERATION_NOT_ATTEMPTED) => partition_error(image, version, topic, index).unwrap_or(*code),
         Err(code) => *code,

@@ -9,23 +9,35 @@ use crate::id::{Offset, PartitionIndex, Sequence};
 use crate::log::producers::Producers;
 use crate::partition::Role;
 use crate::transaction::{Status, TransactionCoordinator};
-use crate::wire::api::describe_producers::{DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse};
+use crate::wire::api::describe_producers::{
+    DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
+};
 use crate::wire::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse, TransactionState};
 use std::collections::BTreeSet;
 
-pub(crate) fn list_transactions(cx: &Context, coordinator: &TransactionCoordinator, body: ListTransactionsRequest) -> ListTransactionsResponse {
+pub(crate) fn list_transactions(
+    cx: &Context,
+    coordinator: &TransactionCoordinator,
+    body: ListTransactionsRequest,
+) -> ListTransactionsResponse {
     try_list(cx, coordinator, body).unwrap_or_else(|error_code| ListTransactionsResponse { error_code, ..Default::default() })
 }
 
-fn try_list(cx: &Context, coordinator: &TransactionCoordinator, body: ListTransactionsRequest) -> Result<ListTransactionsResponse, ErrorCode> {
-    let all = coordinator.transactions().ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
+fn try_list(
+    cx: &Context,
+    coordinator: &TransactionCoordinator,
+    body: ListTransactionsRequest,
+) -> Result<ListTransactionsResponse, ErrorCode> {
+    if coordinator.is_loading_any() {
+        return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+    }
     let pattern = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     let mut matcher = pattern.map(|pattern| Matcher::new(&pattern, 1)).transpose().map_err(|_| ErrorCode::INVALID_REGULAR_EXPRESSION)?;
     let producers: BTreeSet<_> = body.producer_id_filters.into_iter().collect();
     let (states, unknown_state_filters): (BTreeSet<String>, BTreeSet<String>) =
         body.state_filters.iter().cloned().partition(|state| Status::NAMES.contains(&state.as_str()));
     let mut transaction_states = Vec::new();
-    for (id, txn) in all {
+    for (id, txn) in coordinator.transactions() {
         let is_listed = (body.state_filters.is_empty() || states.contains(txn.status.name()))
             && (producers.is_empty() || producers.contains(&txn.producer.id))
             && (body.duration_filter < 0 || cx.wall().0.saturating_sub(txn.started.0) > body.duration_filter);
@@ -36,7 +48,11 @@ fn try_list(cx: &Context, coordinator: &TransactionCoordinator, body: ListTransa
             transaction_states.push(TransactionState { transactional_id: id.to_owned(), producer_id: txn.producer.id, transaction_state });
         }
     }
-    Ok(ListTransactionsResponse { unknown_state_filters: unknown_state_filters.into_iter().collect(), transaction_states, ..Default::default() })
+    Ok(ListTransactionsResponse {
+        unknown_state_filters: unknown_state_filters.into_iter().collect(),
+        transaction_states,
+        ..Default::default()
+    })
 }
 
 /// Followers respond too. A partition is described once, however often it is named.
@@ -56,7 +72,8 @@ pub(crate) fn describe_producers(image: &Image, replicas: &ReplicaManager, body:
 fn producers_of<'a>(image: &Image, replicas: &'a ReplicaManager, topic: &str, index: PartitionIndex) -> Result<&'a Producers, ErrorCode> {
     name::validate(topic).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     let partition = replicas.hosted(image, replicas.resolve(image, topic, index), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    let code = if matches!(partition.role, Role::Offline { .. }) { ErrorCode::KAFKA_STORAGE_ERROR } else { ErrorCode::NOT_LEADER_OR_FOLLOWER };
+    let code =
+        if matches!(partition.role, Role::Offline { .. }) { ErrorCode::KAFKA_STORAGE_ERROR } else { ErrorCode::NOT_LEADER_OR_FOLLOWER };
     Ok(partition.open_log().ok_or(code)?.producers())
 }
 

@@ -61,7 +61,8 @@ impl MarkerHandler {
         }
         let mut codes = Vec::new();
         for written in &request.markers {
-            for (topic, index) in written.topics.iter().flat_map(|topic| topic.partition_indexes.iter().map(|index| (&topic.name, *index))) {
+            for (topic, index) in written.topics.iter().flat_map(|topic| topic.partition_indexes.iter().map(|index| (&topic.name, *index)))
+            {
                 let wait = ProduceWait { token, at: codes.len() };
                 codes.push(match targets.append(cx, written, topic, index) {
                     Ok((id, next)) => (!targets.replicas.await_acks(id, next, true, wait)).then_some(ErrorCode::NONE),
@@ -113,7 +114,13 @@ impl MarkerHandler {
 
 impl MarkerTargets<'_> {
     /// Returns the partition, and the offset that its high watermark must reach.
-    fn append(&mut self, cx: &mut Context, written: &WritableTxnMarker, topic: &str, index: PartitionIndex) -> Result<(PartitionId, Offset), ErrorCode> {
+    fn append(
+        &mut self,
+        cx: &mut Context,
+        written: &WritableTxnMarker,
+        topic: &str,
+        index: PartitionIndex,
+    ) -> Result<(PartitionId, Offset), ErrorCode> {
         let marker = Marker {
             producer: written.producer_id,
             epoch: written.producer_epoch,
@@ -166,6 +173,7 @@ impl PendingMarkers {
             producer_id: marker.producer_id,
             topics: marker.topics.into_iter().map(&mut topic).collect(),
         };
-        ExtensionResponse::from(WriteTxnMarkersResponse { markers: self.request.markers.into_iter().map(marker).collect() }).envelope(self.version)
+        ExtensionResponse::from(WriteTxnMarkersResponse { markers: self.request.markers.into_iter().map(marker).collect() })
+            .envelope(self.version)
     }
 }

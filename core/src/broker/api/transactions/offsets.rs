@@ -12,7 +12,11 @@ use crate::transaction::Producer;
 use crate::wire::api::txn_offset_commit::TxnOffsetCommitRequest;
 
 pub(crate) fn writer(version: i16, body: &TxnOffsetCommitRequest) -> Writer<'_> {
-    Writer { transactional_id: &body.transactional_id, producer: Producer { id: body.producer_id, epoch: body.producer_epoch }, adds: version >= 5 }
+    Writer {
+        transactional_id: &body.transactional_id,
+        producer: Producer { id: body.producer_id, epoch: body.producer_epoch },
+        adds: version >= 5,
+    }
 }
 
 pub(crate) fn commit(
@@ -25,7 +29,9 @@ pub(crate) fn commit(
     body: TxnOffsetCommitRequest,
 ) {
     let leader = groups.loaded_partition(image, &body.group_id).and_then(|id| Some((id, replicas.leader(id)?)));
-    let verified = leader.ok_or(ErrorCode::NOT_COORDINATOR).and_then(|(id, leader)| verifier.verdict(token.conn, id, &leader.log, writer(version, &body).producer));
+    let verified = leader
+        .ok_or(ErrorCode::NOT_COORDINATOR)
+        .and_then(|(id, leader)| verifier.verdict(token.conn, id, &leader.log, writer(version, &body).producer));
     verifier.on_handled(token.conn);
     let caller = Caller { token, version, client: Client::default() };
     groups.run(cx, image, replicas, |groups, now| groups.commit_in_transaction(now, &caller, body, verified, image));

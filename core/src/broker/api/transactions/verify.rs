@@ -192,18 +192,20 @@ impl Verifier {
     pub(crate) fn on_response(&mut self, cx: &Context, connections: &mut Connections, call: CallId, outcome: &CallOutcome) {
         let Some((broker, mut sent)) = self.calls.take(call) else { return };
         self.busy.remove(&broker);
-        let results = if let Some(ExtensionResponse::AddPartitionsToTxn(body)) = extension_response(ExtensionKey::AddPartitionsToTxn, outcome) {
-            body.results_by_transaction
-        } else {
-            // The others would wait as long, for a broker that may no longer be their coordinator.
-            sent.extend(self.queues.remove(&broker).unwrap_or_default());
-            Vec::new()
-        };
+        let results =
+            if let Some(ExtensionResponse::AddPartitionsToTxn(body)) = extension_response(ExtensionKey::AddPartitionsToTxn, outcome) {
+                body.results_by_transaction
+            } else {
+                // The others would wait as long, for a broker that may no longer be their coordinator.
+                sent.extend(self.queues.remove(&broker).unwrap_or_default());
+                Vec::new()
+            };
         // The results are in the order of the request.
         let mut results = results.into_iter();
         for key in sent {
             let topics = results.next().map(|result| result.topic_results).unwrap_or_default();
-            let codes: Vec<ErrorCode> = topics.iter().flat_map(|topic| &topic.results_by_partition).map(|p| p.partition_error_code).collect();
+            let codes: Vec<ErrorCode> =
+                topics.iter().flat_map(|topic| &topic.results_by_partition).map(|p| p.partition_error_code).collect();
             let may_retry = self.checks.get(&key.0).is_some_and(|check| !check.request.verify_only && cx.now() < check.retry_until);
             if may_retry && codes.contains(&ErrorCode::CONCURRENT_TRANSACTIONS) {
                 self.queues.entry(broker).or_default().push(key);

@@ -3,7 +3,7 @@
 use super::shell::{Hold, Shell};
 use klamm_core::client::consumer::{self, Command, Event};
 use klamm_core::client::producer::{self, Failure, NewRecord, Token};
-use klamm_core::client::{Topic, TopicPartition};
+use klamm_core::client::{GroupOffsets, Topic, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::Offset;
 use klamm_core::wire::record::{Payload, Record};
@@ -35,10 +35,7 @@ impl Producer {
     /// It was given up; it may have been written all the same, if the failure says so.
     pub async fn send(&self, topic: &str, key: Option<&str>, value: &str) -> Result<Option<Offset>, Failure> {
         let token = Token(self.next.replace(self.next.get() + 1));
-        let bytes = |text: &str| bytes::Bytes::copy_from_slice(text.as_bytes());
-        let payload = Payload { key: key.map(bytes), value: Some(bytes(value)), headers: Vec::new() };
-        let record = NewRecord { token, topic: topic.into(), partition: None, timestamp: None, payload };
-        self.hold.tell(producer::Command::Send(record));
+        self.hold.tell(producer::Command::Send(record(token, topic, key, value)));
         poll_fn(|cx| {
             self.take_events();
             match self.settled.borrow_mut().remove(&token) {
@@ -65,6 +62,12 @@ impl Producer {
             }
         }
     }
+}
+
+pub(super) fn record(token: Token, topic: &str, key: Option<&str>, value: &str) -> NewRecord {
+    let bytes = |text: &str| bytes::Bytes::copy_from_slice(text.as_bytes());
+    let payload = Payload { key: key.map(bytes), value: Some(bytes(value)), headers: Vec::new() };
+    NewRecord { token, topic: topic.into(), partition: None, timestamp: None, payload }
 }
 
 /// A record, and where it stands.
@@ -136,6 +139,19 @@ impl Consumer {
         }
     }
 
+    /// The offsets after everything that was polled, for [`TransactionalProducer::commit`](super::TransactionalProducer::commit). Take them right
+    /// after `poll`. `None` if the member has lost its partitions.
+    #[must_use]
+    pub fn offsets(&self) -> Option<GroupOffsets> {
+        self.hold.look(consumer::Consumer::group_offsets)
+    }
+
+    /// Leaves the group, so that the other members need not wait for its session to end.
+    pub async fn close(mut self) {
+        self.hold.tell(Command::Close);
+        while self.event().await != Event::Closed {}
+    }
+
     /// Asks the machine for anything that it can do; what comes of it [`event`](Self::event) tells.
     pub fn tell(&mut self, command: Command) {
         self.hold.tell(command);
@@ -143,14 +159,7 @@ impl Consumer {
 
     /// The next thing that the machine tells.
     pub async fn event(&mut self) -> Event {
-        poll_fn(|cx| match self.hold.take_event() {
-            Some(event) => Poll::Ready(event),
-            None => {
-                self.hold.wait(cx.waker());
-                Poll::Pending
-            }
-        })
-        .await
+        self.hold.event().await
     }
 }
 

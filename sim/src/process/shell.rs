@@ -9,8 +9,9 @@ use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::{Instant, Now};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 /// A machine has so many bits for its numbers.
 const BITS: u32 = 32;
@@ -218,6 +219,23 @@ impl<M: Machine + 'static> Hold<M> {
     /// What the machine has told and nobody has taken yet.
     pub(super) fn take_event(&self) -> Option<M::Event> {
         self.slot.borrow_mut().events.pop_front()
+    }
+
+    /// The next thing that the machine tells.
+    pub(super) async fn event(&self) -> M::Event {
+        poll_fn(|cx| {
+            let event = self.take_event();
+            if event.is_none() {
+                self.wait(cx.waker());
+            }
+            event.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Looks at the machine.
+    pub(super) fn look<T>(&self, look: impl FnOnce(&M) -> T) -> T {
+        look(&self.slot.borrow().machine)
     }
 
     /// Wakes `waker` when anything has happened.

@@ -1,15 +1,20 @@
 //! A process of the application: starts, crashes as its seed decides, and starts anew.
 
-use super::client::{Consumer, Producer};
-use super::shell::Shell;
+mod client;
+mod shell;
+mod transactional;
+
+pub use client::{Consumer, Producer, Received};
+pub use transactional::TransactionalProducer;
+
 use crate::actor::{Actor, FromClient, ToClient};
-use crate::workload::Book;
-use klamm_core::client::consumer::{self, GroupConfig, Reset};
+use klamm_core::client::consumer::{self, GroupConfig, Isolation, Reset};
 use klamm_core::client::io::{Address, Common};
 use klamm_core::client::producer;
 use klamm_core::rng;
 use klamm_core::time::{Instant, Now, Timestamp};
 use rand::Rng as _;
+use shell::Shell;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -21,7 +26,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 /// What a process does, from its start on.
-pub(super) type Main = Box<dyn Fn(Process) -> Life>;
+pub(crate) type Main = Box<dyn Fn(Process) -> Life>;
+/// Whether processes may start.
+pub(crate) type Gate = Box<dyn Fn() -> bool>;
 type Life = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A process crashes so often at most.
@@ -85,13 +92,35 @@ impl Process {
         Producer::new(&self.shell, producer::Producer::new(config, self.another_seed()))
     }
 
+    /// A transactional producer with Kafka's defaults. It fences all earlier producers with this id.
+    #[must_use]
+    pub fn transactional_producer(&self, transactional_id: &str) -> TransactionalProducer {
+        self.transactional_producer_with(transactional_id, |_| {})
+    }
+
+    /// The same, after `set` has changed what it wants.
+    #[must_use]
+    pub fn transactional_producer_with(
+        &self,
+        transactional_id: &str,
+        set: impl FnOnce(&mut producer::transactional::Config),
+    ) -> TransactionalProducer {
+        let mut config = producer::transactional::Config::new(producer::Config::new(self.common()), transactional_id);
+        set(&mut config);
+        TransactionalProducer::new(&self.shell, producer::transactional::TransactionalProducer::new(config, self.another_seed()))
+    }
+
+    /// A member of a group that reads committed records only, and leaves committing its offsets to a transaction. Otherwise as [`consumer`](Self::consumer).
+    #[must_use]
+    pub fn transactional_consumer(&self, group: &str) -> Consumer {
+        self.consumer_with(|config| (config.group, config.isolation) = (Some(group_config(group)), Isolation::ReadCommitted))
+    }
+
     /// A member of a group. Where nothing is committed it begins with the oldest record, it commits only when it is told to, and is given up after ten seconds
     /// of silence; all else is Kafka's default.
     #[must_use]
     pub fn consumer(&self, group: &str) -> Consumer {
-        self.consumer_with(|config| {
-            config.group = Some(GroupConfig { auto_commit: None, session_timeout: Duration::from_secs(10), ..GroupConfig::new(group) });
-        })
+        self.consumer_with(|config| config.group = Some(group_config(group)))
     }
 
     /// A consumer for which `set` has changed what it wants: without a group as it comes, it is to be told what to read.
@@ -109,6 +138,10 @@ impl Process {
     fn another_seed(&self) -> u64 {
         self.seed.wrapping_add(self.shell.borrow().next())
     }
+}
+
+fn group_config(group: &str) -> GroupConfig {
+    GroupConfig { auto_commit: None, session_timeout: Duration::from_secs(10), ..GroupConfig::new(group) }
 }
 
 /// Wakes a process, by a flag.
@@ -131,9 +164,9 @@ enum State {
 }
 
 /// Runs one process.
-pub(super) struct Supervisor {
+pub(crate) struct Supervisor {
     main: Main,
-    book: Book,
+    may_start: Gate,
     process: Process,
     state: State,
     /// When it crashes, and for how long it is down then; the next one last.
@@ -144,7 +177,7 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     /// One that crashes now and then before `until`, as `seed` has it.
-    pub(super) fn new(name: &str, main: Main, (seed, until): (u64, u64), at: Vec<Address>, book: Book) -> Self {
+    pub(crate) fn new(name: &str, main: Main, (seed, until): (u64, u64), at: Vec<Address>, may_start: Gate) -> Self {
         let mut rng = rng::stream(seed, &format!("process {name}"));
         let count = if until == 0 { 0 } else { rng.random_range(0..=CRASHES_MAX) };
         let crash = |_| (Instant(rng.random_range(0..until)), Duration::from_millis(rng.random_range(1..5_000)));
@@ -152,7 +185,7 @@ impl Supervisor {
         crashes.sort_unstable_by(|one, other| other.cmp(one));
         let process = Process { shell: Rc::default(), seed: rng.random(), at, life: 0 };
         let bell = Arc::new(Bell(AtomicBool::new(false)));
-        Self { main, book, process, state: State::Down(Instant::default()), crashes, bell, out: VecDeque::new() }
+        Self { main, may_start, process, state: State::Down(Instant::default()), crashes, bell, out: VecDeque::new() }
     }
 
     fn start(&mut self, now: Now) {
@@ -191,7 +224,7 @@ impl Actor for Supervisor {
             }
         }
         match self.state {
-            State::Down(at) if at <= now.at && self.book.borrow().topics_made => self.start(now),
+            State::Down(at) if at <= now.at && (self.may_start)() => self.start(now),
             State::Down(at) => self.state = State::Down(at.max(now.at.after(LOOK))),
             State::Up(_) => self.process.shell.borrow_mut().hear(now, input),
             State::Over => {}

@@ -1,0 +1,45 @@
+//! The transactional clients of a run.
+
+use super::{Plan, pick};
+use klamm_core::rng;
+use rand::Rng as _;
+use std::time::Duration;
+
+/// The transactions' input, which a processor copies to `OUTPUT`.
+pub(crate) const INPUT: &str = "txn-in";
+pub(crate) const OUTPUT: &str = "txn-out";
+/// Written in the same transactions as `INPUT`, with few keys. It is compacted or trimmed if the plan has that.
+pub(crate) const KEYED: &str = "txn-keyed";
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TransactionKnobs {
+    /// `transaction.timeout.ms`
+    pub(crate) timeout: Duration,
+    /// The longest pause between two transactions of a writer.
+    pub(crate) think: Duration,
+    /// The percentage of requests that are sent a second time, later and on another connection.
+    pub(crate) duplicates: u32,
+    /// Whether each transactional id has a second process that fences the first now and then.
+    pub(crate) has_rivals: bool,
+    /// `transactional.id.expiration.ms`
+    pub(crate) id_expiration_ms: u64,
+}
+
+impl Plan {
+    /// A third of all plans have transactions. A plan cannot get new fields, so they follow from its seed, and go when it is shrunk to one reader.
+    pub(crate) fn transactions(&self) -> Option<TransactionKnobs> {
+        let rng = &mut rng::stream(self.seed, "transactions");
+        (self.readers > 1 && rng.random_ratio(2, 3)).then(|| TransactionKnobs {
+            timeout: Duration::from_millis(*pick(rng, &[1_000, 4_000])),
+            think: Duration::from_millis(if self.is_light { 800 } else { *pick(rng, &[50, 300]) }),
+            duplicates: *pick(rng, &[0, 10, 40]),
+            has_rivals: rng.random(),
+            id_expiration_ms: *pick(rng, &[2_000, 604_800_000, 604_800_000]),
+        })
+    }
+
+    /// The topics that only a plan with transactions has.
+    pub(crate) fn transaction_topics(&self) -> impl Iterator<Item = &'static str> + use<> {
+        self.transactions().into_iter().flat_map(|_| [INPUT, OUTPUT, KEYED, klamm_core::partition::TRANSACTIONS_TOPIC])
+    }
+}

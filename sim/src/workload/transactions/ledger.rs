@@ -1,0 +1,196 @@
+//! What writers know of their transactions, and the rules for what `read_committed` readers see of them.
+
+use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// A record: the number of its transaction, and its position in that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RecordId {
+    pub(super) txn: usize,
+    pub(super) at: usize,
+}
+
+impl fmt::Display for RecordId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.txn, self.at)
+    }
+}
+
+impl RecordId {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (txn, at) = text.split_once('.')?;
+        Some(Self { txn: txn.parse().ok()?, at: at.parse().ok()? })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// No commit has been requested.
+    Open,
+    /// The commit may or may not have succeeded.
+    Committing,
+    /// The commit was acknowledged, or a record was read.
+    Committed,
+    Aborted,
+}
+
+#[derive(Debug)]
+struct Transaction {
+    fate: Fate,
+    /// The key of each record that goes to `KEYED`. The others go to `INPUT`.
+    records: Vec<Option<u32>>,
+}
+
+/// What one reader has read, from the beginning of the topics.
+#[derive(Debug, Default)]
+pub(super) struct Reading {
+    input: BTreeSet<RecordId>,
+    output: BTreeSet<RecordId>,
+    /// The offset of each key's last record.
+    keyed: BTreeMap<u32, i64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    transactions: Vec<Transaction>,
+    /// The highest offset at which any reader has seen each key of `KEYED`.
+    keyed: BTreeMap<u32, i64>,
+    /// Counts the starts of producers, to order them.
+    clock: u64,
+    /// For each transactional id, the producers that were ready before this time are fenced.
+    fenced_before: BTreeMap<String, u64>,
+    /// Writers that are in a transaction, or may begin one.
+    pub(super) writers: BTreeSet<u32>,
+    /// Whether any processor has started. Shrinking may remove them all.
+    pub(super) is_processed: bool,
+    /// How many records the last reader has read.
+    pub(crate) read: usize,
+    /// What it still waits for.
+    pub(crate) missing: Option<String>,
+}
+
+impl Ledger {
+    pub(super) fn begin(&mut self, records: Vec<Option<u32>>) -> usize {
+        self.transactions.push(Transaction { fate: Fate::Open, records });
+        self.transactions.len() - 1
+    }
+
+    /// A writer has learned something about its transaction.
+    pub(super) fn set_fate(&mut self, txn: usize, fate: Fate) -> Result<(), String> {
+        match (std::mem::replace(&mut self.transactions[txn].fate, fate), fate) {
+            (Fate::Committed, Fate::Aborted) => {
+                Err(format!("aborted read: transaction {txn} was read, but its writer was told that it is aborted"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The current time, for `on_ready` and `is_fenced`.
+    pub(super) fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
+    }
+
+    /// A producer that was `started` then has become ready. Returns the current time.
+    pub(super) fn on_ready(&mut self, id: &str, started: u64) -> u64 {
+        let fenced_before = self.fenced_before.entry(id.to_owned()).or_default();
+        *fenced_before = started.max(*fenced_before);
+        self.tick()
+    }
+
+    /// Whether a producer that has been `ready` since then has a successor.
+    pub(super) fn is_fenced(&self, id: &str, ready: u64) -> bool {
+        self.fenced_before.get(id).is_some_and(|before| ready < *before)
+    }
+
+    /// A reader has read a record.
+    pub(super) fn on_read(&mut self, reading: &mut Reading, topic: &str, offset: i64, text: &str) -> Result<(), String> {
+        let is_known = |id: &RecordId| self.transactions.get(id.txn).is_some_and(|txn| id.at < txn.records.len());
+        let id = RecordId::parse(text).filter(is_known).ok_or_else(|| format!("{topic} has the record {text:?}, which nobody wrote"))?;
+        let txn = &mut self.transactions[id.txn];
+        match txn.fate {
+            Fate::Open => return Err(format!("uncommitted read: {topic} shows record {id}, whose writer has not committed it")),
+            Fate::Aborted => return Err(format!("aborted read: {topic} shows record {id}, whose transaction was aborted")),
+            Fate::Committing | Fate::Committed => txn.fate = Fate::Committed,
+        }
+        let is_new = match (topic, txn.records[id.at]) {
+            (INPUT, None) => reading.input.insert(id),
+            (OUTPUT, None) => reading.output.insert(id),
+            (KEYED, Some(key)) => {
+                reading.keyed.insert(key, offset);
+                self.keyed.entry(key).and_modify(|highest| *highest = offset.max(*highest)).or_insert(offset);
+                true
+            }
+            _ => return Err(format!("{topic} has record {id}, which was written to another topic")),
+        };
+        if is_new { Ok(()) } else { Err(format!("not exactly once: {topic} shows record {id} twice")) }
+    }
+
+    /// What a reader has yet to read of the committed transactions.
+    pub(super) fn missing(&self, reading: &Reading, is_trimmed: bool) -> Option<String> {
+        if let Some(writer) = self.writers.first() {
+            return Some(format!("writer {writer} has not ended its transaction"));
+        }
+        let committed = self.transactions.iter().enumerate().filter(|(_, txn)| txn.fate == Fate::Committed);
+        let mut records =
+            committed.flat_map(|(txn, known)| known.records.iter().enumerate().map(move |(at, key)| (RecordId { txn, at }, *key)));
+        records.find_map(|(id, key)| match key {
+            None if !reading.input.contains(&id) => Some(format!("{INPUT} lacks record {id} of a committed transaction")),
+            None if self.is_processed && !reading.output.contains(&id) => Some(format!("{OUTPUT} lacks record {id}")),
+            Some(key) if !is_trimmed && reading.keyed.get(&key).is_none_or(|last| Some(last) < self.keyed.get(&key)) => {
+                Some(format!("{KEYED} lacks the last committed record of key {key}"))
+            }
+            None | Some(_) => None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ledger(fate: Fate) -> Ledger {
+        let mut ledger = Ledger { is_processed: true, ..Ledger::default() };
+        let txn = ledger.begin(vec![None, None, Some(3)]);
+        ledger.set_fate(txn, fate).unwrap();
+        ledger
+    }
+
+    #[test]
+    fn only_transactions_whose_commit_was_requested_may_be_read_and_only_once() {
+        let read = |fate| ledger(fate).on_read(&mut Reading::default(), INPUT, 0, "0.1");
+        assert!(read(Fate::Open).unwrap_err().starts_with("uncommitted read"));
+        assert!(read(Fate::Aborted).unwrap_err().starts_with("aborted read"));
+        let (mut ledger, mut reading) = (ledger(Fate::Committing), Reading::default());
+        ledger.on_read(&mut reading, OUTPUT, 0, "0.1").unwrap();
+        assert!(ledger.on_read(&mut reading, OUTPUT, 1, "0.1").unwrap_err().starts_with("not exactly once"));
+        assert!(ledger.set_fate(0, Fate::Aborted).unwrap_err().starts_with("aborted read"));
+    }
+
+    #[test]
+    fn one_visible_record_requires_the_whole_transaction_and_its_output() {
+        let (mut ledger, mut reading) = (ledger(Fate::Committing), Reading::default());
+        assert_eq!(ledger.missing(&reading, false), None);
+        for (topic, text) in [(INPUT, "0.0"), (INPUT, "0.1"), (OUTPUT, "0.0"), (OUTPUT, "0.1")] {
+            ledger.on_read(&mut reading, topic, 0, text).unwrap();
+            assert!(ledger.missing(&reading, false).is_some());
+        }
+        ledger.on_read(&mut reading, KEYED, 5, "0.2").unwrap();
+        assert_eq!(ledger.missing(&reading, false), None);
+        ledger.on_read(&mut Reading::default(), KEYED, 6, "0.2").unwrap();
+        assert!(ledger.missing(&reading, false).is_some() && ledger.missing(&reading, true).is_none());
+    }
+
+    #[test]
+    fn a_producer_is_fenced_by_one_that_started_after_it_was_ready() {
+        let mut ledger = Ledger::default();
+        let (first, concurrent) = (ledger.tick(), ledger.tick());
+        let ready = ledger.on_ready("a", first);
+        ledger.on_ready("a", concurrent);
+        assert!(!ledger.is_fenced("a", ready));
+        let later = ledger.tick();
+        ledger.on_ready("a", later);
+        assert!(ledger.is_fenced("a", ready) && !ledger.is_fenced("b", ready));
+    }
+}

@@ -1,0 +1,105 @@
+//! The transactional workload.
+//!
+//! ```text
+//!   writers ──► txn-in ──► processors (consume, transform, produce) ──► txn-out
+//!       └─────► txn-keyed                                    read_committed readers check all three
+//! ```
+//!
+//! Writers commit, abort and abandon transactions, in both protocol versions. Every process crashes now and then, rivals fence them, and some of their
+//! requests are duplicated. The [`Ledger`] has the rules.
+
+mod duplicates;
+mod ledger;
+mod readers;
+mod writers;
+
+pub(crate) use ledger::Ledger;
+
+use super::{Book, topics_made};
+use crate::actor::{Actor, ClientId};
+use crate::plan::Plan;
+use crate::plan::transactions::TransactionKnobs;
+use crate::process::{Process, Supervisor};
+use duplicates::Duplicator;
+use klamm_core::client::io::Address;
+use klamm_core::rng::{self, Rng};
+use rand::Rng as _;
+use std::time::Duration;
+
+/// The number of the first client.
+const FIRST: u32 = 640;
+/// The number of the reader that reads everything in the end.
+const LAST_READER: u32 = 480;
+
+/// What each process of the workload gets.
+#[derive(Clone)]
+struct Setting {
+    knobs: TransactionKnobs,
+    book: Book,
+    seed: u64,
+    /// Tells the processes of one kind apart.
+    number: u32,
+    rack: Option<String>,
+    has_consumer_protocol: bool,
+    /// Whether retention deletes from the keyed topic.
+    is_trimmed: bool,
+}
+
+impl Setting {
+    fn of(plan: &Plan, book: &Book, number: u32) -> Option<Self> {
+        Some(Self {
+            knobs: plan.transactions()?,
+            book: book.clone(),
+            seed: plan.seed,
+            number,
+            rack: plan.rack_of(number),
+            has_consumer_protocol: plan.consumer_session().is_some(),
+            is_trimmed: plan.trim.is_some_and(|trim| trim.retention.is_some()),
+        })
+    }
+
+    fn rng(&self, it: &Process, role: &str) -> Rng {
+        rng::stream(self.seed, &format!("transactional {role} {} in life {}", self.number, it.life()))
+    }
+
+    fn is_draining(&self) -> bool {
+        self.book.borrow().draining
+    }
+
+    /// Lets `act` use the ledger. What it finds is a violation.
+    fn check(&self, act: impl FnOnce(&mut Ledger) -> Result<(), String>) {
+        let book = &mut *self.book.borrow_mut();
+        book.violations.extend(act(&mut book.transactions).err().map(|what| format!("transactions: {what}")));
+    }
+
+    fn spawn<F: Future<Output = ()> + 'static>(
+        self,
+        role: &str,
+        until: u64,
+        at: &[Address],
+        main: fn(Process, Self) -> F,
+    ) -> Box<dyn Actor> {
+        let (name, seed, percent, gate) = (format!("{role} {}", self.number), self.seed, self.knobs.duplicates, topics_made(&self.book));
+        let process = Supervisor::new(&name, Box::new(move |it| Box::pin(main(it, self.clone()))), (seed, until), at.to_vec(), gate);
+        Box::new(Duplicator::new(process, percent, rng::stream(seed, &format!("duplicates of {name}"))))
+    }
+}
+
+async fn pause(it: &Process, rng: &mut Rng, most: Duration) {
+    it.sleep(most.mul_f64(rng.random())).await;
+}
+
+/// The clients that run during the load. Processes 2 and 3 of a kind are the rivals of 0 and 1.
+pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Box<dyn Actor>)> {
+    let count = plan.transactions().map_or(0, |knobs| if knobs.has_rivals { 4 } else { 2 });
+    let settings = |count| (0..count).filter_map(|number| Setting::of(plan, book, number));
+    let writers = settings(count).map(|setting| setting.spawn("writer", plan.load, at, writers::write));
+    let processors = settings(count.min(3)).map(|setting| setting.spawn("processor", plan.load, at, writers::process));
+    let readers = settings(2).map(|setting| setting.spawn("reader", 0, at, readers::read_along));
+    (FIRST..).map(ClientId).zip(readers.chain(writers).chain(processors)).collect()
+}
+
+/// The reader that waits until everything that must be visible is.
+pub(crate) fn last_reader(plan: &Plan, at: &[Address], book: &Book) -> Option<(ClientId, Box<dyn Actor>)> {
+    Some((ClientId(LAST_READER), Setting::of(plan, book, 0)?.spawn("last reader", 0, at, readers::read_all)))
+}

@@ -1,0 +1,90 @@
+//! The `read_committed` consumers that show every record to the ledger.
+
+use super::ledger::Reading;
+use super::{Setting, pause};
+use crate::plan::PARTITIONS;
+use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
+use crate::process::{Consumer, Process};
+use klamm_core::client::TopicPartition;
+use klamm_core::client::consumer::{Command, Event, Isolation};
+use klamm_core::rng::Rng;
+use rand::Rng as _;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+/// A reader starts again from the beginning after at most this long, so that it also reads what recovery and compaction have left.
+const ROUND: Duration = Duration::from_secs(12);
+/// The last reader goes on for this long after it has read everything, in case there is more.
+const LINGER: Duration = Duration::from_secs(3);
+
+struct Reader {
+    consumer: Consumer,
+    reading: Reading,
+    is_polling: bool,
+}
+
+impl Reader {
+    fn new(it: &Process, setting: &Setting, rng: &mut Rng) -> Self {
+        let mut consumer = it.consumer_with(|config| {
+            (config.isolation, config.rack) = (Isolation::ReadCommitted, setting.rack.clone().unwrap_or_default());
+            config.common.request_timeout = Duration::from_secs(3);
+            config.common.metadata_max_age = Duration::from_secs(5);
+            config.partition_max_bytes = if rng.random() { 1 << 20 } else { 600 };
+        });
+        let parts =
+            [INPUT, OUTPUT, KEYED].into_iter().flat_map(|topic| (0..PARTITIONS as i32).map(move |index| TopicPartition::new(topic, index)));
+        consumer.tell(Command::Assign { parts: parts.collect() });
+        Self { consumer, reading: Reading::default(), is_polling: false }
+    }
+
+    /// Reads until `until` of the world's time. Returns the number of records, or `None` if a batch is corrupt.
+    async fn read(&mut self, it: &Process, setting: &Setting, until: Duration) -> Option<usize> {
+        let mut count = 0;
+        loop {
+            if !std::mem::replace(&mut self.is_polling, true) {
+                self.consumer.tell(Command::Poll { max_records: 500 });
+            }
+            let (mut event, mut timeout) = (pin!(self.consumer.event()), pin!(it.sleep(until.saturating_sub(it.elapsed()))));
+            let event =
+                poll_fn(|cx| if timeout.as_mut().poll(cx).is_ready() { Poll::Ready(None) } else { event.as_mut().poll(cx).map(Some) });
+            let Some(event) = event.await else { return Some(count) };
+            let Event::Records { records } = event else { return None };
+            self.is_polling = false;
+            for (part, record) in records.iter().flat_map(|(part, records)| records.iter().map(move |record| (part, record))) {
+                let text = String::from_utf8_lossy(record.payload.value.as_deref().unwrap_or_default());
+                setting.check(|ledger| ledger.on_read(&mut self.reading, &part.topic, record.offset.0, &text));
+                count += 1;
+            }
+        }
+    }
+}
+
+pub(super) async fn read_along(it: Process, setting: Setting) {
+    let rng = &mut setting.rng(&it, "reader");
+    while !setting.is_draining() {
+        let until = it.elapsed() + ROUND.mul_f64(rng.random());
+        Reader::new(&it, &setting, rng).read(&it, &setting, until).await;
+        pause(&it, rng, Duration::from_millis(200)).await;
+    }
+}
+
+pub(super) async fn read_all(it: Process, setting: Setting) {
+    let rng = &mut setting.rng(&it, "last reader");
+    let (mut reader, mut complete_since) = (Reader::new(&it, &setting, rng), it.elapsed());
+    while it.elapsed() < complete_since + LINGER {
+        let count = reader.read(&it, &setting, it.elapsed() + Duration::from_millis(500)).await;
+        if count.is_none() {
+            it.sleep(Duration::from_millis(200)).await;
+            reader = Reader::new(&it, &setting, rng);
+        }
+        let ledger = &mut setting.book.borrow_mut().transactions;
+        ledger.read += count.unwrap_or(0);
+        ledger.missing = ledger.missing(&reader.reading, setting.is_trimmed);
+        if ledger.missing.is_some() {
+            complete_since = it.elapsed();
+        }
+    }
+    setting.book.borrow_mut().finished += 1;
+}
