@@ -93,3 +93,41 @@ pub(super) fn pending_bytes(group: &str, topic: &str) -> usize {
 fn key_bytes((group, topic, _): &Key) -> usize {
     pending_bytes(group, topic)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{LeaderEpoch, Offset, Uuid};
+    use crate::time::Timestamp;
+
+    fn commit(offset: i64) -> Event {
+        let value = Committed {
+            offset: Offset(offset),
+            leader_epoch: LeaderEpoch(0),
+            metadata: "note".to_owned(),
+            at: Timestamp(0),
+            expires: Timestamp::NONE,
+            topic: Uuid::ZERO,
+        };
+        Event::Offset { group: "g".to_owned(), topic: "t".to_owned(), partition: PartitionIndex(0), value: Some(value) }
+    }
+
+    #[test]
+    fn the_later_record_wins_whichever_transaction_ends_first() {
+        for (is_commit, effects) in [(true, vec![commit(2)]), (false, vec![commit(1)])] {
+            let mut pending = PendingOffsets::default();
+            (1..=2).for_each(|number| pending.add(ProducerId(number), commit(number)));
+            assert_eq!([pending.end(ProducerId(2), is_commit), pending.end(ProducerId(1), true)].concat(), effects);
+            assert_eq!((pending.bytes(), pending.of_group("g").count()), (0, 0));
+        }
+    }
+
+    #[test]
+    fn a_plain_commit_replaces_the_pending_offset_before_it() {
+        let mut pending = PendingOffsets::default();
+        pending.add(ProducerId(1), commit(1));
+        assert!(pending.contains("g", "t", PartitionIndex(0)));
+        pending.supersede(&commit(2));
+        assert_eq!((pending.end(ProducerId(1), true), pending.bytes()), (vec![], 0));
+    }
+}

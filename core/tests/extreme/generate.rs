@@ -2,9 +2,10 @@
 
 use crate::node::frame;
 use bytes::Bytes;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_core::id::{BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::Timestamp;
+use klamm_core::wire::extension::{ExtensionKey, ExtensionRequest};
 use klamm_core::wire::{ApiKey, Request};
 use rand::Rng as _;
 
@@ -35,6 +36,64 @@ impl Generator {
         let mut request = empty(api);
         self.fill_request(&mut request);
         frame(version, &request)
+    }
+
+    /// The same for an extension API.
+    pub(crate) fn extension_frame(&mut self, key: ExtensionKey) -> Bytes {
+        (self.entries, self.bytes, self.repeats, self.next) = (ENTRIES, BYTES, self.rng.random(), 0);
+        let version = self.rng.random_range(key.versions());
+        let (extension, request) = self.extension(key).envelope(version);
+        frame(extension.envelope_version(), &request)
+    }
+
+    /// The producer of the transactional id `txn`, or an unknown one.
+    fn producer(&mut self) -> (String, ProducerId, ProducerEpoch) {
+        (self.name("txn"), ProducerId(self.pick(&[0, 0, 0, -1, i64::MAX])), ProducerEpoch(self.pick(&[0, 0, 0, 1, -1, i16::MAX])))
+    }
+
+    #[rustfmt::skip]
+    fn extension(&mut self, key: ExtensionKey) -> ExtensionRequest {
+        macro_rules! filled {
+            ($($api:ident($r:ident) => $fill:expr,)*) => { match key {
+                $(ExtensionKey::$api => {
+                    let mut request = ExtensionRequest::$api(Default::default());
+                    if let ExtensionRequest::$api($r) = &mut request { $fill; }
+                    request
+                })*
+                other => panic!("{other:?} has no generator"),
+            } };
+        }
+        let g = self;
+        filled! {
+            AddPartitionsToTxn(r) => {
+                (r.v3_and_below_transactional_id, r.v3_and_below_producer_id, r.v3_and_below_producer_epoch) = g.producer();
+                g.list(&mut r.v3_and_below_topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partitions) });
+                g.entries = ENTRIES;
+                g.list(&mut r.transactions, |g, txn| {
+                    ((txn.transactional_id, txn.producer_id, txn.producer_epoch), txn.verify_only) = (g.producer(), g.rng.random());
+                    g.list(&mut txn.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partitions) });
+                });
+            },
+            AddOffsetsToTxn(r) => ((r.transactional_id, r.producer_id, r.producer_epoch), r.group_id) = (g.producer(), g.name("g")),
+            EndTxn(r) => ((r.transactional_id, r.producer_id, r.producer_epoch), r.committed) = (g.producer(), g.rng.random()),
+            WriteTxnMarkers(r) => g.list(&mut r.markers, |g, m| {
+                ((_, m.producer_id, m.producer_epoch), m.coordinator_epoch) = (g.producer(), g.number());
+                g.list(&mut m.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partition_indexes) });
+            }),
+            TxnOffsetCommit(r) => {
+                ((r.transactional_id, r.producer_id, r.producer_epoch), r.group_id) = (g.producer(), g.name("offsets"));
+                g.list(&mut r.topics, |g, t| {
+                    t.name = g.name("t");
+                    g.list(&mut t.partitions, |g, p| (p.partition_index, p.committed_metadata) = (g.index(), Some("m".repeat(g.length(4096)))));
+                });
+            },
+            DescribeProducers(r) => g.list(&mut r.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partition_indexes) }),
+            DescribeTransactions(r) => g.list(&mut r.transactional_ids, |g, id| *id = g.name("txn")),
+            ListTransactions(r) => {
+                r.transactional_id_pattern = Some(g.pick(&["txn", "(.*){1000}", "((a{1000}){1000}){1000}"]).to_owned());
+                g.list(&mut r.state_filters, |g, state| *state = g.name("Ongoing"));
+            },
+        }
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {

@@ -3,10 +3,11 @@
 use crate::bench::{Bench, CLIENT, NODE};
 use crate::generate::Generator;
 use crate::groups::commit;
-use crate::node::{MIB, create, ready};
+use crate::node::{MIB, create, init_transactions, ready};
 use bytes::Bytes;
 use klamm_core::broker::io::{Input, batches_of};
-use klamm_core::id::{ConnId, ListenerId};
+use klamm_core::id::{ConnId, ListenerId, ProducerId};
+use klamm_core::wire::extension::ExtensionKey;
 use klamm_core::wire::{ApiKey, decode_request, encode_response};
 
 /// Requests per API and seed.
@@ -37,15 +38,20 @@ fn run(seed: u64) {
     let (mut bench, topic) = ready(&[("auto.create.topics.enable", "false")]);
     (0..100).for_each(|_| assert!(bench.produce("t", 0, 1).is_none()));
     commit(&mut bench, "offsets", 0..8, &"m".repeat(4096));
+    assert_eq!(init_transactions(&mut bench, "txn"), Ok(ProducerId(0)));
     let mut generator = Generator::new(seed, topic);
     let mut conns = (CLIENT.0.max(NODE.0) + 1..).map(ConnId);
     let mut responses = 0;
-    for api in ApiKey::ALL.iter().cycle().take(ROUNDS * ApiKey::ALL.len()) {
-        let frame = generator.frame(*api);
+    let mut round = || {
+        let mut frames: Vec<_> = ExtensionKey::ALL.iter().map(|key| (key.name(), generator.extension_frame(*key))).collect();
+        frames.extend(ApiKey::ALL.iter().map(|api| (api.name(), generator.frame(*api))));
+        frames
+    };
+    for (api, frame) in (0..ROUNDS).flat_map(|_| round()) {
         let counted = allocation_counter::measure(|| responses += serve(&mut bench, &frame, &mut conns));
         let (peak, total) = (counted.bytes_max, counted.bytes_total);
-        assert!(peak <= PEAK_MAX && total <= TOTAL_MAX, "seed {seed}: {api:?} of {} bytes held {peak} and allocated {total}", frame.len());
-        assert_eq!(bench.halted(), None, "seed {seed}: {api:?}");
+        assert!(peak <= PEAK_MAX && total <= TOTAL_MAX, "seed {seed}: {api} of {} bytes held {peak} and allocated {total}", frame.len());
+        assert_eq!(bench.halted(), None, "seed {seed}: {api}");
     }
     assert!(responses > ROUNDS * ApiKey::ALL.len() / 2, "seed {seed}: only {responses} requests reached a handler");
     assert!(create(&mut bench, "after", 1).is_ok() && bench.produce("t", 0, 1).is_none(), "seed {seed}: {:?}", bench.notes);

@@ -47,7 +47,7 @@ impl MemoryLog {
             let header = batch.header();
             found.epochs.assign(header.leader_epoch, header.base_offset);
             if header.base_offset >= known {
-                found.producers.replay(header);
+                found.producers.replay_batch(batch);
             }
             found.segments[0].append(header);
         }

@@ -7,7 +7,8 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use klamm_core::wire::{ApiKey, Refused, decode_request, decode_response, encode_request, encode_response};
+use klamm_core::wire::extension::{Extension, ExtensionKey, api_name};
+use klamm_core::wire::{ApiKey, Refused, Request, decode_request, decode_response, encode_request, encode_response};
 
 struct Captured {
     client: String,
@@ -47,33 +48,44 @@ fn captured() -> Vec<Captured> {
     files.iter().flat_map(read).collect()
 }
 
+/// The API and version under which drivers see a captured message.
+fn spoken_as(c: &Captured) -> Option<(ApiKey, i16)> {
+    let extension = ExtensionKey::ALL.iter().find(|key| key.name() == c.api).and_then(|key| Extension::new(*key, c.version));
+    let api = ApiKey::ALL.iter().find(|api| api.name() == c.api && api.versions().contains(&c.version));
+    api.map(|api| (*api, c.version)).or(extension.map(|extension| (ApiKey::Envelope, extension.envelope_version())))
+}
+
 /// Checks one frame; `None` when it asks an API that is not spoken.
-fn read_and_written_again(c: &Captured) -> Option<ApiKey> {
+fn read_and_written_again(c: &Captured) -> Option<&'static str> {
     let what = format!("{} {} v{} {}", c.client, c.api, c.version, if c.request { "request" } else { "response" });
-    let api = ApiKey::ALL.iter().copied().find(|a| a.name() == c.api).filter(|a| a.versions().contains(&c.version));
-    let Some(api) = api else {
+    let Some((api, version)) = spoken_as(c) else {
         if c.request {
             let refused = decode_request(c.frame.clone()).expect_err("it is not spoken");
             assert!(matches!(refused, Refused::UnknownApi { .. } | Refused::UnsupportedVersion(_)), "{what}: {refused}");
         }
         return None;
     };
+    let extension = Extension::of(api, version);
     let again = if c.request {
         let (header, body) = decode_request(c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e}"));
-        assert_eq!((header.api, header.version), (api, c.version), "{what}");
-        encode_request(&header, &body)
+        assert_eq!((header.api, header.version), (api, version), "{what}");
+        match (extension, &body) {
+            (Some(extension), Request::Envelope(envelope)) => encode_request(&header, &extension.request(envelope).unwrap().envelope(c.version).1),
+            _ => encode_request(&header, &body),
+        }
     } else {
-        let (correlation, body) = decode_response(api, c.version, c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e:?}"));
-        encode_response(correlation, c.version, &body)
+        let (correlation, body) = decode_response(api, version, c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e:?}"));
+        let body = extension.and_then(|extension| extension.response(&body)).map_or(body, |inner| inner.envelope(c.version));
+        encode_response(correlation, version, &body)
     };
     assert_eq!(again.bytes().expect("nothing is in files")[4..], c.frame[..], "{what}");
-    Some(api)
+    Some(api_name(api, version))
 }
 
 #[test]
 fn frames_of_real_clients_are_read_and_written_again() {
     let captured = captured();
-    let spoken: BTreeSet<ApiKey> = captured.iter().filter_map(read_and_written_again).collect();
+    let spoken: BTreeSet<&str> = captured.iter().filter_map(read_and_written_again).collect();
     let clients: BTreeSet<_> = captured.iter().map(|c| &c.client).collect();
     assert!(clients.len() >= 9, "{clients:?}");
     // Fewer would mean that a fixture was lost, or that an API is not spoken any more.

@@ -12,4 +12,5 @@ mod news;
 mod produce_gate;
 mod replication;
 mod snapshots;
+mod transactions;
 mod trio;

@@ -49,7 +49,7 @@ impl MemoryLog {
         for batch in &self.batches {
             let header = batch.header();
             found.epochs.assign(header.leader_epoch, header.base_offset);
-            found.producers.replay(header);
+            found.producers.replay_batch(batch);
             found.segments[0].append(header);
         }
         found.end = self.end();
@@ -361,7 +361,9 @@ impl Trio {
 
     fn carry_out(&mut self, node: i32, effect: Effect) {
         match effect {
-            Effect::Reply { conn: ConnId(1..=3), correlation, body, .. } => drop(self.replies.insert(correlation, body)),
+            Effect::Reply { conn: ConnId(1..=3), correlation, body, .. } => {
+                self.replies.insert(correlation, self.read_regions(node, body));
+            }
             Effect::Reply { conn, correlation, body, .. } => {
                 let Some((from, call)) = self.member(node).owed.remove(&(conn, correlation)) else { return };
                 let mut body = self.read_regions(node, body);

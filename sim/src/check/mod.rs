@@ -6,6 +6,7 @@ mod claims;
 mod clients;
 mod compacted;
 mod epochs;
+mod producer_ids;
 mod quorum;
 mod replica;
 mod settled;
@@ -18,7 +19,7 @@ use crate::disk::Disk;
 use crate::reference::{Moment, Reference};
 use crate::show;
 use klamm_core::broker::View;
-use klamm_core::broker::io::{Effect, Halt};
+use klamm_core::broker::io::{Effect, Halt, Input};
 use klamm_core::client::TopicPartition;
 use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
@@ -112,7 +113,7 @@ pub struct Oracle {
     voter_epochs: Rising<Uuid, i32>,
     /// What was durable of the metadata log on disks that are lost.
     lost_disks: BTreeMap<Voter, Offset>,
-    producer_ids: Given<i64, u32>,
+    producer_ids: producer_ids::ProducerIds,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
     batches: BTreeMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
     registrations: Rising<i32, i64>,
@@ -142,7 +143,7 @@ impl Oracle {
             votes: Given::new("the vote"),
             voter_epochs: Rising::new("the voter's epoch"),
             lost_disks: BTreeMap::new(),
-            producer_ids: Given::new("producer id"),
+            producer_ids: producer_ids::ProducerIds::new(),
             batches: BTreeMap::new(),
             registrations: Rising::new("broker epoch"),
             images: Given::new("metadata of offset"),
@@ -224,6 +225,13 @@ impl Oracle {
 
     // --- what a node does -----------------------------------------------------------------------------------------------------------------
 
+    /// A node is about to get an input.
+    pub(crate) fn input(&mut self, node: u32, input: &Input) {
+        if let Input::Request { conn, header, body: Request::InitProducerId(request), .. } = input {
+            self.producer_ids.on_request((node, *conn, header.correlation), request);
+        }
+    }
+
     /// A node does something.
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all effects, those that say something of what must hold across nodes")]
     pub fn effect(&mut self, node: u32, life: u64, view: View<'_>, effect: &Effect) {
@@ -241,8 +249,8 @@ impl Oracle {
             Effect::Halt { why: Halt::Stopped } if !self.seen(node).has_failed => {
                 self.seen(node).stopped = view.partitions().filter_map(|p| Some((p.id, p.open_log()?.start()))).collect();
             }
-            Effect::Reply { body: Response::InitProducerId(given), .. } if given.error_code.is_none() => {
-                let verdict = self.producer_ids.give_once(given.producer_id.0, node);
+            Effect::Reply { conn, correlation, body: Response::InitProducerId(given), .. } => {
+                let verdict = self.producer_ids.on_response((node, *conn, *correlation), given);
                 self.judge(node, verdict);
             }
             _ => {}

@@ -7,7 +7,9 @@ use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
 use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
 use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
-use klamm_core::wire::{Request, Response};
+use klamm_core::id::CorrelationId;
+use klamm_core::wire::extension::api_name;
+use klamm_core::wire::{ApiKey, Request, RequestHeader, Response};
 use std::collections::{BTreeMap, VecDeque};
 
 /// So many messages are kept; of more, the oldest are forgotten.
@@ -47,6 +49,8 @@ pub(super) struct Messages {
     pub(super) forgotten: u64,
     /// By connection and direction, the numbers of those that are under way, in order.
     under_way: BTreeMap<(LinkId, bool), VecDeque<u64>>,
+    /// The API of each envelope that awaits its response, which does not name it.
+    extensions: BTreeMap<(LinkId, CorrelationId), &'static str>,
 }
 
 impl Messages {
@@ -77,16 +81,19 @@ impl Messages {
 
 impl Recording {
     /// A request leaves for a node.
-    pub(crate) fn asks(&mut self, at: u64, link: LinkId, (from, to): (End, End), body: &Request) {
+    pub(crate) fn asks(&mut self, at: u64, link: LinkId, (from, to): (End, End), header: &RequestHeader, body: &Request) {
         let (parts, text) = self.words_of_request(body);
-        let api = body.api().name();
+        let api = api_name(header.api, header.version);
+        if header.api == ApiKey::Envelope {
+            self.messages.extensions.insert((link, header.correlation), api);
+        }
         self.messages.send((link, true), Message { sent: at, came: None, from, to, api, is_answer: false, parts, text });
     }
 
     /// An answer leaves a node.
-    pub(crate) fn answers(&mut self, at: u64, link: LinkId, (from, to): (End, End), body: &Response) {
+    pub(crate) fn answers(&mut self, at: u64, link: LinkId, (from, to): (End, End), correlation: CorrelationId, body: &Response) {
         let (parts, text) = self.words_of_response(body);
-        let api = body.api().name();
+        let api = self.messages.extensions.remove(&(link, correlation)).unwrap_or(body.api().name());
         self.messages.send((link, false), Message { sent: at, came: None, from, to, api, is_answer: true, parts, text });
     }
 
@@ -143,6 +150,7 @@ impl Recording {
                     .map(|answer| format!("{}, epoch {}", if answer.vote_granted { "granted" } else { "refused" }, answer.leader_epoch));
                 (Vec::new(), words.unwrap_or_else(|| of_code(vote.error_code)))
             }
+            Response::Envelope(envelope) => (Vec::new(), of_code(envelope.error_code)),
             Response::BrokerHeartbeat(beat) => (Vec::new(), of_code(beat.error_code)),
             other => (Vec::new(), self.told_by_group(other)),
         }

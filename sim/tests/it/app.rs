@@ -1,4 +1,4 @@
-//! Two applications as people write them, each once right and once with the usual mistake: a run shows the mistake, and lets the right one pass.
+//! Applications as people write them, each once right and once with the usual mistake: a run shows the mistake, and lets the right one pass.
 //! They stand for how the tests of an application look: see `klamm_sim::app`.
 
 use klamm_sim::app::{Fault, Process, World, seeds};
@@ -140,4 +140,62 @@ fn a_fault_that_a_test_places_strikes_then() {
     let ended = world.topic("late", 1).process("only", late).run_until(|| next.get() == 1).unwrap();
     assert_eq!(ended.faults, 1);
     assert!(sent_by.get() >= Duration::from_secs(9), "acknowledged at {:?} by a node that was paused", sent_by.get());
+}
+
+/// Consume, transform, produce: the invoices and the consumer's offsets are committed together.
+async fn invoice(it: Process, is_atomic: bool) {
+    loop {
+        let mut producer = it.transactional_producer("invoicing");
+        if producer.ready().await.is_err() {
+            continue;
+        }
+        let mut consumer = it.transactional_consumer("invoicing");
+        consumer.subscribe(&["orders"]);
+        while let Ok(orders) = consumer.poll().await {
+            let Some(offsets) = consumer.offsets() else { break };
+            orders.iter().for_each(|order| producer.send("invoices", None, &format!("{} {}", order.part.partition, order.record.offset)));
+            if producer.commit(is_atomic.then_some(offsets)).await.is_err() {
+                break;
+            }
+            if !is_atomic {
+                it.sleep(Duration::from_millis(100)).await;
+                consumer.commit().await.ok();
+            }
+        }
+        // After a failure, a new consumer starts from the group's offsets.
+        consumer.close().await;
+    }
+}
+
+/// Notes the offsets at which it sees the invoice of each order.
+async fn audit(it: Process, seen: Table<BTreeMap<String, BTreeSet<i64>>>) {
+    let mut consumer = it.transactional_consumer("audit");
+    consumer.subscribe(&["invoices"]);
+    while let Ok(invoices) = consumer.poll().await {
+        for invoice in invoices {
+            seen.borrow_mut().entry(invoice.text()).or_default().insert(invoice.record.offset.0);
+        }
+    }
+}
+
+/// The most invoices that one order got.
+fn invoices(seed: u64, is_atomic: bool) -> usize {
+    let (next, seen) = (Rc::new(Cell::new(0)), Table::<BTreeMap<String, BTreeSet<i64>>>::default());
+    let (sent, kept) = (next.clone(), seen.clone());
+    let world = World::new(seed)
+        .topic("orders", 2)
+        .topic("invoices", 1)
+        .process("shop", move |it| publish(it, "orders", sent.clone()))
+        .process("invoicing", move |it| invoice(it, is_atomic))
+        .process("audit", move |it| audit(it, kept.clone()));
+    world.run_until(|| next.get() == COUNT && seen.borrow().len() >= COUNT as usize).expect("all are invoiced");
+    seen.borrow().values().map(BTreeSet::len).max().expect("something was invoiced")
+}
+
+#[test]
+fn output_is_exactly_once_only_if_the_offsets_are_in_its_transaction() {
+    let twice = (0..20).find(|seed| invoices(*seed, false) > 1).expect("some process crashes between the two commits");
+    for seed in seeds(0..2).chain([twice]) {
+        assert_eq!(invoices(seed, true), 1);
+    }
 }

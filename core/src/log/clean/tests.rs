@@ -216,3 +216,58 @@ fn a_tombstone_outlives_its_time_while_a_replica_has_yet_to_fetch_it() {
     assert_eq!(left_of(&dated, &newest, &Terms { keeps_tombstones: true, ..terms(RETENTION, &[]) }), Left::Whole);
     assert_eq!(left_of(&dated, &newest, &terms(RETENTION, &[])), Left::Nothing);
 }
+
+/// A transactional batch of one record.
+fn written(base: i64, producer: i64, key: &str) -> Batch {
+    let identity = Identity { id: ProducerId(producer), epoch: ProducerEpoch(0), sequence: Sequence(0) };
+    crate::wire::record::into_transaction(&batch(base, &[(key, Some("v"))], identity))
+}
+
+fn marker(base: i64, producer: i64, is_commit: bool) -> Batch {
+    let marker = crate::wire::records::marker::Marker { producer: ProducerId(producer), epoch: ProducerEpoch(0), is_commit, coordinator_epoch: 0 };
+    marker.batch(Timestamp(base)).stamp(Offset(base), LeaderEpoch(1))
+}
+
+/// Compacts a log whose part below `clean_end` was compacted before, as the store does.
+fn compacted(log: &[Batch], clean_end: i64, terms: &Terms) -> Vec<Batch> {
+    let (mut newest, mut outcomes) = (Newest::new(1 << 20), Outcomes::new(Offset(i64::MAX)));
+    let (clean, dirty) = log.split_at(log.partition_point(|batch| batch.header().base_offset.0 < clean_end));
+    clean.iter().for_each(|batch| newest.pass_batch(batch));
+    dirty.iter().for_each(|batch| outcomes.read(batch));
+    newest.set_outcomes(outcomes);
+    for batch in dirty {
+        if !newest.is_decided(batch.header()) {
+            break;
+        }
+        newest.take_in(batch);
+    }
+    let left = log.iter().filter_map(|batch| match left_of(batch, &newest, terms) {
+        Left::Nothing => None,
+        Left::Whole => Some(batch.clone()),
+        Left::Some(rest) => Some(rest),
+    });
+    left.collect()
+}
+
+fn bases(log: &[Batch]) -> Vec<i64> {
+    log.iter().map(|batch| batch.header().base_offset.0).collect()
+}
+
+#[test]
+fn only_committed_records_supersede_others() {
+    let old = plain(0, &[("a", Some("1")), ("b", Some("1")), ("c", Some("1"))]);
+    let log = [old, written(3, 1, "a"), written(4, 2, "b"), marker(5, 1, true), marker(6, 2, false), written(7, 3, "c")];
+    let log = compacted(&log, 0, &terms(0, &[]));
+    assert_eq!(bases(&log), [0, 3, 5, 6, 7]);
+    assert_eq!(left(&Left::Whole, &log[0]), Some(vec![(1, "b".to_owned()), (2, "c".to_owned())]));
+}
+
+#[test]
+fn a_marker_outlives_the_records_of_its_transaction_by_the_retention_of_tombstones() {
+    crate::passes!("compaction removes a transaction marker");
+    let log = [written(0, 1, "a"), marker(1, 1, true), written(2, 2, "b"), marker(3, 2, false), plain(4, &[("c", Some("1"))])];
+    let log = compacted(&compacted(&log, 0, &terms(0, &[])), 5, &terms(10, &[]));
+    assert_eq!(bases(&compacted(&log, 5, &terms(9 + RETENTION, &[]))), [0, 1, 3, 4]);
+    assert_eq!(bases(&compacted(&log, 5, &terms(10 + RETENTION, &[]))), [0, 1, 4]);
+    assert_eq!(bases(&compacted(&log, 5, &terms(10 + RETENTION, &[2]))), [0, 1, 3, 4], "it has the epoch of a known producer");
+}

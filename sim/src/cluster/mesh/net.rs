@@ -210,8 +210,8 @@ impl Mesh {
     pub(in crate::cluster) fn send_to_node(&mut self, id: LinkId, what: ToNode) {
         let now = self.timeline.now();
         let Some(link) = self.links.get_mut(id) else { return };
-        if let ToNode::Request { body, .. } = &what {
-            self.recorder.keep(|recording| recording.asks(now, id, (end(link.client), End::Node(link.node)), body));
+        if let ToNode::Request { header, body, .. } = &what {
+            self.recorder.keep(|recording| recording.asks(now, id, (end(link.client), End::Node(link.node)), header, body));
         }
         let delay = self.net.delay(there(link), what.message(), now);
         link.last_to_node = link.last_to_node.max(now + delay);
@@ -222,8 +222,8 @@ impl Mesh {
     pub(super) fn send_to_client(&mut self, id: LinkId, what: BackToClient) {
         let now = self.timeline.now();
         let Some(link) = self.links.get_mut(id) else { return };
-        if let BackToClient::Response { body, .. } = &what {
-            self.recorder.keep(|recording| recording.answers(now, id, (End::Node(link.node), end(link.client)), body));
+        if let BackToClient::Response { correlation, body } = &what {
+            self.recorder.keep(|recording| recording.answers(now, id, (End::Node(link.node), end(link.client)), *correlation, body));
         }
         let message = match &what {
             BackToClient::Connected => Message::Connect,

@@ -60,6 +60,7 @@ impl Mesh {
         self.counts.inputs += 1;
         // What clients passed is not this node's.
         probe::drain_recent(drop);
+        self.oracle.input(id, &input);
         self.hosts.get_mut(&id).expect("a node of this mesh").node.handle(now, input);
         self.settle(id)
     }
