@@ -155,7 +155,8 @@ impl Rules<'_> {
     fn end_v2(&mut self, txn: &Transaction, producer: Producer, is_commit: bool) -> Result<Step, ErrorCode> {
         let has_rotated =
             producer.id == txn.previous_id && producer.epoch == Producer::LAST_EPOCH && txn.producer.epoch == ProducerEpoch(0);
-        let is_retry = has_rotated || producer.bumped() == txn.producer;
+        // If the last transaction did not bump the epoch, a new instance did, and this is its predecessor.
+        let is_retry = txn.is_v2 && (has_rotated || producer.bumped() == txn.producer);
         match txn.status {
             Status::Prepare { is_commit: decided } | Status::Complete { is_commit: decided } if is_retry => {
                 let next =

@@ -226,3 +226,12 @@ fn waiting_requests_fail_when_the_shard_moves() {
     assert_eq!(rig.outcomes, [Err(ErrorCode::NOT_COORDINATOR), Err(ErrorCode::NOT_COORDINATOR)]);
     assert_eq!(rig.coordinator.deadline(), None);
 }
+
+#[test]
+fn a_fenced_producer_is_not_given_the_epoch_of_a_successor_that_uses_the_original_protocol() {
+    let (mut rig, old) = Rig::at_epoch(ProducerEpoch(0));
+    let new = rig.producer(INIT);
+    rig.ask(add(new)).unwrap();
+    rig.ask(Operation::End { producer: new, is_commit: true, is_v2: false }).unwrap();
+    assert_eq!(rig.ask(end(old, true)), Err(ErrorCode::PRODUCER_FENCED));
+}
