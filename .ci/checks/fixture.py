@@ -1,6 +1,7 @@
 """Writes the data fixture of a release: cluster.tar.gz and cluster.txt, which node/tests/it/compat opens.
 
-Three nodes get plain, compressed and compacted topics, a group of each protocol and a metadata snapshot, and are killed with SIGKILL.
+Three nodes get plain, compressed and compacted topics, transactions, a group of each protocol and a metadata snapshot, and are killed
+with SIGKILL.
 cluster.txt lists what librdkafka and raw requests saw just before. Nothing in the data expires, and the ports may change.
 """
 
@@ -23,11 +24,13 @@ TOPICS: dict[str, tuple[Sequence[Sequence[int]], harness.Settings]] = {
     "plain": (harness.SPREAD, SMALL),
     "compressed": (harness.SPREAD[1:2], SMALL),
     "compacted": (harness.SPREAD[2:], SMALL | COMPACT | {"min.insync.replicas": 3}),
+    "transactional": (harness.SPREAD[:1], SMALL),
 }
 # Name, protocol and committed offset.
 GROUPS = (("classic-group", "classic", 25), ("consumer-group", "consumer", 30), ("idle-group", "consumer", None))
 SETTINGS = {
     "offsets.topic.num.partitions": 2,
+    "transaction.state.log.num.partitions": 2,
     "offsets.retention.minutes": CENTURY_MS // 60_000,
     "log.cleaner.backoff.ms": 100,
     "log.retention.check.interval.ms": 200,
@@ -80,6 +83,31 @@ def write_topics(cluster: Cluster) -> None:
     retry("compaction", cleaned)
     topics = [{"name": "plain", "partitions": [{"partitionIndex": 1, "offset": 23}]}]
     accepted(cluster.ask(cluster.leader("plain", 1), "DeleteRecords", 2, topics=topics, timeoutMs=5000)["topics"][0]["partitions"][0])
+
+
+def write_transactions(cluster: Cluster, member: Consumer) -> Producer:
+    """Commits and aborts transactions over several segments, each with an offset of the member's group."""
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": "writer", "transaction.timeout.ms": 5000})
+    producer.init_transactions(60)
+    for n in range(20):
+        producer.begin_transaction()
+        producer.produce("transactional", f"{'aborted' if n % 2 else 'committed'}-{n}-{'t' * 40}", f"k{n}")
+        producer.send_offsets_to_transaction([TopicPartition("transactional", 0, n)], member.consumer_group_metadata(), 60)
+        producer.flush(60)
+        (producer.abort_transaction if n % 2 else producer.commit_transaction)(60)
+    return producer
+
+
+def leave_open(cluster: Cluster, producer: Producer) -> str:
+    """Opens a transaction, which times out before the fixture is read. Returns the line of a record behind it."""
+    producer.begin_transaction()
+    producer.produce("transactional", "open", "open")
+    producer.flush(60)
+    delivered: list[Message] = []
+    plain = Producer({"bootstrap.servers": cluster.bootstrap})
+    plain.produce("transactional", "behind-it", "last", on_delivery=lambda _, message: delivered.append(message))
+    plain.flush(60)
+    return record_line(delivered[0])
 
 
 def write_metadata(cluster: Cluster) -> None:
@@ -171,8 +199,9 @@ def main() -> None:
         write_metadata(cluster)
         members = [join(cluster, *group) for group in GROUPS]
         produce(cluster, "plain", [(f"k{n}", f"after-restart-{n}") for n in range(10)])
-        cluster.wait_in_sync(*TOPICS, "__consumer_offsets")
-        lines = list(describe(cluster))
+        producer = write_transactions(cluster, members[0])
+        cluster.wait_in_sync(*TOPICS, "__consumer_offsets", "__transaction_state")
+        lines = [*describe(cluster), leave_open(cluster, producer)]
         cluster.crash()
         del members
 

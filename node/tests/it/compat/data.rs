@@ -8,7 +8,7 @@ use klamm::client::Client;
 use klamm::client::admin::Admin;
 use klamm::clock::Clock;
 use klamm_core::client::TopicPartition;
-use klamm_core::client::consumer::{self, Consumer, Reset};
+use klamm_core::client::consumer::{self, Consumer, Isolation, Reset};
 use klamm_core::client::io::Common;
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use klamm_core::wire::api::list_groups::ListGroupsRequest;
@@ -24,6 +24,11 @@ const DYNAMIC_SOURCES: [i8; 2] = [1, 3];
 #[tokio::test(flavor = "multi_thread")]
 async fn format_version_1_opens_whole() {
     assert_opens_whole("0.1.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn format_version_2_opens_whole() {
+    assert_opens_whole("format-2").await;
 }
 
 async fn assert_opens_whole(release: &str) {
@@ -105,7 +110,8 @@ async fn groups(admin: &mut Admin) -> Result<Vec<String>, String> {
 
 /// Reads a partition that is not empty from its log start offset to its high watermark.
 async fn records(cluster: &Cluster, part: &TopicPartition) -> Vec<String> {
-    let config = consumer::Config { reset: Reset::Earliest, ..consumer::Config::new(Common::new(vec![cluster.broker(1)])) };
+    let defaults = consumer::Config::new(Common::new(vec![cluster.broker(1)]));
+    let config = consumer::Config { reset: Reset::Earliest, isolation: Isolation::ReadCommitted, ..defaults };
     let mut client = Client::new(Consumer::new(config, 1), Clock::new(), "test");
     client.tell(consumer::Command::Assign { parts: [part.clone()].into() });
     let mut read: Vec<Record> = Vec::new();
