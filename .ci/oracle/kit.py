@@ -3,16 +3,18 @@
 import json
 import re
 import time
+from typing import TypeVar
 
 from records import batch, describe
 from wire import Closed, Conn
 
+Function = TypeVar("Function")
 PROBES = []
 NONE, INVALID_TOPIC = 0, 17
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED, PENDING_UPLOAD = -1, -2, -3, -4, -5, -6
 
 
-def probe(function):
+def probe(function: Function) -> Function:
     """Registers a probe; its name is the function's name, what it stands for is its docstring."""
     PROBES.append(function)
     return function

@@ -4,8 +4,10 @@ Most probes repeat a request in every state of a transactional id, each time wit
 written asynchronously, so requests are retried on CONCURRENT_TRANSACTIONS and the state is read only once it has settled.
 """
 
+import contextlib
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from typing import Any, Self
 
@@ -229,7 +231,7 @@ def txn_init_states(k: Kit) -> Body:
         for state in STATES:
             for resume in (False, True):
                 producer = Producer.new(k, topic, is_v2, state)
-                result = {"response": producer.init(5, resume=resume), "state": producer.state()}
+                result: Body = {"response": producer.init(5, resume=resume), "state": producer.state()}
                 result |= {"retry": producer.init(5, resume=True), "old epoch commits": code(producer.end(True))}
                 says[f"{protocol}, {state}, {'current epoch' if resume else 'new instance'}"] = result
     return says
@@ -517,6 +519,22 @@ def txn_read_committed(k: Kit) -> Body:
         result["markers"] = [[key, value] for _, key, value in records_of(fetch(k, topic)["records"]) if key]
         result |= {"latest": offsets(k, topic), "latest, v2": offsets(k, topic, version=2), "newest": offsets(k, topic, MAX_TIMESTAMP)}
         says[protocol] = result | {"by time": offsets(k, topic, now() + 30000)}
+    return says
+
+
+@probe
+def txn_waiting_fetch(k: Kit) -> Body:
+    """A read_committed fetch waits while the transaction is open, and returns when it ends, long before its maximum wait."""
+    says = {}
+    for protocol, is_v2 in PROTOCOLS.items():
+        for commit in (True, False):
+            producer = Producer.new(k, k.topic(), is_v2, "Ongoing")
+            with contextlib.closing(k.conn()) as conn, ThreadPoolExecutor() as pool:
+                waiting = pool.submit(k.fetch, producer.topic, conn=conn, top={"isolationLevel": READ_COMMITTED}, wait=30000)
+                time.sleep(0.1)
+                result = {"returned early": waiting.done()}
+                producer.finish(commit)
+                says[f"{protocol}, {'commit' if commit else 'abort'}"] = result | waiting.result()["responses"][0]["partitions"][0]
     return says
 
 
