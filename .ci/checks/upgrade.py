@@ -2,6 +2,9 @@
 
 Two idempotent librdkafka producers write with acks=all while one group of each protocol consumes and commits. After each restart the ISR
 must fill and preferred leaders are elected, so that old nodes follow new ones and new nodes follow old ones.
+
+Transactions must be unavailable until the last node is upgraded, then work in the original protocol without any further step, and in
+version 2 once `transaction.version` is raised.
 """
 
 import signal
@@ -17,11 +20,13 @@ from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 import acked
 import harness
+import transactions
 from harness import CheckError, Cluster, require, retry
 
 ROOT = Path(__file__).resolve().parents[2]
 TOPIC = "events"
 TOPICS = {TOPIC: len(harness.SPREAD)}
+COORDINATOR_NOT_AVAILABLE = 15
 
 
 class Member(threading.Thread):
@@ -89,6 +94,20 @@ def run_load(cluster: Cluster, loads: list[acked.Load], members: list[Member], s
         raise CheckError(f"nodes exited (node: exit code): {exited}")
 
 
+def check_no_transactions(cluster: Cluster, node: int) -> None:
+    """An upgraded node must not start transactions while a broker that cannot write markers is registered."""
+    response = cluster.ask(node, "FindCoordinator", 3, key="early", keyType=transactions.TRANSACTION_KEY)
+    transactions.expect(f"FindCoordinator on node {node} during the upgrade", response["errorCode"], COORDINATOR_NOT_AVAILABLE)
+
+
+def check_transactions(cluster: Cluster) -> None:
+    for level in (0, 2):
+        if level:
+            transactions.set_version(cluster, level)
+        for client in ("java", "franz"):
+            transactions.check_client(cluster, client, level)
+
+
 def build(*command: str) -> str:
     """Runs a command in the repository root and returns its output."""
     result = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
@@ -129,7 +148,13 @@ def main() -> None:
             cluster.start_brokers(node)
             cluster.wait_in_sync(TOPIC, "__consumer_offsets")
             retry("electing preferred leaders", lambda: elect_preferred(cluster))
+            is_mixed = node != cluster.ids[-1]
+            if is_mixed:
+                check_no_transactions(cluster, node)
             run_load(cluster, loads, members, args.seconds)
+            if is_mixed:
+                # The first request would only have started to create the state topic.
+                check_no_transactions(cluster, node)
             print(f"node {node} upgraded; {sum(load.count() for load in loads)} records acknowledged", flush=True)
 
         for load in loads:
@@ -145,7 +170,8 @@ def main() -> None:
             member.join(30)
             if (offsets := retry("fetching offsets", partial(committed, cluster, member.group))) != ends:
                 raise CheckError(f"group {member.group} has offsets {offsets}, but committed {ends}")
-    print(f"3 nodes upgraded; all {total} acknowledged records are there, once and in order, and both groups read them")
+        check_transactions(cluster)
+    print(f"3 nodes upgraded; all {total} acknowledged records are there, once and in order, both groups read them, and transactions work")
 
 
 if __name__ == "__main__":
