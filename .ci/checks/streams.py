@@ -38,6 +38,7 @@ class Source(threading.Thread):
             for word in random.choices(WORDS, k=10):
                 self.producer.produce("words", word.encode(), partition=random.choice(transactions.PARTITIONS))
                 self.counts[word] += 1
+            self.producer.poll(0)
 
     def finish(self) -> None:
         self.stop.set()
@@ -69,6 +70,8 @@ def catch_up(cluster: Cluster, instances: list[Application], source: Source, sin
     target = Counter({word: max(source.counts[word], 1) for word in WORDS})
 
     def attempt() -> None:
+        if not (source.is_alive() or source.stop.is_set()):
+            raise CheckError("the producer of words has failed")
         for instance in instances:
             instance.check_running()
         if exited := cluster.exited():
