@@ -13,8 +13,10 @@ use klamm_core::id::CorrelationId;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use klamm_core::wire::extension::{Extension, ExtensionRequest, ExtensionResponse, api_name};
 use klamm_core::wire::{ApiKey, Chunk, Request, RequestHeader, Response, decode_response, encode_request};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -78,6 +80,27 @@ impl Admin {
     /// One line: it cannot be reached, or does not answer this.
     pub async fn ask_at(&mut self, address: &Address, request: Request, most: i16) -> Result<Response, String> {
         let version = self.version_at(address, request.api(), most).await?;
+        self.exchange(address, version, request).await
+    }
+
+    /// Sends one broker a request of an extension API, in version `most` at most.
+    ///
+    /// # Errors
+    /// One line: the broker cannot be reached, or does not support the API.
+    pub async fn ask_extension_at(
+        &mut self,
+        address: &Address,
+        request: &ExtensionRequest,
+        most: i16,
+    ) -> Result<ExtensionResponse, String> {
+        let api = request.api();
+        let version = self.line(address).await?.version(api.number(), api.versions(), most);
+        let (extension, request) = request.envelope(version.ok_or_else(|| unsupported(address, api.name()))?);
+        let response = self.exchange(address, extension.envelope_version(), request).await?;
+        extension.response(&response).ok_or_else(|| unexpected(&response))
+    }
+
+    async fn exchange(&mut self, address: &Address, version: i16, request: Request) -> Result<Response, String> {
         let line = self.lines.remove(address).expect("it has just said what it speaks");
         let (line, response) = line.ask(version, request).await.map_err(|why| format!("{address}: {why}"))?;
         self.lines.insert(address.clone(), line);
@@ -89,14 +112,17 @@ impl Admin {
     /// # Errors
     /// One line: it cannot be reached, or does not answer this.
     pub async fn version_at(&mut self, address: &Address, api: ApiKey, most: i16) -> Result<i16, String> {
-        let cannot = |why: String| format!("{address}: {why}");
+        self.line(address).await?.version(api.number(), api.versions(), most).ok_or_else(|| unsupported(address, api.name()))
+    }
+
+    /// The connection to a broker, which is opened if necessary.
+    async fn line(&mut self, address: &Address) -> Result<&Line, String> {
         if !self.lines.contains_key(address) {
             let opened = tokio::time::timeout(self.patience, Line::open(address, self.patience)).await;
-            let line = opened.unwrap_or_else(|_| Err(no_answer(self.patience))).map_err(cannot)?;
+            let line = opened.unwrap_or_else(|_| Err(no_answer(self.patience))).map_err(|why| format!("{address}: {why}"))?;
             self.lines.insert(address.clone(), line);
         }
-        let version = self.lines[address].version(api, most);
-        version.ok_or_else(|| cannot(format!("the broker does not support {}; use a newer broker", api.name())))
+        Ok(&self.lines[address])
     }
 
     /// What the cluster says of `topics`; of all where `None`. Creates none.
@@ -116,17 +142,34 @@ impl Admin {
     /// # Errors
     /// One line: there is none, even after a while.
     pub async fn coordinator(&mut self, group: &str) -> Result<Address, String> {
+        self.find_coordinator(0, "group", group).await
+    }
+
+    /// The address of a transactional id's coordinator.
+    ///
+    /// # Errors
+    /// One line: there is none, even after a while.
+    pub async fn transaction_coordinator(&mut self, transactional_id: &str) -> Result<Address, String> {
+        self.find_coordinator(1, "transactional id", transactional_id).await
+    }
+
+    async fn find_coordinator(&mut self, key_type: i8, kind: &str, key: &str) -> Result<Address, String> {
+        let name = key.escape_debug();
         for _ in 0..COORDINATOR_TRIES {
-            let request = FindCoordinatorRequest { key: group.to_owned(), ..FindCoordinatorRequest::default() };
+            let request = FindCoordinatorRequest { key: key.to_owned(), key_type, ..FindCoordinatorRequest::default() };
             let Response::FindCoordinator(found) = self.ask(Request::FindCoordinator(request), 3).await? else { continue };
             match found.error_code {
                 ErrorCode::NONE => return Ok(Address { host: found.host, port: u16::try_from(found.port).unwrap_or(0) }),
                 code if code.is_retriable() => tokio::time::sleep(PAUSE).await,
-                code => return Err(format!("no coordinator for group `{group}`: {}", code.name())),
+                code => return Err(format!("no coordinator for {kind} `{name}`: {}", code.name())),
             }
         }
-        Err(format!("no coordinator for group `{group}` yet; try again"))
+        Err(format!("no coordinator for {kind} `{name}` yet; try again"))
     }
+}
+
+fn unsupported(address: &Address, api: &str) -> String {
+    format!("{address}: the broker does not support {api}; use a newer broker")
 }
 
 fn no_answer(patience: Duration) -> String {
@@ -136,6 +179,12 @@ fn no_answer(patience: Duration) -> String {
 /// Words for an answer to another question than the one that was asked.
 #[must_use]
 pub fn unexpected(response: &Response) -> String {
+    format!("received an unexpected {} response", response.api().name())
+}
+
+/// The error for a response of another extension API than the request's.
+#[must_use]
+pub fn unexpected_extension(response: &ExtensionResponse) -> String {
     format!("received an unexpected {} response", response.api().name())
 }
 
@@ -154,10 +203,10 @@ impl Line {
         Ok(line)
     }
 
-    fn version(&self, api: ApiKey, most: i16) -> Option<i16> {
-        let (least, newest) = *self.versions.get(&api.number())?;
-        let version = most.min(newest).min(*api.versions().end());
-        (version >= least && version >= *api.versions().start()).then_some(version)
+    fn version(&self, key: i16, ours: RangeInclusive<i16>, most: i16) -> Option<i16> {
+        let (least, newest) = *self.versions.get(&key)?;
+        let version = most.min(newest).min(*ours.end());
+        (version >= least && version >= *ours.start()).then_some(version)
     }
 
     /// Asks, and gives the line back with the answer: one that failed is not to be used again.
@@ -177,8 +226,8 @@ impl Line {
             write_memory(&mut self.writer, &mut chunks).await.map_err(|e| e.to_string())?;
         }
         self.writer.flush().await.map_err(|e| e.to_string())?;
-        let frame =
-            self.read().await.map_err(|e| format!("{e} (the broker closed the connection after a {} v{version} request)", api.name()))?;
+        let (name, number) = (api_name(api, version), Extension::of(api, version).map_or(version, Extension::version));
+        let frame = self.read().await.map_err(|e| format!("{e} (the broker closed the connection after a {name} v{number} request)"))?;
         let (_, response) = decode_response(api, version, frame).map_err(|e| format!("malformed response: {e}"))?;
         Ok(response)
     }
