@@ -3,8 +3,10 @@
 use super::Failure;
 use clap::Args;
 use klamm::client::admin::Admin;
+use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
+use klamm_core::wire::api::metadata::MetadataResponse;
 use std::future::Future;
 
 #[derive(Debug, Args)]
@@ -51,6 +53,11 @@ pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> Str
         ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED | ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
             "; ask the cluster administrator for permission"
         }
+        ErrorCode::TRANSACTIONAL_ID_NOT_FOUND => "; run `klamm transaction list` to see the existing transactional ids",
+        ErrorCode::INVALID_TRANSACTION_TIMEOUT => "; lower `--transaction-timeout`",
+        ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::INVALID_TXN_STATE => {
+            "; either the transaction timed out, or another producer started with the same transactional id"
+        }
         ErrorCode::KAFKA_STORAGE_ERROR => "; check the broker's log for disk errors",
         code if code.is_retriable() => "; try again in a moment",
         ErrorCode::NON_EMPTY_GROUP | ErrorCode::UNKNOWN_MEMBER_ID => "; stop the group's consumers first",
@@ -62,6 +69,22 @@ pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> Str
 /// `Err` with the refusal unless `code` is none.
 pub(super) fn accept(what: &str, code: ErrorCode, message: Option<&str>) -> Result<(), String> {
     if code.is_none() { Ok(()) } else { Err(refusal(what, code, message)) }
+}
+
+/// A name that a client chose, with its control characters escaped.
+pub(super) fn printable(name: &str) -> String {
+    name.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
+}
+
+/// The address of a partition's leader.
+pub(super) fn leader(metadata: &MetadataResponse, part: &TopicPartition) -> Result<Address, String> {
+    let topic = metadata.topics.iter().find(|topic| topic.name.as_deref() == Some(&part.topic));
+    let partition = topic.and_then(|topic| topic.partitions.iter().find(|p| p.partition_index == part.partition));
+    let leader = partition.and_then(|p| metadata.brokers.iter().find(|broker| broker.node_id == p.leader_id));
+    let Some(leader) = leader else {
+        return Err(format!("{part} has no leader or does not exist; check with `klamm topic describe {}`", part.topic));
+    };
+    Ok(Address { host: leader.host.clone(), port: u16::try_from(leader.port).unwrap_or(0) })
 }
 
 /// Prints rows in columns; the first row is the heading.

@@ -80,13 +80,13 @@ pub(super) struct Consume {
     /// Group instance id for static membership: the member keeps its partitions across a restart (KIP-345)
     #[arg(long, value_name = "NAME", requires = "group")]
     instance: Option<String>,
-    /// Do not return records of open or aborted transactions
+    /// Use the read_committed isolation level: skip aborted records, and stop at the first open transaction
     #[arg(long)]
     read_committed: bool,
     /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T timestamp in ms, %k key, %v value
     #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT")]
     format: String,
-    /// Exit on reaching the end of every partition
+    /// Exit on reaching the end of every partition; with --read-committed, its last stable offset
     #[arg(short = 'e', long)]
     exit_at_end: bool,
     /// Exit after this many records

@@ -1,7 +1,7 @@
 //! `klamm group`: list, describe with lag, reset offsets.
 
 use super::Failure;
-use super::ask::{Bootstrap, accept, run, table};
+use super::ask::{Bootstrap, accept, leader, printable, run, table};
 use super::time;
 use clap::{Args, Subcommand};
 use klamm::client::admin::{Admin, unexpected};
@@ -120,13 +120,7 @@ async fn offsets_at(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp
     let metadata = admin.metadata(Some(&names)).await?;
     let mut found = BTreeMap::new();
     for part in parts {
-        let topic = metadata.topics.iter().find(|topic| topic.name.as_deref() == Some(&part.topic));
-        let partition = topic.and_then(|topic| topic.partitions.iter().find(|p| p.partition_index == part.partition));
-        let leader = partition.and_then(|p| metadata.brokers.iter().find(|broker| broker.node_id == p.leader_id));
-        let Some(leader) = leader else {
-            return Err(format!("{part} has no leader or does not exist; check with `klamm topic describe {}`", part.topic));
-        };
-        let at = Address { host: leader.host.clone(), port: u16::try_from(leader.port).unwrap_or(0) };
+        let at = leader(&metadata, part)?;
         let partitions = vec![ListOffsetsPartition { partition_index: part.partition, timestamp: time, ..ListOffsetsPartition::default() }];
         let topics = vec![ListOffsetsTopic { name: part.topic.to_string(), partitions }];
         let request = ListOffsetsRequest { replica_id: klamm_core::id::BrokerId(-1), topics, ..ListOffsetsRequest::default() };
@@ -205,11 +199,6 @@ async fn describe(admin: &mut Admin, name: &str) -> Result<(), String> {
     println!("total lag: {total}");
     deleted.iter().for_each(|line| println!("{line}"));
     Ok(())
-}
-
-/// A name that a client chose, with its control characters escaped.
-fn printable(name: &str) -> String {
-    name.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }
 
 /// The partitions that `TOPIC` or `TOPIC:PARTITION` names.

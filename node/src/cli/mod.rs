@@ -16,6 +16,7 @@ mod serve;
 mod signals;
 mod time;
 mod topic;
+mod transaction;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use std::process::ExitCode;
@@ -51,6 +52,7 @@ enum Command {
     Produce(produce::Produce),
     Consume(consume::Consume),
     Group(group::Group),
+    Transaction(transaction::Transaction),
     Lag(lag::Lag),
     Bench(bench::Bench),
     /// Print a shell completion script
@@ -74,6 +76,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Produce(produce) => produce.run(),
         Command::Consume(consume) => consume.run(),
         Command::Group(group) => group.run(),
+        Command::Transaction(transaction) => transaction.run(),
         Command::Lag(lag) => lag.run(),
         Command::Bench(bench) => bench.run(),
         Command::Completions { shell } => {

@@ -1,13 +1,15 @@
 //! `klamm produce`: one record for each line of standard input.
 
+mod transaction;
+
 use super::Failure;
 use super::ask::{Bootstrap, run};
 use bytes::{Buf as _, Bytes, BytesMut};
 use clap::{Args, ValueEnum};
-use klamm::client::Client;
+use klamm::client::{Client, Machine};
 use klamm::clock::Clock;
 use klamm_core::client::io::Common;
-use klamm_core::client::producer::{Acks, Command, Config, Event, NewRecord, Partitioner, Producer, Token, Why};
+use klamm_core::client::producer::{Acks, Command, Config, Event, NewRecord, Partitioner, Producer, Token, Why, transactional};
 use klamm_core::id::PartitionIndex;
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::Payload;
@@ -28,8 +30,9 @@ Examples:
   seq 5 | klamm produce words
   printf 'k1:one\\nk2:two\\n' | klamm produce words -k :
   klamm produce words --compression zstd --acks all < lines.txt
+  klamm produce words --transactional-id import < lines.txt
 
-Exits with status 0 only if every record was acknowledged.")]
+Exits with status 0 only if every record was acknowledged, and the transaction, if any, was committed.")]
 pub(super) struct Produce {
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -54,6 +57,12 @@ pub(super) struct Produce {
     /// Maximum batch size in bytes, before compression
     #[arg(long, default_value_t = 64 << 10, value_name = "BYTES")]
     batch_size: usize,
+    /// Write all records in one transaction: commit at the end of the input, abort on an error or a signal
+    #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    transactional_id: Option<String>,
+    /// How long the transaction may stay open before the broker aborts it, in ms
+    #[arg(long, default_value_t = 60_000, value_name = "MS", requires = "transactional_id", value_parser = clap::value_parser!(u64).range(1..))]
+    transaction_timeout: u64,
     /// Topic to write to; created if it does not exist and the broker allows it
     topic: String,
 }
@@ -131,6 +140,33 @@ pub(super) fn seed() -> u64 {
     u64::from_le_bytes(seed)
 }
 
+/// A producer that the input can be written to.
+trait Sender: Machine {
+    /// Whether the rest of the input is skipped once a record has failed.
+    const STOPS_AT_FAILURE: bool;
+
+    fn send(record: NewRecord) -> Self::Command;
+    /// How many more bytes fit the buffer.
+    fn room(&self) -> usize;
+    fn count(event: Self::Event, tally: &mut Tally);
+}
+
+impl Sender for Producer {
+    const STOPS_AT_FAILURE: bool = false;
+
+    fn send(record: NewRecord) -> Command {
+        Command::Send(record)
+    }
+
+    fn room(&self) -> usize {
+        self.room()
+    }
+
+    fn count(event: Event, tally: &mut Tally) {
+        tally.take(event);
+    }
+}
+
 /// What became of the records so far.
 #[derive(Debug, Default)]
 struct Tally {
@@ -184,17 +220,22 @@ impl Produce {
             partitioner: self.partitioner.partitioner(),
             ..Config::new(common)
         };
-        run(self.produce(config))
+        let Some(id) = &self.transactional_id else { return run(self.produce(config)) };
+        if !config.idempotent {
+            return Err(vec!["`--transactional-id` requires `--acks all`".to_owned()]);
+        }
+        let mut config = transactional::Config::new(config, id);
+        config.transaction_timeout = Duration::from_millis(self.transaction_timeout);
+        run(self.produce_in_transaction(config))
     }
 
-    async fn produce(self, config: Config) -> Result<(), String> {
-        let mut client = Client::new(Producer::new(config, seed()), Clock::new(), "klamm-produce");
-        let mut tally = Tally::default();
+    /// Sends the lines of the input. Some may still be in flight afterwards.
+    async fn feed<S: Sender>(&self, client: &mut Client<S>, tally: &mut Tally) -> Result<(), String> {
         let mut input = read_stdin();
         let topic: Arc<str> = self.topic.as_str().into();
         let mut rest = BytesMut::new();
         let mut open = true;
-        while open {
+        while open && !(S::STOPS_AT_FAILURE && tally.first_failure.is_some()) {
             tokio::select! {
                 biased;
                 chunk = input.recv() => match chunk {
@@ -205,16 +246,22 @@ impl Produce {
             }
             while let Some(line) = next_line(&mut rest, !open) {
                 let record = self.record(&topic, Token(tally.sent), line);
-                send(&mut client, &mut tally, record).await;
+                send(client, tally, record).await;
                 tally.sent += 1;
                 // Until the topic's leaders are known, the machine looks at all records again with each new one.
                 while tally.settled() == 0 {
-                    let event = client.event().await;
-                    tally.take(event);
+                    S::count(client.event().await, tally);
                 }
             }
-            take_events(&mut client, &mut tally);
+            take_events(client, tally);
         }
+        Ok(())
+    }
+
+    async fn produce(self, config: Config) -> Result<(), String> {
+        let mut client = Client::new(Producer::new(config, seed()), Clock::new(), "klamm-produce");
+        let mut tally = Tally::default();
+        self.feed(&mut client, &mut tally).await?;
         client.tell(Command::Flush { token: Token(u64::MAX) });
         while tally.settled() < tally.sent {
             let event = client.event().await;
@@ -222,7 +269,7 @@ impl Produce {
         }
         match tally.first_failure {
             None => {
-                eprintln!("wrote {} record(s) to {topic}", tally.written);
+                eprintln!("wrote {} record(s) to {}", tally.written, self.topic);
                 Ok(())
             }
             Some(why) => Err(format!("{} of {} record(s) were not acknowledged; first error: {why}", tally.failed, tally.sent)),
@@ -241,20 +288,19 @@ impl Produce {
 }
 
 /// Waits for room, then sends.
-async fn send(client: &mut Client<Producer>, tally: &mut Tally, record: NewRecord) {
+async fn send<S: Sender>(client: &mut Client<S>, tally: &mut Tally, record: NewRecord) {
     // What a record takes beside its bytes is less than this.
     const OVERHEAD: usize = 128;
     let size = record.payload.value.as_ref().map_or(0, Bytes::len) + record.payload.key.as_ref().map_or(0, Bytes::len) + OVERHEAD;
-    while client.machine().room() < size && client.machine().outstanding() > 0 {
-        client.turn().await;
-        take_events(client, tally);
+    while client.machine().room() < size && tally.settled() < tally.sent {
+        S::count(client.event().await, tally);
     }
-    client.tell(Command::Send(record));
+    client.tell(S::send(record));
 }
 
-fn take_events(client: &mut Client<Producer>, tally: &mut Tally) {
+fn take_events<S: Sender>(client: &mut Client<S>, tally: &mut Tally) {
     while let Some(event) = client.take_event() {
-        tally.take(event);
+        S::count(event, tally);
     }
 }
 

@@ -1,4 +1,4 @@
-//! The signals that ask a node to shut down cleanly.
+//! The signals that ask a node or a command to stop cleanly.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 

@@ -1,4 +1,4 @@
-//! Parses times given on the command line: RFC 3339, or a date alone.
+//! Times on the command line: RFC 3339, or a date alone.
 
 use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
@@ -12,6 +12,11 @@ pub(super) fn parse(text: &str) -> Option<Timestamp> {
     let offset = pieces.to_numeric_offset().or_else(|| pieces.time_zone_annotation().is_none().then_some(Offset::UTC))?;
     let time = offset.to_timestamp(DateTime::from_parts(pieces.date(), pieces.time().unwrap_or_default())).ok()?;
     Some(Timestamp(time.as_millisecond()))
+}
+
+/// The time in UTC, or `-` if there is none.
+pub(super) fn format(time: Timestamp) -> String {
+    jiff::Timestamp::from_millisecond(time.0).ok().filter(|_| time.0 >= 0).map_or_else(|| "-".to_owned(), |time| format!("{time:.3}"))
 }
 
 #[cfg(test)]

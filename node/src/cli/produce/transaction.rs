@@ -1,0 +1,97 @@
+//! `klamm produce --transactional-id`: writes all of the input in one transaction.
+
+use super::{Produce, Sender, Tally, seed, words};
+use crate::cli::ask::{printable, refusal};
+use crate::cli::signals::StopSignals;
+use klamm::client::Client;
+use klamm::clock::Clock;
+use klamm_core::client::producer::transactional::{Command, Config, Event, TransactionError, TransactionalProducer};
+use klamm_core::client::producer::{NewRecord, Why};
+use klamm_core::error::ErrorCode;
+use std::time::Duration;
+
+/// Ctrl-C also ends the program that writes the input. Its end may arrive before the signal, and must not cause a commit.
+const SIGNAL_WAIT: Duration = Duration::from_millis(50);
+
+impl Sender for TransactionalProducer {
+    const STOPS_AT_FAILURE: bool = true;
+
+    fn send(record: NewRecord) -> Command {
+        Command::Send(record)
+    }
+
+    fn room(&self) -> usize {
+        self.room()
+    }
+
+    fn count(event: Event, tally: &mut Tally) {
+        if let Event::Records(event) = event {
+            tally.take(event);
+        } else if let Event::Failed(code) = event {
+            tally.fail(0, &words(Why::Refused(code)));
+        }
+    }
+}
+
+impl Produce {
+    pub(super) async fn produce_in_transaction(self, config: Config) -> Result<(), String> {
+        let id = printable(&config.transactional_id);
+        let mut client = Client::new(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-produce");
+        if let Event::Failed(code) = client.event().await {
+            return Err(match code {
+                ErrorCode::REQUEST_TIMED_OUT => {
+                    format!("cannot reach the transaction coordinator of `{id}`; check that a broker is running at the bootstrap address")
+                }
+                code => refusal(&format!("cannot begin a transaction as `{id}`"), code, None),
+            });
+        }
+        let (mut signals, mut tally) = (StopSignals::listen()?, Tally::default());
+        let feed = async {
+            self.feed(&mut client, &mut tally).await?;
+            tokio::time::sleep(SIGNAL_WAIT).await;
+            tally.first_failure.clone().map_or(Ok(()), Err)
+        };
+        let fed = tokio::select! {
+            biased;
+            signal = signals.next() => Err(format!("received {signal}")),
+            fed = feed => fed,
+        };
+        client.tell(if fed.is_ok() { Command::Commit(None) } else { Command::Abort });
+        let ended = tokio::select! {
+            biased;
+            ended = end(&mut client) => ended,
+            signal = signals.next() => Ended::Unconfirmed(format!("received {signal}")),
+        };
+        match (fed, ended) {
+            (Ok(()), Ended::AsRequested) => {
+                eprintln!("committed {} record(s) to {}", tally.sent, self.topic);
+                Ok(())
+            }
+            (Err(why), Ended::AsRequested | Ended::Aborted(_)) | (Ok(()), Ended::Aborted(why)) => {
+                Err(format!("aborted the transaction of `{id}`: {why}"))
+            }
+            (Err(why), Ended::Unconfirmed(_)) => Err(format!("the transaction of `{id}` was not committed: {why}")),
+            (Ok(()), Ended::Unconfirmed(why)) => {
+                Err(format!("the commit of `{id}` was not confirmed, and may or may not have succeeded: {why}"))
+            }
+        }
+    }
+}
+
+/// The outcome of a commit or abort, with the reason if it failed.
+enum Ended {
+    AsRequested,
+    Aborted(String),
+    Unconfirmed(String),
+}
+
+async fn end(client: &mut Client<TransactionalProducer>) -> Ended {
+    loop {
+        let Event::Ended(outcome) = client.event().await else { continue };
+        return match outcome {
+            Ok(()) => Ended::AsRequested,
+            Err(TransactionError::Aborted(why)) => Ended::Aborted(words(why)),
+            Err(TransactionError::Fatal(code)) => Ended::Unconfirmed(words(Why::Refused(code))),
+        };
+    }
+}

@@ -1,0 +1,180 @@
+//! `klamm transaction`: list, describe and abort transactions, through their coordinators.
+
+mod partition;
+
+use super::Failure;
+use super::ask::{Bootstrap, accept, printable, refusal, run, table};
+use super::produce::seed;
+use super::time;
+use clap::{Args, Subcommand};
+use klamm::client::Client;
+use klamm::client::admin::{Admin, unexpected_extension};
+use klamm::clock::Clock;
+use klamm_core::client::TopicPartition;
+use klamm_core::client::io::{Address, Common};
+use klamm_core::client::producer;
+use klamm_core::client::producer::transactional::{Config, Event, TransactionalProducer};
+use klamm_core::id::Offset;
+use klamm_core::wire::api::describe_transactions::{DescribeTransactionsRequest, TransactionState};
+use klamm_core::wire::api::list_transactions::{self, ListTransactionsRequest};
+use klamm_core::wire::extension::ExtensionResponse;
+use std::time::Duration;
+
+/// List, describe and abort transactions
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  klamm transaction list --state Ongoing
+  klamm transaction describe payments-1
+  klamm transaction abort payments-1                      abort its open transaction and fence its producer
+  klamm transaction producers words:3                     show which transactions are open in a partition
+  klamm transaction abort -p words:3 --start-offset 1200  abort a hanging transaction
+
+A transaction hangs if it is open in a partition but not at its coordinator. It never times out, and blocks read_committed consumers.")]
+pub(super) struct Transaction {
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List transactional ids
+    List {
+        /// Show only these states, such as Ongoing (comma-separated)
+        #[arg(long, value_name = "STATE", value_delimiter = ',')]
+        state: Vec<String>,
+    },
+    /// Show the state and partitions of a transactional id
+    Describe {
+        /// Transactional id
+        id: String,
+    },
+    /// Show a partition's producers and their open transactions
+    Producers {
+        /// Partition to inspect
+        #[arg(value_name = "TOPIC:PARTITION", value_parser = partition::parse)]
+        partition: TopicPartition,
+    },
+    /// Abort the open transaction of a transactional id, or a hanging transaction in one partition
+    Abort {
+        /// Transactional id; its current producer is fenced
+        #[arg(required_unless_present = "partition", conflicts_with_all = ["partition", "start_offset", "force"])]
+        id: Option<String>,
+        /// Partition of the hanging transaction
+        #[arg(short = 'p', long, value_name = "TOPIC:PARTITION", value_parser = partition::parse, requires = "start_offset")]
+        partition: Option<TopicPartition>,
+        /// First offset of the hanging transaction, as shown by `klamm transaction producers`
+        #[arg(long, value_name = "OFFSET", requires = "partition", value_parser = clap::value_parser!(i64).range(0..))]
+        start_offset: Option<i64>,
+        /// Do not check that the transaction hangs. If it does not, its other partitions may still commit
+        #[arg(long, requires = "partition")]
+        force: bool,
+    },
+}
+
+impl Transaction {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let (mut admin, brokers) = (self.bootstrap.admin()?, self.bootstrap.addresses()?);
+        run(async move {
+            match self.action {
+                Action::List { state } => list(&mut admin, state).await,
+                Action::Describe { id } => describe(&mut admin, &id).await,
+                Action::Producers { partition } => partition::describe(&mut admin, &partition).await,
+                Action::Abort { id: Some(id), .. } => fence(&mut admin, brokers, &id).await,
+                Action::Abort { id: None, partition, start_offset, force } => {
+                    let (partition, start) = partition.zip(start_offset).expect("the parser requires both without an id");
+                    partition::abort(&mut admin, &partition, Offset(start), force).await
+                }
+            }
+        })
+    }
+}
+
+/// The transactions of all brokers that match the request, each with its coordinator.
+async fn find(admin: &mut Admin, request: ListTransactionsRequest) -> Result<Vec<(Address, list_transactions::TransactionState)>, String> {
+    let mut found = Vec::new();
+    for broker in admin.metadata(Some(&[])).await?.brokers {
+        let at = Address { host: broker.host, port: u16::try_from(broker.port).unwrap_or(0) };
+        let response = admin.ask_extension_at(&at, &request.clone().into(), 0).await?;
+        let ExtensionResponse::ListTransactions(response) = response else { return Err(unexpected_extension(&response)) };
+        accept(&format!("{at}: cannot list transactions"), response.error_code, None)?;
+        if let Some(state) = response.unknown_state_filters.first() {
+            let known = "Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit or CompleteAbort";
+            return Err(format!("`--state {}`: expected {known}", printable(state)));
+        }
+        found.extend(response.transaction_states.into_iter().map(|state| (at.clone(), state)));
+    }
+    Ok(found)
+}
+
+async fn list(admin: &mut Admin, state_filters: Vec<String>) -> Result<(), String> {
+    let found = find(admin, ListTransactionsRequest { state_filters, ..Default::default() }).await?;
+    if found.is_empty() {
+        println!("no transactions found");
+        return Ok(());
+    }
+    let mut rows = vec![["TRANSACTIONAL ID", "STATE", "PRODUCER ID", "COORDINATOR"].map(str::to_owned).to_vec()];
+    rows.extend(found.into_iter().map(|(at, state)| {
+        vec![printable(&state.transactional_id), state.transaction_state, state.producer_id.0.to_string(), at.to_string()]
+    }));
+    rows[1..].sort();
+    table(&rows);
+    Ok(())
+}
+
+async fn state(admin: &mut Admin, coordinator: &Address, id: &str) -> Result<TransactionState, String> {
+    let request = DescribeTransactionsRequest { transactional_ids: vec![id.to_owned()] };
+    let response = admin.ask_extension_at(coordinator, &request.into(), 0).await?;
+    let ExtensionResponse::DescribeTransactions(response) = response else { return Err(unexpected_extension(&response)) };
+    let name = printable(id);
+    let state = response.transaction_states.into_iter().next().ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
+    accept(&format!("`{name}`"), state.error_code, None)?;
+    Ok(state)
+}
+
+/// The partitions of the open transaction.
+fn partitions(state: &TransactionState) -> impl Iterator<Item = TopicPartition> {
+    state.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| TopicPartition::new(topic.topic.as_str(), partition.0)))
+}
+
+async fn describe(admin: &mut Admin, id: &str) -> Result<(), String> {
+    let at = admin.transaction_coordinator(id).await?;
+    let state = state(admin, &at, id).await?;
+    let parts = partitions(&state).map(|part| format!("{}:{}", part.topic, part.partition)).collect::<Vec<_>>();
+    let rows = [
+        ("transactional id", printable(id)),
+        ("state", state.transaction_state),
+        ("coordinator", at.to_string()),
+        ("producer id", state.producer_id.0.to_string()),
+        ("producer epoch", state.producer_epoch.0.to_string()),
+        ("timeout", format!("{} ms", state.transaction_timeout_ms)),
+        ("started", time::format(state.transaction_start_time_ms)),
+        ("partitions", if parts.is_empty() { "-".to_owned() } else { parts.join(" ") }),
+    ];
+    table(&rows.map(|(name, value)| vec![name.to_owned(), value]));
+    Ok(())
+}
+
+/// Starts a producer with this id, as `kafka-transactions forceTerminateTransaction` does.
+async fn fence(admin: &mut Admin, brokers: Vec<Address>, id: &str) -> Result<(), String> {
+    // A producer would create an id that does not exist.
+    let at = admin.transaction_coordinator(id).await?;
+    let before = state(admin, &at, id).await?;
+    let mut config = Config::new(producer::Config::new(Common::new(brokers)), id);
+    config.transaction_timeout = Duration::from_millis(before.transaction_timeout_ms.unsigned_abs().into());
+    let mut client = Client::new(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-transaction");
+    let name = printable(id);
+    if let Event::Failed(code) = client.event().await {
+        return Err(refusal(&format!("cannot fence the producer of `{name}`"), code, None));
+    }
+    let outcome = match before.transaction_state.as_str() {
+        "Ongoing" => "its transaction is aborted, unless it committed at the same moment",
+        "PrepareCommit" => "its transaction was already committing, and is committed",
+        "PrepareAbort" | "PrepareEpochFence" => "its transaction is aborted",
+        _ => "it had no open transaction",
+    };
+    println!("fenced the producer of `{name}`; {outcome}");
+    Ok(())
+}

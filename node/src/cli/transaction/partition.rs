@@ -1,0 +1,96 @@
+//! The transactions of one partition, through its leader (KIP-664).
+
+use crate::cli::ask::{accept, leader, printable, table};
+use crate::cli::time;
+use klamm::client::admin::{Admin, unexpected_extension};
+use klamm_core::client::TopicPartition;
+use klamm_core::client::io::Address;
+use klamm_core::id::{Offset, ProducerEpoch, ProducerId};
+use klamm_core::wire::api::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
+use klamm_core::wire::api::list_transactions::ListTransactionsRequest;
+use klamm_core::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
+use klamm_core::wire::extension::ExtensionResponse;
+
+pub(super) fn parse(text: &str) -> Result<TopicPartition, &'static str> {
+    let part = text.rsplit_once(':').and_then(|(topic, partition)| Some(TopicPartition::new(topic, partition.parse().ok()?)));
+    part.ok_or("expected TOPIC:PARTITION, such as words:0")
+}
+
+/// The partition's leader, and the producers that it knows.
+async fn producers(admin: &mut Admin, part: &TopicPartition) -> Result<(Address, Vec<ProducerState>), String> {
+    let at = leader(&admin.metadata(Some(&[part.topic.to_string()])).await?, part)?;
+    let topics = vec![TopicRequest { name: part.topic.to_string(), partition_indexes: vec![part.partition] }];
+    let response = admin.ask_extension_at(&at, &DescribeProducersRequest { topics }.into(), 0).await?;
+    let ExtensionResponse::DescribeProducers(response) = response else { return Err(unexpected_extension(&response)) };
+    let mut producers = Vec::new();
+    for answer in response.topics.into_iter().flat_map(|topic| topic.partitions) {
+        accept(&part.to_string(), answer.error_code, answer.error_message.as_deref())?;
+        producers.extend(answer.active_producers);
+    }
+    producers.sort_by_key(|producer| producer.producer_id);
+    Ok((at, producers))
+}
+
+pub(super) async fn describe(admin: &mut Admin, part: &TopicPartition) -> Result<(), String> {
+    let (_, producers) = producers(admin, part).await?;
+    if producers.is_empty() {
+        println!("{part} has no idempotent or transactional producers");
+        return Ok(());
+    }
+    let or_dash = |number: i64| if number < 0 { "-".to_owned() } else { number.to_string() };
+    let mut rows = vec![["PRODUCER ID", "EPOCH", "LAST SEQUENCE", "LAST WRITE", "TRANSACTION START OFFSET"].map(str::to_owned).to_vec()];
+    rows.extend(producers.iter().map(|producer| {
+        vec![
+            producer.producer_id.0.to_string(),
+            producer.producer_epoch.to_string(),
+            or_dash(producer.last_sequence.0.into()),
+            time::format(producer.last_timestamp),
+            or_dash(producer.current_txn_start_offset.0),
+        ]
+    }));
+    table(&rows);
+    Ok(())
+}
+
+/// Writes an abort marker for the transaction that begins at `start`.
+pub(super) async fn abort(admin: &mut Admin, part: &TopicPartition, start: Offset, is_forced: bool) -> Result<(), String> {
+    let (at, producers) = producers(admin, part).await?;
+    let Some(producer) = producers.iter().find(|producer| producer.current_txn_start_offset == start) else {
+        let command = format!("klamm transaction producers {}:{}", part.topic, part.partition);
+        return Err(format!("{part}: no open transaction starts at offset {start}; run `{command}` to see the open ones"));
+    };
+    if !is_forced && let Some(id) = owner(admin, part, producer.producer_id).await? {
+        let id = printable(&id);
+        return Err(format!(
+            "{part}: the transaction at offset {start} does not hang: it belongs to `{id}`; abort that transactional id to end it in all partitions"
+        ));
+    }
+    let epoch = i16::try_from(producer.producer_epoch).map_err(|_| format!("{part}: the broker returned an invalid producer epoch"))?;
+    let marker = WritableTxnMarker {
+        producer_id: producer.producer_id,
+        producer_epoch: ProducerEpoch(epoch),
+        transaction_result: false,
+        topics: vec![WritableTxnMarkerTopic { name: part.topic.to_string(), partition_indexes: vec![part.partition] }],
+        // It is -1 until the producer's first marker.
+        coordinator_epoch: producer.coordinator_epoch.max(0),
+        ..Default::default()
+    };
+    let response = admin.ask_extension_at(&at, &WriteTxnMarkersRequest { markers: vec![marker] }.into(), 1).await?;
+    let ExtensionResponse::WriteTxnMarkers(response) = response else { return Err(unexpected_extension(&response)) };
+    for answer in response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions) {
+        accept(&format!("{part}: cannot write the abort marker"), answer.error_code, None)?;
+    }
+    println!("{part}: aborted the transaction of producer {} at offset {start}", producer.producer_id.0);
+    Ok(())
+}
+
+/// The transactional id whose coordinator is going to end this producer's transaction in the partition.
+async fn owner(admin: &mut Admin, part: &TopicPartition, producer: ProducerId) -> Result<Option<String>, String> {
+    for (at, listed) in super::find(admin, ListTransactionsRequest { producer_id_filters: vec![producer], ..Default::default() }).await? {
+        let state = super::state(admin, &at, &listed.transactional_id).await?;
+        if super::partitions(&state).any(|open| open == *part) {
+            return Ok(Some(listed.transactional_id));
+        }
+    }
+    Ok(None)
+}
