@@ -77,6 +77,8 @@ pub(super) struct Ends {
     pub(super) curve: Curve,
     /// The log start offset, once it is known.
     start: Option<Offset>,
+    /// The log end offset, if it was reported apart from the newest end.
+    log_end: Option<Offset>,
 }
 
 /// A group.
@@ -151,6 +153,14 @@ impl Cluster {
         }
         ends.recent.push(end);
         ends.curve.add(now, end);
+        ends.log_end = None;
+    }
+
+    /// Records that only transaction markers and aborted records lie between a partition's newest end and `log_end`. They are not lag.
+    pub fn saw_log_end(&mut self, part: &TopicPartition, log_end: Offset) {
+        if let Some(ends) = self.topics.get_mut(&part.topic).and_then(|watched| watched.ends.get_mut(&part.partition)) {
+            ends.log_end = Some(log_end);
+        }
     }
 
     /// Records a partition's log start offset. Ignored until the partition's end is known.
@@ -265,10 +275,10 @@ impl Cluster {
         self.topics.keys()
     }
 
-    /// The newest ends of a topic's partitions, in order; of those that are known. `None` for a topic that is not.
+    /// The log end offsets of a topic's partitions, in order; of those that are known. `None` for a topic that is not.
     #[must_use]
     pub fn ends(&self, topic: &str) -> Option<Vec<(PartitionIndex, Offset)>> {
-        let newest = |(partition, ends): (&PartitionIndex, &Ends)| Some((*partition, *ends.recent.last()?));
+        let newest = |(partition, ends): (&PartitionIndex, &Ends)| Some((*partition, ends.log_end.or(ends.recent.last().copied())?));
         Some(self.topics.get(topic)?.ends.iter().filter_map(newest).collect())
     }
 

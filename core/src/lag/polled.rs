@@ -73,6 +73,10 @@ impl Cluster {
         // Its coordinator may have told of it before it was read.
         let told = self.group_mut(group).and_then(|group| group.consumed_mut(part)).filter(|consumed| !consumed.is_read);
         if let Some(window) = told.and_then(|consumed| consumed.window.as_mut()) {
+            // An open transaction held it back, and polling has seen later commits since. It is not a rewind.
+            if window.commits().last().is_some_and(|newest| offset < newest.offset && at < newest.at) {
+                return;
+            }
             window.take_back(offset, at);
         }
         self.saw_commit(now, group, part, NewCommit { offset, order, at });

@@ -425,3 +425,28 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn trailing_markers_are_not_lag_but_are_part_of_the_log_end_offset() {
+    let mut cluster = cluster(&[10]);
+    cluster.saw_log_end(&words(0), Offset(11));
+    cluster.read_commit(at(1), GROUP, &words(0), Offset(10), at(1));
+    let report = only(&cluster, 100);
+    assert_eq!((report.status, report.current_lag), (Status::Ok, 0));
+    assert_eq!(cluster.ends("words"), Some(vec![(words(0).partition, Offset(11))]));
+    cluster.saw_end(at(100), &words(0), Offset(12));
+    assert_eq!(cluster.ends("words"), Some(vec![(words(0).partition, Offset(12))]));
+}
+
+#[test]
+fn commits_that_an_open_transaction_held_back_are_not_a_rewind() {
+    let mut cluster = cluster(&[100]);
+    cluster.read_commit(at(1), GROUP, &words(0), Offset(10), at(1));
+    look(&mut cluster, 10, 100, 20);
+    look(&mut cluster, 20, 100, 30);
+    cluster.read_commit(at(21), GROUP, &words(0), Offset(20), at(5));
+    let report = only(&cluster, 21);
+    assert_eq!((report.status, report.current_lag), (Status::Ok, 70));
+    cluster.read_commit(at(22), GROUP, &words(0), Offset(20), at(22));
+    assert_eq!(only(&cluster, 22).status, Status::Rewind, "a later commit of a lower offset is one");
+}

@@ -4,6 +4,7 @@
 
 use super::config::{Groups, Watched};
 use super::owners;
+use super::tails::Tails;
 use crate::client::admin::{Admin, unexpected};
 use klamm_core::client::io::Address;
 use klamm_core::client::{Topic, TopicPartition};
@@ -40,7 +41,10 @@ const EARLIEST: Timestamp = Timestamp(-2);
 /// What was seen, and what could not be.
 #[derive(Debug, Default)]
 pub(super) struct Looked {
+    /// Its ends exclude trailing transaction markers and aborted records.
     pub(super) look: Look,
+    /// Log end offsets.
+    pub(super) log_ends: Vec<(TopicPartition, Offset)>,
     /// Log start offsets.
     pub(super) starts: Vec<(TopicPartition, Offset)>,
     pub(super) failures: Vec<String>,
@@ -52,6 +56,7 @@ pub(super) struct Looker {
     admin: Admin,
     groups: Groups,
     brokers: Vec<Address>,
+    tails: Tails,
     /// Groups that nobody coordinates, since their offsets have no leader, are in nobody's list.
     hides_groups: bool,
 }
@@ -62,6 +67,7 @@ impl Looker {
             admin: Admin::new(watched.servers.clone()).within(ANSWER_MAX),
             groups: watched.groups.clone(),
             brokers: Vec::new(),
+            tails: Tails::default(),
             hides_groups: false,
         }
     }
@@ -78,7 +84,8 @@ impl Looker {
             }
         };
         self.brokers = metadata.brokers.iter().map(address).collect();
-        looked.look.topics = Some(topics(&metadata));
+        let topics = looked.look.topics.insert(topics(&metadata));
+        self.tails.retain(|part| topics.contains_key(&part.topic));
         let offsets = metadata.topics.iter().filter(|topic| topic.name.as_deref() == Some(name::CONSUMER_OFFSETS));
         self.hides_groups = offsets.flat_map(|topic| &topic.partitions).any(|partition| partition.leader_id.0 < 0);
         for (leader, parts) in parts_by_leader(&metadata) {
@@ -104,7 +111,9 @@ impl Looker {
     }
 
     async fn bounds(&mut self, leader: &Address, parts: &[TopicPartition], looked: &mut Looked) -> Result<(), String> {
-        looked.look.ends.extend(self.list_offsets(leader, parts, LATEST).await?);
+        let log_ends = self.list_offsets(leader, parts, LATEST).await?;
+        looked.look.ends.extend(self.tails.record_ends(&mut self.admin, leader, &log_ends).await);
+        looked.log_ends.extend(log_ends);
         looked.starts.extend(self.list_offsets(leader, parts, EARLIEST).await?);
         Ok(())
     }

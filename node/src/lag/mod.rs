@@ -14,6 +14,7 @@ pub mod notifier;
 pub mod owners;
 mod routes;
 mod section;
+mod tails;
 mod template;
 mod watch;
 

@@ -181,6 +181,7 @@ impl Watcher {
     fn saw(&self, looked: &Looked) {
         let mut seen = self.monitor.seen(&self.name).expect("it is watched");
         seen.cluster.saw(self.monitor.now(), &looked.look);
+        looked.log_ends.iter().for_each(|(part, end)| seen.cluster.saw_log_end(part, *end));
         looked.starts.iter().for_each(|(part, start)| seen.cluster.saw_start(part, *start));
     }
 
