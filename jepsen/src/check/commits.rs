@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Kind;
-use super::index::Index;
+use super::index::{Event, Index};
 use super::orders::Orders;
 use super::report::{Case, Findings};
-use crate::history::{Action, Key, Mop, Offset, Op, Process, Record, Stage};
+use crate::history::{Action, Key, Mop, Offset, Op, Polled, Process, Record, Stage};
 
 /// A commit, and the entry that told of it.
 #[derive(Clone, Copy)]
@@ -23,6 +23,8 @@ struct Group {
     next: BTreeMap<Key, Commit>,
     /// Each went further than all before it.
     commits: BTreeMap<Key, Vec<Commit>>,
+    /// The records that were polled and committed by transactions that have begun and do not fail.
+    transacted: BTreeSet<(Key, Offset)>,
 }
 
 #[derive(Default)]
@@ -39,7 +41,10 @@ pub(super) fn check(index: &Index<'_>, orders: &Orders, findings: &mut Findings)
         return;
     }
     let mut group = Group::default();
-    for op in index.ops.iter().filter(|op| op.stage != Stage::Invoke) {
+    for (op, event) in index.ops.iter().zip(&index.events) {
+        if let Event::Begin(id) = event {
+            group.begin(&index.ops[index.done[*id].op]);
+        }
         match (&op.action, op.stage) {
             (_, Stage::Info) | (Action::Assign { .. }, Stage::Ok) => drop(group.members.remove(&op.process)),
             (Action::Subscribe { .. }, Stage::Ok) => drop(group.members.entry(op.process).or_default()),
@@ -50,11 +55,18 @@ pub(super) fn check(index: &Index<'_>, orders: &Orders, findings: &mut Findings)
 }
 
 impl Group {
+    /// A transaction's offsets can take effect before its client learns the outcome, or without it ever learning. `op` is its completion.
+    fn begin(&mut self, op: &Op) {
+        for (key, records) in polls(op).flatten().filter(|_| op.stage != Stage::Fail) {
+            let committed = records.iter().filter_map(|record| record.offset).filter(|offset| Some(offset) < op.commits.get(key));
+            self.transacted.extend(committed.map(|offset| (*key, offset)));
+        }
+    }
+
     fn poll(&mut self, op: &Op, index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
-        let polled = op.action.mops().iter().filter_map(|mop| if let Mop::Poll(Some(seen)) = mop { Some(seen) } else { None });
-        let Some(member) = self.members.get_mut(&op.process).filter(|_| polled.clone().next().is_some()) else { return };
+        let Some(member) = self.members.get_mut(&op.process).filter(|_| polls(op).next().is_some()) else { return };
         member.hold(op, &self.commits);
-        for (key, records) in polled.flatten() {
+        for (key, records) in polls(op).flatten() {
             let Some((first, last)) = ends(records) else { continue };
             if let Some(begin) = member.begins.remove(key).filter(|begin| first < begin.offset) {
                 let what = format!("the group had committed offset {}, but a member started at offset {}", begin.offset.0, first.0);
@@ -63,7 +75,8 @@ impl Group {
             let next = self.next.entry(*key).or_insert(Commit { op: op.index, offset: Offset(0) });
             let slots = index.key_id(*key).map_or(&[][..], |key| orders.slots(key));
             let skipped = &slots[slots.partition_point(|slot| slot.offset < next.offset)..];
-            if let Some(skipped) = skipped.first().filter(|slot| slot.offset < first) {
+            let mut skipped = skipped.iter().take_while(|slot| slot.offset < first);
+            if let Some(skipped) = skipped.find(|slot| !self.transacted.contains(&(*key, slot.offset))) {
                 let what = format!(
                     "the group skipped from offset {} to {}, and no member received offset {}",
                     next.offset.0, first.0, skipped.offset.0
@@ -98,6 +111,10 @@ impl Member {
         }
         self.holds = now;
     }
+}
+
+fn polls(op: &Op) -> impl Iterator<Item = &Polled> {
+    op.action.mops().iter().filter_map(|mop| if let Mop::Poll(seen) = mop { seen.as_ref() } else { None })
 }
 
 /// The first and the last offset, where they are known.

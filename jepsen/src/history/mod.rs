@@ -151,7 +151,8 @@ pub struct Op {
     /// Ours, not Jepsen's: what a member of a group held, each time that it or the group's generation changed while this ran.
     pub holds: Vec<Holding>,
     /// Ours, not Jepsen's: where its group is to go on, by the commits that a member was acknowledged since its last poll. It commits no more
-    /// than its polls delivered, and all subscribed clients of such a history are one group.
+    /// than its polls delivered, and all subscribed clients of such a history are one group. A transaction lists the offsets that it commits, also
+    /// if its outcome is unknown.
     pub commits: BTreeMap<Key, Offset>,
 }
 

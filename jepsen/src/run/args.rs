@@ -1,6 +1,6 @@
 //! What a run is made of, as the command line says it. Decides what goes together, and says what to do where something does not.
 
-use super::client::{self, Clients, Make};
+use super::client::{self, Clients, Make, Transactions};
 use super::nemesis::Nemesis;
 use clap::ValueEnum;
 use klamm::clock::Clock;
@@ -30,6 +30,15 @@ pub(crate) struct Run {
     /// The consumer group protocol
     #[arg(long, value_enum, default_value_t = Protocol::Classic)]
     protocol: Protocol,
+    /// Run up to four sends and polls per operation, in a transaction
+    #[arg(long, conflicts_with = "unsafe")]
+    txn: bool,
+    /// The transaction protocol: 1 is the original one, 2 is KIP-890
+    #[arg(long, value_name = "VERSION", default_value_t = 2, requires = "txn", value_parser = clap::value_parser!(u8).range(1..=2))]
+    transaction_version: u8,
+    /// Consume with read_uncommitted, to verify that the test detects aborted reads
+    #[arg(long, requires = "txn")]
+    read_uncommitted: bool,
     /// The client library to use
     #[arg(long, value_enum, default_value_t = Make::Klamm)]
     client: Make,
@@ -110,6 +119,9 @@ impl Run {
         if self.target == Target::Kafka && self.klamm.is_some() {
             return Err("--klamm cannot be used with --target kafka".to_owned());
         }
+        if self.txn && self.client != Make::Klamm {
+            return Err("--txn supports only klamm's own client: omit --client".to_owned());
+        }
         if self.folder().to_string_lossy().contains(',') {
             return Err("the --store path must not contain a comma, because `log.dirs` is a comma-separated list".to_owned());
         }
@@ -172,6 +184,7 @@ impl Run {
             assign_one_in: if self.subscribes() { 512 } else { 64 },
             crash_one_in: if self.subscribes() { 8000 } else { 1000 },
             sub_via,
+            mops_max: if self.txn { 4 } else { 1 },
             ..workload::Options::default()
         }
     }
@@ -188,7 +201,10 @@ impl Run {
             Protocol::Consumer => consumer::Protocol::Consumer { assignor: None },
         };
         let group = self.subscribes().then_some(protocol);
-        Ok(Clients { bootstrap, clock: Clock::new(), seed: self.seed(), acks_of_one: self.r#unsafe, group, python })
+        let isolation = if self.read_uncommitted { consumer::Isolation::ReadUncommitted } else { consumer::Isolation::ReadCommitted };
+        let transactions =
+            self.txn.then_some(Transactions { threads: self.concurrency, isolation, allows_v2: self.transaction_version == 2 });
+        Ok(Clients { bootstrap, clock: Clock::new(), seed: self.seed(), acks_of_one: self.r#unsafe, group, python, transactions })
     }
 
     pub(super) fn properties(&self) -> Vec<String> {
@@ -222,6 +238,8 @@ impl Run {
             ("seconds", self.time.as_secs().to_string()),
             ("seed", self.seed().to_string()),
         ];
+        let isolation = if self.read_uncommitted { "read_uncommitted" } else { "read_committed" };
+        words.extend(self.txn.then(|| ("transactions", format!("version {}, {isolation}", self.transaction_version))));
         words.extend(self.upgrade_to.as_ref().map(|path| ("upgrade to", path.display().to_string())));
         words
     }

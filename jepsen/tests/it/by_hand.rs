@@ -25,7 +25,8 @@ fn wrong(case: &Case, report: &Report) -> Option<String> {
 
 #[test]
 fn each_history_is_judged_as_it_says() {
-    let cases = all();
+    // Jepsen's checker ignores offset commits, so those histories are not among the ones that are compared with it.
+    let cases: Vec<Case> = all().into_iter().chain(cases(include_str!("transactions.txt"))).collect();
     assert!(cases.len() >= 60, "only {} histories", cases.len());
     let wrong: Vec<String> = cases.iter().filter_map(|case| wrong(case, &check(&case.history, &case.options))).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

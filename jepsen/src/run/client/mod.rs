@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use foreign::Foreign;
 use klamm::clock::Clock;
 use klamm_core::client::TopicPartition;
-use klamm_core::client::consumer::Protocol;
+use klamm_core::client::consumer::{Isolation, Protocol};
 use klamm_core::client::io::Address;
 use klamm_jepsen::history::{Action, Completion, Key, Process};
 use own::Own;
@@ -41,6 +41,17 @@ pub(super) struct Clients {
     pub(super) group: Option<Protocol>,
     /// The Python that runs librdkafka; without it the clients are klamm's own.
     pub(super) python: Option<PathBuf>,
+    /// Set if every send and poll runs in a transaction.
+    pub(super) transactions: Option<Transactions>,
+}
+
+/// The settings of the transactional workload.
+pub(super) struct Transactions {
+    /// The number of workload threads. Each has one transactional id.
+    pub(super) threads: u32,
+    pub(super) isolation: Isolation,
+    /// Whether producers use transaction version 2 (KIP-890).
+    pub(super) allows_v2: bool,
 }
 
 /// One client: a producer and a consumer.

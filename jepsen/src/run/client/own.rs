@@ -1,11 +1,14 @@
 //! Klamm's own client machines, driven as an application drives them.
 
+mod transaction;
+mod writer;
+
 use super::{Clients, GROUP, key, part, topic};
 use bytes::Bytes;
 use klamm::client::Client;
-use klamm_core::client::consumer::{self, Consumer, Event, GroupConfig, Protocol, Reset, Target};
+use klamm_core::client::consumer::{self, Consumer, Event, GroupConfig, Isolation, Reset, Target};
 use klamm_core::client::io::{Backoff, Common};
-use klamm_core::client::producer::{self, Acks, NewRecord, Producer, Token, Why};
+use klamm_core::client::producer::{self, Acks, Failure, NewRecord, Token, Why, Written, transactional};
 use klamm_core::client::{Topic, TopicPartition};
 use klamm_core::id;
 use klamm_core::wire::record;
@@ -13,6 +16,8 @@ use klamm_jepsen::history::{Action, Completion, Holding, Key, Mop, Offset, Polle
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
+use transaction::Transactor;
+use writer::Writer;
 
 /// How long a poll waits for records.
 const POLL_MAX: Duration = Duration::from_millis(25);
@@ -24,7 +29,9 @@ const FOREIGN: Value = Value(-1);
 type Records = Vec<(TopicPartition, Vec<record::Record>)>;
 
 pub(in super::super) struct Own {
-    producer: Client<Producer>,
+    producer: Writer,
+    /// Set if every operation is a transaction.
+    transactor: Option<Transactor>,
     consumer: Client<Consumer>,
     sent: u64,
     /// Whether the consumer has been asked for records that it has not given yet.
@@ -53,12 +60,15 @@ impl Own {
         let seed = clients.seed.wrapping_add(u64::from(number));
         let name = format!("jepsen-{number}");
         let common = Common { client_id: name.clone(), ..common(clients) };
-        let producer = Producer::new(producing(common.clone(), clients.acks_of_one), seed);
+        let (config, clock) = (producing(common.clone(), clients.acks_of_one), &clients.clock);
+        let mut transactor =
+            clients.transactions.as_ref().map(|options| Transactor::new(options, config.clone(), number, clock.clone(), seed));
         // As in the world: some do, some do not.
-        let automatic = number % 4 == 3;
-        let consumer = Consumer::new(consuming(common, clients.group.clone(), automatic), seed);
+        let automatic = number % 4 == 3 && transactor.is_none();
+        let consumer = Consumer::new(consuming(common, clients, automatic), seed);
         Self {
-            producer: Client::new(producer, clients.clock.clone(), &name),
+            producer: transactor.as_mut().map_or_else(|| Writer::idempotent(config, clock.clone(), seed), Transactor::producer),
+            transactor,
             consumer: Client::new(consumer, clients.clock.clone(), &name),
             sent: 0,
             asked: false,
@@ -76,10 +86,11 @@ impl Own {
 
     pub(super) async fn act(&mut self, action: &Action) -> Completion {
         match action {
+            Action::Micro { mops, .. } if self.transactor.is_some() => self.transact(mops).await,
             Action::Micro { mops, .. } => match mops[..] {
-                [Mop::Send { key, value, .. }] => self.send(key, value).await,
+                [Mop::Send { key, value, .. }] => sent(key, value, self.write(key, value).await),
                 [Mop::Poll(_)] => self.poll().await,
-                _ => Completion::fail("transactions are not supported"),
+                _ => Completion::fail("several steps need a transaction"),
             },
             Action::Assign { keys, seek_to_beginning } => self.assign(keys, *seek_to_beginning),
             Action::Subscribe { keys } => self.subscribe(keys),
@@ -90,26 +101,27 @@ impl Own {
     /// Drives both machines; never ends.
     pub(super) async fn idle(&mut self) {
         tokio::select! {
-            _ = drive(&mut self.producer) => {}
+            _ = self.producer.drive() => {}
             _ = drive(&mut self.consumer) => {}
         }
     }
 
-    async fn send(&mut self, key: Key, value: Value) -> Completion {
+    async fn write(&mut self, key: Key, value: Value) -> Result<Written, Failure> {
         self.sent += 1;
         let token = Token(self.sent);
         let TopicPartition { topic, partition } = part(key);
         let payload = record::Payload { key: None, value: Some(Bytes::from(value.0.to_string())), headers: Vec::new() };
-        self.producer.tell(producer::Command::Send(NewRecord { token, topic, partition: Some(partition), timestamp: None, payload }));
+        self.producer.send(NewRecord { token, topic, partition: Some(partition), timestamp: None, payload });
         loop {
             let event = tokio::select! {
                 biased;
                 event = self.producer.event() => event,
                 _ = drive(&mut self.consumer) => continue,
             };
+            let transactional::Event::Records(event) = event else { continue };
             match event {
-                producer::Event::Settled { records, outcome, .. } if records.contains(&token) => return sent(key, value, outcome),
-                producer::Event::Rejected { record, why } if record == token => return Completion::fail(words(why)),
+                producer::Event::Settled { records, outcome, .. } if records.contains(&token) => return outcome,
+                producer::Event::Rejected { record, why } if record == token => return Err(Failure { why, maybe_written: false }),
                 producer::Event::Settled { .. } | producer::Event::Rejected { .. } | producer::Event::Flushed { .. } => {}
             }
         }
@@ -122,6 +134,11 @@ impl Own {
         let seen = polled(std::mem::take(&mut self.records));
         let polled = Completion::ok(Action::polled(seen)).committed(std::mem::take(&mut self.committed));
         let polled = std::mem::take(&mut self.rebalances).into_iter().fold(polled, Completion::rebalanced);
+        self.with_holding(polled)
+    }
+
+    /// Adds the member's partitions to a poll, if they have changed.
+    fn with_holding(&mut self, polled: Completion) -> Completion {
         let holding = self.holding();
         if holding == self.held {
             return polled;
@@ -157,7 +174,7 @@ impl Own {
             let event = tokio::select! {
                 biased;
                 event = self.consumer.event() => event,
-                _ = drive(&mut self.producer) => continue,
+                _ = self.producer.drive() => continue,
             };
             self.hear(event)?;
         }
@@ -175,6 +192,7 @@ impl Own {
             Event::Assigned { parts } => self.rebalances.push(parts.iter().filter_map(key).collect()),
             Event::Revoked { parts } | Event::Lost { parts } => {
                 self.delivered.retain(|part, _| !parts.contains(part));
+                self.records.retain(|(part, _)| !parts.contains(part));
                 self.rebalances.push(parts.iter().filter_map(key).collect());
             }
             Event::Committed { token, outcome } => {
@@ -194,7 +212,7 @@ impl Own {
 
     /// Commits what polls have told, one commit after the other. What fails is made up for by the next one, or read again.
     fn commit(&mut self) {
-        if self.by_hand || self.automatic || self.delivered.is_empty() || self.committing.is_some() {
+        if self.by_hand || self.automatic || self.transactor.is_some() || self.delivered.is_empty() || self.committing.is_some() {
             return;
         }
         self.commits += 1;
@@ -284,21 +302,28 @@ fn producing(common: Common, acks_of_one: bool) -> producer::Config {
     }
 }
 
-fn consuming(common: Common, protocol: Option<Protocol>, automatic: bool) -> consumer::Config {
-    let group = protocol.map(|protocol| GroupConfig {
+fn consuming(common: Common, clients: &Clients, automatic: bool) -> consumer::Config {
+    let group = clients.group.clone().map(|protocol| GroupConfig {
         protocol,
         session_timeout: Duration::from_secs(6),
         heartbeat_interval: Duration::from_secs(1),
         auto_commit: automatic.then_some(Duration::from_secs(1)),
         ..GroupConfig::new(GROUP)
     });
-    consumer::Config { group, reset: Reset::Earliest, fetch_max_wait: Duration::from_millis(100), ..consumer::Config::new(common) }
+    let isolation = clients.transactions.as_ref().map_or(Isolation::ReadUncommitted, |transactions| transactions.isolation);
+    consumer::Config {
+        group,
+        isolation,
+        reset: Reset::Earliest,
+        fetch_max_wait: Duration::from_millis(100),
+        ..consumer::Config::new(common)
+    }
 }
 
-fn sent(key: Key, value: Value, outcome: Result<producer::Written, producer::Failure>) -> Completion {
+fn sent(key: Key, value: Value, outcome: Result<Written, Failure>) -> Completion {
     match outcome {
-        Ok(producer::Written { base: Some(at), .. }) => Completion::ok(Action::sent(key, Offset(at.0), value)),
-        Ok(producer::Written { base: None, .. }) => Completion::ok(Action::send(key, value)),
+        Ok(Written { base: Some(at), .. }) => Completion::ok(Action::sent(key, Offset(at.0), value)),
+        Ok(Written { base: None, .. }) => Completion::ok(Action::send(key, value)),
         Err(failure) if failure.maybe_written => Completion::info(words(failure.why)),
         Err(failure) => Completion::fail(words(failure.why)),
     }

@@ -113,6 +113,10 @@ impl Shape {
              min.insync.replicas={in_sync}\n\
              offsets.topic.replication.factor={replicas}\n\
              offsets.topic.num.partitions=4\n\
+             transaction.state.log.replication.factor={replicas}\n\
+             transaction.state.log.min.isr={in_sync}\n\
+             transaction.state.log.num.partitions=4\n\
+             transaction.abort.timed.out.transaction.cleanup.interval.ms=1000\n\
              group.initial.rebalance.delay.ms=0\n\
              group.consumer.min.session.timeout.ms=6000\n\
              group.consumer.session.timeout.ms=6000\n\
