@@ -25,7 +25,7 @@ impl Coordinator {
     pub fn describe(&mut self, now: Now, caller: &Caller, body: DescribeGroupsRequest) {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
-        let mut allowance = self.allowance();
+        let mut allowance = self.allowance(body.groups.iter());
         for group_id in not_too_often(body.groups) {
             let found = self.ready(&group_id).and_then(|at| self.allow_description(at, &group_id, &mut allowance));
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group_id))));

@@ -118,9 +118,10 @@ impl Coordinator {
         }
     }
 
-    /// For one response: all stored state once, and some more for groups or partitions that are named repeatedly.
-    pub(super) fn allowance(&self) -> Allowance {
-        Allowance(self.usage().1 + (1 << 20))
+    /// For one response: the stored state of each of these groups once, and some more for groups or partitions that are named repeatedly.
+    pub(super) fn allowance<'a>(&self, groups: impl Iterator<Item = &'a String>) -> Allowance {
+        let bytes = |id: &String| self.kept(self.ready(id).ok()?, id).map(|kept| kept.group.bytes(id) + kept.offsets.bytes(id));
+        Allowance(groups.collect::<std::collections::BTreeSet<_>>().into_iter().filter_map(bytes).sum::<usize>() + (1 << 20))
     }
 
     /// The number of groups and their estimated bytes.

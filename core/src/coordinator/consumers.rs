@@ -201,7 +201,7 @@ impl Coordinator {
     pub fn describe_consumers(&mut self, now: Now, caller: &Caller, body: describe::ConsumerGroupDescribeRequest, topics: &dyn Topics) {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
-        let mut allowance = self.allowance();
+        let mut allowance = self.allowance(body.group_ids.iter());
         for group_id in not_too_often(body.group_ids) {
             let found = if group_id.is_empty() { Err(ErrorCode::INVALID_GROUP_ID) } else { self.ready(&group_id) };
             let found = found.and_then(|at| self.allow_description(at, &group_id, &mut allowance));

@@ -168,7 +168,7 @@ impl Coordinator {
         let asked = if version >= 8 { body.groups } else { vec![widen(body.group_id, body.topics)] };
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
-        let mut allowance = self.allowance();
+        let mut allowance = self.allowance(asked.iter().map(|group| &group.group_id));
         for group in asked {
             let found = self.ready(&group.group_id);
             needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group.group_id))));
