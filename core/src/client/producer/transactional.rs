@@ -45,7 +45,8 @@ impl Config {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Command {
-    /// Writes a record in the current transaction. It is rejected between `Commit` or `Abort` and `Ended`.
+    /// Writes a record in the current transaction. It is rejected between `Commit` or `Abort` and `Ended`. A record that exceeds
+    /// [`room`](TransactionalProducer::room) fails, and the transaction with it.
     Send(NewRecord),
     /// Commits the transaction, together with a consumer's offsets if there are any. `Ended` follows.
     Commit(Option<GroupOffsets>),
@@ -272,11 +273,10 @@ impl TransactionalProducer {
         }
     }
 
-    /// A record that does not fit the buffer was never part of the transaction.
     fn first_failure(&self) -> Option<Why> {
         self.producer.events.iter().find_map(|event| match event {
             super::Event::Settled { outcome, .. } => outcome.err().map(|failure| failure.why),
-            super::Event::Rejected { why, .. } => Some(*why).filter(|why| *why != Why::BufferFull),
+            super::Event::Rejected { why, .. } => Some(*why),
             super::Event::Flushed { .. } => None,
         })
     }
