@@ -13,6 +13,7 @@ use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Payload;
 use klamm_core::wire::records::coordinator::CoordinatorRecord as Record;
 use klamm_core::wire::records::marker::Marker;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A map that remembers what it held.
@@ -55,11 +56,29 @@ impl Group {
     }
 }
 
+/// A record of an open transaction.
+#[derive(Debug)]
+struct Pending {
+    home: PartitionId,
+    producer: ProducerId,
+    since: Moment,
+    payload: Payload,
+    /// An `OffsetFetch` with `require_stable` has ignored it. That is right only if the transaction is already aborting.
+    is_ignored: Cell<bool>,
+}
+
+impl Pending {
+    fn is_offset_of(&self, group: &str, topic: &str, index: PartitionIndex) -> bool {
+        let record = Record::decode(self.payload.key.clone().unwrap_or_default(), None);
+        matches!(record, Ok(Some(Record::OffsetCommit(key, _))) if key.group == group && key.topic == topic && key.partition == index)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     groups: BTreeMap<String, Group>,
-    /// The records of open transactions, in the order of their logs.
-    pending: Vec<(PartitionId, ProducerId, Payload)>,
+    /// In the order of their logs.
+    pending: Vec<Pending>,
 }
 
 impl Groups {
@@ -67,18 +86,24 @@ impl Groups {
     pub(super) fn commit(&mut self, now: Moment, home: PartitionId, batch: &Batch) -> Verdict {
         let (header, mut payloads) = (batch.header(), records_of(batch).into_iter().map(|record| record.payload));
         if let Some(marker) = Marker::of(batch) {
-            while let Some(at) = self.pending.iter().position(|(log, producer, _)| (*log, *producer) == (home, marker.producer)) {
-                let (.., payload) = self.pending.remove(at);
-                if marker.is_commit {
-                    self.pending.extract_if(..at, |(.., earlier)| earlier.key == payload.key).for_each(drop);
+            while let Some(at) = self.pending.iter().position(|pending| (pending.home, pending.producer) == (home, marker.producer)) {
+                let Pending { payload, is_ignored, .. } = self.pending.remove(at);
+                if marker.is_commit && is_ignored.get() {
+                    return Err(format!(
+                        "OffsetFetch with require_stable ignored an offset that producer {} then committed",
+                        marker.producer.0
+                    ));
+                } else if marker.is_commit {
+                    self.pending.extract_if(..at, |earlier| earlier.payload.key == payload.key).for_each(drop);
                     self.apply(now, home, payload)?;
                 }
             }
         } else if header.is_transactional() {
-            self.pending.extend(payloads.map(|payload| (home, header.producer_id, payload)));
+            let pending = |payload| Pending { home, producer: header.producer_id, since: now, payload, is_ignored: Cell::new(false) };
+            self.pending.extend(payloads.map(pending));
         } else {
             payloads.try_for_each(|payload| {
-                self.pending.retain(|(.., earlier)| earlier.key != payload.key);
+                self.pending.retain(|earlier| earlier.payload.key != payload.key);
                 self.apply(now, home, payload)
             })?;
         }
@@ -144,6 +169,9 @@ impl Groups {
     /// An offset that is told was the group's.
     pub(super) fn told(&self, asked: Moment, request: &OffsetFetchRequest, response: &OffsetFetchResponse, by: &impl Answerer) -> Verdict {
         let was = |name: &str, topic: &str, index: PartitionIndex, told: Offset| {
+            let known =
+                self.pending.iter().filter(|pending| request.require_stable && pending.since < asked && by.leads(pending.home).is_some());
+            known.filter(|pending| pending.is_offset_of(name, topic, index)).for_each(|pending| pending.is_ignored.set(true));
             let (group, oldest) = self.of(name, asked, by);
             let was = group.offsets.since(oldest, &(topic.to_owned(), index)).rev().any(|held| *held.unwrap_or(&Offset::UNKNOWN) == told);
             if was {

@@ -22,6 +22,8 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         ("log.durability", durability.to_owned()),
         ("num.partitions", "2".to_owned()),
         ("offsets.topic.num.partitions", "2".to_owned()),
+        ("transaction.state.log.num.partitions", "2".to_owned()),
+        ("transaction.state.log.replication.factor", plan.replication.to_string()),
         ("group.initial.rebalance.delay.ms", "0".to_owned()),
         ("group.min.session.timeout.ms", "500".to_owned()),
         ("log.retention.check.interval.ms", "1000".to_owned()),
@@ -71,8 +73,6 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("log.cleaner.dedupe.buffer.size", knobs.key_bytes.to_string()));
     }
     if let Some(knobs) = plan.transactions() {
-        all.push(("transaction.state.log.num.partitions", "2".to_owned()));
-        all.push(("transaction.state.log.replication.factor", plan.replication.to_string()));
         all.extend(plan.compaction.map(|knobs| ("transaction.state.log.segment.bytes", knobs.segment_bytes.to_string())));
         all.push(("transactional.id.expiration.ms", knobs.id_expiration_ms.to_string()));
         all.push(("transaction.remove.expired.transaction.cleanup.interval.ms", "1000".to_owned()));

@@ -1,11 +1,13 @@
 //! Where a disk rots.
 
 use crate::disk::Disk;
+use crate::plan::transactions::KEYED;
 use crate::workload::compacted;
 use bytes::Bytes;
 use klamm::store::repair::CORRUPT;
 use klamm::store::{BOUNDS_FILE, synced_ends};
 use klamm_core::id::Offset;
+use klamm_core::partition::TRANSACTIONS_TOPIC;
 use klamm_core::wire::batch::Batch;
 
 /// Where the checksum stands in a batch.
@@ -27,7 +29,9 @@ pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str)
     let at = match batch_around(&disk.content(path).unwrap_or_default(), at) {
         // No checksum covers where a batch stands and in which epoch. Beside the gaps of a compacted log nobody can tell that it is wrong, in Kafka
         // neither: there rots what follows.
-        Some(begins) if path.starts_with(compacted::TOPIC) => at.max(begins + CRC_AT),
+        Some(begins) if [compacted::TOPIC, KEYED, TRANSACTIONS_TOPIC].iter().any(|topic| path.starts_with(topic)) => {
+            at.max(begins + CRC_AT)
+        }
         // Elsewhere those few bytes are the hardest to find out, and chance alone would seldom hit them.
         Some(begins) if pick >> 63 == 1 => begins + at % CRC_AT,
         Some(_) | None => at,

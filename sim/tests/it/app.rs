@@ -188,7 +188,8 @@ fn invoices(seed: u64, is_atomic: bool) -> usize {
         .process("shop", move |it| publish(it, "orders", sent.clone()))
         .process("invoicing", move |it| invoice(it, is_atomic))
         .process("audit", move |it| audit(it, kept.clone()));
-    world.run_until(|| next.get() == COUNT && seen.borrow().len() >= COUNT as usize).expect("all are invoiced");
+    let ended = world.run_until(|| next.get() == COUNT && seen.borrow().len() >= COUNT as usize);
+    assert!(ended.is_ok(), "seed {seed}: {} of {} orders are invoiced: {:?}", seen.borrow().len(), next.get(), ended.err());
     seen.borrow().values().map(BTreeSet::len).max().expect("something was invoiced")
 }
 

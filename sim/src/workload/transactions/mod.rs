@@ -96,7 +96,8 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
     let writers = settings(count).map(|setting| setting.spawn("writer", plan.load, at, writers::write));
     let processors = settings(count.min(3)).map(|setting| setting.spawn("processor", plan.load, at, writers::process));
     let readers = settings(2).map(|setting| setting.spawn("reader", 0, at, readers::read_along));
-    (FIRST..).map(ClientId).zip(readers.chain(writers).chain(processors)).collect()
+    let watcher = settings(1).map(|setting| setting.spawn("offset watcher", 0, at, readers::watch_offsets));
+    (FIRST..).map(ClientId).zip(readers.chain(writers).chain(processors).chain(watcher)).collect()
 }
 
 /// The reader that waits until everything that must be visible is.

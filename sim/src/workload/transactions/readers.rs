@@ -1,12 +1,13 @@
 //! The `read_committed` consumers that show every record to the ledger.
 
 use super::ledger::Reading;
+use super::writers::GROUP;
 use super::{Setting, pause};
 use crate::plan::PARTITIONS;
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::process::{Consumer, Process};
 use klamm_core::client::TopicPartition;
-use klamm_core::client::consumer::{Command, Event, Isolation};
+use klamm_core::client::consumer::{Command, Event, GroupConfig, Isolation};
 use klamm_core::rng::Rng;
 use rand::Rng as _;
 use std::future::poll_fn;
@@ -87,4 +88,18 @@ pub(super) async fn read_all(it: Process, setting: Setting) {
         }
     }
     setting.book.borrow_mut().finished += 1;
+}
+
+/// Starts consumers at the processors' offsets again and again, so that some of them ask while a transaction is committing those.
+pub(super) async fn watch_offsets(it: Process, setting: Setting) {
+    let rng = &mut setting.rng(&it, "offset watcher");
+    while !setting.is_draining() {
+        let mut consumer = it.consumer_with(|config| {
+            (config.isolation, config.group) =
+                (Isolation::ReadCommitted, Some(GroupConfig { auto_commit: None, ..GroupConfig::new(GROUP) }));
+        });
+        consumer.tell(Command::Assign { parts: (0..PARTITIONS as i32).map(|index| TopicPartition::new(INPUT, index)).collect() });
+        consumer.tell(Command::Poll { max_records: 1 });
+        pause(&it, rng, Duration::from_secs(1)).await;
+    }
 }

@@ -11,7 +11,7 @@ use klamm_core::rng::Rng;
 use rand::Rng as _;
 use std::time::Duration;
 
-const GROUP: &str = "txn-processors";
+pub(super) const GROUP: &str = "txn-processors";
 const KEYS: u32 = 8;
 /// The longest time before a process starts another producer.
 const RESTART: Duration = Duration::from_millis(500);
