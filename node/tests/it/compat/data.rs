@@ -16,6 +16,7 @@ use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_core::wire::record::Record;
 use klamm_core::wire::{Request, Response};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 const TOPIC_RESOURCE: i8 = 2;
 /// Set for the topic, or for the whole cluster.
@@ -108,18 +109,23 @@ async fn groups(admin: &mut Admin) -> Result<Vec<String>, String> {
     Ok(lines)
 }
 
-/// Reads a partition that is not empty from its log start offset to its high watermark.
+/// Reads a partition that is not empty from its log start offset to its last stable offset.
 async fn records(cluster: &Cluster, part: &TopicPartition) -> Vec<String> {
     let defaults = consumer::Config::new(Common::new(vec![cluster.broker(1)]));
     let config = consumer::Config { reset: Reset::Earliest, isolation: Isolation::ReadCommitted, ..defaults };
     let mut client = Client::new(Consumer::new(config, 1), Clock::new(), "test");
     client.tell(consumer::Command::Assign { parts: [part.clone()].into() });
     let mut read: Vec<Record> = Vec::new();
-    while read.last().zip(client.machine().high(part)).is_none_or(|(last, high)| last.offset.plus(1) < high) {
-        client.tell(consumer::Command::Poll { max_records: 1000 });
-        let event = tokio::time::timeout(std::time::Duration::from_mins(1), client.event()).await;
-        let Ok(consumer::Event::Records { records }) = event else { panic!("reading {part}: {event:?}") };
+    let mut waits = 0;
+    client.tell(consumer::Command::Poll { max_records: 1000 });
+    // A poll does not return for markers and aborted records, but the position passes them.
+    while client.machine().high(part).is_none_or(|high| client.machine().positions().any(|(_, position)| position < Some(high))) {
+        waits += 1;
+        assert!(waits < 600, "{part} is not read to its end");
+        let Ok(event) = tokio::time::timeout(Duration::from_millis(100), client.event()).await else { continue };
+        let consumer::Event::Records { records } = event else { panic!("reading {part}: {event:?}") };
         read.extend(records.into_iter().flat_map(|(_, records)| records));
+        client.tell(consumer::Command::Poll { max_records: 1000 });
     }
     read.iter().map(|record| record_line(part, record)).collect()
 }
