@@ -219,8 +219,9 @@ pub fn left_of_within(batch: &Batch, newest: &Newest, terms: &Terms, work: &mut 
     let read = each_record(batch, work, |head, body, key| {
         let is_tombstone = !body.has_value || header.is_control();
         let is_superseded = !header.is_control() && newest.has_newer(key, head.offset(header));
+        let is_expired = is_tombstone && is_over;
         // Compacted topics take none without a key; this one was not always compacted.
-        let stays = body.has_key && !is_aborted && !is_superseded && !(is_tombstone && is_over);
+        let stays = body.has_key && !is_aborted && !is_superseded && !is_expired;
         kept.push(stays);
         if stays {
             latest = latest.max(Some(head.timestamp(header)));

@@ -25,7 +25,8 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        let config = Config { timeout_max_ms: 60_000, expiration_ms: 100_000, expiration_check: Duration::from_secs(1), bytes_max: 1 << 20 };
+        let config =
+            Config { timeout_max_ms: 60_000, expiration_ms: 100_000, expiration_check: Duration::from_secs(1), bytes_max: 1 << 20 };
         let (log, outcomes, decided) = Default::default();
         let now = Now { at: Instant(1), wall: Timestamp(1_000_000) };
         let mut rig = Self { coordinator: TransactionCoordinator::new(config), log, now, next_id: 0, outcomes, decided };
@@ -162,7 +163,10 @@ fn a_producer_may_repeat_its_epoch_bump_until_another_instance_starts() {
     let (mut rig, first) = Rig::at_epoch(ProducerEpoch(3));
     assert_eq!((rig.producer(resume(first)), rig.producer(resume(first))), (first.bumped(), first.bumped()));
     rig.producer(INIT);
-    assert_eq!((rig.ask(resume(first)), rig.ask(resume(first.bumped()))), (Err(ErrorCode::PRODUCER_FENCED), Err(ErrorCode::PRODUCER_FENCED)));
+    assert_eq!(
+        (rig.ask(resume(first)), rig.ask(resume(first.bumped()))),
+        (Err(ErrorCode::PRODUCER_FENCED), Err(ErrorCode::PRODUCER_FENCED))
+    );
 }
 
 #[test]

@@ -14,7 +14,8 @@ pub(crate) const MIB: u64 = 1 << 20;
 
 /// A broker that coordinates groups and has a topic `t` of eight partitions; and that topic's id.
 pub(crate) fn ready(fixed: &[(&str, &str)]) -> (Bench, Uuid) {
-    let base = [("group.initial.rebalance.delay.ms", "0"), ("offsets.topic.num.partitions", "2"), ("transaction.state.log.num.partitions", "2")];
+    let base =
+        [("group.initial.rebalance.delay.ms", "0"), ("offsets.topic.num.partitions", "2"), ("transaction.state.log.num.partitions", "2")];
     let mut bench = Bench::among(&[&base, fixed].concat(), |_| {});
     bench.ask(4, FindCoordinatorRequest { coordinator_keys: vec!["g".to_owned()], ..Default::default() });
     let id = create(&mut bench, "t", 8).expect("the first topic fits");

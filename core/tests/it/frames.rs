@@ -70,7 +70,9 @@ fn read_and_written_again(c: &Captured) -> Option<&'static str> {
         let (header, body) = decode_request(c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e}"));
         assert_eq!((header.api, header.version), (api, version), "{what}");
         match (extension, &body) {
-            (Some(extension), Request::Envelope(envelope)) => encode_request(&header, &extension.request(envelope).unwrap().envelope(c.version).1),
+            (Some(extension), Request::Envelope(envelope)) => {
+                encode_request(&header, &extension.request(envelope).expect("it was validated").envelope(c.version).1)
+            }
             _ => encode_request(&header, &body),
         }
     } else {

@@ -135,10 +135,10 @@ fn the_first_question_for_a_coordinator_makes_its_topic() {
 }
 
 #[test]
-fn there_is_no_coordinator_of_transactions() {
+fn there_is_no_coordinator_of_share_groups() {
     let mut bench = ready();
     let folders = bench.folders();
-    let body = find(&mut bench, 4, 1, &["tx"]);
+    let body = find(&mut bench, 4, 2, &["share"]);
     assert_eq!((body.coordinators[0].error_code, body.coordinators[0].node_id), (E::INVALID_REQUEST, BrokerId(-1)));
     assert_eq!(find(&mut bench, 3, 7, &["x"]).error_code, E::INVALID_REQUEST);
     assert_eq!(bench.folders(), folders, "and nothing is made for it");

@@ -12,5 +12,6 @@ mod news;
 mod produce_gate;
 mod replication;
 mod snapshots;
+#[expect(clippy::unwrap_used, reason = "a panic in a helper fails its test")]
 mod transactions;
 mod trio;

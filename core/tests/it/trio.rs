@@ -361,9 +361,7 @@ impl Trio {
 
     fn carry_out(&mut self, node: i32, effect: Effect) {
         match effect {
-            Effect::Reply { conn: ConnId(1..=3), correlation, body, .. } => {
-                self.replies.insert(correlation, self.read_regions(node, body));
-            }
+            Effect::Reply { conn: ConnId(1..=3), correlation, body, .. } => drop(self.replies.insert(correlation, body)),
             Effect::Reply { conn, correlation, body, .. } => {
                 let Some((from, call)) = self.member(node).owed.remove(&(conn, correlation)) else { return };
                 let mut body = self.read_regions(node, body);
@@ -386,7 +384,7 @@ impl Trio {
                 let base = if to.address.port == 9093 { QUORUM.0 } else { 10_000 };
                 let conn = ConnId(base + u64::try_from(node).expect("positive") * 100 + lane);
                 self.member(target).owed.insert((conn, correlation), (node, call));
-                let header = RequestHeader { api: body.api(), version, correlation, client_id: None };
+                let header = RequestHeader { api: body.api(), version, correlation, client_id: Some(format!("node-{node}")) };
                 self.inputs.push_back((target, Input::Request { conn, header, body, batches: Vec::new() }));
             }
             Effect::HangUp { call } => {
@@ -410,7 +408,7 @@ impl Trio {
     }
 
     /// What a region stands for: its position is the base offset of its first batch, its length how many batches there are.
-    fn read_regions(&self, node: i32, mut body: Response) -> Response {
+    pub(crate) fn read_regions(&self, node: i32, mut body: Response) -> Response {
         let Response::Fetch(fetch) = &mut body else { return body };
         for answer in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
             let Some(records) = &mut answer.records else { continue };

@@ -67,7 +67,7 @@ fn kafkas_data_is_refused_untouched() {
     let index = [&1_u32.to_be_bytes()[..], &u32::try_from(segment(&[supported()]).len()).expect("small").to_be_bytes(), &[0; 64]].concat();
     let cases: [(&str, Files); 9] = [
         ("a metadata transaction", vec![(SEGMENT, segment(&[begin_transaction()]))]),
-        ("the feature transaction.version=2", vec![(SNAPSHOT_AT_2, snapshot(&[supported(), feature("transaction.version", 2)]))]),
+        ("the feature share.version=1", vec![(SNAPSHOT_AT_2, snapshot(&[supported(), feature("share.version", 1)]))]),
         ("the feature metadata.version=99", vec![(SEGMENT, segment(&[feature("metadata.version", 99)]))]),
         (
             "client quotas",
@@ -103,12 +103,12 @@ fn kafkas_data_is_refused_untouched() {
 
 #[test]
 fn what_a_start_does_not_replay_is_no_obstacle() {
-    let bootstrap = || snapshot(&[feature("transaction.version", 2)]);
+    let bootstrap = || snapshot(&[feature("share.version", 1)]);
     let formatted_by_kafka = formatted_with("not-replayed", vec![("bootstrap.checkpoint", bootstrap())]);
     formatted_by_kafka.write(&format!("data/__cluster_metadata-0/{FIRST_CHECKPOINT}"), bootstrap());
     formatted_by_kafka.serve().line_after("this broker is unfenced");
 
-    let disabled = segment(&[begin_transaction(), QUOTA, feature("transaction.version", 0)]);
+    let disabled = segment(&[begin_transaction(), QUOTA, feature("share.version", 0)]);
     let site = formatted_with("not-replayed-2", vec![(SNAPSHOT_AT_2, bootstrap()), (SEGMENT, disabled)]);
     assert_eq!(preflight::check(&[site.path("data"), site.path("absent")]), Ok(()));
 }

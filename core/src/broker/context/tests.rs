@@ -74,7 +74,7 @@ fn cancelling_a_purpose_leaves_other_calls_in_flight() {
 fn a_call_to_this_node_causes_no_network_effect() {
     let (mut f, mut calls) = (Fixture::loading(), Calls::default());
     send(&mut f, &mut calls, ME, "a");
-    assert!(f.cx.poll_local_request().is_some_and(|(call, _)| calls.contains(call)));
+    assert!(f.cx.poll_local_request().is_some_and(|(call, ..)| calls.contains(call)));
     calls.cancel(&mut f.cx, &"a");
     assert!(f.cx.poll_effect().is_none());
 }

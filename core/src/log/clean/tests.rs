@@ -224,7 +224,8 @@ fn written(base: i64, producer: i64, key: &str) -> Batch {
 }
 
 fn marker(base: i64, producer: i64, is_commit: bool) -> Batch {
-    let marker = crate::wire::records::marker::Marker { producer: ProducerId(producer), epoch: ProducerEpoch(0), is_commit, coordinator_epoch: 0 };
+    let marker =
+        crate::wire::records::marker::Marker { producer: ProducerId(producer), epoch: ProducerEpoch(0), is_commit, coordinator_epoch: 0 };
     marker.batch(Timestamp(base)).stamp(Offset(base), LeaderEpoch(1))
 }
 

@@ -131,7 +131,8 @@ impl Cluster {
         let request = EndTxnRequest { transactional_id: name.to_owned(), producer_id: id, producer_epoch: epoch, committed };
         let ExtensionResponse::EndTxn(body) = self.call_coordinator(if is_v2 { 5 } else { 3 }, request) else { panic!("another API") };
         self.trio.pass(Duration::from_millis(100));
-        checked(body.error_code).map(|()| if is_v2 { Producer { id: body.producer_id, epoch: body.producer_epoch, ..producer } } else { producer })
+        checked(body.error_code)
+            .map(|()| if is_v2 { Producer { id: body.producer_id, epoch: body.producer_epoch, ..producer } } else { producer })
     }
 
     pub(super) fn state(&mut self, name: &str) -> Result<String, E> {
@@ -154,7 +155,9 @@ impl Cluster {
         let (extension, request) = ExtensionRequest::from(WriteTxnMarkersRequest { markers: vec![marker] }).envelope(2);
         let correlation = self.trio.send_by(client, self.trio.leader("a"), extension.envelope_version(), request, Vec::new());
         self.trio.pass(Duration::from_millis(100));
-        let Some(ExtensionResponse::WriteTxnMarkers(body)) = extension.response(&self.trio.answer(correlation)?) else { panic!("another API") };
+        let Some(ExtensionResponse::WriteTxnMarkers(body)) = extension.response(&self.trio.answer(correlation)?) else {
+            panic!("another API")
+        };
         Some(body.markers[0].topics[0].partitions[0].error_code)
     }
 
@@ -192,6 +195,7 @@ impl Cluster {
             let partitions = vec![FetchPartition { fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() }];
             let topics = vec![FetchTopic { topic: topic.to_owned(), partitions, ..Default::default() }];
             let response = self.trio.ask(node, 12, FetchRequest { topics, isolation_level: 1, max_bytes: 1 << 20, ..Default::default() });
+            let response = self.trio.read_regions(node, response);
             let batches: Vec<Batch> = fetched_of(&response).into_iter().flat_map(Result::unwrap).collect();
             let data = answer!(Fetch, response).responses.remove(0).partitions.remove(0);
             assert_eq!(data.error_code, E::NONE);
