@@ -18,6 +18,8 @@ public class WordCount {
         config.put("default.value.serde", Serdes.StringSerde.class);
         // Without a cache, each input record has one output record.
         config.put("statestore.cache.max.bytes", 0);
+        // Streams processes only a few records per transaction when a commit takes longer than this, as the default of 100 ms does on a busy machine.
+        config.put("commit.interval.ms", 500);
         // A restarted instance takes over its tasks without waiting for the session timeout.
         config.put("main.consumer.group.instance.id", args[1]);
 
