@@ -109,6 +109,16 @@ async fn describe(dir: &Directory<Disk>, folder: &str, damage: &Damage) -> io::R
     for lost in damage.lost() {
         println!("{folder}: offsets {} to {} are corrupt or missing", lost.start, lost.end.plus(-1));
     }
+    for (producer, batches) in damage.interrupted_transactions() {
+        let Some((first, last)) = batches.first().zip(batches.last()) else { continue };
+        println!(
+            "{folder}: a transaction of producer {} may have lost its marker; a repair drops its {} batch(es) between offsets {} and {}",
+            producer.0,
+            batches.len(),
+            first.start,
+            last.end.plus(-1)
+        );
+    }
     if damage.lost().is_empty() {
         println!("{folder}: a checkpoint file is corrupt; a repair loses no records");
     }

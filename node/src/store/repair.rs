@@ -1,5 +1,7 @@
 //! Offline repair of corrupt logs, for when no other replica has a good copy. Intact batches keep their offsets; corrupt segments are kept aside.
 
+mod interrupted;
+
 use super::bound::{Bound, CleanedSize};
 use super::bounds::Bounds;
 use super::dir::POINTS_FILE;
@@ -12,10 +14,11 @@ use super::salvage::salvage;
 use super::swap::{Compacted, read_compacted, save_compacted};
 use crate::fs::{File as _, Fs, Open};
 use bytes::Bytes;
+use interrupted::Interrupted;
 use klamm_core::broker::EPOCH_FILE;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::snapshot;
-use klamm_core::id::{LeaderEpoch, Offset, Uuid};
+use klamm_core::id::{LeaderEpoch, Offset, ProducerId, Uuid};
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
 use klamm_core::log::snapshot::SnapshotId;
 use klamm_core::time::Timestamp;
@@ -44,6 +47,7 @@ pub struct Directory<F: Fs> {
 pub struct Damage {
     folder: String,
     lost: Vec<Range<Offset>>,
+    interrupted: Interrupted,
     /// Segments to rewrite, with the arguments that select their intact batches.
     segments: Vec<(Range<Offset>, LeaderEpoch)>,
     /// The log after the repair.
@@ -57,6 +61,12 @@ impl Damage {
     #[must_use]
     pub fn lost(&self) -> &[Range<Offset>] {
         &self.lost
+    }
+
+    /// The transactions that were open at a loss, which may include their markers. A repair drops these batches of theirs, although they are intact.
+    #[must_use]
+    pub fn interrupted_transactions(&self) -> &[(ProducerId, Vec<Range<Offset>>)] {
+        &self.interrupted.transactions
     }
 }
 
@@ -96,8 +106,9 @@ impl<F: Fs> Directory<F> {
         let compacted = read_compacted(&*self.fs, folder).await;
         let has_gaps = !matches!(compacted, Ok(None));
         let is_cleaned_part_whole = bound.cleaned.missing_from(&inventory.logs) == 0;
-        let mut damage =
-            Damage { folder: folder.to_owned(), lost: Vec::new(), segments: Vec::new(), offsets: start..start, epoch: bound.epoch };
+        let (lost, interrupted, segments) = Default::default();
+        let mut damage = Damage { folder: folder.to_owned(), lost, interrupted, segments, offsets: start..start, epoch: bound.epoch };
+        let mut intact_segments = Vec::new();
         damage.skip_to(first.unwrap_or(start));
         let mut epoch = LeaderEpoch(0);
         for (base, size) in &inventory.logs {
@@ -110,6 +121,7 @@ impl<F: Fs> Directory<F> {
                 if !(has_gaps && is_whole) && damage.offsets.end < bound.end.max(point) {
                     damage.skip_to(header.base_offset);
                 }
+                damage.interrupted.on_batch(header);
                 (damage.offsets.end, epoch) = (header.next_offset(), header.leader_epoch);
             }
             let is_cleaned = |next| compacted.as_ref().map_or(true, |compacted| Compacted::allows_gap_before(*compacted, next));
@@ -119,9 +131,15 @@ impl<F: Fs> Directory<F> {
             damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
             if !is_whole && damage.lost.len() > found {
                 damage.segments.push((offsets, before));
+            } else {
+                intact_segments.push((offsets, before));
             }
         }
         damage.skip_to(bound.end);
+        let dropped: BTreeSet<Offset> = damage.interrupted.batches().collect();
+        let has_dropped = |offsets: &Range<Offset>| dropped.range(offsets.start..).next().is_some_and(|base| *base < offsets.end);
+        // These come first, so that a repair that is cut short still finds the loss.
+        damage.segments.splice(..0, intact_segments.into_iter().filter(|(offsets, _)| has_dropped(offsets)));
         damage.epoch = damage.epoch.max(epoch);
         Ok((!damage.lost.is_empty() || compacted.is_err() || damage.offsets.end < point).then_some(damage))
     }
@@ -167,9 +185,19 @@ impl<F: Fs> Directory<F> {
         let (fs, folder, Range { start, end }) = (&*self.fs, &*damage.folder, damage.offsets.clone());
         let before = read_compacted(fs, folder).await.ok().flatten().unwrap_or_default();
         save_compacted(fs, folder, Compacted { gaps_below: end.max(before.gaps_below), ..before }).await?;
+        let dropped: BTreeSet<Offset> = damage.interrupted.batches().collect();
+        // Later producer snapshots know of transactions and markers that the log no longer has.
+        let changed = dropped.first().into_iter().chain(damage.lost.first().map(|lost| &lost.start)).min();
+        if let Some(changed) = changed.filter(|_| damage.interrupted.is_transactional) {
+            for at in self.inventory(folder).await?.snapshots.range(changed.plus(1)..) {
+                remove_if_there(fs, &format!("{folder}/{:020}.snapshot", at.0)).await?;
+            }
+            sync_dir(fs, folder).await?;
+        }
         let mut kept = Vec::new();
         for (offsets, epoch) in &damage.segments {
-            let batches = self.intact(folder, offsets.clone(), *epoch).await?;
+            let mut batches = self.intact(folder, offsets.clone(), *epoch).await?;
+            batches.retain(|batch| !dropped.contains(&batch.header().base_offset));
             let new = self.stage(folder, &batches).await?;
             kept.push(set_aside(fs, folder, offsets.start).await?);
             fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
@@ -266,6 +294,7 @@ impl Damage {
     fn skip_to(&mut self, offset: Offset) {
         if offset > self.offsets.end {
             self.lost.push(self.offsets.end..offset);
+            self.interrupted.on_loss();
             self.offsets.end = offset;
         }
     }

@@ -3,6 +3,7 @@
 use crate::process::{KLAMM, PLAIN, Site};
 use rustix::process::Signal;
 use std::fs::{File, read};
+use std::io::Write as _;
 use std::process::Command;
 
 const SEGMENT: &str = "data/orders-0/00000000000000000000.log";
@@ -36,4 +37,42 @@ fn a_flipped_byte_costs_one_batch_and_only_after_an_explicit_repair() {
     let mut node = site.serve();
     let consumed = client.run(Command::new(KLAMM).args(["consume", "-b", &node.address(), "--from-beginning", "-e", "orders"]));
     assert_eq!(consumed.unwrap(), "first\nthird\n");
+}
+
+#[test]
+fn a_lost_marker_neither_exposes_aborted_records_nor_hides_later_ones() {
+    let site = Site::new("repair-marker", format!("{PLAIN}transaction.state.log.num.partitions=1\n"));
+    let client = Site::new("repair-marker-client", "");
+    site.format().unwrap();
+    let mut node = site.serve();
+    let (address, (output, mut input)) = (node.address(), std::io::pipe().unwrap());
+    let produce = || {
+        let mut command = Command::new(KLAMM);
+        command.args(["produce", "-b", &address, "orders", "--transactional-id", "id"]);
+        command
+    };
+    let background = Site::new("repair-marker-producer", "");
+    let abandoned = background.spawn(produce().stdin(output));
+    input.write_all(b"aborted\n").unwrap();
+    let is_written =
+        |_| client.run(Command::new(KLAMM).args(["consume", "-b", &address, "--from-beginning", "-e", "orders"])) == Ok("aborted\n".into());
+    assert!((0..2000).any(is_written));
+    drop(abandoned);
+    client.write("input", "committed");
+    client.run(produce().stdin(File::open(client.path("input")).unwrap())).unwrap();
+    let committed = |address: &str| {
+        client.run(Command::new(KLAMM).args(["consume", "-b", address, "--from-beginning", "-e", "--read-committed", "orders"]))
+    };
+    assert!((0..2000).any(|_| committed(&address) == Ok("committed\n".into())));
+    node.signal(Signal::TERM);
+    assert!(node.wait().success());
+
+    let mut corrupt = read(site.path(SEGMENT)).unwrap();
+    let in_marker = corrupt.windows(7).position(|bytes| bytes == b"aborted").unwrap() + 70;
+    corrupt[in_marker] ^= 1;
+    site.write(SEGMENT, &corrupt);
+    let report = site.run(site.command("repair").args(["--apply", "orders-0"])).unwrap();
+    assert!(report.contains("drops its 1 batch(es) between offsets 0 and 0"), "{report}");
+    let mut node = site.serve();
+    assert_eq!(committed(&node.address()).unwrap(), "committed\n");
 }
