@@ -32,6 +32,16 @@ impl Bootstrap {
     }
 }
 
+/// Parses a group id, which may be empty. The protocol limits the length of a string.
+pub(super) fn group_id(text: &str) -> Result<String, &'static str> {
+    i16::try_from(text.len()).map(|_| text.to_owned()).map_err(|_| "an id has at most 32,767 bytes")
+}
+
+/// Parses a transactional id.
+pub(super) fn transactional_id(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() { Err("a transactional id cannot be empty") } else { group_id(text) }
+}
+
 /// Runs `work` on this thread, and its connections on another: work that never pauses must not hold them up.
 pub(super) fn run(work: impl Future<Output = Result<(), String>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -45,11 +45,13 @@ enum Action {
     /// Show a group's members, offsets and lag
     Describe {
         /// Group id
+        #[arg(value_parser = super::ask::group_id)]
         group: String,
     },
     /// Reset a group's committed offsets
     Reset {
         /// Group id
+        #[arg(value_parser = super::ask::group_id)]
         group: String,
         /// Topic, or a single partition as TOPIC:PARTITION
         #[arg(value_name = "TOPIC")]

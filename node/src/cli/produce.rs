@@ -58,7 +58,7 @@ pub(super) struct Produce {
     #[arg(long, default_value_t = 64 << 10, value_name = "BYTES")]
     batch_size: usize,
     /// Write all records in one transaction: commit at the end of the input, abort on an error or a signal
-    #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "ID", value_parser = super::ask::transactional_id)]
     transactional_id: Option<String>,
     /// How long the transaction may stay open before the broker aborts it, in ms
     #[arg(long, default_value_t = 60_000, value_name = "MS", requires = "transactional_id", value_parser = clap::value_parser!(u64).range(1..))]

@@ -49,6 +49,7 @@ enum Action {
     /// Show the state and partitions of a transactional id
     Describe {
         /// Transactional id
+        #[arg(value_parser = super::ask::transactional_id)]
         id: String,
     },
     /// Show a partition's producers and their open transactions
@@ -60,7 +61,7 @@ enum Action {
     /// Abort the open transaction of a transactional id, or a hanging transaction in one partition
     Abort {
         /// Transactional id; its current producer is fenced
-        #[arg(required_unless_present = "partition", conflicts_with_all = ["partition", "start_offset", "force"])]
+        #[arg(value_parser = super::ask::transactional_id, required_unless_present = "partition", conflicts_with_all = ["partition", "start_offset", "force"])]
         id: Option<String>,
         /// Partition of the hanging transaction
         #[arg(short = 'p', long, value_name = "TOPIC:PARTITION", value_parser = partition::parse, requires = "start_offset")]

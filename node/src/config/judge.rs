@@ -32,6 +32,8 @@ const CRITICAL: &[&str] = &[
     "log.flush.interval.ms",
     "min.insync.replicas",
     "offsets.topic.replication.factor",
+    "transaction.state.log.min.isr",
+    "transaction.state.log.replication.factor",
     "unclean.leader.election.enable",
 ];
 

@@ -131,3 +131,12 @@ fn a_transaction_is_aborted_in_one_partition_only_if_it_hangs_or_by_force() {
     cluster.run("transaction abort -p words:0 --start-offset 1 --force").expect("a marker");
     assert_eq!(cluster.consume("--read-committed"), "0:before\n2:after\n");
 }
+
+#[test]
+fn ids_that_the_protocol_cannot_carry_are_usage_errors() {
+    let (site, long) = (Site::new("transaction-ids", ""), "x".repeat(40_000));
+    for words in [["transaction", "describe"], ["transaction", "abort"], ["group", "describe"], ["produce", "--transactional-id"]] {
+        let error = site.run(Command::new(KLAMM).args(words).arg(&long)).unwrap_err();
+        assert!(error.contains("at most 32,767 bytes"), "{words:?}");
+    }
+}

@@ -136,10 +136,11 @@ impl TransactionalProducer {
     /// A producer that has done nothing yet. The seed decides its random choices.
     ///
     /// # Panics
-    /// If the configuration is not idempotent.
+    /// If the configuration is not idempotent, or the transactional id is longer than 32,767 bytes.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
         assert!(config.producer.idempotent, "a transactional producer must be idempotent");
+        assert!(i16::try_from(config.transactional_id.len()).is_ok(), "a transactional id has at most 32,767 bytes");
         let scope = Scope { transactional_id: config.transactional_id, is_v2: false, added: BTreeSet::new() };
         Self {
             producer: Producer {

@@ -13,7 +13,7 @@ use klamm_core::wire::extension::ExtensionResponse;
 
 pub(super) fn parse(text: &str) -> Result<TopicPartition, &'static str> {
     let part = text.rsplit_once(':').and_then(|(topic, partition)| Some(TopicPartition::new(topic, partition.parse().ok()?)));
-    part.ok_or("expected TOPIC:PARTITION, such as words:0")
+    part.filter(|part| !part.topic.is_empty() && part.partition.0 >= 0).ok_or("expected TOPIC:PARTITION, such as words:0")
 }
 
 /// The partition's leader, and the producers that it knows.
