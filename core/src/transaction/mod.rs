@@ -109,6 +109,7 @@ pub(crate) struct TransactionCoordinator {
     blocked: BTreeSet<(Arc<str>, u64)>,
     timers: BTreeSet<(Instant, Timer)>,
     warnings: Throttle,
+    timeout_warnings: Throttle,
     decisions: VecDeque<Decision>,
     events: VecDeque<Event>,
 }
@@ -127,6 +128,7 @@ impl TransactionCoordinator {
             blocked: BTreeSet::new(),
             timers: BTreeSet::new(),
             warnings: Throttle::default(),
+            timeout_warnings: Throttle::default(),
             decisions: VecDeque::new(),
             events: VecDeque::new(),
         }
@@ -192,6 +194,11 @@ impl TransactionCoordinator {
         probe!("a transaction times out");
         let txn = &self.entry(at, id).expect("only an ongoing transaction has a timer").txn;
         let next = Rules { wall: now.wall, is_v2: self.is_v2, spare_id: &mut None }.fence(txn);
+        if self.timeout_warnings.allows(now.at) {
+            let (name, producer, timeout_ms) = (&id[..id.floor_char_boundary(256)], next.producer.id.0, next.timeout_ms);
+            let text = format!("aborting the transaction of {name:?} (producer id {producer}): it timed out after {timeout_ms} ms");
+            self.decisions.push_back(Decision::Warn(text));
+        }
         self.write(now, at, id, next);
     }
 

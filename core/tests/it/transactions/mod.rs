@@ -119,6 +119,7 @@ fn a_transaction_survives_the_loss_of_any_broker_and_still_times_out() {
         assert_eq!(cluster.read("a"), NOTHING);
         cluster.trio.pass(Duration::from_secs(4));
         assert_eq!(cluster.read("a"), ["finished"]);
+        assert!(cluster.trio.notes.iter().any(|(_, note)| note.starts_with("aborting the transaction of \"abandoned\"")));
     }
 }
 
