@@ -122,6 +122,8 @@ pub struct Log {
     epochs_unsaved: bool,
     /// The markers that may be above the high watermark, each with the first offset of the oldest transaction that was open before it.
     unreplicated: VecDeque<(Offset, Offset)>,
+    /// `unreplicated` lacks the markers below this offset, because recovery has replayed them.
+    recovered_end: Offset,
     /// The transaction indexes that the last rolls have completed, by base offset, until they are given to the store.
     sealed_indexes: Vec<(Offset, Bytes)>,
 }
@@ -150,6 +152,7 @@ impl Log {
             snapshots: found.snapshot.map(|at| (at, true)).into_iter().collect(),
             epochs_unsaved: !found.epochs_saved && !mutant!(EpochsTakenForSaved),
             unreplicated: VecDeque::new(),
+            recovered_end: found.end,
             sealed_indexes: Vec::new(),
         }
     }
@@ -252,6 +255,11 @@ impl Log {
         let ending = self.unreplicated.get(self.unreplicated.partition_point(|(marker, _)| *marker < high)).map(|(_, oldest)| *oldest);
         let oldest = ending.or_else(|| self.producers.transactions().oldest().map(|(first, _)| first));
         oldest.map_or(high, |first| first.max(self.start).min(high))
+    }
+
+    /// Compaction stays below this offset, so that it never acts on a marker that may still be truncated.
+    pub(crate) fn compactable(&self, high: Offset) -> Offset {
+        if high < self.recovered_end && !self.producers.transactions().is_empty() { self.start.min(high) } else { self.stable(high) }
     }
 
     /// The high watermark has advanced.

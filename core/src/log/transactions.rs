@@ -61,6 +61,11 @@ impl Transactions {
         self.open.first_key_value().map(|(first, producer)| (*first, *producer))
     }
 
+    /// Whether the log has no trace of transactions.
+    pub(super) fn is_empty(&self) -> bool {
+        self.producers.is_empty() && self.aborted.is_empty()
+    }
+
     /// The aborted transactions.
     #[must_use]
     pub fn aborted(&self) -> &Aborted {
@@ -100,7 +105,7 @@ impl Transactions {
 
     /// Writes the end of a producer snapshot. That is nothing for a log without transactions.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        if self.producers.is_empty() && self.aborted.is_empty() {
+        if self.is_empty() {
             return;
         }
         out.put_u64(self.producers.len() as u64);

@@ -127,7 +127,7 @@ impl Cleaner {
 
 fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<Dirt> {
     let log = partition.open_log()?;
-    let stable = if mutant!(CleanPastLso) { partition.high() } else { log.stable(partition.high()) };
+    let stable = if mutant!(CleanPastLso) { partition.high() } else { log.compactable(partition.high()) };
     let limit = if mutant!(CleanPastHigh) { log.end() } else { stable };
     log.dirt(limit, &partition.config, cx.wall()).filter(|dirt| dirt.is_due(&partition.config))
 }
