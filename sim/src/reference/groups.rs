@@ -13,8 +13,8 @@ use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Payload;
 use klamm_core::wire::records::coordinator::CoordinatorRecord as Record;
 use klamm_core::wire::records::marker::Marker;
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A map that remembers what it held.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ struct Pending {
     since: Moment,
     payload: Payload,
     /// An `OffsetFetch` with `require_stable` has ignored it. That is right only if the transaction is already aborting.
-    is_ignored: Cell<bool>,
+    is_ignored: AtomicBool,
 }
 
 impl Pending {
@@ -88,7 +88,7 @@ impl Groups {
         if let Some(marker) = Marker::of(batch) {
             while let Some(at) = self.pending.iter().position(|pending| (pending.home, pending.producer) == (home, marker.producer)) {
                 let Pending { payload, is_ignored, .. } = self.pending.remove(at);
-                if marker.is_commit && is_ignored.get() {
+                if marker.is_commit && is_ignored.into_inner() {
                     return Err(format!(
                         "OffsetFetch with require_stable ignored an offset that producer {} then committed",
                         marker.producer.0
@@ -99,7 +99,7 @@ impl Groups {
                 }
             }
         } else if header.is_transactional() {
-            let pending = |payload| Pending { home, producer: header.producer_id, since: now, payload, is_ignored: Cell::new(false) };
+            let pending = |payload| Pending { home, producer: header.producer_id, since: now, payload, is_ignored: AtomicBool::new(false) };
             self.pending.extend(payloads.map(pending));
         } else {
             payloads.try_for_each(|payload| {
@@ -171,7 +171,9 @@ impl Groups {
         let was = |name: &str, topic: &str, index: PartitionIndex, told: Offset| {
             let known =
                 self.pending.iter().filter(|pending| request.require_stable && pending.since < asked && by.leads(pending.home).is_some());
-            known.filter(|pending| pending.is_offset_of(name, topic, index)).for_each(|pending| pending.is_ignored.set(true));
+            known
+                .filter(|pending| pending.is_offset_of(name, topic, index))
+                .for_each(|pending| pending.is_ignored.store(true, Ordering::Relaxed));
             let (group, oldest) = self.of(name, asked, by);
             let was = group.offsets.since(oldest, &(topic.to_owned(), index)).rev().any(|held| *held.unwrap_or(&Offset::UNKNOWN) == told);
             if was {
