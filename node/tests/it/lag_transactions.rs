@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 /// All groups share one partition of `__consumer_offsets`.
 const OPTIONS: &[&str] = &["offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1"];
 
-/// A monitor that polls when it is told to.
+/// A monitor that polls on demand.
 struct Watch {
     watcher: Watcher,
     http: String,
