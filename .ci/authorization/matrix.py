@@ -382,7 +382,7 @@ add("CreateAcls", [3], ALTER_CLUSTER, NEW_ACLS, "All topic:*", on=BOTH, after=fi
 add("DeleteAcls", [3], ALTER_CLUSTER, {"filters": [OWN_ACLS]}, on=BOTH, before=create_acl, after=fixtures.own_acls)
 add("DescribeClientQuotas", (0, 1), "DescribeConfigs cluster", {"components": []}, "AlterConfigs cluster", before=create_quota)
 add("AlterClientQuotas", [1], "AlterConfigs cluster", QUOTA, on=BOTH, after=fixtures.own_quotas)
-add("DescribeUserScramCredentials", [0], DESCRIBE_CLUSTER, {"users": each(["$user", "$missing"])}, before=create_credential)
+add("DescribeUserScramCredentials", [0], DESCRIBE_CLUSTER, {"users": each(["$user", "$missing"])}, on=BOTH, before=create_credential)
 add("AlterUserScramCredentials", [0], ALTER_CLUSTER, CREDENTIAL, on=BOTH, after=fixtures.own_credentials)
 
 # Requests between nodes. They name another cluster or an unknown broker, so they change nothing when they are authorized.

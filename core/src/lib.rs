@@ -23,6 +23,7 @@ pub mod quorum;
 mod region;
 pub mod request;
 pub mod rng;
+pub mod security;
 pub mod store;
 pub mod time;
 mod transaction;

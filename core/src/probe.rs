@@ -335,6 +335,20 @@ mutants! {
     MarkerRemovedEarly = "marker-early",
     /// Compaction takes the records of open and aborted transactions for committed ones (KAFKA-5196).
     CleanPastLso = "clean-past-lso",
+    /// An allowing ACL wins over a denying one.
+    DenyIgnored = "deny-ignored",
+    /// A metadata snapshot omits the ACLs.
+    SnapshotForgetsAcls = "snapshot-forgets-acls",
+    /// A restarted node authorizes requests before it has caught up with the metadata log (KIP-801).
+    ServeBeforeAcls = "serve-before-acls",
+    /// The controller authorizes a forwarded request as the broker that forwarded it (KIP-590).
+    ForwardAsBroker = "forward-as-broker",
+    /// A SCRAM proof is accepted without being compared with the current credential.
+    ProofUnchecked = "proof-unchecked",
+    /// A session is served after it has expired (KIP-368).
+    SessionNeverExpires = "session-never-expires",
+    /// A client that ignores its throttle time is served at once (KIP-219).
+    ThrottleNotEnforced = "throttle-not-enforced",
 }
 
 #[cfg(feature = "sim")]

@@ -2,6 +2,7 @@
 //!
 //! The caller sets limits and timeouts, and handles failures.
 
+use crate::dial::{Session, Transport};
 use crate::frames::Frames;
 use crate::net::{Writer, write_memory};
 use bytes::Bytes;
@@ -10,12 +11,14 @@ use klamm_core::wire::{ApiKey, Chunk, Request, RequestHeader, Response, decode_r
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Mutex, MutexGuard};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// A longer answer is taken for a broken one.
 const FRAME_BYTES_MAX: usize = 1 << 30;
 /// Requests that are written together.
 const AT_ONCE: usize = 64;
+/// Gives the requests of a login the correlation id that Java reserves for them.
+const LOGIN_CALL: CallId = CallId(i32::MAX as u64);
 
 /// A request to be written.
 #[derive(Debug)]
@@ -33,6 +36,8 @@ pub(crate) struct Open {
     pub(crate) call: CallId,
     pub(crate) api: ApiKey,
     pub(crate) version: i16,
+    /// Who gets the response in place of the caller: a SASL login.
+    pub(crate) login: Option<oneshot::Sender<Response>>,
 }
 
 /// Answers come in the order of their requests.
@@ -61,44 +66,77 @@ impl Opens {
 }
 
 impl Open {
-    /// What its answer says.
-    pub(crate) fn decode(&self, frame: Bytes) -> io::Result<Response> {
+    /// Decodes its response. `None` if that was part of a login, and has been passed on.
+    pub(crate) async fn decode(self, frame: Bytes) -> io::Result<Option<(CallId, Response)>> {
         let name = self.api.name();
         let (correlated, response) =
             decode_response(self.api, self.version, frame).map_err(|error| malformed(format!("malformed {name} response: {error}")))?;
         if correlated != correlation(self.call) {
             return Err(malformed(format!("{name} response has an unexpected correlation id")));
         }
-        Ok(response)
+        let Some(login) = self.login else { return Ok(Some((self.call, response))) };
+        drop(login.send(response));
+        // A rejection is followed by the end of the stream. The writing half reports the rejection first.
+        tokio::task::yield_now().await;
+        Ok(None)
     }
 }
 
-/// Writes what is asked, until nobody can ask any more; says of what has no answer when it has left.
+/// Writes requests. The reading half finds them in `opens`.
+struct Requests<'a> {
+    writer: Writer,
+    client_id: &'a str,
+    opens: &'a Opens,
+    chunks: VecDeque<Chunk>,
+}
+
+impl Requests<'_> {
+    fn encode(&mut self, call: CallId, version: i16, request: &Request) {
+        let header =
+            RequestHeader { api: request.api(), version, correlation: correlation(call), client_id: Some(self.client_id.to_owned()) };
+        self.chunks.extend(encode_request(&header, request).chunks);
+    }
+
+    async fn send(&mut self) -> io::Result<()> {
+        while !self.chunks.is_empty() {
+            write_memory(&mut self.writer, &mut self.chunks).await?;
+        }
+        self.writer.flush().await
+    }
+}
+
+impl Transport for Requests<'_> {
+    async fn exchange(&mut self, version: i16, request: Request) -> io::Result<Response> {
+        let (login, response) = oneshot::channel();
+        self.opens.push(Open { call: LOGIN_CALL, api: request.api(), version, login: Some(login) });
+        self.encode(LOGIN_CALL, version, &request);
+        self.send().await?;
+        response.await.map_err(|_| io::ErrorKind::UnexpectedEof.into())
+    }
+}
+
+/// Writes requests until `asks` is closed, logging in first whenever that is due. Calls `left` when a request without a response has been sent.
 pub(crate) async fn write(
-    mut writer: Writer,
+    (writer, mut session): (Writer, Session),
     client_id: &str,
     asks: &mut mpsc::UnboundedReceiver<Ask>,
     opens: &Opens,
     left: impl Fn(CallId),
 ) -> io::Result<()> {
     let mut batch = Vec::with_capacity(AT_ONCE);
-    let mut chunks = VecDeque::<Chunk>::new();
+    let mut requests = Requests { writer, client_id, opens, chunks: VecDeque::new() };
     let mut unanswered = Vec::new();
     while asks.recv_many(&mut batch, AT_ONCE).await > 0 {
+        session.renew(&mut requests).await?;
         for Ask { call, version, request, answered } in batch.drain(..) {
-            let api = request.api();
             if answered {
-                opens.push(Open { call, api, version });
+                opens.push(Open { call, api: request.api(), version, login: None });
             } else {
                 unanswered.push(call);
             }
-            let header = RequestHeader { api, version, correlation: correlation(call), client_id: Some(client_id.to_owned()) };
-            chunks.extend(encode_request(&header, &request).chunks);
+            requests.encode(call, version, &request);
         }
-        while !chunks.is_empty() {
-            write_memory(&mut writer, &mut chunks).await?;
-        }
-        writer.flush().await?;
+        requests.send().await?;
         unanswered.drain(..).for_each(&left);
     }
     Ok(())

@@ -95,6 +95,7 @@ impl DynamicLimits {
         if self.seen.replace(view.applied()) == Some(view.applied()) {
             return;
         }
+        self.limiter.set_address_rates(view.image().security().quotas().connection_rates().collect());
         let layers = [Resource::broker(view.id()), Resource::all_brokers()].map(|resource| view.image().properties(&resource));
         let limits = self.fixed.overridden(|name| layers.into_iter().find_map(|layer| layer.get(name)).map(String::as_str));
         if limits != *self.current.borrow() {

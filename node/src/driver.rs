@@ -2,15 +2,18 @@
 //!
 //! Never waits for an effect: connections, calls to other nodes and the store have tasks of their own, and say when they are done.
 
+use crate::audit;
 use crate::clock::Clock;
 use crate::connection_limits::DynamicLimits;
 use crate::fairness::Admission;
 use crate::peer::{News, Peers};
 use crate::quota::{Charge, Quota};
+use crate::security::Security;
 use bytes::Bytes;
 use klamm_core::broker::io::{Effect, Halt, Input, Level};
-use klamm_core::broker::{Broker, ProduceBatches, ProduceEvent, RecordCheck, View};
+use klamm_core::broker::{Broker, ProduceBatches, ProduceEvent, RecordCheck, SecurityEvent, View};
 use klamm_core::id::{ConnId, CorrelationId, ListenerId, Ticket};
+use klamm_core::security::sasl::Verified;
 use klamm_core::store::{StoreFault, StoreOp, Stored};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::produce::ProduceRequest;
@@ -34,14 +37,16 @@ const SLICE: Duration = Duration::from_millis(2);
 /// What connections tell the driver.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A connection is there.
-    Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, link: Link },
+    /// A connection is there. `user` is who its client certificate names.
+    Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, user: Option<String>, link: Link },
     /// A produce request. `charge` is held until the store has written its batches.
     Produce { conn: ConnId, header: RequestHeader, body: ProduceRequest, batches: ProduceBatches, charge: Charge },
     /// Any other request.
-    Request { input: Input, admission: Admission },
+    Request { conn: ConnId, input: Input, admission: Admission },
     /// A connection has run the check that the core asked for.
     Checked { conn: ConnId, check: Box<RecordCheck> },
+    /// A connection's OAuth token has been verified.
+    Token { conn: ConnId, outcome: Result<Verified, String> },
     /// Something for the core.
     Input(Input),
     /// Somebody wants to see the core.
@@ -81,6 +86,8 @@ pub(crate) enum Out {
     Done,
     /// An answer that the connection itself made.
     Aside { frame: Bytes },
+    /// The client has logged in with SASL.
+    Authenticated,
     /// Stop reading, or go on.
     Mute { muted: bool },
     /// Close, after what is before this.
@@ -92,8 +99,6 @@ pub(crate) type StoreDone = (Ticket, Result<Stored, StoreFault>);
 
 /// The queues of a driver.
 pub(crate) struct Inbox {
-    /// Keeps the queue open when there is no connection and no listener any more.
-    pub(crate) _events: mpsc::Sender<Event>,
     pub(crate) events: mpsc::Receiver<Event>,
     pub(crate) stored: mpsc::UnboundedReceiver<StoreDone>,
     pub(crate) news: mpsc::UnboundedReceiver<News>,
@@ -110,6 +115,9 @@ pub(crate) struct Driver {
     /// The memory of the produce requests whose batches the store is writing, by append.
     appending: BTreeMap<Ticket, Arc<Vec<Charge>>>,
     unsent_records: Quota,
+    security: Security,
+    /// For the outcomes of token verifications. It also keeps the queue open when no connection and no listener is left.
+    events: mpsc::Sender<Event>,
     /// When the core was last given an input.
     last_input: Instant,
 }
@@ -130,8 +138,11 @@ impl Driver {
         peers: Peers,
         store: mpsc::UnboundedSender<(Ticket, StoreOp)>,
         unsent_records: Quota,
+        security: Security,
+        events: mpsc::Sender<Event>,
     ) -> Self {
-        Self { broker, clock, conns: BTreeMap::new(), peers, store, appending: BTreeMap::new(), unsent_records, last_input: Instant(0) }
+        let (conns, appending) = (BTreeMap::new(), BTreeMap::new());
+        Self { broker, clock, conns, peers, store, appending, unsent_records, security, events, last_input: Instant(0) }
     }
 
     /// Runs until the core says halt; says why.
@@ -180,18 +191,27 @@ impl Driver {
 
     fn event(&mut self, event: Event) -> Option<Halt> {
         match event {
-            Event::Opened { conn, listener, peer, link } => {
+            Event::Opened { conn, listener, peer, user, link } => {
                 self.conns.insert(conn, link);
-                self.input(Input::Opened { conn, listener, peer })
+                self.decide(Input::Opened { conn, listener, peer });
+                user.iter().for_each(|user| self.broker.set_certificate_name(conn, user));
+                self.settle()
             }
             Event::Produce { conn, header, body, batches, charge } => {
                 self.conns.get_mut(&conn)?.undecided.push_back(charge);
                 self.step(|broker, now| broker.handle_produce(now, conn, header, body, batches));
+                self.broker.charge_request_time(conn, self.clock.at().since(self.last_input));
                 self.settle()
             }
-            Event::Request { input, admission } => {
+            Event::Request { conn, input, admission } => {
                 self.decide(input);
-                admission.finish(self.clock.at().since(self.last_input));
+                let took = self.clock.at().since(self.last_input);
+                self.broker.charge_request_time(conn, took);
+                admission.finish(took);
+                self.settle()
+            }
+            Event::Token { conn, outcome } => {
+                self.step(|broker, now| broker.handle_token(now, conn, outcome));
                 self.settle()
             }
             Event::Checked { conn, check } => {
@@ -262,7 +282,23 @@ impl Driver {
         (!decided.is_empty()).then(|| Arc::new(decided))
     }
 
+    fn drain_security(&mut self) {
+        while let Some(event) = self.broker.poll_security() {
+            if let SecurityEvent::Authenticated { conn } = event {
+                self.tell(conn, Out::Authenticated);
+            } else if let SecurityEvent::VerifyToken { conn, listener, token } = event {
+                let sasl = self.security.listeners()[usize::from(listener.0)].sasl.as_ref();
+                let validator = sasl.and_then(|sasl| sasl.validator.clone()).expect("the listener has OAUTHBEARER enabled");
+                let events = self.events.clone();
+                tokio::spawn(async move { drop(events.send(Event::Token { conn, outcome: validator.verify(token).await }).await) });
+            } else {
+                audit::log(&event);
+            }
+        }
+    }
+
     fn drain(&mut self) -> Option<Halt> {
+        self.drain_security();
         let decided = self.drain_produce();
         while let Some(effect) = self.broker.poll() {
             match effect {
@@ -312,7 +348,7 @@ async fn wait(inbox: &mut Inbox, alarm: &mut Alarm, stored: &mut Vec<StoreDone>,
         }
         Ok(()) = inbox.stop.changed() => Turn::Stop,
         n = inbox.events.recv_many(events, AT_ONCE) => {
-            assert!(n > 0, "the inbox itself holds a sender");
+            assert!(n > 0, "the driver itself holds a sender");
             Turn::Events
         }
         () = alarm.rings() => Turn::Deadline,

@@ -8,6 +8,7 @@ use crate::store::{self, Identity, MetaProperties, OpenError};
 use bytes::Bytes;
 use klamm_core::client::io::Address;
 use klamm_core::config::quorum;
+use klamm_core::controller::security::BOOTSTRAP_FILE;
 use klamm_core::id::{BrokerId, DirId, Uuid};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -190,6 +191,14 @@ pub struct Plan {
 /// # Errors
 /// One line: a directory is formatted already, or cannot be written.
 pub async fn format<F: Fs>(plan: &Plan, disks: &[NamedDisk<F>]) -> Result<Vec<(PathBuf, Uuid)>, String> {
+    format_with(plan, None, disks).await
+}
+
+/// Like [`format()`]. `bootstrap` is a [`bootstrap_checkpoint`](klamm_core::controller::security::bootstrap_checkpoint) with the first users.
+///
+/// # Errors
+/// As `format`.
+pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[NamedDisk<F>]) -> Result<Vec<(PathBuf, Uuid)>, String> {
     let mut todo = Vec::new();
     for (index, (path, fs)) in disks.iter().enumerate() {
         let is_metadata = index == usize::from(plan.metadata_dir.0);
@@ -234,6 +243,9 @@ pub async fn format<F: Fs>(plan: &Plan, disks: &[NamedDisk<F>]) -> Result<Vec<(P
         // Before the identity: what is formatted knows its voters.
         if let Some(checkpoint) = checkpoint {
             store::put_checkpoint(fs, checkpoint).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
+        }
+        if let Some(bootstrap) = bootstrap.clone().filter(|_| *path == disks[usize::from(plan.metadata_dir.0)].0) {
+            store::replace(fs, BOOTSTRAP_FILE, bootstrap).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         }
         let meta = MetaProperties { owner: plan.owner.clone(), directory: id };
         store::format(fs, &meta).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;

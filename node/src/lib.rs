@@ -5,12 +5,16 @@
 #![deny(unsafe_code)]
 
 mod asks;
+mod audit;
+#[cfg(feature = "http")]
+mod background;
 pub mod client;
 pub mod clock;
 pub mod config;
 mod conn;
 mod connection_limits;
 pub mod descriptors;
+mod dial;
 mod driver;
 mod fairness;
 pub mod founding;
@@ -26,13 +30,19 @@ pub mod logging;
 pub mod meter;
 pub mod net;
 mod node;
+#[cfg_attr(not(feature = "http"), path = "oauth/unavailable.rs")]
+mod oauth;
 mod offload;
 mod peer;
 mod pool;
 pub mod preflight;
 mod quota;
+mod random;
+pub mod security;
 #[cfg(feature = "http")]
 pub mod status;
 pub mod store;
+#[cfg_attr(not(feature = "http"), path = "tls/unavailable.rs")]
+mod tls;
 
 pub use node::{Node, Sizes, Stopped, StoreTask, Viewer, World};

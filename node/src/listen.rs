@@ -5,6 +5,7 @@ use crate::connection_limits::{Limiter, Refusal};
 use crate::descriptors;
 use crate::fs::Fs;
 use crate::net::{Listener, Sendable};
+use crate::security;
 use klamm_core::id::ListenerId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Accepts connections of one listener until the core has halted.
 pub(crate) async fn accept<F: Fs<File: Sendable>>(
     listener: Listener,
-    id: ListenerId,
+    (id, security): (ListenerId, Arc<security::Listener>),
     is_for_nodes: bool,
     shared: Arc<Shared<F>>,
     limiter: Arc<Limiter>,
@@ -42,7 +43,7 @@ pub(crate) async fn accept<F: Fs<File: Sendable>>(
             tokio::time::sleep(delay).await;
         }
         let Some(slot) = descriptors::admit(is_for_nodes) else { continue };
-        let (shared, limiter) = (Arc::clone(&shared), Arc::clone(&limiter));
+        let (shared, limiter, security) = (Arc::clone(&shared), Arc::clone(&limiter), Arc::clone(&security));
         tokio::spawn(async move {
             let _slot = slot;
             let _admitted = match limiter.enter(id, peer.ip()) {
@@ -52,8 +53,13 @@ pub(crate) async fn accept<F: Fs<File: Sendable>>(
                 }
                 Err(Refusal { key, max, is_first: false }) => return debug!(%peer, "rejected a connection: {key} ({max}) reached"),
             };
+            match limiter.throttle_address(id, peer.ip(), Instant::now()) {
+                Some(delay) if delay.is_zero() => {}
+                Some(delay) => tokio::time::sleep(delay).await,
+                None => return debug!(%peer, "rejected a connection: its address has exceeded its connection_creation_rate"),
+            }
             let conn = limiter.next_id();
-            conn::serve(&shared, Name { conn, listener: id, peer }, reader, writer).await;
+            conn::serve(&shared, Name { conn, listener: id, peer }, &security, reader, writer).await;
         });
     }
 }

@@ -13,6 +13,7 @@ use crate::meter::Meter;
 use crate::net::{self, Listener, Sendable};
 use crate::peer::{Peers, SetupTimeout};
 use crate::pool::Pool;
+use crate::security::Security;
 use crate::store::{self, OpenError, SpacePolicy, Store};
 use bytes::Bytes;
 use klamm_core::broker::io::Halt;
@@ -99,6 +100,7 @@ pub struct Node {
 pub struct Viewer {
     events: mpsc::Sender<Event>,
     meter: Arc<Meter>,
+    security: Security,
 }
 
 impl Viewer {
@@ -108,6 +110,12 @@ impl Viewer {
         let look = Look(Box::new(move |view| drop(taken.send(look(view)))));
         self.events.send(Event::Look(look)).await.ok()?;
         taking.await.ok()
+    }
+
+    /// The node's certificates and logins.
+    #[must_use]
+    pub fn security(&self) -> &Security {
+        &self.security
     }
 
     /// What the connections have counted.
@@ -121,8 +129,16 @@ impl Node {
     /// Recovers the logs, then opens the listeners: a port that takes connections is served.
     ///
     /// # Errors
-    /// One line: an address that cannot be bound, a directory that cannot be used.
+    /// One line: an address that cannot be bound, a directory that cannot be used, a TLS or SASL setting that is wrong.
     pub async fn start<F: Fs<File: Sendable>>(config: &Config, world: World<F>) -> Result<Self, String> {
+        Self::start_with(config, Security::load(config)?, world).await
+    }
+
+    /// Like [`start`](Self::start), with the security settings that were loaded from the same configuration.
+    ///
+    /// # Errors
+    /// As `start`.
+    pub async fn start_with<F: Fs<File: Sendable>>(config: &Config, security: Security, world: World<F>) -> Result<Self, String> {
         // An address that cannot be had, and a setting that cannot be, are told before the logs are touched: their marks of a clean shutdown are used up by that.
         drop(bind(config).await?);
         let (nowhere, nameless) =
@@ -142,6 +158,7 @@ impl Node {
         store.files().set_policy(SpacePolicy::new(reserve_bytes, told.broker.topic_defaults().file_delete_delay_ms));
         let mut broker = Broker::new(told, world.seed, recovered);
         broker.set_write_times(write_times);
+        broker.set_sasl(security.sasl());
 
         let (events, from_conns) = mpsc::channel(EVENTS_MAX);
         let (to_store, ops) = mpsc::unbounded_channel();
@@ -154,13 +171,13 @@ impl Node {
         (world.run_store)(Box::pin(keep_store(store, ops, done, end))).map_err(|e| format!("cannot start the store: {e}"))?;
 
         let (news, from_peers) = mpsc::unbounded_channel();
-        let inbox = Inbox { _events: events.clone(), events: from_conns, stored, news: from_peers, stop: stopping, limits };
+        let inbox = Inbox { events: from_conns, stored, news: from_peers, stop: stopping, limits };
         // A node that hands over still votes, and may be elected: were it to refuse connections, several that stop at once would keep each other waiting.
         // A channel for each listener: tokio wakes several receivers of one in an order that no seed decides.
         let stop_accepting: Vec<_> = listeners.iter().map(|_| watch::Sender::new(false)).collect();
         let (leave, all_left) = mpsc::channel(1);
         let (pool, cold) = (Pool::default(), Arc::new(Semaphore::new(COLD_READS_MAX)));
-        let viewer = Viewer { events: events.clone(), meter: Arc::default() };
+        let viewer = Viewer { events: events.clone(), meter: Arc::default(), security: security.clone() };
         let shared = |held_bytes_max| {
             Arc::new(Shared {
                 events: events.clone(),
@@ -186,12 +203,21 @@ impl Node {
             let is_client = index < config.listeners.clients.len();
             let (shared, limiter) = if is_client { (&of_clients, &limiter) } else { (&of_quorum, &quorum_limiter) };
             let is_for_nodes = !is_client || config.listeners.protected() == Some(id);
-            tokio::spawn(accept(listener, id, is_for_nodes, Arc::clone(shared), Arc::clone(limiter), stop_accepting[index].subscribe()));
+            let secured = (id, Arc::clone(&security.listeners()[index]));
+            tokio::spawn(accept(
+                listener,
+                secured,
+                is_for_nodes,
+                Arc::clone(shared),
+                Arc::clone(limiter),
+                stop_accepting[index].subscribe(),
+            ));
         }
         let unsent_records = of_clients.budget.unsent_records();
-        drop((of_clients, of_quorum, leave, events));
-        let mut driver =
-            Driver::new(broker, world.clock, Peers::new(config.node, SetupTimeout::of(&config.given), news), to_store, unsent_records);
+        drop((of_clients, of_quorum, leave));
+        let peers = Peers::new(config.node, SetupTimeout::of(&config.given), news);
+        let peers = peers.secured(security.to_brokers().clone(), security.to_controllers().clone());
+        let mut driver = Driver::new(broker, world.clock, peers, to_store, unsent_records, security, events);
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;

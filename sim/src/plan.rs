@@ -11,6 +11,7 @@ mod names;
 mod plain;
 mod profile;
 mod quorum;
+pub(crate) mod security;
 mod topics;
 mod traffic;
 pub(crate) mod transactions;

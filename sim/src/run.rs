@@ -17,6 +17,7 @@ use crate::cluster::node::{Node, Spec};
 use crate::cluster::pace::DiskPace;
 use crate::disk::Disk;
 use crate::outcome::{Ending, Outcome};
+use crate::plan::security::{SASL_LISTENER, SASL_PORT};
 use crate::plan::{Fault, Plan};
 use crate::report::Recorder;
 use crate::show;
@@ -769,9 +770,11 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
     }
     let endpoint = |name: &str, port| Endpoint { name: name.to_owned(), host: format!("node-{node}"), port, security: 0 };
     let dirs = stage::LOG_DIRS.into_iter().zip(directories).map(|(path, id)| LogDir { path: path.to_owned(), id: *id }).collect();
-    let clients = if is_broker { vec![endpoint("PLAINTEXT", 9092)] } else { Vec::new() };
+    let sasl = plan.security().map(|_| Endpoint { security: 2, ..endpoint(SASL_LISTENER, SASL_PORT) });
+    let clients = if is_broker { [endpoint("PLAINTEXT", 9092)].into_iter().chain(sasl).collect() } else { Vec::new() };
     let id = BrokerId(node as i32);
     let mut broker = BrokerConfig::new(id, stage::CLUSTER, clients, dirs, fixed).expect("properties of ours");
+    broker.unadvertised.extend(broker.endpoints.get(1).map(|sasl| sasl.name.clone()));
     if plan.nodes > 1 && plan.voters().any(|voter| voter == node) {
         broker.controllers = vec![stage::controller_endpoint(node)];
     }

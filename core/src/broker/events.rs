@@ -156,6 +156,9 @@ impl Broker {
                         ClusterView::new(cx, self.metadata.image(), &self.replicas, &self.fetchers, api.connections.listener(token.conn));
                     leader_hints::add(&cluster, &mut body);
                 }
+                if let Some(until) = api.admission.on_completed(cx, &self.metadata, token, Some(&mut body)) {
+                    api.connections.throttle(cx, token.conn, until);
+                }
                 // A node that is about to become the active controller forwards to itself.
                 api.forwarder.wrap(token, &mut body);
                 if token.conn == LOCAL {
@@ -164,7 +167,12 @@ impl Broker {
                     api.connections.complete(cx, token, Some(body))
                 }
             }
-            Completion::Silent(token) => api.connections.complete(cx, token, None),
+            Completion::Silent(token) => {
+                if let Some(until) = api.admission.on_completed(cx, &self.metadata, token, None) {
+                    api.connections.throttle(cx, token.conn, until);
+                }
+                api.connections.complete(cx, token, None);
+            }
             Completion::Close(conn, why) => {
                 if api.connections.listener(conn).is_some() {
                     cx.emit(Effect::Close { conn, why });

@@ -6,7 +6,8 @@
 use crate::id::{CallId, ConnId, CorrelationId, ListenerId, Ticket};
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::wire::batch::{BadBatch, Batch};
-use crate::wire::{Records, Request, RequestHeader, Response, structure};
+use crate::wire::extension::Extension;
+use crate::wire::{ApiKey, Records, Request, RequestHeader, Response, structure};
 use std::net::SocketAddr;
 
 pub use crate::net::{Lane, Peer, Unreachable};
@@ -41,6 +42,17 @@ pub fn fetched_of(body: &Response) -> Fetched {
         None => Ok(Vec::new()),
     };
     fetch.responses.iter().flat_map(|topic| &topic.partitions).map(|partition| checked(&partition.records)).collect()
+}
+
+/// Whether a call goes to a controller listener. Other calls go to the inter-broker listener, whose security protocol may differ.
+#[must_use]
+pub fn is_for_controller(lane: Lane, api: ApiKey, version: i16) -> bool {
+    match lane {
+        Lane::Quorum | Lane::Metadata => true,
+        Lane::Replica => false,
+        // Brokers get the requests of transactions, and the controller's probes.
+        Lane::Control | Lane::Forward => api != ApiKey::ApiVersions && Extension::of(api, version).is_none(),
+    }
 }
 
 /// An event that the driver passes to the broker.

@@ -39,9 +39,11 @@ pub mod apis {
     pub use super::api::versions::unsupported_api_versions;
 }
 
+pub use api::authentication::SaslConfig;
 pub use api::produce::gate::ProduceEvent;
 pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
+pub use context::{SecurityCounts, SecurityEvent};
 pub use lifecycle::{EPOCH_FILE, ran_with_fsync};
 pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges};
 pub use replica::Traffic;
@@ -51,6 +53,7 @@ use crate::controller::Image;
 use crate::id::{BrokerId, ConnId, LogId, Offset};
 use crate::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
 use crate::rng::Rng;
+use crate::security::sasl::Verified;
 use crate::time::{Instant, Now, Timestamp};
 use crate::wire::RequestHeader;
 use crate::wire::api::produce::ProduceRequest;
@@ -67,6 +70,7 @@ use lifecycle::Lifecycle;
 use maintenance::LogMaintenance;
 use metadata::MetadataManager;
 use replica::ReplicaManager;
+use std::time::Duration;
 use storage::{DIR_IDS_FILE, LogManager, STALE_LOGS_FILE, restore_dir_ids};
 
 /// The small files that a broker keeps in its log directories, besides those of the metadata log. It never touches any others.
@@ -124,12 +128,22 @@ impl Broker {
         self.replicas.set_write_times(times);
     }
 
+    /// Supplies the SASL settings. Call it before the first input. Without them, a SASL listener accepts nobody.
+    pub fn set_sasl(&mut self, config: SaslConfig) {
+        self.api.authentication.configure(config);
+    }
+
+    /// Names the user of a connection after its client certificate. Call it between `Input::Opened` and the first request.
+    pub fn set_certificate_name(&mut self, conn: ConnId, name: &str) {
+        self.api.authentication.set_certificate_name(conn, name);
+    }
+
     /// Processes one input and everything that follows from it. It cannot fail: a bad request gets a response, and a bad disk causes an effect.
     pub fn handle(&mut self, now: Now, input: Input) {
         self.cx.set_clock(now);
         match input {
             Input::Tick => {}
-            Input::Opened { conn, listener, peer } => self.api.connections.add(conn, listener, peer),
+            Input::Opened { conn, listener, peer } => self.api.on_opened(&self.cx, conn, listener, peer),
             Input::Request { conn, header, body, batches } => {
                 let request = QueuedRequest::new(&self.cx, header, body, batches.into_iter().map(checked_before).collect());
                 self.api.connections.enqueue(conn, request);
@@ -159,6 +173,23 @@ impl Broker {
     pub fn handle_checked(&mut self, now: Now, conn: ConnId, check: RecordCheck) {
         self.api.produce.gate.on_checked(&mut self.api.connections, conn, check);
         self.handle(now, Input::Tick);
+    }
+
+    /// Takes the outcome of [`SecurityEvent::VerifyToken`]. An error is the reason for the audit log, and is not sent to the client.
+    pub fn handle_token(&mut self, now: Now, conn: ConnId, outcome: Result<Verified, String>) {
+        self.cx.set_clock(now);
+        self.api.authentication.on_verified(&mut self.cx, conn, outcome);
+        self.handle(now, Input::Tick);
+    }
+
+    /// Charges the time that a connection's last request took to its `request_percentage` quota, if it has one.
+    pub fn charge_request_time(&mut self, conn: ConnId, took: Duration) {
+        self.api.admission.throttling.charge_time(&self.cx, conn, took);
+    }
+
+    /// The next event about authentication and authorization. Drain to `None` after each input, before the effects.
+    pub fn poll_security(&mut self) -> Option<SecurityEvent> {
+        self.cx.poll_security()
     }
 
     /// The next effect. Drain to `None` after each input.

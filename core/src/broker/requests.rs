@@ -3,17 +3,22 @@
 use super::Broker;
 use super::api::Origin;
 use super::api::admission::Ruling;
+use super::api::authentication::Sender;
+use super::api::authorization::{Access, redact_metadata};
 use super::api::cluster::{ClusterView, advertised_controller};
 use super::api::connections::QueuedRequest;
 use super::api::transactions::coordinator::CoordinatorRequest;
 use super::api::transactions::markers::MarkerTargets;
 use super::api::transactions::{inspect, offsets};
 use crate::broker::api::{
-    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, topic_metadata, versions,
+    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, security, topic_metadata,
+    versions,
 };
+use crate::controller::security::{Planned, credentials, quotas};
 use crate::controller::{Plan, Planner, lists};
 use crate::partition::OFFSETS_TOPIC;
 use crate::request::Token;
+use crate::security::Identity;
 use crate::wire::api::metadata::MetadataRequest;
 use crate::wire::extension::{ExtensionRequest, ExtensionResponse};
 use crate::wire::{Request, Response};
@@ -21,39 +26,51 @@ use crate::wire::{Request, Response};
 impl Broker {
     /// Handles one request that is ready, and returns whether there was one.
     pub(super) fn handle_next_request(&mut self) -> bool {
-        if let Some((origin, body)) = self.api.topic_metadata.poll_ready() {
-            self.describe_topics(origin, &body);
+        if let Some((origin, restricted, body)) = self.api.topic_metadata.poll_ready() {
+            self.describe_topics(origin, restricted.as_ref(), &body);
             return true;
         }
         let next = self
             .api
             .forwarder
             .poll_taken_back()
-            .or_else(|| self.api.next_request(&self.cx, self.metadata.image(), &self.replicas, &self.groups));
+            .or_else(|| self.api.next_request(&mut self.cx, &self.metadata, &self.replicas, &self.groups));
         next.map(|(token, request)| self.handle_request(token, request)).is_some()
     }
 
-    pub(super) fn handle_request(&mut self, token: Token, request: QueuedRequest) {
-        let origin = Origin { token, version: request.header.version, listener: self.api.connections.listener(token.conn) };
-        match self.api.admission.check(&mut self.cx, &self.metadata, origin, &request.body) {
+    pub(super) fn handle_request(&mut self, token: Token, mut request: QueuedRequest) {
+        let Self { cx, metadata, api, .. } = self;
+        let origin = Origin { token, version: request.header.version, listener: api.connections.listener(token.conn) };
+        let sender = request.forwarded_for.clone().map_or_else(|| api.authentication.sender(cx, token.conn), Sender::Client);
+        let ruling = api.admission.check(cx, metadata, origin, &sender, &mut request);
+        if let Some(until) = api.admission.throttling.muted_until(cx, token) {
+            api.connections.throttle(cx, token.conn, until);
+        }
+        match ruling {
             Ruling::Handle => match request.extension() {
                 Some(extension) => self.dispatch_extension(Origin { version: extension.version(), ..origin }, request),
-                None => self.dispatch(origin, request),
+                None => self.dispatch(origin, sender.restricted(&self.cx), request),
             },
-            Ruling::Forward => self.api.forwarder.forward(&mut self.cx, token, request),
-            Ruling::Reject(response) => self.cx.reply(token, *response),
-            Ruling::Disconnect(why) => self.cx.close(token.conn, why),
+            Ruling::Forward => api.forwarder.forward(cx, token, sender, request),
+            Ruling::Reject(response) => {
+                // A verification that ran before the rejection must not count for the next request.
+                api.verifier.on_handled(token.conn);
+                cx.reply(token, *response);
+            }
+            Ruling::NoSession => api.authentication.refuse(cx, origin, &request.body),
+            Ruling::Disconnect(why) => cx.close(token.conn, why),
         }
     }
 
-    fn dispatch(&mut self, origin: Origin, QueuedRequest { header, body, batches, .. }: QueuedRequest) {
+    /// `restricted` is the sender, if ACLs apply to it.
+    fn dispatch(&mut self, origin: Origin, restricted: Option<&Identity>, QueuedRequest { header, body, batches, .. }: QueuedRequest) {
         let Self { cx, replicas, metadata, controller, api, .. } = self;
         let Origin { token, version, listener } = origin;
         match body {
             // Records and offsets.
             Request::Produce(body) => api.produce.handle(cx, metadata.image(), replicas, &mut api.verifier, origin, (&body, batches)),
             Request::Fetch(body) => {
-                api.fetch.handle(cx, metadata, replicas, origin, body);
+                api.fetch.handle(cx, metadata, replicas, (origin, restricted), body);
                 api.delete_records.wake();
             }
             Request::ListOffsets(body) => api.list_offsets.handle(cx, metadata.image(), replicas, origin, &body),
@@ -71,14 +88,14 @@ impl Broker {
 
             // Reads of the metadata.
             Request::ApiVersions(body) => cx.reply(token, versions::describe(cx, metadata, origin, &body)),
-            Request::Metadata(body) => api.topic_metadata.submit(cx, metadata.image(), &self.fetchers, origin, body),
+            Request::Metadata(body) => api.topic_metadata.submit(cx, metadata.image(), &self.fetchers, (origin, restricted), body),
             Request::DescribeCluster(body) => {
                 let advertised = advertised_controller(cx, metadata.image(), listener);
                 let response = describe_cluster::describe(&self.cluster(origin), advertised, origin, &body);
                 self.cx.reply(token, response);
             }
             Request::DescribeTopicPartitions(body) => {
-                let response = describe_topic_partitions::describe(&self.cluster(origin), &body);
+                let response = describe_topic_partitions::describe(&self.cluster(origin), restricted, &body);
                 self.cx.reply(token, response);
             }
             Request::DescribeConfigs(body) => cx.reply(token, describe_configs::describe(cx.config(), metadata.image(), &body)),
@@ -159,7 +176,25 @@ impl Broker {
         let Self { cx, replicas, metadata, groups, api, .. } = self;
         let Some(body) = request.extension_body() else { return cx.close(origin.token.conn, "the request is malformed") };
         let (image, version) = (metadata.image(), origin.version);
+        let mut reply = |response: ExtensionResponse| cx.reply(origin.token, response.envelope(version));
         match body {
+            // Authentication, ACLs, users and quotas.
+            ExtensionRequest::SaslHandshake(body) => api.authentication.handle_handshake(cx, origin, &body.mechanism),
+            ExtensionRequest::SaslAuthenticate(body) => api.authentication.handle_message(cx, metadata, origin, &body.auth_bytes),
+            ExtensionRequest::DescribeAcls(body) => {
+                let response = security::describe_acls(cx, image, &body);
+                cx.reply(origin.token, ExtensionResponse::from(response).envelope(version));
+            }
+            ExtensionRequest::DescribeUserScramCredentials(body) => reply(credentials::describe(image, &body).into()),
+            ExtensionRequest::DescribeClientQuotas(body) => reply(quotas::describe(image, &body).into()),
+            ExtensionRequest::CreateAcls(body) => self.alter_security(origin, &request, |planner| planner.create_acls(&body)),
+            ExtensionRequest::DeleteAcls(body) => self.alter_security(origin, &request, |planner| planner.delete_acls(&body)),
+            ExtensionRequest::AlterUserScramCredentials(body) => {
+                self.alter_security(origin, &request, |planner| planner.alter_credentials(&body))
+            }
+            ExtensionRequest::AlterClientQuotas(body) => self.alter_security(origin, &request, |planner| planner.alter_quotas(&body)),
+
+            // Transactions.
             ExtensionRequest::AddPartitionsToTxn(body) => self.coordinate(origin, CoordinatorRequest::add_partitions(version, body)),
             ExtensionRequest::AddOffsetsToTxn(body) => {
                 // A producer may commit offsets before any consumer has looked for its group.
@@ -177,9 +212,7 @@ impl Broker {
                 let response = inspect::list_transactions(cx, self.transactions.coordinator(), body);
                 cx.reply(origin.token, ExtensionResponse::from(response).envelope(version));
             }
-            ExtensionRequest::DescribeProducers(body) => {
-                cx.reply(origin.token, ExtensionResponse::from(inspect::describe_producers(image, replicas, &body)).envelope(version))
-            }
+            ExtensionRequest::DescribeProducers(body) => reply(inspect::describe_producers(image, replicas, &body).into()),
         }
     }
 
@@ -195,9 +228,17 @@ impl Broker {
         self.controller.handle(&mut self.cx, &mut self.metadata, &mut self.replicas, token, plan);
     }
 
-    fn describe_topics(&mut self, origin: Origin, body: &MetadataRequest) {
+    fn alter_security(&mut self, origin: Origin, request: &QueuedRequest, plan: impl FnOnce(&mut Planner<'_>) -> Planned) {
+        security::alter(&mut self.cx, (&mut self.controller, &mut self.metadata, &mut self.replicas), (origin, request), plan);
+    }
+
+    fn describe_topics(&mut self, origin: Origin, restricted: Option<&Identity>, body: &MetadataRequest) {
         let advertised = advertised_controller(&mut self.cx, self.metadata.image(), origin.listener);
-        let (response, to_create) = topic_metadata::describe(&self.cluster(origin), advertised, origin.version, body);
+        let (mut response, mut to_create) = topic_metadata::describe(&self.cluster(origin), advertised, origin.version, body);
+        if let Some(identity) = restricted {
+            let access = &mut Access::new(&mut self.cx, &self.metadata, identity, "Metadata");
+            redact_metadata(access, (origin.version, body), &mut response, &mut to_create);
+        }
         self.api.auto_create.create(&mut self.cx, &mut self.metadata, &mut self.replicas, &to_create);
         self.cx.reply(origin.token, response);
     }

@@ -1,7 +1,7 @@
 //! Read-only access to a broker, for metrics and for invariants that span several nodes.
 
 use super::Broker;
-use super::context::Phase;
+use super::context::{Phase, SecurityCounts};
 use super::replica::METADATA;
 use crate::controller::Image;
 use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
@@ -72,6 +72,18 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn applied(&self) -> Offset {
         self.broker.metadata.applied()
+    }
+
+    /// The value of a key in the node's configuration file.
+    #[must_use]
+    pub fn static_setting(&self, key: &str) -> Option<&'a str> {
+        self.broker.cx.config().fixed.get(key).map(String::as_str)
+    }
+
+    /// The numbers of logins, denials and throttled requests.
+    #[must_use]
+    pub fn security_counts(&self) -> SecurityCounts {
+        self.broker.cx.security_counts()
     }
 
     /// Whether a shutdown has begun.

@@ -15,12 +15,18 @@ pub enum Class {
 
 /// What klamm does about the property `name`; `None` where nobody knows it.
 ///
-/// `listener.name.<listener>.<property>` is judged by its property.
+/// `listener.name.<listener>.<property>` is judged by its property. Only TLS and SASL settings take effect in that form.
 #[must_use]
 pub fn class(name: &str) -> Option<Class> {
     let property = without_listener(name);
     let (_, class, _) = find(property)?;
-    Some(if *class == Class::Used && property != name { Class::Ignored } else { *class })
+    Some(if *class == Class::Used && property != name && !is_tls_or_sasl(name) { Class::Ignored } else { *class })
+}
+
+/// Whether `name` is a setting of TLS or SASL, with or without the prefix of a listener.
+#[must_use]
+pub fn is_tls_or_sasl(name: &str) -> bool {
+    ["ssl.", "sasl.", "connections.max.reauth.ms"].iter().any(|start| without_listener(name).starts_with(start))
 }
 
 /// The property that `listener.name.<listener>.<property>` overrides; any other name unchanged.
@@ -57,11 +63,11 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("add.partitions.to.txn.retry.backoff.max.ms", Class::Ignored, Some("100")),
     ("add.partitions.to.txn.retry.backoff.ms", Class::Ignored, Some("20")),
     ("advertised.listeners", Class::Used, None),
-    ("allow.everyone.if.no.acl.found", Class::Refused, Some("false")),
+    ("allow.everyone.if.no.acl.found", Class::Used, Some("false")),
     ("alter.config.policy.class.name", Class::Refused, None),
     ("alter.log.dirs.replication.quota.window.num", Class::Ignored, Some("11")),
     ("alter.log.dirs.replication.quota.window.size.seconds", Class::Ignored, Some("1")),
-    ("authorizer.class.name", Class::Refused, Some("")),
+    ("authorizer.class.name", Class::Used, Some("")),
     ("auto.create.topics.enable", Class::Used, Some("true")),
     ("auto.leader.rebalance.enable", Class::Used, Some("true")),
     ("background.threads", Class::Ignored, Some("10")),
@@ -75,9 +81,9 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("compression.type", Class::Used, Some("producer")),
     ("compression.zstd.level", Class::Used, Some("3")),
     ("config.providers", Class::Used, Some("")),
-    ("connection.failed.authentication.delay.ms", Class::Ignored, Some("100")),
+    ("connection.failed.authentication.delay.ms", Class::Used, Some("100")),
     ("connections.max.idle.ms", Class::Used, Some("600000")),
-    ("connections.max.reauth.ms", Class::Refused, Some("0")),
+    ("connections.max.reauth.ms", Class::Used, Some("0")),
     ("controlled.shutdown.enable", Class::Used, Some("true")),
     ("controller.listener.names", Class::Used, None),
     ("controller.performance.always.log.threshold.ms", Class::Ignored, Some("2000")),
@@ -171,7 +177,9 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("group.streams.min.session.timeout.ms", Class::Ignored, Some("45000")),
     ("group.streams.num.standby.replicas", Class::Ignored, Some("0")),
     ("group.streams.session.timeout.ms", Class::Ignored, Some("45000")),
+    ("http.basic.auth.users", Class::Used, None),
     ("http.listen", Class::Used, None),
+    ("http.ssl.enable", Class::Used, Some("false")),
     ("initial.broker.registration.timeout.ms", Class::Used, Some("60000")),
     ("inter.broker.listener.name", Class::Used, None),
     ("internal.metadata.delete.delay.millis", Class::Ignored, Some("60000")),
@@ -317,15 +325,15 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("replication.quota.window.size.seconds", Class::Ignored, Some("1")),
     ("request.timeout.ms", Class::Ignored, Some("30000")),
     ("sasl.client.callback.handler.class", Class::Refused, None),
-    ("sasl.enabled.mechanisms", Class::Refused, Some("GSSAPI")),
-    ("sasl.jaas.config", Class::Refused, None),
+    ("sasl.enabled.mechanisms", Class::Used, Some("GSSAPI")),
+    ("sasl.jaas.config", Class::Used, None),
     ("sasl.kerberos.kinit.cmd", Class::Refused, Some("/usr/bin/kinit")),
     ("sasl.kerberos.min.time.before.relogin", Class::Refused, Some("60000")),
     ("sasl.kerberos.principal.to.local.rules", Class::Refused, Some("DEFAULT")),
     ("sasl.kerberos.service.name", Class::Refused, None),
     ("sasl.kerberos.ticket.renew.jitter", Class::Refused, Some("0.05")),
     ("sasl.kerberos.ticket.renew.window.factor", Class::Refused, Some("0.8")),
-    ("sasl.login.callback.handler.class", Class::Refused, None),
+    ("sasl.login.callback.handler.class", Class::Used, None),
     ("sasl.login.class", Class::Refused, None),
     ("sasl.login.connect.timeout.ms", Class::Refused, None),
     ("sasl.login.read.timeout.ms", Class::Refused, None),
@@ -335,8 +343,8 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("sasl.login.refresh.window.jitter", Class::Refused, Some("0.05")),
     ("sasl.login.retry.backoff.max.ms", Class::Refused, Some("10000")),
     ("sasl.login.retry.backoff.ms", Class::Refused, Some("100")),
-    ("sasl.mechanism.controller.protocol", Class::Refused, Some("GSSAPI")),
-    ("sasl.mechanism.inter.broker.protocol", Class::Refused, Some("GSSAPI")),
+    ("sasl.mechanism.controller.protocol", Class::Used, Some("GSSAPI")),
+    ("sasl.mechanism.inter.broker.protocol", Class::Used, Some("GSSAPI")),
     ("sasl.oauthbearer.assertion.algorithm", Class::Refused, Some("RS256")),
     ("sasl.oauthbearer.assertion.claim.aud", Class::Refused, None),
     ("sasl.oauthbearer.assertion.claim.exp.seconds", Class::Refused, Some("300")),
@@ -348,24 +356,24 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("sasl.oauthbearer.assertion.private.key.file", Class::Refused, None),
     ("sasl.oauthbearer.assertion.private.key.passphrase", Class::Refused, None),
     ("sasl.oauthbearer.assertion.template.file", Class::Refused, None),
-    ("sasl.oauthbearer.client.credentials.client.id", Class::Refused, None),
-    ("sasl.oauthbearer.client.credentials.client.secret", Class::Refused, None),
-    ("sasl.oauthbearer.clock.skew.seconds", Class::Refused, Some("30")),
-    ("sasl.oauthbearer.expected.audience", Class::Refused, Some("")),
-    ("sasl.oauthbearer.expected.issuer", Class::Refused, None),
-    ("sasl.oauthbearer.jwks.endpoint.refresh.ms", Class::Refused, Some("3600000")),
+    ("sasl.oauthbearer.client.credentials.client.id", Class::Used, None),
+    ("sasl.oauthbearer.client.credentials.client.secret", Class::Used, None),
+    ("sasl.oauthbearer.clock.skew.seconds", Class::Used, Some("30")),
+    ("sasl.oauthbearer.expected.audience", Class::Used, Some("")),
+    ("sasl.oauthbearer.expected.issuer", Class::Used, None),
+    ("sasl.oauthbearer.jwks.endpoint.refresh.ms", Class::Used, Some("3600000")),
     ("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", Class::Refused, Some("10000")),
     ("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", Class::Refused, Some("100")),
-    ("sasl.oauthbearer.jwks.endpoint.url", Class::Refused, None),
+    ("sasl.oauthbearer.jwks.endpoint.url", Class::Used, None),
     ("sasl.oauthbearer.jwt.retriever.class", Class::Refused, Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever")),
     ("sasl.oauthbearer.jwt.validator.class", Class::Refused, Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator")),
-    ("sasl.oauthbearer.scope", Class::Refused, None),
+    ("sasl.oauthbearer.scope", Class::Used, None),
     ("sasl.oauthbearer.scope.claim.name", Class::Refused, Some("scope")),
-    ("sasl.oauthbearer.sub.claim.name", Class::Refused, Some("sub")),
-    ("sasl.oauthbearer.token.endpoint.url", Class::Refused, None),
-    ("sasl.server.callback.handler.class", Class::Refused, None),
-    ("sasl.server.max.receive.size", Class::Refused, Some("524288")),
-    ("security.inter.broker.protocol", Class::Refused, Some("PLAINTEXT")),
+    ("sasl.oauthbearer.sub.claim.name", Class::Used, Some("sub")),
+    ("sasl.oauthbearer.token.endpoint.url", Class::Used, None),
+    ("sasl.server.callback.handler.class", Class::Used, None),
+    ("sasl.server.max.receive.size", Class::Used, Some("524288")),
+    ("security.inter.broker.protocol", Class::Used, Some("PLAINTEXT")),
     ("security.providers", Class::Refused, None),
     ("server.max.startup.time.ms", Class::Ignored, Some("9223372036854775807")),
     ("share.coordinator.append.linger.ms", Class::Ignored, Some("-1")),
@@ -390,28 +398,28 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("socket.send.buffer.bytes", Class::Used, Some("102400")),
     ("ssl.allow.dn.changes", Class::Refused, Some("false")),
     ("ssl.allow.san.changes", Class::Refused, Some("false")),
-    ("ssl.cipher.suites", Class::Refused, Some("")),
-    ("ssl.client.auth", Class::Refused, Some("none")),
-    ("ssl.enabled.protocols", Class::Refused, Some("TLSv1.2,TLSv1.3")),
-    ("ssl.endpoint.identification.algorithm", Class::Refused, Some("https")),
+    ("ssl.cipher.suites", Class::Used, Some("")),
+    ("ssl.client.auth", Class::Used, Some("none")),
+    ("ssl.enabled.protocols", Class::Used, Some("TLSv1.2,TLSv1.3")),
+    ("ssl.endpoint.identification.algorithm", Class::Used, Some("https")),
     ("ssl.engine.factory.class", Class::Refused, None),
-    ("ssl.key.password", Class::Refused, None),
+    ("ssl.key.password", Class::Used, None),
     ("ssl.keymanager.algorithm", Class::Refused, Some("SunX509")),
-    ("ssl.keystore.certificate.chain", Class::Refused, None),
-    ("ssl.keystore.key", Class::Refused, None),
-    ("ssl.keystore.location", Class::Refused, None),
-    ("ssl.keystore.password", Class::Refused, None),
-    ("ssl.keystore.type", Class::Refused, Some("JKS")),
-    ("ssl.principal.mapping.rules", Class::Refused, Some("DEFAULT")),
+    ("ssl.keystore.certificate.chain", Class::Used, None),
+    ("ssl.keystore.key", Class::Used, None),
+    ("ssl.keystore.location", Class::Used, None),
+    ("ssl.keystore.password", Class::Used, None),
+    ("ssl.keystore.type", Class::Used, Some("JKS")),
+    ("ssl.principal.mapping.rules", Class::Used, Some("DEFAULT")),
     ("ssl.protocol", Class::Refused, Some("TLSv1.3")),
     ("ssl.provider", Class::Refused, None),
     ("ssl.secure.random.implementation", Class::Refused, None),
     ("ssl.trustmanager.algorithm", Class::Refused, Some("PKIX")),
-    ("ssl.truststore.certificates", Class::Refused, None),
-    ("ssl.truststore.location", Class::Refused, None),
-    ("ssl.truststore.password", Class::Refused, None),
-    ("ssl.truststore.type", Class::Refused, Some("JKS")),
-    ("super.users", Class::Refused, Some("")),
+    ("ssl.truststore.certificates", Class::Used, None),
+    ("ssl.truststore.location", Class::Used, None),
+    ("ssl.truststore.password", Class::Used, None),
+    ("ssl.truststore.type", Class::Used, Some("JKS")),
+    ("super.users", Class::Used, Some("")),
     ("telemetry.max.bytes", Class::Ignored, Some("1048576")),
     ("transaction.abort.timed.out.transaction.cleanup.interval.ms", Class::Ignored, Some("10000")),
     ("transaction.aborted.max.per.broker", Class::Used, Some("2000000")),
@@ -443,10 +451,8 @@ mod tests {
 
     #[test]
     fn what_guards_is_refused_unless_it_guards_nothing() {
-        assert!(!is_allowed("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"));
-        assert!(is_allowed("authorizer.class.name", ""));
-        assert!(!is_allowed("listener.name.public.ssl.keystore.location", "/etc/keys"));
-        assert!(!is_allowed("listener.name.public.scram-sha-256.sasl.jaas.config", "x"));
+        assert!(!is_allowed("principal.builder.class", "com.example.Builder"));
+        assert!(is_allowed("principal.builder.class", ""));
         assert!(is_allowed("num.io.threads", "8"));
         assert!(is_allowed("security.inter.broker.protocol", "PLAINTEXT"));
     }

@@ -29,6 +29,10 @@ pub const SUPPORTED: &[(&str, i16, i16)] =
 /// confirms the ISR with AlterPartition (docs/adr/0008).
 pub(crate) const ISR_CONFIRMATION: (&str, i16, i16) = ("klamm.isr.confirmation", 0, 1);
 
+/// Announced in the registrations of brokers and controllers, and never finalized: the node can read the records of ACLs, SCRAM credentials
+/// and quotas.
+pub(crate) const SECURITY_RECORDS: (&str, i16, i16) = ("klamm.security.records", 0, 1);
+
 /// What is done to a feature (Kafka's `FeatureUpdate.UpgradeType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Direction {

@@ -4,11 +4,12 @@
 
 use super::features::MIN_ISR;
 use super::index::Index;
-use super::record::Record;
+use super::record::{Entry, Record};
 use crate::config::{BrokerConfig, Layers, Properties, TopicConfig};
 use crate::id::{BrokerId, PartitionIndex, ProducerId, Uuid};
 use crate::mutant;
 use crate::partition::PartitionId;
+use crate::security::Security;
 use crate::wire::records::metadata::{
     BrokerRegistrationChangeRecord, ConfigRecord, PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord, RegisterControllerRecord,
     TopicRecord, UnregisterBrokerRecord,
@@ -47,6 +48,7 @@ pub struct Image {
     controllers: BTreeMap<BrokerId, ControllerRegistration>,
     features: BTreeMap<String, i16>,
     next_producer_id: i64,
+    security: Security,
     index: Index,
 }
 
@@ -209,6 +211,12 @@ impl Image {
         &self.features
     }
 
+    /// The ACLs, SCRAM credentials and quotas.
+    #[must_use]
+    pub fn security(&self) -> &Security {
+        &self.security
+    }
+
     /// The first producer id that was never given out.
     #[must_use]
     pub fn next_producer_id(&self) -> ProducerId {
@@ -229,6 +237,17 @@ impl Image {
     #[must_use]
     pub fn topic_config(&self, name: &str, config: &BrokerConfig) -> TopicConfig {
         TopicConfig::new(self.properties(&Resource::topic(name)), self.layers(config))
+    }
+
+    /// Like [`replay`](Self::replay), for a record of any kind.
+    ///
+    /// # Errors
+    /// It contradicts the image, which is then unchanged.
+    pub fn apply(&mut self, entry: &Entry) -> Result<Change, Contradiction> {
+        match entry {
+            Entry::Cluster(record) => self.replay(record),
+            Entry::Security(record) => self.security.replay(record).map(|()| Change::Other).map_err(Contradiction),
+        }
     }
 
     /// Takes in one record.

@@ -37,6 +37,7 @@ pub mod record;
 pub mod register;
 pub mod registration;
 pub mod resource;
+pub mod security;
 pub mod snapshot;
 
 pub use change::Election;
@@ -45,7 +46,7 @@ pub use image::{Change, Contradiction, Image};
 pub use liveness::Liveness;
 pub use pending::{CommitId, Committed, Controller};
 pub use plan::{Plan, Planner, Refusal};
-pub use record::Record;
+pub use record::{Entry, Record};
 
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,7 @@
 //! It does no I/O: the owner of the log reports appends, truncations and commits.
 
 use super::image::{Change, Contradiction, Image};
-use super::record::{self, Record};
+use super::record::{self, Entry, Record};
 use crate::id::Offset;
 use crate::mutant;
 use crate::time::Timestamp;
@@ -27,7 +27,7 @@ struct Uncommitted {
     /// Committed when the log is committed up to here.
     end: Offset,
     size: Size,
-    records: Vec<Record>,
+    records: Vec<Entry>,
 }
 
 /// A batch's bytes in the log, and its time.
@@ -134,7 +134,7 @@ impl Controller {
     pub fn take_in(&mut self, batch: &Batch) -> Result<(), String> {
         let (base, end) = (batch.header().base_offset, batch.header().next_offset());
         assert!(base >= self.end, "a batch at {base} of a metadata log that ends at {}", self.end);
-        let records = record::read(batch)?.into_iter().map(|(_, record)| record).collect();
+        let records = record::read_entries(batch)?.into_iter().map(|(_, record)| record).collect();
         self.uncommitted.push_back(Uncommitted { base, end, size: Size::of(batch.header()), records });
         self.end = end;
         Ok(())
@@ -193,13 +193,18 @@ impl Controller {
     /// # Panics
     /// If the records contradict the planned image: a plan is made from it, so that is our own bug. If this is not the active controller.
     pub fn propose(&mut self, records: Vec<Record>, at: Timestamp) -> (CommitId, Option<Batch>) {
+        self.propose_entries(records.into_iter().map(Entry::from).collect(), at)
+    }
+
+    /// Like [`propose`](Self::propose), for records of any kind.
+    pub(crate) fn propose_entries(&mut self, records: Vec<Entry>, at: Timestamp) -> (CommitId, Option<Batch>) {
         let active = self.active.as_mut().expect("only the active controller proposes");
         for record in &records {
-            if let Err(Contradiction(why)) = active.planned.replay(record) {
+            if let Err(Contradiction(why)) = active.planned.apply(record) {
                 panic!("a plan contradicts the image it was made from: {why}");
             }
         }
-        let batch = (!records.is_empty()).then(|| record::batch(&records, at));
+        let batch = (!records.is_empty()).then(|| record::entry_batch(&records, at));
         let base = self.end;
         self.end = base.plus(i64::try_from(records.len()).expect("few records"));
         let id = CommitId(self.next);
@@ -220,7 +225,7 @@ impl Controller {
         while self.uncommitted.front().is_some_and(|first| first.end <= high) {
             let first = self.uncommitted.pop_front().expect("looked at above");
             for (at, record) in (first.base.0..).zip(&first.records) {
-                let change = self.committed.replay(record).map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?;
+                let change = self.committed.apply(record).map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?;
                 committed.changes.push(change);
             }
             committed.bytes += u64::from(first.size.bytes);

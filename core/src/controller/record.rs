@@ -5,11 +5,55 @@
 use crate::id::Offset;
 use crate::time::Timestamp;
 use crate::wire::batch::{Batch, Compression};
+use crate::wire::primitive::Malformed;
 use crate::wire::record::{BatchBuilder, Identity, Payload, Records};
 pub use crate::wire::records::metadata::MetadataRecord as Record;
+use crate::wire::records::metadata::SecurityRecord;
+use bytes::Bytes;
 
 /// The most that the records of one batch of the metadata log may take unpacked.
 const BATCH_BYTES_MAX: usize = 64 << 20;
+
+/// A record of any kind. [`Record`] is exhaustive and has only the kinds of the first release.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Entry {
+    /// Brokers, topics, configs and features.
+    Cluster(Record),
+    /// ACLs, SCRAM credentials and quotas.
+    Security(SecurityRecord),
+}
+
+impl From<Record> for Entry {
+    fn from(record: Record) -> Self {
+        Self::Cluster(record)
+    }
+}
+
+impl From<SecurityRecord> for Entry {
+    fn from(record: SecurityRecord) -> Self {
+        Self::Security(record)
+    }
+}
+
+impl Entry {
+    /// Reads a record's value.
+    ///
+    /// # Errors
+    /// It is malformed, or of an unknown kind.
+    pub fn decode(value: &Bytes) -> Result<Self, Malformed> {
+        Record::decode(value.clone())
+            .map(Self::Cluster)
+            .or_else(|why| SecurityRecord::decode(value.clone()).map(Self::Security).or(Err(why)))
+    }
+
+    fn encode(&self) -> Bytes {
+        match self {
+            Self::Cluster(record) => record.encode(version(record)),
+            Self::Security(record) => record.encode(0),
+        }
+    }
+}
 
 /// The version in which metadata level 4.3-IV0 writes a record: the lowest that says all it holds.
 fn version(record: &Record) -> i16 {
@@ -46,11 +90,18 @@ fn elr_version(has_elr: bool) -> i16 {
 /// If there are none.
 #[must_use]
 pub fn batch(records: &[Record], at: Timestamp) -> Batch {
-    assert!(!records.is_empty(), "a batch has records");
+    batch_of(records.iter().map(|record| record.encode(version(record))), at)
+}
+
+/// Like [`batch`], for records of any kind.
+pub(crate) fn entry_batch(entries: &[Entry], at: Timestamp) -> Batch {
+    batch_of(entries.iter().map(Entry::encode), at)
+}
+
+fn batch_of(values: impl ExactSizeIterator<Item = Bytes>, at: Timestamp) -> Batch {
+    assert!(values.len() > 0, "a batch has records");
     let mut builder = BatchBuilder::new(Compression::None, None);
-    for record in records {
-        builder.push(at, &Payload { key: None, value: Some(record.encode(version(record))), headers: Vec::new() });
-    }
+    values.for_each(|value| builder.push(at, &Payload { key: None, value: Some(value), headers: Vec::new() }));
     builder.finish(Identity::NONE)
 }
 
@@ -59,6 +110,18 @@ pub fn batch(records: &[Record], at: Timestamp) -> Batch {
 /// # Errors
 /// What is wrong with it, for the operator.
 pub fn read(batch: &Batch) -> Result<Vec<(Offset, Record)>, String> {
+    read_with(batch, Record::decode)
+}
+
+/// Like [`read`], for records of any kind.
+///
+/// # Errors
+/// What is wrong with it, for the operator.
+pub fn read_entries(batch: &Batch) -> Result<Vec<(Offset, Entry)>, String> {
+    read_with(batch, |value| Entry::decode(&value))
+}
+
+fn read_with<T>(batch: &Batch, decode: fn(Bytes) -> Result<T, Malformed>) -> Result<Vec<(Offset, T)>, String> {
     if batch.header().is_control() {
         return Ok(Vec::new());
     }
@@ -68,7 +131,7 @@ pub fn read(batch: &Batch) -> Result<Vec<(Offset, Record)>, String> {
     for record in records {
         let record = record.map_err(|bad| format!("the batch at offset {base}: {bad}"))?;
         let value = record.payload.value.ok_or_else(|| format!("the record at offset {} has no value", record.offset))?;
-        let decoded = Record::decode(value).map_err(|why| format!("the record at offset {}: {why}", record.offset))?;
+        let decoded = decode(value).map_err(|why| format!("the record at offset {}: {why}", record.offset))?;
         all.push((record.offset, decoded));
     }
     Ok(all)

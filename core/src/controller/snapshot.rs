@@ -3,7 +3,7 @@
 //! Source: Kafka's `MetadataImage.write`, with the same record order.
 
 use super::image::{Change, Contradiction, Image, Registration, Resource, Topic};
-use super::record::{self, Record};
+use super::record::{self, Entry, Record};
 use super::registration::ControllerRegistration;
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex};
 use crate::mutant;
@@ -37,7 +37,8 @@ pub fn encode(image: &Image, quorum: &QuorumOf, epoch: LeaderEpoch, time: Timest
     if mutant!(SnapshotForgetsIds) {
         records.retain(|record| !matches!(record, Record::ProducerIds(_)));
     }
-    control::checkpoint(quorum, epoch, time, records.chunks(BATCH_RECORDS).map(|records| record::batch(records, time)))
+    let entries: Vec<Entry> = records.into_iter().map(Entry::from).chain(image.security().records().map(Entry::from)).collect();
+    control::checkpoint(quorum, epoch, time, entries.chunks(BATCH_RECORDS).map(|entries| record::entry_batch(entries, time)))
 }
 
 /// Reads a snapshot.
@@ -55,15 +56,15 @@ pub fn decode(snapshot: &Bytes) -> Result<Contents, String> {
                 }
             }
         }
-        for (at, record) in record::read(&batch)? {
-            contents.image.replay(&record).map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?;
+        for (at, record) in record::read_entries(&batch)? {
+            contents.image.apply(&record).map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?;
         }
     }
     Ok(contents)
 }
 
 impl Image {
-    /// Records whose replay makes this image.
+    /// Records whose replay makes this image, without its [`security`](Self::security).
     #[must_use]
     pub fn records(&self) -> Vec<Record> {
         let level = |(name, level): (&String, &i16)| FeatureLevelRecord { name: name.clone(), feature_level: *level };

@@ -1,6 +1,7 @@
 //! Voter set changes, one at a time (KIP-853).
 
 use super::role::Role;
+use super::voters::{Listeners, listeners};
 use super::{Action, Quorum, Tail, Voter, Voters};
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, Uuid};
@@ -61,11 +62,12 @@ impl Quorum {
 
     fn judge_add(&self, now: Instant, body: &AddRaftVoterRequest) -> Result<Voters, ErrorCode> {
         self.check_leader(body.cluster_id.as_deref(), self.election.epoch)?;
-        let address = self.endpoint(body.listeners.iter().map(|it| (it.name.as_str(), it.host.as_str(), it.port)));
+        let split = self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))));
         if body.voter_id.0 < 0 || body.voter_directory_id == Uuid::ZERO {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        let voter = Voter { id: body.voter_id, directory: body.voter_directory_id, address: address? };
+        let (address, others) = split?;
+        let voter = Voter { id: body.voter_id, directory: body.voter_directory_id, address };
         self.check_free()?;
         if self.voters().get(voter.id).is_some() {
             return Err(ErrorCode::DUPLICATE_VOTER);
@@ -77,7 +79,7 @@ impl Quorum {
             probe!("a replica is to vote that lags");
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
-        Ok(self.voters().with(voter))
+        Ok(self.voters().with_listeners(voter, others))
     }
 
     /// An operator removes a voter.
@@ -123,7 +125,7 @@ impl Quorum {
 
     fn judge_update(&self, body: &UpdateRaftVoterRequest) -> Result<Voters, ErrorCode> {
         self.check_leader(body.cluster_id.as_deref(), body.current_leader_epoch)?;
-        let address = self.endpoint(body.listeners.iter().map(|it| (it.name.as_str(), it.host.as_str(), it.port)))?;
+        let (address, others) = self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))))?;
         let range = &body.k_raft_version_feature;
         // The quorum is at kraft.version 1 wherever its voters can be changed.
         if body.voter_id.0 < 0 || body.voter_directory_id == Uuid::ZERO || !(0..=1).contains(&range.min_supported_version) {
@@ -136,7 +138,7 @@ impl Quorum {
         if !self.voters().contains((body.voter_id, body.voter_directory_id)) {
             return Err(ErrorCode::VOTER_NOT_FOUND);
         }
-        Ok(self.voters().with(Voter { id: body.voter_id, directory: body.voter_directory_id, address }))
+        Ok(self.voters().with_listeners(Voter { id: body.voter_id, directory: body.voter_directory_id, address }, others))
     }
 
     fn updated(&self, error_code: ErrorCode) -> Response {
@@ -163,9 +165,9 @@ impl Quorum {
         if self.is_leader() { Ok(()) } else { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) }
     }
 
-    fn endpoint<'a>(&self, mut listeners: impl Iterator<Item = (&'a str, &'a str, u16)>) -> Result<Address, ErrorCode> {
-        let found = listeners.find(|(name, _, _)| *name == self.config.listener);
-        found.map(|(_, host, port)| Address { host: host.into(), port }).ok_or(ErrorCode::INVALID_REQUEST)
+    /// The address that this node connects to, and the other listeners.
+    fn split(&self, mut listeners: Listeners) -> Result<(Address, Listeners), ErrorCode> {
+        Ok((listeners.remove(&self.config.listener).ok_or(ErrorCode::INVALID_REQUEST)?, listeners))
     }
 
     /// Whether the voters may change now.

@@ -76,8 +76,8 @@ impl Quorum {
     }
 
     fn node(&self, voter: &Voter) -> Node {
-        let listener = Listener { name: self.config.listener.clone(), host: voter.address.host.clone(), port: voter.address.port };
-        Node { node_id: voter.id, listeners: vec![listener] }
+        let endpoints = self.voters().endpoints(voter, &self.config.listener).into_iter();
+        Node { node_id: voter.id, listeners: endpoints.map(|it| Listener { name: it.name, host: it.host, port: it.port }).collect() }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::role::{Follower, Known, Role, Unattached};
 use super::{Action, Election, NO_EPOCH, Quorum, Replica, Tail, Voters};
-use crate::id::{BrokerId, LeaderEpoch, Offset};
+use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::net::Address;
 use crate::probe;
 use crate::time::{Instant, Now};
@@ -200,9 +200,13 @@ impl Quorum {
         }
     }
 
+    /// `address` is the one that another node uses. That may be another listener of the leader, with another security protocol, so it is ignored if
+    /// the voter set lists it as such, or if the voters are static and so come from this node's own configuration.
     fn known(&self, id: BrokerId, address: Option<Address>) -> Option<Known> {
-        let address = address.or_else(|| self.voters().get(id).map(|voter| voter.address.clone()))?;
-        Some(Known { id, address })
+        let voter = self.voters().get(id);
+        let is_static = voter.is_some_and(|voter| voter.directory == Uuid::ZERO);
+        let address = address.filter(|address| !is_static && self.voters().other_listeners(id).all(|(_, other)| other != address));
+        Some(Known { id, address: address.or_else(|| Some(voter?.address.clone()))? })
     }
 
     pub(super) fn take_up(&mut self, now: Instant, epoch: LeaderEpoch, leader: Option<BrokerId>, known: Option<Known>) {

@@ -40,6 +40,7 @@ mod tests;
 pub use election::{BadElection, Election};
 pub use io::{Action, Config, Tail};
 pub use role::State;
+pub(crate) use voters::listeners;
 pub use voters::{Replica, Voter, Voters};
 
 use crate::id::{BrokerId, CallId, LeaderEpoch, Offset};

@@ -35,24 +35,31 @@ impl Voter {
 
 /// The voters, in order of their ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Voters(BTreeMap<BrokerId, Voter>);
+pub struct Voters {
+    voters: BTreeMap<BrokerId, Voter>,
+    /// The further listeners of those that have any. Other nodes may connect through them, as while a cluster moves to TLS.
+    other_listeners: BTreeMap<BrokerId, Listeners>,
+}
+
+/// Controller listeners by name.
+pub(crate) type Listeners = BTreeMap<String, Address>;
 
 impl FromIterator<Voter> for Voters {
     fn from_iter<T: IntoIterator<Item = Voter>>(voters: T) -> Self {
-        Self(voters.into_iter().map(|voter| (voter.id, voter)).collect())
+        Self { voters: voters.into_iter().map(|voter| (voter.id, voter)).collect(), other_listeners: BTreeMap::new() }
     }
 }
 
 impl Voters {
     /// Each voter.
     pub fn iter(&self) -> impl Iterator<Item = &Voter> + '_ {
-        self.0.values()
+        self.voters.values()
     }
 
     /// The voter of that id, on whichever disk.
     #[must_use]
     pub fn get(&self, id: BrokerId) -> Option<&Voter> {
-        self.0.get(&id)
+        self.voters.get(&id)
     }
 
     /// Whether `replica` is a voter.
@@ -64,13 +71,13 @@ impl Voters {
     /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.voters.len()
     }
 
     /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.voters.is_empty()
     }
 
     /// How many voters are more than half.
@@ -82,13 +89,36 @@ impl Voters {
     /// These voters, and one more or one with other data.
     #[must_use]
     pub fn with(&self, voter: Voter) -> Self {
-        self.iter().cloned().chain([voter]).collect()
+        self.with_listeners(voter, Listeners::new())
+    }
+
+    /// The same, for a voter that has `others` beside its address.
+    pub(crate) fn with_listeners(&self, voter: Voter, others: Listeners) -> Self {
+        let mut voters = self.without(voter.id);
+        voters.other_listeners.extend((!others.is_empty()).then_some((voter.id, others)));
+        voters.voters.insert(voter.id, voter);
+        voters
+    }
+
+    /// The listeners of a voter beside its address.
+    pub(crate) fn other_listeners(&self, id: BrokerId) -> impl Iterator<Item = (&String, &Address)> {
+        self.other_listeners.get(&id).into_iter().flatten()
+    }
+
+    /// All listeners of a voter. `listener` is the name of its address.
+    pub(crate) fn endpoints(&self, voter: &Voter, listener: &str) -> Vec<Endpoint> {
+        let others = self.other_listeners(voter.id).map(|(name, address)| (name.as_str(), address));
+        let all = [(listener, &voter.address)].into_iter().chain(others);
+        all.map(|(name, address)| Endpoint { name: name.into(), host: address.host.clone(), port: address.port }).collect()
     }
 
     /// These voters without one.
     #[must_use]
     pub fn without(&self, id: BrokerId) -> Self {
-        self.iter().filter(|voter| voter.id != id).cloned().collect()
+        let mut voters = self.clone();
+        voters.voters.remove(&id);
+        voters.other_listeners.remove(&id);
+        voters
     }
 
     /// The control record that makes these the voters; `listener` is the name of the controllers' listener.
@@ -97,7 +127,7 @@ impl Voters {
         let voter = |voter: &Voter| VotersRecordVoter {
             voter_id: voter.id,
             voter_directory_id: voter.directory,
-            endpoints: vec![Endpoint { name: listener.into(), host: voter.address.host.clone(), port: voter.address.port }],
+            endpoints: self.endpoints(voter, listener),
             k_raft_version_feature: KRaftVersionFeature { min_supported_version: 0, max_supported_version: 1 },
         };
         VotersRecord { version: 0, voters: self.iter().map(voter).collect() }
@@ -106,12 +136,21 @@ impl Voters {
     /// The voters of a control record: of each its endpoint of that name, else its first. `None` if one has no endpoint at all.
     #[must_use]
     pub fn from_record(record: &VotersRecord, listener: &str) -> Option<Self> {
-        let voter = |voter: &VotersRecordVoter| {
-            let named = voter.endpoints.iter().find(|endpoint| endpoint.name == listener);
-            let endpoint = named.or(voter.endpoints.first())?;
-            let address = Address { host: endpoint.host.clone(), port: endpoint.port };
-            Some(Voter { id: voter.voter_id, directory: voter.voter_directory_id, address })
-        };
-        record.voters.iter().map(voter).collect()
+        record.voters.iter().all(|voter| !voter.endpoints.is_empty()).then(|| Self::from_entries(&record.voters, listener))
     }
+
+    /// The same, with an empty address for a voter without endpoints: the only voter of a single-node cluster needs none.
+    pub(crate) fn from_entries(entries: &[VotersRecordVoter], listener: &str) -> Self {
+        entries.iter().fold(Self::default(), |voters, entry| {
+            let mut others = listeners(entry.endpoints.iter().map(|it| (&it.name, &it.host, it.port)));
+            let address = others.remove(listener).or_else(|| others.remove(&entry.endpoints.first()?.name));
+            let address = address.unwrap_or(Address { host: String::new(), port: 0 });
+            voters.with_listeners(Voter { id: entry.voter_id, directory: entry.voter_directory_id, address }, others)
+        })
+    }
+}
+
+/// Collects the name, host and port of each listener.
+pub(crate) fn listeners<'a>(endpoints: impl Iterator<Item = (&'a String, &'a String, u16)>) -> Listeners {
+    endpoints.map(|(name, host, port)| (name.clone(), Address { host: host.clone(), port })).collect()
 }

@@ -6,6 +6,7 @@ use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
 use super::frame::Records;
+use super::value::Float64;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
 use crate::time::Timestamp;
@@ -58,7 +59,7 @@ macro_rules! newtypes {
     )*};
 }
 
-newtypes!(BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp);
+newtypes!(BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, Float64);
 
 impl Arbitrary for bool {
     fn arbitrary(g: &mut Gen) -> Self {

@@ -18,11 +18,20 @@ use std::ops::RangeInclusive;
 // Versions as in Kafka 4.3.
 apis! {
     #[non_exhaustive] ExtensionKey, ExtensionRequest, ExtensionResponse;
+    17 SaslHandshake: 0..=1, flexible i16::MAX, sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
     24 AddPartitionsToTxn: 0..=5, flexible 3, add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
     25 AddOffsetsToTxn: 0..=4, flexible 3, add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
     26 EndTxn: 0..=5, flexible 3, end_txn::{EndTxnRequest, EndTxnResponse};
     27 WriteTxnMarkers: 1..=2, flexible 1, write_txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
     28 TxnOffsetCommit: 0..=5, flexible 3, txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+    29 DescribeAcls: 1..=3, flexible 2, describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+    30 CreateAcls: 1..=3, flexible 2, create_acls::{CreateAclsRequest, CreateAclsResponse};
+    31 DeleteAcls: 1..=3, flexible 2, delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
+    36 SaslAuthenticate: 0..=2, flexible 2, sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+    48 DescribeClientQuotas: 0..=1, flexible 1, describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
+    49 AlterClientQuotas: 0..=1, flexible 1, alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
+    50 DescribeUserScramCredentials: 0..=0, flexible 0, describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
+    51 AlterUserScramCredentials: 0..=0, flexible 0, alter_user_scram_credentials::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
     61 DescribeProducers: 0..=0, flexible 0, describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
     65 DescribeTransactions: 0..=0, flexible 0, describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
     66 ListTransactions: 0..=2, flexible 0, list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
@@ -64,6 +73,12 @@ impl Extension {
     #[must_use]
     pub fn key(self) -> ExtensionKey {
         self.key
+    }
+
+    /// Whether it is part of a SASL exchange.
+    #[must_use]
+    pub fn is_sasl(self) -> bool {
+        matches!(self.key, ExtensionKey::SaslHandshake | ExtensionKey::SaslAuthenticate)
     }
 
     /// Its version on the wire.

@@ -133,6 +133,15 @@ compare_all! {
     describe_topic_partitions::DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse: 0..=0, flexible 0;
     add_raft_voter::AddRaftVoterRequest, AddRaftVoterResponse: 0..=1, flexible 0;
     remove_raft_voter::RemoveRaftVoterRequest, RemoveRaftVoterResponse: 0..=0, flexible 0;
+    sasl_handshake::SaslHandshakeRequest, SaslHandshakeResponse: 0..=1, flexible i16::MAX;
+    describe_acls::DescribeAclsRequest, DescribeAclsResponse: 1..=3, flexible 2;
+    create_acls::CreateAclsRequest, CreateAclsResponse: 1..=3, flexible 2;
+    delete_acls::DeleteAclsRequest, DeleteAclsResponse: 1..=3, flexible 2;
+    sasl_authenticate::SaslAuthenticateRequest, SaslAuthenticateResponse: 0..=2, flexible 2;
+    describe_client_quotas::DescribeClientQuotasRequest, DescribeClientQuotasResponse: 0..=1, flexible 1;
+    alter_client_quotas::AlterClientQuotasRequest, AlterClientQuotasResponse: 0..=1, flexible 1;
+    describe_user_scram_credentials::DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse: 0..=0, flexible 0;
+    alter_user_scram_credentials::AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse: 0..=0, flexible 0;
     update_raft_voter::UpdateRaftVoterRequest, UpdateRaftVoterResponse: 0..=0, flexible 0;
 }
 

@@ -98,6 +98,24 @@ macro_rules! numbers {
 
 numbers!(i8, i16, i32, i64, u16, u32);
 
+/// A floating-point number that is compared and hashed by its bits, as messages need.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Float64(pub(super) i64);
+
+impl Float64 {
+    /// Wraps a number.
+    #[must_use]
+    pub fn new(number: f64) -> Self {
+        Self(number.to_bits().cast_signed())
+    }
+
+    /// The number.
+    #[must_use]
+    pub fn get(self) -> f64 {
+        f64::from_bits(self.0.cast_unsigned())
+    }
+}
+
 macro_rules! newtypes {
     ($($type:ident($inner:ty)),*) => {$(
         impl Wire for $type {
@@ -120,7 +138,7 @@ macro_rules! newtypes {
 }
 
 newtypes!(BrokerId(i32), CorrelationId(i32), LeaderEpoch(i32), Offset(i64), PartitionIndex(i32));
-newtypes!(ProducerEpoch(i16), ProducerId(i64), Sequence(i32), Timestamp(i64));
+newtypes!(ProducerEpoch(i16), ProducerId(i64), Sequence(i32), Timestamp(i64), Float64(i64));
 
 impl Wire for ErrorCode {
     #[inline]

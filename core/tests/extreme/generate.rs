@@ -6,6 +6,7 @@ use klamm_core::id::{BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::extension::{ExtensionKey, ExtensionRequest};
+use klamm_core::wire::value::Float64;
 use klamm_core::wire::{ApiKey, Request};
 use rand::Rng as _;
 
@@ -87,6 +88,32 @@ impl Generator {
                     g.list(&mut t.partitions, |g, p| (p.partition_index, p.committed_metadata) = (g.index(), Some("m".repeat(g.length(4096)))));
                 });
             },
+            SaslHandshake(r) => r.mechanism = g.name("PLAIN"),
+            SaslAuthenticate(r) => r.auth_bytes = g.metadata(),
+            DescribeAcls(r) => {
+                (r.resource_type_filter, r.pattern_type_filter, r.operation, r.permission_type) = (1, g.pick(&[1, 2, 3]), 1, 1);
+                (r.resource_name_filter, r.principal_filter, r.host_filter) = (g.filter("t"), None, None);
+            },
+            CreateAcls(r) => g.list(&mut r.creations, |g, acl| {
+                (acl.resource_type, acl.resource_pattern_type, acl.operation, acl.permission_type) = (2, g.pick(&[3, 4]), 2, 3);
+                let principal = if g.rng.random() { "User:*".to_owned() } else { format!("User:{}", g.index()) };
+                (acl.resource_name, acl.principal, acl.host) = (g.name("other"), principal, "*".to_owned());
+            }),
+            DeleteAcls(r) => g.list(&mut r.filters, |g, f| {
+                (f.resource_type_filter, f.pattern_type_filter, f.operation, f.permission_type) = (1, g.pick(&[1, 2, 3]), 1, 1);
+                (f.resource_name_filter, f.principal_filter, f.host_filter) = (g.filter("t"), g.filter("User:0"), None);
+            }),
+            DescribeClientQuotas(r) => g.list(&mut r.components, |g, c| (c.entity_type, c.match_type, c.match_name) = (g.name("user"), 2, None)),
+            AlterClientQuotas(r) => g.list(&mut r.entries, |g, entry| {
+                entry.entity = vec![Default::default()];
+                (entry.entity[0].entity_type, entry.entity[0].entity_name) = ("user".to_owned(), Some(format!("{}{}", g.name("u"), g.index())));
+                g.list(&mut entry.ops, |g, op| (op.key, op.value) = (g.name("request_percentage"), Float64::new(g.number().into())));
+            }),
+            DescribeUserScramCredentials(r) => g.list(r.users.insert(Vec::new()), |g, user| user.name = g.name("u")),
+            AlterUserScramCredentials(r) => g.list(&mut r.upsertions, |g, u| {
+                (u.name, u.mechanism, u.iterations) = (format!("{}{}", g.name("u"), g.index()), 1, g.pick(&[4096, 4096, i32::MAX]));
+                (u.salt, u.salted_password) = (vec![1; g.length(BYTES / 4)].into(), vec![1; 32].into());
+            }),
             DescribeProducers(r) => g.list(&mut r.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partition_indexes) }),
             DescribeTransactions(r) => g.list(&mut r.transactional_ids, |g, id| *id = g.name("txn")),
             ListTransactions(r) => {
@@ -118,6 +145,10 @@ impl Generator {
     /// `known`, or a name that nothing has.
     fn name(&mut self, known: &str) -> String {
         if self.rng.random() { known.to_owned() } else { format!("{}{}", "x".repeat(self.length(32_000)), self.index().0 % 16) }
+    }
+
+    fn filter(&mut self, known: &str) -> Option<String> {
+        self.rng.random::<bool>().then(|| self.name(known))
     }
 
     fn topic_id(&mut self) -> Uuid {

@@ -7,6 +7,7 @@ use crate::node::{MIB, create, init_transactions, ready};
 use bytes::Bytes;
 use klamm_core::broker::io::{Input, batches_of};
 use klamm_core::id::{ConnId, ListenerId, ProducerId};
+use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER};
 use klamm_core::wire::extension::ExtensionKey;
 use klamm_core::wire::{ApiKey, decode_request, encode_response};
 
@@ -34,8 +35,10 @@ fn serve(bench: &mut Bench, frame: &Bytes, conns: &mut impl Iterator<Item = Conn
     responses
 }
 
+/// With an odd seed, requests are authorized too.
 fn run(seed: u64) {
-    let (mut bench, topic) = ready(&[("auto.create.topics.enable", "false")]);
+    let authorizer = (AUTHORIZER, if seed % 2 == 1 { STANDARD_AUTHORIZER } else { "" });
+    let (mut bench, topic) = ready(&[("auto.create.topics.enable", "false"), authorizer, (ALLOW_EVERYONE, "true")]);
     (0..100).for_each(|_| assert!(bench.produce("t", 0, 1).is_none()));
     commit(&mut bench, "offsets", 0..8, &"m".repeat(4096));
     assert_eq!(init_transactions(&mut bench, "txn"), Ok(ProducerId(0)));

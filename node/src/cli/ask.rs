@@ -2,39 +2,67 @@
 
 use super::Failure;
 use clap::Args;
+use klamm::client::Connector;
 use klamm::client::admin::Admin;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::metadata::MetadataResponse;
+use klamm_core::wire::extension::{ExtensionRequest, ExtensionResponse};
 use std::future::Future;
+use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub(super) struct Bootstrap {
-    /// Bootstrap brokers: host:port,...
-    #[arg(short = 'b', long = "bootstrap", value_name = "BROKERS", default_value = "127.0.0.1:9092")]
-    brokers: String,
+    /// Bootstrap brokers: host:port,... [default: bootstrap.servers in the --command-config, or 127.0.0.1:9092]
+    #[arg(short = 'b', long = "bootstrap", value_name = "BROKERS", global = true)]
+    brokers: Option<String>,
+    /// File with TLS and SASL settings: a Kafka client.properties, or a kcat configuration
+    #[arg(short = 'F', long, value_name = "FILE", global = true)]
+    command_config: Option<PathBuf>,
 }
 
 impl Bootstrap {
-    pub(super) fn addresses(&self) -> Result<Vec<Address>, Failure> {
+    pub(super) fn admin(&self) -> Result<Admin, Failure> {
+        let connector = self.command_config.as_deref().map(Connector::from_file).transpose().map_err(|why| vec![why])?.unwrap_or_default();
+        let brokers = self.brokers.as_deref().or(connector.bootstrap_servers()).unwrap_or("127.0.0.1:9092");
         let parse = |part: &str| {
+            let part = part.split_once("://").map_or(part, |(_, address)| address);
             let (host, port) = part.rsplit_once(':').unwrap_or((part, "9092"));
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
             let port = port.parse().map_err(|_| vec![format!("`-b {part}`: expected HOST:PORT, such as localhost:9092")])?;
             Ok(Address { host, port })
         };
-        self.brokers.split(',').map(str::trim).filter(|part| !part.is_empty()).map(parse).collect()
+        let addresses = brokers.split(',').map(str::trim).filter(|part| !part.is_empty()).map(parse).collect::<Result<_, Failure>>()?;
+        Ok(Admin::new(addresses).with_connector(connector))
     }
+}
 
-    pub(super) fn admin(&self) -> Result<Admin, Failure> {
-        Ok(Admin::new(self.addresses()?))
+/// Fails if a certificate or login is rejected. A producer or consumer would retry that until it times out.
+pub(super) async fn check_login(admin: &mut Admin) -> Result<(), String> {
+    if admin.connector().is_plaintext() { Ok(()) } else { admin.metadata(Some(&[])).await.map(drop) }
+}
+
+/// Sends a request to any broker, in the newest version that both support.
+pub(super) async fn ask_any(admin: &mut Admin, request: impl Into<ExtensionRequest>) -> Result<ExtensionResponse, String> {
+    let (request, mut failures) = (request.into(), Vec::new());
+    for address in admin.bootstrap().to_vec() {
+        match admin.ask_extension_at(&address, &request, i16::MAX).await {
+            Ok(response) => return Ok(response),
+            Err(why) => failures.push(why),
+        }
     }
+    Err(failures.join("; "))
 }
 
 /// Parses a group id, which may be empty. The protocol limits the length of a string.
 pub(super) fn group_id(text: &str) -> Result<String, &'static str> {
     i16::try_from(text.len()).map(|_| text.to_owned()).map_err(|_| "an id has at most 32,767 bytes")
+}
+
+/// Parses the name of a user or a resource.
+pub(super) fn name(text: &str) -> Result<String, &'static str> {
+    if (1..=32_000).contains(&text.len()) { Ok(text.to_owned()) } else { Err("expected a name of 1 to 32,000 bytes") }
 }
 
 /// Parses a transactional id.
@@ -60,9 +88,11 @@ pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> Str
         ErrorCode::TOPIC_ALREADY_EXISTS => "; inspect it with `klamm topic describe`, or add partitions with `klamm topic grow`",
         ErrorCode::INVALID_REPLICATION_FACTOR => "; `-R` must not exceed the number of brokers",
         ErrorCode::GROUP_ID_NOT_FOUND => "; run `klamm group list` to see the existing groups",
-        ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED | ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
-            "; ask the cluster administrator for permission"
-        }
+        ErrorCode::TOPIC_AUTHORIZATION_FAILED
+        | ErrorCode::GROUP_AUTHORIZATION_FAILED
+        | ErrorCode::CLUSTER_AUTHORIZATION_FAILED
+        | ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED => "; ask the cluster administrator for permission (`klamm acl add`)",
+        ErrorCode::SECURITY_DISABLED => "; set `authorizer.class.name` on all nodes",
         ErrorCode::TRANSACTIONAL_ID_NOT_FOUND => "; run `klamm transaction list` to see the existing transactional ids",
         ErrorCode::INVALID_TRANSACTION_TIMEOUT => "; lower `--transaction-timeout`",
         ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::INVALID_TXN_STATE => {
@@ -73,7 +103,7 @@ pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> Str
         ErrorCode::NON_EMPTY_GROUP | ErrorCode::UNKNOWN_MEMBER_ID => "; stop the group's consumers first",
         _ => "",
     };
-    format!("{what}: {words} ({}){remedy}", code.name())
+    format!("{what}: {} ({}){remedy}", printable(words), code.name())
 }
 
 /// `Err` with the refusal unless `code` is none.

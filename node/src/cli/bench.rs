@@ -144,7 +144,7 @@ impl Figures {
 impl Bench {
     pub(super) fn run(self) -> Result<(), Failure> {
         let admin = self.bootstrap.admin()?;
-        let mut common = Common::new(self.bootstrap.addresses()?);
+        let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-bench".to_owned();
         run(self.measure(admin, common))
     }
@@ -153,11 +153,11 @@ impl Bench {
         self.make_topic(&mut admin).await?;
         let topic: Arc<str> = self.topic.as_str().into();
         let (name, mut figures) = match &self.what {
-            What::Produce { count, writing } => ("produce", produce(writer(common, writing), &topic, *count, writing.size).await?),
+            What::Produce { count, writing } => ("produce", produce(writer(&admin, common, writing), &topic, *count, writing.size).await?),
             What::Consume { count } => ("consume", consume(self.reader(&mut admin, common, Reset::Earliest).await?, *count).await?),
             What::E2e { rate, seconds, writing } => {
                 let reader = self.reader(&mut admin, common.clone(), Reset::Latest).await?;
-                ("e2e", end_to_end(writer(common, writing), reader, &topic, *rate, *seconds, writing.size).await?)
+                ("e2e", end_to_end(writer(&admin, common, writing), reader, &topic, *rate, *seconds, writing.size).await?)
             }
         };
         let line = figures.json(name);
@@ -186,7 +186,7 @@ impl Bench {
         let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
         let parts: BTreeSet<_> = partitions.map(|p| TopicPartition::new(self.topic.as_str(), p.partition_index.0)).collect();
         let config = consumer::Config { reset, ..consumer::Config::new(common) };
-        let mut client = Client::new(Consumer::new(config, seed()), Clock::new(), "klamm-bench");
+        let mut client = Client::with_connector(Consumer::new(config, seed()), Clock::new(), "klamm-bench", admin.connector().clone());
         client.tell(consumer::Command::Assign { parts });
         client.tell(consumer::Command::Poll { max_records: RECORDS_AT_ONCE });
         // Where "latest" is must be known before the first record is written.
@@ -197,7 +197,7 @@ impl Bench {
     }
 }
 
-fn writer(common: Common, writing: &Writing) -> Client<Producer> {
+fn writer(admin: &Admin, common: Common, writing: &Writing) -> Client<Producer> {
     let config = producer::Config {
         acks: writing.acks.acks(),
         idempotent: matches!(writing.acks, AcksArg::All),
@@ -206,7 +206,7 @@ fn writer(common: Common, writing: &Writing) -> Client<Producer> {
         compression: writing.compression.codec(),
         ..producer::Config::new(common)
     };
-    Client::new(Producer::new(config, seed()), Clock::new(), "klamm-bench")
+    Client::with_connector(Producer::new(config, seed()), Clock::new(), "klamm-bench", admin.connector().clone())
 }
 
 fn progress(count: u64) -> ProgressBar {

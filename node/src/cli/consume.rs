@@ -14,6 +14,7 @@ use klamm_core::client::TopicPartition;
 use klamm_core::client::assign::Assignor;
 use klamm_core::client::consumer::{Command, Config, Consumer, Event, GroupConfig, Isolation, Protocol, Reset, Target};
 use klamm_core::client::io::Common;
+use klamm_core::error::ErrorCode;
 use klamm_core::id::Offset;
 use klamm_core::wire::record::Record;
 use print::{Printer, Shape};
@@ -125,7 +126,7 @@ impl Consume {
     pub(super) fn run(self) -> Result<(), Failure> {
         let shape = Shape::parse(&self.format);
         let admin = self.bootstrap.admin()?;
-        let mut common = Common::new(self.bootstrap.addresses()?);
+        let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-consume".to_owned();
         let protocol = match self.protocol {
             ProtocolArg::Classic => Protocol::Classic,
@@ -146,7 +147,8 @@ impl Consume {
     async fn consume(self, mut admin: Admin, config: Config, mut printer: Printer) -> Result<(), String> {
         let signals = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
         let (mut interrupt, mut terminate) = (signals(SignalKind::interrupt())?, signals(SignalKind::terminate())?);
-        let mut client = Client::new(Consumer::new(config, seed()), Clock::new(), "klamm-consume");
+        super::ask::check_login(&mut admin).await?;
+        let mut client = Client::with_connector(Consumer::new(config, seed()), Clock::new(), "klamm-consume", admin.connector().clone());
         self.begin(&mut admin, &mut client).await?;
         self.poll(&mut client, &printer);
         loop {
@@ -182,11 +184,12 @@ impl Consume {
 
     /// Says what to read.
     async fn begin(&self, admin: &mut Admin, client: &mut Client<Consumer>) -> Result<(), String> {
-        if self.group.is_some() {
+        let metadata = admin.metadata(Some(std::slice::from_ref(&self.topic))).await?;
+        // A group may wait for a topic that does not exist yet.
+        if self.group.is_some() && metadata.topics.iter().all(|topic| topic.error_code != ErrorCode::TOPIC_AUTHORIZATION_FAILED) {
             client.tell(Command::Subscribe { topics: BTreeSet::from([self.topic.as_str().into()]) });
             return Ok(());
         }
-        let metadata = admin.metadata(Some(std::slice::from_ref(&self.topic))).await?;
         let mut parts = BTreeSet::new();
         for topic in &metadata.topics {
             super::ask::accept(&format!("cannot consume `{}`", self.topic), topic.error_code, None)?;
@@ -243,6 +246,9 @@ impl Consume {
                 let left = self.left(&printer);
                 printer = print(client, printer, records, left).await?;
                 self.poll(client, &printer);
+            }
+            Event::Refused { error: error @ ErrorCode::TOPIC_AUTHORIZATION_FAILED } => {
+                return Err(super::ask::refusal("cannot consume", error, None));
             }
             Event::Refused { error } => return Err(super::ask::refusal("cannot join the consumer group", error, None)),
             Event::Corrupt { part, at } => {

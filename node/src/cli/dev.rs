@@ -1,5 +1,7 @@
 //! `klamm dev`: runs a multi-node cluster in one process, for development.
 
+mod secure;
+
 use super::Failure;
 use super::descriptors;
 use super::http::Pages;
@@ -15,7 +17,9 @@ use klamm::identity::{self, Found, Voter};
 use klamm::store::Identity;
 use klamm::{Node, Stopped, preflight};
 use klamm_core::client::io::Address;
+use klamm_core::controller::security::bootstrap_checkpoint;
 use klamm_core::id::BrokerId;
+use secure::Files;
 use std::future::poll_fn;
 use std::path::PathBuf;
 use std::task::Poll;
@@ -31,6 +35,7 @@ const NODES_MAX: i64 = 50;
 #[command(after_help = "\
 Examples:
   klamm dev                                 three nodes on 127.0.0.1:9092, 9093 and 9094, with data in ./klamm-dev
+  klamm dev --secure                        with TLS, SASL and ACLs; writes the files that clients need
   klamm dev --brokers 5 --port 19092 --dir /tmp/cluster
   klamm dev -o log.durability=page-cache
   klamm dev -o http.listen=127.0.0.1:9644   serve metrics and the lag page, on consecutive ports
@@ -47,6 +52,9 @@ pub(super) struct Dev {
     /// Port of the first node; the others use consecutive ports
     #[arg(long, value_name = "PORT", default_value = "9092", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: u16,
+    /// Use SASL_SSL and ACLs, with a new certificate authority and the super user `admin`
+    #[arg(long)]
+    secure: bool,
     /// Set a property on all nodes
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
@@ -56,7 +64,12 @@ pub(super) struct Dev {
 
 impl Dev {
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let loaded = (1..=self.brokers).map(|node| self.config(node)).collect::<Result<Vec<_>, _>>()?;
+        if self.dir.join("n1").exists() && Files::exist_in(&self.dir) != self.secure {
+            let (with, remedy) = if self.secure { ("without", "remove") } else { ("with", "add") };
+            return Err(vec![format!("{} was created {with} --secure; {remedy} that option, or use another --dir", self.dir.display())]);
+        }
+        let files = self.secure.then(|| Files::open(&self.dir)).transpose().map_err(|e| vec![e])?;
+        let loaded = (1..=self.brokers).map(|node| self.config(node, files.as_ref())).collect::<Result<Vec<_>, _>>()?;
         self.logging.start()?;
         loaded.iter().take(1).flat_map(|first| &first.warnings).for_each(|line| warn!("{line}"));
         let configs: Vec<Config> = loaded.into_iter().map(|loaded| loaded.config).collect();
@@ -64,7 +77,7 @@ impl Dev {
         descriptors::raise();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|e| vec![format!("cannot start threads: {e}")])?;
-        runtime.block_on(self.serve(&configs)).map_err(|e| vec![e])
+        runtime.block_on(self.serve(&configs, files.as_ref())).map_err(|e| vec![e])
     }
 
     fn controllers(&self) -> i32 {
@@ -79,9 +92,9 @@ impl Dev {
         (1..=nodes).map(|node| self.address(node, above)).collect::<Vec<_>>().join(",")
     }
 
-    fn config(&self, node: i32) -> Result<Loaded, Failure> {
+    fn config(&self, node: i32, files: Option<&Files>) -> Result<Loaded, Failure> {
         let is_controller = node <= self.controllers();
-        let mut listeners = format!("PLAINTEXT://{}", self.address(node, 0));
+        let mut listeners = format!("{}://{}", if self.secure { "SASL_SSL" } else { "PLAINTEXT" }, self.address(node, 0));
         if is_controller {
             listeners += &format!(",CONTROLLER://{}", self.address(node, CONTROLLERS_ABOVE));
         }
@@ -96,6 +109,7 @@ impl Dev {
         ] {
             given.option(&format!("{key}={value}")).expect("it has an equals sign");
         }
+        files.into_iter().flat_map(Files::node_properties).for_each(|(key, value)| given.fallback(key, value));
         for option in &self.options {
             given.option(option).map_err(|e| vec![e])?;
         }
@@ -115,9 +129,9 @@ impl Dev {
         config::read(given)
     }
 
-    async fn serve(&self, configs: &[Config]) -> Result<(), String> {
+    async fn serve(&self, configs: &[Config], files: Option<&Files>) -> Result<(), String> {
         let mut signals = StopSignals::listen()?;
-        let cluster = self.identity(configs).await?;
+        let cluster = self.identity(configs, files).await?;
         let mut nodes = Vec::new();
         for config in configs {
             let disks = disks(config)?;
@@ -134,6 +148,12 @@ impl Dev {
             }
         }
         let servers = self.addresses(self.brokers, 0);
+        if let Some(files) = files {
+            files.write_clients(&servers)?;
+            let (java, kcat) = (files.path("client.properties"), files.path("kcat.conf"));
+            println!("connect as the super user admin:\n  klamm topic list -F {java}\n  kcat -L -F {kcat}");
+            println!("  kafka-topics.sh --list --bootstrap-server {} --command-config {java}", self.address(1, 0));
+        }
         println!("klamm is ready: {} nodes, bootstrap servers {servers} (cluster {cluster})", nodes.len());
         let ended = tokio::select! {
             biased;
@@ -150,7 +170,7 @@ impl Dev {
     }
 
     /// The cluster that the folders belong to; formats them at the first start.
-    async fn identity(&self, configs: &[Config]) -> Result<String, String> {
+    async fn identity(&self, configs: &[Config], files: Option<&Files>) -> Result<String, String> {
         let mut known = Vec::new();
         for config in configs {
             match identity::read(&disks(config)?).await? {
@@ -161,7 +181,7 @@ impl Dev {
         let dir = self.dir.display();
         let has_more = self.dir.join(format!("n{}", self.brokers + 1)).exists();
         match known.first() {
-            None => self.format(configs).await,
+            None => self.format(configs, files).await,
             Some(cluster) if known.len() == configs.len() && !has_more && known.iter().all(|other| other == cluster) => Ok(cluster.clone()),
             Some(_) => {
                 Err(format!("{dir} was created for a different number of nodes; use another --dir, or the same --brokers as before"))
@@ -169,7 +189,7 @@ impl Dev {
         }
     }
 
-    async fn format(&self, configs: &[Config]) -> Result<String, String> {
+    async fn format(&self, configs: &[Config], files: Option<&Files>) -> Result<String, String> {
         let cluster = identity::new_uuid().to_string();
         let voter = |node| Voter {
             node: BrokerId(node),
@@ -178,9 +198,10 @@ impl Dev {
         };
         let voters: Vec<Voter> = (1..=self.controllers()).map(voter).collect();
         let now = Clock::new().now().wall;
+        let bootstrap = files.map(Files::users).transpose()?.map(|users| bootstrap_checkpoint(users, now));
         for config in configs {
             let plan = founding::plan(config, cluster.clone(), Founders::Listed(voters.clone()), None, now)?;
-            identity::format(&plan, &disks(config)?).await?;
+            identity::format_with(&plan, bootstrap.clone(), &disks(config)?).await?;
         }
         println!("created cluster {cluster} with {} nodes in {}", self.brokers, self.dir.display());
         Ok(cluster)

@@ -8,6 +8,7 @@ use klamm::config::{self, Loaded, judge};
 use klamm::founding::{self, Founders};
 use klamm::identity::{self, Plan};
 use klamm::preflight;
+use klamm_core::controller::security::bootstrap_checkpoint;
 use std::path::PathBuf;
 
 /// Format the directories in `log.dirs` before a node's first start
@@ -17,6 +18,8 @@ Examples:
   klamm format server.properties                     create a single-node cluster and print its id
   klamm format --cluster-id ID server.properties     use the given cluster id
   klamm format --ignore-formatted server.properties  format only new directories, such as a replaced disk
+  klamm format --add-scram 'SCRAM-SHA-512=[name=admin,password=PASSWORD]' server.properties
+                                                     also create the first user
 
   klamm format --cluster-id ID --initial-controllers 1@a:9093:DIR1,2@b:9093:DIR2,3@c:9093:DIR3 server.properties
                                                      one of three controllers; run the same command on each
@@ -40,6 +43,9 @@ pub(super) struct Format {
     /// Skip directories that are already formatted
     #[arg(long)]
     ignore_formatted: bool,
+    /// Create a user with the cluster: MECHANISM=[name=NAME,password=PASSWORD]. May be repeated; use the same on all controllers
+    #[arg(short = 'S', long, value_name = "CREDENTIAL")]
+    add_scram: Vec<String>,
     /// Set a property, overriding the file
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
@@ -57,6 +63,12 @@ impl Format {
         warnings.iter().for_each(|line| eprintln!("klamm: warning: {line}"));
         preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
         let mut founders = self.founders().map_err(|e| vec![format!("--initial-controllers: {e}")])?;
+        let users = self.add_scram.iter().map(|text| super::scram::parse(text)).collect::<Result<Vec<_>, _>>();
+        let users = users.map_err(|why| vec![format!("--add-scram: {why}")])?;
+        if !users.is_empty() && !config.roles.controller {
+            eprintln!("klamm: warning: --add-scram has no effect on a node that is not a controller");
+        }
+        let bootstrap = (!users.is_empty()).then(|| bootstrap_checkpoint(users, Clock::new().now().wall));
         let disks = super::serve::disks(&config).map_err(|e| vec![e])?;
         let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(|e| vec![format!("cannot start a thread: {e}")])?;
         let known = runtime.block_on(identity::directory_id(&disks[usize::from(config.metadata_dir.0)])).map_err(|e| vec![e])?;
@@ -82,13 +94,14 @@ impl Format {
         }
         let plan = founding::plan(&config, cluster, founders, known, Clock::new().now().wall).map_err(|e| vec![e])?;
         let plan = Plan { ignore_formatted: self.ignore_formatted, ..plan };
-        let done = runtime.block_on(identity::format(&plan, &disks)).map_err(|e| vec![e])?;
+        let done = runtime.block_on(identity::format_with(&plan, bootstrap, &disks)).map_err(|e| vec![e])?;
         println!("cluster id {}, node id {}", plan.owner.cluster, plan.owner.node);
         for (path, id) in &done {
             println!("formatted {} with directory id {id}", path.display());
         }
         if done.is_empty() {
-            println!("all log directories are already formatted");
+            let users = if self.add_scram.is_empty() { "" } else { "; no user was added, use `klamm user set` for that" };
+            println!("all log directories are already formatted{users}");
         }
         if self.cluster_id.is_none() && before.is_none() && !founding::other_controllers(&config).is_empty() {
             eprintln!(

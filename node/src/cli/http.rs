@@ -2,12 +2,16 @@
 
 use klamm::config::Config;
 use klamm::fs::Disk;
+use klamm::http::Protection;
 use klamm::identity::NamedDisk;
 use klamm::status::Status;
 use klamm::{Node, http};
 use klamm_core::client::io::Address;
+use klamm_core::security::AUTHORIZER;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use tracing::warn;
 
 /// What the node shows, and where.
 pub(super) struct Pages {
@@ -20,18 +24,32 @@ impl Pages {
     pub(super) async fn open(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Option<Self>, String> {
         let Some(at) = &config.http else { return Ok(None) };
         let cannot = |e| format!("cannot listen on `http.listen={at}`: {e}; use another port, or remove the key");
+        let protection = Protection::of_node(config)?;
         let listener = TcpListener::bind(at).await.map_err(cannot)?;
-        let address = format!("http://{}", listener.local_addr().map_err(cannot)?);
-        let status = Arc::new(Status::new(disks));
-        tokio::spawn(http::serve(listener, status.clone()));
+        let bound = listener.local_addr().map_err(cannot)?;
+        if !protection.has_logins() && config.given.get(AUTHORIZER).is_some_and(|class| !class.is_empty()) {
+            warn!("the HTTP port shows all topics and groups, and sets the log level, without a login; set `http.basic.auth.users`");
+        } else if protection.has_logins() && protection.scheme() == "http" && !bound.ip().is_loopback() {
+            warn!("passwords reach the HTTP port unencrypted; set `http.ssl.enable=true`");
+        }
+        let address = format!("{}://{bound}", protection.scheme());
+        let status = Arc::new(Status::new(disks).protected_by(protection.clone()));
+        tokio::spawn(http::serve_protected(listener, status.clone(), protection));
         Ok(Some(Self { status, address }))
     }
 
-    /// The node runs.
+    /// The node runs. Its lag monitor connects to it as another broker would.
     pub(super) fn show(&self, config: &Config, node: &Node) {
-        let at = node.addresses().first().filter(|_| config.roles.broker).and_then(|listener| listener.split_once("://"));
-        let broker = at.and_then(|(_, at)| at.parse::<std::net::SocketAddr>().ok());
-        self.status.started(node.viewer(), broker.map(|at| Address { host: at.ip().to_string(), port: at.port() }));
+        let (viewer, name) = (node.viewer(), &config.listeners.inter_broker);
+        let bound = node.addresses().iter().find_map(|at| at.strip_prefix(name)?.strip_prefix("://")?.parse::<SocketAddr>().ok());
+        let broker = bound.filter(|_| config.roles.broker).map(|bound| {
+            // The certificate names the advertised host.
+            let advertised = config.listeners.advertised.iter().find(|it| it.name == *name && viewer.security().to_brokers().has_tls());
+            let host = advertised.map(|it| if it.host.is_empty() { klamm::identity::host_name() } else { it.host.clone() });
+            let port = advertised.map(|it| it.port).filter(|port| *port != 0);
+            Address { host: host.unwrap_or_else(|| bound.ip().to_string()), port: port.unwrap_or(bound.port()) }
+        });
+        self.status.started(viewer, broker);
     }
 
     /// Where it listens.

@@ -72,16 +72,17 @@ async fn serve(file: ConfigFile) -> Result<(), String> {
     let (mut term, mut int) = (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
     let config = file.config();
     let (listen, folder, hooks) = (config.listen.clone(), config.folder.clone(), config.hooks.clone());
+    let listen: Vec<_> = listen.into_iter().map(|(name, address)| (address, file.protection(&name))).collect();
     let (monitor, watchers) = file.into_monitor(Clock::new());
     if let Some(folder) = &folder {
         monitor.recall(folder)?;
     }
     let bells = hooks.into_iter().map(|hook| Bell::new(hook, monitor.clone())).collect::<Result<Vec<_>, _>>()?;
     let mut addresses = Vec::new();
-    for address in listen.into_values() {
+    for (address, protection) in listen {
         let listener = TcpListener::bind(&address).await.map_err(|e| format!("cannot listen on {address}: {e}"))?;
-        addresses.push(format!("http://{}", listener.local_addr().map_err(|e| e.to_string())?));
-        tokio::spawn(http::serve(listener, monitor.clone()));
+        addresses.push(format!("{}://{}", protection.scheme(), listener.local_addr().map_err(|e| e.to_string())?));
+        tokio::spawn(http::serve_protected(listener, monitor.clone(), protection));
     }
     for watcher in watchers {
         tokio::spawn(watcher.run());

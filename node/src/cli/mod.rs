@@ -1,5 +1,6 @@
 //! The command line, with one file per command. Help texts show examples, and errors say what to do next.
 
+mod acl;
 mod ask;
 mod bench;
 mod consume;
@@ -11,12 +12,15 @@ mod http;
 mod lag;
 mod logging;
 mod produce;
+mod quota;
 mod repair;
+mod scram;
 mod serve;
 mod signals;
 mod time;
 mod topic;
 mod transaction;
+mod user;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use std::process::ExitCode;
@@ -31,6 +35,7 @@ use std::process::ExitCode;
 Examples:
   klamm serve                            run a single-node cluster with its data in ./klamm-data
   klamm dev --brokers 3                  run a three-node cluster in one process
+  klamm dev --secure                     the same with TLS, SASL and ACLs
   klamm topic create words -P 6          create a topic with six partitions
   seq 5 | klamm produce words            produce one record per line
   klamm consume words --from-beginning   read them back
@@ -53,6 +58,9 @@ enum Command {
     Consume(consume::Consume),
     Group(group::Group),
     Transaction(transaction::Transaction),
+    Acl(acl::Acl),
+    User(user::User),
+    Quota(quota::Quota),
     Lag(lag::Lag),
     Bench(bench::Bench),
     /// Print a shell completion script
@@ -77,6 +85,9 @@ pub(crate) fn main() -> ExitCode {
         Command::Consume(consume) => consume.run(),
         Command::Group(group) => group.run(),
         Command::Transaction(transaction) => transaction.run(),
+        Command::Acl(acl) => acl.run(),
+        Command::User(user) => user.run(),
+        Command::Quota(quota) => quota.run(),
         Command::Lag(lag) => lag.run(),
         Command::Bench(bench) => bench.run(),
         Command::Completions { shell } => {

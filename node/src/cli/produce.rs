@@ -6,6 +6,7 @@ use super::Failure;
 use super::ask::{Bootstrap, run};
 use bytes::{Buf as _, Bytes, BytesMut};
 use clap::{Args, ValueEnum};
+use klamm::client::admin::Admin;
 use klamm::client::{Client, Machine};
 use klamm::clock::Clock;
 use klamm_core::client::io::Common;
@@ -209,7 +210,8 @@ pub(super) fn words(why: Why) -> String {
 
 impl Produce {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let mut common = Common::new(self.bootstrap.addresses()?);
+        let admin = self.bootstrap.admin()?;
+        let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-produce".to_owned();
         let config = Config {
             acks: self.acks.acks(),
@@ -220,13 +222,13 @@ impl Produce {
             partitioner: self.partitioner.partitioner(),
             ..Config::new(common)
         };
-        let Some(id) = &self.transactional_id else { return run(self.produce(config)) };
+        let Some(id) = &self.transactional_id else { return run(self.produce(admin, config)) };
         if !config.idempotent {
             return Err(vec!["`--transactional-id` requires `--acks all`".to_owned()]);
         }
         let mut config = transactional::Config::new(config, id);
         config.transaction_timeout = Duration::from_millis(self.transaction_timeout);
-        run(self.produce_in_transaction(config))
+        run(self.produce_in_transaction(admin, config))
     }
 
     /// Sends the lines of the input. Some may still be in flight afterwards.
@@ -258,8 +260,9 @@ impl Produce {
         Ok(())
     }
 
-    async fn produce(self, config: Config) -> Result<(), String> {
-        let mut client = Client::new(Producer::new(config, seed()), Clock::new(), "klamm-produce");
+    async fn produce(self, mut admin: Admin, config: Config) -> Result<(), String> {
+        super::ask::check_login(&mut admin).await?;
+        let mut client = Client::with_connector(Producer::new(config, seed()), Clock::new(), "klamm-produce", admin.connector().clone());
         let mut tally = Tally::default();
         self.feed(&mut client, &mut tally).await?;
         client.tell(Command::Flush { token: Token(u64::MAX) });

@@ -7,12 +7,14 @@ use super::http::Pages;
 use super::logging::Logging;
 use super::signals::StopSignals;
 use clap::Args;
+use klamm::client::Connector;
 use klamm::client::admin::Admin;
 use klamm::clock::Clock;
 use klamm::config::{Config, secrets};
 use klamm::founding::{self, Founders};
 use klamm::fs::Disk;
 use klamm::identity::{self, Found, NamedDisk};
+use klamm::security::Security;
 use klamm::store::CLEAN_FILE;
 use klamm::store::Identity;
 use klamm::{Node, Sizes, Stopped, World, preflight};
@@ -48,7 +50,7 @@ Examples:
   klamm serve -o http.listen=127.0.0.1:9644            serve metrics, health checks and consumer lag over HTTP
 
 Properties have Kafka's names. -o overrides the environment, which overrides the file.
-klamm has no authentication or TLS, so by default it listens on loopback only. To accept remote clients:
+By default there is no TLS or authentication (see docs/SECURITY.md), so klamm listens on loopback only. To accept remote clients:
   klamm serve -o listeners=PLAINTEXT://:9092 -o advertised.listeners=PLAINTEXT://HOST:9092")]
 pub(super) struct Serve {
     /// Set a property
@@ -93,11 +95,13 @@ impl Serve {
 
     async fn serve(&self, config: &Config) -> Result<(), String> {
         let mut signals = StopSignals::listen()?;
+        let security = Security::load(config)?;
+        let to_controllers = security.to_controllers().clone();
         let disks = disks_to_serve(config)?;
-        let cluster = self.identity(config, &disks).await?.cluster;
+        let cluster = self.identity(config, &to_controllers, &disks).await?.cluster;
         let pages = Pages::open(config, &disks).await?;
         let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).exists());
-        let mut starting = std::pin::pin!(Node::start(config, world(cluster.clone(), disks, 1)));
+        let mut starting = std::pin::pin!(Node::start_with(config, security, world(cluster.clone(), disks, 1)));
         let started = tokio::select! {
             biased;
             started = &mut starting => Some(started?),
@@ -121,7 +125,7 @@ impl Serve {
         let addresses = node.addresses().iter().map(String::as_str).chain(pages.iter().map(Pages::address)).collect::<Vec<_>>();
         println!("klamm is ready: {} (cluster {cluster}, node {})", addresses.join(", "), config.node);
         for controller in founding::other_controllers(config) {
-            tokio::spawn(compare_cluster_ids(controller, cluster.clone()));
+            tokio::spawn(compare_cluster_ids(controller, to_controllers.clone(), cluster.clone()));
         }
         let stopped = loop {
             let signal = tokio::select! {
@@ -142,11 +146,11 @@ impl Serve {
         }
     }
 
-    async fn identity(&self, config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Identity, String> {
+    async fn identity(&self, config: &Config, connector: &Connector, disks: &[NamedDisk<Disk>]) -> Result<Identity, String> {
         let identity = match (identity::read_with(disks, config.metadata_dir).await?, &self.file) {
             (Found::Formatted(identity), _) => identity,
             (Found::Empty, Some(file)) => {
-                let remedy = self.remedy(config, file, cluster_there_is(founding::servers(config)).await);
+                let remedy = self.remedy(config, file, cluster_there_is(founding::servers(config), connector).await);
                 return Err(format!("{} is not formatted; {remedy}", config.log_dirs[0].display()));
             }
             (Found::Empty, None) => first_start(config, disks).await?,
@@ -197,9 +201,9 @@ impl Serve {
 }
 
 /// Logs both ids if the controller belongs to another cluster. The quorum's own error response carries neither.
-async fn compare_cluster_ids(controller: Address, ours: String) {
+async fn compare_cluster_ids(controller: Address, connector: Connector, ours: String) {
     for _ in 0..COMPARISONS_MAX {
-        match cluster_there_is(vec![controller.clone()]).await {
+        match cluster_there_is(vec![controller.clone()], &connector).await {
             Some(theirs) if theirs == ours => return,
             Some(theirs) => {
                 let theirs = theirs.escape_debug();
@@ -214,9 +218,9 @@ async fn compare_cluster_ids(controller: Address, ours: String) {
 }
 
 /// The id of the cluster whose controllers answer at `servers`.
-async fn cluster_there_is(servers: Vec<Address>) -> Option<String> {
+async fn cluster_there_is(servers: Vec<Address>, connector: &Connector) -> Option<String> {
     let ask = DescribeClusterRequest { endpoint_type: OF_CONTROLLERS, ..Default::default() };
-    let mut quorum = Admin::new(servers);
+    let mut quorum = Admin::new(servers).with_connector(connector.clone());
     let answer = tokio::time::timeout(LOOK_MAX, quorum.ask(ask.into(), DESCRIBE_CLUSTER)).await.ok()?.ok()?;
     if let Response::DescribeCluster(told) = answer { told.error_code.is_none().then_some(told.cluster_id) } else { None }
 }

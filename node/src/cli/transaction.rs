@@ -77,13 +77,13 @@ enum Action {
 
 impl Transaction {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let (mut admin, brokers) = (self.bootstrap.admin()?, self.bootstrap.addresses()?);
+        let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
                 Action::List { state } => list(&mut admin, state).await,
                 Action::Describe { id } => describe(&mut admin, &id).await,
                 Action::Producers { partition } => partition::describe(&mut admin, &partition).await,
-                Action::Abort { id: Some(id), .. } => fence(&mut admin, brokers, &id).await,
+                Action::Abort { id: Some(id), .. } => fence(&mut admin, &id).await,
                 Action::Abort { id: None, partition, start_offset, force } => {
                     let (partition, start) = partition.zip(start_offset).expect("the parser requires both without an id");
                     partition::abort(&mut admin, &partition, Offset(start), force).await
@@ -159,13 +159,14 @@ async fn describe(admin: &mut Admin, id: &str) -> Result<(), String> {
 }
 
 /// Starts a producer with this id, as `kafka-transactions forceTerminateTransaction` does.
-async fn fence(admin: &mut Admin, brokers: Vec<Address>, id: &str) -> Result<(), String> {
+async fn fence(admin: &mut Admin, id: &str) -> Result<(), String> {
     // A producer would create an id that does not exist.
     let at = admin.transaction_coordinator(id).await?;
     let before = state(admin, &at, id).await?;
-    let mut config = Config::new(producer::Config::new(Common::new(brokers)), id);
+    let mut config = Config::new(producer::Config::new(Common::new(admin.bootstrap().to_vec())), id);
     config.transaction_timeout = Duration::from_millis(before.transaction_timeout_ms.unsigned_abs().into());
-    let mut client = Client::new(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-transaction");
+    let mut client =
+        Client::with_connector(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-transaction", admin.connector().clone());
     let name = printable(id);
     if let Event::Failed(code) = client.event().await {
         return Err(refusal(&format!("cannot fence the producer of `{name}`"), code, None));

@@ -3,6 +3,8 @@
 //! Unlike the core's clients it is not a state machine. It keeps one connection per broker, awaits each response, and retries only
 //! retriable errors.
 
+use crate::asks;
+use crate::dial::{Connector, Session, Transport};
 use crate::frames::Frames;
 use crate::net::write_memory;
 use crate::net::{self, Reader, Writer};
@@ -16,6 +18,7 @@ use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, Met
 use klamm_core::wire::extension::{Extension, ExtensionRequest, ExtensionResponse, api_name};
 use klamm_core::wire::{ApiKey, Chunk, Request, RequestHeader, Response, decode_response, encode_request};
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -31,6 +34,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Admin {
     bootstrap: Vec<Address>,
+    connector: Connector,
     lines: BTreeMap<Address, Line>,
     patience: Duration,
 }
@@ -40,6 +44,7 @@ pub struct Admin {
 struct Line {
     reader: Option<Reader>,
     writer: Writer,
+    session: Session,
     next: i32,
     /// Of each API, what the broker speaks.
     versions: BTreeMap<i16, (i16, i16)>,
@@ -50,7 +55,25 @@ impl Admin {
     /// Asks whichever of `bootstrap` answers.
     #[must_use]
     pub fn new(bootstrap: Vec<Address>) -> Self {
-        Self { bootstrap, lines: BTreeMap::new(), patience: ANSWER_MAX }
+        Self { bootstrap, connector: Connector::default(), lines: BTreeMap::new(), patience: ANSWER_MAX }
+    }
+
+    /// Connects with TLS or SASL.
+    #[must_use]
+    pub fn with_connector(self, connector: Connector) -> Self {
+        Self { connector, lines: BTreeMap::new(), ..self }
+    }
+
+    /// The brokers that it asks first.
+    #[must_use]
+    pub fn bootstrap(&self) -> &[Address] {
+        &self.bootstrap
+    }
+
+    /// How it connects.
+    #[must_use]
+    pub fn connector(&self) -> &Connector {
+        &self.connector
     }
 
     /// Waits so long for an answer.
@@ -118,7 +141,7 @@ impl Admin {
     /// The connection to a broker, which is opened if necessary.
     async fn line(&mut self, address: &Address) -> Result<&Line, String> {
         if !self.lines.contains_key(address) {
-            let opened = tokio::time::timeout(self.patience, Line::open(address, self.patience)).await;
+            let opened = tokio::time::timeout(self.patience, Line::open(address, &self.connector, self.patience)).await;
             let line = opened.unwrap_or_else(|_| Err(no_answer(self.patience))).map_err(|why| format!("{address}: {why}"))?;
             self.lines.insert(address.clone(), line);
         }
@@ -189,10 +212,11 @@ pub fn unexpected_extension(response: &ExtensionResponse) -> String {
 }
 
 impl Line {
-    async fn open(address: &Address, patience: Duration) -> Result<Self, String> {
+    async fn open(address: &Address, connector: &Connector, patience: Duration) -> Result<Self, String> {
         let resolved = net::resolve(&address.to_string()).await.map_err(|e| e.to_string())?;
-        let (reader, writer) = net::connect_any(&resolved).await.map_err(|e| format!("{e}; is a broker running there?"))?;
-        Self { reader: Some(reader), writer, next: 0, versions: BTreeMap::new(), patience }.introduce().await
+        let halves = net::connect_any(&resolved).await.map_err(|e| format!("{e}; is a broker running there?"))?;
+        let (reader, writer) = connector.secure(&address.host, halves).await.map_err(|e| e.to_string())?;
+        Self { reader: Some(reader), writer, session: connector.session(), next: 0, versions: BTreeMap::new(), patience }.introduce().await
     }
 
     async fn introduce(self) -> Result<Self, String> {
@@ -212,32 +236,41 @@ impl Line {
     /// Asks, and gives the line back with the answer: one that failed is not to be used again.
     async fn ask(mut self, version: i16, request: Request) -> Result<(Self, Response), String> {
         let patience = self.patience;
-        let answer = tokio::time::timeout(patience, self.exchange(version, request)).await;
-        let response = answer.map_err(|_| no_answer(patience))??;
-        Ok((self, response))
+        let mut session = std::mem::take(&mut self.session);
+        let exchange = async {
+            session.renew(&mut self).await?;
+            self.exchange(version, request).await
+        };
+        let response = tokio::time::timeout(patience, exchange).await.map_err(|_| no_answer(patience))?.map_err(|e| e.to_string())?;
+        Ok((Self { session, ..self }, response))
     }
 
-    async fn exchange(&mut self, version: i16, request: Request) -> Result<Response, String> {
+    async fn read(&mut self) -> io::Result<bytes::Bytes> {
+        let moves = AtomicU64::new(0);
+        let mut frames = Frames::new(self.reader.take().expect("given back below"), &moves, Pool::default());
+        let len = asks::length(&mut frames).await?;
+        let frame = frames.body(len).await?;
+        self.reader = Some(frames.into_reader());
+        Ok(frame)
+    }
+}
+
+impl Transport for Line {
+    async fn exchange(&mut self, version: i16, request: Request) -> io::Result<Response> {
         let api = request.api();
         self.next += 1;
         let header = RequestHeader { api, version, correlation: CorrelationId(self.next), client_id: Some("klamm".to_owned()) };
         let mut chunks: VecDeque<Chunk> = encode_request(&header, &request).chunks.into();
         while !chunks.is_empty() {
-            write_memory(&mut self.writer, &mut chunks).await.map_err(|e| e.to_string())?;
+            write_memory(&mut self.writer, &mut chunks).await?;
         }
-        self.writer.flush().await.map_err(|e| e.to_string())?;
+        self.writer.flush().await?;
         let (name, number) = (api_name(api, version), Extension::of(api, version).map_or(version, Extension::version));
-        let frame = self.read().await.map_err(|e| format!("{e} (the broker closed the connection after a {name} v{number} request)"))?;
-        let (_, response) = decode_response(api, version, frame).map_err(|e| format!("malformed response: {e}"))?;
+        // A listener closes the connection at the first request with the wrong protocol, or at the second one without a login.
+        let hint = if self.next <= 2 { "; check that `security.protocol` and the certificate are what the listener requires" } else { "" };
+        let closed = |e| io::Error::other(format!("{e} (the broker closed the connection after a {name} v{number} request){hint}"));
+        let frame = self.read().await.map_err(closed)?;
+        let (_, response) = decode_response(api, version, frame).map_err(|e| io::Error::other(format!("malformed response: {e}")))?;
         Ok(response)
-    }
-
-    async fn read(&mut self) -> std::io::Result<bytes::Bytes> {
-        let moves = AtomicU64::new(0);
-        let mut frames = Frames::new(self.reader.take().expect("given back below"), &moves, Pool::default());
-        let len = frames.length().await?.ok_or(std::io::ErrorKind::UnexpectedEof)?;
-        let frame = frames.body(usize::try_from(len).map_err(|_| std::io::ErrorKind::InvalidData)?).await?;
-        self.reader = Some(frames.into_reader());
-        Ok(frame)
     }
 }

@@ -1,6 +1,7 @@
 //! One client connection: connects, writes requests in order, and returns the responses. The state machine owns all timeouts.
 
 use crate::asks::{self, Ask, Opens};
+use crate::dial::Connector;
 use crate::frames::Frames;
 use crate::net::{self, Reader, Writer};
 use crate::pool::Pool;
@@ -19,6 +20,7 @@ pub(super) enum News {
     },
     Closed {
         conn: ConnId,
+        error: io::Error,
     },
     Answer {
         call: CallId,
@@ -33,7 +35,7 @@ pub(super) enum News {
 /// Runs a connection until it breaks, or the driver lets go of `asks`.
 pub(super) async fn run(
     conn: ConnId,
-    to: Address,
+    (to, connector): (Address, Connector),
     client_id: String,
     mut asks: mpsc::UnboundedReceiver<Ask>,
     news: mpsc::UnboundedSender<News>,
@@ -41,36 +43,35 @@ pub(super) async fn run(
     // The driver may close it before it stands.
     let connected = tokio::select! {
         biased;
-        connected = connect(&to) => connected,
+        connected = connect(&to, &connector) => connected,
         None = asks.recv() => return,
     };
-    if let Ok((reader, writer)) = connected {
+    let ended = async {
+        let (reader, writer) = connected?;
         drop(news.send(News::Connected { conn }));
         let (opens, moves) = (Opens::default(), AtomicU64::new(0));
         let left = |call| drop(news.send(News::Written { call }));
-        let ended = tokio::select! {
+        tokio::select! {
             biased;
-            ended = asks::write(writer, &client_id, &mut asks, &opens, left) => ended,
+            ended = asks::write((writer, connector.session()), &client_id, &mut asks, &opens, left) => ended,
             ended = read(Frames::new(reader, &moves, Pool::default()), &opens, &news) => ended,
-        };
-        if ended.is_ok() {
-            return;
         }
+    };
+    if let Err(error) = ended.await {
+        drop(news.send(News::Closed { conn, error }));
     }
-    drop(news.send(News::Closed { conn }));
 }
 
-async fn connect(to: &Address) -> io::Result<(Reader, Writer)> {
-    net::connect_any(&net::resolve(&to.to_string()).await?).await
+async fn connect(to: &Address, connector: &Connector) -> io::Result<(Reader, Writer)> {
+    connector.secure(&to.host, net::connect_any(&net::resolve(&to.to_string()).await?).await?).await
 }
 
 async fn read(mut frames: Frames<'_>, opens: &Opens, news: &mpsc::UnboundedSender<News>) -> io::Result<()> {
     loop {
         let len = asks::length(&mut frames).await?;
         let frame = frames.body(len).await?;
-        let open = opens.next()?;
-        let response = Box::new(open.decode(frame)?);
-        if news.send(News::Answer { call: open.call, response }).is_err() {
+        let Some((call, response)) = opens.next()?.decode(frame).await? else { continue };
+        if news.send(News::Answer { call, response: Box::new(response) }).is_err() {
             return Ok(());
         }
     }

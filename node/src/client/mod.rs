@@ -5,6 +5,8 @@
 pub mod admin;
 mod link;
 
+pub use crate::dial::Connector;
+
 use crate::asks::Ask;
 use crate::clock::Clock;
 use klamm_core::client::consumer::{self, Consumer};
@@ -92,6 +94,8 @@ pub struct Client<M: Machine> {
     machine: M,
     clock: Clock,
     client_id: String,
+    connector: Connector,
+    last_error: Option<String>,
     links: BTreeMap<ConnId, mpsc::UnboundedSender<Ask>>,
     news: mpsc::UnboundedReceiver<News>,
     teller: mpsc::UnboundedSender<News>,
@@ -102,9 +106,15 @@ impl<M: Machine> Client<M> {
     /// A machine that calls itself `client_id`. Must be used within a tokio runtime.
     #[must_use]
     pub fn new(machine: M, clock: Clock, client_id: &str) -> Self {
+        Self::with_connector(machine, clock, client_id, Connector::default())
+    }
+
+    /// Like [`new`](Self::new), with TLS or SASL.
+    #[must_use]
+    pub fn with_connector(machine: M, clock: Clock, client_id: &str, connector: Connector) -> Self {
         let (teller, news) = mpsc::unbounded_channel();
-        let client_id = client_id.to_owned();
-        let mut client = Self { machine, clock, client_id, links: BTreeMap::new(), news, teller, events: VecDeque::new() };
+        let (client_id, links, events) = (client_id.to_owned(), BTreeMap::new(), VecDeque::new());
+        let mut client = Self { machine, clock, client_id, connector, last_error: None, links, news, teller, events };
         client.drain();
         client
     }
@@ -139,16 +149,23 @@ impl<M: Machine> Client<M> {
             () = sleep(&self.clock, deadline) => self.input(Input::Tick),
         }
         for news in news {
-            if let News::Closed { conn } = news {
-                self.links.remove(&conn);
+            if let News::Closed { conn, error } = &news {
+                self.links.remove(conn);
+                self.last_error = Some(error.to_string());
             }
             self.input(match news {
                 News::Connected { conn } => Input::Connected { conn },
-                News::Closed { conn } => Input::Closed { conn },
+                News::Closed { conn, error: _ } => Input::Closed { conn },
                 News::Answer { call, response } => Input::Answer { call, response },
                 News::Written { call } => Input::Written { call },
             });
         }
+    }
+
+    /// Why a connection last failed, such as a rejected certificate or login. The machine retries those until its own timeouts pass.
+    #[must_use]
+    pub fn last_connection_error(&self) -> Option<&str> {
+        self.last_error.as_deref()
     }
 
     /// The machine, to look at.
@@ -174,7 +191,7 @@ impl<M: Machine> Client<M> {
                 Effect::Connect { conn, to } => {
                     let (link, asks) = mpsc::unbounded_channel();
                     self.links.insert(conn, link);
-                    tokio::spawn(link::run(conn, to, self.client_id.clone(), asks, self.teller.clone()));
+                    tokio::spawn(link::run(conn, (to, self.connector.clone()), self.client_id.clone(), asks, self.teller.clone()));
                 }
                 Effect::Send { conn, call, version, request, answered } => {
                     // A link that broke meanwhile has said so, or will.

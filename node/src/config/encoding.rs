@@ -8,7 +8,7 @@ use std::path::Path;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads UTF-8, UTF-16 or Latin-1, with or without a byte order mark.
-pub(super) fn read(path: &Path) -> io::Result<String> {
+pub(crate) fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     if File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20)));
@@ -16,7 +16,7 @@ pub(super) fn read(path: &Path) -> io::Result<String> {
     decode(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8, UTF-16 or Latin-1 text"))
 }
 
-fn decode(bytes: &[u8]) -> Option<String> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,

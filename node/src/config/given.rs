@@ -40,6 +40,11 @@ pub struct Given {
     written: BTreeMap<String, String>,
 }
 
+/// As in Kafka's container image, `_` stands for `.`, `__` for `_`, and `___` for `-`.
+fn key_of_variable(name: &str) -> String {
+    name.to_ascii_lowercase().replace('_', ".").replace("...", "-").replace("..", "_")
+}
+
 /// Shows no secrets.
 impl fmt::Debug for Given {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -55,9 +60,12 @@ impl Given {
     /// # Errors
     /// One line: the file cannot be read, or where its syntax is wrong.
     pub fn file(&mut self, path: &Path) -> Result<(), String> {
-        let text = encoding::read(path).map_err(|e| {
-            format!("cannot read {}: {e}; without a FILE `klamm serve` starts a node with its data in ./klamm-data", path.display())
-        })?;
+        self.read(path, "; without a FILE `klamm serve` starts a node with its data in ./klamm-data")
+    }
+
+    /// Like `file`. `remedy` ends the message about a file that cannot be read.
+    pub(super) fn read(&mut self, path: &Path, remedy: &str) -> Result<(), String> {
+        let text = encoding::read(path).map_err(|e| format!("cannot read {}: {e}{remedy}", path.display()))?;
         let entries = properties::parse(&text).map_err(|line| {
             format!("{}:{line}: `\\u` must be followed by four hexadecimal digits; write `\\\\u` for a literal backslash", path.display())
         })?;
@@ -72,7 +80,7 @@ impl Given {
         let mut unknown = Vec::new();
         for (name, value) in variables {
             let Some(rest) = name.strip_prefix("KLAMM_") else { continue };
-            let key = rest.to_ascii_lowercase().replace('_', ".");
+            let key = key_of_variable(rest);
             if known(&key) {
                 self.put(key, value.trim().to_owned(), Origin::Environment(name));
             } else {

@@ -1,37 +1,40 @@
 //! Sorts the given keys into errors and warnings. Like Kafka, klamm starts despite keys that it does not know or use. It refuses a setting
 //! that asks for protection it cannot give, and a likely misspelling of a durability or security key.
 //!
-//! Which keys there are is core's table. Listeners that ask for TLS or SASL are refused beside `listeners`.
+//! Which keys there are is core's table. TLS and SASL settings are validated when `crate::security` loads them.
 
 use super::given::Given;
 use super::providers::PROVIDERS;
-use super::secrets;
+use super::{listeners, secrets};
 use klamm_core::config::ineffective;
 use klamm_core::config::known::{self, Class};
+use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
 
-/// The keys that ask for protection, and what would be missing. The other security keys only parameterize these, or a TLS or SASL listener.
+/// The keys that ask for protection, and what would be missing.
 const PROTECTIONS: &[(&str, &str)] = &[
     ("alter.config.policy.class.name", "klamm cannot load a policy class, so it would accept settings that the policy forbids"),
-    ("authorizer.class.name", "klamm does not support authorization, so every client may do everything"),
     ("client.quota.callback.class", "klamm cannot load a quota class, so clients would not be throttled"),
     ("create.topic.policy.class.name", "klamm cannot load a policy class, so it would create topics that the policy forbids"),
-    ("principal.builder.class", "klamm does not support authentication, so every client may do everything"),
+    ("principal.builder.class", "klamm cannot load a principal builder, so principals would have other names"),
     ("remote.log.storage.system.enable", "klamm has no tiered storage, so old segments would stay on this disk"),
-    ("sasl.enabled.mechanisms", "klamm does not support SASL, so clients would not be authenticated"),
-    ("security.inter.broker.protocol", "klamm supports only PLAINTEXT, so traffic between brokers would be unprotected"),
-    ("ssl.client.auth", "klamm does not support TLS, so clients would not be authenticated"),
     ("transaction.two.phase.commit.enable", "klamm does not support two-phase commit (KIP-939)"),
 ];
 
-/// Besides the security keys that klamm lacks, these must not fall back to their defaults because of a typo.
+/// Besides the TLS and SASL keys, these must not fall back to their defaults because of a typo.
 const CRITICAL: &[&str] = &[
+    ALLOW_EVERYONE,
+    AUTHORIZER,
+    SUPER_USERS,
     "default.replication.factor",
+    "http.basic.auth.users",
+    "http.ssl.enable",
     "listener.security.protocol.map",
     "log.durability",
     "log.flush.interval.messages",
     "log.flush.interval.ms",
     "min.insync.replicas",
     "offsets.topic.replication.factor",
+    "security.inter.broker.protocol",
     "transaction.state.log.min.isr",
     "transaction.state.log.replication.factor",
     "unclean.leader.election.enable",
@@ -54,6 +57,21 @@ fn is_provider_setting(key: &str) -> bool {
 /// Whether the value of `key` decides anything.
 pub(super) fn is_needed(key: &str) -> bool {
     known::class(key) == Some(Class::Used) || asks_for_protection(key)
+}
+
+/// Whether the node uses the protocol that a TLS or SASL key belongs to.
+pub(super) fn has_listener_for(given: &Given, key: &str) -> bool {
+    let (listeners, has_https) = (listeners::in_use(given), given.get("http.ssl.enable").is_some_and(|it| it.eq_ignore_ascii_case("true")));
+    if known::without_listener(key).starts_with("ssl.") {
+        has_https || listeners.iter().any(|(_, protocol)| protocol.has_tls())
+    } else {
+        listeners.iter().any(|(_, protocol)| protocol.has_sasl())
+    }
+}
+
+/// Whether a security key is empty, or has no listener to apply to. Its value is then not validated.
+pub(super) fn is_inactive(given: &Given, key: &str, value: &str) -> bool {
+    (key == ALLOW_EVERYONE && value.is_empty()) || (known::is_tls_or_sasl(key) && (value.is_empty() || !has_listener_for(given, key)))
 }
 
 pub(super) fn asks_for_protection(key: &str) -> bool {
@@ -85,8 +103,10 @@ pub(super) fn check(given: &Given) -> Findings {
             Some(Class::Refused) if known::is_allowed(key, value) => {}
             Some(Class::Refused) => match missing_protection(key) {
                 Some(missing) => findings.errors.push(format!("{}: {missing}; remove the key if that is acceptable", given.cite(key))),
-                None => security.push(key),
+                None => unused.push(key),
             },
+            Some(Class::Used) if known::is_tls_or_sasl(key) && !has_listener_for(given, key) => security.push(key),
+            Some(Class::Used) if known::is_tls_or_sasl(key) => findings.check_prefix(given, key),
             Some(Class::Used) => {
                 findings.warnings.extend(ineffective::reason(key, value).map(|why| format!("{} has no effect: {why}", given.cite(key))));
             }
@@ -97,9 +117,10 @@ pub(super) fn check(given: &Given) -> Findings {
     }
     if !security.is_empty() {
         let keys = security.join(", ");
-        findings.warnings.push(format!("ignoring security keys, because connections are neither encrypted nor authenticated: {keys}"));
+        findings.warnings.push(format!("ignoring security keys, because no listener uses their protocol (TLS or SASL): {keys}"));
     }
     findings.check_flushes(given);
+    findings.check_authorizer(given);
     findings
 }
 
@@ -130,6 +151,35 @@ impl Findings {
         if is_error { self.errors.push(line) } else { self.unknown.push(line) }
     }
 
+    /// A misspelt listener name would silently leave that listener with the defaults. Nodes with different roles may share a file, though.
+    fn check_prefix(&mut self, given: &Given, key: &str) {
+        let Some(rest) = key.strip_prefix("listener.name.") else { return };
+        let mapped =
+            given.get(super::protocol::MAP).unwrap_or_default().split(',').filter_map(|entry| Some(entry.split_once(':')?.0.trim()));
+        let mut names = listeners::in_use(given).into_iter().map(|(name, _)| name).chain(mapped.chain(["http"]).map(str::to_owned));
+        if !names.any(|name| rest.to_ascii_lowercase().starts_with(&format!("{}.", name.to_ascii_lowercase()))) {
+            let notes = if key.ends_with(".ssl.client.auth") { &mut self.errors } else { &mut self.unknown };
+            notes.push(format!("{}: no listener has this name; correct or remove the key", given.cite(key)));
+        }
+    }
+
+    fn check_authorizer(&mut self, given: &Given) {
+        let set = |key| given.get(key).filter(|value| !value.is_empty());
+        match set(AUTHORIZER) {
+            Some(STANDARD_AUTHORIZER) => {}
+            Some(_) => self.errors.push(format!("{}: klamm cannot load this class; it has {STANDARD_AUTHORIZER}", given.cite(AUTHORIZER))),
+            None if set(SUPER_USERS).is_some() => {
+                self.warnings.push(format!("`{SUPER_USERS}` has no effect: without `{AUTHORIZER}`, every client may do everything"));
+            }
+            None => {}
+        }
+        let is_malformed = |user: &str| !user.trim().is_empty() && (!user.contains(':') || user.contains(",User:"));
+        if set(AUTHORIZER).and(set(SUPER_USERS)).is_some_and(|users| users.split(';').any(is_malformed)) {
+            self.errors
+                .push(format!("{}: expected principals separated by semicolons, as in User:admin;User:node", given.cite(SUPER_USERS)));
+        }
+    }
+
     fn check_flushes(&mut self, given: &Given) {
         if given.get("log.durability") != Some("page-cache") {
             return;
@@ -148,7 +198,7 @@ fn is_critical(given: &Given, name: &str) -> bool {
     // Without either key the data would go to /tmp.
     let directories = ["log.dir", "log.dirs"];
     let is_missing_directory = directories.contains(&name) && directories.iter().all(|key| given.get(key).is_none());
-    is_missing_directory || CRITICAL.contains(&name) || known::class(name) == Some(Class::Refused)
+    is_missing_directory || CRITICAL.contains(&name) || known::is_tls_or_sasl(name) || known::class(name) == Some(Class::Refused)
 }
 
 /// The known key that `key` most resembles, and the edits between them. Case and the kind of separator do not count.

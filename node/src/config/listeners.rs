@@ -1,11 +1,12 @@
 //! Parses and validates `listeners` and the related keys: which listener serves which role, and which addresses are advertised.
 //!
-//! Only PLAINTEXT is supported; any other protocol is an error. Source: `kafka.server.KafkaConfig` and `SocketServerConfigs`.
+//! Source: `kafka.server.KafkaConfig` and `SocketServerConfigs`.
 
 use super::given::Given;
+use super::protocol::{self, Protocol};
 use klamm_core::config::quorum;
 use klamm_core::id::ListenerId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// A named address: `NAME://host:port`.
@@ -75,14 +76,16 @@ const DEFAULT_CONTROLLER: &str = "CONTROLLER://127.0.0.1:9093";
 
 /// Reads the keys around `listeners` for a node of these roles. Adds a line to `problems` for each thing that is wrong.
 pub fn read(given: &Given, controller_role: bool, broker_role: bool, problems: &mut Vec<String>) -> Listeners {
-    let controller_names = names(given.get("controller.listener.names").unwrap_or("CONTROLLER"));
+    let controller_names = controller_names(given);
     let default = || Endpoint::parse(if broker_role { DEFAULT } else { DEFAULT_CONTROLLER }).into_iter().collect();
     let all = endpoints(given, "listeners", problems).unwrap_or_else(default);
     check_distinct(&all, given, problems);
     // Of controllers elsewhere the first name is dialled, by whoever is told of a quorum.
     let has_quorum = ["controller.quorum.voters", "controller.quorum.bootstrap.servers"].iter().any(|key| given.get(key).is_some());
     let dialled = controller_names.first().filter(|_| has_quorum || !controller_role);
-    check_protocols(given, &all, &controller_names, dialled, problems);
+    let dialled = dialled.filter(|name| !all.iter().any(|endpoint| endpoint.name == **name));
+    let used: Vec<&str> = all.iter().map(|endpoint| &endpoint.name).chain(dialled).map(String::as_str).collect();
+    protocol::check(given, &used, &controller_names, problems);
     let (controllers, clients): (Vec<_>, Vec<_>) = all.into_iter().partition(|e| controller_names.contains(&e.name));
     if broker_role && clients.is_empty() && problems.is_empty() {
         problems.push(format!("{} leaves no listener for clients; add one, such as `{DEFAULT}`", given.cite("listeners")));
@@ -125,8 +128,22 @@ fn misfit(given: &Given, clients: &[Endpoint], controllers: &[Endpoint], control
     None
 }
 
-fn names(text: &str) -> Vec<String> {
-    text.split(',').map(|n| n.trim().to_ascii_uppercase()).filter(|n| !n.is_empty()).collect()
+/// The names of the listeners that a node has or connects to, and their protocols.
+pub(super) fn in_use(given: &Given) -> Vec<(String, Protocol)> {
+    let own = endpoints(given, "listeners", &mut Vec::new()).into_iter().flatten().map(|endpoint| endpoint.name);
+    let inter_broker = given.get("inter.broker.listener.name").map(str::to_ascii_uppercase);
+    own.chain(controller_names(given)).chain(inter_broker).map(|name| (name.clone(), Protocol::of_listener(given, &name))).collect()
+}
+
+/// A node connects to controllers through the first of these.
+pub(crate) fn controller_names(given: &Given) -> Vec<String> {
+    given
+        .get("controller.listener.names")
+        .unwrap_or("CONTROLLER")
+        .split(',')
+        .map(|n| n.trim().to_ascii_uppercase())
+        .filter(|n| !n.is_empty())
+        .collect()
 }
 
 fn endpoints(given: &Given, key: &str, problems: &mut Vec<String>) -> Option<Vec<Endpoint>> {
@@ -157,44 +174,6 @@ fn check_distinct(all: &[Endpoint], given: &Given, problems: &mut Vec<String>) {
             }
         }
     }
-}
-
-/// Every listener in use must be PLAINTEXT: to serve one without the TLS or SASL it asks for would open what the operator closed. So must those of
-/// controllers elsewhere, which this node dials.
-fn check_protocols(given: &Given, all: &[Endpoint], controllers: &[String], dialled: Option<&String>, problems: &mut Vec<String>) {
-    let key = "listener.security.protocol.map";
-    let mut map = BTreeMap::new();
-    for part in given.get(key).unwrap_or("").split(',').map(str::trim).filter(|p| !p.is_empty()) {
-        match part.split_once(':') {
-            Some((name, protocol)) => drop(map.insert(name.trim().to_ascii_uppercase(), protocol.trim().to_ascii_uppercase())),
-            None => problems.push(format!("{}: `{part}` is not NAME:PROTOCOL, such as `PLAINTEXT:PLAINTEXT`", given.cite(key))),
-        }
-    }
-    let own = all.iter().map(|endpoint| &endpoint.name);
-    let dialled = dialled.filter(|name| !all.iter().any(|endpoint| endpoint.name == **name));
-    for name in own.chain(dialled).map(String::as_str) {
-        match map.get(name).map(String::as_str) {
-            Some("PLAINTEXT") => {}
-            Some(protocol @ ("SSL" | "SASL_PLAINTEXT" | "SASL_SSL")) => problems.push(refused(given, all, name, protocol)),
-            Some(other) => problems.push(format!("{}: unknown security protocol `{other}`; klamm supports PLAINTEXT", given.cite(key))),
-            None if ["SSL", "SASL_PLAINTEXT", "SASL_SSL"].contains(&name) => problems.push(refused(given, all, name, name)),
-            None if name == "PLAINTEXT" || controllers.iter().any(|c| c == name) => {}
-            None => problems.push(format!("listener `{name}` has no security protocol; add `{key}={name}:PLAINTEXT`")),
-        }
-    }
-}
-
-fn refused(given: &Given, all: &[Endpoint], name: &str, protocol: &str) -> String {
-    if !all.iter().any(|endpoint| endpoint.name == name) {
-        return format!(
-            "{}: controller listener `{name}` uses {protocol}, which klamm does not support; use PLAINTEXT if the network is trusted",
-            given.cite("controller.listener.names")
-        );
-    }
-    format!(
-        "{}: listener `{name}` uses {protocol}, which klamm does not support; remove it, or use PLAINTEXT if the network is trusted",
-        given.cite("listeners")
-    )
 }
 
 /// The names in `advertised.listeners`, beside those of controllers, must be some or all of those in `listeners` (`KafkaConfig.validateValues`).
@@ -249,6 +228,11 @@ fn inter_broker(given: &Given, advertised: &[Endpoint], problems: &mut Vec<Strin
     for key in ["inter.broker.listener.name", "security.inter.broker.protocol"] {
         let Some(name) = given.get(key).filter(|name| !name.is_empty()) else { continue };
         let name = name.to_ascii_uppercase();
+        let asked = given.get("security.inter.broker.protocol").and_then(Protocol::named).filter(|asked| *asked != Protocol::Plaintext);
+        if asked.is_some_and(|asked| asked != Protocol::of_listener(given, &name)) {
+            let cited = given.cite("security.inter.broker.protocol");
+            problems.push(format!("{cited}: the inter-broker listener `{name}` has another protocol; correct or remove the key"));
+        }
         if !advertised.is_empty() && !advertised.iter().any(|e| e.name == name) {
             let among =
                 if given.get("advertised.listeners").is_some_and(|told| !told.is_empty()) { "advertised.listeners" } else { "listeners" };
@@ -354,18 +338,14 @@ mod tests {
     }
 
     #[test]
-    fn what_would_open_a_closed_door_is_refused() {
+    fn inconsistent_listeners_are_rejected() {
         for options in [
-            &["listeners=SSL://127.0.0.1:9092"][..],
-            &["listeners=CLIENTS://127.0.0.1:9092", "listener.security.protocol.map=CLIENTS:SASL_SSL"],
-            &["listeners=CLIENTS://127.0.0.1:9092"],
+            &["listeners=CLIENTS://127.0.0.1:9092"][..],
             &["listeners=PLAINTEXT://0.0.0.0:9092"],
             &["listeners=127.0.0.1:9092"],
             &["listeners=PLAINTEXT://127.0.0.1:9092,A://127.0.0.1:9092", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,A:PLAINTEXT"],
             &["inter.broker.listener.name=OTHER"],
-            &["listener.security.protocol.map=CONTROLLER:SSL,PLAINTEXT:PLAINTEXT"],
-            &["controller.listener.names=QUORUM", "listener.security.protocol.map=QUORUM:SASL_SSL,PLAINTEXT:PLAINTEXT"],
-            &["controller.listener.names=SSL"],
+            &["listener.security.protocol.map=PLAINTEXT:TLS"],
         ] {
             let (_, problems) = check(options, false);
             assert_eq!(problems.len(), 1, "{options:?}: {problems:?}");

@@ -3,12 +3,15 @@
 //! `-o` overrides the environment, which overrides the file. An unknown or unused key causes a warning; a key that asks for protection that
 //! klamm cannot provide is an error. Topic and group settings are interpreted by the core.
 
-mod encoding;
+pub(crate) mod encoding;
 pub mod given;
+pub(crate) mod jaas;
 pub mod judge;
 pub mod listeners;
 pub mod properties;
+pub(crate) mod protocol;
 mod providers;
+pub(crate) mod scope;
 pub mod secrets;
 mod take;
 
@@ -16,9 +19,10 @@ use crate::identity;
 use crate::net::Sockets;
 use given::Given;
 pub use klamm_core::config::broker::Durability;
-use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties, Roles, Valid, broker, connections, known, quorum};
+use klamm_core::config::{BrokerConfig, Endpoint, Kind, LogDir, Properties, Roles, Valid, broker, connections, known, quorum};
 use klamm_core::id::{BrokerId, DirId, Uuid};
 use listeners::Listeners;
+use protocol::Protocol;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use take::Taker;
@@ -84,7 +88,7 @@ impl Config {
         let Listeners { clients, controllers, advertised, advertised_controllers, inter_broker } = &self.listeners;
         let mut told = |bound: &[listeners::Endpoint], advertised: &[listeners::Endpoint]| {
             let named = |endpoint: &listeners::Endpoint| advertised.iter().find(|told| told.name == endpoint.name).cloned();
-            bound.iter().zip(ports.by_ref()).map(|(e, port)| told(&named(e).unwrap_or(e.clone()), *port)).collect()
+            bound.iter().zip(ports.by_ref()).map(|(e, port)| told(&self.given, &named(e).unwrap_or(e.clone()), *port)).collect()
         };
         let (endpoints, controllers) = (told(clients, advertised), told(controllers, advertised_controllers));
         let names = clients.iter().map(|endpoint| &endpoint.name);
@@ -94,31 +98,38 @@ impl Config {
         Ok(BrokerConfig { controllers, unadvertised, inter_broker: inter_broker.clone(), ..config })
     }
 
-    /// The properties that the core gets. Unknown keys and security keys stay here: their values may be secrets.
+    /// The properties that the core gets. It learns which passwords are set, but not their values. Unknown keys may be secrets too.
     fn core_properties(&self) -> Properties {
         // Metadata responses tell these to every client anyway.
         const PUBLISHED: [&str; 4] = ["advertised.listeners", "broker.id", "broker.rack", "node.id"];
-        let known = || self.given.iter().filter(|(key, _)| known::class(key).is_some_and(|class| class != known::Class::Refused));
+        let known = || {
+            let set = self.given.iter().filter(|(key, value)| !judge::is_inactive(&self.given, key, value));
+            set.filter(|(key, _)| known::class(key).is_some_and(|class| class != known::Class::Refused))
+        };
+        let is_password = |key| broker::key(known::without_listener(key)).is_some_and(|key| key.kind == Kind::Password);
         let hidden = known().filter(|(key, value)| self.given.is_hidden(key, value) && !PUBLISHED.contains(key));
         let hidden: Vec<&str> = hidden.map(|(key, _)| key).collect();
         let hidden = (!hidden.is_empty()).then(|| (broker::HIDDEN_PROPERTIES.to_owned(), hidden.join(",")));
-        known().map(|(key, value)| (key.to_owned(), value.to_owned())).chain(hidden).collect()
+        known()
+            .map(|(key, value)| (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned()))
+            .chain(hidden)
+            .collect()
     }
 
     /// Where the quorum is told to dial this node.
     #[must_use]
     pub fn controllers(&self) -> Vec<Endpoint> {
-        self.listeners.advertised_controllers.iter().map(|endpoint| told(endpoint, endpoint.port)).collect()
+        self.listeners.advertised_controllers.iter().map(|endpoint| told(&self.given, endpoint, endpoint.port)).collect()
     }
 }
 
 /// What others are told of a listener that is bound to `port`.
-fn told(endpoint: &listeners::Endpoint, port: u16) -> Endpoint {
+fn told(given: &Given, endpoint: &listeners::Endpoint, port: u16) -> Endpoint {
     Endpoint {
         name: endpoint.name.clone(),
         host: if endpoint.host.is_empty() { identity::host_name() } else { endpoint.host.clone() },
         port: if endpoint.port == 0 { port } else { endpoint.port },
-        security: 0,
+        security: Protocol::of_listener(given, &endpoint.name) as i16,
     }
 }
 
@@ -162,6 +173,15 @@ fn check_and_take(mut given: Given, is_strict: bool) -> Result<Loaded, Vec<Strin
     Ok(Loaded { config: Config { given, ..config }, warnings })
 }
 
+/// Reads a client's properties file and resolves its config providers.
+pub(crate) fn read_client(path: &Path) -> Result<Given, String> {
+    let (mut given, mut problems) = (Given::default(), Vec::new());
+    given.read(path, "")?;
+    let unresolved = providers::resolve_keys(&mut given, |_, key| known::is_tls_or_sasl(key), &mut problems);
+    problems.into_iter().chain(unresolved).next().map_or(Ok(()), |problem| Err(secrets::one_line(&problem)))?;
+    Ok(given)
+}
+
 /// Rewrites the other spellings that Kafka accepts to those of core's table.
 fn respell(given: &mut Given) {
     const ASSIGNORS: &str = "org.apache.kafka.coordinator.group.assignor.";
@@ -174,7 +194,7 @@ fn respell(given: &mut Given) {
 /// Every key that klamm acts upon has a type and a range in core's table.
 fn check_values(given: &Given, problems: &mut Vec<String>) {
     for (name, value) in given.iter() {
-        let Some(key) = broker::key(name) else { continue };
+        let Some(key) = broker::key(name).filter(|_| !judge::is_inactive(given, name, value)) else { continue };
         let Err(wrong) = key.parse(value) else { continue };
         // Kafka's words begin with the value and the name, which the citation has said.
         let why = wrong.rsplit_once(&format!(" for configuration {name}: ")).map_or(wrong.as_str(), |(_, why)| why);
@@ -369,10 +389,7 @@ mod tests {
 
     #[test]
     fn silence_never_weakens_security() {
-        assert!(
-            problem(&["authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"])
-                .contains("every client may do everything")
-        );
+        assert!(problem(&["authorizer.class.name=com.example.Authorizer"]).contains("cannot load this class"));
         assert!(problem(&["log.durability=page-cache", "log.flush.interval.messages=1"]).contains("log.durability=fsync"));
         assert!(load(&["log.flush.interval.messages=1"]).is_ok());
     }

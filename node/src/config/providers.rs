@@ -4,7 +4,8 @@
 //! so a password that it has no use for is never read.
 
 use super::given::Given;
-use super::{encoding, judge, properties};
+use super::{encoding, judge, properties, secrets};
+use klamm_core::config::known;
 use regex::Regex;
 use std::env::VarError;
 use std::io;
@@ -17,15 +18,25 @@ const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
 /// Resolves the variables in `given`. A failing provider adds to `problems`. A variable without a value stays as written, as in Kafka;
 /// the returned warnings name those.
 pub(super) fn resolve(given: &mut Given, problems: &mut Vec<String>) -> Vec<String> {
-    let with_variables = given.iter().filter(|(key, value)| value.contains("${") && judge::is_needed(key) && *key != PROVIDERS);
+    // The listeners decide which TLS and SASL settings are needed.
+    let mut warnings = resolve_keys(given, |_, key| judge::is_needed(key) && !known::is_tls_or_sasl(key), problems);
+    let is_active = |given: &Given, key: &str| judge::is_needed(key) && known::is_tls_or_sasl(key) && judge::has_listener_for(given, key);
+    warnings.extend(resolve_keys(given, is_active, problems));
+    warnings
+}
+
+/// Like `resolve`, for the keys that `is_needed` selects.
+pub(super) fn resolve_keys(given: &mut Given, is_needed: impl Fn(&Given, &str) -> bool, problems: &mut Vec<String>) -> Vec<String> {
+    let with_variables = given.iter().filter(|(key, value)| value.contains("${") && is_needed(given, key) && *key != PROVIDERS);
     let with_variables: Vec<(String, String)> = with_variables.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let mut warnings = Vec::new();
     for (key, written) in with_variables {
         let mut unresolved = Vec::new();
         let resolved = substitute(given, &written, &mut unresolved);
         let cited = given.cite(&key);
-        // A literal `${...}` as a directory name would put the data in an unintended directory.
-        let notes = if key.ends_with(".dir") || key.ends_with(".dirs") { &mut *problems } else { &mut warnings };
+        // A literal `${...}` as a directory name would put the data in an unintended directory. As a password, it could be guessed.
+        let notes =
+            if key.ends_with(".dir") || key.ends_with(".dirs") || secrets::is_secret(&key, "") { &mut *problems } else { &mut warnings };
         notes.extend(unresolved.iter().map(|why| format!("{cited}: unresolved variable: {why}")));
         match resolved {
             Ok(value) if value == written => {}

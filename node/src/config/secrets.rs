@@ -1,6 +1,7 @@
 //! Decides which of the operator's text may appear in a message.
 
 use klamm_core::config::known::{self, Class};
+use klamm_core::config::{Key, broker};
 
 /// Printed in place of a secret, as in Kafka.
 pub(super) const HIDDEN: &str = "[hidden]";
@@ -17,8 +18,10 @@ pub fn is_secret(key: &str, value: &str) -> bool {
     });
     has_assignment
         || match known::class(key) {
-            Some(Class::Used | Class::Ignored) => false,
-            Some(Class::Refused) => !super::judge::asks_for_protection(key),
+            // A URL may have a login or a token in it.
+            Some(Class::Used) => key.ends_with(".url") || broker::key(known::without_listener(key)).is_some_and(Key::is_sensitive),
+            Some(Class::Ignored) => false,
+            Some(Class::Refused) => !key.ends_with(".class") && !super::judge::asks_for_protection(key),
             None => !(key.starts_with("config.providers.") && key.ends_with(".class")),
         }
 }
@@ -43,6 +46,6 @@ pub(super) fn redact(message: &str, secret: &str) -> String {
 }
 
 /// Escapes control characters, so that a message stays on one line.
-pub(super) fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
 }

@@ -58,6 +58,8 @@ pub(super) struct Flow {
     moved: AtomicU64,
     expensive_for: AtomicU32,
     is_node: AtomicBool,
+    is_authenticated: AtomicBool,
+    is_bare: AtomicBool,
 }
 
 impl Flow {
@@ -72,6 +74,8 @@ impl Flow {
             moved: AtomicU64::new(0),
             expensive_for: AtomicU32::new(0),
             is_node: AtomicBool::new(false),
+            is_authenticated: AtomicBool::new(false),
+            is_bare: AtomicBool::new(false),
         }
     }
 
@@ -159,6 +163,24 @@ impl Flow {
 
     pub(super) fn set_node(&self, is_node: bool) {
         self.is_node.store(is_node, Ordering::Relaxed);
+    }
+
+    /// Whether a SASL login has succeeded.
+    pub(super) fn is_authenticated(&self) -> bool {
+        self.is_authenticated.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_authenticated(&self) {
+        self.is_authenticated.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the request in progress was a SASL message without a Kafka header, whose response has none either.
+    pub(super) fn is_bare(&self) -> bool {
+        self.is_bare.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_bare(&self, is_bare: bool) {
+        self.is_bare.store(is_bare, Ordering::Relaxed);
     }
 
     /// Bytes went in or out.

@@ -5,6 +5,7 @@
 
 mod budget;
 mod flow;
+mod login;
 mod receive;
 mod respond;
 mod send;
@@ -18,6 +19,7 @@ use crate::meter::Meter;
 use crate::net::{Reader, Sendable, Writer};
 use crate::offload::{INLINE_WORK, Lane, Offload, SHORT_WORK};
 use crate::pool::Pool;
+use crate::security::Listener;
 use crate::store::Files;
 pub(crate) use budget::Budget;
 use budget::{Announced, ORDINARY_BYTES_MAX};
@@ -104,13 +106,15 @@ impl From<std::io::Error> for End {
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name, reader: Reader, writer: Writer) {
+pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name, security: &Listener, reader: Reader, writer: Writer) {
+    let Some((reader, writer, user)) = security.accept(reader, writer, name.peer.ip()).await else { return };
+    let login_bytes_max = security.sasl.as_ref().map(|sasl| sasl.frame_bytes_max.min(shared.frame_bytes_max));
     let (out, answers) = mpsc::unbounded_channel();
     // The driver alone keeps the channel open: when it lets go, the last answers leave and the connection ends.
     let aside = out.downgrade();
     let Name { conn, listener, peer } = name;
     let (checks, to_check) = mpsc::unbounded_channel();
-    if shared.events.send(Event::Opened { conn, listener, peer, link: Link::new(out, checks) }).await.is_err() {
+    if shared.events.send(Event::Opened { conn, listener, peer, user, link: Link::new(out, checks) }).await.is_err() {
         return;
     }
     debug!(%conn, %peer, "connected");
@@ -119,7 +123,7 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
     let end = tokio::select! {
         biased;
         end = respond(shared, &flow, Sender::new(writer, shared.files.clone(), Arc::clone(&shared.cold)), answers) => end,
-        end = ask(shared, &flow, conn, Frames::new(reader, flow.moves(), shared.pool.clone()), &aside) => end,
+        end = ask(shared, &flow, conn, Frames::new(reader, flow.moves(), shared.pool.clone()), &aside, login_bytes_max) => end,
         end = run_checks(shared, &flow, conn, to_check) => end,
         end = watch(shared, &flow) => end,
     };
@@ -131,9 +135,21 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
     drop(shared.events.send(Event::Input(Input::Closed { conn })).await);
 }
 
-/// The reading half: hands on requests in the order of their bytes.
-async fn ask<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut frames: Frames<'_>, aside: &mpsc::WeakUnboundedSender<Out>) -> End {
+/// The reading half: hands on requests in the order of their bytes. A SASL listener has a `login_bytes_max`.
+async fn ask<F: Fs>(
+    shared: &Shared<F>,
+    flow: &Flow,
+    conn: ConnId,
+    mut frames: Frames<'_>,
+    aside: &mpsc::WeakUnboundedSender<Out>,
+    login_bytes_max: Option<usize>,
+) -> End {
     let mut reading = Reading { shared, flow, conn, aside, work: 0, is_unacknowledged: false };
+    if let Some(bytes_max) = login_bytes_max
+        && let Err(end) = Box::pin(reading.log_in(&mut frames, bytes_max)).await
+    {
+        return end;
+    }
     loop {
         let handed_on = match receive(shared, flow, &mut frames).await {
             Ok(Some(received)) => reading.hand_on(received).await,
@@ -204,7 +220,7 @@ impl<F: Fs> Reading<'_, F> {
             Ok((header, Decoded::Other(body))) => {
                 let admission = self.admit(&announced).await;
                 flow.begin(place, Arrived { api, key: api_number(header.api, header.version), at, charge: Some(charge) });
-                Event::Request { input: Input::Request { conn, header, body, batches: Vec::new() }, admission }
+                Event::Request { conn, input: Input::Request { conn, header, body, batches: Vec::new() }, admission }
             }
             Err(Refused::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
                 drop((place, charge));

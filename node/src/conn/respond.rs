@@ -108,6 +108,10 @@ impl Outbox {
         }
         for out in taken.drain(..) {
             match out {
+                Out::Reply { body, .. } if flow.is_bare() => {
+                    self.chunks.extend(super::login::unwrap(&body).map(Chunk::Bytes));
+                    self.requests += 1;
+                }
                 Out::Reply { correlation, version, body } => {
                     let key = api_number(body.api(), version);
                     let encode = move || (encode_response(correlation, version, &body), records_in_memory(&body));
@@ -131,6 +135,7 @@ impl Outbox {
                     self.chunks.push_back(Chunk::Bytes(frame));
                     self.requests += 1;
                 }
+                Out::Authenticated => flow.set_authenticated(),
                 Out::Mute { muted } => flow.mute(muted),
                 Out::Close { why } => self.close = Some(End::quiet(why)),
             }

@@ -12,6 +12,9 @@ use tokio::time::Instant;
 
 /// The maximum number of addresses with an outstanding warning about too many connections.
 const WARNED_MAX: usize = 100;
+/// The number of addresses with a connection quota from which those that are not in debt are forgotten.
+const RATED_MIN: usize = 1024;
+const SECOND: Duration = Duration::from_secs(1);
 
 /// Admits connections within the limits.
 #[derive(Debug)]
@@ -32,6 +35,12 @@ struct Open {
     overrides: BTreeMap<IpAddr, usize>,
     /// When the connections accepted so far would all have been accepted at exactly the creation rate.
     rate_paid_until: Option<Instant>,
+    /// The `connection_creation_rate` quotas; `None` is the default.
+    address_rates: BTreeMap<Option<IpAddr>, f64>,
+    /// Like `rate_paid_until`, for the addresses that have a quota.
+    address_paid_until: BTreeMap<IpAddr, Instant>,
+    /// The size at which that map is pruned next.
+    prune_at: usize,
     /// The warning about the total limit was logged. Reset at half the limit, so that a count near the limit does not flood the log.
     is_warned: bool,
     /// The same for the per-address limits.
@@ -74,6 +83,9 @@ impl Limiter {
             limits: Limits::NONE,
             overrides: BTreeMap::new(),
             rate_paid_until: None,
+            address_rates: BTreeMap::new(),
+            address_paid_until: BTreeMap::new(),
+            prune_at: RATED_MIN,
             is_warned: false,
             warned: BTreeSet::new(),
         };
@@ -94,6 +106,10 @@ impl Limiter {
         self.open().overrides = overrides;
     }
 
+    pub(crate) fn set_address_rates(&self, rates: BTreeMap<Option<IpAddr>, f64>) {
+        self.open().address_rates = rates;
+    }
+
     /// An id that no other connection of this node has.
     pub(crate) fn next_id(&self) -> ConnId {
         ConnId(self.next.fetch_add(1, Ordering::Relaxed))
@@ -105,12 +121,27 @@ impl Limiter {
 
     /// Counts a new connection against `max.connection.creation.rate`, and returns how long it must wait. A second's worth may come at once.
     pub(crate) fn throttle(&self, listener: ListenerId, now: Instant) -> Duration {
-        const SECOND: Duration = Duration::from_secs(1);
         let mut open = self.open();
         let Some(rate) = open.limits.per_second.filter(|_| self.protected != Some(listener)) else { return Duration::ZERO };
         let paid_until = open.rate_paid_until.map_or(now, |until| until.max(now)) + SECOND / rate.max(1);
         open.rate_paid_until = Some(paid_until);
         paid_until.duration_since(now).saturating_sub(SECOND)
+    }
+
+    /// Like `throttle`, for the quota of an address (KIP-612). `None` if it would have to wait more than a second, and is to be closed.
+    pub(crate) fn throttle_address(&self, listener: ListenerId, ip: IpAddr, now: Instant) -> Option<Duration> {
+        let mut open = self.open();
+        let rate = open.address_rates.get(&Some(ip)).or(open.address_rates.get(&None)).filter(|_| self.protected != Some(listener));
+        let Some(rate) = rate else { return Some(Duration::ZERO) };
+        let interval = Duration::try_from_secs_f64(rate.recip()).ok()?;
+        let debt = open.address_paid_until.get(&ip).map_or(Duration::ZERO, |until| until.duration_since(now)).saturating_add(interval);
+        let delay = Some(debt.saturating_sub(SECOND)).filter(|delay| *delay <= SECOND)?;
+        open.address_paid_until.insert(ip, now + debt);
+        if open.address_paid_until.len() >= open.prune_at {
+            open.address_paid_until.retain(|_, until| *until > now);
+            open.prune_at = RATED_MIN.max(2 * open.address_paid_until.len());
+        }
+        Some(delay)
     }
 
     pub(crate) fn enter(&self, listener: ListenerId, ip: IpAddr) -> Result<Admitted<'_>, Refusal> {
@@ -220,5 +251,15 @@ mod tests {
         let limiter = limited(10, 0, None);
         let news = (0..200).filter(|n| limiter.enter(ListenerId(0), IpAddr::from([10, 0, 0, *n])).is_err_and(|refusal| refusal.is_first));
         assert_eq!(news.count(), WARNED_MAX);
+    }
+
+    #[test]
+    fn an_address_over_its_quota_is_delayed_and_then_rejected() {
+        let (limiter, now) = (Limiter::new(None), Instant::now());
+        let [limited, blocked, other] = [1, 2, 3].map(|host| IpAddr::from([10, 0, 0, host]));
+        limiter.set_address_rates([(Some(limited), 2.0), (Some(blocked), 0.0)].into());
+        let delay_ms = |ip, at| limiter.throttle_address(ListenerId(0), ip, at).map(|delay| delay.as_millis());
+        assert_eq!([(); 5].map(|()| delay_ms(limited, now)), [Some(0), Some(0), Some(500), Some(1000), None]);
+        assert_eq!((delay_ms(blocked, now), delay_ms(other, now), delay_ms(limited, now + 2 * SECOND)), (None, Some(0), Some(0)));
     }
 }

@@ -1,7 +1,7 @@
 //! Outgoing HTTP and HTTPS requests. Errors name only the scheme, host and port of a URL: its login, path and query may be secrets.
 
-use super::tls::Trust;
 use super::{Method, StatusCode};
+use crate::tls::Trust;
 use reqwest::Url;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
@@ -10,6 +10,9 @@ use std::error::Error;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The largest response body that is read.
+const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// A request.
 #[derive(Debug)]
@@ -42,7 +45,10 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(trust: Trust) -> Result<Self, String> {
-        let tls = Arc::new(trust).client_config();
+        Self::with_tls(&Arc::new(trust).client_config())
+    }
+
+    pub(crate) fn with_tls(tls: &rustls::ClientConfig) -> Result<Self, String> {
         let builder = || {
             let builder = reqwest::Client::builder().tls_backend_preconfigured(tls.clone());
             builder.user_agent(concat!("klamm/", env!("CARGO_PKG_VERSION"))).redirect(Policy::none()).pool_max_idle_per_host(0)
@@ -52,6 +58,23 @@ impl Client {
     }
 
     pub(crate) async fn send(&self, question: Question<'_>, wait: Duration) -> Result<StatusCode, String> {
+        self.request(question, wait).await.map(|response| response.status())
+    }
+
+    /// Like `send`, and reads the response body.
+    pub(crate) async fn fetch(&self, question: Question<'_>, wait: Duration) -> Result<(StatusCode, String), String> {
+        let target = origin(question.url);
+        let (mut response, mut body) = (self.request(question, wait).await?, Vec::new());
+        while let Some(chunk) = response.chunk().await.map_err(|e| format!("{target}: {}", cause(e)))? {
+            body.extend(chunk);
+            if body.len() > BODY_BYTES_MAX {
+                return Err(format!("{target}: the response is larger than {BODY_BYTES_MAX} bytes"));
+            }
+        }
+        Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
+    }
+
+    async fn request(&self, question: Question<'_>, wait: Duration) -> Result<reqwest::Response, String> {
         let url = Url::parse(question.url).map_err(|e| format!("invalid URL: {e}"))?;
         let target = origin(question.url);
         if has_login(question.url) && is_exposed(question.url) {
@@ -60,7 +83,7 @@ impl Client {
         let client = if is_loopback(&url) { &self.loopback } else { &self.remote };
         let request = client.request(question.method.clone(), url).headers(header_map(question.headers)?).body(question.body);
         match request.timeout(wait).send().await {
-            Ok(response) => Ok(response.status()),
+            Ok(response) => Ok(response),
             Err(e) if e.is_timeout() => Err(format!("{target}: no response within {} s", wait.as_secs())),
             Err(e) => Err(format!("{target}: {}", cause(e))),
         }

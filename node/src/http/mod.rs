@@ -4,28 +4,31 @@
 
 pub mod client;
 pub mod metrics;
-pub(crate) mod tls;
+pub(crate) mod protection;
 
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, Extension};
 use axum::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE};
 use axum::http::{HeaderValue, Uri};
-use axum::middleware::map_response;
+use axum::middleware::{Next, from_fn, map_response};
 use axum::response::{IntoResponse, Response};
 use hyper::server::conn::http1;
-use hyper::service::Service as _;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 pub use hyper::{Method, StatusCode};
+pub use protection::Protection;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Connections at once; who comes later waits to be accepted.
@@ -113,33 +116,54 @@ pub trait Site: Send + Sync + 'static {
 
 /// Serves `site` for ever. Unlike `axum::serve`, this limits the number of connections and how long each may stay open.
 pub async fn serve(listener: TcpListener, site: Arc<impl Site>) {
+    serve_protected(listener, site, Protection::default()).await;
+}
+
+/// Like [`serve`], with TLS or logins.
+pub async fn serve_protected(listener: TcpListener, site: Arc<impl Site>, protection: Protection) {
     let origin = site.allowed_origin().and_then(|origin| HeaderValue::try_from(origin).ok());
     let allow_origin = map_response(move |mut response: Response| {
         response.headers_mut().extend(origin.clone().map(|origin| (ACCESS_CONTROL_ALLOW_ORIGIN, origin)));
         async { response }
     });
-    let router = site.router().layer(DefaultBodyLimit::max(BODY_BYTES_MAX)).layer(allow_origin);
+    let guard = protection.clone();
+    let require_login = from_fn(move |Extension(ip): Extension<IpAddr>, request: axum::extract::Request, next: Next| {
+        let refusal = guard.refusal(&request, ip);
+        async move { if let Some(refusal) = refusal { refusal.await } else { next.run(request).await } }
+    });
+    let router = site.router().layer(DefaultBodyLimit::max(BODY_BYTES_MAX)).layer(require_login).layer(allow_origin);
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let slot = slots.clone().acquire_owned().await.expect("it is never closed");
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, ip) = match listener.accept().await {
+            Ok((stream, peer)) => (stream, peer.ip()),
             Err(e) => {
                 warn!("cannot accept an HTTP connection: {e}");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
-        let router = router.clone();
+        let (router, protection) = (router.clone(), protection.clone());
         tokio::spawn(async move {
-            connection(stream, router).await;
+            match protection.tls() {
+                None => connection(stream, ip, router).await,
+                Some(tls) => {
+                    if let Some(stream) = protection.handshake(tls, stream, ip).await {
+                        connection(stream, ip, router).await;
+                    }
+                }
+            }
             drop(slot);
         });
     }
 }
 
-async fn connection(stream: tokio::net::TcpStream, router: Router) {
-    let service = TowerToHyperService::new(router);
+async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, ip: IpAddr, router: Router) {
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: hyper::Request<_>| {
+        request.extensions_mut().insert(ip);
+        router.call(request)
+    });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_MAX).max_buf_size(HEAD_BYTES_MAX);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));

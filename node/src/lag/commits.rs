@@ -1,6 +1,6 @@
 //! Tails `__consumer_offsets` to get each offset commit with its timestamp.
 
-use crate::client::Client;
+use crate::client::{Client, Connector};
 use crate::clock::Clock;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::consumer::{Command, Config, Consumer, Event, Isolation, Reset, Target};
@@ -32,13 +32,13 @@ pub(super) struct Commits {
 
 impl Commits {
     /// Reads all `partitions` of the topic from their beginning, which the cleaner keeps small: who commits rarely is there with the time at which he did.
-    pub(super) fn new(servers: Vec<Address>, partitions: usize, clock: Clock) -> Self {
+    pub(super) fn new(servers: Vec<Address>, connector: Connector, partitions: usize, clock: Clock) -> Self {
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).expect("the system gives random bytes");
         let common = Common { client_id: "klamm-lag".to_owned(), ..Common::new(servers) };
         // The offsets of an aborted transaction were never the group's.
         let config = Config { reset: Reset::Earliest, isolation: Isolation::ReadCommitted, ..Config::new(common) };
-        let mut client = Client::new(Consumer::new(config, u64::from_le_bytes(seed)), clock, "klamm-lag");
+        let mut client = Client::with_connector(Consumer::new(config, u64::from_le_bytes(seed)), clock, "klamm-lag", connector);
         let parts: BTreeSet<_> = (0_i32..).take(partitions).map(|n| TopicPartition::new(OFFSETS_TOPIC, n)).collect();
         client.tell(Command::Assign { parts: parts.clone() });
         parts.into_iter().for_each(|part| client.tell(Command::Seek { part, to: Target::Earliest }));

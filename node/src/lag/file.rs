@@ -1,13 +1,15 @@
 //! Reads Burrow's configuration file.
 //!
-//! Keys that have no effect here, and unknown ones, are accepted with a warning. Protection that klamm cannot give (TLS and SASL towards
-//! brokers, TLS on the HTTP port) is an error.
+//! Keys that have no effect here, and unknown ones, are accepted with a warning.
 
 use super::config::{Config, Groups, OFFSET_REFRESH, Watched};
 use super::notifier::{self, Security};
 use super::section::{Context, Section};
+use super::security::Secured;
 use super::watch::{Monitor, Watcher, monitor_with};
+use crate::client::Connector;
 use crate::clock::Clock;
+use crate::http::Protection;
 use klamm_core::client::io::Address;
 use klamm_core::lag::Settings;
 use serde_json::{Value, json};
@@ -16,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use toml::Table;
 
-/// The default address: loopback only, because the port has no authentication.
+/// The default address: loopback only, because by default the port has no authentication.
 const ADDRESS: &str = "127.0.0.1:8000";
 /// The largest window: more would only cost memory.
 const INTERVALS_MAX: usize = 1000;
@@ -35,13 +37,24 @@ pub(super) struct Details {
     /// As `/v3/config/consumer/NAME` shows them.
     pub(super) consumers: BTreeMap<String, Value>,
     pub(super) notifiers: BTreeMap<String, Security>,
+    /// How to connect to each cluster.
+    pub(super) connectors: BTreeMap<String, Connector>,
+    /// How to read the commits of a cluster whose `[consumer.NAME]` has a secured profile of its own.
+    pub(super) commit_connectors: BTreeMap<String, Connector>,
+    pub(super) protections: BTreeMap<String, Protection>,
 }
 
 /// The `[client-profile.NAME]` sections by lowercase name.
-struct Profiles(BTreeMap<String, Profile>);
+struct Profiles {
+    profiles: BTreeMap<String, Profile>,
+    secured: Secured,
+}
 
 struct Profile {
-    is_secured: bool,
+    /// The names of its `[tls.NAME]` and `[sasl.NAME]`.
+    tls: Option<String>,
+    sasl: Option<String>,
+    has_iam: bool,
     shown: Value,
 }
 
@@ -81,6 +94,12 @@ impl ConfigFile {
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// What guards the port that has this name in [`Config::listen`].
+    #[must_use]
+    pub fn protection(&self, listener: &str) -> Protection {
+        self.details.protections.get(listener).cloned().unwrap_or_default()
     }
 
     /// Unknown keys and sections that are skipped, one line each.
@@ -123,19 +142,21 @@ fn read_sections(mut file: Section<'_>) -> Result<(Config, Details), String> {
         return Err(general.error("`access-control-allow-origin` has a control character"));
     }
     general.finish()?;
-    file.ignore(&["logging", "zookeeper", "tls", "sasl", "iam"]);
+    file.ignore(&["logging", "zookeeper", "iam"]);
 
     let mut details = Details::default();
     let profiles = Profiles::read(&mut file)?;
     let mut clusters = BTreeMap::new();
     for (name, section) in file.modules("cluster")? {
-        clusters.insert(name, read_cluster(section, &profiles)?);
+        let (watched, connector) = read_cluster(section, &profiles)?;
+        details.connectors.insert(name.clone(), connector);
+        clusters.insert(name, watched);
     }
     if clusters.is_empty() {
         return Err("no cluster is configured; add `[cluster.NAME]` with `servers = [\"HOST:9092\"]`".to_owned());
     }
     for (name, section) in file.modules("consumer")? {
-        details.consumers.insert(name, read_consumer(section, &profiles, &mut clusters)?);
+        details.consumers.insert(name, read_consumer(section, &profiles, &mut clusters, &mut details.commit_connectors)?);
     }
     let (settings, folder) = read_settings(&mut file, &mut clusters)?;
     let mut hooks = Vec::new();
@@ -145,7 +166,7 @@ fn read_sections(mut file: Section<'_>) -> Result<(Config, Details), String> {
             details.notifiers.insert(name, security);
         }
     }
-    let listen = read_listeners(&mut file)?;
+    let listen = read_listeners(&mut file, &profiles.secured, &mut details.protections)?;
     file.finish()?;
     Ok((Config { clusters, settings, listen, allowed_origin, folder, hooks, ignored: Vec::new() }, details))
 }
@@ -154,24 +175,32 @@ impl Profiles {
     fn read(file: &mut Section<'_>) -> Result<Self, String> {
         let mut profiles = BTreeMap::new();
         for (name, mut section) in file.modules("client-profile")? {
-            section.note_ignored("");
-            let is_secured = [section.text("tls")?, section.text("sasl")?, section.text("iam")?].iter().any(Option::is_some);
+            let (tls, sasl, has_iam) = (section.text("tls")?, section.text("sasl")?, section.text("iam")?.is_some());
+            if tls.is_none() && sasl.is_none() {
+                section.note_ignored("");
+            }
             let (id, version) = (section.text("client-id")?.unwrap_or_default(), section.text("kafka-version")?.unwrap_or_default());
             section.ignore(&["dial-timeout", "read-timeout"]);
             section.finish()?;
-            profiles.insert(name.to_lowercase(), Profile { is_secured, shown: Self::show(&name, &id, &version) });
+            profiles.insert(name.to_lowercase(), Profile { tls, sasl, has_iam, shown: Self::show(&name, &id, &version) });
         }
-        Ok(Self(profiles))
+        Ok(Self { profiles, secured: Secured::read(file)? })
     }
 
-    /// Checks the profile that a section names, and returns it as `/v3/config` shows it.
-    fn take(&self, section: &mut Section<'_>) -> Result<Value, String> {
-        let Some(name) = section.text("client-profile")? else { return Ok(Self::show("", "", "")) };
-        let profile = self.0.get(&name.to_lowercase()).ok_or_else(|| section.error(format!("there is no client-profile `{name}`")))?;
-        if profile.is_secured {
-            return Err(section.error(format!("client-profile `{name}`: TLS and SASL connections to brokers are not supported")));
+    /// Loads the profile that a section names, and returns it as `/v3/config` shows it too.
+    fn take(&self, section: &mut Section<'_>) -> Result<(Connector, Value), String> {
+        let Some(name) = section.text("client-profile")? else { return Ok((Connector::default(), Self::show("", "", ""))) };
+        let profile =
+            self.profiles.get(&name.to_lowercase()).ok_or_else(|| section.error(format!("there is no client-profile `{name}`")))?;
+        let error = |why: String| section.error(format!("client-profile `{name}`: {why}"));
+        if profile.has_iam {
+            return Err(error("AWS IAM is not supported".to_owned()));
         }
-        Ok(profile.shown.clone())
+        let (tls, shown_tls) = profile.tls.as_ref().map(|name| self.secured.tls(name, false)).transpose().map_err(error)?.unzip();
+        let (credentials, shown_sasl) = profile.sasl.as_ref().map(|name| self.secured.sasl(name)).transpose().map_err(error)?.unzip();
+        let mut shown = profile.shown.clone();
+        (shown["tls"], shown["sasl"]) = (shown_tls.into(), shown_sasl.into());
+        Ok((Connector::new(tls, credentials), shown))
     }
 
     fn show(name: &str, client_id: &str, kafka_version: &str) -> Value {
@@ -179,9 +208,9 @@ impl Profiles {
     }
 }
 
-fn read_cluster(mut section: Section<'_>, profiles: &Profiles) -> Result<Watched, String> {
+fn read_cluster(mut section: Section<'_>, profiles: &Profiles) -> Result<(Watched, Connector), String> {
     expect_class(&mut section, "kafka")?;
-    profiles.take(&mut section)?;
+    let (connector, _) = profiles.take(&mut section)?;
     let servers = section.list("servers")?.iter().map(|server| address(server)).collect::<Result<Vec<_>, _>>();
     let servers = servers.map_err(|why| section.error(why))?;
     if servers.is_empty() {
@@ -193,16 +222,25 @@ fn read_cluster(mut section: Section<'_>, profiles: &Profiles) -> Result<Watched
     }
     section.ignore(&["topic-refresh", "groups-reaper-refresh"]);
     section.finish()?;
-    Ok(Watched { servers, offset_refresh, groups: Groups::default() })
+    Ok((Watched { servers, offset_refresh, groups: Groups::default() }, connector))
 }
 
 /// Adds the section's groups to those that its cluster watches, and returns the section as `/v3/config` shows it.
-fn read_consumer(mut section: Section<'_>, profiles: &Profiles, clusters: &mut BTreeMap<String, Watched>) -> Result<Value, String> {
+fn read_consumer(
+    mut section: Section<'_>,
+    profiles: &Profiles,
+    clusters: &mut BTreeMap<String, Watched>,
+    connectors: &mut BTreeMap<String, Connector>,
+) -> Result<Value, String> {
     let class = section.text("class-name")?.unwrap_or_else(|| "kafka".to_owned());
     let cluster = section.text("cluster")?.ok_or_else(|| section.error("`cluster` is missing"))?;
     let name = cluster_named(clusters, &cluster).ok_or_else(|| section.error(format!("there is no cluster `{cluster}`")))?.to_owned();
     let groups = Groups::read(&mut section)?;
     let servers = section.list("servers")?;
+    let (connector, profile) = profiles.take(&mut section)?;
+    if !connector.is_plaintext() {
+        connectors.insert(name.clone(), connector);
+    }
     let shown = json!({
         "class-name": class,
         "cluster": name,
@@ -210,7 +248,7 @@ fn read_consumer(mut section: Section<'_>, profiles: &Profiles, clusters: &mut B
         "group-allowlist": groups.allowlist(),
         "zookeeper-path": section.text("zookeeper-path")?.unwrap_or_default(),
         "zookeeper-timeout": section.seconds("zookeeper-timeout")?.unwrap_or_default().as_secs(),
-        "client-profile": profiles.take(&mut section)?,
+        "client-profile": profile,
         "offsets-topic": "__consumer_offsets",
         "start-latest": false,
     });
@@ -258,12 +296,20 @@ fn read_settings(file: &mut Section<'_>, clusters: &mut BTreeMap<String, Watched
     Ok((settings, folder))
 }
 
-fn read_listeners(file: &mut Section<'_>) -> Result<BTreeMap<String, String>, String> {
+fn read_listeners(
+    file: &mut Section<'_>,
+    secured: &Secured,
+    protections: &mut BTreeMap<String, Protection>,
+) -> Result<BTreeMap<String, String>, String> {
     let mut listen = BTreeMap::new();
     for (name, mut section) in file.modules("httpserver")? {
-        if section.text("tls")?.is_some() {
-            return Err(section.error("TLS is not supported on the HTTP port; terminate it in a proxy"));
-        }
+        let tls = section.text("tls")?.map(|name| secured.tls(&name, true)).transpose().map_err(|why| section.error(why))?;
+        let login = match (section.text("username")?, section.text("password")?) {
+            (Some(user), Some(password)) => Some(format!("{user}:{password}")),
+            (None, None) => None,
+            _ => return Err(section.error("`username` and `password` must be set together")),
+        };
+        protections.insert(name.clone(), Protection::new(tls.map(|(tls, _)| tls), login.as_deref().as_slice()));
         let address = section.text("address")?.unwrap_or_else(|| ADDRESS.to_owned());
         // In Go, an address without a host means all interfaces.
         listen.insert(name, if address.starts_with(':') { format!("0.0.0.0{address}") } else { address });

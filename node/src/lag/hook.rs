@@ -7,7 +7,7 @@ use super::template::{Rendered, Template};
 use super::watch::Monitor;
 use crate::http::Method;
 use crate::http::client::{Client, Question, origin};
-use crate::http::tls::Trust;
+use crate::tls::Trust;
 use klamm_core::lag::Status;
 use klamm_core::lag::notify::{Notice, Notifier};
 use serde_json::{Value, json};

@@ -5,6 +5,7 @@
 use super::config::{Groups, Watched};
 use super::owners;
 use super::tails::Tails;
+use crate::client::Connector;
 use crate::client::admin::{Admin, unexpected};
 use klamm_core::client::io::Address;
 use klamm_core::client::{Topic, TopicPartition};
@@ -62,9 +63,9 @@ pub(super) struct Looker {
 }
 
 impl Looker {
-    pub(super) fn new(watched: &Watched) -> Self {
+    pub(super) fn new(watched: &Watched, connector: Connector) -> Self {
         Self {
-            admin: Admin::new(watched.servers.clone()).within(ANSWER_MAX),
+            admin: Admin::new(watched.servers.clone()).with_connector(connector).within(ANSWER_MAX),
             groups: watched.groups.clone(),
             brokers: Vec::new(),
             tails: Tails::default(),

@@ -2,7 +2,7 @@
 
 use super::notifier::{AuthType, Mail, Security};
 use super::template::Rendered;
-use crate::http::tls::Trust;
+use crate::tls::Trust;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hmac::{Hmac, Mac as _};

@@ -4,6 +4,7 @@ use super::commits::{Commits, Committed};
 use super::config::{Config, Watched};
 use super::file::Details;
 use super::look::{Looked, Looker};
+use crate::client::Connector;
 use crate::clock::Clock;
 use klamm_core::lag::{Cluster, Look};
 use klamm_core::partition::OFFSETS_TOPIC;
@@ -57,6 +58,13 @@ pub fn monitor(config: Config, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
     monitor_with(config, Details::default(), clock)
 }
 
+/// Like [`monitor`], with TLS or SASL towards all clusters.
+#[must_use]
+pub fn secured_monitor(config: Config, connector: &Connector, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
+    let connectors = config.clusters.keys().map(|name| (name.clone(), connector.clone())).collect();
+    monitor_with(config, Details { connectors, ..Details::default() }, clock)
+}
+
 pub(super) fn monitor_with(config: Config, details: Details, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
     let unseen = || Mutex::new(Seen { cluster: Cluster::new(config.settings.clone()), looked: None, failed: None });
     let clusters = config.clusters.keys().map(|name| (name.clone(), unseen())).collect();
@@ -65,7 +73,7 @@ pub(super) fn monitor_with(config: Config, details: Details, clock: Clock) -> (A
     let watcher = |(name, watched): (&String, &Watched)| Watcher {
         name: name.clone(),
         monitor: monitor.clone(),
-        looker: Looker::new(watched),
+        looker: Looker::new(watched, monitor.details.connectors.get(name).cloned().unwrap_or_default()),
         commits: None,
         reads_until: None,
     };
@@ -173,7 +181,9 @@ impl Watcher {
     async fn find_commits(&mut self, look: &Look) {
         let Some(partitions) = look.topics.as_ref().and_then(|topics| *topics.get(OFFSETS_TOPIC)?) else { return };
         let servers = self.monitor.config.clusters[&self.name].servers.clone();
-        self.commits = Some(Commits::new(servers, partitions, self.monitor.clock.clone()));
+        let Details { connectors, commit_connectors, .. } = &self.monitor.details;
+        let connector = commit_connectors.get(&self.name).or(connectors.get(&self.name)).cloned().unwrap_or_default();
+        self.commits = Some(Commits::new(servers, connector, partitions, self.monitor.clock.clone()));
         self.reads_until = Some(self.monitor.clock.at().after(UNREAD_MAX));
         self.read_for(COMMITS_WAIT, Self::has_read_all).await;
     }

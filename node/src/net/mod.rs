@@ -16,6 +16,8 @@ use real as system;
 use simulated as system;
 
 pub(crate) use race::connect_any;
+#[cfg(feature = "http")]
+pub(crate) use real::encrypted;
 use std::io;
 use std::net::SocketAddr;
 pub(crate) use system::canonical_name;

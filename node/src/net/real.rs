@@ -1,5 +1,7 @@
 //! Real sockets.
 
+#[cfg(feature = "http")]
+pub(crate) mod encrypted;
 mod late;
 
 use super::Sockets;
@@ -19,11 +21,25 @@ use tokio::time::Instant;
 
 /// The receiving half of a connection.
 #[derive(Debug)]
-pub struct Reader(OwnedReadHalf);
+pub struct Reader(Reading);
+
+#[derive(Debug)]
+enum Reading {
+    Plain(OwnedReadHalf),
+    #[cfg(feature = "http")]
+    Encrypted(encrypted::Reader),
+}
 
 /// The sending half of a connection. Dropping it closes the stream for the peer.
 #[derive(Debug)]
-pub struct Writer(OwnedWriteHalf);
+pub struct Writer(Writing);
+
+#[derive(Debug)]
+enum Writing {
+    Plain(OwnedWriteHalf),
+    #[cfg(feature = "http")]
+    Encrypted(encrypted::Writer),
+}
 
 /// A file that a connection can send from: a real one has a descriptor.
 pub trait Sendable: fs::File + AsFd {}
@@ -141,7 +157,7 @@ pub(super) fn split(stream: TcpStream) -> (Reader, Writer) {
     // Detects a peer that vanished without closing. It can fail only on a connection that is broken already.
     let _ = sockopt::set_socket_keepalive(&stream, true);
     let (reader, writer) = stream.into_split();
-    (Reader(reader), Writer(writer))
+    (Reader(Reading::Plain(reader)), Writer(Writing::Plain(writer)))
 }
 
 impl Reader {
@@ -150,7 +166,11 @@ impl Reader {
     /// # Errors
     /// The connection broke.
     pub async fn read(&mut self, buf: &mut impl BufMut) -> io::Result<usize> {
-        self.0.read_buf(buf).await
+        match &mut self.0 {
+            Reading::Plain(half) => half.read_buf(buf).await,
+            #[cfg(feature = "http")]
+            Reading::Encrypted(half) => half.read(buf).await,
+        }
     }
 }
 
@@ -161,7 +181,11 @@ impl Writer {
     /// # Errors
     /// The connection broke.
     pub async fn write(&mut self, pieces: &[IoSlice<'_>], more: bool) -> io::Result<usize> {
-        let socket: &TcpStream = self.0.as_ref();
+        let socket: &TcpStream = match &mut self.0 {
+            Writing::Plain(half) => (*half).as_ref(),
+            #[cfg(feature = "http")]
+            Writing::Encrypted(half) => return half.write(pieces).await,
+        };
         let flags = if more { SendFlags::MORE | SendFlags::NOSIGNAL } else { SendFlags::NOSIGNAL };
         loop {
             // Most writes find room: only a full socket costs a wait.
@@ -173,16 +197,19 @@ impl Writer {
         }
     }
 
-    /// Sends what was written. Real sockets have sent it already.
+    /// Sends what was written. Without TLS it has been sent already.
     ///
     /// # Errors
     /// The connection broke.
-    #[expect(clippy::unused_async, reason = "the simulated one waits")]
     pub async fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        match &mut self.0 {
+            Writing::Plain(_) => Ok(()),
+            #[cfg(feature = "http")]
+            Writing::Encrypted(half) => half.flush().await,
+        }
     }
 
-    /// Sends up to `len` bytes of `file` from `position` on, without copying them through the process; returns how many went.
+    /// Sends up to `len` bytes of `file` from `position` on, which without TLS are not copied through the process; returns how many went.
     ///
     /// # Errors
     /// `UnexpectedEof` if the file ends at or before `position`; else the connection broke.
@@ -196,9 +223,12 @@ impl Writer {
     }
 
     /// Like `send_file`, but returns `None` instead of waiting when the socket is full.
-    #[expect(clippy::unused_async, reason = "the simulated one waits")]
     pub(crate) async fn try_send_file(&mut self, file: &impl Sendable, mut position: u64, len: usize) -> io::Result<Option<usize>> {
-        let socket: &TcpStream = self.0.as_ref();
+        let socket: &TcpStream = match &mut self.0 {
+            Writing::Plain(half) => (*half).as_ref(),
+            #[cfg(feature = "http")]
+            Writing::Encrypted(half) => return std::future::poll_fn(|cx| half.try_send_file(cx, file.as_fd(), position, len).into()).await,
+        };
         match socket.try_io(Interest::WRITABLE, || Ok(rustix::fs::sendfile(socket.as_fd(), file.as_fd(), Some(&mut position), len)?)) {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
             Err(full) if full.kind() == io::ErrorKind::WouldBlock => Ok(None),
@@ -208,13 +238,22 @@ impl Writer {
 
     /// Waits until the socket may have room.
     pub(crate) async fn writable(&mut self) -> io::Result<()> {
-        self.0.writable().await
+        match &mut self.0 {
+            Writing::Plain(half) => half.writable().await,
+            #[cfg(feature = "http")]
+            Writing::Encrypted(half) => half.flush().await,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn socket(reader: &Reader) -> &TcpStream {
+        let Reading::Plain(half) = &reader.0 else { panic!("it has no TLS") };
+        half.as_ref()
+    }
     use rustix::net::sockopt::{socket_recv_buffer_size, socket_send_buffer_size};
     use std::time::Duration;
 
@@ -229,9 +268,8 @@ mod tests {
         let sizes = async |send_bytes, receive_bytes| {
             let (listener, at) = bound(Sockets { send_bytes, receive_bytes, backlog: 5 }).await;
             let _client = TcpStream::connect(at).await.expect("it listens");
-            let (reader, writer, _) = listener.accept().await.expect("a connection");
-            let (reader, writer): (&TcpStream, &TcpStream) = (reader.0.as_ref(), writer.0.as_ref());
-            (socket_send_buffer_size(writer).expect("a socket"), socket_recv_buffer_size(reader).expect("a socket"))
+            let (reader, _writer, _) = listener.accept().await.expect("a connection");
+            (socket_send_buffer_size(socket(&reader)).expect("a socket"), socket_recv_buffer_size(socket(&reader)).expect("a socket"))
         };
         let (send, receive) = sizes(Some(20_000), Some(30_000)).await;
         // Linux doubles them, for its own use.
@@ -246,7 +284,7 @@ mod tests {
         let (dialled, _writer) = super::super::connect(at).await.expect("it listens");
         let (accepted, ..) = listener.accept().await.expect("a connection");
         for reader in [dialled, accepted] {
-            let stream: &TcpStream = reader.0.as_ref();
+            let stream: &TcpStream = socket(&reader);
             assert!(sockopt::socket_keepalive(stream).expect("a socket"));
         }
     }
@@ -262,7 +300,7 @@ mod tests {
         let (_listener, working) = bound(Sockets { send_bytes: None, receive_bytes: None, backlog: 5 }).await;
         let connected = tokio::time::timeout(Duration::from_secs(60), super::super::connect_any(&[silent, working])).await;
         let (reader, _) = connected.expect("the second address is tried").expect("it listens");
-        assert_eq!(reader.0.peer_addr().expect("connected"), working);
+        assert_eq!(socket(&reader).peer_addr().expect("connected"), working);
     }
 
     #[tokio::test]

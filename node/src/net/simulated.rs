@@ -6,6 +6,7 @@ use super::Sockets;
 use crate::fs;
 use bytes::BufMut;
 use klamm_core::wire::ApiKey;
+use klamm_core::wire::extension::ExtensionKey;
 use madsim::plugin;
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::task::NodeId;
@@ -26,9 +27,9 @@ pub struct Reader {
     held_until: Option<tokio::time::Instant>,
 }
 
-/// The sending half of a connection.
+/// The sending half of a connection, and whether its last write was partial.
 #[derive(Debug)]
-pub struct Writer(WriteHalf<TcpStream>, Arc<Wire>);
+pub struct Writer(WriteHalf<TcpStream>, Arc<Wire>, bool);
 
 /// A file that a connection can send from.
 pub trait Sendable: fs::File {}
@@ -66,7 +67,7 @@ impl Drop for Door {
 struct Wire {
     here: NodeId,
     peer: SocketAddr,
-    /// Whether its first frame was a fetch: nodes have connections of their own for those.
+    /// Whether its first frame after a login was a fetch: nodes have connections of their own for those.
     fetches: OnceLock<bool>,
     /// How often the peer's machine had lost power when the connection was made.
     losses: u64,
@@ -146,7 +147,7 @@ pub(super) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
 pub(super) fn split(stream: TcpStream) -> (Reader, Writer) {
     let wire = Arc::new(Wire::of(&stream));
     let (reader, writer) = tokio::io::split(stream);
-    (Reader { half: reader, wire: Arc::clone(&wire), held_until: None }, Writer(writer, wire))
+    (Reader { half: reader, wire: Arc::clone(&wire), held_until: None }, Writer(writer, wire, false))
 }
 
 impl Reader {
@@ -179,10 +180,15 @@ impl Writer {
     /// The connection broke.
     pub async fn write(&mut self, pieces: &[IoSlice<'_>], _more: bool) -> io::Result<usize> {
         let api = pieces.first().and_then(|frame| frame.get(4..6));
-        self.1.fetches.get_or_init(|| api == Some(&(ApiKey::Fetch as i16).to_be_bytes()));
+        let is_sasl =
+            [ExtensionKey::SaslHandshake, ExtensionKey::SaslAuthenticate].iter().any(|key| api == Some(&key.number().to_be_bytes()));
+        if !is_sasl && !self.2 {
+            self.1.fetches.get_or_init(|| api == Some(&(ApiKey::Fetch as i16).to_be_bytes()));
+        }
         let all: usize = pieces.iter().map(|piece| piece.len()).sum();
         let is_partial = all > 1 && thread_rng().gen_ratio(1, PARTIAL_ONE_IN);
         let taken = if is_partial { thread_rng().gen_range(1..all) } else { all };
+        self.2 = is_partial;
         self.send(pieces, taken).await?;
         if is_partial {
             self.flush().await?;

@@ -3,6 +3,7 @@
 
 use super::{LinkId, News};
 use crate::asks::{self, Ask, Opens};
+use crate::dial::Connector;
 use crate::frames::Frames;
 use crate::net::{self, Reader, Writer};
 use crate::pool::Pool;
@@ -31,6 +32,7 @@ pub(super) struct Way {
     pub(super) link: LinkId,
     pub(super) to: Address,
     pub(super) client_id: String,
+    pub(super) connector: Connector,
     /// Not before this time has passed.
     pub(super) pause: Duration,
     /// How long resolving the name and connecting may take.
@@ -68,7 +70,7 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
     if !way.pause.is_zero() {
         tokio::time::sleep(way.pause).await;
     }
-    let (reader, writer) = match tokio::time::timeout(way.setup_timeout, connect(&way.to)).await {
+    let (reader, writer) = match tokio::time::timeout(way.setup_timeout, connect(&way.to, &way.connector)).await {
         Ok(Ok(halves)) => halves,
         Ok(Err(end)) => return end,
         Err(_) => {
@@ -85,12 +87,13 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
     // Both halves in one task: neither outlives the other.
     let broke = tokio::select! {
         biased;
-        broke = asks::write(writer, &way.client_id, &mut asks, &opens, |_| {}) => broke,
+        broke = asks::write((writer, way.connector.session()), &way.client_id, &mut asks, &opens, |_| {}) => broke,
         broke = read(Frames::new(reader, &moves, Pool::default()), &opens, room, tell) => broke,
         () = idle(&opens, &moves, LOOK, IDLE_MAX) => return (Unreachable::Lost, "idle connection".to_owned()),
     };
     let words = match broke {
         Ok(()) => String::new(),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => error.to_string(),
         Err(error) => {
             if error.kind() == io::ErrorKind::InvalidData {
                 warn!(to = %way.to, "closed: {error}");
@@ -104,10 +107,10 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
 }
 
 /// Tries every address of the peer's name. It is refused only if every one refuses: one that is not reached may have somebody behind it.
-async fn connect(to: &Address) -> Result<(Reader, Writer), End> {
+async fn connect(to: &Address, connector: &Connector) -> Result<(Reader, Writer), End> {
     let addresses =
         net::resolve(&to.to_string()).await.map_err(|error| (Unreachable::Lost, format!("cannot resolve the host name: {error}")))?;
-    net::connect_any(&addresses).await.map_err(|error| {
+    let halves = net::connect_any(&addresses).await.map_err(|error| {
         let why = if error.kind() == io::ErrorKind::ConnectionRefused {
             Unreachable::Refused
         } else if error.kind() == io::ErrorKind::TimedOut {
@@ -116,7 +119,8 @@ async fn connect(to: &Address) -> Result<(Reader, Writer), End> {
             Unreachable::Lost
         };
         (why, error.to_string())
-    })
+    })?;
+    connector.secure(&to.host, halves).await.map_err(|error| (Unreachable::Lost, error.to_string()))
 }
 
 async fn read(mut frames: Frames<'_>, opens: &Opens, room: Arc<Semaphore>, tell: impl Fn(What)) -> io::Result<()> {
@@ -127,10 +131,10 @@ async fn read(mut frames: Frames<'_>, opens: &Opens, room: Arc<Semaphore>, tell:
         let open = opens.next()?;
         let has_records = matches!(open.api, ApiKey::Fetch | ApiKey::FetchSnapshot);
         let frame = if has_records && frame.len() >= SMALL_BYTES { frame } else { Bytes::copy_from_slice(&frame) };
-        let response = open.decode(frame)?;
+        let Some((call, response)) = open.decode(frame).await? else { continue };
         // Batches are slices of the frame.
         let batches = fetched_of(&response);
-        tell(What::Answer { call: open.call, response: Box::new(response), batches, _room: room });
+        tell(What::Answer { call, response: Box::new(response), batches, _room: room });
     }
 }
 

@@ -9,7 +9,8 @@ mod tests;
 
 use crate::asks::Ask;
 use crate::config::given::Given;
-use klamm_core::broker::io::{Input, Peer, Unreachable};
+use crate::dial::Connector;
+use klamm_core::broker::io::{Input, Peer, Unreachable, is_for_controller};
 use klamm_core::client::io::Address;
 use klamm_core::config::broker;
 use klamm_core::id::{BrokerId, CallId};
@@ -92,6 +93,8 @@ impl SetupTimeout {
 pub(crate) struct Peers {
     client_id: String,
     setup_timeout: SetupTimeout,
+    to_brokers: Connector,
+    to_controllers: Connector,
     links: BTreeMap<LinkId, Link>,
     by_peer: BTreeMap<Peer, LinkId>,
     calls: BTreeMap<CallId, LinkId>,
@@ -110,6 +113,8 @@ impl Peers {
         Self {
             client_id: format!("{CLIENT_ID_PREFIX}{node}"),
             setup_timeout,
+            to_brokers: Connector::default(),
+            to_controllers: Connector::default(),
             links: BTreeMap::new(),
             by_peer: BTreeMap::new(),
             calls: BTreeMap::new(),
@@ -120,6 +125,11 @@ impl Peers {
             news,
             answers: VecDeque::new(),
         }
+    }
+
+    /// Connects with these, in place of PLAINTEXT.
+    pub(crate) fn secured(self, to_brokers: Connector, to_controllers: Connector) -> Self {
+        Self { to_brokers, to_controllers, ..self }
     }
 
     /// Asks a peer, behind everything that it was asked before on the same lane.
@@ -141,7 +151,7 @@ impl Peers {
                 }
             }
         }
-        let id = self.open(now, to);
+        let id = self.open(now, is_for_controller(to.lane, ask.request.api(), version), to);
         let link = self.links.get(&id).expect("just made");
         // Should it end at once, its news answers the call.
         drop(link.asks.send(ask));
@@ -198,12 +208,13 @@ impl Peers {
         self.answers.pop_front()
     }
 
-    fn open(&mut self, now: Instant, to: Peer) -> LinkId {
+    fn open(&mut self, now: Instant, is_controller: bool, to: Peer) -> LinkId {
         let id = LinkId(self.next_link);
         self.next_link += 1;
         let pause = self.failures.get(&to).map_or(Duration::ZERO, |failures| failures.until.since(now));
         let setup_timeout = self.setup_timeout.after(self.failures.get(&to).map_or(0, |failures| failures.count));
-        let way = Way { link: id, to: to.address.clone(), client_id: self.client_id.clone(), pause, setup_timeout };
+        let connector = if is_controller { &self.to_controllers } else { &self.to_brokers }.clone();
+        let way = Way { link: id, to: to.address.clone(), client_id: self.client_id.clone(), connector, pause, setup_timeout };
         let (asks, asked) = mpsc::unbounded_channel();
         let (hold, gone) = oneshot::channel();
         tokio::spawn(link::run(way, asked, gone, self.news.clone(), Arc::clone(&self.room)));

@@ -397,7 +397,7 @@ async fn a_connection_is_idle_when_nothing_waits_on_it() {
     let opens = crate::asks::Opens::default();
     let moves = std::sync::atomic::AtomicU64::new(0);
     tokio::time::timeout(PATIENCE, link::idle(&opens, &moves, look, most)).await.expect("idle");
-    opens.push(crate::asks::Open { call: CallId(1), api: ApiKey::Vote, version: VOTE });
+    opens.push(crate::asks::Open { call: CallId(1), api: ApiKey::Vote, version: VOTE, login: None });
     let waits = tokio::time::timeout(most * 10, link::idle(&opens, &moves, look, most)).await;
     assert!(waits.is_err(), "a call that may wait long, as a fetch");
 }

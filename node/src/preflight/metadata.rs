@@ -9,7 +9,7 @@ use klamm_core::log::snapshot::SnapshotId;
 use klamm_core::wire::batch::{Batch, BatchHeader, HEADER_BYTES};
 use klamm_core::wire::record::Records;
 use klamm_core::wire::records::control::ControlRecord;
-use klamm_core::wire::records::metadata::MetadataRecord;
+use klamm_core::wire::records::metadata::{MetadataRecord, SecurityRecord};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufReader, Read, Seek as _, SeekFrom};
@@ -88,6 +88,7 @@ impl Scan {
         for value in records.filter_map(|record| record.payload.value) {
             match MetadataRecord::decode(value.clone()) {
                 Ok(MetadataRecord::FeatureLevel(feature)) => drop(self.features.insert(feature.name, feature.feature_level)),
+                Err(_) if SecurityRecord::decode(value.clone()).is_ok() => {}
                 Ok(MetadataRecord::BeginTransaction(_) | MetadataRecord::EndTransaction(_) | MetadataRecord::AbortTransaction(_))
                 | Err(_) => {
                     self.records.entry(describe(&value)).or_insert_with(|| file.to_owned());
@@ -109,10 +110,7 @@ impl Scan {
 /// Names a record by the type in its frame: frame version, type and version, one byte each for all of Kafka's types.
 fn describe(value: &[u8]) -> String {
     let what = match value {
-        [1, 6 | 18, ..] => "ACLs",
         [1, 10 | 26, ..] => "delegation tokens",
-        [1, 11 | 22, ..] => "SCRAM credentials",
-        [1, 14, ..] => "client quotas",
         [1, 21, ..] => "the state of a ZooKeeper migration",
         [1, 23..=25, ..] => "a metadata transaction",
         [1, kind, version, ..] => return format!("a metadata record of type {kind}, version {version}"),

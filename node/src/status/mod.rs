@@ -4,12 +4,13 @@
 
 mod metrics;
 mod process;
+mod security;
 
 use crate::clock::Clock;
 use crate::fs::Disk;
 use crate::http::metrics::Page;
-use crate::http::{self, Answer, Method, Request, Site, StatusCode};
-use crate::lag::{self, Watcher, monitor};
+use crate::http::{self, Answer, Method, Protection, Request, Site, StatusCode};
+use crate::lag::{self, Watcher};
 use crate::meter::Histogram;
 use crate::node::Viewer;
 use axum::Router;
@@ -36,6 +37,7 @@ const GATHERED_FOR: Duration = Duration::from_secs(1);
 pub struct Status {
     syncs: Vec<(String, Arc<Histogram>)>,
     running: OnceLock<Running>,
+    protection: Protection,
     metrics: tokio::sync::Mutex<Option<(Instant, String)>>,
 }
 
@@ -63,10 +65,17 @@ impl Status {
         Self { syncs: syncs.collect(), ..Self::default() }
     }
 
-    /// The node runs; clients reach it at `broker`, if it is one.
+    /// Also reports the certificates of the HTTP port.
+    #[must_use]
+    pub fn protected_by(self, protection: Protection) -> Self {
+        Self { protection, ..self }
+    }
+
+    /// The node runs. If it is a broker, `broker` is its inter-broker listener.
     pub fn started(&self, viewer: Viewer, broker: Option<Address>) {
         let lag = broker.map(|address| {
-            let (monitor, mut watchers) = monitor(lag::Config::of(OWN_CLUSTER, address), Clock::new());
+            let (monitor, mut watchers) =
+                lag::secured_monitor(lag::Config::of(OWN_CLUSTER, address), viewer.security().to_brokers(), Clock::new());
             Lag { routes: AssertUnwindSafe(monitor.router()), idle: Mutex::new(watchers.pop()) }
         });
         drop(self.running.set(Running { viewer, lag }));
@@ -103,8 +112,13 @@ impl Status {
         self.syncs.iter().for_each(|(dir, syncs)| metrics::add_syncs(&mut page, dir, &syncs.counted()));
         if let Some(running) = self.running.get() {
             metrics::add_requests(&mut page, running.viewer.meter());
+            security::add_listeners(&mut page, running.viewer.security());
         }
-        if let Ok((gauges, transactions)) = self.look(|view| (view.gauges(), view.transaction_gauges())).await {
+        self.protection.tls().into_iter().for_each(|tls| security::add_stores(&mut page, http::protection::LISTENER, tls));
+        if let Ok((gauges, transactions, counts)) =
+            self.look(|view| (view.gauges(), view.transaction_gauges(), view.security_counts())).await
+        {
+            security::add_counts(&mut page, counts);
             metrics::add(&mut page, &gauges);
             metrics::add_transactions(&mut page, &transactions);
         }

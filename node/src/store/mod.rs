@@ -60,6 +60,7 @@ pub use meta::{Identity, MetaProperties};
 pub use open::{CLEAN_FILE, OpenError, Opened, format, open, properties, put_checkpoint};
 
 pub(crate) use files::Awaited;
+pub(crate) use meta::replace;
 pub(crate) use open::lock_dir;
 pub(crate) use space::SpacePolicy;
 pub(crate) use write_times::write_times;

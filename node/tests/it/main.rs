@@ -16,6 +16,7 @@ mod process;
 mod properties;
 mod repair;
 mod resources;
+mod security;
 mod status;
 mod store;
 mod transaction_commands;

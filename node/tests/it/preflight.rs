@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 
 const SEGMENT: &str = "__cluster_metadata-0/00000000000000000000.log";
 const SNAPSHOT_AT_2: &str = "__cluster_metadata-0/00000000000000000002-0000000001.checkpoint";
-/// The frame of a `ClientQuotaRecord`.
-const QUOTA: Bytes = Bytes::from_static(&[1, 14, 0]);
+/// The frame of a `DelegationTokenRecord`.
+const TOKEN: Bytes = Bytes::from_static(&[1, 10, 0]);
 
 type Files = Vec<(&'static str, Vec<u8>)>;
 
@@ -70,14 +70,14 @@ fn kafkas_data_is_refused_untouched() {
         ("the feature share.version=1", vec![(SNAPSHOT_AT_2, snapshot(&[supported(), feature("share.version", 1)]))]),
         ("the feature metadata.version=99", vec![(SEGMENT, segment(&[feature("metadata.version", 99)]))]),
         (
-            "client quotas",
+            "delegation tokens",
             vec![
                 (SNAPSHOT_AT_2, snapshot(&[supported()])),
-                (SEGMENT, segment(&[supported(), supported(), QUOTA])),
+                (SEGMENT, segment(&[supported(), supported(), TOKEN])),
                 ("__cluster_metadata-0/00000000000000000000.index", index),
             ],
         ),
-        ("client quotas", vec![(SNAPSHOT_AT_2, snapshot(&[supported()])[..100].to_vec()), (SEGMENT, segment(&[QUOTA]))]),
+        ("delegation tokens", vec![(SNAPSHOT_AT_2, snapshot(&[supported()])[..100].to_vec()), (SEGMENT, segment(&[TOKEN]))]),
         ("aborted transactions", vec![("payments-0/00000000000000000000.txnindex", vec![0; 34])]),
         ("the state of transactions", vec![started(), ("broker-epoch", vec![]), ("__transaction_state-7/partition.metadata", vec![])]),
         ("partitions last written by a Kafka broker", vec![started(), ("payments-0/partition.metadata", vec![])]),
@@ -108,7 +108,7 @@ fn what_a_start_does_not_replay_is_no_obstacle() {
     formatted_by_kafka.write(&format!("data/__cluster_metadata-0/{FIRST_CHECKPOINT}"), bootstrap());
     formatted_by_kafka.serve().line_after("this broker is unfenced");
 
-    let disabled = segment(&[begin_transaction(), QUOTA, feature("share.version", 0)]);
+    let disabled = segment(&[begin_transaction(), TOKEN, feature("share.version", 0)]);
     let site = formatted_with("not-replayed-2", vec![(SNAPSHOT_AT_2, bootstrap()), (SEGMENT, disabled)]);
     assert_eq!(preflight::check(&[site.path("data"), site.path("absent")]), Ok(()));
 }

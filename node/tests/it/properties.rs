@@ -81,8 +81,9 @@ fn a_misspelt_durability_or_security_key_is_refused() {
 
 #[test]
 fn only_a_request_for_missing_protection_is_refused() {
-    for line in ["ssl.client.auth=required", "listener.name.plaintext.sasl.enabled.mechanisms=PLAIN", "authorizer.class.name=a.B"] {
-        assert!(format_with("protection", line).expect_err(line).contains("remove the key if that is acceptable"));
+    assert!(format_with("protection", "authorizer.class.name=a.B").expect_err("a custom class").contains("cannot load this class"));
+    for line in ["ssl.client.auth=required", "listener.name.plaintext.sasl.enabled.mechanisms=PLAIN"] {
+        assert!(format_with("protection", line).expect(line).contains("no listener uses their protocol"));
     }
     for line in [
         "sasl.enabled.mechanisms=",

@@ -1,6 +1,7 @@
 //! Watches the nodes of a mesh from within: what they give to their stores, what they answer, and what they show after every event. The rules are
 //! those of `klamm_core::invariant`; here is what they need to know of the past and of the other nodes.
 
+mod access;
 mod answers;
 mod claims;
 mod clients;
@@ -114,6 +115,7 @@ pub struct Oracle {
     /// What was durable of the metadata log on disks that are lost.
     lost_disks: BTreeMap<Voter, Offset>,
     producer_ids: producer_ids::ProducerIds,
+    access: access::Access,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
     batches: BTreeMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
     registrations: Rising<i32, i64>,
@@ -144,6 +146,7 @@ impl Oracle {
             voter_epochs: Rising::new("the voter's epoch"),
             lost_disks: BTreeMap::new(),
             producer_ids: producer_ids::ProducerIds::new(),
+            access: access::Access::default(),
             batches: BTreeMap::new(),
             registrations: Rising::new("broker epoch"),
             images: Given::new("metadata of offset"),
@@ -158,6 +161,7 @@ impl Oracle {
     /// A node whose disk is formatted as `directory`; nothing is left of what was there before.
     pub fn formatted(&mut self, node: u32, directory: Uuid) {
         let has_lost = self.newest.1.brokers().contains_key(&BrokerId(node as i32));
+        self.access.on_formatted(node);
         let before = self.nodes.insert(node, Seen { directory, has_lost, ..Seen::default() });
         let metadata = before.as_ref().and_then(|seen| Some((seen.directory, seen.replicas.get(&View::METADATA)?)));
         self.lost_disks.extend(metadata.map(|(lost, replica)| ((BrokerId(node as i32), lost), replica.durable)));
@@ -227,6 +231,9 @@ impl Oracle {
 
     /// A node is about to get an input.
     pub(crate) fn input(&mut self, node: u32, input: &Input) {
+        if let Input::Request { conn, header, body, .. } = input {
+            self.access.on_request(node, *conn, header, body);
+        }
         if let Input::Request { conn, header, body: Request::InitProducerId(request), .. } = input {
             self.producer_ids.on_request((node, *conn, header.correlation), request);
         }
@@ -236,6 +243,9 @@ impl Oracle {
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all effects, those that say something of what must hold across nodes")]
     pub fn effect(&mut self, node: u32, life: u64, view: View<'_>, effect: &Effect) {
         self.enter(node, life, view);
+        if let Effect::Reply { conn, correlation, body, .. } = effect {
+            self.access.on_response((node, *conn, *correlation), view, body);
+        }
         match effect {
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
@@ -398,6 +408,7 @@ impl Oracle {
         // What it leads may follow from metadata that it has just applied.
         let applied = view.applied();
         if std::mem::replace(&mut self.seen(node).applied, applied) != applied {
+            self.access.on_applied(node, applied);
             let verdict = self.see_image(applied, view.image());
             self.judge(node, verdict);
         }
@@ -417,6 +428,7 @@ impl Oracle {
                 self.judge(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
             }
         }
+        self.found.extend(self.access.judge(self.truths.get(&View::METADATA).map_or(Offset::ZERO, |truth| truth.high)));
         if let Some(epoch) = view.quorum_led() {
             let is_new = self.quorum_leaders.get(&epoch).is_none();
             let verdict = self.quorum_leaders.give(epoch, node).map_err(|_| {
@@ -498,10 +510,13 @@ impl Oracle {
         }
         let before = truth.high;
         truth.compare(replica, high, led)?;
-        let mut committed = truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
+        let committed = || truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
+        if partition.id == View::METADATA {
+            committed().for_each(|batch| self.access.on_committed(batch));
+        }
         // To the model, the transaction coordinator's log is one like any other.
         let owner = if &*partition.topic == TRANSACTIONS_TOPIC { Owner::Clients } else { partition.owner };
-        committed.try_for_each(|batch| self.reference.commit(partition.id, owner, batch))
+        committed().try_for_each(|batch| self.reference.commit(partition.id, owner, batch))
     }
 
     fn see_leader(&mut self, node: u32, partition: &Partition, leader: &Leader, isr: &Isr) -> Verdict {

@@ -2,15 +2,17 @@
 //!
 //! Holds no broker logic: it hands effects to the store and to the connections, and outcomes back.
 
+use super::identities;
 use super::link::LinkId;
 use super::pace::DiskPace;
+use crate::actor::ClientId;
 use crate::disk::{Bites, Disk};
 use bytes::{Bytes, BytesMut};
 use klamm::fs::File as _;
 use klamm::store::{self, Identity, Opened, Options, Store};
 use klamm_core::broker::io::{Effect, Input};
 use klamm_core::broker::{Broker, Config, RecoveredNode, View};
-use klamm_core::id::{DirId, Ticket, Uuid};
+use klamm_core::id::{ConnId, DirId, ListenerId, Ticket, Uuid};
 use klamm_core::store::{Region, StoreOp};
 use klamm_core::time::Now;
 use std::collections::BTreeMap;
@@ -212,10 +214,22 @@ impl Node {
         }
     }
 
+    /// Tells the broker of a client's new connection, and who that is.
+    pub(super) fn accept(&mut self, now: Now, conn: ConnId, client: ClientId, of_link: ListenerId) {
+        let (listener, name) = identities::arrival(&self.spec.config.broker, client, of_link);
+        self.handle(now, Input::Opened { conn, listener, peer: ([10, 0, 0, 1], 40_000).into() });
+        if let (Life::Up(up), Some(name)) = (&mut self.life, name) {
+            up.broker.set_certificate_name(conn, name);
+        }
+    }
+
     /// The broker's next effect.
     pub fn effect(&mut self) -> Option<Effect> {
         match &mut self.life {
-            Life::Up(up) => up.broker.poll(),
+            Life::Up(up) => {
+                while up.broker.poll_security().is_some() {}
+                up.broker.poll()
+            }
             Life::Down | Life::Recovering(_) | Life::Closing(_) => None,
         }
     }
@@ -278,7 +292,8 @@ impl Node {
                     // As in the node: a directory that does not open tells no id.
                     let mut config = self.spec.config.clone();
                     recovered.offline.iter().for_each(|(dir, _)| config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO);
-                    let broker = Broker::new(config, self.spec.seed.wrapping_add(self.lives), recovered);
+                    let mut broker = Broker::new(config, self.spec.seed.wrapping_add(self.lives), recovered);
+                    broker.set_sasl(identities::sasl(&self.spec.config.broker));
                     self.life = Life::Up(Box::new(Up { broker, store: opened.store, reads: BTreeMap::new() }));
                     Some(Done::Opened)
                 }

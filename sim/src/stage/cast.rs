@@ -26,7 +26,7 @@ use crate::workload::throttle::Throttle;
 use crate::workload::times::Times;
 use crate::workload::trim::Trim;
 use crate::workload::voters::Voters;
-use crate::workload::{Book, PARTITIONS, transactions};
+use crate::workload::{Book, PARTITIONS, security, transactions};
 use klamm_core::client::consumer::{GroupConfig, Protocol};
 use klamm_core::client::io::{Address, Common};
 use klamm_core::client::producer::{Acks, Config as ProducerConfig};
@@ -87,6 +87,7 @@ pub(crate) fn cast(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance
     cast.extend(dir_movers(plan, &at, book));
     cast.extend(of_compacted(plan, &at, book));
     cast.extend(transactions::clients(plan, &at, book));
+    cast.extend(security::clients(plan, &at, book));
     if plan.nodes > 1 {
         cast.extend(questioners(plan, &at, book));
     }

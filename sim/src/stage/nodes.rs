@@ -77,6 +77,7 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("transactional.id.expiration.ms", knobs.id_expiration_ms.to_string()));
         all.push(("transaction.remove.expired.transaction.cleanup.interval.ms", "1000".to_owned()));
     }
+    all.extend(plan.security().into_iter().flat_map(|knobs| knobs.properties()));
     if plan.idles {
         all.push(("offsets.retention.minutes", "1".to_owned()));
         all.push(("offsets.retention.check.interval.ms", "1000".to_owned()));

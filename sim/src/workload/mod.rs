@@ -16,6 +16,7 @@ pub mod operator;
 pub mod producer;
 pub mod reader;
 pub(crate) mod rewritten;
+pub(crate) mod security;
 pub mod sequence;
 pub mod solo;
 pub mod throttle;

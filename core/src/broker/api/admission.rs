@@ -1,19 +1,30 @@
 //! The one check that every request passes before its handler: those of clients and other nodes, those in an envelope, and this node's own.
 //!
-//! Authorization and quotas belong here. Today it checks the listener, whether this node may handle the request, and the size of metadata changes.
+//! In order: the listener, authentication, forwarding, authorization, quotas, and the size of metadata changes. What it takes out of a request, it
+//! adds to the response.
 
 use super::Origin;
-use super::errors::{error_response, not_controller_response};
+use super::authentication::Sender;
+use super::authorization::{Access, Redaction, Verdict, authorize};
+use super::connections::QueuedRequest;
+use super::delayed::tokens_of;
+use super::errors::{Rejected, error_response, not_controller_response, standard_message};
 use super::forward::is_forwarded;
-use super::versions::is_served_on_listener;
+use super::throttling::Throttling;
+use super::versions::{is_extension_served, is_served_on_listener};
 use crate::broker::context::{Context, LOCAL};
 use crate::broker::metadata::MetadataManager;
 use crate::controller::Image;
 use crate::error::ErrorCode;
-use crate::time::Throttle;
+use crate::id::ConnId;
+use crate::probe;
+use crate::request::Token;
+use crate::security::Identity;
+use crate::time::{Instant, Throttle};
 use crate::wire::api::incremental_alter_configs::AlterableConfig;
-use crate::wire::extension::Extension;
-use crate::wire::{Request, Response};
+use crate::wire::extension::{Extension, api_name};
+use crate::wire::{ApiKey, Request, Response};
+use std::collections::BTreeMap;
 
 /// Config changes or reassignments in one request (Kafka's `MAX_RECORDS_PER_USER_OP`).
 const CHANGES_MAX: usize = 10_000;
@@ -31,34 +42,126 @@ pub(crate) enum Ruling {
     Forward,
     Reject(Box<Response>),
     Disconnect(&'static str),
+    /// The connection is in a SASL exchange, or its session has expired.
+    NoSession,
+}
+
+/// What is still to be done to the response of a request in progress.
+#[derive(Clone, Debug)]
+struct Amendment {
+    redaction: Option<(Redaction, Identity, &'static str)>,
+    rejected: Rejected,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Admission {
+    pub(crate) throttling: Throttling,
+    amendments: BTreeMap<Token, Amendment>,
     warnings: Throttle,
 }
 
 impl Admission {
-    pub(crate) fn check(&mut self, cx: &mut Context, metadata: &MetadataManager, origin: Origin, request: &Request) -> Ruling {
-        let api = request.api();
-        let (is_extension, is_controller_listener) = (Extension::of(api, origin.version).is_some(), origin.is_controller_listener(cx));
-        let is_served = if is_extension { !is_controller_listener } else { is_served_on_listener(api, is_controller_listener) };
+    pub(crate) fn check(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        origin: Origin,
+        sender: &Sender,
+        request: &mut QueuedRequest,
+    ) -> Ruling {
+        let (api, version) = (request.header.api, request.header.version);
+        if let Some(why) = self.reason_to_disconnect(cx, metadata, origin, sender, request) {
+            return Ruling::Disconnect(why);
+        }
+        if matches!(sender, Sender::Suspended) && !request.extension().is_some_and(Extension::is_sasl) {
+            return Ruling::NoSession;
+        }
+        let (mut rejected, mut redaction) = (Rejected::new(api, version), None);
+        // The controller authorizes what is forwarded.
+        let must_forward = !metadata.is_active() && is_forwarded(api, version);
+        let mut verdict: Verdict = Ok(());
+        if let Some(identity) = sender.restricted(cx).filter(|_| !must_forward) {
+            let name = api_name(api, version);
+            redaction = Redaction::of(&request.body, version).map(|redaction| (redaction, identity.clone(), name));
+            verdict = authorize(&mut Access::new(cx, metadata, identity, name), origin, request, &mut rejected);
+        }
+        if let Sender::Client(identity) = sender {
+            self.throttling.on_request(cx, metadata, (origin, identity), request, &mut rejected, verdict.is_ok());
+        }
+        if redaction.is_some() || !rejected.is_empty() {
+            self.amendments.insert(origin.token, Amendment { redaction: redaction.filter(|_| verdict.is_ok()), rejected });
+        }
+        let rejection = match verdict {
+            Err(code) => match error_response(&request.body, version, code, Some(standard_message(code))) {
+                None => return Ruling::Disconnect("the request is not authorized"),
+                denial => denial,
+            },
+            Ok(()) if must_forward => return Ruling::Forward,
+            Ok(()) if !metadata.is_active() => not_controller_response(api),
+            Ok(()) => self.check_size(cx, metadata.planned(), version, &request.body),
+        };
+        rejection.map_or(Ruling::Handle, |response| Ruling::Reject(Box::new(response)))
+    }
+
+    fn reason_to_disconnect(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        origin: Origin,
+        sender: &Sender,
+        request: &QueuedRequest,
+    ) -> Option<&'static str> {
+        let (api, extension, is_controller_listener) = (request.header.api, request.extension(), origin.is_controller_listener(cx));
+        let is_served = match extension {
+            Some(extension) => is_extension_served(extension.key(), is_controller_listener),
+            None => is_served_on_listener(api, is_controller_listener),
+        };
         if origin.token.conn != LOCAL && !is_served {
-            return Ruling::Disconnect("the API is not served on this listener");
+            return Some("the API is not served on this listener");
         }
-        if !metadata.is_active() && !is_extension {
-            if is_forwarded(api) {
-                return Ruling::Forward;
+        match sender {
+            _ if extension.is_some_and(Extension::is_sasl) => None,
+            Sender::ThisNode | Sender::Suspended => None,
+            Sender::Unauthenticated | Sender::Client(_) if api == ApiKey::ApiVersions => None,
+            Sender::Unauthenticated => Some("the client has not authenticated"),
+            Sender::Client(identity) if cx.authorizer().restricts(identity) && !metadata.is_caught_up(cx) => {
+                probe!("a request arrives before the ACLs are loaded");
+                if self.warnings.allows(cx.now()) {
+                    let principal = identity.principal().escape_debug();
+                    cx.warn(format!(
+                        "disconnecting {principal}: the ACLs are not loaded yet. If it is a controller, add it to super.users"
+                    ));
+                }
+                Some("the ACLs are not loaded yet")
             }
-            if let Some(response) = not_controller_response(api) {
-                return Ruling::Reject(Box::new(response));
-            }
+            Sender::Client(_) => None,
         }
-        self.check_size(cx, metadata.planned(), request).map_or(Ruling::Handle, |response| Ruling::Reject(Box::new(response)))
+    }
+
+    /// Amends the response to a request, if it has one. Returns until when its connection is throttled.
+    pub(crate) fn on_completed(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        token: Token,
+        mut response: Option<&mut Response>,
+    ) -> Option<Instant> {
+        if let (Some(Amendment { redaction, rejected }), Some(response)) = (self.amendments.remove(&token), response.as_deref_mut()) {
+            if let Some((redaction, identity, api)) = redaction {
+                redaction.apply(&mut Access::new(cx, metadata, &identity, api), response);
+            }
+            rejected.add_to(response);
+        }
+        self.throttling.on_completed(cx, token, response)
+    }
+
+    pub(super) fn on_closed(&mut self, conn: ConnId) {
+        self.amendments.extract_if(tokens_of(conn), |_, _| true).for_each(drop);
+        self.throttling.on_closed(conn);
     }
 
     /// The response to a request that asks the controller for too many changes, or for more configs than fit.
-    fn check_size(&mut self, cx: &mut Context, image: &Image, request: &Request) -> Option<Response> {
+    fn check_size(&mut self, cx: &mut Context, image: &Image, version: i16, request: &Request) -> Option<Response> {
         let Changes { count, bytes } = Changes::of(request);
         let why = if count > CHANGES_MAX {
             format!("it has {count} changes, and the limit is {CHANGES_MAX}")
@@ -70,7 +173,7 @@ impl Admission {
         if self.warnings.allows(cx.now()) {
             cx.warn(format!("rejecting {} request: {why}", request.api().name()));
         }
-        error_response(request, ErrorCode::POLICY_VIOLATION)
+        error_response(request, version, ErrorCode::POLICY_VIOLATION, None)
     }
 }
 

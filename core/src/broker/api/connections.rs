@@ -10,11 +10,12 @@ use crate::broker::io::Effect;
 use crate::broker::replica::METADATA;
 use crate::controller::Image;
 use crate::id::{ConnId, CorrelationId, ListenerId};
-use crate::probe;
 use crate::request::Token;
+use crate::security::Identity;
 use crate::time::Instant;
 use crate::wire::extension::{Extension, ExtensionRequest};
 use crate::wire::{ApiKey, Request, RequestHeader, Response};
+use crate::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -32,6 +33,8 @@ pub(crate) struct QueuedRequest {
     /// For a produce request, one entry for each partition.
     pub(crate) batches: Vec<Submitted>,
     pub(crate) arrived: Instant,
+    /// The client of a request that another node has forwarded.
+    pub(crate) forwarded_for: Option<Identity>,
 }
 
 impl QueuedRequest {
@@ -39,7 +42,7 @@ impl QueuedRequest {
         if let Request::Produce(body) = &mut body {
             remove_duplicate_partitions(body, &mut batches);
         }
-        Self { header, body, batches, arrived: cx.now() }
+        Self { header, body, batches, arrived: cx.now(), forwarded_for: None }
     }
 
     /// The extension API of a request that is in an envelope for that reason.
@@ -78,16 +81,27 @@ struct Connection {
     slots: VecDeque<Slot>,
     /// The number of completed requests, which is the sequence number of the first slot.
     answered: u64,
+    /// No request is handled before this.
+    throttled_until: Option<Instant>,
+    is_muted: bool,
 }
 
 impl Connection {
     /// The first queued request, if nothing before it is in its way.
     fn due(&self) -> Option<&QueuedRequest> {
-        let request = self.queue.front()?;
+        let request = self.queue.front().filter(|_| self.throttled_until.is_none())?;
         let can_overlap = || {
             matches!(request.body, Request::Produce(_)) && self.slots.len() < OVERLAP_MAX && self.slots.iter().all(|slot| slot.is_produce)
         };
         (self.slots.is_empty() || can_overlap()).then_some(request)
+    }
+
+    /// Reading resumes only when the requests that were read ahead have been handled, so that a throttled client holds little memory.
+    fn unmute_if_idle(&mut self, cx: &mut Context, conn: ConnId) {
+        if self.is_muted && self.throttled_until.is_none() && self.queue.is_empty() {
+            self.is_muted = false;
+            cx.emit(Effect::Unmute { conn });
+        }
     }
 
     /// Whether the node handles this request in its current phase.
@@ -105,11 +119,17 @@ impl Connection {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct DisconnectClients;
+enum Timer {
+    DisconnectClients,
+    EndThrottle(ConnId),
+}
 
-impl TimerKind for DisconnectClients {
+impl TimerKind for Timer {
     fn reason(self) -> &'static str {
-        "clients of a broker that has not joined its cluster"
+        match self {
+            Self::DisconnectClients => "clients of a broker that has not joined its cluster",
+            Self::EndThrottle(_) => "end of a client's throttle time",
+        }
     }
 }
 
@@ -118,17 +138,30 @@ pub(crate) struct Connections {
     open: BTreeMap<ConnId, Connection>,
     /// The connections that may have a request whose turn has come.
     ready: BTreeSet<ConnId>,
-    timers: Timers<DisconnectClients>,
+    timers: Timers<Timer>,
 }
 
 impl Connections {
     pub(crate) fn add(&mut self, conn: ConnId, listener: ListenerId, peer: SocketAddr) {
-        let before = self.open.insert(conn, Connection { listener, peer, queue: VecDeque::new(), slots: VecDeque::new(), answered: 0 });
+        let before = self.open.insert(
+            conn,
+            Connection {
+                listener,
+                peer,
+                queue: VecDeque::new(),
+                slots: VecDeque::new(),
+                answered: 0,
+                throttled_until: None,
+                is_muted: false,
+            },
+        );
         assert!(before.is_none(), "connection {conn} was opened twice");
     }
 
     pub(super) fn remove(&mut self, conn: ConnId) {
-        self.open.remove(&conn);
+        if let Some(until) = self.open.remove(&conn).and_then(|connection| connection.throttled_until) {
+            self.timers.cancel(until, Timer::EndThrottle(conn));
+        }
     }
 
     pub(crate) fn listener(&self, conn: ConnId) -> Option<ListenerId> {
@@ -162,12 +195,14 @@ impl Connections {
     /// Takes a request whose turn has come. One that `admits` rejects stays at the head of its connection until `resume`.
     pub(super) fn next_request(
         &mut self,
-        cx: &Context,
-        mut admits: impl FnMut(ConnId, &QueuedRequest) -> bool,
+        cx: &mut Context,
+        mut admits: impl FnMut(&mut Context, ConnId, &mut QueuedRequest) -> bool,
     ) -> Option<(Token, QueuedRequest)> {
         while let Some(conn) = self.ready.pop_first() {
             let Some(connection) = self.open.get_mut(&conn) else { continue };
-            if !connection.due().is_some_and(|request| connection.is_served(cx, request) && admits(conn, request)) {
+            if !connection.due().is_some_and(|request| connection.is_served(cx, request))
+                || !admits(cx, conn, connection.queue.front_mut()?)
+            {
                 continue;
             }
             let (request, seq) = (connection.queue.pop_front()?, connection.answered + connection.slots.len() as u64);
@@ -200,13 +235,30 @@ impl Connections {
         if !connection.queue.is_empty() {
             self.ready.insert(token.conn);
         }
+        connection.unmute_if_idle(cx, token.conn);
+    }
+
+    /// Stops reading and handling a connection's requests for a while. Responses are still sent.
+    pub(crate) fn throttle(&mut self, cx: &mut Context, conn: ConnId, until: Instant) {
+        let Some(connection) = self.open.get_mut(&conn).filter(|it| it.throttled_until < Some(until) && !mutant!(ThrottleNotEnforced))
+        else {
+            return;
+        };
+        probe!("a connection is throttled");
+        if let Some(earlier) = connection.throttled_until.replace(until) {
+            self.timers.cancel(earlier, Timer::EndThrottle(conn));
+        }
+        self.timers.set_at(until, Timer::EndThrottle(conn));
+        if !std::mem::replace(&mut connection.is_muted, true) {
+            cx.emit(Effect::Mute { conn });
+        }
     }
 
     /// The node has entered `Phase::Joining` or `Phase::Running`, and serves more requests.
     pub(crate) fn on_phase_changed(&mut self, cx: &Context) {
         self.ready.extend(self.open.keys());
         if cx.phase() == Phase::Joining {
-            self.timers.set(cx, JOINING_WAIT_MAX, DisconnectClients);
+            self.timers.set(cx, JOINING_WAIT_MAX, Timer::DisconnectClients);
         }
     }
 
@@ -214,12 +266,22 @@ impl Connections {
         self.timers.deadline()
     }
 
-    /// Clients of a broker that is still joining would wait out their whole request timeout. They are disconnected if another broker could serve them.
     pub(super) fn on_timer(&mut self, cx: &mut Context, image: &Image) {
-        if self.timers.pop_expired(cx).is_none() || cx.phase() != Phase::Joining {
-            return;
+        match self.timers.pop_expired(cx) {
+            Some(Timer::DisconnectClients) if cx.phase() == Phase::Joining => self.disconnect_clients(cx, image),
+            Some(Timer::EndThrottle(conn)) => {
+                let connection = self.open.get_mut(&conn).expect("closing a connection cancels its timer");
+                connection.throttled_until = None;
+                connection.unmute_if_idle(cx, conn);
+                self.ready.insert(conn);
+            }
+            Some(Timer::DisconnectClients) | None => {}
         }
-        self.timers.set(cx, JOINING_WAIT_MAX, DisconnectClients);
+    }
+
+    /// Clients of a broker that is still joining would wait out their whole request timeout. They are disconnected if another broker could serve them.
+    fn disconnect_clients(&mut self, cx: &mut Context, image: &Image) {
+        self.timers.set(cx, JOINING_WAIT_MAX, Timer::DisconnectClients);
         if !image.brokers().iter().any(|(id, broker)| *id != cx.me() && !broker.is_fenced) {
             return;
         }

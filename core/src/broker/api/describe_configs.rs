@@ -160,6 +160,11 @@ impl Configs<'_> {
 
 /// A property that klamm does not use. As in Kafka, the value of an unknown one may be a secret and is hidden.
 fn describe_unused(name: &str, value: &str, source: Source) -> DescribeConfigsResourceResult {
+    // The TLS and SASL settings of a listener are used, but are not in the table under their full names.
+    if let Some(key) = broker::key(known::without_listener(name)).filter(|_| known::is_tls_or_sasl(name)) {
+        let own = Synonym { name: name.to_owned(), value: Some(value.to_owned()), source };
+        return DescribeConfigsResourceResult { name: name.to_owned(), ..describe_key(key, own.value.clone(), true, vec![own]) };
+    }
     let is_sensitive = known::class(name) != Some(Class::Ignored);
     DescribeConfigsResourceResult {
         name: name.to_owned(),
@@ -187,7 +192,8 @@ fn synonym_keys(name: &str) -> Vec<&'static Key> {
 
 fn describe_key(key: &Key, value: Option<String>, read_only: bool, synonyms: Vec<Synonym>) -> DescribeConfigsResourceResult {
     let source = synonyms.first().map_or(Source::Default, |s| s.source);
-    let synonym = |s: Synonym| DescribeConfigsSynonym { name: s.name, value: s.value, source: s.source.wire() };
+    let synonym =
+        |s: Synonym| DescribeConfigsSynonym { name: s.name, value: s.value.filter(|_| !key.is_sensitive()), source: s.source.wire() };
     DescribeConfigsResourceResult {
         name: key.name.to_owned(),
         value: value.filter(|_| !key.is_sensitive()),

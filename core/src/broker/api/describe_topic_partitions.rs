@@ -6,17 +6,31 @@ use crate::controller::name;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, PartitionIndex, Uuid};
 use crate::partition::PartitionId;
+use crate::security::Identity;
+use crate::security::acl::{Operation, ResourceType};
 use crate::wire::api::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 };
 use std::collections::BTreeSet;
 
-pub(crate) fn describe(cluster: &ClusterView<'_>, body: &DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
-    if has_valid_cursor(body) { page(cluster, body) } else { invalid_request(body) }
+/// `restricted` is the sender, if ACLs apply to it.
+pub(crate) fn describe(
+    cluster: &ClusterView<'_>,
+    restricted: Option<&Identity>,
+    body: &DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
+    let (authorizer, acls) = (cluster.cx.authorizer(), cluster.image.security().acls());
+    let is_visible =
+        |name: &str| restricted.is_none_or(|identity| authorizer.allows(acls, identity, Operation::DESCRIBE, ResourceType::TOPIC, name));
+    if has_valid_cursor(body) { page(cluster, is_visible, body) } else { invalid_request(body) }
 }
 
-fn page(cluster: &ClusterView<'_>, body: &DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
+fn page(
+    cluster: &ClusterView<'_>,
+    is_visible: impl Fn(&str) -> bool,
+    body: &DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
     let all = body.topics.is_empty();
     let from = body.cursor.as_ref().map_or("", |c| c.topic_name.as_str());
     let names: BTreeSet<&str> = if all {
@@ -24,6 +38,7 @@ fn page(cluster: &ClusterView<'_>, body: &DescribeTopicPartitionsRequest) -> Des
     } else {
         body.topics.iter().map(|t| t.name.as_str()).filter(|name| *name >= from).collect()
     };
+    let (names, hidden): (Vec<&str>, Vec<&str>) = names.into_iter().partition(|name| is_visible(name));
     let mut left = cluster.cx.config().describe_partitions_max.min(body.response_partition_limit).max(1);
     let mut response = DescribeTopicPartitionsResponse::default();
     for name in names {
@@ -47,6 +62,7 @@ fn page(cluster: &ClusterView<'_>, body: &DescribeTopicPartitionsRequest) -> Des
         }
         left -= count;
     }
+    response.topics.extend(hidden.into_iter().filter(|_| !all).map(|name| failed(name, ErrorCode::TOPIC_AUTHORIZATION_FAILED)));
     response
 }
 
@@ -78,12 +94,12 @@ fn has_valid_cursor(body: &DescribeTopicPartitionsRequest) -> bool {
 }
 
 fn invalid_request(body: &DescribeTopicPartitionsRequest) -> DescribeTopicPartitionsResponse {
-    let topic = |name: &String| DescribeTopicPartitionsResponseTopic {
-        error_code: ErrorCode::INVALID_REQUEST,
-        name: Some(name.clone()),
-        ..Default::default()
-    };
-    DescribeTopicPartitionsResponse { topics: body.topics.iter().map(|t| topic(&t.name)).collect(), ..Default::default() }
+    let topics = body.topics.iter().map(|topic| failed(&topic.name, ErrorCode::INVALID_REQUEST)).collect();
+    DescribeTopicPartitionsResponse { topics, ..Default::default() }
+}
+
+fn failed(name: &str, error_code: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
+    DescribeTopicPartitionsResponseTopic { error_code, name: Some(name.to_owned()), ..Default::default() }
 }
 
 fn unknown_topic(name: &str) -> DescribeTopicPartitionsResponseTopic {

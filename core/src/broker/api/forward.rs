@@ -1,17 +1,19 @@
 //! Forwards admin requests to the active controller in an `Envelope` (KIP-590), retrying while there is none, and unwraps those that arrive.
 
+use super::authentication::Sender;
 use super::connections::QueuedRequest;
 use super::errors::{error_response, not_controller_response};
 use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers};
 use crate::broker::io::Lane;
 use crate::error::ErrorCode;
 use crate::id::{CallId, ConnId, CorrelationId};
-use crate::probe;
 use crate::request::Token;
+use crate::security::Identity;
 use crate::time::Instant;
 use crate::wire::api::envelope::{EnvelopeRequest, EnvelopeResponse};
+use crate::wire::extension::{Extension, ExtensionKey};
 use crate::wire::{ApiKey, Response, decode_request, decode_response, encode_request, encode_response};
-use bytes::Bytes;
+use crate::{mutant, probe};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -22,6 +24,7 @@ const RETRY: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 struct Forwarded {
     request: QueuedRequest,
+    identity: Identity,
     deadline: Instant,
 }
 
@@ -46,19 +49,20 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(crate) fn forward(&mut self, cx: &mut Context, token: Token, request: QueuedRequest) {
-        self.outgoing.insert(token, Forwarded { request, deadline: cx.now().after(TIMEOUT) });
+    pub(crate) fn forward(&mut self, cx: &mut Context, token: Token, sender: Sender, request: QueuedRequest) {
+        let Sender::Client(identity) = sender else {
+            // This node's own request to the controller, which it no longer is.
+            let response = error_response(&request.body, request.header.version, ErrorCode::NOT_CONTROLLER, None);
+            return cx.reply(token, response.expect("every forwarded API has an error response"));
+        };
+        self.outgoing.insert(token, Forwarded { request, identity, deadline: cx.now().after(TIMEOUT) });
         self.send(cx, token);
     }
 
     fn send(&mut self, cx: &mut Context, token: Token) {
-        let request = &self.outgoing[&token].request;
+        let Forwarded { request, identity, .. } = &self.outgoing[&token];
         let frame = encode_request(&request.header, &request.body).bytes().expect("admin requests are in memory");
-        let envelope = EnvelopeRequest {
-            request_data: frame.slice(4..),
-            request_principal: None,
-            client_host_address: Bytes::from_static(&[127, 0, 0, 1]),
-        };
+        let envelope = identity.envelope(frame.slice(4..));
         if !self.calls.send_to_controller(cx, Lane::Forward, envelope, token) {
             self.timers.set(cx, RETRY, Retry(token));
         }
@@ -74,7 +78,7 @@ impl Forwarder {
             return self.taken_back.push_back((token, request));
         }
         probe!("no controller was found for a forwarded request");
-        match error_response(&request.body, ErrorCode::REQUEST_TIMED_OUT) {
+        match error_response(&request.body, request.header.version, ErrorCode::REQUEST_TIMED_OUT, None) {
             Some(body) => cx.reply(token, body),
             None => cx.close(token.conn, "no active controller was found in time"),
         }
@@ -130,12 +134,19 @@ impl Forwarder {
             cx.reply(token, envelope_error(ErrorCode::NOT_CONTROLLER));
             return None;
         }
-        let Some((header, body)) = decode_request(envelope.request_data).ok().filter(|(_, body)| is_forwarded(body.api())) else {
+        let Some(identity) = Identity::of_envelope(&envelope) else {
+            cx.reply(token, envelope_error(ErrorCode::PRINCIPAL_DESERIALIZATION_FAILURE));
+            return None;
+        };
+        let Some((header, body)) =
+            decode_request(envelope.request_data).ok().filter(|(header, _)| is_forwarded(header.api, header.version))
+        else {
             cx.reply(token, envelope_error(ErrorCode::INVALID_REQUEST));
             return None;
         };
         self.incoming.insert(token, (header.correlation, header.version));
-        Some(QueuedRequest::new(cx, header, body, Vec::new()))
+        let forwarded_for = Some(identity).filter(|_| !mutant!(ForwardAsBroker));
+        Some(QueuedRequest { forwarded_for, ..QueuedRequest::new(cx, header, body, Vec::new()) })
     }
 
     /// Puts a response into an envelope if its request came in one.
@@ -168,7 +179,11 @@ fn envelope_error(error_code: ErrorCode) -> EnvelopeResponse {
 }
 
 /// Whether any broker accepts this admin request on behalf of the active controller.
-pub(super) fn is_forwarded(api: ApiKey) -> bool {
+pub(super) fn is_forwarded(api: ApiKey, version: i16) -> bool {
+    if let Some(extension) = Extension::of(api, version) {
+        use ExtensionKey as K;
+        return matches!(extension.key(), K::CreateAcls | K::DeleteAcls | K::AlterClientQuotas | K::AlterUserScramCredentials);
+    }
     matches!(
         api,
         ApiKey::CreateTopics

@@ -4,6 +4,8 @@
 //! cannot respond at once keeps the request in its own `Delayed` set.
 
 pub(crate) mod admission;
+pub(crate) mod authentication;
+pub(crate) mod authorization;
 pub(crate) mod auto_create;
 pub(crate) mod cluster;
 pub(crate) mod connections;
@@ -12,7 +14,7 @@ pub(crate) mod delete_records;
 pub(crate) mod describe_cluster;
 pub(crate) mod describe_configs;
 pub(crate) mod describe_topic_partitions;
-mod errors;
+pub(crate) mod errors;
 pub(crate) mod fetch;
 pub(crate) mod find_coordinator;
 pub(crate) mod forward;
@@ -21,6 +23,8 @@ pub(crate) mod list_offsets;
 pub(crate) mod log_dirs;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
+pub(crate) mod security;
+mod throttling;
 pub(crate) mod topic_metadata;
 pub(crate) mod transactions;
 pub(crate) mod versions;
@@ -32,8 +36,12 @@ use super::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::id::{ConnId, ListenerId};
 use crate::request::Token;
+use crate::wire::ApiKey;
 use crate::wire::extension::{ExtensionKey, ExtensionRequest};
+use authentication::Sender;
+use authorization::{Access, may_commit_offsets};
 use connections::QueuedRequest;
+use std::net::SocketAddr;
 
 /// Who sent a request, and in which version.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +62,7 @@ impl Origin {
 #[derive(Clone, Debug)]
 pub(crate) struct Api {
     pub(crate) connections: connections::Connections,
+    pub(crate) authentication: authentication::Authentication,
     pub(crate) admission: admission::Admission,
     pub(crate) forwarder: forward::Forwarder,
     pub(crate) produce: produce::ProduceHandler,
@@ -72,6 +81,7 @@ impl Api {
     pub(crate) fn new(cx: &Context) -> Self {
         Self {
             connections: connections::Connections::default(),
+            authentication: authentication::Authentication::default(),
             admission: admission::Admission::default(),
             forwarder: forward::Forwarder::default(),
             produce: produce::ProduceHandler::default(),
@@ -87,21 +97,38 @@ impl Api {
         }
     }
 
-    /// Takes the next request whose turn has come on its connection.
+    pub(crate) fn on_opened(&mut self, cx: &Context, conn: ConnId, listener: ListenerId, peer: SocketAddr) {
+        self.connections.add(conn, listener, peer);
+        self.authentication.on_opened(cx, conn, listener, peer.ip());
+    }
+
+    /// Takes the next request whose turn has come on its connection. Writes wait here for their logs, for the check of their records, and for the
+    /// transaction coordinator. None of that is started for a sender whom admission will reject.
     pub(crate) fn next_request(
         &mut self,
-        cx: &Context,
-        image: &Image,
+        cx: &mut Context,
+        metadata: &MetadataManager,
         replicas: &ReplicaManager,
         groups: &GroupRuntime,
     ) -> Option<(Token, QueuedRequest)> {
-        self.connections.next_request(cx, |conn, request| {
-            if let Some(extension) = request.extension().filter(|extension| extension.key() == ExtensionKey::TxnOffsetCommit)
+        let image = metadata.image();
+        self.connections.next_request(cx, |cx, conn, request| {
+            let commit = request.extension().filter(|extension| extension.key() == ExtensionKey::TxnOffsetCommit);
+            if commit.is_none() && request.header.api != ApiKey::Produce {
+                return true;
+            }
+            let sender @ Sender::Client(_) = self.authentication.sender(cx, conn) else { return true };
+            let mut access = sender.restricted(cx).map(|identity| Access::new(cx, metadata, identity, "Produce"));
+            if let Some(extension) = commit
                 && let Some(ExtensionRequest::TxnOffsetCommit(body)) = request.extension_body()
             {
                 let (writer, partition) =
                     (transactions::offsets::writer(extension.version(), &body), groups.loaded_partition(image, &body.group_id));
-                return self.verifier.admits(cx, image, replicas, conn, writer, partition.into_iter());
+                return access.is_some_and(|access| !may_commit_offsets(&access, &body))
+                    || self.verifier.admits(cx, image, replicas, conn, writer, partition.into_iter());
+            }
+            if let Some(access) = &mut access {
+                produce::authorize(access, request);
             }
             self.produce.gate.admits(cx, image, replicas, conn, request)
                 && produce::transactional_writes(image, replicas, request)
@@ -112,6 +139,8 @@ impl Api {
     /// Drops the delayed requests of a closed connection. Its appends stay in the logs.
     pub(crate) fn on_closed(&mut self, image: &Image, replicas: &mut ReplicaManager, conn: ConnId) {
         self.connections.remove(conn);
+        self.authentication.on_closed(conn);
+        self.admission.on_closed(conn);
         self.forwarder.on_closed(conn);
         self.produce.on_closed(conn);
         self.fetch.on_closed(image, replicas, conn);
@@ -132,6 +161,7 @@ impl Api {
             self.producer_ids.deadline(),
             self.connections.deadline(),
             self.markers.deadline(),
+            self.authentication.deadline(),
         ])
     }
 
@@ -145,6 +175,7 @@ impl Api {
         self.producer_ids.on_timer(cx);
         self.connections.on_timer(cx, metadata.image());
         self.markers.on_timer(cx);
+        self.authentication.on_timer(cx);
     }
 }
 

@@ -14,6 +14,7 @@ use crate::error::ErrorCode;
 use crate::id::{BrokerId, ConnId, PartitionIndex, Uuid};
 use crate::partition::PartitionId;
 use crate::probe;
+use crate::security::Identity;
 use crate::wire::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
@@ -32,6 +33,8 @@ enum Selection {
 #[derive(Clone, Debug)]
 struct DelayedMetadata {
     origin: Origin,
+    /// The sender, if ACLs apply to it.
+    restricted: Option<Identity>,
     body: MetadataRequest,
     /// The requested partitions whose leaders seem to be down.
     suspected: Vec<(PartitionId, BrokerId)>,
@@ -45,9 +48,16 @@ pub(crate) struct MetadataHandler {
 
 impl MetadataHandler {
     /// Queues a request for `poll_ready`, at once or when its suspected leaders have been replaced.
-    pub(crate) fn submit(&mut self, cx: &Context, image: &Image, fetchers: &ReplicaFetchers, origin: Origin, body: MetadataRequest) {
+    pub(crate) fn submit(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        fetchers: &ReplicaFetchers,
+        (origin, restricted): (Origin, Option<&Identity>),
+        body: MetadataRequest,
+    ) {
         let suspected = if fetchers.suspects_any(cx) { suspected_leaders(cx, image, fetchers, origin.version, &body) } else { Vec::new() };
-        let request = DelayedMetadata { origin, body, suspected };
+        let request = DelayedMetadata { origin, restricted: restricted.cloned(), body, suspected };
         if request.suspected.is_empty() {
             return self.ready.push_back(request);
         }
@@ -68,8 +78,8 @@ impl MetadataHandler {
     }
 
     /// The next request to pass to `describe`.
-    pub(crate) fn poll_ready(&mut self) -> Option<(Origin, MetadataRequest)> {
-        self.ready.pop_front().map(|request| (request.origin, request.body))
+    pub(crate) fn poll_ready(&mut self) -> Option<(Origin, Option<Identity>, MetadataRequest)> {
+        self.ready.pop_front().map(|request| (request.origin, request.restricted, request.body))
     }
 
     pub(super) fn deadline(&self) -> Deadline {

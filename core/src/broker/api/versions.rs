@@ -43,7 +43,7 @@ pub(crate) fn describe(cx: &Context, metadata: &MetadataManager, origin: Origin,
         ApiKey::ALL.iter().filter(|key| is_served_on_listener(**key, is_controller)).map(|key| range(*key)).collect();
     let extension =
         |key: &ExtensionKey| ApiVersion { api_key: key.number(), min_version: *key.versions().start(), max_version: *key.versions().end() };
-    api_keys.extend(ExtensionKey::ALL.iter().filter(|_| !is_controller).map(extension));
+    api_keys.extend(ExtensionKey::ALL.iter().filter(|key| is_extension_served(**key, is_controller)).map(extension));
     api_keys.sort_by_key(|api| api.api_key);
     ApiVersionsResponse {
         api_keys,
@@ -95,6 +95,23 @@ pub(super) fn is_served_on_listener(key: ApiKey, controllers: bool) -> bool {
             | K::RemoveRaftVoter
     );
     is_on_both || is_controller_only == controllers
+}
+
+/// The same for an extension API. Broker listeners serve all of them.
+pub(super) fn is_extension_served(key: ExtensionKey, controllers: bool) -> bool {
+    use ExtensionKey as K;
+    let is_on_both = matches!(
+        key,
+        K::SaslHandshake
+            | K::SaslAuthenticate
+            | K::DescribeAcls
+            | K::CreateAcls
+            | K::DeleteAcls
+            | K::AlterClientQuotas
+            | K::DescribeUserScramCredentials
+            | K::AlterUserScramCredentials
+    );
+    is_on_both || !controllers
 }
 
 fn range(key: ApiKey) -> ApiVersion {

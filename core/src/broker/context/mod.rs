@@ -4,11 +4,13 @@
 
 mod calls;
 mod operations;
+mod security;
 mod status;
 mod timers;
 
 pub(crate) use calls::{CONTROL_TIMEOUT, CallOutcome, Calls, LOCAL, broker_peer, extension_response};
 pub(crate) use operations::{Operations, StoreOutcome};
+pub use security::{SecurityCounts, SecurityEvent};
 pub(crate) use status::{Phase, Status};
 pub(crate) use timers::{Deadline, TimerKind, Timers, earliest};
 
@@ -19,6 +21,7 @@ use crate::controller::{Image, Planner};
 use crate::id::{BrokerId, ConnId, DirId, Uuid};
 use crate::request::Token;
 use crate::rng::{self, Rng};
+use crate::security::Authorizer;
 use crate::time::{Instant, Now, Timestamp};
 use crate::wire::Response;
 use rand::Rng as _;
@@ -44,12 +47,16 @@ pub(crate) struct Context {
     completions: VecDeque<Completion>,
     tickets: operations::Tickets,
     network: calls::Network,
+    authorizer: Authorizer,
+    security: security::Outbox,
 }
 
 impl Context {
     pub(crate) fn new(config: Config, seed: u64) -> Self {
         let mut rng = rng::stream(seed, "broker");
         Self {
+            authorizer: Authorizer::new(&config.broker.fixed),
+            security: security::Outbox::default(),
             config,
             now: Now::default(),
             status: Status::new(Uuid(rng.random())),

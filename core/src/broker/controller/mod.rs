@@ -10,7 +10,7 @@ use super::context::{Calls, Context, Deadline, Phase, TimerKind, Timers};
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use crate::controller::image::ResourceKind;
-use crate::controller::{Change, CommitId, Plan, Planner};
+use crate::controller::{Change, CommitId, Entry, Plan, Planner};
 use crate::id::{BrokerId, LeaderEpoch};
 use crate::partition::PartitionId;
 use crate::probe;
@@ -84,7 +84,14 @@ impl QuorumController {
         cx.info(format!("this node is now the active controller (epoch {})", metadata.quorum().map_or(LeaderEpoch(-1), Quorum::epoch)));
         metadata.activate();
         self.sessions = Some(sessions::Sessions::new(cx));
-        let records = cx.planner(metadata.planned()).activate();
+        let mut records: Vec<Entry> = cx.planner(metadata.planned()).activate().into_iter().map(Entry::from).collect();
+        // Only a new cluster has any.
+        if !records.is_empty() {
+            match metadata.bootstrap_records() {
+                Ok(credentials) => records.extend(credentials.into_iter().map(Entry::from)),
+                Err(why) => return cx.halt_on_metadata(why),
+            }
+        }
         metadata.propose(cx, replicas, records);
         self.expire_sessions(cx, metadata, replicas);
         self.start_elections(cx);
@@ -134,8 +141,21 @@ impl QuorumController {
         token: Token,
         plan: Plan<R>,
     ) {
-        let id = metadata.propose(cx, replicas, plan.records);
-        self.awaiting_commit.insert(id, HeldResponse { token, body: Box::new(plan.response.into()) });
+        self.propose_records(cx, metadata, replicas, token, plan.records, plan.response.into());
+    }
+
+    /// Proposes records, and sends `response` when they are committed and applied.
+    pub(crate) fn propose_records(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        token: Token,
+        records: Vec<impl Into<Entry>>,
+        response: Response,
+    ) {
+        let id = metadata.propose(cx, replicas, records);
+        self.awaiting_commit.insert(id, HeldResponse { token, body: Box::new(response) });
     }
 
     /// Handles `MetadataEvent::Committed`. `creating` are the partitions whose local logs are not there yet.

@@ -9,7 +9,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::config::Endpoint;
 use crate::config::quorum::KRAFT_VERSIONS;
 use crate::controller::Image;
-use crate::controller::features::SUPPORTED;
+use crate::controller::features::{SECURITY_RECORDS, SUPPORTED};
 use crate::id::Uuid;
 use crate::probe;
 use crate::quorum::Quorum;
@@ -59,7 +59,7 @@ fn registration(cx: &Context, image: &Image) -> Option<Request> {
         incarnation_id: cx.status().incarnation(),
         zk_migration_ready: false,
         listeners: cx.config().controllers.iter().map(listener).collect(),
-        features: SUPPORTED.iter().map(feature).collect(),
+        features: SUPPORTED.iter().chain([&SECURITY_RECORDS]).map(feature).collect(),
     };
     Some(request.into())
 }
@@ -68,8 +68,8 @@ fn voter_update(cx: &Context, quorum: &Quorum) -> Option<Request> {
     let directory = cx.quorum_config().directory;
     // Voters without directory ids are static, and one with another id is another disk.
     let voter = quorum.voters().get(cx.me()).filter(|voter| voter.directory != Uuid::ZERO && voter.directory == directory)?;
-    let endpoint = cx.config().controllers.iter().find(|endpoint| endpoint.name == cx.controller_listener())?;
-    if (&voter.address.host, voter.address.port) == (&endpoint.host, endpoint.port) {
+    let mut others = crate::quorum::listeners(cx.config().controllers.iter().map(|it| (&it.name, &it.host, it.port)));
+    if voter.address == others.remove(cx.controller_listener())? && quorum.voters().other_listeners(voter.id).eq(&others) {
         return None;
     }
     probe!("a voter's address has changed");

@@ -7,7 +7,7 @@ use crate::broker::io::{Halt, Unreachable};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::config::Endpoint;
-use crate::controller::features::{ISR_CONFIRMATION, SUPPORTED};
+use crate::controller::features::{ISR_CONFIRMATION, SECURITY_RECORDS, SUPPORTED};
 use crate::error::ErrorCode;
 use crate::id::Uuid;
 use crate::wire::Response;
@@ -44,7 +44,7 @@ impl Lifecycle {
             cluster_id: config.cluster.clone(),
             incarnation_id: cx.status().incarnation(),
             listeners: config.advertised().map(listener).collect(),
-            features: SUPPORTED.iter().chain([&ISR_CONFIRMATION]).map(feature).collect(),
+            features: SUPPORTED.iter().chain([&ISR_CONFIRMATION, &SECURITY_RECORDS]).map(feature).collect(),
             rack: config.rack.clone(),
             log_dirs: config.dirs.iter().map(|dir| dir.id).filter(|dir| *dir != Uuid::ZERO && !offline_dirs.contains(dir)).collect(),
             previous_broker_epoch: self.epoch_file.previous().unwrap_or(-1),

@@ -175,6 +175,12 @@ impl MetadataManager {
         let Some((high, end)) = replicas.follower(METADATA).map(|follower| (follower.high(), follower.log.end())) else { return };
         self.with_quorum(cx, replicas, |quorum, now, _| quorum.committed(now.at, high));
         self.apply_committed(cx, replicas, if mutant!(ActBeforeCommit) { end } else { high });
+        // A new leader's high watermark may be behind until it has committed a record of its own epoch.
+        let has_applied_epoch = |log: &Log| {
+            let is_at_end = self.applied() == log.end() && self.last_epoch(log) == Some(epoch);
+            is_at_end || log.epochs().entries().last().is_some_and(|(last, start)| *last == epoch && *start < self.applied())
+        };
+        self.has_caught_up |= self.applied() >= leader_high && replicas.log(METADATA).is_some_and(has_applied_epoch);
     }
 
     fn log_corrupt_response(&mut self, cx: &mut Context, replicas: &ReplicaManager) {

@@ -7,11 +7,15 @@ use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::client::io::Address;
 use crate::config::TopicConfig;
+use crate::config::quorum::METADATA_FOLDER;
 use crate::config::topic::{Cleanup, TimestampType};
+use crate::controller::security::{BOOTSTRAP_FILE, bootstrap_records};
 use crate::id::Offset;
 use crate::probe;
-use crate::quorum::{Election, Quorum, Voter, Voters};
+use crate::quorum::{Election, Quorum, Voters};
 use crate::store::{StoreFault, StoreOp, Stored};
+use crate::wire::records::control::FIRST_CHECKPOINT;
+use crate::wire::records::metadata::SecurityRecord;
 use crate::wire::records::raft::VotersRecordVoter;
 use bytes::Bytes;
 use std::time::Duration;
@@ -23,6 +27,8 @@ const READ_BYTES: u32 = 1 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct Startup {
     election_file: Option<Bytes>,
+    /// The files in which a format leaves the first SCRAM credentials, by name.
+    bootstrap_files: Vec<(String, Bytes)>,
     /// The voters in the restored snapshot.
     snapshot_voters: Option<Voters>,
     /// The voter changes in the log, by offset.
@@ -31,7 +37,9 @@ pub(super) struct Startup {
 
 impl Startup {
     pub(super) fn new(files: &SmallFiles) -> Self {
-        Self { election_file: files.get(ELECTION_FILE).cloned(), snapshot_voters: None, log_voters: Vec::new() }
+        let names = [BOOTSTRAP_FILE.to_owned(), format!("{METADATA_FOLDER}/{FIRST_CHECKPOINT}")];
+        let bootstrap_files = names.into_iter().filter_map(|name| files.get(&name).cloned().map(|file| (name, file))).collect();
+        Self { election_file: files.get(ELECTION_FILE).cloned(), bootstrap_files, snapshot_voters: None, log_voters: Vec::new() }
     }
 
     pub(super) fn has_election_file(&self) -> bool {
@@ -48,6 +56,12 @@ impl Startup {
 }
 
 impl MetadataManager {
+    /// The SCRAM credentials that a new cluster starts with.
+    pub(crate) fn bootstrap_records(&self) -> Result<Vec<SecurityRecord>, String> {
+        let read = |(name, file): &(String, Bytes)| bootstrap_records(file).map_err(|why| format!("cannot read {name}: {why}"));
+        Ok(self.startup.bootstrap_files.iter().map(read).collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
     pub(super) fn load(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
         let log = replicas.log(METADATA).expect("the log has just been opened");
         let (start, tail) = (log.start(), (self.last_epoch(log).unwrap_or_default(), log.end()));
@@ -141,11 +155,7 @@ impl MetadataManager {
 }
 
 pub(super) fn voters_of(cx: &Context, records: &[VotersRecordVoter]) -> Voters {
-    let voter = |record: &VotersRecordVoter| {
-        let endpoint = record.endpoints.iter().find(|endpoint| endpoint.name == cx.controller_listener()).or(record.endpoints.first());
-        Voter { id: record.voter_id, directory: record.voter_directory_id, address: address(endpoint.map(|e| (&e.host, e.port))) }
-    };
-    records.iter().map(voter).collect()
+    Voters::from_entries(records, cx.controller_listener())
 }
 
 /// The only voter of a single-node cluster has no listener for other nodes.

@@ -18,7 +18,7 @@ use super::context::{CallOutcome, Calls, Context, Deadline, Operations, Phase, S
 use super::io::Fetched;
 use super::replica::{Appended, METADATA, MetadataLogEvent, ReplicaManager};
 use crate::controller::snapshot::Contents;
-use crate::controller::{Change, CommitId, Committed, Controller, Image, Record};
+use crate::controller::{Change, CommitId, Committed, Controller, Entry, Image};
 use crate::id::{CallId, LeaderEpoch, Offset, Ticket};
 use crate::log::snapshot::SnapshotId;
 use crate::mutant;
@@ -102,6 +102,8 @@ pub(crate) struct MetadataManager {
     images: Controller,
     /// `None` until the log has been replayed.
     quorum: Option<Quorum>,
+    /// Whether the image has had everything that was committed at some time after this process started.
+    has_caught_up: bool,
     startup: load::Startup,
     fetch: fetch::FetchState,
     snapshots: snapshots::Snapshots,
@@ -121,6 +123,7 @@ impl MetadataManager {
         let metadata = Self {
             images: Controller::default(),
             quorum: None,
+            has_caught_up: false,
             startup: load::Startup::new(files),
             fetch: fetch::FetchState::default(),
             snapshots: snapshots::Snapshots::recover(cx, files),
@@ -166,9 +169,16 @@ impl MetadataManager {
         self.images.is_active()
     }
 
+    /// Whether the image is at least as new as when this process started. Until then it may have revoked ACLs and credentials.
+    pub(crate) fn is_caught_up(&self, cx: &Context) -> bool {
+        // A running broker has applied its own registration.
+        self.has_caught_up || cx.phase() == Phase::Running || mutant!(ServeBeforeAcls)
+    }
+
     /// Allows `propose`, after `MetadataEvent::ReadyToActivate`.
     pub(crate) fn activate(&mut self) {
         self.images.activate();
+        self.has_caught_up = true;
     }
 
     pub(crate) fn deactivate(&mut self) {
@@ -177,8 +187,8 @@ impl MetadataManager {
 
     /// Appends records as the active controller. The id comes back in `MetadataEvent::Committed`, even without records: then once all earlier ones are
     /// committed.
-    pub(crate) fn propose(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, records: Vec<Record>) -> CommitId {
-        let (id, batch) = self.images.propose(records, cx.wall());
+    pub(crate) fn propose(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, records: Vec<impl Into<Entry>>) -> CommitId {
+        let (id, batch) = self.images.propose_entries(records.into_iter().map(Into::into).collect(), cx.wall());
         if let Some(batch) = batch {
             let Some(appended) = self.append(cx, replicas, &batch) else { return id };
             assert_eq!(appended.next, self.end(), "the metadata log and the controller disagree about the end offset");

@@ -7,7 +7,7 @@ use crate::broker::storage::CheckpointFile;
 use crate::config::topic::TimestampType;
 use crate::controller::Image;
 use crate::error::ErrorCode;
-use crate::id::Offset;
+use crate::id::{Offset, ProducerId};
 use crate::log::producers::Verdict;
 use crate::log::{Holds, Log, Ops, SmallFile};
 use crate::partition::leader::ProduceWait;
@@ -45,6 +45,17 @@ impl ReplicaManager {
             return Ok(Appended { base, next: last.plus(1), append_time: timestamp });
         }
         self.append_unchecked(cx, id, batch)
+    }
+
+    /// Whether there is room for a marker. One that ends an open transaction always fits. Others can be sent for any producer id.
+    pub(crate) fn admits_marker(&mut self, cx: &Context, id: PartitionId, producer: ProducerId) -> bool {
+        let Some((partition, leader)) = self.table.get(&id).and_then(|partition| Some((partition, partition.leader()?))) else {
+            return false;
+        };
+        let producers = leader.log.producers();
+        producers.transactions().first_offset(producer).is_some()
+            || (!self.storage().is_full(partition.dir)
+                && (producers.get(producer).is_some() || self.producer_limits.admits_marker(cx, &self.table, &leader.log)))
     }
 
     /// Appends a batch that the broker itself has made, and that has no sequence numbers to check: a coordinator's records, or a marker.

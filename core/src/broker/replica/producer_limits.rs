@@ -68,6 +68,19 @@ impl ProducerLimits {
         Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED)
     }
 
+    /// Whether a leader has room for a marker of a producer that it does not know. Markers get twice the limits, so that a flood of ordinary
+    /// producers does not keep transactions from ending.
+    pub(super) fn admits_marker(&mut self, cx: &Context, table: &ReplicaTable, log: &Log) -> bool {
+        let here = log.producers().len();
+        if here >= PRODUCERS_RESERVED {
+            self.recount(cx, table);
+        }
+        let has_room = here / 2 < self.limits.partition_producers
+            && (here / 2 < PRODUCERS_RESERVED || self.producers / 2 < self.limits.broker_producers);
+        self.producers += usize::from(has_room);
+        has_room
+    }
+
     /// An aborted transaction takes memory until retention or compaction removes its records.
     fn admit_transaction(&mut self, cx: &mut Context, table: &ReplicaTable, log: &Log) -> Result<(), ErrorCode> {
         let limit = self.limits.broker_aborts;

@@ -124,6 +124,10 @@ impl Consumer {
             probe!("consumer: the position is outside of the log");
             return self.reset(part);
         }
+        let denied = Event::Refused { error: ErrorCode::TOPIC_AUTHORIZATION_FAILED };
+        if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED && !self.events.contains(&denied) {
+            self.events.push_back(denied);
+        }
         if data.error_code != ErrorCode::NONE {
             // Another leader, or another epoch, or a broker in trouble: look again, after a pause, or at once at the leader that is named (KIP-951).
             self.cluster.invalidate();

@@ -250,7 +250,7 @@ pub enum Event {
         /// The offset that would have been next.
         at: Offset,
     },
-    /// The group will not have this member. Subscribe to try again.
+    /// The group will not have this member. Subscribe to try again. With `TOPIC_AUTHORIZATION_FAILED`, a fetch was denied, and is retried.
     Refused {
         /// Why.
         error: ErrorCode,

@@ -47,6 +47,10 @@ impl Producer {
 
     fn identified(&mut self, now: Instant, response: Option<&InitProducerIdResponse>) {
         let Identity::Asked { failures } = self.identity else { return };
+        if response.is_some_and(|response| response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED) {
+            // The user may write to no topic at all.
+            self.refuse(&self.queues.keys().cloned().collect::<Vec<_>>(), ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        }
         self.identity = match response {
             Some(given) if given.error_code == ErrorCode::NONE => Identity::Held { id: given.producer_id, epoch: given.producer_epoch },
             Some(_) | None => {

@@ -174,3 +174,15 @@ fn a_voter_that_moved_is_updated() {
     (moved.address.host, moved.address.port) = ("elsewhere".into(), 7);
     assert_eq!((error, changed), (Some(ErrorCode::NONE), Some(voters(&[1, 2, 3]).with(moved))));
 }
+
+#[test]
+fn a_leader_is_not_contacted_on_the_listener_of_another_node() {
+    let mut solo = Solo::leading(&[1, 2, 3]);
+    let (secure, moved) = (address(BrokerId(7)), address(BrokerId(8)));
+    let updated = voters(&[1, 2, 3]).with_listeners(voter(replica(2)), [("TLS".to_owned(), secure.clone())].into());
+    solo.q.voters_changed(solo.now, Offset::ZERO, updated);
+    for (epoch, named, used) in [(5, secure, address(BrokerId(2))), (6, moved.clone(), moved)] {
+        solo.q.heard(solo.now, LeaderEpoch(epoch), Some(BrokerId(2)), Some(named));
+        assert_eq!(solo.q.leader(), Some((BrokerId(2), used)));
+    }
+}

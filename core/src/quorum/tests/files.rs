@@ -67,3 +67,13 @@ fn a_voter_is_a_node_and_a_disk() {
     assert!(of_the_file.contains(replica(1)));
     assert_eq!([1, 2, 3, 4, 5].map(|n| voters(&(1..=n).collect::<Vec<_>>()).majority()), [1, 2, 2, 3, 3]);
 }
+
+#[test]
+fn a_voter_keeps_all_its_listeners() {
+    let mut record = voters(&[1, 2]).to_record("CONTROLLER");
+    record.voters[1].endpoints.push(crate::wire::records::raft::Endpoint { name: "TLS".into(), host: "secure".into(), port: 7 });
+    let by_tls = Voters::from_record(&record, "TLS").unwrap().without(BrokerId(1));
+    assert_eq!(by_tls.get(BrokerId(2)).unwrap().address.port, 7);
+    let rewritten = Voters::from_record(&by_tls.to_record("TLS"), "CONTROLLER").unwrap();
+    assert_eq!(rewritten.to_record("CONTROLLER").voters, record.voters[1..]);
+}

@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 
+use super::security::{
+    AccessControlEntryRecord, ClientQuotaRecord, RemoveAccessControlEntryRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord,
+};
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, ProducerId, Uuid};
 use crate::wire::frame::Writer;
 use crate::wire::macros::message;
@@ -17,16 +20,16 @@ const fn shape(version: i16) -> Shape {
 const FRAME_VERSION: u32 = 1;
 
 macro_rules! metadata_records {
-    ($($kind:literal $name:ident($body:ident) ..= $latest:literal;)*) => {
-        /// One record of the metadata log.
+    ($(#[$attribute:meta])* $Record:ident; $($kind:literal $name:ident($body:ident) ..= $latest:literal;)*) => {
+        $(#[$attribute])*
         // Each is explained at its table.
         #[allow(missing_docs)]
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-        pub enum MetadataRecord {
+        pub enum $Record {
             $($name($body),)*
         }
 
-        impl MetadataRecord {
+        impl $Record {
             /// The newest version of this kind of record. Which to write is the metadata version's decision.
             #[must_use]
             pub fn latest_version(&self) -> i16 {
@@ -35,16 +38,23 @@ macro_rules! metadata_records {
                 }
             }
 
-            fn kind(&self) -> u32 {
+            /// Writes a record's value.
+            ///
+            /// # Panics
+            /// If the kind has no such version.
+            #[must_use]
+            pub fn encode(&self, version: i16) -> Bytes {
+                assert!((0..=self.latest_version()).contains(&version), "this metadata record has no version {version}");
+                let mut w = Writer::new(shape(version));
+                w.varint(FRAME_VERSION);
                 match self {
-                    $(Self::$name(_) => $kind,)*
+                    $(Self::$name(body) => {
+                        w.varint($kind);
+                        w.varint(u32::from(version.unsigned_abs()));
+                        body.write(&mut w);
+                    })*
                 }
-            }
-
-            fn write(&self, w: &mut Writer) {
-                match self {
-                    $(Self::$name(body) => body.write(w),)*
-                }
+                w.bytes().expect("a metadata record refers to no file")
             }
 
             /// Reads a record's value.
@@ -73,6 +83,8 @@ macro_rules! metadata_records {
 }
 
 metadata_records! {
+    /// One record of the metadata log, of the kinds that the first release knows.
+    MetadataRecord;
     0 RegisterBroker(RegisterBrokerRecord) ..=4;
     1 UnregisterBroker(UnregisterBrokerRecord) ..=0;
     2 Topic(TopicRecord) ..=0;
@@ -93,21 +105,15 @@ metadata_records! {
     28 ClearElr(ClearElrRecord) ..=0;
 }
 
-impl MetadataRecord {
-    /// Writes a record's value.
-    ///
-    /// # Panics
-    /// If the kind has no such version.
-    #[must_use]
-    pub fn encode(&self, version: i16) -> Bytes {
-        assert!((0..=self.latest_version()).contains(&version), "{self:?} has no version {version}");
-        let mut w = Writer::new(shape(version));
-        w.varint(FRAME_VERSION);
-        w.varint(self.kind());
-        w.varint(u32::from(version.unsigned_abs()));
-        self.write(&mut w);
-        w.bytes().expect("a metadata record refers to no file")
-    }
+metadata_records! {
+    /// A record of the metadata log about ACLs, SCRAM credentials or quotas.
+    #[non_exhaustive]
+    SecurityRecord;
+    11 UserScramCredential(UserScramCredentialRecord) ..=0;
+    14 ClientQuota(ClientQuotaRecord) ..=0;
+    18 AccessControlEntry(AccessControlEntryRecord) ..=0;
+    19 RemoveAccessControlEntry(RemoveAccessControlEntryRecord) ..=0;
+    22 RemoveUserScramCredential(RemoveUserScramCredentialRecord) ..=0;
 }
 
 message! {

@@ -6,4 +6,5 @@ pub mod coordinator;
 pub mod marker;
 pub mod metadata;
 pub mod raft;
+pub mod security;
 pub mod transaction;

@@ -224,3 +224,14 @@ fn limits_reject_new_ids_and_new_transactions_but_let_open_ones_end() {
         assert!(cluster.trio.notes.iter().any(|(_, note)| note.contains(key)), "{key}");
     }
 }
+
+#[test]
+fn markers_of_unknown_producers_are_limited_but_open_transactions_still_end() {
+    let mut cluster = Cluster::new(&[("producer.id.max.per.partition", "2")]);
+    let open = cluster.init("open", true);
+    cluster.write(open, "a", 0, "committed");
+    let invented = (1000..1005).map(|id| cluster.write_marker(1, Marker { producer: ProducerId(id), ..abort_of(open) }, 0).unwrap());
+    assert_eq!(invented.collect::<Vec<_>>(), [E::NONE, E::NONE, E::NONE, E::NOT_ENOUGH_REPLICAS, E::NOT_ENOUGH_REPLICAS]);
+    cluster.end(open, true).unwrap();
+    assert_eq!(cluster.read("a"), ["committed"]);
+}

@@ -4,6 +4,7 @@ use super::{Produce, Sender, Tally, seed, words};
 use crate::cli::ask::{printable, refusal};
 use crate::cli::signals::StopSignals;
 use klamm::client::Client;
+use klamm::client::admin::Admin;
 use klamm::clock::Clock;
 use klamm_core::client::producer::transactional::{Command, Config, Event, TransactionError, TransactionalProducer};
 use klamm_core::client::producer::{NewRecord, Why};
@@ -34,9 +35,11 @@ impl Sender for TransactionalProducer {
 }
 
 impl Produce {
-    pub(super) async fn produce_in_transaction(self, config: Config) -> Result<(), String> {
+    pub(super) async fn produce_in_transaction(self, mut admin: Admin, config: Config) -> Result<(), String> {
+        crate::cli::ask::check_login(&mut admin).await?;
         let id = printable(&config.transactional_id);
-        let mut client = Client::new(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-produce");
+        let mut client =
+            Client::with_connector(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-produce", admin.connector().clone());
         if let Event::Failed(code) = client.event().await {
             return Err(match code {
                 ErrorCode::REQUEST_TIMED_OUT => {

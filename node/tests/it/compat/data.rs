@@ -1,8 +1,10 @@
 //! Data folders that a release left behind when it was killed. `cluster.txt` lists what its clients saw just before.
 
 use super::cluster::{Cluster, NODES};
-use super::{eventually, recorded};
+use super::{eventually, path, recorded};
 use crate::clients::produce;
+use crate::process::Site;
+use crate::security::klamm;
 use bytes::Bytes;
 use klamm::client::Client;
 use klamm::client::admin::Admin;
@@ -16,6 +18,7 @@ use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_core::wire::record::Record;
 use klamm_core::wire::{Request, Response};
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::Duration;
 
 const TOPIC_RESOURCE: i8 = 2;
@@ -30,6 +33,17 @@ async fn format_version_1_opens_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn format_version_2_opens_whole() {
     assert_opens_whole("format-2").await;
+}
+
+#[test]
+fn format_version_3_opens_whole() {
+    let site = Site::new("format-3", recorded("format-3/server.properties"));
+    site.write("client.properties", recorded("format-3/client.properties"));
+    site.run(Command::new("tar").arg("-xzf").arg(path("format-3/data.tar.gz"))).expect("tar extracts the fixture");
+    let mut node = site.serve();
+    let address = node.address();
+    let list = |kind| klamm(&site, &format!("{kind} list -b {address} -F client.properties"), "").unwrap();
+    assert_eq!(["user", "acl", "quota"].map(list).concat(), recorded("format-3/listings.txt"));
 }
 
 async fn assert_opens_whole(release: &str) {

@@ -68,7 +68,8 @@ These have no effect. The node starts and lists them in a warning.
 
 {ignored}
 
-These parameters of unsupported security features are ignored too, with a separate warning:
+These security keys have no effect either. But a node with a TLS or SASL listener does not start if one of them names a custom Java class, or
+enables delegation tokens ([Security](../SECURITY.md#differences-from-kafka)).
 
 {security}
 "

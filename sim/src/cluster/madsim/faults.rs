@@ -2,6 +2,7 @@
 
 use super::{Alarm, Party, Runner, Station, host};
 use crate::plan::Fault;
+use crate::plan::security::SASL_PORT;
 use crate::stage::{self, NODE, ROLLING_PAUSE};
 use klamm::net::weather::{self, Barrier};
 use klamm_core::log::checkpoint::{self, HIGHS_FILE};
@@ -170,7 +171,8 @@ impl Runner {
                 self.hold_metadata(node, from..lasts);
                 for follower in self.plan.brokers() {
                     let until = self.rng.random_range(from..=lasts);
-                    self.hold_fetches(follower, (node, host::address(node).port), 0..until);
+                    let port = self.plan.security().map_or(host::address(node).port, |_| SASL_PORT);
+                    self.hold_fetches(follower, (node, port), 0..until);
                 }
             }
             Fault::Wipe { down } | Fault::WipeVoter { down } | Fault::LoseSecondDisk { down, .. } => {

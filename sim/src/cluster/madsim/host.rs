@@ -4,6 +4,7 @@ use super::pace::Pace;
 use super::sight::Sight;
 use crate::disk::{Bites, Disk};
 use crate::plan::Plan;
+use crate::plan::security::{SASL_LISTENER, SASL_PORT, SESSION};
 use crate::stage;
 use klamm::clock::{Clock, Skew};
 use klamm::config::given::Given;
@@ -194,6 +195,7 @@ fn configure(plan: &Plan, node: u32) -> Config {
     let mut given = Given::default();
     let host = name(node);
     let (clients, quorum) = (format!("PLAINTEXT://{host}:9092"), format!("CONTROLLER://{host}:9093"));
+    let clients = if plan.security().is_some() { format!("{clients},{SASL_LISTENER}://{host}:{SASL_PORT}") } else { clients };
     let (roles, listeners) = match plan.controllers {
         0 if plan.nodes == 1 => ("broker,controller", clients),
         0 => ("broker,controller", format!("{clients},{quorum}")),
@@ -203,8 +205,24 @@ fn configure(plan: &Plan, node: u32) -> Config {
     let dirs = stage::LOG_DIRS[..plan.disks as usize].join(",");
     let own = [("node.id", node.to_string()), ("process.roles", roles.to_owned()), ("log.dirs", dirs), ("listeners", listeners)];
     let of_plan = stage::properties(plan, node);
-    for (key, value) in own.into_iter().chain(of_plan) {
+    let of_sasl = plan.security().into_iter().flat_map(|_| sasl_properties());
+    for (key, value) in own.into_iter().chain(of_plan).chain(of_sasl) {
         given.option(&format!("{key}={value}")).expect("it has an equals sign");
     }
     config::read(given).unwrap_or_else(|problems| panic!("properties of ours: {problems:?}")).config
+}
+
+/// Nodes log in to each other too, and renew their sessions during a run.
+fn sasl_properties() -> [(&'static str, String); 8] {
+    let login = r#"org.apache.kafka.common.security.plain.PlainLoginModule required username="node" password="p" user_node="p";"#;
+    [
+        ("listener.security.protocol.map", "CONTROLLER:SASL_PLAINTEXT".to_owned()),
+        ("inter.broker.listener.name", SASL_LISTENER.to_owned()),
+        ("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256".to_owned()),
+        ("sasl.mechanism.controller.protocol", "PLAIN".to_owned()),
+        ("sasl.mechanism.inter.broker.protocol", "PLAIN".to_owned()),
+        ("sasl.jaas.config", login.to_owned()),
+        ("connections.max.reauth.ms", "15000".to_owned()),
+        ("listener.name.sasl_plaintext.scram-sha-256.connections.max.reauth.ms", SESSION.as_millis().to_string()),
+    ]
 }

@@ -5,6 +5,7 @@ use crate::actor;
 use crate::actor::ClientId;
 use crate::chance::{Chance, Matter, Message};
 use crate::cluster::link::{self, Awaited, BackToClient, Link, LinkId, ToNode};
+use crate::plan::security::SASL_PORT;
 use crate::report::End;
 use klamm_core::broker::io::{Input, Lane};
 use klamm_core::client::io::Address;
@@ -269,7 +270,7 @@ impl Mesh {
         let mut numbers = to.host.strip_prefix("node-").into_iter().flat_map(|rest| rest.split('.')).map(|number| number.parse().ok());
         let (node, home) = (numbers.next().flatten().expect("an address of this mesh"), numbers.next().flatten());
         // A node has two: for clients, and for the metadata quorum.
-        let listener = ListenerId(u16::from(to.port != Self::address(node).port));
+        let listener = ListenerId(u16::from(![Self::address(node).port, SASL_PORT].contains(&to.port)));
         let id = self.links.add(Link {
             client,
             client_id: format!("client-{}", client.0),

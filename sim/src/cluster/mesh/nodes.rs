@@ -27,7 +27,7 @@ impl Mesh {
             return Step::Event;
         }
         let Some(what) = link.to_node.pop_front() else { return Step::Event };
-        let is_open = link.open;
+        let (is_open, client) = (link.open, link.client);
         let conn = ConnId(id.0);
         match what {
             ToNode::Connect if is_down && now < self.hosts[&node].ajar_until => {
@@ -38,8 +38,11 @@ impl Mesh {
             ToNode::Connect => {
                 self.links.get_mut(id).expect("looked at above").open = true;
                 self.send_to_client(id, BackToClient::Connected);
-                let peer = std::net::SocketAddr::from(([10, 0, 0, 1], 40_000));
-                return self.input(node, Input::Opened { conn, listener, peer });
+                let at = self.now_at(node);
+                self.counts.inputs += 1;
+                probe::drain_recent(drop);
+                self.hosts.get_mut(&node).expect("a node of this mesh").node.accept(at, conn, client, listener);
+                return self.settle(node);
             }
             ToNode::Request { header, body, batches } if is_open => {
                 self.recorder.keep(|recording| recording.comes(now, id, true));

@@ -44,7 +44,7 @@ pub(super) struct Logs<'a> {
 impl Logs<'_> {
     /// `id` is the result of `Fetch::resolve`.
     pub(super) fn look_up(&self, fetch: &Fetch, id: Option<PartitionId>, request: &PartitionRequest) -> Lookup {
-        self.try_look_up(fetch, id, request).unwrap_or_else(Lookup::Error)
+        request.denial.map_or_else(|| self.try_look_up(fetch, id, request), Err).unwrap_or_else(Lookup::Error)
     }
 
     fn try_look_up(&self, fetch: &Fetch, id: Option<PartitionId>, request: &PartitionRequest) -> Result<Lookup, ErrorCode> {
@@ -61,6 +61,11 @@ impl Logs<'_> {
                 probe!("a follower rejects a client of another leader epoch");
             }
             return Err(code);
+        }
+        let is_assigned = |replica| self.metadata.image().partition(partition.id).is_none_or(|state| state.replicas.contains(&replica));
+        if fetch.replica.is_some_and(|(replica, _)| !is_assigned(replica)) {
+            // A sender that knows the leader epoch may have newer metadata than this broker.
+            return Err(if request.leader_epoch.0 < 0 { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::UNKNOWN_LEADER_EPOCH });
         }
         if let Some(replica) =
             fetch.rack.as_ref().and_then(|rack| preferred_replica(self.cx, self.metadata.image(), partition, request.offset, rack))

@@ -12,6 +12,7 @@ mod replica_selector;
 mod session;
 
 use super::Origin;
+use super::authorization::Access;
 use super::delayed::Delayed;
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
@@ -23,6 +24,8 @@ use crate::error::ErrorCode;
 use crate::id::{BrokerId, ConnId};
 use crate::partition::PartitionId;
 use crate::request::Token;
+use crate::security::Identity;
+use crate::security::acl::Operation;
 use crate::wire::api::fetch::{FetchRequest, FetchResponse};
 use crate::{mutant, probe};
 use lookup::{Logs, Lookup};
@@ -44,6 +47,8 @@ struct Fetch {
     /// `client.rack`, possibly empty. `None` unless the client can read from followers (KIP-392).
     rack: Option<String>,
     is_controller_listener: bool,
+    /// The sender, if ACLs apply to its partitions.
+    restricted: Option<Identity>,
     min_bytes: u64,
     max_bytes: u64,
 }
@@ -70,14 +75,16 @@ impl FetchHandler {
         cx: &mut Context,
         metadata: &mut MetadataManager,
         replicas: &mut ReplicaManager,
-        origin: Origin,
+        (origin, restricted): (Origin, Option<&Identity>),
         body: FetchRequest,
     ) {
         let max_wait = ms(body.max_wait_ms.into());
-        let fetch = match self.open(cx, origin, body) {
-            Ok(fetch) => fetch,
+        let mut fetch = match self.open(cx, origin, body) {
+            // On a controller listener, admission has checked the whole request.
+            Ok(fetch) => Fetch { restricted: restricted.filter(|_| !fetch.is_controller_listener).cloned(), ..fetch },
             Err(error_code) => return cx.reply(origin.token, FetchResponse { error_code, ..Default::default() }),
         };
+        fetch.authorize(cx, metadata);
         fetch.record_replica_progress(cx, metadata, replicas);
         if max_wait.is_zero() || self.is_satisfied(&Logs { cx, metadata, replicas }, &fetch) {
             return self.read(cx, metadata, replicas, origin.token, fetch);
@@ -104,7 +111,18 @@ impl FetchHandler {
             .sessions
             .open(version, body, replica.is_some(), cx.now(), cx.rng())
             .inspect_err(|_| probe!("a fetch session is refused"))?;
-        Ok(Fetch { version, session, partitions, is_read_committed, replica, rack, is_controller_listener, min_bytes, max_bytes })
+        Ok(Fetch {
+            version,
+            session,
+            partitions,
+            is_read_committed,
+            replica,
+            rack,
+            is_controller_listener,
+            restricted: None,
+            min_bytes,
+            max_bytes,
+        })
     }
 
     /// Whether there are enough bytes, or something else that the sender has to know at once.
@@ -146,7 +164,7 @@ impl FetchHandler {
 
     /// Looks at one woken or expired fetch, and returns whether there was one.
     pub(crate) fn resume_next(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) -> bool {
-        let (token, fetch) = if let Some(expired) = self.expired.pop_front() {
+        let (token, mut fetch) = if let Some(expired) = self.expired.pop_front() {
             expired
         } else {
             let Some(token) = self.woken.pop_first() else { return false };
@@ -159,6 +177,8 @@ impl FetchHandler {
             (token, self.delayed.remove(token).expect("found above"))
         };
         fetch.watch(metadata.image(), replicas, token, false);
+        // An ACL may have been revoked during the wait.
+        fetch.authorize(cx, metadata);
         self.read(cx, metadata, replicas, token, fetch);
         true
     }
@@ -212,6 +232,19 @@ impl FetchHandler {
 }
 
 impl Fetch {
+    /// Marks the partitions that the sender may not read. A replica needs `ClusterAction` instead of permissions on topics.
+    fn authorize(&mut self, cx: &mut Context, metadata: &MetadataManager) {
+        let Some(identity) = &self.restricted else { return };
+        let mut access = Access::new(cx, metadata, identity, "Fetch");
+        let of_replica =
+            self.replica.map(|_| (!access.cluster(Operation::CLUSTER_ACTION)).then_some(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
+        for topic in self.partitions.chunk_by_mut(|a, b| a.topic_id == b.topic_id && a.topic == b.topic) {
+            let denial =
+                of_replica.unwrap_or_else(|| access.topic_error(Operation::READ, self.version >= 13, (&topic[0].topic, topic[0].topic_id)));
+            topic.iter_mut().for_each(|partition| partition.denial = denial);
+        }
+    }
+
     /// The partition that an entry refers to. Controller listeners serve only the metadata log, only to replicas, and no other listener serves it.
     fn resolve(&self, image: &Image, replicas: &ReplicaManager, request: &PartitionRequest) -> Option<PartitionId> {
         let id = if self.version >= 13 {

@@ -18,7 +18,7 @@ const EVICTION: Duration = Duration::from_secs(120);
 
 /// The limit on cached partitions across all sessions. A fetch that does not fit is served without a session.
 const PARTITIONS_MAX: usize = 200_000;
-/// A session with more unknown partitions is closed, because every small incremental request would get all their errors in its response.
+/// A session with more unknown or denied partitions is closed, because every small incremental request would get all their errors in its response.
 const UNKNOWN_MAX: usize = 1_000;
 
 /// One partition of a fetch request.
@@ -39,6 +39,8 @@ pub(super) struct PartitionRequest {
     pub(super) high: Offset,
     /// The replica's directory.
     pub(super) directory: Uuid,
+    /// The error if the sender may not read it. It is set for each request, and not cached in the session.
+    pub(super) denial: Option<ErrorCode>,
     /// Its position in the session's order, if it belongs to a session.
     turn: u64,
 }
@@ -219,8 +221,8 @@ impl Sessions {
         entries: Vec<PartitionRequest>,
         mut results: Vec<PartitionData>,
     ) -> FetchResponse {
-        let is_unknown =
-            |result: &&PartitionData| matches!(result.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
+        let unknown = [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::UNKNOWN_TOPIC_ID, ErrorCode::TOPIC_AUTHORIZATION_FAILED];
+        let is_unknown = |result: &&PartitionData| unknown.contains(&result.error_code);
         let session_id = match context {
             SessionContext::Sessionless => 0,
             // Id 0 tells the client that the session is closed.
@@ -342,6 +344,7 @@ fn partitions_of(request: &FetchRequest) -> Vec<PartitionRequest> {
                 last_fetched_epoch: partition.last_fetched_epoch,
                 high: partition.high_watermark,
                 directory: partition.replica_directory_id,
+                denial: None,
                 turn: 0,
             };
             positions.push(((first, partition.partition), entries.len()));

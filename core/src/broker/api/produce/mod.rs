@@ -8,7 +8,8 @@ mod validate;
 pub(super) use transactional::transactional_writes;
 
 use super::Origin;
-use super::connections::Connections;
+use super::authorization::Access;
+use super::connections::{Connections, QueuedRequest};
 use super::delayed::Delayed;
 use super::transactions::verify::Verifier;
 use crate::broker::config::ms;
@@ -22,7 +23,9 @@ use crate::partition::isr::Isr;
 use crate::partition::leader::ProduceWait;
 use crate::partition::{Owner, Partition, PartitionId, Role};
 use crate::probe;
+use crate::security::acl::Operation;
 use crate::time::Timestamp;
+use crate::wire::Request;
 use crate::wire::api::produce::{PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse};
 use crate::wire::batch::{Batch, Compression};
 use record_check::{Progress, Submitted};
@@ -207,6 +210,9 @@ impl Target {
         if !(-1..=1).contains(&self.acks) {
             return Err(ErrorCode::INVALID_REQUIRED_ACKS.into());
         }
+        if let Some(denial) = denial(submitted) {
+            return Err(denial.clone());
+        }
         let partition = self.replica(image, replicas)?;
         let candidate = submitted.as_ref().map_err(Refused::clone)?;
         let leader = match &partition.role {
@@ -253,6 +259,36 @@ impl Target {
             found => found,
         }
     }
+}
+
+/// Replaces the batches that the sender may not write by their errors.
+pub(super) fn authorize(access: &mut Access<'_>, request: &mut QueuedRequest) {
+    let Request::Produce(body) = &request.body else { return };
+    let is_transactional = request.batches.iter().flatten().any(|candidate| candidate.batch.header().is_transactional());
+    if is_transactional && !body.transactional_id.as_ref().is_some_and(|id| access.transactional_id(Operation::WRITE, id)) {
+        return request.batches.fill(Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into()));
+    }
+    let mut rest = &mut request.batches[..];
+    for topic in &body.topic_data {
+        let batches = rest.split_off_mut(..topic.partition_data.len()).expect("the driver supplies one batch for each partition");
+        // A request is authorized again after each wait. A denial is audited once.
+        if batches.iter().any(|batch| denial(batch).is_none())
+            && let Some(code) = access.topic_error(Operation::WRITE, request.header.version >= 13, (&topic.name, topic.topic_id))
+        {
+            batches.fill(Err(code.into()));
+        }
+    }
+}
+
+/// An authorization error comes before all others, which would reveal whether the partition exists.
+fn denial(submitted: &Submitted) -> Option<&Refused> {
+    let denials = [ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED];
+    submitted.as_ref().err().filter(|refused| denials.contains(&refused.code))
+}
+
+/// The size of the batches of a produce request.
+pub(super) fn batch_bytes(request: &QueuedRequest) -> u64 {
+    request.batches.iter().flatten().map(|candidate| u64::from(candidate.batch.header().bytes)).sum()
 }
 
 /// Checked before and after recompression, which can make a batch larger.

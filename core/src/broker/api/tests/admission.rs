@@ -1,14 +1,17 @@
 use crate::broker::api::Origin;
 use crate::broker::api::admission::{Admission, Ruling};
+use crate::broker::api::authentication::Sender;
+use crate::broker::api::connections::QueuedRequest;
 use crate::broker::context::LOCAL;
 use crate::broker::fixture::{Fixture, token};
 use crate::error::ErrorCode;
-use crate::id::ListenerId;
+use crate::id::{CorrelationId, ListenerId};
 use crate::request::Token;
+use crate::security::Identity;
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use crate::wire::api::metadata::MetadataRequest;
-use crate::wire::{Request, Response};
+use crate::wire::{Request, RequestHeader, Response};
 
 fn client() -> Origin {
     Origin { token: token(0), version: 0, listener: Some(ListenerId(0)) }
@@ -24,7 +27,11 @@ fn ruling(is_active_controller: bool, origin: Origin, request: impl Into<Request
     if is_active_controller {
         metadata.activate();
     }
-    Admission::default().check(&mut f.cx, &metadata, origin, &request.into())
+    let body = request.into();
+    let header = RequestHeader { api: body.api(), version: origin.version, correlation: CorrelationId(0), client_id: None };
+    let mut request = QueuedRequest::new(&f.cx, header, body, Vec::new());
+    let sender = if origin.listener.is_some() { Sender::Client(Identity::anonymous([127, 0, 0, 1].into())) } else { Sender::ThisNode };
+    Admission::default().check(&mut f.cx, &metadata, origin, &sender, &mut request)
 }
 
 fn create_topic(configs: usize, value_bytes: usize) -> CreateTopicsRequest {

@@ -30,7 +30,7 @@ impl Test {
 
     /// The requests whose turn has come.
     fn handled(&mut self) -> Vec<u64> {
-        std::iter::from_fn(|| self.connections.next_request(&self.f.cx, |_, _| true)).map(|(token, _)| token.seq).collect()
+        std::iter::from_fn(|| self.connections.next_request(&mut self.f.cx, |_, _, _| true)).map(|(token, _)| token.seq).collect()
     }
 
     /// Completes a request. Returns the correlation ids that are then completed on the wire, each with whether it has a response.
@@ -71,7 +71,7 @@ fn at_most_64_produce_requests_overlap() {
 #[test]
 fn a_held_request_blocks_its_connection_until_it_is_resumed() {
     let mut t = Test::new(Phase::Running, vec![produce(), produce()]);
-    assert!(t.connections.next_request(&t.f.cx, |_, _| false).is_none() && t.handled().is_empty());
+    assert!(t.connections.next_request(&mut t.f.cx, |_, _, _| false).is_none() && t.handled().is_empty());
     t.connections.resume(CONN);
     assert_eq!(t.handled(), [0, 1]);
 }

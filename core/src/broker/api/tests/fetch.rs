@@ -23,7 +23,7 @@ impl Test {
         let topics = vec![FetchTopic { topic_id: TOPIC, partitions, ..Default::default() }];
         let request = FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() };
         let origin = Origin { token: token(0), version: 13, listener: Some(ListenerId(0)) };
-        handler.handle(&mut f.cx, &mut metadata, &mut f.replicas, origin, request);
+        handler.handle(&mut f.cx, &mut metadata, &mut f.replicas, (origin, None), request);
         Self { f, metadata, handler }
     }
 

@@ -62,7 +62,11 @@ pub(crate) fn describe_producers(image: &Image, replicas: &ReplicaManager, body:
         let indexes = topic.partition_indexes.iter().filter(|index| seen.insert((topic.name.as_str(), **index)));
         let partitions = indexes.map(|&partition_index| match producers_of(image, replicas, &topic.name, partition_index) {
             Ok(producers) => PartitionResponse { partition_index, active_producers: describe(producers), ..Default::default() },
-            Err(error_code) => PartitionResponse { partition_index, error_code, ..Default::default() },
+            Err(error_code) => {
+                let is_about_topic = [ErrorCode::INVALID_TOPIC_EXCEPTION, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION].contains(&error_code);
+                let error_message = is_about_topic.then(|| error_code.message().to_owned());
+                PartitionResponse { partition_index, error_code, error_message, ..Default::default() }
+            }
         });
         TopicResponse { name: topic.name.clone(), partitions: partitions.collect() }
     });

@@ -152,6 +152,10 @@ impl MarkerTargets<'_> {
         if changes_nothing && leader.high() < leader.log.end() {
             return Ok((id, leader.log.end()));
         }
+        if !self.replicas.admits_marker(cx, id, marker.producer) {
+            // Coordinators retry after this error.
+            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
+        }
         let next = self.replicas.append_unchecked(cx, id, &marker.batch(cx.wall()))?.next;
         if has_groups {
             self.groups.run(cx, self.image, self.replicas, |groups, _| groups.on_marker(index, marker, next));

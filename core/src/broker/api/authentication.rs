@@ -1,0 +1,303 @@
+//! Who is on each connection: the principal of its certificate or of its SASL exchange, and when that expires.
+//!
+//! ```text
+//!   AwaitingHandshake ──► Exchanging ◄──► Verifying      the driver verifies an OAuth token
+//!                          │   ▲   │
+//!                          ▼   │   └──► Rejected         the error is sent after a delay, and the connection closed
+//!                      Authenticated                     a new handshake starts a re-authentication (KIP-368)
+//! ```
+
+use super::delayed::Delayed;
+use super::{Origin, errors};
+use crate::broker::config::ms;
+use crate::broker::context::{Context, Deadline, LOCAL, SecurityEvent};
+use crate::broker::metadata::MetadataManager;
+use crate::error::ErrorCode;
+use crate::id::{ConnId, ListenerId};
+use crate::security::Identity;
+use crate::security::sasl::{self, Exchange, Mechanism, Step, Verified};
+use crate::time::{Instant, Timestamp};
+use crate::wire::api::sasl_authenticate::SaslAuthenticateResponse;
+use crate::wire::api::sasl_handshake::SaslHandshakeResponse;
+use crate::wire::extension::ExtensionResponse;
+use crate::wire::{Request, Response};
+use crate::{mutant, probe};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// The numbers of SASL_PLAINTEXT and SASL_SSL.
+const SASL_PROTOCOLS: [i16; 2] = [2, 3];
+
+const UNEXPECTED: &str = "Unexpected Kafka request during SASL authentication.";
+
+/// The SASL settings of a node. They hold secrets, so they are not part of its [`Config`](crate::broker::Config).
+#[derive(Clone, Debug)]
+pub struct SaslConfig {
+    listeners: BTreeMap<ListenerId, sasl::Listener>,
+    failure_delay: Duration,
+    random: fn(&mut [u8]),
+}
+
+impl SaslConfig {
+    /// `failure_delay` is `connection.failed.authentication.delay.ms`. `random` fills nonces: in production it must ask the operating system.
+    #[must_use]
+    pub fn new(listeners: BTreeMap<ListenerId, sasl::Listener>, failure_delay: Duration, random: fn(&mut [u8])) -> Self {
+        Self { listeners, failure_delay, random }
+    }
+}
+
+/// Without mechanisms, a SASL listener accepts nobody.
+impl Default for SaslConfig {
+    fn default() -> Self {
+        Self::new(BTreeMap::new(), Duration::ZERO, |_| unreachable!("no exchange starts without a mechanism"))
+    }
+}
+
+/// The sender of a request.
+#[derive(Clone, Debug)]
+pub(crate) enum Sender {
+    ThisNode,
+    Client(Identity),
+    /// It may ask for the API versions, and start a SASL exchange.
+    Unauthenticated,
+    /// It is in a SASL exchange, or its session has expired.
+    Suspended,
+}
+
+impl Sender {
+    /// The identity, if ACLs apply to it.
+    pub(crate) fn restricted(&self, cx: &Context) -> Option<&Identity> {
+        match self {
+            Self::Client(identity) => Some(identity).filter(|identity| cx.authorizer().restricts(identity)),
+            Self::ThisNode | Self::Unauthenticated | Self::Suspended => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+enum State {
+    WithoutSasl,
+    AwaitingHandshake,
+    Exchanging(Attempt, Exchange),
+    Verifying { attempt: Attempt, origin: Origin, authorization_id: String },
+    Authenticated { mechanism: Mechanism, expires: Option<Instant> },
+    Rejected,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Attempt {
+    mechanism: Mechanism,
+    is_reauthentication: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Session {
+    listener: ListenerId,
+    identity: Identity,
+    state: State,
+}
+
+impl Session {
+    fn audit_failure(&self, cx: &mut Context, (mechanism, user, reason): (&str, Option<String>, &str)) {
+        probe!("a login fails");
+        let (ip, listener) = (self.identity.ip(), cx.config().listener_name(self.listener).to_owned());
+        cx.security_counts_mut().failed_logins += 1;
+        cx.audit(|| SecurityEvent::LoginFailed { ip, listener, mechanism: mechanism.to_owned(), user, reason: reason.to_owned() });
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Authentication {
+    config: SaslConfig,
+    sessions: BTreeMap<ConnId, Session>,
+    failures: Delayed<Response>,
+}
+
+impl Authentication {
+    pub(crate) fn configure(&mut self, config: SaslConfig) {
+        self.config = config;
+    }
+
+    pub(super) fn on_opened(&mut self, cx: &Context, conn: ConnId, listener: ListenerId, ip: IpAddr) {
+        let endpoint = cx.config().endpoints.iter().chain(&cx.config().controllers).nth(listener.0.into());
+        let has_sasl = endpoint.is_some_and(|it| SASL_PROTOCOLS.contains(&it.security)) || self.config.listeners.contains_key(&listener);
+        let state = if has_sasl { State::AwaitingHandshake } else { State::WithoutSasl };
+        self.sessions.insert(conn, Session { listener, identity: Identity::anonymous(ip), state });
+    }
+
+    /// As in Kafka, a certificate names the principal only on a listener without SASL.
+    pub(crate) fn set_certificate_name(&mut self, conn: ConnId, name: &str) {
+        if let Some(session) = self.sessions.get_mut(&conn).filter(|session| matches!(session.state, State::WithoutSasl)) {
+            session.identity = Identity::user(name, session.identity.ip());
+        }
+    }
+
+    pub(crate) fn sender(&self, cx: &Context, conn: ConnId) -> Sender {
+        let Some(session) = self.sessions.get(&conn) else { return if conn == LOCAL { Sender::ThisNode } else { Sender::Suspended } };
+        match session.state {
+            State::Authenticated { expires: Some(at), .. } if at <= cx.now() && !mutant!(SessionNeverExpires) => Sender::Suspended,
+            State::WithoutSasl | State::Authenticated { .. } => Sender::Client(session.identity.clone()),
+            State::AwaitingHandshake => Sender::Unauthenticated,
+            State::Exchanging(..) | State::Verifying { .. } | State::Rejected => Sender::Suspended,
+        }
+    }
+
+    pub(crate) fn handle_handshake(&mut self, cx: &mut Context, origin: Origin, name: &str) {
+        let Some(session) = self.sessions.get_mut(&origin.token.conn) else { return };
+        let enabled: Vec<Mechanism> =
+            self.config.listeners.get(&session.listener).into_iter().flat_map(sasl::Listener::mechanisms).collect();
+        let response = |error_code, mechanisms: &[Mechanism]| {
+            let mechanisms = mechanisms.iter().map(|mechanism| mechanism.name().to_owned()).collect();
+            ExtensionResponse::from(SaslHandshakeResponse { error_code, mechanisms }).envelope(origin.version)
+        };
+        let previous = match session.state {
+            State::AwaitingHandshake => None,
+            State::Authenticated { mechanism, expires: Some(_) } if origin.version > 0 => Some(mechanism),
+            State::WithoutSasl | State::Authenticated { .. } => {
+                return cx.reply(origin.token, response(ErrorCode::ILLEGAL_SASL_STATE, &[]));
+            }
+            State::Exchanging(..) | State::Verifying { .. } | State::Rejected => {
+                return self.reject(cx, origin, (name, None, "second handshake"), response(ErrorCode::ILLEGAL_SASL_STATE, &[]));
+            }
+        };
+        let is_allowed = |mechanism: &Mechanism| enabled.contains(mechanism) && previous.is_none_or(|previous| previous == *mechanism);
+        let Some(mechanism) = Mechanism::named(name).filter(is_allowed) else {
+            let response = response(ErrorCode::UNSUPPORTED_SASL_MECHANISM, &enabled);
+            return self.reject(cx, origin, (name, None, "the mechanism is not enabled, or not that of the session"), response);
+        };
+        session.state = State::Exchanging(Attempt { mechanism, is_reauthentication: previous.is_some() }, Exchange::First(mechanism));
+        cx.reply(origin.token, response(ErrorCode::NONE, &enabled));
+    }
+
+    pub(crate) fn handle_message(&mut self, cx: &mut Context, metadata: &MetadataManager, origin: Origin, message: &[u8]) {
+        let Some(session) = self.sessions.get(&origin.token.conn) else { return };
+        match &session.state {
+            // A client gives up after an authentication error, but reconnects after a disconnection.
+            State::Exchanging(Attempt { mechanism: Mechanism::Scram(_), .. }, _) if !metadata.is_caught_up(cx) => {
+                cx.close(origin.token.conn, "the SCRAM credentials are not loaded yet");
+            }
+            State::Exchanging(attempt, exchange) => {
+                let listener = &self.config.listeners[&session.listener];
+                let step = exchange.clone().step(message, listener, metadata.image().security(), self.config.random);
+                self.take(cx, origin, *attempt, step);
+            }
+            State::WithoutSasl | State::Authenticated { .. } => {
+                let why = "SaslAuthenticate request received after successful authentication";
+                cx.reply(origin.token, error_response(origin, ErrorCode::ILLEGAL_SASL_STATE, why.to_owned()));
+            }
+            State::AwaitingHandshake | State::Verifying { .. } | State::Rejected => {
+                cx.close(origin.token.conn, "there was no SASL handshake")
+            }
+        }
+    }
+
+    /// Refuses a request of a `Sender::Suspended`. In the middle of an exchange it gets an error first, from which KafkaJS learns that its token
+    /// was rejected.
+    pub(crate) fn refuse(&mut self, cx: &mut Context, origin: Origin, body: &Request) {
+        probe!("a request arrives outside of a SASL session");
+        let state = self.sessions.get(&origin.token.conn).map(|session| &session.state);
+        if let Some(State::Exchanging(attempt, _)) = state
+            && let Some(response) = errors::error_response(body, origin.version, ErrorCode::ILLEGAL_SASL_STATE, Some(UNEXPECTED))
+        {
+            return self.reject(cx, origin, (attempt.mechanism.name(), None, UNEXPECTED), response);
+        }
+        cx.close(origin.token.conn, "the SASL session has expired, or its exchange is not complete");
+    }
+
+    /// Takes the outcome of `SecurityEvent::VerifyToken`.
+    pub(crate) fn on_verified(&mut self, cx: &mut Context, conn: ConnId, outcome: Result<Verified, String>) {
+        if let Some(State::Verifying { attempt, origin, authorization_id }) = self.sessions.get(&conn).map(|session| &session.state) {
+            self.take(cx, *origin, *attempt, Step::after_verification(outcome, authorization_id));
+        }
+    }
+
+    fn take(&mut self, cx: &mut Context, origin: Origin, attempt: Attempt, step: Step) {
+        let (conn, mechanism) = (origin.token.conn, attempt.mechanism);
+        let session = self.sessions.get_mut(&conn).expect("the caller has found it");
+        let respond = |cx: &mut Context, message: String, session_lifetime_ms| {
+            let response = SaslAuthenticateResponse { auth_bytes: message.into(), session_lifetime_ms, ..Default::default() };
+            cx.reply(origin.token, ExtensionResponse::from(response).envelope(origin.version));
+        };
+        match step {
+            Step::Challenge { message, next } => {
+                // Not every client acknowledges the error.
+                if let Exchange::TokenRejected { reason } = &next {
+                    session.audit_failure(cx, (mechanism.name(), None, reason));
+                }
+                session.state = State::Exchanging(attempt, next);
+                respond(cx, message, 0);
+            }
+            Step::Verify { token, authorization_id } => {
+                session.state = State::Verifying { attempt, origin, authorization_id };
+                cx.emit_security(SecurityEvent::VerifyToken { conn, listener: session.listener, token });
+            }
+            Step::Accepted { user, .. } if attempt.is_reauthentication && user != session.identity.name() => {
+                let message =
+                    format!("Cannot change principals during re-authentication from User.{}: User.{user}", session.identity.name());
+                self.take(
+                    cx,
+                    origin,
+                    attempt,
+                    Step::Rejected { user: Some(user), message, reason: "not the user of the session".to_owned() },
+                );
+            }
+            Step::Accepted { user, message, expires } => {
+                if attempt.is_reauthentication {
+                    probe!("a connection re-authenticates");
+                }
+                let lifetime = lifetime(cx, self.config.listeners[&session.listener].session_max(mechanism), expires);
+                session.identity = Identity::user(&user, session.identity.ip());
+                session.state = State::Authenticated { mechanism, expires: lifetime.map(|lifetime| cx.now().after(lifetime)) };
+                cx.security_counts_mut().logins += 1;
+                cx.emit_security(SecurityEvent::Authenticated { conn });
+                respond(cx, message, lifetime.map_or(0, |lifetime| i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX)));
+            }
+            Step::Rejected { user, message, reason } => {
+                let message = if attempt.is_reauthentication {
+                    message.replace("during authentication", "during re-authentication")
+                } else {
+                    message
+                };
+                let response = error_response(origin, ErrorCode::SASL_AUTHENTICATION_FAILED, message);
+                self.reject(cx, origin, (mechanism.name(), user, &reason), response);
+            }
+        }
+    }
+
+    /// The delay slows down the guessing of passwords (KIP-306).
+    fn reject(&mut self, cx: &mut Context, origin: Origin, failure: (&str, Option<String>, &str), response: Response) {
+        let session = self.sessions.get_mut(&origin.token.conn).expect("the caller has found it");
+        if !matches!(std::mem::replace(&mut session.state, State::Rejected), State::Exchanging(_, Exchange::TokenRejected { .. })) {
+            session.audit_failure(cx, failure);
+        }
+        self.failures.insert(origin.token, cx.now().after(self.config.failure_delay), response);
+    }
+
+    pub(super) fn deadline(&self) -> Deadline {
+        self.failures.deadline("delay after a failed authentication")
+    }
+
+    pub(super) fn on_timer(&mut self, cx: &mut Context) {
+        while let Some((token, response)) = self.failures.pop_expired(cx) {
+            cx.reply(token, response);
+            cx.close(token.conn, "authentication failed");
+        }
+    }
+
+    pub(super) fn on_closed(&mut self, conn: ConnId) {
+        self.sessions.remove(&conn);
+        self.failures.remove_connection(conn);
+    }
+}
+
+/// A session ends with its token, if not earlier. Zero would tell the client that it never ends.
+fn lifetime(cx: &Context, session_max: Option<Duration>, token_expires: Option<Timestamp>) -> Option<Duration> {
+    let of_token = token_expires.map(|expires| ms(expires.0.saturating_sub(cx.wall().0).max(1)));
+    session_max.into_iter().chain(of_token).min()
+}
+
+fn error_response(origin: Origin, error_code: ErrorCode, message: String) -> Response {
+    let response = SaslAuthenticateResponse { error_code, error_message: Some(message), ..Default::default() };
+    ExtensionResponse::from(response).envelope(origin.version)
+}

@@ -1,0 +1,172 @@
+//! Removes from responses what their recipient may not see, and reduces the authorized operations to those that it has.
+
+use super::Access;
+use super::rules::TOPIC;
+use crate::error::ErrorCode;
+use crate::id::{LeaderEpoch, Offset, Uuid};
+use crate::security::acl::{CLUSTER_NAME, Operation as Op, ResourceType};
+use crate::wire::api::consumer_group_describe::DescribedGroup;
+use crate::wire::api::create_topics::CreatableTopicResult;
+use crate::wire::api::metadata::{MetadataRequest, MetadataResponse, MetadataResponseTopic};
+use crate::wire::api::offset_fetch::OffsetFetchResponse;
+use crate::wire::extension::{Extension, ExtensionResponse};
+use crate::wire::{ApiKey, Request, Response};
+use std::collections::BTreeSet;
+
+/// What has to be remembered of a request to redact its response.
+#[derive(Clone, Debug)]
+pub(crate) struct Redaction {
+    extension: Option<Extension>,
+    /// The groups of an `OffsetFetch` that asks for all their topics. Before version 8, the only group has an empty name here.
+    whole_groups: BTreeSet<String>,
+}
+
+impl Redaction {
+    /// `None` for the APIs with a high rate of requests, whose handlers do this themselves.
+    pub(crate) fn of(request: &Request, version: i16) -> Option<Self> {
+        let mut whole_groups = BTreeSet::new();
+        if let Request::OffsetFetch(body) = request {
+            whole_groups.extend(body.groups.iter().filter(|group| group.topics.is_none()).map(|group| group.group_id.clone()));
+            whole_groups.extend(body.topics.is_none().then(String::new));
+        }
+        let api = request.api();
+        (!matches!(api, ApiKey::Produce | ApiKey::Fetch)).then(|| Self { extension: Extension::of(api, version), whole_groups })
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other responses have only what their request named")]
+    pub(crate) fn apply(&self, access: &mut Access<'_>, response: &mut Response) {
+        match response {
+            Response::ListGroups(_) if access.allows_cluster(Op::DESCRIBE) => {}
+            Response::ListGroups(body) => body.groups.retain(|group| access.allows(Op::DESCRIBE, ResourceType::GROUP, &group.group_id)),
+            Response::DescribeGroups(body) => body.groups.iter_mut().for_each(|group| {
+                group.authorized_operations = access.operations(group.authorized_operations, ResourceType::GROUP, &group.group_id);
+            }),
+            Response::ConsumerGroupDescribe(body) => body.groups.iter_mut().for_each(|group| consumer_group(access, group)),
+            // A regular expression matches all topics, but a member is given only those that it may see.
+            Response::ConsumerGroupHeartbeat(body) => body.assignment.iter_mut().for_each(|assignment| {
+                assignment.topic_partitions.retain(|topic| access.topic_name(topic.topic_id).is_none_or(|name| access.may_see_topic(name)));
+            }),
+            Response::OffsetFetch(body) => self.offsets(access, body),
+            Response::CreateTopics(body) => body.topics.iter_mut().for_each(|topic| created_topic(access, topic)),
+            Response::DescribeCluster(body) => {
+                body.cluster_authorized_operations = cluster_operations(access, body.cluster_authorized_operations)
+            }
+            Response::DescribeTopicPartitions(body) => body.topics.iter_mut().for_each(|topic| {
+                let name = topic.name.as_deref().unwrap_or_default();
+                if topic.error_code == TOPIC {
+                    // For the audit log.
+                    access.topic(Op::DESCRIBE, name);
+                }
+                topic.topic_authorized_operations = access.operations(topic.topic_authorized_operations, ResourceType::TOPIC, name);
+            }),
+            Response::Envelope(_) => self.transactions(access, response),
+            _ => {}
+        }
+    }
+
+    /// A topic that was named gets an error, and one that was not is left out.
+    fn offsets(&self, access: &mut Access<'_>, response: &mut OffsetFetchResponse) {
+        macro_rules! redact {
+            ($topics:expr, $group:expr, |$topic:ident| $name:expr) => {
+                $topics.retain_mut(|$topic| {
+                    let name: Option<&str> = $name;
+                    if self.whole_groups.contains($group) {
+                        return name.is_some_and(|name| access.may_see_topic(name));
+                    }
+                    let error_code = match name {
+                        Some(name) if access.topic(Op::DESCRIBE, name) => return true,
+                        Some(_) => TOPIC,
+                        None => ErrorCode::UNKNOWN_TOPIC_ID,
+                    };
+                    for partition in &mut $topic.partitions {
+                        (partition.committed_offset, partition.committed_leader_epoch) = (Offset::UNKNOWN, LeaderEpoch(-1));
+                        (partition.metadata, partition.error_code) = (Some(String::new()), error_code);
+                    }
+                    true
+                })
+            };
+        }
+        redact!(response.topics, "", |topic| Some(&topic.name));
+        for group in &mut response.groups {
+            redact!(group.topics, &group.group_id, |topic| {
+                if topic.name.is_empty() && topic.topic_id != Uuid::ZERO { access.topic_name(topic.topic_id) } else { Some(&topic.name) }
+            });
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other responses have only what their request named")]
+    fn transactions(&self, access: &Access<'_>, response: &mut Response) {
+        let Some((extension, mut body)) = self.extension.and_then(|extension| Some((extension, extension.response(response)?))) else {
+            return;
+        };
+        match &mut body {
+            ExtensionResponse::ListTransactions(body) => {
+                body.transaction_states.retain(|txn| access.allows(Op::DESCRIBE, ResourceType::TRANSACTIONAL_ID, &txn.transactional_id));
+            }
+            ExtensionResponse::DescribeTransactions(body) => {
+                body.transaction_states.iter_mut().for_each(|txn| txn.topics.retain(|topic| access.may_see_topic(&topic.topic)));
+            }
+            _ => return,
+        }
+        *response = body.envelope(extension.version());
+    }
+}
+
+fn consumer_group(access: &mut Access<'_>, group: &mut DescribedGroup) {
+    let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+    let topics: BTreeSet<&str> =
+        assignments.flat_map(|assignment| &assignment.topic_partitions).map(|topic| topic.topic_name.as_str()).collect();
+    if topics.into_iter().all(|topic| access.topic(Op::DESCRIBE, topic)) {
+        group.authorized_operations = access.operations(group.authorized_operations, ResourceType::GROUP, &group.group_id);
+        return;
+    }
+    let error_message = Some("The group has described topic(s) that the client is not authorized to describe.".to_owned());
+    *group = DescribedGroup { group_id: std::mem::take(&mut group.group_id), error_code: TOPIC, error_message, ..Default::default() };
+}
+
+fn created_topic(access: &Access<'_>, topic: &mut CreatableTopicResult) {
+    if topic.error_code.is_none() && !access.allows(Op::DESCRIBE_CONFIGS, ResourceType::TOPIC, &topic.name) {
+        (topic.topic_config_error_code, topic.num_partitions, topic.replication_factor, topic.configs) = (TOPIC, -1, -1, Some(Vec::new()));
+    }
+}
+
+fn cluster_operations(access: &Access<'_>, all: i32) -> i32 {
+    if all == i32::MIN || access.allows_cluster(Op::DESCRIBE) { access.operations(all, ResourceType::CLUSTER, CLUSTER_NAME) } else { 0 }
+}
+
+/// Redacts a `Metadata` response, and keeps in `to_create` only the topics that the sender may create.
+pub(crate) fn redact_metadata(
+    access: &mut Access<'_>,
+    (version, request): (i16, &MetadataRequest),
+    response: &mut MetadataResponse,
+    to_create: &mut Vec<String>,
+) {
+    let is_listing = request.topics.as_ref().is_none_or(|topics| topics.is_empty() && version == 0);
+    let is_by_id = request.topics.iter().flatten().any(|topic| topic.topic_id != Uuid::ZERO);
+    let wanted: BTreeSet<String> = std::mem::take(to_create).into_iter().collect();
+    response.topics.retain_mut(|topic| {
+        // These errors concern the request, and say nothing about a topic.
+        let is_malformed = [ErrorCode::INVALID_REQUEST, ErrorCode::UNKNOWN_SERVER_ERROR].contains(&topic.error_code);
+        let Some(name) = topic.name.as_deref().filter(|_| !is_malformed) else { return true };
+        if is_listing && !access.may_see_topic(name) {
+            return false;
+        }
+        let is_new = wanted.contains(name) && !topic.error_code.is_none();
+        let may_see = is_listing || access.topic(Op::DESCRIBE, name);
+        if may_see && (!is_new || access.allows_cluster(Op::CREATE) || access.topic(Op::CREATE, name)) {
+            to_create.extend(is_new.then(|| name.to_owned()));
+            topic.topic_authorized_operations = access.operations(topic.topic_authorized_operations, ResourceType::TOPIC, name);
+        } else {
+            let (name, topic_id) = if is_by_id { (None, topic.topic_id) } else { (topic.name.take(), Uuid::ZERO) };
+            *topic = MetadataResponseTopic {
+                error_code: TOPIC,
+                name,
+                topic_id,
+                is_internal: may_see && topic.is_internal,
+                ..Default::default()
+            };
+        }
+        true
+    });
+    response.cluster_authorized_operations = cluster_operations(access, response.cluster_authorized_operations);
+}

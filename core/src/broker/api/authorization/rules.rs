@@ -1,0 +1,225 @@
+//! The permissions that each API requires. The matches have no wildcard, so an API without a rule does not compile.
+
+use super::{Access, extensions};
+use crate::broker::api::Origin;
+use crate::broker::api::connections::QueuedRequest;
+use crate::broker::api::errors::{Rejected, standard_message};
+use crate::broker::api::produce;
+use crate::controller::image::ResourceKind;
+use crate::controller::name;
+use crate::error::ErrorCode;
+use crate::id::Uuid;
+use crate::security::acl::{Operation as Op, ResourceType};
+use crate::wire::Request;
+use crate::wire::api::create_topics::CreateTopicsRequest;
+use crate::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
+use crate::wire::api::find_coordinator::FindCoordinatorRequest;
+use std::collections::BTreeSet;
+
+pub(super) const TOPIC: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+pub(super) const GROUP: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
+pub(super) const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
+pub(super) const TRANSACTION: ErrorCode = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+
+/// `Err` denies the whole request.
+pub(crate) type Verdict = Result<(), ErrorCode>;
+
+pub(super) fn require(is_allowed: bool, denial: ErrorCode) -> Verdict {
+    if is_allowed { Ok(()) } else { Err(denial) }
+}
+
+/// Moves the entries of `$body.$list` for which `$is_allowed` is false into a request of their own, and rejects that.
+macro_rules! reject_unless {
+    ($rejected:ident, $body:ident.$list:ident, $code:expr, $message:expr, |$entry:ident| $is_allowed:expr) => {{
+        let denied: Vec<_> = $body.$list.extract_if(.., |$entry| !$is_allowed).collect();
+        if !denied.is_empty() {
+            let allowed = std::mem::replace(&mut $body.$list, denied);
+            $rejected.add($body.clone(), $code, $message);
+            $body.$list = allowed;
+        }
+    }};
+}
+pub(super) use reject_unless;
+
+/// The rule of the three APIs that list config resources.
+macro_rules! configs {
+    ($access:ident, $body:ident, $rejected:ident, $operation:expr) => {
+        for code in [TOPIC, GROUP, CLUSTER] {
+            reject_unless!($rejected, $body.resources, code, Some(standard_message(code)), |resource| {
+                allows_configs($access, $operation, (resource.resource_type, &resource.resource_name), code)
+            });
+        }
+    };
+}
+
+/// Decides about a request. Entries that are denied by themselves move from the request to `rejected`.
+pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut QueuedRequest, rejected: &mut Rejected) -> Verdict {
+    if request.extension().is_some() {
+        return extensions::authorize(access, request, rejected);
+    }
+    let version = origin.version;
+    let is_controller_listener = origin.is_controller_listener(access.cx);
+    match &mut request.body {
+        // Records and offsets.
+        Request::Produce(_) => produce::authorize(access, request),
+        Request::Fetch(_) if is_controller_listener => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
+        // The handler checks each partition, since the request does not name those of its session.
+        Request::Fetch(_) => {}
+        Request::ListOffsets(body) => reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::DESCRIBE, &topic.name)),
+        Request::OffsetForLeaderEpoch(_) if access.allows_cluster(Op::CLUSTER_ACTION) => {}
+        Request::OffsetForLeaderEpoch(body) => {
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::DESCRIBE, &topic.topic))
+        }
+        Request::DeleteRecords(body) => reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::DELETE, &topic.name)),
+        Request::InitProducerId(body) => match &body.transactional_id {
+            Some(id) => require(access.transactional_id(Op::WRITE, id), TRANSACTION)?,
+            None => require(may_write_somewhere(access) || access.cluster(Op::IDEMPOTENT_WRITE), CLUSTER)?,
+        },
+
+        // Everybody may send these. Their responses are redacted.
+        Request::ApiVersions(_) | Request::Metadata(_) | Request::ListGroups(_) => {}
+        Request::DescribeCluster(_) => require(!is_controller_listener || access.cluster(Op::ALTER), CLUSTER)?,
+        // The handler leaves out the topics that are not named.
+        Request::DescribeTopicPartitions(_) => {}
+
+        // Groups.
+        Request::FindCoordinator(body) => find_coordinator(access, version, body, rejected)?,
+        Request::JoinGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
+        Request::SyncGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
+        Request::Heartbeat(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
+        Request::LeaveGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
+        Request::ConsumerGroupHeartbeat(body) => {
+            require(access.group(Op::READ, &body.group_id), GROUP)?;
+            require(body.subscribed_topic_names.iter().flatten().all(|topic| access.topic(Op::DESCRIBE, topic)), TOPIC)?;
+        }
+        Request::DescribeGroups(body) => reject_unless!(rejected, body.groups, GROUP, None, |group| access.group(Op::DESCRIBE, group)),
+        Request::ConsumerGroupDescribe(body) => {
+            reject_unless!(rejected, body.group_ids, GROUP, None, |group| access.group(Op::DESCRIBE, group))
+        }
+        Request::DeleteGroups(body) => reject_unless!(rejected, body.groups_names, GROUP, None, |group| access.group(Op::DELETE, group)),
+        Request::OffsetCommit(body) => {
+            require(access.group(Op::READ, &body.group_id), GROUP)?;
+            for code in [ErrorCode::UNKNOWN_TOPIC_ID, TOPIC] {
+                reject_unless!(rejected, body.topics, code, None, |topic| {
+                    let is_unknown = version >= 10 && access.topic_name(topic.topic_id).is_none();
+                    !is_unknown && (code != TOPIC || access.topic_error(Op::READ, version >= 10, (&topic.name, topic.topic_id)).is_none())
+                });
+            }
+            require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)?;
+        }
+        // The topics are checked in the response.
+        Request::OffsetFetch(body) if version < 8 => require(access.group(Op::DESCRIBE, &body.group_id), GROUP)?,
+        Request::OffsetFetch(body) => {
+            reject_unless!(rejected, body.groups, GROUP, None, |group| access.group(Op::DESCRIBE, &group.group_id))
+        }
+        Request::OffsetDelete(body) => {
+            require(access.group(Op::DELETE, &body.group_id), GROUP)?;
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::READ, &topic.name));
+        }
+
+        // Topics and configs. A permission on the cluster covers every topic.
+        Request::CreateTopics(_) if access.allows_cluster(Op::CREATE) => {}
+        Request::CreateTopics(body) => create_topics(access, body, rejected),
+        Request::DeleteTopics(_) if access.allows_cluster(Op::DELETE) => {}
+        Request::DeleteTopics(body) => delete_topics(access, body, rejected),
+        Request::CreatePartitions(body) => reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::ALTER, &topic.name)),
+        Request::DescribeConfigs(body) => configs!(access, body, rejected, Op::DESCRIBE_CONFIGS),
+        Request::AlterConfigs(body) => configs!(access, body, rejected, Op::ALTER_CONFIGS),
+        Request::IncrementalAlterConfigs(body) => configs!(access, body, rejected, Op::ALTER_CONFIGS),
+
+        // The cluster.
+        Request::ListConfigResources(_) => require(access.cluster(Op::DESCRIBE_CONFIGS), CLUSTER)?,
+        Request::DescribeLogDirs(_) | Request::ListPartitionReassignments(_) | Request::DescribeQuorum(_) => {
+            require(access.cluster(Op::DESCRIBE), CLUSTER)?;
+        }
+        Request::AlterReplicaLogDirs(_)
+        | Request::ElectLeaders(_)
+        | Request::AlterPartitionReassignments(_)
+        | Request::UpdateFeatures(_)
+        | Request::UnregisterBroker(_)
+        | Request::AddRaftVoter(_)
+        | Request::RemoveRaftVoter(_) => require(access.cluster(Op::ALTER), CLUSTER)?,
+
+        // Between nodes. The request in an envelope is authorized as well, for its own principal.
+        Request::Envelope(_)
+        | Request::BrokerRegistration(_)
+        | Request::BrokerHeartbeat(_)
+        | Request::ControllerRegistration(_)
+        | Request::AlterPartition(_)
+        | Request::AllocateProducerIds(_)
+        | Request::AssignReplicasToDirs(_)
+        | Request::Vote(_)
+        | Request::BeginQuorumEpoch(_)
+        | Request::EndQuorumEpoch(_)
+        | Request::UpdateRaftVoter(_)
+        | Request::FetchSnapshot(_) => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
+    }
+    Ok(())
+}
+
+fn may_write_somewhere(access: &Access<'_>) -> bool {
+    access.allows_cluster(Op::IDEMPOTENT_WRITE)
+        || access.cx.authorizer().allows_some_write(access.metadata.image().security().acls(), access.identity)
+}
+
+fn find_coordinator(access: &mut Access<'_>, version: i16, body: &mut FindCoordinatorRequest, rejected: &mut Rejected) -> Verdict {
+    let (resource, code) = match body.key_type {
+        0 => (ResourceType::GROUP, GROUP),
+        1 => (ResourceType::TRANSACTIONAL_ID, TRANSACTION),
+        // The handler rejects other types.
+        _ => return Ok(()),
+    };
+    if version < 4 {
+        return require(access.check(Op::DESCRIBE, resource, &body.key), code);
+    }
+    reject_unless!(rejected, body.coordinator_keys, code, Some(""), |key| access.check(Op::DESCRIBE, resource, key));
+    Ok(())
+}
+
+fn create_topics(access: &mut Access<'_>, body: &mut CreateTopicsRequest, rejected: &mut Rejected) {
+    // These errors come before a denial, once for each name.
+    let mut seen = BTreeSet::new();
+    let repeated: BTreeSet<String> = body.topics.extract_if(.., |topic| !seen.insert(topic.name.clone())).map(|topic| topic.name).collect();
+    reject_unless!(rejected, body.topics, ErrorCode::INVALID_REQUEST, Some("Duplicate topic name."), |topic| !repeated
+        .contains(&topic.name));
+    let is_refused_anyway = |topic: &str| topic == name::CLUSTER_METADATA;
+    reject_unless!(rejected, body.topics, TOPIC, Some("Authorization failed."), |topic| {
+        is_refused_anyway(&topic.name) || access.topic(Op::CREATE, &topic.name)
+    });
+}
+
+/// A sender who may describe a topic learns that it does not exist.
+fn delete_topics(access: &mut Access<'_>, body: &mut DeleteTopicsRequest, rejected: &mut Rejected) {
+    let by_name = |access: &mut Access<'_>, name: &str| {
+        access.topic(Op::DESCRIBE, name) && (access.metadata.planned().topic(name).is_none() || access.topic(Op::DELETE, name))
+    };
+    let message = Some(standard_message(TOPIC));
+    reject_unless!(rejected, body.topic_names, TOPIC, message, |name| by_name(access, name));
+    let mut denied = Vec::new();
+    body.topics.retain(|topic| {
+        let shown = match (&topic.name, access.topic_name(topic.topic_id)) {
+            (Some(name), _) if topic.topic_id == Uuid::ZERO && !by_name(access, name) => Some(name.as_str()),
+            (None, Some(name)) if !access.topic(Op::DELETE, name) => Some(name).filter(|name| access.may_see_topic(name)),
+            // The handler rejects unknown ids, and entries with both a name and an id.
+            _ => return true,
+        };
+        denied.push(DeleteTopicState { name: shown.map(str::to_owned), topic_id: topic.topic_id });
+        false
+    });
+    if !denied.is_empty() {
+        rejected.add(DeleteTopicsRequest { topics: denied, ..Default::default() }, TOPIC, message);
+    }
+}
+
+/// Whether the operation on the configs of a resource is allowed, or denied with another code than `code`.
+fn allows_configs(access: &mut Access<'_>, operation: Op, (kind, name): (i8, &str), code: ErrorCode) -> bool {
+    match ResourceKind::of(kind) {
+        Some(ResourceKind::Topic) => code != TOPIC || access.topic(operation, name),
+        Some(ResourceKind::Group) => code != GROUP || access.group(operation, name),
+        Some(ResourceKind::Broker | ResourceKind::BrokerLogger | ResourceKind::ClientMetrics) => {
+            code != CLUSTER || access.cluster(operation)
+        }
+        // The handler rejects it.
+        None => true,
+    }
+}

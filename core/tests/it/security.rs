@@ -1,0 +1,153 @@
+//! What the recorded answers of Kafka in `.ci/authorization` cannot show: ACLs and quotas over time, limits, and nodes of an older release.
+
+use crate::answer;
+use crate::bench::{Bench, CLIENT, NODE};
+use klamm_core::broker::SecurityEvent;
+use klamm_core::controller::features::SUPPORTED;
+use klamm_core::error::ErrorCode as E;
+use klamm_core::id::{BrokerId, ConnId, Uuid};
+use klamm_core::security::acl::{Operation, Permission, ResourceType};
+use klamm_core::security::{AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS, quota};
+use klamm_core::wire::Response;
+use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use klamm_core::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
+use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
+use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_core::wire::extension::ExtensionRequest;
+use klamm_core::wire::value::Float64;
+use std::time::Duration;
+
+const ANN: ConnId = ConnId(77);
+
+/// A broker with the topic `t`. `CLIENT` is a super user, and `ANN` is not.
+fn secured() -> Bench {
+    let mut bench = Bench::among(&[(AUTHORIZER, STANDARD_AUTHORIZER), (SUPER_USERS, "User:ANONYMOUS")], |_| {});
+    assert_eq!(create_topic(&mut bench, CLIENT, "t", 1), E::NONE);
+    bench.open(ANN);
+    bench.broker.set_certificate_name(ANN, "ann");
+    bench
+}
+
+fn create_topic(bench: &mut Bench, conn: ConnId, name: &str, num_partitions: i32) -> E {
+    let topics = vec![CreatableTopic { name: name.to_owned(), num_partitions, replication_factor: 1, ..Default::default() }];
+    answer!(CreateTopics, bench.ask_by(conn, 7, CreateTopicsRequest { topics, ..Default::default() })).topics[0].error_code
+}
+
+/// The first error in the response.
+fn alter(bench: &mut Bench, request: impl Into<ExtensionRequest>) -> E {
+    let (extension, request) = request.into().envelope(1);
+    answer!(Envelope, bench.ask(extension.envelope_version(), request)).error_code
+}
+
+fn acl(topic: &str, operation: Operation, permission: Permission) -> AclCreation {
+    AclCreation {
+        resource_type: ResourceType::TOPIC.0,
+        resource_name: topic.to_owned(),
+        principal: "User:ann".to_owned(),
+        host: "*".to_owned(),
+        operation: operation.0,
+        permission_type: permission.0,
+        ..Default::default()
+    }
+}
+
+fn add(bench: &mut Bench, acl: AclCreation) -> E {
+    alter(bench, CreateAclsRequest { creations: vec![acl] })
+}
+
+fn set_quota(bench: &mut Bench, key: &str, value: f64) {
+    let entity = vec![EntityData { entity_type: quota::USER.to_owned(), entity_name: Some("ann".to_owned()) }];
+    let ops = vec![OpData { key: key.to_owned(), value: Float64::new(value), remove: false }];
+    assert_eq!(alter(bench, AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false }), E::NONE);
+}
+
+fn fetch(max_wait_ms: i32) -> FetchRequest {
+    let partitions = vec![FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() }];
+    let topics = vec![FetchTopic { topic: "t".to_owned(), partitions, ..Default::default() }];
+    FetchRequest { max_wait_ms, min_bytes: 1, max_bytes: 1 << 20, topics, ..Default::default() }
+}
+
+/// The error of a fetch's only partition, and the bytes of its records.
+fn fetched(response: Response) -> (E, usize) {
+    let data = answer!(Fetch, response).responses.remove(0).partitions.remove(0);
+    (data.error_code, data.records.map_or(0, |records| records.len()))
+}
+
+#[test]
+fn a_waiting_fetch_gets_no_records_after_its_permission_is_revoked() {
+    let mut bench = secured();
+    assert_eq!(add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), E::NONE);
+    let waiting = bench.send(ANN, 12, fetch(60_000));
+    assert_eq!(add(&mut bench, acl("t", Operation::READ, Permission::DENY)), E::NONE);
+    assert_eq!(bench.produce("t", 0, 1), E::NONE);
+    assert_eq!(bench.answer(waiting).map(fetched), Some((E::TOPIC_AUTHORIZATION_FAILED, 0)));
+}
+
+#[test]
+fn a_client_that_ignores_throttle_times_gets_its_byte_rate() {
+    let mut bench = secured();
+    assert_eq!((add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), bench.produce("t", 0, 10)), (E::NONE, E::NONE));
+    set_quota(&mut bench, quota::CONSUMER_BYTE_RATE, 1000.0);
+    let (mut bytes, mut call) = (0, bench.send(ANN, 12, fetch(0)));
+    for _ in 0..3000 {
+        bench.later(Duration::from_millis(10));
+        if let Some(response) = bench.answer(call) {
+            (bytes, call) = (bytes + fetched(response).1, bench.send(ANN, 12, fetch(0)));
+        }
+    }
+    assert!((30_000..=31_500).contains(&bytes), "{bytes} bytes in 30 s, after a burst of one second");
+}
+
+#[test]
+fn partitions_are_created_at_the_mutation_rate() {
+    let mut bench = secured();
+    assert_eq!(add(&mut bench, acl("*", Operation::CREATE, Permission::ALLOW)), E::NONE);
+    set_quota(&mut bench, quota::CONTROLLER_MUTATION_RATE, 1.0);
+    assert_eq!(create_topic(&mut bench, ANN, "burst", 15), E::NONE);
+    // The first connection is throttled.
+    let other = ConnId(78);
+    bench.open(other);
+    bench.broker.set_certificate_name(other, "ann");
+    assert_eq!(create_topic(&mut bench, other, "next", 1), E::THROTTLING_QUOTA_EXCEEDED);
+    bench.later(Duration::from_secs(5));
+    assert_eq!(create_topic(&mut bench, other, "next", 1), E::NONE);
+}
+
+#[test]
+fn the_audit_log_is_limited_and_counts_what_it_leaves_out() {
+    let mut bench = secured();
+    (0..150).for_each(|_| assert_eq!(fetched(bench.ask_by(ANN, 12, fetch(0))).0, E::TOPIC_AUTHORIZATION_FAILED));
+    bench.later(Duration::from_secs(1));
+    let events: Vec<SecurityEvent> = std::iter::from_fn(|| bench.broker.poll_security()).collect();
+    assert!(matches!(&events[0], SecurityEvent::Denied { identity, api: "Fetch", name, .. } if identity.name() == "ann" && name == "t"));
+    assert!(matches!(events[100..], [SecurityEvent::Suppressed { count: 50 }]), "{:?}", events.last());
+}
+
+#[test]
+fn a_request_with_too_many_acls_creates_none() {
+    let mut bench = secured();
+    let creations = (0..300).map(|number| acl(&format!("{number:032000}"), Operation::READ, Permission::ALLOW)).collect();
+    assert_eq!(alter(&mut bench, CreateAclsRequest { creations }), E::POLICY_VIOLATION);
+    assert_eq!(bench.broker.view().image().security().acls().iter().len(), 0);
+}
+
+#[test]
+fn no_acl_is_written_while_a_node_could_not_read_it() {
+    let mut bench = secured();
+    let feature = |&(name, min_supported_version, max_supported_version): &(&str, i16, i16)| Feature {
+        name: name.to_owned(),
+        min_supported_version,
+        max_supported_version,
+    };
+    let older = BrokerRegistrationRequest {
+        broker_id: BrokerId(2),
+        cluster_id: "the-cluster".to_owned(),
+        listeners: vec![Listener { name: "PLAINTEXT".to_owned(), host: "other".to_owned(), port: 9092, security_protocol: 0 }],
+        features: SUPPORTED.iter().map(feature).collect(),
+        log_dirs: vec![Uuid([20; 16])],
+        ..Default::default()
+    };
+    assert_eq!(answer!(BrokerRegistration, bench.ask_by(NODE, 4, older)).error_code, E::NONE);
+    assert_eq!(add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), E::UNSUPPORTED_VERSION);
+}

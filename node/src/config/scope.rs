@@ -1,0 +1,102 @@
+//! Looks up the TLS and SASL settings of one listener. `listener.name.NAME.MECHANISM.KEY` overrides `listener.name.NAME.KEY`, which overrides `KEY`.
+
+use super::given::Given;
+use klamm_core::config::broker;
+#[cfg(feature = "http")]
+use klamm_core::security::Secret;
+use klamm_core::security::sasl::Mechanism;
+use std::fmt::Display;
+
+/// The classes of Kafka's own that select what klamm does anyway.
+const BUILT_IN: &[&str] = &[
+    "authenticator.SaslClientCallbackHandler",
+    "oauthbearer.BrokerJwtValidator",
+    "oauthbearer.ClientCredentialsJwtRetriever",
+    "oauthbearer.DefaultJwtRetriever",
+    "oauthbearer.DefaultJwtValidator",
+    "oauthbearer.FileJwtRetriever",
+    "oauthbearer.OAuthBearerLoginCallbackHandler",
+    "oauthbearer.OAuthBearerValidatorCallbackHandler",
+    "oauthbearer.secured.OAuthBearerLoginCallbackHandler",
+    "oauthbearer.secured.OAuthBearerValidatorCallbackHandler",
+    "plain.internals.PlainServerCallbackHandler",
+    "ssl.DefaultSslEngineFactory",
+];
+
+#[derive(Clone, Debug)]
+pub(crate) struct Scope<'a> {
+    given: &'a Given,
+    /// The most specific first; the last one is empty.
+    prefixes: Vec<String>,
+}
+
+impl<'a> Scope<'a> {
+    /// Keys without a prefix, as a client has them.
+    pub(crate) fn global(given: &'a Given) -> Self {
+        Self { given, prefixes: vec![String::new()] }
+    }
+
+    pub(crate) fn listener(given: &'a Given, name: &str) -> Self {
+        Self { given, prefixes: vec![format!("listener.name.{}.", name.to_ascii_lowercase()), String::new()] }
+    }
+
+    pub(crate) fn mechanism(&self, mechanism: Mechanism) -> Self {
+        let mut scope = self.clone();
+        scope.prefixes.insert(0, format!("{}{}.", self.prefixes[0], mechanism.name().to_ascii_lowercase()));
+        scope
+    }
+
+    /// The full name and the value of the setting that applies.
+    fn find(&self, key: &str) -> Option<(&'a str, &'a str)> {
+        self.prefixes.iter().find_map(|prefix| self.given.iter().find(|(name, _)| name.eq_ignore_ascii_case(&format!("{prefix}{key}"))))
+    }
+
+    /// The value, even if it is empty.
+    pub(crate) fn raw(&self, key: &str) -> Option<&'a str> {
+        self.find(key).map(|(_, value)| value)
+    }
+
+    /// The value, unless it is empty.
+    pub(crate) fn get(&self, key: &str) -> Option<&'a str> {
+        self.raw(key).filter(|value| !value.is_empty())
+    }
+
+    /// The value, or else the default in the table of keys.
+    pub(crate) fn text(&self, key: &str) -> &'a str {
+        self.get(key).or_else(|| broker::key(key)?.default).unwrap_or_default()
+    }
+
+    pub(crate) fn list(&self, key: &str) -> Vec<&'a str> {
+        self.text(key).split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+    }
+
+    /// A number that is not negative; smaller ones count as 0.
+    pub(crate) fn number(&self, key: &str) -> Result<u64, String> {
+        self.text(key).parse::<i64>().map(|number| number.max(0).unsigned_abs()).map_err(|_| self.error(key, "expected an integer"))
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn secret(&self, key: &str) -> Option<Secret> {
+        self.get(key).map(Secret::new)
+    }
+
+    /// The name under which the key is set, or else the most specific one under which it could be.
+    pub(crate) fn name(&self, key: &str) -> String {
+        self.find(key).map_or_else(|| format!("{}{key}", self.prefixes[0]), |(name, _)| name.to_owned())
+    }
+
+    /// A message about a setting, with its name and origin. `why` must not quote a secret.
+    pub(crate) fn error(&self, key: &str, why: impl Display) -> String {
+        super::secrets::one_line(&format!("{}: {why}", self.given.cite(&self.name(key))))
+    }
+
+    /// Fails if one of the keys names a Java class that is not built into klamm.
+    pub(crate) fn refuse_classes(&self, keys: &[&str]) -> Result<(), String> {
+        let is_built_in =
+            |class: &str| class.strip_prefix("org.apache.kafka.common.security.").is_some_and(|rest| BUILT_IN.contains(&rest));
+        match keys.iter().find(|key| self.get(key).is_some_and(|class| !is_built_in(class))) {
+            Some(key) => Err(self.error(key, "klamm cannot load Java classes; remove the key to use the built-in behavior")),
+            None => Ok(()),
+        }
+    }
+}

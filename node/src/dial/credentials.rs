@@ -1,0 +1,74 @@
+//! What a client or a node logs in with.
+
+use crate::config::jaas::{self, Options};
+use crate::config::scope::Scope;
+use crate::oauth::TokenSource;
+use klamm_core::security::Secret;
+use klamm_core::security::sasl::{Login, Mechanism, NAME_BYTES_MAX};
+use klamm_core::security::scram::Scram;
+use std::sync::Mutex;
+
+#[derive(Debug)]
+pub(crate) struct Credentials {
+    source: Source,
+    /// The last salt and iteration count, and the password hashed with them. All brokers have the same ones.
+    salted: Mutex<Option<(Vec<u8>, i32, Secret)>>,
+}
+
+#[derive(Debug)]
+enum Source {
+    Password(Login),
+    Token(Box<TokenSource>),
+}
+
+impl Credentials {
+    pub(crate) fn password(login: Login) -> Self {
+        Self { source: Source::Password(login), salted: Mutex::default() }
+    }
+
+    /// Reads the keys of Kafka's Java client, or librdkafka's where those are absent.
+    pub(super) fn of_client(scope: &Scope<'_>) -> Result<Self, String> {
+        let key = if scope.get("sasl.mechanisms").is_some() { "sasl.mechanisms" } else { "sasl.mechanism" };
+        Self::read(scope, Self::mechanism(scope, key, scope.text(key))?)
+    }
+
+    /// The mechanism with this name, which is the value of `key` or a part of it.
+    pub(crate) fn mechanism(scope: &Scope<'_>, key: &str, name: &str) -> Result<Mechanism, String> {
+        Mechanism::named(&name.to_ascii_uppercase()).ok_or_else(|| {
+            let is_kerberos = name.is_empty() || name.eq_ignore_ascii_case("GSSAPI");
+            let why = if is_kerberos { "Kerberos (GSSAPI), which is Kafka's default, is not supported" } else { "unknown mechanism" };
+            scope.error(key, format!("{why}; use PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER"))
+        })
+    }
+
+    pub(crate) fn read(scope: &Scope<'_>, mechanism: Mechanism) -> Result<Self, String> {
+        scope.refuse_classes(&["sasl.client.callback.handler.class", "sasl.login.callback.handler.class", "sasl.login.class"])?;
+        if mechanism == Mechanism::OAuthBearer {
+            return Ok(Self { source: Source::Token(Box::new(TokenSource::new(scope)?)), salted: Mutex::default() });
+        }
+        let options = Options::read(scope)?;
+        if options.get("tokenauth").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+            return Err(scope.error(jaas::KEY, "delegation tokens are not supported"));
+        }
+        let get = |name: &str| options.get(name).or(scope.get(&format!("sasl.{name}")));
+        let Some((user, password)) = get("username").zip(get("password")).filter(|(user, _)| user.len() <= NAME_BYTES_MAX) else {
+            let example = format!(r#"{} required username="NAME" password="PASSWORD";"#, jaas::module(mechanism));
+            return Err(scope.error(jaas::KEY, format!("expected a login for {}, as in {example}", mechanism.name())));
+        };
+        Ok(Self::password(Login { mechanism, user: user.to_owned(), secret: Secret::new(password) }))
+    }
+
+    pub(super) async fn login(&self) -> Result<Login, String> {
+        match &self.source {
+            Source::Password(login) => Ok(login.clone()),
+            Source::Token(source) => Ok(Login { mechanism: Mechanism::OAuthBearer, user: String::new(), secret: source.token().await? }),
+        }
+    }
+
+    /// [`Scram::salt_password`], computed once for each salt.
+    pub(super) fn salt_password(&self, scram: Scram, password: &Secret, salt: &[u8], iterations: i32) -> Secret {
+        let mut last = self.salted.lock().expect("nobody panics while holding it");
+        last.take_if(|(last_salt, last_iterations, _)| last_salt != salt || *last_iterations != iterations);
+        last.get_or_insert_with(|| (salt.to_vec(), iterations, scram.salt_password(password, salt, iterations))).2.clone()
+    }
+}

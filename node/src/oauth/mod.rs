@@ -1,0 +1,9 @@
+//! The parts of OAUTHBEARER that need files, HTTP or signatures: verifying a client's token, and getting one's own (KIP-768).
+
+mod endpoint;
+mod signatures;
+mod token_source;
+mod validator;
+
+pub(crate) use token_source::TokenSource;
+pub(crate) use validator::Validator;

@@ -1,0 +1,81 @@
+//! The TLS and SASL settings of one listener.
+
+use crate::audit::Refusals;
+use crate::config::given::Given;
+use crate::config::jaas::{self, Options};
+use crate::config::protocol::Protocol;
+use crate::config::scope::Scope;
+use crate::dial::Credentials;
+use crate::net::{Reader, Writer};
+use crate::oauth::Validator;
+use crate::tls::Tls;
+use klamm_core::security::Secret;
+use klamm_core::security::sasl::{self, Mechanism};
+use std::net::IpAddr;
+use std::time::Duration;
+
+const MECHANISMS: &str = "sasl.enabled.mechanisms";
+
+#[derive(Debug)]
+pub(crate) struct Listener {
+    pub(crate) name: String,
+    pub(crate) tls: Option<Tls>,
+    pub(crate) sasl: Option<Sasl>,
+    pub(crate) refusals: Refusals,
+}
+
+#[derive(Debug)]
+pub(crate) struct Sasl {
+    pub(super) mechanisms: Vec<Mechanism>,
+    pub(super) core: sasl::Listener,
+    /// There is one if OAUTHBEARER is enabled.
+    pub(crate) validator: Option<Validator>,
+    /// `sasl.server.max.receive.size`
+    pub(crate) frame_bytes_max: usize,
+}
+
+impl Listener {
+    pub(super) fn load(given: &Given, name: &str, is_inter_broker: bool) -> Result<Self, String> {
+        let (protocol, scope) = (Protocol::of_listener(given, name), Scope::listener(given, name));
+        let tls = protocol.has_tls().then(|| Tls::of_listener(&scope, protocol, is_inter_broker)).transpose()?;
+        let sasl = protocol.has_sasl().then(|| Sasl::load(&scope)).transpose()?;
+        Ok(Self { name: name.to_owned(), tls, sasl, refusals: Refusals::default() })
+    }
+
+    /// Does the TLS handshake, if there is one. Also returns the user that the client's certificate names. `None` if it fails.
+    pub(crate) async fn accept(&self, reader: Reader, writer: Writer, ip: IpAddr) -> Option<(Reader, Writer, Option<String>)> {
+        let Some(tls) = &self.tls else { return Some((reader, writer, None)) };
+        Box::pin(tls.accept(reader, writer)).await.inspect_err(|error| self.refusals.handshake_failed(&self.name, ip, error)).ok()
+    }
+}
+
+impl Sasl {
+    fn load(scope: &Scope<'_>) -> Result<Self, String> {
+        if scope.get("delegation.token.secret.key").is_some() {
+            return Err(scope.error("delegation.token.secret.key", "delegation tokens are not supported; remove the key"));
+        }
+        let mechanisms = scope.list(MECHANISMS).into_iter().map(|name| Credentials::mechanism(scope, MECHANISMS, name));
+        let mechanisms = mechanisms.collect::<Result<Vec<_>, _>>()?;
+        let (mut core, mut validator) = (sasl::Listener::default(), None);
+        for &mechanism in &mechanisms {
+            let scope = scope.mechanism(mechanism);
+            scope.refuse_classes(&["sasl.server.callback.handler.class", "sasl.login.class"])?;
+            let options = Options::read(&scope)?;
+            core.enable(mechanism, Some(scope.number("connections.max.reauth.ms")?).filter(|ms| *ms > 0).map(Duration::from_millis));
+            if mechanism == Mechanism::OAuthBearer {
+                validator = Some(Validator::new(&scope)?);
+            } else if mechanism == Mechanism::Plain {
+                if scope.get(jaas::KEY).is_none() {
+                    let example = format!(r#"{} required user_NAME="PASSWORD";"#, jaas::module(mechanism));
+                    return Err(
+                        scope.error(jaas::KEY, format!("JAAS files are not read; list the users of PLAIN in this key, as in {example}"))
+                    );
+                }
+                let users = options.iter().filter_map(|(name, password)| Some((name.strip_prefix("user_")?, password)));
+                users.for_each(|(user, password)| core.add_plain_user(user, &Secret::new(password)));
+            }
+        }
+        let frame_bytes_max = usize::try_from(scope.number("sasl.server.max.receive.size")?).unwrap_or(usize::MAX);
+        Ok(Self { mechanisms, core, validator, frame_bytes_max })
+    }
+}

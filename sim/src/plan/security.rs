@@ -1,0 +1,53 @@
+//! The runs that have an authorizer, SASL and quotas, and who is who in them.
+
+use super::Plan;
+use klamm_core::rng;
+use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
+use rand::Rng as _;
+use std::time::Duration;
+
+/// The listener of brokers that needs a login.
+pub(crate) const SASL_LISTENER: &str = "SASL_PLAINTEXT";
+pub(crate) const SASL_PORT: u16 = 9094;
+/// The lifetime of a SCRAM session.
+pub(crate) const SESSION: Duration = Duration::from_secs(3);
+
+/// The client that changes ACLs, credentials and quotas.
+pub(crate) const ADMIN: u32 = 660;
+/// Clients from here on log in with SCRAM, one for each of `USERS`.
+pub(crate) const FIRST_USER: u32 = 661;
+/// Clients from here on connect to controllers, with a certificate of one of `USERS`.
+pub(crate) const FIRST_CONTROLLER_USER: u32 = 663;
+const CLIENTS_END: u32 = 680;
+pub(crate) const USERS: [&str; 2] = ["ann", "bob"];
+/// The topics that ACLs are about. They never exist, so that no other client is affected.
+pub(crate) const TOPICS: [&str; 3] = ["secured-a", "secured-ab", "secured-b"];
+
+/// The user of a client whose permissions change.
+pub(crate) fn user_of(client: u32) -> Option<&'static str> {
+    (FIRST_USER..CLIENTS_END).contains(&client).then(|| USERS[(client - FIRST_USER) as usize % USERS.len()])
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SecurityKnobs {
+    /// `allow.everyone.if.no.acl.found`. The other clients are then no super users, so that all their requests are authorized too.
+    pub(crate) allows_by_default: bool,
+    /// The longest pause between two changes.
+    pub(crate) think: Duration,
+}
+
+impl Plan {
+    /// A third of all plans are secured. A plan cannot get new fields, so this follows from its seed, and goes when it is shrunk to no operator.
+    pub(crate) fn security(&self) -> Option<SecurityKnobs> {
+        let rng = &mut rng::stream(self.seed, "security");
+        let think = Duration::from_nanos(self.operator?);
+        rng.random::<bool>().then(|| SecurityKnobs { allows_by_default: rng.random(), think })
+    }
+}
+
+impl SecurityKnobs {
+    pub(crate) fn properties(self) -> [(&'static str, String); 3] {
+        let super_users = "User:ANONYMOUS;User:node".to_owned();
+        [(AUTHORIZER, STANDARD_AUTHORIZER.to_owned()), (SUPER_USERS, super_users), (ALLOW_EVERYONE, self.allows_by_default.to_string())]
+    }
+}

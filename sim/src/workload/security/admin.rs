@@ -1,0 +1,126 @@
+//! An administrator who adds and removes ACLs, SCRAM credentials and quotas at random.
+
+use super::{pick, salted_password};
+use crate::plan::security::{SecurityKnobs, TOPICS, USERS};
+use crate::workload::Book;
+use crate::workload::line::Line;
+use crate::workload::solo::Task;
+use klamm_core::error::ErrorCode;
+use klamm_core::rng::{self, Rng};
+use klamm_core::security::acl::{EVERYONE, Operation, PatternType, Permission, ResourceType, WILDCARD};
+use klamm_core::security::quota::{PRODUCER_BYTE_RATE, USER};
+use klamm_core::security::scram::Scram;
+use klamm_core::time::{Instant, Now};
+use klamm_core::wire::Response;
+use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use klamm_core::wire::api::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
+use klamm_core::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
+use klamm_core::wire::extension::ExtensionRequest;
+use klamm_core::wire::value::Float64;
+use rand::Rng as _;
+
+/// Create is never allowed.
+const OPERATIONS: [Operation; 5] =
+    [Operation::READ, Operation::WRITE, Operation::DESCRIBE, Operation::DESCRIBE_CONFIGS, Operation::ALTER_CONFIGS];
+
+pub(super) struct Admin {
+    knobs: SecurityKnobs,
+    book: Book,
+    rng: Rng,
+    next: Instant,
+    changes: u32,
+}
+
+impl Admin {
+    pub(super) fn new(seed: u64, knobs: SecurityKnobs, book: Book) -> Self {
+        Self { knobs, book, rng: rng::stream(seed, "security admin"), next: Instant::default(), changes: 0 }
+    }
+
+    fn acl(&mut self) -> AclCreation {
+        let rng = &mut self.rng;
+        let (pattern, name) = match rng.random_range(0..6) {
+            0 if !self.knobs.allows_by_default => (PatternType::LITERAL, WILDCARD),
+            1 | 2 => (PatternType::PREFIXED, pick(rng, &["secured-", "secured-a"])),
+            _ => (PatternType::LITERAL, pick(rng, &TOPICS)),
+        };
+        let denies = rng.random_ratio(1, 4);
+        AclCreation {
+            resource_type: ResourceType::TOPIC.0,
+            resource_name: name.to_owned(),
+            resource_pattern_type: pattern.0,
+            principal: if rng.random_ratio(1, 3) { EVERYONE.to_owned() } else { format!("User:{}", pick(rng, &USERS)) },
+            // No client has the second address.
+            host: pick(rng, &[WILDCARD, WILDCARD, WILDCARD, "192.0.2.1"]).to_owned(),
+            operation: if denies && rng.random_ratio(1, 3) { Operation::ALL } else { pick(rng, &OPERATIONS) }.0,
+            permission_type: if denies { Permission::DENY } else { Permission::ALLOW }.0,
+        }
+    }
+
+    fn filter(&mut self) -> DeleteAclsFilter {
+        DeleteAclsFilter {
+            resource_type_filter: ResourceType::TOPIC.0,
+            resource_name_filter: Some(pick(&mut self.rng, &TOPICS).to_owned()),
+            pattern_type_filter: pick(&mut self.rng, &[PatternType::LITERAL, PatternType::MATCH]).0,
+            principal_filter: None,
+            host_filter: None,
+            operation: Operation::ANY.0,
+            permission_type: pick(&mut self.rng, &[Permission::ANY, Permission::DENY]).0,
+        }
+    }
+
+    fn passwords(&mut self, users: &[&str]) -> ExtensionRequest {
+        let salt = self.changes.to_be_bytes();
+        let upsertion = |name: &&str| ScramCredentialUpsertion {
+            name: (*name).to_owned(),
+            mechanism: Scram::Sha256.code(),
+            iterations: 4096,
+            salt: salt.to_vec().into(),
+            salted_password: salted_password(&salt).expose().to_vec().into(),
+        };
+        AlterUserScramCredentialsRequest { upsertions: users.iter().map(upsertion).collect(), deletions: Vec::new() }.into()
+    }
+
+    fn change(&mut self) -> ExtensionRequest {
+        let user = pick(&mut self.rng, &USERS);
+        match if self.changes == 0 { 0 } else { self.rng.random_range(0..12) } {
+            0 | 1 => self.passwords(&USERS),
+            2 => {
+                let deletions = vec![ScramCredentialDeletion { name: user.to_owned(), mechanism: Scram::Sha256.code() }];
+                AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() }.into()
+            }
+            3 | 4 => {
+                let entity = vec![EntityData { entity_type: USER.to_owned(), entity_name: Some(user.to_owned()) }];
+                let ops =
+                    vec![OpData { key: PRODUCER_BYTE_RATE.to_owned(), value: Float64::new(50.0), remove: self.rng.random_ratio(1, 4) }];
+                AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false }.into()
+            }
+            5..=7 => DeleteAclsRequest { filters: vec![self.filter()] }.into(),
+            _ => CreateAclsRequest { creations: (0..4).map(|_| self.acl()).collect() }.into(),
+        }
+    }
+}
+
+impl Task for Admin {
+    fn next(&self) -> Option<Instant> {
+        Some(self.next).filter(|_| !self.book.borrow().draining)
+    }
+
+    fn ask(&mut self, now: Now, line: &mut Line) {
+        self.next = now.at.after(self.knobs.think.mul_f64(self.rng.random_range(0.05..0.6)));
+        let request = self.change();
+        self.changes += 1;
+        let (extension, request) = request.envelope(*request.api().versions().end());
+        line.ask(now, extension.envelope_version(), request);
+    }
+
+    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
+        let Response::Envelope(response) = response else { return };
+        let code = response.error_code;
+        if !(code.is_none() || code.is_retriable() || code == ErrorCode::RESOURCE_NOT_FOUND) {
+            self.book.borrow_mut().violations.push(format!("security: a change by a super user failed with {code}"));
+        }
+    }
+}

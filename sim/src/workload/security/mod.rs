@@ -1,0 +1,41 @@
+//! The security workload: an administrator changes ACLs, SCRAM credentials and quotas, while users log in and try operations.
+//!
+//! `check::access` compares each decision with the metadata log. The users check what a client can see by itself.
+
+mod admin;
+mod user;
+
+use super::Book;
+use super::solo::Soloist;
+use crate::actor::{Actor, ClientId};
+use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT, USERS};
+use crate::plan::{Plan, controller_endpoint};
+use admin::Admin;
+use klamm_core::client::io::Address;
+use klamm_core::rng::Rng;
+use klamm_core::security::Secret;
+use rand::Rng as _;
+use user::User;
+
+/// Stands in for the hash of a password, which would take milliseconds. Each password has a salt of its own.
+fn salted_password(salt: &[u8]) -> Secret {
+    Secret::new(salt.repeat(32 / salt.len()))
+}
+
+fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())]
+}
+
+pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Box<dyn Actor>)> {
+    let Some(knobs) = plan.security() else { return Vec::new() };
+    let with_sasl: Vec<Address> = at.iter().map(|at| Address { port: SASL_PORT, ..at.clone() }).collect();
+    let controllers = plan.voters().filter(|_| plan.nodes > 1).map(controller_endpoint).map(|it| Address { host: it.host, port: it.port });
+    let of_brokers = (FIRST_USER..).zip(USERS).map(|(id, _)| (id, with_sasl.clone()));
+    let users = of_brokers.chain((FIRST_CONTROLLER_USER..).zip(controllers.map(|address| vec![address])));
+    let mut clients: Vec<(ClientId, Box<dyn Actor>)> = Vec::new();
+    clients.push((ClientId(ADMIN), Box::new(Soloist::new(at.to_vec(), Admin::new(plan.seed, knobs, book.clone())))));
+    for (id, at) in users {
+        clients.push((ClientId(id), Box::new(User::new(id, at, plan.seed, knobs, book.clone()))));
+    }
+    clients
+}

@@ -1,0 +1,207 @@
+//! A user who logs in, sometimes with a wrong password, and tries operations on topics.
+//!
+//! It checks that a wrong password fails, that an expired session is not served, that a throttle time is enforced, and that a forwarded request
+//! is authorized as its own.
+
+use super::{pick, salted_password};
+use crate::actor::{Actor, FromClient, ToClient};
+use crate::plan::security::{FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
+use crate::workload::Book;
+use crate::workload::line::{Heard, Line};
+use klamm_core::client::io::Address;
+use klamm_core::error::ErrorCode;
+use klamm_core::id::PartitionIndex;
+use klamm_core::rng::{self, Rng};
+use klamm_core::security::Secret;
+use klamm_core::security::sasl::{Client, Login, Mechanism};
+use klamm_core::security::scram::Scram;
+use klamm_core::time::{Instant, Now};
+use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
+use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_core::wire::api::sasl_authenticate::SaslAuthenticateRequest;
+use klamm_core::wire::api::sasl_handshake::SaslHandshakeRequest;
+use klamm_core::wire::batch::Compression;
+use klamm_core::wire::extension::{Extension, ExtensionRequest, ExtensionResponse};
+use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_core::wire::{Request, Response};
+use rand::Rng as _;
+use std::time::Duration;
+
+const MECHANISM: Mechanism = Mechanism::Scram(Scram::Sha256);
+const THINK_MAX: Duration = Duration::from_millis(600);
+/// By this factor a node's clock may differ from the client's.
+const DRIFT: f64 = 1.1;
+
+enum Session {
+    /// A certificate names the user.
+    NotNeeded,
+    None,
+    Starting {
+        client: Client,
+        message: Secret,
+        is_honest: bool,
+        asked: Option<Extension>,
+    },
+    /// The server's timer began no later than the client's.
+    Started {
+        since: Instant,
+        lifetime: Duration,
+    },
+}
+
+pub(super) struct User {
+    name: &'static str,
+    knobs: SecurityKnobs,
+    book: Book,
+    rng: Rng,
+    line: Line,
+    session: Session,
+    next: Instant,
+    /// When the last request was sent.
+    sent: Instant,
+    /// No further response may arrive before.
+    throttled_until: Instant,
+}
+
+impl User {
+    pub(super) fn new(id: u32, at: Vec<Address>, seed: u64, knobs: SecurityKnobs, book: Book) -> Self {
+        let (name, rng) = (user_of(id).expect("it is one of the users"), rng::stream(seed, &format!("user {id}")));
+        let (session, zero) = (if id >= FIRST_CONTROLLER_USER { Session::NotNeeded } else { Session::None }, Instant::default());
+        Self { name, knobs, book, rng, line: Line::new(at), session, next: zero, sent: zero, throttled_until: zero }
+    }
+
+    fn violation(&self, what: &str) {
+        self.book.borrow_mut().violations.push(format!("security: {what} [user {}]", self.name));
+    }
+
+    fn ask(&mut self, now: Now) {
+        self.sent = now.at;
+        let must_log_in = match self.session {
+            Session::NotNeeded => false,
+            Session::None => true,
+            // Now and then it lets the session expire.
+            Session::Started { since, lifetime } => now.at >= since.after(lifetime / 2) && self.rng.random_ratio(1, 6),
+            Session::Starting { .. } => return self.continue_login(now),
+        };
+        if must_log_in {
+            let login = Login { mechanism: MECHANISM, user: self.name.to_owned(), secret: Secret::default() };
+            let (client, message) = Client::start(login, self.rng.random());
+            self.session = Session::Starting { client, message, is_honest: self.rng.random_ratio(5, 6), asked: None };
+            return self.continue_login(now);
+        }
+        self.next = now.at.after(THINK_MAX.mul_f64(self.rng.random()));
+        let (version, request) = self.operation(now);
+        self.line.ask(now, version, request);
+    }
+
+    fn continue_login(&mut self, now: Now) {
+        let Session::Starting { message, asked, .. } = &mut self.session else { return };
+        let request: ExtensionRequest = match asked {
+            None => SaslHandshakeRequest { mechanism: MECHANISM.name().to_owned() }.into(),
+            Some(_) => SaslAuthenticateRequest { auth_bytes: message.expose().to_vec().into() }.into(),
+        };
+        let (extension, request) = request.envelope(1);
+        *asked = Some(extension);
+        self.line.ask(now, extension.envelope_version(), request);
+    }
+
+    fn operation(&mut self, now: Now) -> (i16, Request) {
+        let name = pick(&mut self.rng, &TOPICS).to_owned();
+        match if matches!(self.session, Session::NotNeeded) { 0 } else { self.rng.random_range(0..6) } {
+            0 => {
+                let resources = vec![DescribeConfigsResource { resource_type: 2, resource_name: name, configuration_keys: None }];
+                (4, DescribeConfigsRequest { resources, ..Default::default() }.into())
+            }
+            1 => {
+                let topics = Some(vec![MetadataRequestTopic { name: Some(name), ..Default::default() }]);
+                (12, MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }.into())
+            }
+            2 => {
+                let topics = vec![FetchTopic { topic: name, partitions: vec![FetchPartition::default()], ..Default::default() }];
+                (12, FetchRequest { topics, ..Default::default() }.into())
+            }
+            3 if !self.knobs.allows_by_default => {
+                let topics = vec![CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() }];
+                (7, CreateTopicsRequest { topics, timeout_ms: 3_000, validate_only: true }.into())
+            }
+            _ => {
+                let mut batch = BatchBuilder::new(Compression::None, None);
+                batch.push(now.wall, &Payload { key: None, value: Some("secret".into()), headers: Vec::new() });
+                let records = Some(batch.finish(Identity::NONE).pieces().cloned().collect());
+                let partition_data = vec![PartitionProduceData { index: PartitionIndex(0), records }];
+                let topic_data = vec![TopicProduceData { name, partition_data, ..Default::default() }];
+                (11, ProduceRequest { transactional_id: None, acks: 1, timeout_ms: 3_000, topic_data }.into())
+            }
+        }
+    }
+
+    fn on_response(&mut self, now: Now, response: &Response) {
+        if now.at < self.throttled_until {
+            self.violation("a request was answered before the throttle time of the previous one had passed");
+        }
+        match self.session {
+            Session::Starting { .. } => return self.on_login_response(now, response),
+            Session::Started { since, lifetime } if self.sent > since.after(lifetime.mul_f64(DRIFT)) => {
+                self.violation("a request was answered after its SASL session had expired");
+            }
+            Session::NotNeeded | Session::None | Session::Started { .. } => {}
+        }
+        if let Response::Produce(response) = response {
+            self.throttled_until = self.sent.after(Duration::from_millis(response.throttle_time_ms.unsigned_abs().into()).div_f64(DRIFT));
+        } else if let Response::CreateTopics(response) = response
+            && response.topics.iter().any(|topic| topic.error_code.is_none())
+        {
+            self.violation("a topic could be created without the permission");
+        }
+    }
+
+    fn on_login_response(&mut self, now: Now, response: &Response) {
+        let Session::Starting { client, message, is_honest, asked } = &mut self.session else { return };
+        let Some(ExtensionResponse::SaslAuthenticate(response)) = asked.and_then(|asked| asked.response(response)) else { return };
+        if response.error_code != ErrorCode::NONE {
+            // The server closes the connection.
+            (self.session, self.next) = (Session::None, now.at.after(THINK_MAX));
+            return;
+        }
+        let is_honest = *is_honest;
+        match client.step_with(&response.auth_bytes, |_, _, salt, _| salted_password(if is_honest { salt } else { b"typo" })) {
+            Ok(Some(next)) => *message = next,
+            Ok(None) if is_honest => {
+                let lifetime = Duration::from_millis(response.session_lifetime_ms.unsigned_abs());
+                self.session = Session::Started { since: now.at, lifetime };
+            }
+            Ok(None) | Err(_) => {
+                self.session = Session::None;
+                self.violation("a login was accepted with a wrong password, or without the server's proof");
+            }
+        }
+    }
+
+    fn due(&self) -> Option<Instant> {
+        Some(self.next).filter(|_| !self.book.borrow().draining)
+    }
+}
+
+impl Actor for User {
+    fn handle(&mut self, now: Now, input: ToClient) {
+        match self.line.handle(now, input) {
+            Heard::Answer(response) => self.on_response(now, &response),
+            Heard::Ready if !matches!(self.session, Session::NotNeeded) => (self.session, self.throttled_until) = (Session::None, now.at),
+            Heard::Ready | Heard::Nothing | Heard::Broken => {}
+        }
+        if self.line.is_ready() && self.due().is_some_and(|at| at <= now.at) {
+            self.ask(now);
+        }
+    }
+
+    fn poll(&mut self) -> Option<FromClient> {
+        self.line.poll()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        if self.line.is_ready() { self.due() } else { self.due().and(self.line.deadline()) }
+    }
+}
