@@ -45,7 +45,9 @@ impl Refusals {
         // Load balancers connect and disconnect to see whether the port is open.
         let is_probe = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
         if !is_probe && self.count() {
-            warn!(%ip, listener, reason = short(&error.to_string()), "audit: TLS handshake failed");
+            let reason = error.to_string();
+            let reason = if reason.contains("InvalidContentType") { "the client does not use TLS" } else { short(&reason) };
+            warn!(%ip, listener, reason, "audit: TLS handshake failed");
         }
     }
 

@@ -30,7 +30,9 @@ impl Bootstrap {
             let part = part.split_once("://").map_or(part, |(_, address)| address);
             let (host, port) = part.rsplit_once(':').unwrap_or((part, "9092"));
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-            let port = port.parse().map_err(|_| vec![format!("`-b {part}`: expected HOST:PORT, such as localhost:9092")])?;
+            let port = port.parse().map_err(|_| {
+                vec![format!("bootstrap server `{part}` (`-b` or `bootstrap.servers`): expected HOST:PORT, such as localhost:9092")]
+            })?;
             Ok(Address { host, port })
         };
         let addresses = brokers.split(',').map(str::trim).filter(|part| !part.is_empty()).map(parse).collect::<Result<_, Failure>>()?;
@@ -39,8 +41,24 @@ impl Bootstrap {
 }
 
 /// Fails if a certificate or login is rejected. A producer or consumer would retry that until it times out.
+///
+/// A plaintext client only warns: a broker that is stopping closes connections just as a secured one does.
 pub(super) async fn check_login(admin: &mut Admin) -> Result<(), String> {
-    if admin.connector().is_plaintext() { Ok(()) } else { admin.metadata(Some(&[])).await.map(drop) }
+    if !admin.connector().is_plaintext() {
+        return admin.metadata(Some(&[])).await.map(drop);
+    }
+    let mut probe = Admin::new(admin.bootstrap().to_vec());
+    tokio::spawn(async move {
+        if let Some(why) = probe.metadata(Some(&[])).await.err().filter(|why| why.contains("security.protocol")) {
+            eprintln!("klamm: warning: {why}; retrying");
+        }
+    });
+    Ok(())
+}
+
+/// A user name, with or without the `User:` of a principal.
+pub(super) fn user(text: &str) -> Result<String, &'static str> {
+    name(text.split_once(':').filter(|(kind, _)| kind.eq_ignore_ascii_case("User")).map_or(text, |(_, user)| user))
 }
 
 /// Sends a request to any broker, in the newest version that both support.

@@ -177,7 +177,13 @@ impl Bench {
         };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
         let Response::CreateTopics(response) = admin.ask(Request::CreateTopics(request), 7).await? else { return Ok(()) };
-        let refused = response.topics.iter().find(|t| ![ErrorCode::NONE, ErrorCode::TOPIC_ALREADY_EXISTS].contains(&t.error_code));
+        // A user who may not create the topic may still use it if it exists.
+        let expected = [ErrorCode::NONE, ErrorCode::TOPIC_ALREADY_EXISTS];
+        let refused = response.topics.iter().find(|t| !expected.contains(&t.error_code));
+        if refused.is_some() && admin.metadata(Some(std::slice::from_ref(&self.topic))).await?.topics.iter().all(|t| t.error_code.is_none())
+        {
+            return Ok(());
+        }
         refused.map_or(Ok(()), |t| accept(&format!("cannot create `{}`", t.name), t.error_code, t.error_message.as_deref()))
     }
 

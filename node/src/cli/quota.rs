@@ -61,7 +61,7 @@ enum Action {
 #[group(required = true, multiple = true)]
 struct Entity {
     /// A user
-    #[arg(long, value_name = "NAME", value_parser = name, conflicts_with = "default_user")]
+    #[arg(long, value_name = "NAME", value_parser = super::ask::user, conflicts_with = "default_user")]
     user: Option<String>,
     /// Each user that has no quota of its own
     #[arg(long)]

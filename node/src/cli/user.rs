@@ -41,7 +41,7 @@ enum Action {
     #[command(visible_alias = "create")]
     Set {
         /// User name
-        #[arg(value_parser = super::ask::name)]
+        #[arg(value_parser = super::ask::user)]
         name: String,
         /// Set the password for this mechanism only [default: both SCRAM-SHA-256 and SCRAM-SHA-512]
         #[arg(short = 'm', long, value_parser = scram::mechanism)]
@@ -55,7 +55,7 @@ enum Action {
     /// Delete a user's passwords; its ACLs and quotas remain
     Delete {
         /// User name
-        #[arg(value_parser = super::ask::name)]
+        #[arg(value_parser = super::ask::user)]
         name: String,
         /// Delete the password for this mechanism only
         #[arg(short = 'm', long, value_parser = scram::mechanism)]
@@ -114,7 +114,10 @@ async fn delete(admin: &mut Admin, name: &str, only: Option<Scram>) -> Result<()
     let mut found = describe(admin, Some(name)).await?;
     found.retain(|(_, scram, _)| only.is_none_or(|only| only == *scram));
     if found.is_empty() {
-        return Err(format!("`{}` has no such password; run `klamm user list` to see the users", printable(name)));
+        return Err(format!(
+            "user `{}` does not exist, or has no password for this mechanism; run `klamm user list` to see the users",
+            printable(name)
+        ));
     }
     for (_, scram, _) in found {
         let deletion = ScramCredentialDeletion { name: name.to_owned(), mechanism: scram.code() };

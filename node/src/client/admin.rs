@@ -184,7 +184,7 @@ impl Admin {
             match found.error_code {
                 ErrorCode::NONE => return Ok(Address { host: found.host, port: u16::try_from(found.port).unwrap_or(0) }),
                 code if code.is_retriable() => tokio::time::sleep(PAUSE).await,
-                code => return Err(format!("no coordinator for {kind} `{name}`: {}", code.name())),
+                code => return Err(format!("cannot find the coordinator of {kind} `{name}`: {} ({})", code.message(), code.name())),
             }
         }
         Err(format!("no coordinator for {kind} `{name}` yet; try again"))
@@ -268,7 +268,7 @@ impl Transport for Line {
         let (name, number) = (api_name(api, version), Extension::of(api, version).map_or(version, Extension::version));
         // A listener closes the connection at the first request with the wrong protocol, or at the second one without a login.
         let hint = if self.next <= 2 { "; check that `security.protocol` and the certificate are what the listener requires" } else { "" };
-        let closed = |e| io::Error::other(format!("{e} (the broker closed the connection after a {name} v{number} request){hint}"));
+        let closed = |e| io::Error::other(format!("{e} (the broker closed the connection after the request {name} v{number}){hint}"));
         let frame = self.read().await.map_err(closed)?;
         let (_, response) = decode_response(api, version, frame).map_err(|e| io::Error::other(format!("malformed response: {e}")))?;
         Ok(response)

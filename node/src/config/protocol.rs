@@ -72,3 +72,14 @@ pub(super) fn check(given: &Given, names: &[&str], controllers: &[String], probl
         }
     }
 }
+
+/// How a listener is used, which decides what its certificate must satisfy.
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only TLS reads it"))]
+pub(crate) struct Usage {
+    pub(crate) name: String,
+    /// Nodes connect to it with its own trust store.
+    pub(crate) is_between_nodes: bool,
+    /// Its advertised host.
+    pub(crate) host: Option<String>,
+}

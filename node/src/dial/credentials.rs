@@ -15,6 +15,9 @@ pub(crate) struct Credentials {
     salted: Mutex<Option<(Vec<u8>, i32, Secret)>>,
 }
 
+// It holds only caches, and `Admin`, which contains it, is unwind safe in the released API.
+impl std::panic::RefUnwindSafe for Credentials {}
+
 #[derive(Debug)]
 enum Source {
     Password(Login),
@@ -53,7 +56,10 @@ impl Credentials {
         let get = |name: &str| options.get(name).or(scope.get(&format!("sasl.{name}")));
         let Some((user, password)) = get("username").zip(get("password")).filter(|(user, _)| user.len() <= NAME_BYTES_MAX) else {
             let example = format!(r#"{} required username="NAME" password="PASSWORD";"#, jaas::module(mechanism));
-            return Err(scope.error(jaas::KEY, format!("expected a login for {}, as in {example}", mechanism.name())));
+            return Err(scope.error(
+                jaas::KEY,
+                format!("expected a login for {}, as in {example} (for kcat: `sasl.username` and `sasl.password`)", mechanism.name()),
+            ));
         };
         Ok(Self::password(Login { mechanism, user: user.to_owned(), secret: Secret::new(password) }))
     }

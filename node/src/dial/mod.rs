@@ -84,7 +84,13 @@ impl Connector {
     pub(crate) async fn secure(&self, host: &str, (reader, writer): (Reader, Writer)) -> io::Result<(Reader, Writer)> {
         let Some(tls) = &self.0.tls else { return Ok((reader, writer)) };
         tls.connect(host, reader, writer).await.map_err(|error| {
-            let hint = if error.kind() == io::ErrorKind::InvalidData { "" } else { "; does this listener use TLS?" };
+            let hint = if error.kind() != io::ErrorKind::InvalidData {
+                "; does this listener use TLS?"
+            } else if error.to_string().contains("UnknownIssuer") {
+                "; the trust store (`ssl.truststore.location` or `ssl.ca.location`) lacks the authority of the server's certificate"
+            } else {
+                ""
+            };
             io::Error::new(error.kind(), format!("TLS handshake failed: {error}{hint}"))
         })
     }

@@ -3,7 +3,7 @@
 use super::{Answer, StatusCode};
 use crate::audit::Refusals;
 use crate::config::Config;
-use crate::config::protocol::Protocol;
+use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
 use crate::net::encrypted::{Socket, Stream};
 use crate::tls::Tls;
@@ -46,8 +46,9 @@ impl Protection {
     /// One line, with the setting and the cause.
     pub fn of_node(config: &Config) -> Result<Self, String> {
         let (global, scope) = (Scope::global(&config.given), Scope::listener(&config.given, LISTENER));
+        let usage = Usage { name: LISTENER.to_owned(), ..Usage::default() };
         // As on a SASL_SSL listener, only the port's own `ssl.client.auth` applies.
-        let tls = global.text("http.ssl.enable").eq_ignore_ascii_case("true").then(|| Tls::of_listener(&scope, Protocol::SaslSsl, false));
+        let tls = global.text("http.ssl.enable").eq_ignore_ascii_case("true").then(|| Tls::of_listener(&scope, Protocol::SaslSsl, usage));
         let logins = global.list(USERS);
         let is_login = |login: &&str| login.split_once(':').is_some_and(|(name, password)| !name.is_empty() && !password.is_empty());
         if !logins.iter().all(is_login) || (logins.is_empty() && global.get(USERS).is_some()) {

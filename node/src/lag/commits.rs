@@ -14,6 +14,8 @@ use std::collections::BTreeSet;
 
 /// Records taken at once.
 const RECORDS_AT_ONCE: usize = 5000;
+/// How long a topic is left alone after a fetch was denied. Each attempt adds to the broker's audit log.
+pub(super) const DENIED_PAUSE: std::time::Duration = std::time::Duration::from_mins(10);
 
 /// An offset that a group has committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub(super) struct Committed {
 #[derive(Debug)]
 pub(super) struct Commits {
     client: Client<Consumer>,
+    /// After a denied fetch, when to try again.
+    paused_until: Option<tokio::time::Instant>,
 }
 
 impl Commits {
@@ -43,11 +47,15 @@ impl Commits {
         client.tell(Command::Assign { parts: parts.clone() });
         parts.into_iter().for_each(|part| client.tell(Command::Seek { part, to: Target::Earliest }));
         client.tell(Command::Poll { max_records: RECORDS_AT_ONCE });
-        Self { client }
+        Self { client, paused_until: None }
     }
 
     /// Works until something was read, or may have been. May be dropped at any time.
     pub(super) async fn read(&mut self) -> Vec<Committed> {
+        if let Some(until) = self.paused_until {
+            tokio::time::sleep_until(until).await;
+            self.paused_until = None;
+        }
         let Some(event) = self.client.take_event() else {
             self.client.turn().await;
             return Vec::new();
@@ -62,12 +70,19 @@ impl Commits {
                 self.client.tell(Command::Seek { part, to: Target::Offset(at.plus(1)) });
                 Vec::new()
             }
+            Event::Refused { error } => {
+                tracing::warn!(
+                    "cannot read `{OFFSETS_TOPIC}` ({}); allow Read on it, or commits between two polls are missed",
+                    error.name()
+                );
+                self.paused_until = Some(tokio::time::Instant::now() + DENIED_PAUSE);
+                Vec::new()
+            }
             Event::NoPosition { .. }
             | Event::Assigned { .. }
             | Event::Revoked { .. }
             | Event::Lost { .. }
             | Event::Committed { .. }
-            | Event::Refused { .. }
             | Event::Closed => Vec::new(),
         }
     }
@@ -75,7 +90,8 @@ impl Commits {
     /// Everything that there was when it was last asked for has been handed on.
     pub(super) fn is_at_end(&self) -> bool {
         let machine = self.client.machine();
-        machine.positions().all(|(part, position)| position.zip(machine.high(part)).is_some_and(|(at, high)| at >= high))
+        self.paused_until.is_some()
+            || machine.positions().all(|(part, position)| position.zip(machine.high(part)).is_some_and(|(at, high)| at >= high))
     }
 }
 

@@ -199,6 +199,7 @@ mod tests {
     fn what_would_be_missed_is_refused() {
         assert!(refused("client-profile = 'x'\n[client-profile.x]\ntls = 'y'").contains("there is no `[tls.y]`"));
         assert!(refused("[httpserver.x]\naddress = ':1'\ntls = 'y'").contains("there is no `[tls.y]`"));
+        assert!(refused("[httpserver.x]\nuser = 'me'\npass = 'y'").contains("`username` and `password`"));
         assert!(refused("[notifier.x]\nclass-name = 'email'").contains("`server` is missing"));
         assert!(refused("[notifier.x]\nurl-open = 'http://example.org'\nusername = 'me'").contains("without TLS"));
         assert!(refused("[notifier.x]\nurl-open = 'http://me:pw@example.org'").contains("without TLS"));

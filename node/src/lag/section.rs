@@ -154,6 +154,10 @@ impl<'a> Section<'a> {
                 Some(known) if SECURITY_KEYS.contains(known) && !self.path.is_empty() => {
                     return Err(self.error(format!("unknown key {key:?}; did you mean `{known}`?")));
                 }
+                // An open port must not result from `user` or `pass`.
+                _ if self.path.starts_with("httpserver") && (key.starts_with("user") || key.starts_with("pass")) => {
+                    return Err(self.error(format!("unknown key {key:?}; a login needs `username` and `password`")));
+                }
                 Some(known) => self.warn(format!("ignoring unknown key {key:?}; did you mean `{known}`?")),
                 None => self.warn(format!("ignoring unknown key {key:?}")),
             }

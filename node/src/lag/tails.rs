@@ -27,7 +27,11 @@ const FETCH_VERSION: i16 = 12;
 
 /// The tails of one cluster's partitions.
 #[derive(Debug, Default)]
-pub(super) struct Tails(BTreeMap<TopicPartition, Tail>);
+pub(super) struct Tails {
+    tails: BTreeMap<TopicPartition, Tail>,
+    /// The topics that could not be read for lack of an ACL, and when to try again.
+    denied: BTreeMap<String, tokio::time::Instant>,
+}
 
 #[derive(Debug)]
 struct Tail {
@@ -47,7 +51,7 @@ impl Tails {
         log_ends: &[(TopicPartition, Offset)],
     ) -> Vec<(TopicPartition, Offset)> {
         for (part, end) in log_ends {
-            let tail = self.0.entry(part.clone()).or_insert_with(|| Tail::new(*end, *end..*end));
+            let tail = self.tails.entry(part.clone()).or_insert_with(|| Tail::new(*end, *end..*end));
             if tail.skipped.end != *end {
                 // A log that has shrunk was truncated or created again.
                 *tail = Tail::new(*end, if tail.skipped.end < *end { tail.skipped.clone() } else { *end..*end });
@@ -58,17 +62,20 @@ impl Tails {
                 break;
             }
         }
-        log_ends.iter().map(|(part, _)| (part.clone(), self.0[part].skipped.start)).collect()
+        log_ends.iter().map(|(part, _)| (part.clone(), self.tails[part].skipped.start)).collect()
     }
 
     /// Forgets the partitions that no longer exist.
     pub(super) fn retain(&mut self, exists: impl Fn(&TopicPartition) -> bool) {
-        self.0.retain(|part, _| exists(part));
+        self.tails.retain(|part, _| exists(part));
     }
 
     /// Fetches the batch before each incomplete tail. Returns whether any tail changed.
     async fn step(&mut self, admin: &mut Admin, leader: &Address, log_ends: &[(TopicPartition, Offset)]) -> bool {
-        let incomplete: Vec<_> = log_ends.iter().map(|(part, _)| (part, &self.0[part])).filter(|(_, tail)| !tail.is_complete).collect();
+        let now = tokio::time::Instant::now();
+        self.denied.retain(|_, until| now < *until);
+        let readable = log_ends.iter().filter(|(part, _)| !self.denied.contains_key(&*part.topic));
+        let incomplete: Vec<_> = readable.map(|(part, _)| (part, &self.tails[part])).filter(|(_, tail)| !tail.is_complete).collect();
         if incomplete.is_empty() {
             return false;
         }
@@ -81,7 +88,10 @@ impl Tails {
         let Ok(Response::Fetch(response)) = admin.ask_at(leader, Request::Fetch(request), FETCH_VERSION).await else { return false };
         let (mut has_changed, mut room) = (false, i64::from(RESPONSE_BYTES));
         for (topic, data) in response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |data| (&topic.topic, data))) {
-            let Some(tail) = self.0.get_mut(&TopicPartition::new(topic.as_str(), data.partition_index.0)) else { continue };
+            let Some(tail) = self.tails.get_mut(&TopicPartition::new(topic.as_str(), data.partition_index.0)) else { continue };
+            if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
+                self.denied.insert(topic.clone(), now + super::commits::DENIED_PAUSE);
+            }
             let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
             has_changed |= tail.read(data, Batch::first(&bytes).ok(), room >= MARKER_BYTES.into());
             room -= bytes.len() as i64;

@@ -208,7 +208,7 @@ impl Watcher {
         drop(seen);
         // Once, and not every ten seconds.
         match (before, failed) {
-            (None, Some(why)) => warn!("cannot poll all of cluster `{}`: {why}", self.name),
+            (None, Some(why)) => warn!("polling of cluster `{}` is incomplete: {why}", self.name),
             (Some(_), None) => info!("polling of cluster `{}` has recovered", self.name),
             (None, None) | (Some(_), Some(_)) => {}
         }

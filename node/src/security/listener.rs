@@ -3,7 +3,7 @@
 use crate::audit::Refusals;
 use crate::config::given::Given;
 use crate::config::jaas::{self, Options};
-use crate::config::protocol::Protocol;
+use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
 use crate::dial::Credentials;
 use crate::net::{Reader, Writer};
@@ -35,11 +35,12 @@ pub(crate) struct Sasl {
 }
 
 impl Listener {
-    pub(super) fn load(given: &Given, name: &str, is_inter_broker: bool) -> Result<Self, String> {
+    pub(super) fn load(given: &Given, usage: &Usage) -> Result<Self, String> {
+        let name = &usage.name;
         let (protocol, scope) = (Protocol::of_listener(given, name), Scope::listener(given, name));
-        let tls = protocol.has_tls().then(|| Tls::of_listener(&scope, protocol, is_inter_broker)).transpose()?;
+        let tls = protocol.has_tls().then(|| Tls::of_listener(&scope, protocol, usage.clone())).transpose()?;
         let sasl = protocol.has_sasl().then(|| Sasl::load(&scope)).transpose()?;
-        Ok(Self { name: name.to_owned(), tls, sasl, refusals: Refusals::default() })
+        Ok(Self { name: name.clone(), tls, sasl, refusals: Refusals::default() })
     }
 
     /// Does the TLS handshake, if there is one. Also returns the user that the client's certificate names. `None` if it fails.

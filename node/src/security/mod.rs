@@ -4,7 +4,7 @@ mod listener;
 
 pub(crate) use listener::Listener;
 
-use crate::config::protocol::Protocol;
+use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
 use crate::config::{Config, listeners};
 use crate::dial::{Connector, Credentials};
@@ -42,7 +42,12 @@ impl Security {
         let (given, inter_broker) = (&config.given, &config.listeners.inter_broker);
         let load = |endpoint: &listeners::Endpoint| {
             let name = &endpoint.name;
-            Listener::load(given, name, name == inter_broker).map(Arc::new).map_err(|why| format!("listener {name}: {why}"))
+            let mut advertised = config.listeners.advertised.iter().chain(&config.listeners.advertised_controllers);
+            let host = advertised.find(|it| it.name == *name && !it.host.is_empty()).map(|it| it.host.clone());
+            let is_between_nodes = name == inter_broker || config.listeners.controllers.contains(endpoint);
+            Listener::load(given, &Usage { name: name.clone(), is_between_nodes, host })
+                .map(Arc::new)
+                .map_err(|why| format!("listener {name}: {why}"))
         };
         let listeners = config.listeners.clients.iter().chain(&config.listeners.controllers).map(load).collect::<Result<Vec<_>, _>>()?;
         let connector = |name: &str, mechanism_key| {

@@ -2,9 +2,9 @@
 
 use super::identity;
 use super::principal::distinguished_name;
-use super::settings::{ClientAuth, Settings};
+use super::settings::{ClientAuth, Settings, Verify};
 use super::store::Store;
-use super::trust::{Trust, parse};
+use super::trust::{Trust, names_host, parse};
 use klamm_core::security::Secret;
 use rustls::client::Resumption;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -41,8 +41,16 @@ pub(super) struct Loaded {
     pub(super) server: Option<Arc<ServerConfig>>,
     pub(super) client: Arc<ClientConfig>,
     pub(super) expiries: Vec<Expiry>,
-    /// Why peers will reject the certificate.
-    pub(super) defect: Option<String>,
+    /// The checks that the certificate fails, each with a message.
+    defects: Vec<(Check, String)>,
+}
+
+/// What peers check of a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    Validity,
+    Issuer,
+    Host,
 }
 
 impl Loaded {
@@ -58,18 +66,38 @@ impl Loaded {
         let client =
             ClientConfig::builder_with_provider(Arc::clone(provider)).with_protocol_versions(versions).map_err(|e| e.to_string())?;
         let client = client.dangerous().with_custom_certificate_verifier(trust.clone());
-        let (mut client, server, defect) = if let Some(store) = key_store {
+        let (mut client, server, defects) = if let Some(store) = key_store {
             let own = identity::find(store.open(&files.0[0])?, provider).map_err(|why| format!("{}: {why}", store.name()))?;
             expiries.extend(own.cert.iter().filter_map(|der| expiry("keystore", der)));
-            let defect = defect(&own, settings.is_inter_broker.then_some(&trust)).map(|why| format!("{}: {why}", store.name()));
+            let defects =
+                defects(&own, &trust, settings).into_iter().map(|(check, why)| (check, format!("{}: {why}", store.name()))).collect();
             let own = Arc::new(SingleCertAndKey::from(own));
-            (client.with_client_cert_resolver(own.clone()), Some(server(settings, trust, own)?), defect)
+            (client.with_client_cert_resolver(own.clone()), Some(server(settings, trust, own)?), defects)
         } else {
-            (client.with_no_client_auth(), None, None)
+            (client.with_no_client_auth(), None, Vec::new())
         };
         client.resumption = Resumption::disabled();
-        Ok(Self { files, server, client: Arc::new(client), expiries, defect })
+        Ok(Self { files, server, client: Arc::new(client), expiries, defects })
     }
+
+    /// The defects to report at startup. Only other nodes are known to use this node's trust store.
+    pub(super) fn warnings(&self, settings: &Settings) -> impl Iterator<Item = &String> {
+        let is_between_nodes = is_between_nodes(settings);
+        self.defects.iter().filter(move |(check, _)| *check != Check::Issuer || is_between_nodes).map(|(_, why)| why)
+    }
+
+    /// A check that these stores fail and the `current` ones pass; expired ones pass none.
+    ///
+    /// A listener for clients may stop trusting the issuer of its own certificate.
+    pub(super) fn regression(&self, current: &Self, settings: &Settings) -> Option<String> {
+        let needs_issuer = is_between_nodes(settings) || self.files.0[0] != current.files.0[0];
+        let is_new = |check| current.defects.iter().all(|(old, _)| ![check, Check::Validity].contains(old));
+        self.defects.iter().find(|(check, _)| is_new(*check) && (*check != Check::Issuer || needs_issuer)).map(|(_, why)| why.clone())
+    }
+}
+
+fn is_between_nodes(settings: &Settings) -> bool {
+    settings.usage.as_ref().is_some_and(|usage| usage.is_between_nodes)
 }
 
 fn server(settings: &Settings, trust: Arc<Trust>, own: Arc<SingleCertAndKey>) -> Result<Arc<ServerConfig>, String> {
@@ -89,12 +117,19 @@ fn expiry(store: &'static str, der: &CertificateDer<'_>) -> Option<Expiry> {
     parse(der).map(|it| Expiry { store, subject: distinguished_name(it.subject()), at: it.validity().not_after.timestamp() })
 }
 
-fn defect(own: &CertifiedKey, trust: Option<&Arc<Trust>>) -> Option<String> {
-    let (certificate, intermediates) = own.cert.split_first()?;
-    let validity = parse(certificate)?.validity().clone();
-    if !validity.is_valid() {
-        return Some(format!("the certificate is valid only from {} to {}", validity.not_before, validity.not_after));
+fn defects(own: &CertifiedKey, trust: &Trust, settings: &Settings) -> Vec<(Check, String)> {
+    let Some((certificate, intermediates)) = own.cert.split_first() else { return Vec::new() };
+    if let Some(validity) = parse(certificate).map(|it| it.validity().clone()).filter(|validity| !validity.is_valid()) {
+        let why =
+            format!("the certificate is expired or not yet valid: it is valid only from {} to {}", validity.not_before, validity.not_after);
+        return vec![(Check::Validity, why)];
     }
-    let why = trust?.verify_issuer(certificate, intermediates, UnixTime::now()).err()?;
-    Some(format!("brokers with this node's trust store do not accept the certificate: {why}"))
+    let Some(usage) = &settings.usage else { return Vec::new() };
+    let issuer = trust.verify_issuer(certificate, intermediates, UnixTime::now()).err();
+    let host = usage.host.as_deref().filter(|_| settings.verify == Verify::ChainAndHost).filter(|host| !names_host(certificate, host));
+    let issuer = issuer.map(|why| (Check::Issuer, format!("this node's trust store does not accept the certificate: {why}")));
+    issuer
+        .into_iter()
+        .chain(host.map(|host| (Check::Host, format!("the certificate does not name the advertised host {host:?}"))))
+        .collect()
 }

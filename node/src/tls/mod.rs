@@ -13,7 +13,7 @@ pub(crate) use store::{Source, Store};
 pub(crate) use trust::Trust;
 
 use crate::background;
-use crate::config::protocol::Protocol;
+use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
 use crate::net::encrypted::{self, Socket, Stream};
 use crate::net::{Reader, Writer};
@@ -62,15 +62,15 @@ impl Tls {
     /// Reads the stores. An error names the setting and the cause.
     pub(crate) fn new(settings: Settings) -> Result<Self, String> {
         let loaded = Arc::new(Loaded::new(&settings, Files::read(&settings)?)?);
-        loaded.defect.iter().for_each(|defect| warn!("{defect}"));
+        loaded.warnings(&settings).for_each(|why| warn!(listener = settings.usage.as_ref().map(|usage| &usage.name), "{why}"));
         let shared = Arc::new(Shared { settings, state: Mutex::new(State { loaded, reload_error: None }) });
         background::spawn(watch(Arc::downgrade(&shared)));
         Ok(Self(shared))
     }
 
     /// For a listener, and for this node's connections to that listener on other nodes.
-    pub(crate) fn of_listener(scope: &Scope<'_>, protocol: Protocol, is_inter_broker: bool) -> Result<Self, String> {
-        Self::new(Settings::of_listener(scope, protocol, is_inter_broker)?)
+    pub(crate) fn of_listener(scope: &Scope<'_>, protocol: Protocol, usage: Usage) -> Result<Self, String> {
+        Self::new(Settings::of_listener(scope, protocol, usage)?)
     }
 
     pub(crate) fn of_client(scope: &Scope<'_>) -> Result<Self, String> {
@@ -133,17 +133,18 @@ impl Shared {
         let current = Arc::clone(&self.state().loaded);
         let changed = Files::read(&self.settings).and_then(|files| {
             let Some(new) = (files != current.files).then(|| Loaded::new(&self.settings, files)).transpose()? else { return Ok(None) };
-            new.defect.clone().filter(|_| current.defect.is_none()).map_or(Ok(Some(new)), Err)
+            new.regression(&current, &self.settings).map_or(Ok(Some(new)), Err)
         });
         let error = changed.as_ref().err().cloned();
         let is_logged = std::mem::replace(&mut self.state().reload_error, error.clone()) == error;
+        let listener = self.settings.usage.as_ref().map(|usage| &usage.name);
         match changed {
             Ok(Some(new)) => {
                 self.state().loaded = Arc::new(new);
                 let stores = self.settings.key_store.iter().chain(&self.settings.trust_store).map(Store::name);
-                info!("reloaded {}", stores.collect::<Vec<_>>().join(" and "));
+                info!(listener, "reloaded {}", stores.collect::<Vec<_>>().join(" and "));
             }
-            Err(why) if !is_logged => warn!("keeping the certificates in use, because they cannot be reloaded: {why}"),
+            Err(why) if !is_logged => warn!(listener, "keeping the certificates in use, because they cannot be reloaded: {why}"),
             Ok(None) | Err(_) => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use super::principal::Rules;
 use super::store::{Source, Store};
-use crate::config::protocol::Protocol;
+use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
 use rustls::crypto::CryptoProvider;
 use rustls::version::{TLS12, TLS13};
@@ -33,8 +33,8 @@ pub(crate) struct Settings {
     pub(super) client_auth: ClientAuth,
     /// `None` where a certificate names no principal.
     pub(super) rules: Option<Rules>,
-    /// Brokers connect to each other with these settings, so the trust store should trust the key store.
-    pub(super) is_inter_broker: bool,
+    /// `None` for a client.
+    pub(super) usage: Option<Usage>,
     pub(super) versions: Vec<&'static SupportedProtocolVersion>,
     pub(super) provider: Arc<CryptoProvider>,
 }
@@ -43,7 +43,7 @@ impl Settings {
     /// The defaults, with these stores.
     pub(crate) fn new(key_store: Option<Store>, trust_store: Option<Store>, verify: Verify) -> Self {
         let (versions, provider) = (vec![&TLS13, &TLS12], Arc::new(super::provider()));
-        Self { key_store, trust_store, verify, client_auth: ClientAuth::None, rules: None, is_inter_broker: false, versions, provider }
+        Self { key_store, trust_store, verify, client_auth: ClientAuth::None, rules: None, usage: None, versions, provider }
     }
 
     /// Reads the keys of Kafka's Java client, or librdkafka's where those are absent.
@@ -64,7 +64,7 @@ impl Settings {
         Ok(Self { versions, provider: Arc::new(provider), ..Self::new(key_store(scope), trust_store(scope), verify) })
     }
 
-    pub(super) fn of_listener(scope: &Scope<'_>, protocol: Protocol, is_inter_broker: bool) -> Result<Self, String> {
+    pub(super) fn of_listener(scope: &Scope<'_>, protocol: Protocol, usage: Usage) -> Result<Self, String> {
         const CLIENT_AUTH: &str = "ssl.client.auth";
         let settings = Self::of_client(scope)?;
         if settings.key_store.is_none() {
@@ -86,7 +86,7 @@ impl Settings {
         }
         let rules =
             Rules::parse(scope.text("ssl.principal.mapping.rules")).map_err(|why| scope.error("ssl.principal.mapping.rules", why))?;
-        Ok(Self { client_auth, rules: (protocol == Protocol::Ssl).then_some(rules), is_inter_broker, ..settings })
+        Ok(Self { client_auth, rules: (protocol == Protocol::Ssl).then_some(rules), usage: Some(usage), ..settings })
     }
 }
 

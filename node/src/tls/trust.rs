@@ -141,6 +141,10 @@ fn key_of_version_1<'a>(der: &'a CertificateDer<'_>) -> Option<SubjectPublicKeyI
     parse(der).filter(|certificate| certificate.version() == X509Version::V1).map(|it| it.tbs_certificate.subject_pki.raw.into())
 }
 
+pub(super) fn names_host(der: &CertificateDer<'_>, host: &str) -> bool {
+    ServerName::try_from(host).is_ok_and(|name| verify_host(der, &name, true).is_ok())
+}
+
 fn verify_host(der: &CertificateDer<'_>, name: &ServerName<'_>, allows_common_name: bool) -> Result<(), Error> {
     let own = parse(der).ok_or(CertificateError::BadEncoding)?;
     let alternatives = own.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;

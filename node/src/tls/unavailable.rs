@@ -1,6 +1,6 @@
 //! Stands in for TLS in builds without the `http` feature, such as the simulator's. A configuration that asks for TLS is an error there.
 
-use crate::config::protocol::Protocol;
+use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
 use crate::net::{Reader, Writer};
 use std::io;
@@ -11,7 +11,7 @@ const UNAVAILABLE: &str = "this build of klamm has no TLS";
 pub(crate) enum Tls {}
 
 impl Tls {
-    pub(crate) fn of_listener(_: &Scope<'_>, _: Protocol, _: bool) -> Result<Self, String> {
+    pub(crate) fn of_listener(_: &Scope<'_>, _: Protocol, _: Usage) -> Result<Self, String> {
         Err(UNAVAILABLE.to_owned())
     }
 

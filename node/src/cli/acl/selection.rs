@@ -50,7 +50,7 @@ pub(super) struct Selection {
 
 /// Adds `User:` to a name that lacks it.
 pub(super) fn principal(text: &str) -> Result<String, &'static str> {
-    Ok(format!("User:{}", name(text.strip_prefix("User:").unwrap_or(text))?))
+    Ok(format!("User:{}", crate::cli::ask::user(text)?))
 }
 
 fn host(text: &str) -> Result<String, &'static str> {
@@ -79,7 +79,7 @@ impl Selection {
             resources.iter().flat_map(|(kind, pattern, names)| names.iter().map(|name| (*kind, *pattern, name)))
         {
             if resource == ResourceType::TOPIC && name.contains(WILDCARD) && (self.prefixed || name != WILDCARD) {
-                return Err("`*` stands alone in a topic name; for topics that start alike, give their prefix and --prefixed".to_owned());
+                return Err("`*` cannot be part of a topic name; to match a prefix, use --prefixed".to_owned());
             }
             for operation in self.operations(resource)? {
                 acls.extend(principals.iter().map(|&(principal, permission)| Acl {

@@ -33,9 +33,10 @@ fn a_secure_cluster_is_managed_with_its_generated_files() {
     assert_contains(&ann("produce orders", "a\n").unwrap_err(), &["AUTHORIZATION_FAILED"]);
     admin("acl add --allow ann --producer --consumer --topic ord --group g --prefixed", "").unwrap();
     ann("produce orders", "first\n").unwrap();
+    ann("bench consume -t orders -n 1", "").unwrap();
     assert_contains(&ann("consume orders -g g --from-beginning -e", "").unwrap(), &["first"]);
     assert_contains(&ann("acl list", "").unwrap_err(), &["CLUSTER_AUTHORIZATION_FAILED"]);
-    admin("quota set --user ann --default-client-id producer_byte_rate=1000000", "").unwrap();
+    admin("quota set --user User:ann --default-client-id producer_byte_rate=1000000", "").unwrap();
     assert_contains(&klamm(&site, &format!("topic list -b 127.0.0.1:{port}"), "").unwrap_err(), &["security.protocol"]);
     dev.signal(Signal::TERM);
     assert!(dev.wait().success());

@@ -95,6 +95,8 @@ fn changed_stores_are_reloaded_unless_they_are_bad() {
     certificate(&site, "client", "/CN=client", "ca", "-extfile localhost.ext");
     certificate(&site, "renewed", "/CN=renewed", "ca", "-extfile localhost.ext");
     certificate(&site, "untrusted", "/CN=untrusted", "stranger", "-extfile localhost.ext");
+    site.write("elsewhere.ext", "subjectAltName=DNS:elsewhere.example.org");
+    certificate(&site, "elsewhere", "/CN=elsewhere", "ca", "-extfile elsewhere.ext");
     let (mut node, address) = start(&site);
     let http = node.line_after("https://").split(' ').next().unwrap().to_owned();
     let metrics = || https_get(&site, &http, "/metrics", "prometheus:hunter2");
@@ -102,8 +104,17 @@ fn changed_stores_are_reloaded_unless_they_are_bad() {
     assert_contains(&https_get(&site, &http, "/healthz", ""), &["200 OK"]);
 
     let served = || execute(&site, "openssl", &format!("s_client -cert client.pem -connect {address}"), "").unwrap_or_else(|text| text);
-    for (content, cause) in [(read(&site, "renewed.key"), "belongs to the private key"), (read(&site, "untrusted.pem"), "do not accept")] {
-        site.write("node.pem", content);
+    let trusted = read(&site, "client.pem");
+    site.write("client.pem", read(&site, "untrusted.pem"));
+    assert_contains(&node.line_after("does not accept"), &["HTTP"]);
+    site.write("client.pem", trusted);
+    let bad = [
+        ("renewed.key", "belongs to the private key"),
+        ("untrusted.pem", "node.pem): this node's trust store"),
+        ("elsewhere.pem", "advertised host"),
+    ];
+    for (file, cause) in bad {
+        site.write("node.pem", read(&site, file));
         node.line_after(cause);
         assert_contains(&served().replace(" = ", "="), &["subject=CN=node"]);
     }
