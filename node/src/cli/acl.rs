@@ -3,7 +3,8 @@
 mod selection;
 
 use super::Failure;
-use super::ask::{Bootstrap, accept, ask_any, printable, run, table};
+use super::ask::{Bootstrap, accept, ask_any, run};
+use super::output::{Output, Table, outln};
 use clap::{Args, Subcommand};
 use klamm::client::admin::{Admin, unexpected_extension};
 use klamm_core::security::acl::{self, Operation, PatternType, Permission, ResourceType};
@@ -47,6 +48,8 @@ enum Action {
         /// Show only the ACLs that apply to this group, including prefixes and wildcards
         #[arg(long, value_name = "NAME", value_parser = super::ask::name)]
         group: Option<String>,
+        #[command(flatten)]
+        output: Output,
     },
     /// Remove exactly the ACLs that `add` would add with the same options
     #[command(visible_alias = "delete")]
@@ -60,9 +63,9 @@ impl Acl {
             match self.action {
                 Action::Add(selection) => add(&mut admin, selection.acls()?).await,
                 Action::Remove(selection) => remove(&mut admin, selection.acls()?).await,
-                Action::List { principal, topic, group } => {
+                Action::List { principal, topic, group, output } => {
                     let resource = topic.map(|name| (ResourceType::TOPIC, name)).or(group.map(|name| (ResourceType::GROUP, name)));
-                    list(&mut admin, principal, resource).await
+                    list(&mut admin, principal, resource, output).await
                 }
             }
         })
@@ -82,7 +85,7 @@ async fn add(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
     let response = ask_any(admin, CreateAclsRequest { creations: acls.iter().cloned().map(creation).collect() }).await?;
     let ExtensionResponse::CreateAcls(response) = response else { return Err(unexpected_extension(&response)) };
     let added = acls.into_iter().zip(&response.results).filter(|(_, result)| result.error_code.is_none());
-    print("added:\n", added.map(|(acl, _)| acl).collect());
+    print("added:", added.map(|(acl, _)| acl).collect());
     response.results.iter().try_for_each(|result| accept("cannot add an ACL", result.error_code, result.error_message.as_deref()))
 }
 
@@ -102,14 +105,19 @@ async fn remove(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
     let acl = |it: &DeleteAclsMatchingAcl| {
         from_wire((it.resource_type, it.pattern_type, &it.resource_name), (&it.principal, &it.host, it.operation, it.permission_type))
     };
-    print("removed:\n", matching().filter(|it| it.error_code.is_none()).map(acl).collect());
+    print("removed:", matching().filter(|it| it.error_code.is_none()).map(acl).collect());
     let errors = response.filter_results.iter().map(|it| (it.error_code, &it.error_message));
     let mut errors = errors.chain(matching().map(|it| (it.error_code, &it.error_message)));
     errors.try_for_each(|(code, message)| accept("cannot remove an ACL", code, message.as_deref()))?;
     matching().next().map(drop).ok_or_else(|| "there is no such ACL; run `klamm acl list` to see the ACLs".to_owned())
 }
 
-async fn list(admin: &mut Admin, principal_filter: Option<String>, resource: Option<(ResourceType, String)>) -> Result<(), String> {
+async fn list(
+    admin: &mut Admin,
+    principal_filter: Option<String>,
+    resource: Option<(ResourceType, String)>,
+    output: Output,
+) -> Result<(), String> {
     let (kind, resource_name_filter) = resource.unzip();
     let request = DescribeAclsRequest {
         resource_type_filter: kind.unwrap_or(ResourceType::ANY).0,
@@ -123,14 +131,11 @@ async fn list(admin: &mut Admin, principal_filter: Option<String>, resource: Opt
     let response = ask_any(admin, request).await?;
     let ExtensionResponse::DescribeAcls(response) = response else { return Err(unexpected_extension(&response)) };
     accept("cannot list ACLs", response.error_code, response.error_message.as_deref())?;
-    if response.resources.is_empty() {
-        println!("no ACLs found; add one with `klamm acl add`");
-    }
     let acls = response.resources.iter().flat_map(|resource| {
         let pattern = (resource.resource_type, resource.pattern_type, resource.resource_name.as_str());
         resource.acls.iter().map(move |it| from_wire(pattern, (&it.principal, &it.host, it.operation, it.permission_type)))
     });
-    print("", acls.collect());
+    output.list(&table(acls.collect()), "no ACLs found; add one with `klamm acl add`");
     Ok(())
 }
 
@@ -141,15 +146,18 @@ fn from_wire((resource, pattern, name): (i8, i8, &str), (principal, host, operat
 }
 
 /// Prints nothing if there are none.
-fn print(title: &str, mut acls: Vec<acl::Acl>) {
-    if acls.is_empty() {
-        return;
+fn print(title: &str, acls: Vec<acl::Acl>) {
+    if !acls.is_empty() {
+        outln!("{title}");
+        table(acls).print();
     }
+}
+
+fn table(mut acls: Vec<acl::Acl>) -> Table {
     acls.sort();
-    let heading = ["RESOURCE", "NAME", "PATTERN", "PRINCIPAL", "HOST", "OPERATION", "PERMISSION"];
-    let rows = acls
-        .iter()
-        .map(|it| [it.resource.name(), &it.name, it.pattern.name(), &it.principal, &it.host, it.operation.name(), it.permission.name()]);
-    print!("{title}");
-    table(&[heading].into_iter().chain(rows).map(|row| row.map(printable).to_vec()).collect::<Vec<_>>());
+    let rows = acls.iter().map(|it| {
+        [it.resource.name(), &it.name, it.pattern.name(), &it.principal, &it.host, it.operation.name(), it.permission.name()]
+            .map(Into::into)
+    });
+    Table::new(["RESOURCE", "NAME", "PATTERN", "PRINCIPAL", "HOST", "OPERATION", "PERMISSION"], rows)
 }

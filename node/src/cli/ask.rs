@@ -1,58 +1,70 @@
-//! Shared by the commands that connect to a cluster: the bootstrap option, error formatting and tables.
+//! Shared by the commands that connect to a cluster: the connection options, argument parsers and error formatting.
 
 use super::Failure;
+use super::output::printable;
 use clap::Args;
 use klamm::client::Connector;
 use klamm::client::admin::Admin;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
-use klamm_core::wire::api::metadata::MetadataResponse;
+use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
 use klamm_core::wire::extension::{ExtensionRequest, ExtensionResponse};
 use std::future::Future;
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// How long a command waits for a broker to accept a connection, or for a topic to appear.
+pub(super) const REACH_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
 pub(super) struct Bootstrap {
-    /// Bootstrap brokers: host:port,... [default: bootstrap.servers in the --command-config, or 127.0.0.1:9092]
+    /// Bootstrap brokers: host:port,... [default: bootstrap.servers in the -F file, $KLAMM_BOOTSTRAP, or 127.0.0.1:9092]
     #[arg(short = 'b', long = "bootstrap", value_name = "BROKERS", global = true)]
     brokers: Option<String>,
-    /// File with TLS and SASL settings: a Kafka client.properties, or a kcat configuration
+    /// File with TLS and SASL settings: a Kafka client.properties, or a kcat configuration [default: $KLAMM_COMMAND_CONFIG]
     #[arg(short = 'F', long, value_name = "FILE", global = true)]
     command_config: Option<PathBuf>,
 }
 
 impl Bootstrap {
     pub(super) fn admin(&self) -> Result<Admin, Failure> {
-        let connector = self.command_config.as_deref().map(Connector::from_file).transpose().map_err(|why| vec![why])?.unwrap_or_default();
-        let brokers = self.brokers.as_deref().or(connector.bootstrap_servers()).unwrap_or("127.0.0.1:9092");
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let file = self.command_config.clone().or_else(|| variable("KLAMM_COMMAND_CONFIG").map(PathBuf::from));
+        let connector = file.as_deref().map(Connector::from_file).transpose().map_err(|why| vec![why])?.unwrap_or_default();
+        let (of_file, of_variable) =
+            (connector.bootstrap_servers(), variable("KLAMM_BOOTSTRAP").map(|it| it.to_string_lossy().into_owned()));
+        // What the command line names comes before the environment.
+        let named = self.brokers.as_deref().or(of_file.filter(|_| self.command_config.is_some()));
+        let brokers = named.or(of_variable.as_deref()).or(of_file).unwrap_or("127.0.0.1:9092");
         let parse = |part: &str| {
             let part = part.split_once("://").map_or(part, |(_, address)| address);
             let (host, port) = part.rsplit_once(':').unwrap_or((part, "9092"));
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
             let port = port.parse().map_err(|_| {
-                vec![format!("bootstrap server `{part}` (`-b` or `bootstrap.servers`): expected HOST:PORT, such as localhost:9092")]
+                vec![format!(
+                    "bootstrap server `{part}` (`-b`, `bootstrap.servers` or $KLAMM_BOOTSTRAP): expected HOST:PORT, such as localhost:9092"
+                )]
             })?;
             Ok(Address { host, port })
         };
         let addresses = brokers.split(',').map(str::trim).filter(|part| !part.is_empty()).map(parse).collect::<Result<_, Failure>>()?;
-        Ok(Admin::new(addresses).with_connector(connector))
+        Ok(Admin::new(addresses).with_connector(connector).with_connect_timeout(REACH_TIMEOUT))
     }
 }
 
-/// Fails if a certificate or login is rejected. A producer or consumer would retry that until it times out.
+/// Fails if no broker can be reached, or if a certificate or login is rejected. A producer or consumer would retry that for minutes.
 ///
-/// A plaintext client only warns: a broker that is stopping closes connections just as a secured one does.
-pub(super) async fn check_login(admin: &mut Admin) -> Result<(), String> {
-    if !admin.connector().is_plaintext() {
-        return admin.metadata(Some(&[])).await.map(drop);
-    }
-    let mut probe = Admin::new(admin.bootstrap().to_vec());
-    tokio::spawn(async move {
-        if let Some(why) = probe.metadata(Some(&[])).await.err().filter(|why| why.contains("security.protocol")) {
-            eprintln!("klamm: warning: {why}; retrying");
+/// It waits briefly for a broker that is starting.
+pub(super) async fn check_connection(admin: &mut Admin) -> Result<(), String> {
+    let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
+    while let Err(why) = admin.metadata(Some(&[])).await {
+        let may_pass = admin.connector().is_plaintext() || why.contains("is a broker running there?");
+        if !may_pass || tokio::time::Instant::now() >= deadline {
+            return Err(why);
         }
-    });
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     Ok(())
 }
 
@@ -121,17 +133,12 @@ pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> Str
         ErrorCode::NON_EMPTY_GROUP | ErrorCode::UNKNOWN_MEMBER_ID => "; stop the group's consumers first",
         _ => "",
     };
-    format!("{what}: {} ({}){remedy}", printable(words), code.name())
+    format!("{}: {} ({}){remedy}", printable(what), printable(words), code.name())
 }
 
 /// `Err` with the refusal unless `code` is none.
 pub(super) fn accept(what: &str, code: ErrorCode, message: Option<&str>) -> Result<(), String> {
     if code.is_none() { Ok(()) } else { Err(refusal(what, code, message)) }
-}
-
-/// A name that a client chose, with its control characters escaped.
-pub(super) fn printable(name: &str) -> String {
-    name.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }
 
 /// The address of a partition's leader.
@@ -142,16 +149,9 @@ pub(super) fn leader(metadata: &MetadataResponse, part: &TopicPartition) -> Resu
     let Some(leader) = leader else {
         return Err(format!("{part} has no leader or does not exist; check with `klamm topic describe {}`", part.topic));
     };
-    Ok(Address { host: leader.host.clone(), port: u16::try_from(leader.port).unwrap_or(0) })
+    Ok(address(leader))
 }
 
-/// Prints rows in columns; the first row is the heading.
-pub(super) fn table(rows: &[Vec<String>]) {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0);
-    let widths = (0..columns).map(width).collect::<Vec<_>>();
-    for row in rows {
-        let line = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect::<Vec<_>>().join("  ");
-        println!("{}", line.trim_end());
-    }
+pub(super) fn address(broker: &MetadataResponseBroker) -> Address {
+    Address { host: broker.host.clone(), port: u16::try_from(broker.port).unwrap_or(0) }
 }

@@ -2,6 +2,7 @@
 
 use super::Failure;
 use super::ask::{Bootstrap, accept, run};
+use super::output::outln;
 use super::produce::{AcksArg, CompressionArg, seed, words};
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
@@ -161,7 +162,7 @@ impl Bench {
             }
         };
         let line = figures.json(name);
-        println!("{line}");
+        outln!("{line}");
         let Some(path) = &self.record else { return Ok(()) };
         let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
         file.and_then(|mut file| writeln!(file, "{line}"))

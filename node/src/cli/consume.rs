@@ -3,8 +3,10 @@
 mod print;
 
 use super::Failure;
-use super::ask::{Bootstrap, run};
+use super::ask::{Bootstrap, REACH_TIMEOUT, run};
+use super::offsets;
 use super::produce::seed;
+use super::signals::StopSignals;
 use super::time;
 use clap::{Args, ValueEnum};
 use klamm::client::Client;
@@ -17,9 +19,8 @@ use klamm_core::client::io::Common;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::Offset;
 use klamm_core::wire::record::Record;
-use print::{Printer, Shape};
+use print::{PIPE_CLOSED, Printer, Shape};
 use std::collections::BTreeSet;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// Records taken at once.
 const RECORDS_AT_ONCE: usize = 2000;
@@ -31,6 +32,7 @@ async fn print(
     records: Vec<(TopicPartition, Vec<Record>)>,
     left: u64,
 ) -> Result<Printer, String> {
+    let firsts: Vec<_> = records.iter().filter_map(|(part, records)| Some((part.clone(), records.first()?.offset))).collect();
     let mut printing = tokio::task::spawn_blocking(move || {
         let all = records.iter().flat_map(|(part, records)| records.iter().map(move |record| (part, record)));
         for (part, record) in all.take(usize::try_from(left).unwrap_or(usize::MAX)) {
@@ -38,13 +40,15 @@ async fn print(
         }
         printer.flush().map(|()| printer)
     });
-    loop {
+    let printed = loop {
         tokio::select! {
             biased;
-            printed = &mut printing => return printed.map_err(|e| format!("the output thread failed: {e}"))?,
+            printed = &mut printing => break printed.unwrap_or_else(|e| Err(format!("the output thread failed: {e}"))),
             () = client.turn() => {}
         }
-    }
+    };
+    // Records that may not have been printed must not be committed.
+    printed.inspect_err(|_| firsts.into_iter().for_each(|(part, first)| client.tell(Command::Seek { part, to: Target::Offset(first) })))
 }
 
 /// Print the records of a topic
@@ -63,8 +67,8 @@ pub(super) struct Consume {
     /// Start at the earliest offset; with a group, only for partitions without a committed offset
     #[arg(long)]
     from_beginning: bool,
-    /// Start at this offset, or at the first record at or after this time
-    #[arg(long, value_name = "OFFSET|TIME", conflicts_with_all = ["from_beginning", "group"])]
+    /// Start at this offset, at the first record at or after this time, or with -N that many offsets before the end
+    #[arg(long, value_name = "OFFSET|TIME", allow_negative_numbers = true, conflicts_with_all = ["from_beginning", "group"])]
     from: Option<String>,
     /// Consume only this partition
     #[arg(short = 'p', long, value_name = "NUMBER", conflicts_with = "group")]
@@ -84,7 +88,7 @@ pub(super) struct Consume {
     /// Use the read_committed isolation level: skip aborted records, and stop at the first open transaction
     #[arg(long)]
     read_committed: bool,
-    /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T timestamp in ms, %k key, %v value
+    /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T timestamp in ms, %k key, %v or %s value
     #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT")]
     format: String,
     /// Exit on reaching the end of every partition; with --read-committed, its last stable offset
@@ -144,28 +148,39 @@ impl Consume {
         run(self.consume(admin, config, Printer::new(shape)))
     }
 
-    async fn consume(self, mut admin: Admin, config: Config, mut printer: Printer) -> Result<(), String> {
-        let signals = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
-        let (mut interrupt, mut terminate) = (signals(SignalKind::interrupt())?, signals(SignalKind::terminate())?);
-        super::ask::check_login(&mut admin).await?;
+    async fn consume(self, mut admin: Admin, config: Config, printer: Printer) -> Result<(), String> {
+        super::ask::check_connection(&mut admin).await?;
         let mut client = Client::with_connector(Consumer::new(config, seed()), Clock::new(), "klamm-consume", admin.connector().clone());
         self.begin(&mut admin, &mut client).await?;
-        self.poll(&mut client, &printer);
+        let mut signals = StopSignals::listen()?;
+        let outcome = self.read(&mut client, printer, &mut signals).await;
+        // Leaving the group lets its other members take over at once.
+        client.tell(Command::Close);
+        tokio::select! {
+            biased;
+            () = async { while !matches!(client.event().await, Event::Closed) {} } => {}
+            signal = signals.next() => return Err(format!("received {signal} while closing; the last offsets may not be committed")),
+            () = tokio::time::sleep(REACH_TIMEOUT), if outcome.is_err() => {}
+        }
+        outcome.or_else(|why| if why == PIPE_CLOSED { Ok(()) } else { Err(why) })
+    }
+
+    async fn read(&self, client: &mut Client<Consumer>, mut printer: Printer, signals: &mut StopSignals) -> Result<(), String> {
+        self.poll(client, &printer);
         loop {
             let event = client.take_event();
             let is_idle = event.is_none();
             if let Some(event) = event {
-                printer = self.take(&mut client, printer, event).await?;
+                printer = self.take(client, printer, event).await?;
             }
             // What was handed on counts as read: all of it is printed before it is asked whether the end is reached.
-            if is_idle && self.is_done(&client, &printer) {
+            if is_idle && self.is_done(client, &printer) {
                 break;
             }
-            self.follow_growth(&mut client);
+            self.follow_growth(client);
             tokio::select! {
                 biased;
-                _ = interrupt.recv() => break,
-                _ = terminate.recv() => break,
+                _ = signals.next() => break,
                 () = client.turn(), if is_idle => {}
                 () = std::future::ready(()), if !is_idle => {}
             }
@@ -174,19 +189,22 @@ impl Consume {
         while let Some(event) = client.take_event() {
             if let Event::Records { records } = event {
                 let left = self.left(&printer);
-                printer = print(&mut client, printer, records, left).await?;
+                printer = print(client, printer, records, left).await?;
             }
         }
-        client.tell(Command::Close);
-        while !matches!(client.event().await, Event::Closed) {}
         Ok(())
     }
 
     /// Says what to read.
     async fn begin(&self, admin: &mut Admin, client: &mut Client<Consumer>) -> Result<(), String> {
         let metadata = admin.metadata(Some(std::slice::from_ref(&self.topic))).await?;
+        let error = metadata.topics.first().map_or(ErrorCode::NONE, |topic| topic.error_code);
+        let is_missing = error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
         // A group may wait for a topic that does not exist yet.
-        if self.group.is_some() && metadata.topics.iter().all(|topic| topic.error_code != ErrorCode::TOPIC_AUTHORIZATION_FAILED) {
+        if self.group.is_some() && (error.is_none() || error.is_retriable()) && !(is_missing && self.exit_at_end) {
+            if is_missing {
+                eprintln!("klamm: warning: `{}` does not exist; waiting for it", self.topic);
+            }
             client.tell(Command::Subscribe { topics: BTreeSet::from([self.topic.as_str().into()]) });
             return Ok(());
         }
@@ -201,7 +219,12 @@ impl Consume {
             return Err(format!("`{topic}` has no partition {partition}; run `klamm topic describe {topic}` to see its partitions"));
         }
         client.tell(Command::Assign { parts: parts.clone() });
-        if let Some(from) = &self.from {
+        if let Some(back) = self.from.as_ref().and_then(|from| from.parse::<i64>().ok()).filter(|offset| *offset < 0) {
+            let (starts, ends) = offsets::bounds(admin, &Vec::from_iter(parts)).await?;
+            for ((part, end), start) in ends.into_iter().zip(starts.into_values()) {
+                client.tell(Command::Seek { part, to: Target::Offset(Offset(end.0.saturating_add(back)).max(start)) });
+            }
+        } else if let Some(from) = &self.from {
             let to = match (from.parse::<i64>(), time::parse(from)) {
                 (Ok(offset), _) => Target::Offset(Offset(offset)),
                 (_, Some(time)) => Target::At(time),

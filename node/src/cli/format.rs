@@ -4,7 +4,7 @@ use super::Failure;
 use clap::Args;
 use klamm::clock::Clock;
 use klamm::config::given::Given;
-use klamm::config::{self, Loaded, judge};
+use klamm::config::{self, Config, Loaded, judge};
 use klamm::founding::{self, Founders};
 use klamm::identity::{self, Plan};
 use klamm::preflight;
@@ -12,7 +12,7 @@ use klamm_core::controller::security::bootstrap_checkpoint;
 use std::path::PathBuf;
 
 /// Format the directories in `log.dirs` before a node's first start
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(after_help = "\
 Examples:
   klamm format server.properties                     create a single-node cluster and print its id
@@ -61,6 +61,15 @@ impl Format {
     pub(super) fn run(&self) -> Result<(), Failure> {
         let Loaded { config, warnings } = load(Some(&self.file), &self.options, self.strict, |_| {})?;
         warnings.iter().for_each(|line| eprintln!("klamm: warning: {line}"));
+        self.apply(&config)
+    }
+
+    /// Formats only the directories that are not formatted yet.
+    pub(super) fn if_necessary(cluster_id: Option<String>) -> Self {
+        Self { cluster_id, ignore_formatted: true, ..Self::default() }
+    }
+
+    pub(super) fn apply(&self, config: &Config) -> Result<(), Failure> {
         preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
         let mut founders = self.founders().map_err(|e| vec![format!("--initial-controllers: {e}")])?;
         let users = self.add_scram.iter().map(|text| super::scram::parse(text)).collect::<Result<Vec<_>, _>>();
@@ -69,11 +78,11 @@ impl Format {
             eprintln!("klamm: warning: --add-scram has no effect on a node that is not a controller");
         }
         let bootstrap = (!users.is_empty()).then(|| bootstrap_checkpoint(users, Clock::new().now().wall));
-        let disks = super::serve::disks(&config).map_err(|e| vec![e])?;
+        let disks = super::serve::disks(config).map_err(|e| vec![e])?;
         let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(|e| vec![format!("cannot start a thread: {e}")])?;
         let known = runtime.block_on(identity::directory_id(&disks[usize::from(config.metadata_dir.0)])).map_err(|e| vec![e])?;
         let before = if self.ignore_formatted { runtime.block_on(identity::owner(&disks)).map_err(|e| vec![e])? } else { None };
-        if before.is_some() && !founding::is_alone(&config) {
+        if before.is_some() && !founding::is_alone(config) {
             // A node that has lost a disk: its cluster is there. Were the lost one to get its old id back, it could vote twice.
             if known.is_none() && matches!(founders, Founders::Listed(_) | Founders::Standalone) {
                 return Err(vec![
@@ -92,7 +101,7 @@ impl Format {
         if cluster.is_empty() || cluster.contains(char::is_whitespace) {
             return Err(vec![format!("`--cluster-id {cluster}`: expected an id without whitespace, such as {}", identity::new_uuid())]);
         }
-        let plan = founding::plan(&config, cluster, founders, known, Clock::new().now().wall).map_err(|e| vec![e])?;
+        let plan = founding::plan(config, cluster, founders, known, Clock::new().now().wall).map_err(|e| vec![e])?;
         let plan = Plan { ignore_formatted: self.ignore_formatted, ..plan };
         let done = runtime.block_on(identity::format_with(&plan, bootstrap, &disks)).map_err(|e| vec![e])?;
         println!("cluster id {}, node id {}", plan.owner.cluster, plan.owner.node);
@@ -103,7 +112,7 @@ impl Format {
             let users = if self.add_scram.is_empty() { "" } else { "; no user was added, use `klamm user set` for that" };
             println!("all log directories are already formatted{users}");
         }
-        if self.cluster_id.is_none() && before.is_none() && !founding::other_controllers(&config).is_empty() {
+        if self.cluster_id.is_none() && before.is_none() && !founding::other_controllers(config).is_empty() {
             eprintln!(
                 "klamm: warning: generated a new cluster id, but all nodes of a cluster need the same --cluster-id. Format the other nodes \
                  with `--cluster-id {}`; or, if the cluster already exists, empty these directories and format them with the cluster.id in its \
@@ -135,11 +144,16 @@ pub(super) fn load(
     if let Some(file) = file {
         given.file(file).map_err(|e| vec![e])?;
     }
-    let unknown = given.environment(variables()?, judge::is_known);
+    let unknown = given.environment(variables(&["KLAMM_"])?, judge::is_known);
     for option in options {
         given.option(option).map_err(|e| vec![e])?;
     }
     fallbacks(&mut given);
+    finish(given, &unknown, is_strict)
+}
+
+/// Validates the properties. `unknown` are the environment variables that match no key.
+pub(super) fn finish(given: Given, unknown: &[String], is_strict: bool) -> Result<Loaded, Failure> {
     let mut loaded = if is_strict { config::read_strictly(given) } else { config::read(given) }?;
     if !unknown.is_empty() {
         loaded
@@ -150,11 +164,14 @@ pub(super) fn load(
 }
 
 /// The environment. A value that is not UTF-8 is an error only where it would set a property.
-fn variables() -> Result<Vec<(String, String)>, Failure> {
+pub(super) fn variables(prefixes: &[&str]) -> Result<Vec<(String, String)>, Failure> {
     let mut variables = Vec::new();
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy().into_owned();
-        let sets_property = name.strip_prefix("KLAMM_").is_some_and(|key| judge::is_known(&key.to_ascii_lowercase().replace('_', ".")));
+        let sets_property = prefixes
+            .iter()
+            .filter_map(|prefix| name.strip_prefix(prefix))
+            .any(|key| judge::is_known(&key.to_ascii_lowercase().replace('_', ".")));
         if sets_property && value.to_str().is_none() {
             return Err(vec![format!("the value of the environment variable {name} is not valid UTF-8")]);
         }

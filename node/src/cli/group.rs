@@ -1,8 +1,9 @@
-//! `klamm group`: list, describe with lag, reset offsets.
+//! `klamm group`: list, describe with lag, reset offsets, delete.
 
 use super::Failure;
-use super::ask::{Bootstrap, accept, leader, printable, run, table};
-use super::time;
+use super::ask::{Bootstrap, accept, address, run};
+use super::offsets;
+use super::output::{Output, Table, outln, printable};
 use clap::{Args, Subcommand};
 use klamm::client::admin::{Admin, unexpected};
 use klamm::lag::owners;
@@ -10,17 +11,17 @@ use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{Offset, PartitionIndex};
-use klamm_core::time::Timestamp;
 use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
+use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
 use klamm_core::wire::api::list_groups::ListGroupsRequest;
-use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_core::wire::{Request, Response};
+use serde_json::json;
 use std::collections::BTreeMap;
 
-/// List and describe consumer groups, and reset their offsets
+/// List, describe and delete consumer groups, and reset their offsets
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -29,8 +30,9 @@ Examples:
   klamm group reset billing words --to earliest
   klamm group reset billing words:3 --to 1200 --dry-run
   klamm group reset billing words --to 2026-11-23T08:00:00Z
+  klamm group delete billing
 
-Offsets can be reset only while the group has no members.")]
+A group can be reset or deleted only while it has no members.")]
 pub(super) struct Group {
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -41,12 +43,23 @@ pub(super) struct Group {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// List groups
-    List,
+    List {
+        #[command(flatten)]
+        output: Output,
+    },
     /// Show a group's members, offsets and lag
     Describe {
         /// Group id
         #[arg(value_parser = super::ask::group_id)]
         group: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Delete groups and their committed offsets
+    Delete {
+        /// Group ids
+        #[arg(required = true, value_name = "GROUP", value_parser = super::ask::group_id)]
+        groups: Vec<String>,
     },
     /// Reset a group's committed offsets
     Reset {
@@ -70,19 +83,18 @@ impl Group {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
-                Action::List => list(&mut admin).await,
-                Action::Describe { group } => describe(&mut admin, &group).await,
+                Action::List { output } => list(&mut admin, output).await,
+                Action::Describe { group, output } => describe(&mut admin, &group, output).await,
+                Action::Delete { groups } => delete(&mut admin, &groups).await,
                 Action::Reset { group, place, to, dry_run } => reset(&mut admin, &group, &place, &to, dry_run).await,
             }
         })
     }
 }
 
-async fn list(admin: &mut Admin) -> Result<(), String> {
-    let brokers = admin.metadata(Some(&[])).await?.brokers;
-    let mut rows = vec![["GROUP", "STATE", "TYPE"].map(str::to_owned).to_vec()];
-    for broker in brokers {
-        let at = Address { host: broker.host, port: u16::try_from(broker.port).unwrap_or(0) };
+async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
+    let mut rows = Vec::new();
+    for at in admin.metadata(Some(&[])).await?.brokers.iter().map(address) {
         let response = admin.ask_at(&at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
         let Response::ListGroups(response) = response else { return Err(unexpected(&response)) };
         accept(&format!("{at}: cannot list groups"), response.error_code, None)?;
@@ -90,14 +102,22 @@ async fn list(admin: &mut Admin) -> Result<(), String> {
             response
                 .groups
                 .into_iter()
-                .map(|g| vec![printable(&g.group_id), g.group_state, if g.group_type.is_empty() { g.protocol_type } else { g.group_type }]),
+                .map(|g| [g.group_id, g.group_state, if g.group_type.is_empty() { g.protocol_type } else { g.group_type }]),
         );
     }
-    rows[1..].sort();
-    if rows.len() == 1 {
-        println!("no groups yet; `klamm consume TOPIC --group NAME` creates one")
-    } else {
-        table(&rows)
+    rows.sort();
+    let table = Table::new(["GROUP", "STATE", "TYPE"], rows.into_iter().map(|row| row.map(Into::into)));
+    output.list(&table, "no groups yet; `klamm consume TOPIC --group NAME` creates one");
+    Ok(())
+}
+
+async fn delete(admin: &mut Admin, groups: &[String]) -> Result<(), String> {
+    for group in groups {
+        let at = admin.coordinator(group).await?;
+        let response = admin.ask_at(&at, Request::DeleteGroups(DeleteGroupsRequest { groups_names: vec![group.clone()] }), 2).await?;
+        let Response::DeleteGroups(response) = response else { return Err(unexpected(&response)) };
+        response.results.iter().try_for_each(|result| accept(&format!("cannot delete `{group}`"), result.error_code, None))?;
+        outln!("deleted {}", printable(group));
     }
     Ok(())
 }
@@ -113,27 +133,6 @@ async fn committed(admin: &mut Admin, at: &Address, group: &str) -> Result<BTree
         .filter(|(_, p)| p.committed_offset.0 >= 0)
         .map(|(name, p)| (TopicPartition::new(name.as_str(), p.partition_index.0), p.committed_offset))
         .collect())
-}
-
-/// The offset of each partition at `time`, which may be one of Kafka's special ones. Asks each partition's leader.
-async fn offsets_at(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp) -> Result<BTreeMap<TopicPartition, Offset>, String> {
-    let mut names = parts.iter().map(|part| part.topic.to_string()).collect::<Vec<_>>();
-    names.dedup();
-    let metadata = admin.metadata(Some(&names)).await?;
-    let mut found = BTreeMap::new();
-    for part in parts {
-        let at = leader(&metadata, part)?;
-        let partitions = vec![ListOffsetsPartition { partition_index: part.partition, timestamp: time, ..ListOffsetsPartition::default() }];
-        let topics = vec![ListOffsetsTopic { name: part.topic.to_string(), partitions }];
-        let request = ListOffsetsRequest { replica_id: klamm_core::id::BrokerId(-1), topics, ..ListOffsetsRequest::default() };
-        let response = admin.ask_at(&at, Request::ListOffsets(request), 7).await?;
-        let Response::ListOffsets(response) = response else { return Err(unexpected(&response)) };
-        for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            accept(&part.to_string(), answer.error_code, None)?;
-            found.insert(part.clone(), answer.offset);
-        }
-    }
-    Ok(found)
 }
 
 /// A group, whichever protocol it has.
@@ -162,87 +161,62 @@ async fn group(admin: &mut Admin, at: &Address, name: &str) -> Result<Described,
     Ok(Described { state: group.group_state, members: group.members.len(), assignor: group.protocol_data, owners })
 }
 
-async fn describe(admin: &mut Admin, name: &str) -> Result<(), String> {
+async fn describe(admin: &mut Admin, name: &str, output: Output) -> Result<(), String> {
     let at = admin.coordinator(name).await?;
     let group = group(admin, &at, name).await?;
     let committed = committed(admin, &at, name).await?;
     let parts =
         committed.keys().chain(group.owners.keys()).cloned().collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>();
-    let (starts, ends) = (offsets_at(admin, &parts, Timestamp(-2)).await?, offsets_at(admin, &parts, Timestamp(-1)).await?);
-    println!(
-        "{}: {}, {} member(s), assignor {}, coordinator {at}",
-        printable(name),
-        group.state,
-        group.members,
-        if group.assignor.is_empty() { "-" } else { &group.assignor }
-    );
-    let mut rows = vec![["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"].map(str::to_owned).to_vec()];
-    let (mut total, mut deleted) = (0, Vec::new());
-    for part in parts {
-        let end = ends.get(&part).copied().unwrap_or(Offset::UNKNOWN);
-        let start = starts.get(&part).copied().unwrap_or(Offset::ZERO);
-        let lag = committed.get(&part).map(|at| end.since(start.max(*at)).max(0));
-        if let Some(count) = committed.get(&part).filter(|at| **at < start).map(|at| start.since(*at)) {
-            deleted.push(format!("{part}: {count} records were deleted before the group consumed them; the log start offset is {start}"));
-        }
+    let (starts, ends) = offsets::bounds(admin, &parts).await?;
+    let (mut rows, mut total, mut deleted) = (Vec::new(), 0, Vec::new());
+    for part in &parts {
+        let end = ends.get(part).copied().unwrap_or(Offset::UNKNOWN);
+        let start = starts.get(part).copied().unwrap_or(Offset::ZERO);
+        let at = committed.get(part);
+        let lag = at.map(|at| end.since(start.max(*at)).max(0));
+        deleted.extend(at.filter(|at| **at < start).map(|at| (part, start.since(*at), start)));
         total += lag.unwrap_or(0);
-        let or_dash = |value: Option<i64>| value.map_or_else(|| "-".to_owned(), |v| v.to_string());
-        let owner = group.owners.get(&part).map_or_else(|| "-".to_owned(), |owner| printable(owner));
-        rows.push(vec![
-            part.topic.to_string(),
-            part.partition.to_string(),
-            or_dash(committed.get(&part).map(|o| o.0)),
-            end.to_string(),
-            or_dash(lag),
-            owner,
+        rows.push([
+            json!(&*part.topic),
+            json!(part.partition.0),
+            json!(at.map(|at| at.0)),
+            json!(end.0),
+            json!(lag),
+            json!(group.owners.get(part)),
         ]);
     }
-    table(&rows);
-    println!("total lag: {total}");
-    deleted.iter().for_each(|line| println!("{line}"));
+    let table = Table::new(["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"], rows);
+    let Described { state, members, assignor, .. } = group;
+    if output.json {
+        let object = json!({
+            "group": name, "state": state, "members": members, "assignor": assignor, "coordinator": at.to_string(),
+            "partitions": table.to_json(), "total_lag": total, "deleted_unread": deleted.iter().map(|(_, count, _)| count).sum::<i64>(),
+        });
+        outln!("{object}");
+        return Ok(());
+    }
+    let assignor = if assignor.is_empty() { "-".to_owned() } else { printable(&assignor) };
+    outln!("{}: {state}, {members} member(s), assignor {assignor}, coordinator {at}", printable(name));
+    table.print();
+    outln!("total lag: {total}");
+    for (part, count, start) in deleted {
+        outln!("{part}: {count} records were deleted before the group consumed them; the log start offset is {start}");
+    }
     Ok(())
-}
-
-/// The partitions that `TOPIC` or `TOPIC:PARTITION` names.
-async fn partitions(admin: &mut Admin, place: &str) -> Result<Vec<TopicPartition>, String> {
-    if let Some((topic, partition)) = place.rsplit_once(':') {
-        let partition = partition.parse().map_err(|_| format!("`{place}`: expected TOPIC or TOPIC:PARTITION"))?;
-        return Ok(vec![TopicPartition::new(topic, partition)]);
-    }
-    let metadata = admin.metadata(Some(&[place.to_owned()])).await?;
-    let mut parts = Vec::new();
-    for topic in &metadata.topics {
-        accept(&format!("`{place}`"), topic.error_code, None)?;
-        parts.extend(topic.partitions.iter().map(|p| TopicPartition::new(place, p.partition_index.0)));
-    }
-    parts.sort();
-    Ok(parts)
 }
 
 async fn reset(admin: &mut Admin, name: &str, place: &str, to: &str, dry_run: bool) -> Result<(), String> {
     let at = admin.coordinator(name).await?;
-    let parts = partitions(admin, place).await?;
-    let (starts, ends) = (offsets_at(admin, &parts, Timestamp(-2)).await?, offsets_at(admin, &parts, Timestamp(-1)).await?);
-    let wanted: BTreeMap<TopicPartition, Offset> = match to {
-        "earliest" => starts,
-        "latest" => ends,
-        _ => match (to.parse::<i64>(), time::parse(to)) {
-            // Within what there is, as Kafka's own tool does.
-            (Ok(offset), _) => parts.iter().map(|part| (part.clone(), Offset(offset).clamp(starts[part], ends[part]))).collect(),
-            (_, Some(time)) => {
-                let found = offsets_at(admin, &parts, time).await?;
-                // No record is that young: go on with what comes.
-                found.into_iter().map(|(part, offset)| if offset.0 < 0 { (part.clone(), ends[&part]) } else { (part, offset) }).collect()
-            }
-            (_, None) => return Err(format!("`--to {to}`: expected earliest, latest, an offset, or a time such as 2026-11-23T08:00:00Z")),
-        },
-    };
+    let parts = offsets::partitions(admin, place).await?;
+    let bounds = offsets::bounds(admin, &parts).await?;
+    let mut wanted = offsets::resolve(admin, &bounds, "--to", to).await?;
+    // Within the log, as Kafka's own tool does.
+    wanted.iter_mut().for_each(|(part, offset)| *offset = (*offset).min(bounds.1[part]).max(bounds.0[part]));
     if !dry_run {
         commit(admin, &at, name, &wanted).await?;
     }
-    let mut rows = vec![["TOPIC", "PARTITION", if dry_run { "NEW OFFSET (DRY RUN)" } else { "NEW OFFSET" }].map(str::to_owned).to_vec()];
-    rows.extend(wanted.iter().map(|(part, offset)| vec![part.topic.to_string(), part.partition.to_string(), offset.to_string()]));
-    table(&rows);
+    let rows = wanted.iter().map(|(part, offset)| [json!(&*part.topic), json!(part.partition.0), json!(offset.0)]);
+    Table::new(["TOPIC", "PARTITION", if dry_run { "NEW OFFSET (DRY RUN)" } else { "NEW OFFSET" }], rows).print();
     Ok(())
 }
 

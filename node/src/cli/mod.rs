@@ -3,7 +3,10 @@
 mod acl;
 mod ask;
 mod bench;
+mod cluster;
+mod configs;
 mod consume;
+mod container;
 mod descriptors;
 mod dev;
 mod format;
@@ -11,8 +14,11 @@ mod group;
 mod http;
 mod lag;
 mod logging;
+mod offsets;
+mod output;
 mod produce;
 mod quota;
+mod record_json;
 mod repair;
 mod scram;
 mod serve;
@@ -23,6 +29,7 @@ mod transaction;
 mod user;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// A Kafka-compatible replicated log: broker, client and admin commands.
@@ -51,8 +58,10 @@ struct Cli {
 enum Command {
     Serve(serve::Serve),
     Format(format::Format),
+    Container(container::Container),
     Repair(repair::Repair),
     Dev(dev::Dev),
+    Cluster(cluster::Cluster),
     Topic(topic::Topic),
     Produce(produce::Produce),
     Consume(consume::Consume),
@@ -75,11 +84,13 @@ enum Command {
 type Failure = Vec<String>;
 
 pub(crate) fn main() -> ExitCode {
-    let done = match Cli::parse().command {
+    let done = match Cli::parse_from(command_first(std::env::args_os().collect())).command {
         Command::Serve(serve) => serve.run(),
         Command::Format(format) => format.run(),
+        Command::Container(container) => container.run(),
         Command::Repair(repair) => repair.run(),
         Command::Dev(dev) => dev.run(),
+        Command::Cluster(cluster) => cluster.run(),
         Command::Topic(topic) => topic.run(),
         Command::Produce(produce) => produce.run(),
         Command::Consume(consume) => consume.run(),
@@ -91,7 +102,9 @@ pub(crate) fn main() -> ExitCode {
         Command::Lag(lag) => lag.run(),
         Command::Bench(bench) => bench.run(),
         Command::Completions { shell } => {
-            clap_complete::generate(shell, &mut Cli::command(), "klamm", &mut std::io::stdout());
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "klamm", &mut script);
+            output::outln!("{}", String::from_utf8_lossy(&script).trim_end());
             Ok(())
         }
     };
@@ -102,6 +115,19 @@ pub(crate) fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Moves the command in front of the connection options that precede it.
+fn command_first(mut args: Vec<OsString>) -> Vec<OsString> {
+    let mut at = 1;
+    while let Some(arg) = args.get(at).map(|arg| arg.to_string_lossy()) {
+        let Some(rest) = ["-b", "-F", "--bootstrap", "--command-config"].iter().find_map(|option| arg.strip_prefix(option)) else {
+            args[1..=at].rotate_right(1);
+            break;
+        };
+        at += if rest.is_empty() { 2 } else { 1 };
+    }
+    args
 }
 
 #[cfg(test)]

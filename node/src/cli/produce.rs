@@ -3,7 +3,8 @@
 mod transaction;
 
 use super::Failure;
-use super::ask::{Bootstrap, run};
+use super::ask::{Bootstrap, REACH_TIMEOUT, accept, run};
+use super::record_json;
 use bytes::{Buf as _, Bytes, BytesMut};
 use clap::{Args, ValueEnum};
 use klamm::client::admin::Admin;
@@ -11,6 +12,7 @@ use klamm::client::{Client, Machine};
 use klamm::clock::Clock;
 use klamm_core::client::io::Common;
 use klamm_core::client::producer::{Acks, Command, Config, Event, NewRecord, Partitioner, Producer, Token, Why, transactional};
+use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::Payload;
@@ -31,6 +33,7 @@ Examples:
   seq 5 | klamm produce words
   printf 'k1:one\\nk2:two\\n' | klamm produce words -k :
   klamm produce words --compression zstd --acks all < lines.txt
+  klamm consume words --from-beginning -e -f json | klamm produce copy -f json
   klamm produce words --transactional-id import < lines.txt
 
 Exits with status 0 only if every record was acknowledged, and the transaction, if any, was committed.")]
@@ -49,9 +52,12 @@ pub(super) struct Produce {
     /// Write to this partition instead of using the partitioner
     #[arg(short = 'p', long, value_name = "NUMBER")]
     partition: Option<i32>,
-    /// Separator between key and value; without it, records have no key
-    #[arg(short = 'k', long, value_name = "TEXT")]
+    /// Separator between key and value; `\t` is a tab. Without it, records have no key
+    #[arg(short = 'k', long, value_name = "TEXT", value_parser = separator)]
     key_separator: Option<String>,
+    /// Input format
+    #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT")]
+    format: Format,
     /// How long to wait for more records before sending a batch, in ms
     #[arg(long, default_value_t = 5, value_name = "MS")]
     linger: u64,
@@ -66,6 +72,18 @@ pub(super) struct Produce {
     transaction_timeout: u64,
     /// Topic to write to; created if it does not exist and the broker allows it
     topic: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// Each line is a value
+    Value,
+    /// Each line is an object as `klamm consume -f json` prints it, with key, value, headers and timestamp
+    Json,
+}
+
+fn separator(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(if text == "\\t" { "\t" } else { text }.to_owned())
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -210,6 +228,9 @@ pub(super) fn words(why: Why) -> String {
 
 impl Produce {
     pub(super) fn run(self) -> Result<(), Failure> {
+        if self.format == Format::Json && self.key_separator.is_some() {
+            return Err(vec!["`--key-separator` cannot be used with `--format json`".to_owned()]);
+        }
         let admin = self.bootstrap.admin()?;
         let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-produce".to_owned();
@@ -232,11 +253,11 @@ impl Produce {
     }
 
     /// Sends the lines of the input. Some may still be in flight afterwards.
-    async fn feed<S: Sender>(&self, client: &mut Client<S>, tally: &mut Tally) -> Result<(), String> {
+    async fn feed<S: Sender>(&self, admin: &mut Admin, client: &mut Client<S>, tally: &mut Tally) -> Result<(), String> {
         let mut input = read_stdin();
         let topic: Arc<str> = self.topic.as_str().into();
         let mut rest = BytesMut::new();
-        let mut open = true;
+        let (mut open, mut number) = (true, 0_u64);
         while open && !(S::STOPS_AT_FAILURE && tally.first_failure.is_some()) {
             tokio::select! {
                 biased;
@@ -247,12 +268,19 @@ impl Produce {
                 () = client.turn() => {}
             }
             while let Some(line) = next_line(&mut rest, !open) {
-                let record = self.record(&topic, Token(tally.sent), line);
+                number += 1;
+                if self.format == Format::Json && line.trim_ascii().is_empty() {
+                    continue;
+                }
+                let record = self.record(&topic, Token(tally.sent), line).map_err(|why| format!("line {number}: {why}"))?;
                 send(client, tally, record).await;
                 tally.sent += 1;
                 // Until the topic's leaders are known, the machine looks at all records again with each new one.
                 while tally.settled() == 0 {
-                    S::count(client.event().await, tally);
+                    match tokio::time::timeout(REACH_TIMEOUT, client.event()).await {
+                        Ok(event) => S::count(event, tally),
+                        Err(_) => self.check_destination(admin).await?,
+                    }
                 }
             }
             take_events(client, tally);
@@ -260,16 +288,36 @@ impl Produce {
         Ok(())
     }
 
+    /// Fails if the topic or the partition does not exist. The producer would wait for it until its delivery timeout.
+    async fn check_destination(&self, admin: &mut Admin) -> Result<(), String> {
+        let name = &self.topic;
+        // The producer retries if a broker is unreachable.
+        for topic in admin.metadata(Some(std::slice::from_ref(name))).await.map(|metadata| metadata.topics).unwrap_or_default() {
+            if topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
+                accept(&format!("cannot produce to `{name}`"), topic.error_code, None)?;
+            }
+            let is_missing = |number: &i32| topic.partitions.iter().all(|it| it.partition_index.0 != *number);
+            if let Some(number) = self.partition.filter(|number| topic.error_code.is_none() && is_missing(number)) {
+                return Err(format!("`{name}` has no partition {number}; run `klamm topic describe {name}` to see its partitions"));
+            }
+        }
+        Ok(())
+    }
+
     async fn produce(self, mut admin: Admin, config: Config) -> Result<(), String> {
-        super::ask::check_login(&mut admin).await?;
+        super::ask::check_connection(&mut admin).await?;
         let mut client = Client::with_connector(Producer::new(config, seed()), Clock::new(), "klamm-produce", admin.connector().clone());
         let mut tally = Tally::default();
-        self.feed(&mut client, &mut tally).await?;
+        let fed = self.feed(&mut admin, &mut client, &mut tally).await;
+        if tally.settled() == 0 {
+            fed.clone()?;
+        }
         client.tell(Command::Flush { token: Token(u64::MAX) });
         while tally.settled() < tally.sent {
             let event = client.event().await;
             tally.take(event);
         }
+        fed.map_err(|why| format!("{why}; {} record(s) before it were written", tally.written))?;
         match tally.first_failure {
             None => {
                 eprintln!("wrote {} record(s) to {}", tally.written, self.topic);
@@ -279,14 +327,16 @@ impl Produce {
         }
     }
 
-    fn record(&self, topic: &Arc<str>, token: Token, line: Bytes) -> NewRecord {
+    fn record(&self, topic: &Arc<str>, token: Token, line: Bytes) -> Result<NewRecord, String> {
         let split = self.key_separator.as_ref().and_then(|between| Some((find(&line, between.as_bytes())?, between.len())));
-        let (key, value) = match split {
-            Some((at, width)) => (Some(line.slice(..at)), line.slice(at + width..)),
-            None => (None, line),
+        let (payload, timestamp) = match (self.format, split) {
+            (Format::Json, _) => record_json::read(&line)?,
+            (Format::Value, Some((at, width))) => {
+                (Payload { key: Some(line.slice(..at)), value: Some(line.slice(at + width..)), headers: Vec::new() }, None)
+            }
+            (Format::Value, None) => (Payload { value: Some(line), ..Payload::default() }, None),
         };
-        let payload = Payload { key, value: Some(value), headers: Vec::new() };
-        NewRecord { token, topic: topic.clone(), partition: self.partition.map(PartitionIndex), timestamp: None, payload }
+        Ok(NewRecord { token, topic: topic.clone(), partition: self.partition.map(PartitionIndex), timestamp, payload })
     }
 }
 
@@ -294,7 +344,9 @@ impl Produce {
 async fn send<S: Sender>(client: &mut Client<S>, tally: &mut Tally, record: NewRecord) {
     // What a record takes beside its bytes is less than this.
     const OVERHEAD: usize = 128;
-    let size = record.payload.value.as_ref().map_or(0, Bytes::len) + record.payload.key.as_ref().map_or(0, Bytes::len) + OVERHEAD;
+    let Payload { key, value, headers } = &record.payload;
+    let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let size = len(key) + len(value) + OVERHEAD + headers.iter().map(|it| it.name.len() + len(&it.value) + OVERHEAD).sum::<usize>();
     while client.machine().room() < size && tally.settled() < tally.sent {
         S::count(client.event().await, tally);
     }

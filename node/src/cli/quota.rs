@@ -1,7 +1,8 @@
 //! `klamm quota`: manage client quotas.
 
 use super::Failure;
-use super::ask::{Bootstrap, accept, ask_any, name, printable, run, table};
+use super::ask::{Bootstrap, accept, ask_any, name, run};
+use super::output::{Output, Table, outln, printable};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 use klamm::client::admin::{Admin, unexpected_extension};
@@ -46,7 +47,10 @@ enum Action {
         quotas: Vec<(String, f64)>,
     },
     /// List all quotas
-    List,
+    List {
+        #[command(flatten)]
+        output: Output,
+    },
     /// Delete quotas
     Delete {
         #[command(flatten)]
@@ -104,7 +108,7 @@ impl Quota {
                     let ops = quotas.into_iter().map(|(key, value)| OpData { key, value: Float64::new(value), remove: false });
                     alter(&mut admin, entity.parts(), ops.collect()).await
                 }
-                Action::List => list(&mut admin).await,
+                Action::List { output } => list(&mut admin, output).await,
                 Action::Delete { entity, keys } => delete(&mut admin, entity.parts(), &keys).await,
             }
         })
@@ -124,7 +128,7 @@ async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> 
     let what = format!("cannot change the quotas of {who}");
     response.entries.iter().try_for_each(|entry| accept(&what, entry.error_code, entry.error_message.as_deref()))?;
     for OpData { key, value, remove } in ops {
-        if remove { println!("deleted {key} of {who}") } else { println!("set {key}={} for {who}", value.get()) }
+        if remove { outln!("deleted {key} of {who}") } else { outln!("set {key}={} for {who}", value.get()) }
     }
     Ok(())
 }
@@ -149,16 +153,14 @@ async fn delete(admin: &mut Admin, entity: Vec<EntityData>, keys: &[String]) -> 
     alter(admin, entity, ops).await
 }
 
-async fn list(admin: &mut Admin) -> Result<(), String> {
-    let mut rows = vec![["ENTITY", "QUOTA", "VALUE"].map(str::to_owned).to_vec()];
+async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
+    let mut quotas = Vec::new();
     for entry in describe(admin).await? {
-        rows.extend(entry.values.iter().map(|it| vec![describe_entity(&entry.entity), printable(&it.key), it.value.get().to_string()]));
+        quotas.extend(entry.values.iter().map(|it| (describe_entity(&entry.entity), it.key.clone(), it.value.get())));
     }
-    rows[1..].sort();
-    if rows.len() == 1 {
-        println!("no quotas; set one with `klamm quota set`")
-    } else {
-        table(&rows)
-    }
+    quotas.sort_by(|a, b| (&a.0, &a.1).cmp(&(&b.0, &b.1)));
+    // A whole number is shown without `.0`.
+    let rows = quotas.into_iter().map(|(entity, key, value)| [entity.into(), key.into(), value.to_string().parse().unwrap_or_default()]);
+    output.list(&Table::new(["ENTITY", "QUOTA", "VALUE"], rows), "no quotas; set one with `klamm quota set`");
     Ok(())
 }

@@ -10,7 +10,7 @@ use clap::Args;
 use klamm::client::Connector;
 use klamm::client::admin::Admin;
 use klamm::clock::Clock;
-use klamm::config::{Config, secrets};
+use klamm::config::{Config, Loaded, secrets};
 use klamm::founding::{self, Founders};
 use klamm::fs::Disk;
 use klamm::identity::{self, Found, NamedDisk};
@@ -77,6 +77,15 @@ impl Serve {
                 given.fallback("log.dirs", data.display().to_string());
             }
         })?;
+        self.start(loaded)
+    }
+
+    /// For a node that is configured and formatted already.
+    pub(super) fn with_logging(logging: Logging) -> Self {
+        Self { options: Vec::new(), data: None, strict: false, logging, file: None }
+    }
+
+    pub(super) fn start(&self, loaded: Loaded) -> Result<(), Failure> {
         self.logging.start()?;
         loaded.warnings.iter().for_each(|line| warn!("{line}"));
         let config = loaded.config;

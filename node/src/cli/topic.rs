@@ -1,26 +1,26 @@
-//! `klamm topic`: create, list, describe, grow, delete, configure.
+//! `klamm topic`: create, list, describe, grow, trim, delete, configure.
 
 use super::Failure;
-use super::ask::{Bootstrap, accept, run, table};
+use super::ask::{Bootstrap, accept, leader, run};
+use super::configs::{self, TOPIC, pair};
+use super::offsets;
+use super::output::{Output, Table, ids, outln, printable};
 use clap::{Args, Subcommand};
 use klamm::client::admin::{Admin, unexpected};
-use klamm_core::error::ErrorCode;
 use klamm_core::id::Uuid;
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use klamm_core::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use klamm_core::wire::{Request, Response};
+use serde_json::{Value, json};
 
-/// `ConfigResource.Type.TOPIC`
-const TOPIC: i8 = 2;
 /// `ConfigSource` of a value that the topic itself has.
 const DYNAMIC_TOPIC: i8 = 1;
 /// How long a broker may take to have it done everywhere.
 const TIMEOUT_MS: i32 = 30_000;
 
-/// Create, list, describe, grow, delete and configure topics
+/// Create, list, describe, grow, trim, delete and configure topics
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -30,6 +30,7 @@ Examples:
   klamm topic describe words
   klamm topic grow words -P 12
   klamm topic configure words --set retention.ms=3600000 --unset cleanup.policy
+  klamm topic trim words --before 2026-11-23 --dry-run
   klamm topic delete words")]
 pub(super) struct Topic {
     #[command(flatten)]
@@ -59,6 +60,8 @@ enum Action {
         /// Include internal topics
         #[arg(long)]
         internal: bool,
+        #[command(flatten)]
+        output: Output,
     },
     /// Show a topic's partitions and configuration
     Describe {
@@ -68,6 +71,8 @@ enum Action {
         /// Show all configs, including defaults
         #[arg(long)]
         all: bool,
+        #[command(flatten)]
+        output: Output,
     },
     /// Increase a topic's partition count
     Grow {
@@ -76,6 +81,19 @@ enum Action {
         /// New total number of partitions
         #[arg(short = 'P', long, value_name = "COUNT")]
         partitions: i32,
+    },
+    /// Delete the oldest records of a topic
+    #[command(visible_alias = "delete-records")]
+    Trim {
+        /// Topic, or a single partition as TOPIC:PARTITION
+        #[arg(value_name = "TOPIC")]
+        place: String,
+        /// Delete the records before this position: an offset, a time such as 2026-11-23T08:00:00Z, or latest
+        #[arg(long, value_name = "POSITION")]
+        before: String,
+        /// Show the new log start offsets without deleting anything
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete topics and all their records
     Delete {
@@ -102,19 +120,15 @@ impl Topic {
         run(async move {
             match self.action {
                 Action::Create { name, partitions, replicas, configs } => create(&mut admin, name, partitions, replicas, &configs).await,
-                Action::List { internal } => list(&mut admin, internal).await,
-                Action::Describe { names, all } => describe(&mut admin, &names, all).await,
+                Action::List { internal, output } => list(&mut admin, internal, output).await,
+                Action::Describe { names, all, output } => describe(&mut admin, &names, all, output).await,
+                Action::Trim { place, before, dry_run } => trim(&mut admin, &place, &before, dry_run).await,
                 Action::Grow { name, partitions } => grow(&mut admin, name, partitions).await,
                 Action::Delete { names } => delete(&mut admin, names).await,
                 Action::Configure { name, set, unset } => configure(&mut admin, name, &set, unset).await,
             }
         })
     }
-}
-
-fn pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or_else(|| format!("`{text}` has no `=`; expected KEY=VALUE"))?;
-    Ok((key.trim().to_owned(), value.trim().to_owned()))
 }
 
 async fn create(admin: &mut Admin, name: String, num_partitions: i32, replication_factor: i16, configs: &[String]) -> Result<(), String> {
@@ -131,63 +145,82 @@ async fn create(admin: &mut Admin, name: String, num_partitions: i32, replicatio
     let Response::CreateTopics(response) = response else { return Err(unexpected(&response)) };
     for topic in response.topics {
         accept(&format!("cannot create `{}`", topic.name), topic.error_code, topic.error_message.as_deref())?;
-        println!("created {} with {} partition(s), {} replica(s) each", topic.name, topic.num_partitions, topic.replication_factor);
+        outln!("created {} with {} partition(s), {} replica(s) each", topic.name, topic.num_partitions, topic.replication_factor);
     }
     Ok(())
 }
 
-async fn list(admin: &mut Admin, internal: bool) -> Result<(), String> {
-    let metadata = admin.metadata(None).await?;
-    let mut rows = vec![["TOPIC", "PARTITIONS", "REPLICAS"].map(str::to_owned).to_vec()];
-    for topic in metadata.topics.iter().filter(|topic| internal || !topic.is_internal) {
-        let replicas = topic.partitions.first().map_or(0, |p| p.replica_nodes.len());
-        rows.push(vec![topic.name.clone().unwrap_or_default(), topic.partitions.len().to_string(), replicas.to_string()]);
-    }
-    if rows.len() == 1 {
-        println!("no topics yet; create one with `klamm topic create NAME`");
-    } else {
-        rows[1..].sort();
-        table(&rows);
-    }
+async fn list(admin: &mut Admin, internal: bool, output: Output) -> Result<(), String> {
+    let mut topics = admin.metadata(None).await?.topics;
+    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    let rows = topics.iter().filter(|topic| internal || !topic.is_internal).map(|topic| {
+        [json!(topic.name), json!(topic.partitions.len()), json!(topic.partitions.first().map_or(0, |p| p.replica_nodes.len()))]
+    });
+    output.list(&Table::new(["TOPIC", "PARTITIONS", "REPLICAS"], rows), "no topics yet; create one with `klamm topic create NAME`");
     Ok(())
 }
 
-async fn describe(admin: &mut Admin, names: &[String], all: bool) -> Result<(), String> {
-    let metadata = admin.metadata(Some(names)).await?;
-    for topic in &metadata.topics {
-        let name = topic.name.clone().unwrap_or_default();
+async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output) -> Result<(), String> {
+    let mut objects = Vec::new();
+    for mut topic in admin.metadata(Some(names)).await?.topics {
+        let name = topic.name.unwrap_or_default();
         accept(&format!("`{name}`"), topic.error_code, None)?;
-        let id = if topic.topic_id == Uuid::ZERO { String::new() } else { format!(", id {}", topic.topic_id) };
-        println!("{name}: {} partition(s){id}", topic.partitions.len());
-        let mut rows = vec![["PARTITION", "LEADER", "REPLICAS", "ISR"].map(str::to_owned).to_vec()];
-        let ids = |ids: &[klamm_core::id::BrokerId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        for p in &topic.partitions {
-            let leader = if p.error_code == ErrorCode::NONE { p.leader_id.to_string() } else { p.error_code.name().to_owned() };
-            rows.push(vec![p.partition_index.to_string(), leader, ids(&p.replica_nodes), ids(&p.isr_nodes)]);
+        topic.partitions.sort_by_key(|p| p.partition_index);
+        let rows = topic.partitions.iter().map(|p| {
+            let error = if output.json { Value::Null } else { json!(p.error_code.name()) };
+            [
+                json!(p.partition_index.0),
+                if p.error_code.is_none() { json!(p.leader_id.0) } else { error },
+                ids(&p.replica_nodes),
+                ids(&p.isr_nodes),
+            ]
+        });
+        let table = Table::new(["PARTITION", "LEADER", "REPLICAS", "ISR"], rows);
+        let id = (topic.topic_id != Uuid::ZERO).then(|| topic.topic_id.to_string());
+        if !output.json {
+            outln!("{name}: {} partition(s){}", topic.partitions.len(), id.as_ref().map(|id| format!(", id {id}")).unwrap_or_default());
+            table.print();
         }
-        rows[1..].sort_by_key(|row| row[0].parse::<i32>().unwrap_or(0));
-        table(&rows);
-        let settings = settings(admin, &name).await?;
-        let shown = settings.iter().filter(|s| all || s.config_source == DYNAMIC_TOPIC).collect::<Vec<_>>();
-        if !shown.is_empty() {
-            println!("settings:");
-            shown.iter().for_each(|s| println!("  {}={}", s.name, s.value.as_deref().unwrap_or("")));
+        let mut settings = configs::describe(admin, None, TOPIC, &name).await?;
+        settings.retain(|s| all || s.config_source == DYNAMIC_TOPIC);
+        if output.json {
+            let settings: Value = settings.into_iter().map(|s| (s.name, s.value)).collect();
+            objects.push(json!({ "topic": name, "id": id, "partitions": table.to_json(), "configs": settings }));
+        } else if !settings.is_empty() {
+            outln!("settings:");
+            settings.iter().for_each(|s| outln!("  {}={}", s.name, printable(s.value.as_deref().unwrap_or(""))));
         }
+    }
+    if output.json {
+        outln!("{}", Value::Array(objects));
     }
     Ok(())
 }
 
-async fn settings(admin: &mut Admin, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, String> {
-    let resource = DescribeConfigsResource { resource_type: TOPIC, resource_name: name.to_owned(), configuration_keys: None };
-    let request = DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
-    let response = admin.ask(Request::DescribeConfigs(request), 4).await?;
-    let Response::DescribeConfigs(response) = response else { return Err(unexpected(&response)) };
-    let mut settings = Vec::new();
-    for result in response.results {
-        accept(&format!("cannot describe the configuration of `{name}`"), result.error_code, result.error_message.as_deref())?;
-        settings.extend(result.configs);
+async fn trim(admin: &mut Admin, place: &str, before: &str, dry_run: bool) -> Result<(), String> {
+    let parts = offsets::partitions(admin, place).await?;
+    let bounds = offsets::bounds(admin, &parts).await?;
+    let wanted = offsets::resolve(admin, &bounds, "--before", before).await?;
+    if let Some((part, offset)) = wanted.iter().find(|(part, offset)| offset.0 < 0 || **offset > bounds.1[*part]) {
+        return Err(format!("offset {offset} is not in {part}, which ends at {}; nothing was deleted", bounds.1[part]));
     }
-    Ok(settings)
+    let metadata = admin.metadata(Some(&Vec::from_iter(parts.first().map(|part| part.topic.to_string())))).await?;
+    for (part, offset) in wanted {
+        let (start, offset) = (bounds.0[&part], offset.max(bounds.0[&part]));
+        if !dry_run {
+            let partitions = vec![DeleteRecordsPartition { partition_index: part.partition, offset }];
+            let request = DeleteRecordsRequest {
+                topics: vec![DeleteRecordsTopic { name: part.topic.to_string(), partitions }],
+                timeout_ms: TIMEOUT_MS,
+            };
+            let response = admin.ask_at(&leader(&metadata, &part)?, Request::DeleteRecords(request), 2).await?;
+            let Response::DeleteRecords(response) = response else { return Err(unexpected(&response)) };
+            let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
+            results.try_for_each(|result| accept(&format!("cannot delete records of {part}"), result.error_code, None))?;
+        }
+        outln!("{part}: the log start offset {} from {start} to {offset}", if dry_run { "would move" } else { "moved" });
+    }
+    Ok(())
 }
 
 async fn grow(admin: &mut Admin, name: String, count: i32) -> Result<(), String> {
@@ -197,7 +230,7 @@ async fn grow(admin: &mut Admin, name: String, count: i32) -> Result<(), String>
     let Response::CreatePartitions(response) = response else { return Err(unexpected(&response)) };
     for result in response.results {
         accept(&format!("cannot add partitions to `{}`", result.name), result.error_code, result.error_message.as_deref())?;
-        println!("{} has {count} partitions", result.name);
+        outln!("{} has {count} partitions", result.name);
     }
     Ok(())
 }
@@ -212,7 +245,7 @@ async fn delete(admin: &mut Admin, names: Vec<String>) -> Result<(), String> {
     for result in response.responses {
         let name = result.name.unwrap_or_default();
         match accept(&format!("cannot delete `{name}`"), result.error_code, result.error_message.as_deref()) {
-            Ok(()) => println!("deleted {name}"),
+            Ok(()) => outln!("deleted {name}"),
             Err(why) => refused.push(why),
         }
     }
@@ -220,26 +253,12 @@ async fn delete(admin: &mut Admin, names: Vec<String>) -> Result<(), String> {
 }
 
 async fn configure(admin: &mut Admin, name: String, set: &[String], unset: Vec<String>) -> Result<(), String> {
-    const SET: i8 = 0;
-    const DELETE: i8 = 1;
     if set.is_empty() && unset.is_empty() {
         return Err(format!(
             "nothing to change; use `--set KEY=VALUE` or `--unset KEY` (`klamm topic describe {name} --all` lists the keys)"
         ));
     }
-    let mut configs = Vec::new();
-    for text in set {
-        let (name, value) = pair(text)?;
-        configs.push(AlterableConfig { name, config_operation: SET, value: Some(value) });
-    }
-    configs.extend(unset.into_iter().map(|name| AlterableConfig { name, config_operation: DELETE, value: None }));
-    let resource = AlterConfigsResource { resource_type: TOPIC, resource_name: name, configs };
-    let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-    let response = admin.ask(Request::IncrementalAlterConfigs(request), 1).await?;
-    let Response::IncrementalAlterConfigs(response) = response else { return Err(unexpected(&response)) };
-    for result in response.responses {
-        accept(&format!("cannot configure `{}`", result.resource_name), result.error_code, result.error_message.as_deref())?;
-        println!("configured {}", result.resource_name);
-    }
+    configs::alter(admin, None, TOPIC, std::slice::from_ref(&name), &configs::changes(set, &unset)?).await?;
+    outln!("configured {name}");
     Ok(())
 }

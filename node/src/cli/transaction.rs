@@ -3,7 +3,8 @@
 mod partition;
 
 use super::Failure;
-use super::ask::{Bootstrap, accept, printable, refusal, run, table};
+use super::ask::{Bootstrap, accept, refusal, run};
+use super::output::{Output, Table, columns, outln, printable};
 use super::produce::seed;
 use super::time;
 use clap::{Args, Subcommand};
@@ -45,18 +46,24 @@ enum Action {
         /// Show only these states, such as Ongoing (comma-separated)
         #[arg(long, value_name = "STATE", value_delimiter = ',')]
         state: Vec<String>,
+        #[command(flatten)]
+        output: Output,
     },
     /// Show the state and partitions of a transactional id
     Describe {
         /// Transactional id
         #[arg(value_parser = super::ask::transactional_id)]
         id: String,
+        #[command(flatten)]
+        output: Output,
     },
     /// Show a partition's producers and their open transactions
     Producers {
         /// Partition to inspect
         #[arg(value_name = "TOPIC:PARTITION", value_parser = partition::parse)]
         partition: TopicPartition,
+        #[command(flatten)]
+        output: Output,
     },
     /// Abort the open transaction of a transactional id, or a hanging transaction in one partition
     Abort {
@@ -80,9 +87,9 @@ impl Transaction {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
-                Action::List { state } => list(&mut admin, state).await,
-                Action::Describe { id } => describe(&mut admin, &id).await,
-                Action::Producers { partition } => partition::describe(&mut admin, &partition).await,
+                Action::List { state, output } => list(&mut admin, state, output).await,
+                Action::Describe { id, output } => describe(&mut admin, &id, output).await,
+                Action::Producers { partition, output } => partition::describe(&mut admin, &partition, output).await,
                 Action::Abort { id: Some(id), .. } => fence(&mut admin, &id).await,
                 Action::Abort { id: None, partition, start_offset, force } => {
                     let (partition, start) = partition.zip(start_offset).expect("the parser requires both without an id");
@@ -110,18 +117,13 @@ async fn find(admin: &mut Admin, request: ListTransactionsRequest) -> Result<Vec
     Ok(found)
 }
 
-async fn list(admin: &mut Admin, state_filters: Vec<String>) -> Result<(), String> {
-    let found = find(admin, ListTransactionsRequest { state_filters, ..Default::default() }).await?;
-    if found.is_empty() {
-        println!("no transactions found");
-        return Ok(());
-    }
-    let mut rows = vec![["TRANSACTIONAL ID", "STATE", "PRODUCER ID", "COORDINATOR"].map(str::to_owned).to_vec()];
-    rows.extend(found.into_iter().map(|(at, state)| {
-        vec![printable(&state.transactional_id), state.transaction_state, state.producer_id.0.to_string(), at.to_string()]
-    }));
-    rows[1..].sort();
-    table(&rows);
+async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> Result<(), String> {
+    let mut found = find(admin, ListTransactionsRequest { state_filters, ..Default::default() }).await?;
+    found.sort_by(|a, b| a.1.transactional_id.cmp(&b.1.transactional_id));
+    let rows = found
+        .into_iter()
+        .map(|(at, it)| [it.transactional_id.into(), it.transaction_state.into(), it.producer_id.0.into(), at.to_string().into()]);
+    output.list(&Table::new(["TRANSACTIONAL ID", "STATE", "PRODUCER ID", "COORDINATOR"], rows), "no transactions found");
     Ok(())
 }
 
@@ -140,10 +142,19 @@ fn partitions(state: &TransactionState) -> impl Iterator<Item = TopicPartition> 
     state.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| TopicPartition::new(topic.topic.as_str(), partition.0)))
 }
 
-async fn describe(admin: &mut Admin, id: &str) -> Result<(), String> {
+async fn describe(admin: &mut Admin, id: &str, output: Output) -> Result<(), String> {
     let at = admin.transaction_coordinator(id).await?;
     let state = state(admin, &at, id).await?;
     let parts = partitions(&state).map(|part| format!("{}:{}", part.topic, part.partition)).collect::<Vec<_>>();
+    if output.json {
+        let started = Some(state.transaction_start_time_ms.0).filter(|ms| *ms >= 0);
+        let object = serde_json::json!({
+            "transactional_id": id, "state": state.transaction_state, "coordinator": at.to_string(), "producer_id": state.producer_id.0,
+            "producer_epoch": state.producer_epoch.0, "timeout_ms": state.transaction_timeout_ms, "started_ms": started, "partitions": parts,
+        });
+        outln!("{object}");
+        return Ok(());
+    }
     let rows = [
         ("transactional id", printable(id)),
         ("state", state.transaction_state),
@@ -154,7 +165,7 @@ async fn describe(admin: &mut Admin, id: &str) -> Result<(), String> {
         ("started", time::format(state.transaction_start_time_ms)),
         ("partitions", if parts.is_empty() { "-".to_owned() } else { parts.join(" ") }),
     ];
-    table(&rows.map(|(name, value)| vec![name.to_owned(), value]));
+    columns(&rows.map(|(name, value)| vec![name.to_owned(), value]));
     Ok(())
 }
 
@@ -177,6 +188,6 @@ async fn fence(admin: &mut Admin, id: &str) -> Result<(), String> {
         "PrepareAbort" | "PrepareEpochFence" => "its transaction is aborted",
         _ => "it had no open transaction",
     };
-    println!("fenced the producer of `{name}`; {outcome}");
+    outln!("fenced the producer of `{name}`; {outcome}");
     Ok(())
 }

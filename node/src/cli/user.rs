@@ -1,7 +1,8 @@
 //! `klamm user`: manage SCRAM users.
 
 use super::Failure;
-use super::ask::{Bootstrap, accept, ask_any, printable, run, table};
+use super::ask::{Bootstrap, accept, ask_any, run};
+use super::output::{Output, Table, outln, printable};
 use super::scram::{self, ITERATIONS_DEFAULT};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -51,7 +52,10 @@ enum Action {
         iterations: i32,
     },
     /// List users and their mechanisms
-    List,
+    List {
+        #[command(flatten)]
+        output: Output,
+    },
     /// Delete a user's passwords; its ACLs and quotas remain
     Delete {
         /// User name
@@ -69,7 +73,7 @@ impl User {
         run(async move {
             match self.action {
                 Action::Set { name, mechanism, iterations } => set(&mut admin, &name, mechanism, iterations).await,
-                Action::List => list(&mut admin).await,
+                Action::List { output } => list(&mut admin, output).await,
                 Action::Delete { name, mechanism } => delete(&mut admin, &name, mechanism).await,
             }
         })
@@ -105,7 +109,7 @@ async fn set(admin: &mut Admin, name: &str, only: Option<Scram>, iterations: i32
         let salted_password = Bytes::copy_from_slice(scram.salt_password(&password, &salt, iterations).expose());
         let upsertion = ScramCredentialUpsertion { name: name.to_owned(), mechanism: scram.code(), iterations, salt, salted_password };
         alter(admin, name, AlterUserScramCredentialsRequest { upsertions: vec![upsertion], deletions: Vec::new() }).await?;
-        println!("set the {} password of {}", scram.name(), printable(name));
+        outln!("set the {} password of {}", scram.name(), printable(name));
     }
     Ok(())
 }
@@ -122,7 +126,7 @@ async fn delete(admin: &mut Admin, name: &str, only: Option<Scram>) -> Result<()
     for (_, scram, _) in found {
         let deletion = ScramCredentialDeletion { name: name.to_owned(), mechanism: scram.code() };
         alter(admin, name, AlterUserScramCredentialsRequest { deletions: vec![deletion], upsertions: Vec::new() }).await?;
-        println!("deleted the {} password of {}", scram.name(), printable(name));
+        outln!("deleted the {} password of {}", scram.name(), printable(name));
     }
     Ok(())
 }
@@ -151,13 +155,9 @@ async fn describe(admin: &mut Admin, name: Option<&str>) -> Result<Vec<(String, 
     Ok(found)
 }
 
-async fn list(admin: &mut Admin) -> Result<(), String> {
-    let found = describe(admin, None).await?;
-    if found.is_empty() {
-        println!("no SCRAM users yet; create one with `klamm user set NAME`");
-        return Ok(());
-    }
-    let rows = found.iter().map(|(name, scram, iterations)| vec![printable(name), scram.name().to_owned(), iterations.to_string()]);
-    table(&[["USER", "MECHANISM", "ITERATIONS"].map(str::to_owned).to_vec()].into_iter().chain(rows).collect::<Vec<_>>());
+async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
+    let rows =
+        describe(admin, None).await?.into_iter().map(|(name, scram, iterations)| [name.into(), scram.name().into(), iterations.into()]);
+    output.list(&Table::new(["USER", "MECHANISM", "ITERATIONS"], rows), "no SCRAM users yet; create one with `klamm user set NAME`");
     Ok(())
 }

@@ -36,6 +36,7 @@ pub struct Admin {
     bootstrap: Vec<Address>,
     connector: Connector,
     lines: BTreeMap<Address, Line>,
+    connect_timeout: Duration,
     patience: Duration,
 }
 
@@ -55,13 +56,19 @@ impl Admin {
     /// Asks whichever of `bootstrap` answers.
     #[must_use]
     pub fn new(bootstrap: Vec<Address>) -> Self {
-        Self { bootstrap, connector: Connector::default(), lines: BTreeMap::new(), patience: ANSWER_MAX }
+        Self { bootstrap, connector: Connector::default(), lines: BTreeMap::new(), connect_timeout: Duration::MAX, patience: ANSWER_MAX }
     }
 
     /// Connects with TLS or SASL.
     #[must_use]
     pub fn with_connector(self, connector: Connector) -> Self {
         Self { connector, lines: BTreeMap::new(), ..self }
+    }
+
+    /// Gives up on a broker that has not accepted a TCP connection within this time.
+    #[must_use]
+    pub fn with_connect_timeout(self, connect_timeout: Duration) -> Self {
+        Self { connect_timeout, ..self }
     }
 
     /// The brokers that it asks first.
@@ -141,7 +148,8 @@ impl Admin {
     /// The connection to a broker, which is opened if necessary.
     async fn line(&mut self, address: &Address) -> Result<&Line, String> {
         if !self.lines.contains_key(address) {
-            let opened = tokio::time::timeout(self.patience, Line::open(address, &self.connector, self.patience)).await;
+            let opened =
+                tokio::time::timeout(self.patience, Line::open(address, &self.connector, self.connect_timeout, self.patience)).await;
             let line = opened.unwrap_or_else(|_| Err(no_answer(self.patience))).map_err(|why| format!("{address}: {why}"))?;
             self.lines.insert(address.clone(), line);
         }
@@ -212,9 +220,11 @@ pub fn unexpected_extension(response: &ExtensionResponse) -> String {
 }
 
 impl Line {
-    async fn open(address: &Address, connector: &Connector, patience: Duration) -> Result<Self, String> {
+    async fn open(address: &Address, connector: &Connector, connect_timeout: Duration, patience: Duration) -> Result<Self, String> {
         let resolved = net::resolve(&address.to_string()).await.map_err(|e| e.to_string())?;
-        let halves = net::connect_any(&resolved).await.map_err(|e| format!("{e}; is a broker running there?"))?;
+        let connected = tokio::time::timeout(connect_timeout.min(patience), net::connect_any(&resolved)).await;
+        let halves =
+            connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|e| format!("{e}; is a broker running there?"))?;
         let (reader, writer) = connector.secure(&address.host, halves).await.map_err(|e| e.to_string())?;
         Self { reader: Some(reader), writer, session: connector.session(), next: 0, versions: BTreeMap::new(), patience }.introduce().await
     }

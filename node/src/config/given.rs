@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+/// These configure the client commands, which may share an environment with a node.
+const CLIENT_VARIABLES: [&str; 2] = ["KLAMM_BOOTSTRAP", "KLAMM_COMMAND_CONFIG"];
+
 /// Where a value comes from, for messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
@@ -77,13 +80,23 @@ impl Given {
 
     /// Puts `KLAMM_…` variables over what is there: `KLAMM_LOG_DIRS` is `log.dirs`. Returns those that name no key, of which `known` decides.
     pub fn environment(&mut self, variables: impl IntoIterator<Item = (String, String)>, known: impl Fn(&str) -> bool) -> Vec<String> {
+        self.environment_with_prefix("KLAMM_", variables, known)
+    }
+
+    /// The same for the variables with another prefix.
+    pub fn environment_with_prefix(
+        &mut self,
+        prefix: &str,
+        variables: impl IntoIterator<Item = (String, String)>,
+        known: impl Fn(&str) -> bool,
+    ) -> Vec<String> {
         let mut unknown = Vec::new();
         for (name, value) in variables {
-            let Some(rest) = name.strip_prefix("KLAMM_") else { continue };
+            let Some(rest) = name.strip_prefix(prefix) else { continue };
             let key = key_of_variable(rest);
             if known(&key) {
                 self.put(key, value.trim().to_owned(), Origin::Environment(name));
-            } else {
+            } else if !CLIENT_VARIABLES.contains(&name.as_str()) {
                 unknown.push(name);
             }
         }

@@ -1,7 +1,10 @@
 //! The node's integration tests, in one binary.
 
 mod clients;
+mod cluster_commands;
+mod commands;
 mod compat;
+mod container;
 mod dirs;
 mod disk;
 mod docs;

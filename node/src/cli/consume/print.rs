@@ -49,7 +49,7 @@ fn parts(pattern: &str) -> Vec<Part> {
             ('%', Some('o')) => Part::Offset,
             ('%', Some('T')) => Part::Time,
             ('%', Some('k')) => Part::Key,
-            ('%', Some('v')) => Part::Value,
+            ('%', Some('v' | 's')) => Part::Value,
             ('\\', Some(escaped @ ('n' | 't' | '\\'))) => {
                 text.push(match escaped {
                     'n' => '\n',
@@ -104,7 +104,13 @@ impl Printer {
     }
 }
 
+/// The error if the output is piped to a program that has ended.
+pub(super) const PIPE_CLOSED: &str = "standard output is closed";
+
 fn failed(error: io::Error) -> String {
+    if error.kind() == io::ErrorKind::BrokenPipe {
+        return PIPE_CLOSED.to_owned();
+    }
     format!("cannot write to standard output: {error}")
 }
 
@@ -116,13 +122,7 @@ fn write(out: &mut impl Write, shape: &Shape, part: &TopicPartition, record: &Re
             out.write_all(value.unwrap_or_default())?;
             out.write_all(b"\n")
         }
-        Shape::Json => {
-            let object = serde_json::json!({
-                "topic": &*part.topic, "partition": part.partition.0, "offset": record.offset.0, "timestamp": record.timestamp.0,
-                "key": key.map(String::from_utf8_lossy), "value": value.map(String::from_utf8_lossy),
-            });
-            writeln!(out, "{object}")
-        }
+        Shape::Json => writeln!(out, "{}", crate::cli::record_json::write(part, record)),
         Shape::Pattern(parts) => parts.iter().try_for_each(|piece| match piece {
             Part::Text(text) => out.write_all(text.as_bytes()),
             Part::Topic => out.write_all(part.topic.as_bytes()),
@@ -157,6 +157,7 @@ mod tests {
         check("json", "{\"key\":\"k\",\"offset\":7,\"partition\":3,\"timestamp\":1000,\"topic\":\"words\",\"value\":\"a \\\"b\\\"\"}\n");
         check("%t[%p]@%o %T %k=%v", "words[3]@7 1000 k=a \"b\"\n");
         check("%k\\t%v\\n", "k\ta \"b\"\n");
+        check("%s", "a \"b\"\n");
         check("100%", "100%\n");
     }
 }

@@ -1,7 +1,8 @@
 //! `klamm produce --transactional-id`: writes all of the input in one transaction.
 
 use super::{Produce, Sender, Tally, seed, words};
-use crate::cli::ask::{printable, refusal};
+use crate::cli::ask::refusal;
+use crate::cli::output::printable;
 use crate::cli::signals::StopSignals;
 use klamm::client::Client;
 use klamm::client::admin::Admin;
@@ -36,7 +37,7 @@ impl Sender for TransactionalProducer {
 
 impl Produce {
     pub(super) async fn produce_in_transaction(self, mut admin: Admin, config: Config) -> Result<(), String> {
-        crate::cli::ask::check_login(&mut admin).await?;
+        crate::cli::ask::check_connection(&mut admin).await?;
         let id = printable(&config.transactional_id);
         let mut client =
             Client::with_connector(TransactionalProducer::new(config, seed()), Clock::new(), "klamm-produce", admin.connector().clone());
@@ -50,7 +51,7 @@ impl Produce {
         }
         let (mut signals, mut tally) = (StopSignals::listen()?, Tally::default());
         let feed = async {
-            self.feed(&mut client, &mut tally).await?;
+            self.feed(&mut admin, &mut client, &mut tally).await?;
             tokio::time::sleep(SIGNAL_WAIT).await;
             tally.first_failure.clone().map_or(Ok(()), Err)
         };

@@ -1,6 +1,7 @@
 //! The transactions of one partition, through its leader (KIP-664).
 
-use crate::cli::ask::{accept, leader, printable, table};
+use crate::cli::ask::{accept, leader};
+use crate::cli::output::{Output, Table, outln, printable};
 use crate::cli::time;
 use klamm::client::admin::{Admin, unexpected_extension};
 use klamm_core::client::TopicPartition;
@@ -31,24 +32,15 @@ async fn producers(admin: &mut Admin, part: &TopicPartition) -> Result<(Address,
     Ok((at, producers))
 }
 
-pub(super) async fn describe(admin: &mut Admin, part: &TopicPartition) -> Result<(), String> {
+pub(super) async fn describe(admin: &mut Admin, part: &TopicPartition, output: Output) -> Result<(), String> {
     let (_, producers) = producers(admin, part).await?;
-    if producers.is_empty() {
-        println!("{part} has no idempotent or transactional producers");
-        return Ok(());
-    }
-    let or_dash = |number: i64| if number < 0 { "-".to_owned() } else { number.to_string() };
-    let mut rows = vec![["PRODUCER ID", "EPOCH", "LAST SEQUENCE", "LAST WRITE", "TRANSACTION START OFFSET"].map(str::to_owned).to_vec()];
-    rows.extend(producers.iter().map(|producer| {
-        vec![
-            producer.producer_id.0.to_string(),
-            producer.producer_epoch.to_string(),
-            or_dash(producer.last_sequence.0.into()),
-            time::format(producer.last_timestamp),
-            or_dash(producer.current_txn_start_offset.0),
-        ]
-    }));
-    table(&rows);
+    let known = |number: i64| Some(number).filter(|number| *number >= 0).into();
+    let rows = producers.iter().map(|it| {
+        let (sequence, start) = (known(it.last_sequence.0.into()), known(it.current_txn_start_offset.0));
+        [it.producer_id.0.into(), it.producer_epoch.into(), sequence, time::format(it.last_timestamp).into(), start]
+    });
+    let table = Table::new(["PRODUCER ID", "EPOCH", "LAST SEQUENCE", "LAST WRITE", "TRANSACTION START OFFSET"], rows);
+    output.list(&table, &format!("{part} has no idempotent or transactional producers"));
     Ok(())
 }
 
@@ -80,7 +72,7 @@ pub(super) async fn abort(admin: &mut Admin, part: &TopicPartition, start: Offse
     for answer in response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions) {
         accept(&format!("{part}: cannot write the abort marker"), answer.error_code, None)?;
     }
-    println!("{part}: aborted the transaction of producer {} at offset {start}", producer.producer_id.0);
+    outln!("{part}: aborted the transaction of producer {} at offset {start}", producer.producer_id.0);
     Ok(())
 }
 

@@ -1,0 +1,16 @@
+# From the repository's root: docker build -f node/deploy/Dockerfile -t klamm .
+FROM rust:1.95-bookworm AS build
+WORKDIR /src
+COPY . .
+RUN cargo build --release --locked --bin klamm
+
+FROM debian:bookworm-slim
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/* \
+    && useradd --uid 1000 --user-group klamm \
+    && install -d -o klamm -g root -m 775 /var/lib/kafka/data
+COPY --from=build /src/target/release/klamm /usr/local/bin/klamm
+# Numeric, so that Kubernetes can verify that it is not root.
+USER 1000
+VOLUME /var/lib/kafka/data
+EXPOSE 9092
+CMD ["klamm", "container"]

@@ -1,0 +1,145 @@
+//! `klamm cluster`: describe, health, config, rebalance, decommission.
+
+mod plan;
+mod reassign;
+mod state;
+
+use super::Failure;
+use super::ask::{Bootstrap, address, run};
+use super::configs::{self, BROKER};
+use super::output::{Output, Table, outln};
+use clap::{Args, Subcommand};
+use klamm::client::admin::Admin;
+use klamm_core::id::BrokerId;
+use serde_json::json;
+use std::time::Duration;
+
+/// Show the cluster's state, configure brokers, and move replicas
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  klamm cluster describe
+  klamm cluster health --wait 600                       wait until all replicas are in sync
+  klamm cluster config --set log.retention.ms=86400000  for all brokers
+  klamm cluster config --broker 2 --all
+  klamm cluster rebalance --dry-run
+  klamm cluster rebalance --throttle 50000000
+  klamm cluster rebalance --topic orders --replicas 3
+  klamm cluster decommission 4")]
+pub(super) struct Cluster {
+    #[command(flatten)]
+    bootstrap: Bootstrap,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Show the brokers, the controller quorum, and the partitions that are not in sync
+    Describe {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Exit with status 0 only if all replicas and voters are in sync
+    Health {
+        /// Wait up to this long for that
+        #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+        wait: u32,
+    },
+    /// Show or change dynamic broker configs
+    Config(Config),
+    /// Spread replicas and leaders evenly over the brokers and their racks
+    Rebalance {
+        /// Only this topic; may be repeated
+        #[arg(long, value_name = "NAME", value_parser = super::ask::name)]
+        topic: Vec<String>,
+        /// Raise the replication factor to this, where it is lower
+        #[arg(short = 'R', long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+        replicas: Option<u16>,
+        #[command(flatten)]
+        options: reassign::Options,
+    },
+    /// Move all replicas off a broker, and unregister it if it has stopped
+    Decommission {
+        /// Broker id
+        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+        id: i32,
+        #[command(flatten)]
+        options: reassign::Options,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Config {
+    /// One broker [default: the defaults of all brokers]
+    #[arg(long, value_name = "ID")]
+    broker: Option<i32>,
+    /// Set a config; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", conflicts_with_all = ["all", "json"])]
+    set: Vec<String>,
+    /// Remove a config; may be repeated
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["all", "json"])]
+    unset: Vec<String>,
+    /// Also show the broker's static configs and defaults
+    #[arg(long, requires = "broker")]
+    all: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl Cluster {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let mut admin = self.bootstrap.admin()?;
+        run(async move {
+            match self.action {
+                Action::Describe { output } => state::State::read(&mut admin).await.map(|state| state.print(output)),
+                Action::Health { wait } => health(&mut admin, Duration::from_secs(wait.into())).await,
+                Action::Config(config) => config.run(&mut admin).await,
+                Action::Rebalance { topic, replicas, options } => options.rebalance(&mut admin, &topic, replicas.map(usize::from)).await,
+                Action::Decommission { id, options } => options.decommission(&mut admin, BrokerId(id)).await,
+            }
+        })
+    }
+}
+
+async fn health(admin: &mut Admin, wait: Duration) -> Result<(), String> {
+    let deadline = tokio::time::Instant::now() + wait;
+    while let Err(why) = state::State::read(admin).await.and_then(|state| state.check()) {
+        if tokio::time::Instant::now() >= deadline {
+            return Err(why);
+        }
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+    outln!("all replicas and voters are in sync");
+    Ok(())
+}
+
+impl Config {
+    async fn run(self, admin: &mut Admin) -> Result<(), String> {
+        let brokers = admin.metadata(Some(&[])).await?.brokers;
+        let find =
+            |id| brokers.iter().find(|it| it.node_id.0 == id).map(address).ok_or(format!("broker {id} is offline or does not exist"));
+        let (at, name) = (self.broker.map(find).transpose()?, self.broker.map(|id| id.to_string()).unwrap_or_default());
+        let changes = configs::changes(&self.set, &self.unset)?;
+        if !changes.is_empty() {
+            configs::alter(admin, at.as_ref(), BROKER, std::slice::from_ref(&name), &changes).await?;
+            outln!("configured {}", configs::resource_name(BROKER, &name));
+            return Ok(());
+        }
+        let mut found = configs::describe(admin, at.as_ref(), BROKER, &name).await?;
+        found.sort_by(|a, b| a.name.cmp(&b.name));
+        let rows = found.iter().filter_map(|config| {
+            // `ConfigSource`
+            let source = match config.config_source {
+                2 => "this broker",
+                3 => "all brokers",
+                4 if self.all => "static",
+                _ if self.all => "default",
+                _ => return None,
+            };
+            Some([json!(config.name), json!(source), json!(config.value)])
+        });
+        self.output.list(&Table::new(["KEY", "SOURCE", "VALUE"], rows), "no dynamic configs; `--broker ID --all` shows the others");
+        Ok(())
+    }
+}

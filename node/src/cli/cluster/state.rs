@@ -1,0 +1,128 @@
+//! The brokers, the controller quorum and the replicas of a cluster, and whether they are in sync.
+
+use crate::cli::ask::{accept, address};
+use crate::cli::output::{Output, Table, ids, outln};
+use klamm::client::admin::{Admin, unexpected};
+use klamm_core::id::{BrokerId, PartitionIndex};
+use klamm_core::partition::OFFSETS_TOPIC;
+use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, ReplicaState, TopicData};
+use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
+use klamm_core::wire::{Request, Response};
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// A voter is behind if it has not had the whole metadata log for this long.
+const VOTER_LAG_MAX_MS: i64 = 5_000;
+
+#[derive(Debug)]
+pub(super) struct State {
+    metadata: MetadataResponse,
+    quorum: PartitionResult,
+}
+
+pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String> {
+    let topic =
+        TopicData { topic_name: "__cluster_metadata".to_owned(), partitions: vec![PartitionData { partition_index: PartitionIndex(0) }] };
+    let response = admin.ask(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2).await?;
+    let Response::DescribeQuorum(response) = response else { return Err(unexpected(&response)) };
+    accept("cannot describe the quorum", response.error_code, response.error_message.as_deref())?;
+    let quorum = response.topics.into_iter().flat_map(|topic| topic.partitions).next().ok_or("the broker did not describe the quorum")?;
+    accept("cannot describe the quorum", quorum.error_code, quorum.error_message.as_deref())?;
+    Ok(quorum)
+}
+
+/// Each partition with the name of its topic.
+pub(super) fn partitions(metadata: &MetadataResponse) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> {
+    metadata.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it)))
+}
+
+impl State {
+    pub(super) async fn read(admin: &mut Admin) -> Result<Self, String> {
+        Ok(Self { metadata: admin.metadata(None).await?, quorum: quorum(admin).await? })
+    }
+
+    /// An error says what is not in sync.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let partitions = self.out_of_sync().count();
+        let voters = self.quorum.current_voters.iter().filter(|voter| self.is_behind(voter)).count();
+        if partitions + voters == 0 {
+            return Ok(());
+        }
+        Err(format!("{partitions} partition(s) and {voters} voter(s) are not in sync; `klamm cluster describe` lists them"))
+    }
+
+    pub(super) fn print(&self, output: Output) {
+        let rows = self.out_of_sync().map(|(topic, it)| {
+            let leader = Some(it.leader_id.0).filter(|id| *id >= 0);
+            [json!(topic), json!(it.partition_index.0), json!(leader), ids(&it.replica_nodes), ids(&it.isr_nodes)]
+        });
+        let out_of_sync = Table::new(["TOPIC", "PARTITION", "LEADER", "REPLICAS", "ISR"], rows);
+        let (id, brokers, quorum) = (&self.metadata.cluster_id, self.brokers(), self.quorum());
+        if output.json {
+            let (brokers, quorum, out_of_sync) = (brokers.to_json(), quorum.to_json(), out_of_sync.to_json());
+            outln!("{}", json!({ "cluster_id": id, "brokers": brokers, "quorum": quorum, "out_of_sync": out_of_sync }));
+        } else {
+            outln!("cluster {}\n", id.as_deref().unwrap_or("-").escape_debug());
+            brokers.print();
+            outln!("");
+            quorum.print();
+            outln!("\n{}", if out_of_sync.is_empty() { "all replicas are in sync" } else { "partitions that are not in sync:" });
+            if !out_of_sync.is_empty() {
+                out_of_sync.print();
+            }
+        }
+        if self.metadata.brokers.len() > 1
+            && partitions(&self.metadata).any(|(topic, it)| topic == OFFSETS_TOPIC && it.replica_nodes.len() == 1)
+        {
+            eprintln!("klamm: warning: `{OFFSETS_TOPIC}` has only one replica; `klamm cluster rebalance` adds more");
+        }
+    }
+
+    fn out_of_sync(&self) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> {
+        partitions(&self.metadata).filter(|(_, it)| it.leader_id.0 < 0 || it.isr_nodes.len() < it.replica_nodes.len())
+    }
+
+    /// Both times are from the leader's clock.
+    fn is_behind(&self, replica: &ReplicaState) -> bool {
+        let now = self.quorum.current_voters.iter().map(|voter| voter.last_caught_up_timestamp.0).max().unwrap_or(0);
+        replica.last_caught_up_timestamp.0 < now.saturating_sub(VOTER_LAG_MAX_MS)
+    }
+
+    /// An offline broker is listed, without an address, if it has replicas.
+    fn brokers(&self) -> Table {
+        let mut counts: BTreeMap<BrokerId, (usize, usize)> = self.metadata.brokers.iter().map(|it| (it.node_id, (0, 0))).collect();
+        for (_, partition) in partitions(&self.metadata) {
+            for id in &partition.replica_nodes {
+                let (replicas, leaders) = counts.entry(*id).or_default();
+                *replicas += 1;
+                *leaders += usize::from(*id == partition.leader_id);
+            }
+        }
+        let rows = counts.into_iter().map(|(id, (replicas, leaders))| {
+            let online = self.metadata.brokers.iter().find(|it| it.node_id == id);
+            let (at, rack) = (online.map(|it| address(it).to_string()), online.and_then(|it| it.rack.as_ref()));
+            [
+                json!(id.0),
+                json!(if online.is_some() { "online" } else { "offline" }),
+                json!(at),
+                json!(rack),
+                json!(replicas),
+                json!(leaders),
+            ]
+        });
+        Table::new(["BROKER", "STATE", "ADDRESS", "RACK", "REPLICAS", "LEADERS"], rows)
+    }
+
+    fn quorum(&self) -> Table {
+        let rows = self.quorum.current_voters.iter().map(|voter| {
+            let state = match (voter.replica_id == self.quorum.leader_id, self.is_behind(voter)) {
+                (true, _) => "leader",
+                (false, true) => "behind",
+                (false, false) => "follower",
+            };
+            let lag = self.quorum.high_watermark.0.saturating_sub(voter.log_end_offset.0.max(0)).max(0);
+            [json!(voter.replica_id.0), json!(state), json!(lag), json!(voter.replica_directory_id.to_string())]
+        });
+        Table::new(["VOTER", "STATE", "LAG", "DIRECTORY"], rows)
+    }
+}

@@ -1,0 +1,108 @@
+//! A record as one line of JSON, as `klamm consume` prints it and `klamm produce` reads it.
+//!
+//! Bytes are a string, or null if absent. Those that are not UTF-8 also have a field `NAME_base64`, which is exact.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use klamm_core::client::TopicPartition;
+use klamm_core::time::Timestamp;
+use klamm_core::wire::record::{Header, Payload, Record};
+use serde_json::{Map, Value, json};
+
+pub(super) fn write(part: &TopicPartition, record: &Record) -> Value {
+    let Payload { key, value, headers } = &record.payload;
+    let mut object =
+        json!({ "topic": &*part.topic, "partition": part.partition.0, "offset": record.offset.0, "timestamp": record.timestamp.0 });
+    put(&mut object, key.as_ref(), value.as_ref());
+    let header = |header: &Header| {
+        let mut object = json!({});
+        put(&mut object, Some(&header.name), header.value.as_ref());
+        object
+    };
+    if !headers.is_empty() {
+        object["headers"] = headers.iter().map(header).collect();
+    }
+    object
+}
+
+fn put(object: &mut Value, key: Option<&Bytes>, value: Option<&Bytes>) {
+    for (name, bytes) in [("key", key), ("value", value)] {
+        object[name] = bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned()).into();
+        if let Some(bytes) = bytes.filter(|bytes| std::str::from_utf8(bytes).is_err()) {
+            object[format!("{name}_base64")] = STANDARD.encode(bytes).into();
+        }
+    }
+}
+
+/// Ignores `topic`, `partition` and `offset`. Any other unknown field is an error, because its data would be lost.
+pub(super) fn read(line: &[u8]) -> Result<(Payload, Option<Timestamp>), String> {
+    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+    let expected = |error: serde_json::Error| format!("expected one JSON object in UTF-8 (column {})", error.column());
+    let mut object: Map<String, Value> = serde_json::from_slice(line).map_err(expected)?;
+    object.retain(|name, _| !["topic", "partition", "offset"].contains(&name.as_str()));
+    let timestamp = object.remove("timestamp").filter(|it| !it.is_null());
+    let timestamp =
+        timestamp.map(|it| it.as_i64().filter(|ms| *ms >= -1).ok_or("`timestamp` must be milliseconds since 1970")).transpose()?;
+    let headers: Option<Vec<Map<String, Value>>> = serde_json::from_value(object.remove("headers").unwrap_or_default())
+        .map_err(|_| r#"`headers` must be a list such as [{"key": "a", "value": "b"}]"#)?;
+    let header = |object| {
+        let (name, value) = take(object).map_err(|why| format!("in a header, {why}"))?;
+        Ok::<_, String>(Header { name: name.ok_or("a header needs a `key`")?, value })
+    };
+    let headers = headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?;
+    let (key, value) = take(object)?;
+    Ok((Payload { key, value, headers }, timestamp.filter(|ms| *ms >= 0).map(Timestamp)))
+}
+
+/// The key and the value of an object that has nothing else.
+fn take(mut object: Map<String, Value>) -> Result<(Option<Bytes>, Option<Bytes>), String> {
+    let has_value = object.contains_key("value") || object.contains_key("value_base64");
+    let mut bytes = |name: &str| match (object.remove(&format!("{name}_base64")), object.remove(name)) {
+        (Some(exact), _) => {
+            let decoded = exact.as_str().and_then(|text| STANDARD.decode(text).ok());
+            decoded.map(|bytes| Some(Bytes::from(bytes))).ok_or(format!("`{name}_base64` is not Base64"))
+        }
+        (None, None | Some(Value::Null)) => Ok(None),
+        (None, Some(Value::String(text))) => Ok(Some(text.into())),
+        (None, Some(_)) => Err(format!("`{name}` must be a string or null")),
+    };
+    let pair = (bytes("key")?, bytes("value")?);
+    match object.keys().next() {
+        Some(name) => Err(format!("the field {name:?} is unknown")),
+        None if !has_value => Err("`value` is missing; use null for a tombstone".to_owned()),
+        None => Ok(pair),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_core::id::Offset;
+
+    #[test]
+    fn every_kind_of_bytes_survives() {
+        let kinds = [None, Some(&b""[..]), Some("é\n\0".as_bytes()), Some(b"\xff\xfe")].map(|bytes| bytes.map(Bytes::from_static));
+        for bytes in &kinds {
+            let headers = kinds.iter().map(|value| Header { name: bytes.clone().unwrap_or_default(), value: value.clone() }).collect();
+            let payload = Payload { key: bytes.clone(), value: bytes.clone(), headers };
+            let record = Record { offset: Offset(1), timestamp: Timestamp(5), payload: payload.clone() };
+            assert_eq!(read(write(&TopicPartition::new("t", 0), &record).to_string().as_bytes()), Ok((payload, Some(Timestamp(5)))));
+        }
+    }
+
+    #[test]
+    fn a_line_that_would_lose_data_is_rejected() {
+        for (line, cause) in [
+            (r#"{"key": "k"}"#, "`value` is missing"),
+            (r#"{"kye": "k", "value": "v"}"#, "\"kye\" is unknown"),
+            (r#"{"value": {"a": 1}}"#, "must be a string"),
+            (r#"{"value_base64": "!"}"#, "not Base64"),
+            (r#"{"value": "v", "timestamp": "today"}"#, "milliseconds"),
+            (r#"{"value": "v", "headers": {"a": "b"}}"#, "must be a list"),
+            ("words", "one JSON object"),
+        ] {
+            assert!(read(line.as_bytes()).is_err_and(|why| why.contains(cause)), "{line}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! A cluster grows from one node to four and shrinks again, with klamm's commands alone.
+
+use crate::commands::parse;
+use crate::process::{KLAMM, Process, Site};
+use crate::security::klamm;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use std::process::Command;
+
+/// Node 1 is the only controller. Nodes 3 and 4 share a rack.
+fn start(id: usize, controller_port: u16) -> (Site, Process, String) {
+    let (roles, listener) =
+        if id == 1 { ("broker,controller", format!(",CONTROLLER://127.0.0.1:{controller_port}")) } else { ("broker", String::new()) };
+    let properties = format!(
+        "node.id={id}\nprocess.roles={roles}\nlog.dirs=data\nbroker.rack=rack-{}\nlisteners=PLAINTEXT://127.0.0.1:0{listener}
+         controller.listener.names=CONTROLLER\ncontroller.quorum.voters=1@127.0.0.1:{controller_port}
+         offsets.topic.num.partitions=2\ngroup.initial.rebalance.delay.ms=0",
+        id.min(3)
+    );
+    let site = Site::new(&format!("growing-{id}"), properties);
+    site.run(site.command("format").args(["--cluster-id", "d5smHfTlRSeGUekGf7_DOg"])).expect("valid properties");
+    let mut node = site.serve();
+    let address = node.address();
+    node.line_after("this broker is unfenced");
+    (site, node, address)
+}
+
+#[test]
+fn replicas_are_rebalanced_and_a_broker_is_decommissioned() {
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let (site, _first, address) = start(1, port);
+    let run_with = |line: &str, input: &str| klamm(&site, &format!("{line} -b {address}"), input);
+    let run = |line: &str| run_with(line, "");
+    let replicas = || {
+        run("cluster health --wait 60").unwrap();
+        parse(run("cluster describe --json"))["brokers"].as_array().unwrap().iter().map(|it| it["replicas"].clone()).collect::<Value>()
+    };
+    let lines: Vec<String> = (0..2000).map(|number| format!("{number:04}:{:200}", "")).collect();
+    run("topic create t -P 8").unwrap();
+    run_with("produce t -k : --batch-size 2000", &lines.join("\n")).unwrap();
+    run("consume t -g g --from-beginning -n 10").unwrap();
+    assert!(run("cluster rebalance --replicas 3").unwrap_err().contains("add a broker first"));
+
+    let mut others: Vec<_> = (2..=4).map(|id| start(id, port)).collect();
+    while replicas().as_array().unwrap().len() < 4 {}
+    assert!(run("cluster describe").unwrap().contains("`__consumer_offsets` has only one replica"));
+    assert!(run("cluster rebalance --replicas 3 --dry-run").unwrap().contains("20 replica(s) to copy"));
+    assert_eq!(replicas(), json!([10, 0, 0, 0]));
+
+    let terminal = Site::new("growing-terminal", "");
+    let mut slow = terminal.spawn(Command::new(KLAMM).args(["cluster", "rebalance", "--replicas", "3", "--throttle", "1", "-b", &address]));
+    slow.line_after("if this is interrupted");
+    drop(slow);
+    assert!(run("cluster config --broker 1").unwrap().contains("leader.replication.throttled.rate"));
+    assert!(run("cluster rebalance --replicas 3 --throttle 100000000").unwrap().starts_with("0 partition(s) to change"));
+    assert!(run("cluster rebalance --dry-run").unwrap().starts_with("0 partition(s) to change, 0 replica(s) to copy, 0 already moving"));
+    assert_eq!(replicas(), json!([10, 10, 5, 5]));
+    assert!(!run("cluster config --broker 1").unwrap().contains("throttled"));
+    assert_eq!(parse(run("topic describe t --json"))[0]["configs"], json!({}));
+
+    assert!(run("cluster decommission 4").unwrap().contains("stop it"));
+    assert_eq!(replicas(), json!([10, 10, 10, 0]));
+    let (_site, mut last, _) = others.pop().unwrap();
+    last.signal(Signal::TERM);
+    assert!(last.wait().success());
+    assert!(run("cluster decommission 4").unwrap().contains("unregistered broker 4"));
+    assert!(run("cluster decommission 3").unwrap_err().contains("add a broker first"));
+
+    let mut read: Vec<String> = run("consume t --from-beginning -e -f %k:%v").unwrap().lines().map(str::to_owned).collect();
+    read.sort();
+    assert!(read == lines, "{} of {} records", read.len(), lines.len());
+    assert_eq!(run("consume t -g g --from-beginning -e").unwrap().lines().count(), lines.len() - 10);
+
+    others[1].1.signal(Signal::TERM);
+    others[1].1.wait();
+    assert!(run("cluster rebalance").unwrap_err().contains("broker 3 is offline"));
+    assert!(run("cluster health").unwrap_err().contains("10 partition(s)"));
+}

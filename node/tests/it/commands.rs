@@ -1,0 +1,105 @@
+//! The client commands against a running node: input and output formats, connection options and errors.
+
+use crate::process::{KLAMM, PLAIN, Process, Site};
+use crate::security::klamm;
+use serde_json::{Value, json};
+use std::process::{Command, Stdio};
+
+/// A node with the topic `t`, and its address.
+fn start(name: &str) -> (Site, Process, String) {
+    let site = Site::new(name, format!("{PLAIN}group.initial.rebalance.delay.ms=0\nauto.create.topics.enable=false\n"));
+    site.format().expect("valid properties");
+    let mut node = site.serve();
+    let address = node.address();
+    klamm(&site, &format!("-b {address} topic create t"), "").expect("a running node");
+    (site, node, address)
+}
+
+pub(crate) fn parse(output: Result<String, String>) -> Value {
+    serde_json::from_str(output.expect("the command succeeds").lines().next().expect("a line")).expect("JSON")
+}
+
+#[test]
+fn records_survive_a_json_round_trip() {
+    let (site, _node, address) = start("json-round-trip");
+    let run = |line: &str, input: &str| klamm(&site, &format!("{line} -b {address}"), input);
+    let records = [
+        json!({ "key": "k", "value": null, "timestamp": 1_700_000_000_000_i64, "headers": [{ "key": "h", "value": null }, { "key": "h", "value": "é\n" }] }),
+        json!({ "key": null, "value": "\u{fffd}", "value_base64": "/w==", "timestamp": 5 }),
+    ];
+    run("produce t -f json", &format!("\u{feff}{}\r\n\r\n{}", records[0], records[1])).unwrap();
+    run("topic create copy", "").unwrap();
+    run("produce copy -f json", &run("consume t --from-beginning -e -f json", "").unwrap()).unwrap();
+    let copied = run("consume copy --from-beginning -e -f json", "").unwrap();
+    let without_position = |line: &str| {
+        let mut record: Value = serde_json::from_str(line).unwrap();
+        record.as_object_mut().unwrap().retain(|name, _| !["topic", "partition", "offset"].contains(&name.as_str()));
+        record
+    };
+    assert_eq!(copied.lines().map(without_position).collect::<Vec<_>>(), records);
+
+    let error = run("produce t -f json", "{\"value\":\"a\"}\n{\"value\":\"b\"}\nnonsense\n").unwrap_err();
+    assert!(error.contains("line 3") && error.contains("2 record(s) before it"), "{error}");
+    run("produce t -k \\t", "key\tc\n").unwrap();
+    assert_eq!(run("consume t --from -2 -e -f %k=%s", "").unwrap(), "=b\nkey=c\n");
+}
+
+#[test]
+fn groups_records_and_broker_configs_are_managed() {
+    let (site, _node, address) = start("manage");
+    let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "a\nb\nc\n");
+    run("produce t").unwrap();
+    run("consume t -g a\nb --from-beginning -n 1").unwrap();
+    assert!(run("group list").unwrap().contains("a\\nb"));
+    assert_eq!(parse(run("group list --json"))[0]["group"], "a\nb");
+
+    assert!(run("topic trim t --before 4").unwrap_err().contains("nothing was deleted"));
+    run("topic trim t --before latest --dry-run").unwrap();
+    run("topic trim t:0 --before 2").unwrap();
+    assert_eq!(run("consume t --from-beginning -e").unwrap(), "c\n");
+    let group = parse(run("group describe a\nb --json"));
+    assert_eq!((&group["total_lag"], &group["deleted_unread"]), (&json!(1), &json!(1)));
+    run("group delete a\nb").unwrap();
+    assert!(run("group delete a\nb").unwrap_err().contains("GROUP_ID_NOT_FOUND"));
+    assert_eq!(parse(run("group list --json")), json!([]));
+
+    run("cluster config --set log.retention.ms=5000000").unwrap();
+    run("cluster config --broker 3 --set max.connections=500").unwrap();
+    let expected = json!([
+        { "key": "log.retention.ms", "source": "all brokers", "value": "5000000" },
+        { "key": "max.connections", "source": "this broker", "value": "500" },
+        { "key": "min.insync.replicas", "source": "all brokers", "value": "1" },
+    ]);
+    assert_eq!(parse(run("cluster config --broker 3 --json")), expected);
+    assert_eq!(
+        parse(run("topic describe t --json"))[0]["partitions"],
+        json!([{ "partition": 0, "leader": 3, "replicas": [3], "isr": [3] }])
+    );
+}
+
+#[test]
+fn what_is_missing_is_named() {
+    let (site, node, address) = start("missing");
+    let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "a\n").unwrap_err();
+    assert!(run("produce t -p 7").contains("`t` has no partition 7"));
+    assert!(run("produce absent").contains("cannot produce to `absent`"));
+    assert!(run("consume absent -g g -e").contains("cannot consume `absent`"));
+    drop(node);
+    assert!(run("produce t").contains("is a broker running there?"));
+}
+
+#[test]
+fn a_closed_pipe_ends_a_command_quietly_and_commits_nothing_unprinted() {
+    let (site, _node, address) = start("closed-pipe");
+    let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "a\nb\n");
+    run("produce t").unwrap();
+    for line in ["topic list", "consume t -g g --from-beginning"] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut command = Command::new(KLAMM);
+        let output = command.args(line.split(' ')).env("KLAMM_BOOTSTRAP", &address).stdout(writer).stderr(Stdio::piped()).output().unwrap();
+        assert!(output.status.success() && output.stderr.is_empty(), "{line}: {output:?}");
+    }
+    assert_eq!(parse(run("group describe g --json"))["members"], 0);
+    assert_eq!(run("consume t -g g --from-beginning -e").unwrap(), "a\nb\n");
+}
