@@ -35,6 +35,12 @@ pub(crate) fn build() -> PathBuf {
     for variable in ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", "CARGO_BUILD_RUSTFLAGS", "CARGO_BUILD_TARGET"] {
         cargo.env_remove(variable);
     }
+    // Build scripts watch these. If they differed from a shell's, this build and `cargo sim` would each redo the other's work.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR") {
+            cargo.env_remove(name);
+        }
+    }
     let status = cargo.current_dir(root()).args(words).status().expect("cargo starts");
     assert!(status.success(), "the simulator does not build");
     root().join(after("--target-dir")).join(after("--profile")).join(after("--bin"))
