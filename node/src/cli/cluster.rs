@@ -42,7 +42,7 @@ enum Action {
     },
     /// Exit with status 0 only if all replicas and voters are in sync
     Health {
-        /// Wait up to this long for that
+        /// Keep checking for this long
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         wait: u32,
     },
@@ -92,7 +92,7 @@ impl Cluster {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
-                Action::Describe { output } => state::State::read(&mut admin).await.map(|state| state.print(output)),
+                Action::Describe { output } => state::State::describe(&mut admin, output).await,
                 Action::Health { wait } => health(&mut admin, Duration::from_secs(wait.into())).await,
                 Action::Config(config) => config.run(&mut admin).await,
                 Action::Rebalance { topic, replicas, options } => options.rebalance(&mut admin, &topic, replicas.map(usize::from)).await,
@@ -122,6 +122,9 @@ impl Config {
         let (at, name) = (self.broker.map(find).transpose()?, self.broker.map(|id| id.to_string()).unwrap_or_default());
         let changes = configs::changes(&self.set, &self.unset)?;
         if !changes.is_empty() {
+            for change in changes.iter().filter(|change| !klamm::config::judge::is_known(&change.name)) {
+                eprintln!("klamm: warning: {:?} is not a known key, and may have no effect", change.name);
+            }
             configs::alter(admin, at.as_ref(), BROKER, std::slice::from_ref(&name), &changes).await?;
             outln!("configured {}", configs::resource_name(BROKER, &name));
             return Ok(());

@@ -112,14 +112,17 @@ async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
 }
 
 async fn delete(admin: &mut Admin, groups: &[String]) -> Result<(), String> {
+    let mut refused = Vec::new();
     for group in groups {
         let at = admin.coordinator(group).await?;
         let response = admin.ask_at(&at, Request::DeleteGroups(DeleteGroupsRequest { groups_names: vec![group.clone()] }), 2).await?;
         let Response::DeleteGroups(response) = response else { return Err(unexpected(&response)) };
-        response.results.iter().try_for_each(|result| accept(&format!("cannot delete `{group}`"), result.error_code, None))?;
-        outln!("deleted {}", printable(group));
+        match response.results.iter().try_for_each(|result| accept(&format!("cannot delete `{group}`"), result.error_code, None)) {
+            Ok(()) => outln!("deleted {}", printable(group)),
+            Err(why) => refused.push(why),
+        }
     }
-    Ok(())
+    if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
 }
 
 /// A group's committed offsets.

@@ -38,8 +38,7 @@ fn put(object: &mut Value, key: Option<&Bytes>, value: Option<&Bytes>) {
 /// Ignores `topic`, `partition` and `offset`. Any other unknown field is an error, because its data would be lost.
 pub(super) fn read(line: &[u8]) -> Result<(Payload, Option<Timestamp>), String> {
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
-    let expected = |error: serde_json::Error| format!("expected one JSON object in UTF-8 (column {})", error.column());
-    let mut object: Map<String, Value> = serde_json::from_slice(line).map_err(expected)?;
+    let mut object: Map<String, Value> = serde_json::from_slice(line).map_err(|_| "expected one JSON object on the line")?;
     object.retain(|name, _| !["topic", "partition", "offset"].contains(&name.as_str()));
     let timestamp = object.remove("timestamp").filter(|it| !it.is_null());
     let timestamp =
@@ -69,7 +68,7 @@ fn take(mut object: Map<String, Value>) -> Result<(Option<Bytes>, Option<Bytes>)
     };
     let pair = (bytes("key")?, bytes("value")?);
     match object.keys().next() {
-        Some(name) => Err(format!("the field {name:?} is unknown")),
+        Some(name) => Err(format!("the field {name:?} is unknown (to send each line as it is, omit `-f json`)")),
         None if !has_value => Err("`value` is missing; use null for a tombstone".to_owned()),
         None => Ok(pair),
     }

@@ -198,6 +198,9 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
 }
 
 async fn trim(admin: &mut Admin, place: &str, before: &str, dry_run: bool) -> Result<(), String> {
+    if super::time::parse(before).is_some_and(|time| time > klamm::clock::Clock::new().now().wall) {
+        return Err(format!("`--before {before}` is in the future; to delete all records, use `--before latest`"));
+    }
     let parts = offsets::partitions(admin, place).await?;
     let bounds = offsets::bounds(admin, &parts).await?;
     let wanted = offsets::resolve(admin, &bounds, "--before", before).await?;

@@ -28,7 +28,7 @@ fn start(id: usize, controller_port: u16) -> (Site, Process, String) {
 #[test]
 fn replicas_are_rebalanced_and_a_broker_is_decommissioned() {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let (site, _first, address) = start(1, port);
+    let (site, first, address) = start(1, port);
     let run_with = |line: &str, input: &str| klamm(&site, &format!("{line} -b {address}"), input);
     let run = |line: &str| run_with(line, "");
     let replicas = || {
@@ -58,7 +58,9 @@ fn replicas_are_rebalanced_and_a_broker_is_decommissioned() {
     assert!(!run("cluster config --broker 1").unwrap().contains("throttled"));
     assert_eq!(parse(run("topic describe t --json"))[0]["configs"], json!({}));
 
-    assert!(run("cluster decommission 4").unwrap().contains("stop it"));
+    run("cluster config --broker 1 --set leader.replication.throttled.rate=100000000").unwrap();
+    let emptied = run("cluster decommission 4").unwrap();
+    assert!(emptied.contains("stop it") && emptied.contains("still throttled"), "{emptied}");
     assert_eq!(replicas(), json!([10, 10, 10, 0]));
     let (_site, mut last, _) = others.pop().unwrap();
     last.signal(Signal::TERM);
@@ -75,4 +77,8 @@ fn replicas_are_rebalanced_and_a_broker_is_decommissioned() {
     others[1].1.wait();
     assert!(run("cluster rebalance").unwrap_err().contains("broker 3 is offline"));
     assert!(run("cluster health").unwrap_err().contains("10 partition(s)"));
+
+    drop(first);
+    let described = klamm(&site, &format!("cluster describe -b {}", others[0].2), "").unwrap_err();
+    assert!(described.contains("rack-2") && described.contains("controller"), "{described}");
 }

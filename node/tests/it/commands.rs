@@ -54,15 +54,16 @@ fn groups_records_and_broker_configs_are_managed() {
     assert_eq!(parse(run("group list --json"))[0]["group"], "a\nb");
 
     assert!(run("topic trim t --before 4").unwrap_err().contains("nothing was deleted"));
+    assert!(run("topic trim t --before 2999-01-01").unwrap_err().contains("in the future"));
     run("topic trim t --before latest --dry-run").unwrap();
     run("topic trim t:0 --before 2").unwrap();
     assert_eq!(run("consume t --from-beginning -e").unwrap(), "c\n");
     let group = parse(run("group describe a\nb --json"));
     assert_eq!((&group["total_lag"], &group["deleted_unread"]), (&json!(1), &json!(1)));
-    run("group delete a\nb").unwrap();
-    assert!(run("group delete a\nb").unwrap_err().contains("GROUP_ID_NOT_FOUND"));
+    assert!(run("group delete absent a\nb").unwrap_err().contains("GROUP_ID_NOT_FOUND"));
     assert_eq!(parse(run("group list --json")), json!([]));
 
+    assert!(run("cluster config --unset log.retenton.ms").unwrap().contains("not a known key"));
     run("cluster config --set log.retention.ms=5000000").unwrap();
     run("cluster config --broker 3 --set max.connections=500").unwrap();
     let expected = json!([

@@ -123,6 +123,10 @@ impl Options {
             // An interrupted run may have throttled topics that have finished since.
             let topics = admin.metadata(None).await?.topics.into_iter().filter_map(|topic| topic.name).collect();
             set_throttle(admin, topics, None).await?;
+        } else if is_throttled(admin, &layout.metadata).await {
+            eprintln!(
+                "klamm: warning: replication is still throttled; to remove the throttle, run this command again with `--throttle BYTES`"
+            );
         }
         Ok(())
     }
@@ -235,6 +239,14 @@ async fn wait_for(admin: &mut Admin, awaited: &BTreeSet<TopicPartition>) -> Resu
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the first broker has a throttle rate of its own, as all have after an interrupted run. `false` if that cannot be read.
+async fn is_throttled(admin: &mut Admin, metadata: &MetadataResponse) -> bool {
+    const DYNAMIC_BROKER: i8 = 2;
+    let Some(broker) = metadata.brokers.iter().min_by_key(|it| it.node_id) else { return false };
+    let found = configs::describe(admin, Some(&address(broker)), BROKER, &broker.node_id.to_string()).await.unwrap_or_default();
+    found.iter().any(|it| it.name.ends_with(".replication.throttled.rate") && it.config_source == DYNAMIC_BROKER)
 }
 
 /// Throttles the replicas of `topics` that are not in sync (KIP-73). Without a rate, removes the throttles.

@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 
 /// A voter is behind if it has not had the whole metadata log for this long.
 const VOTER_LAG_MAX_MS: i64 = 5_000;
+/// A broker holds a request for the controller until there is one.
+const QUORUM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct State {
@@ -23,7 +25,10 @@ pub(super) struct State {
 pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String> {
     let topic =
         TopicData { topic_name: "__cluster_metadata".to_owned(), partitions: vec![PartitionData { partition_index: PartitionIndex(0) }] };
-    let response = admin.ask(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2).await?;
+    let asked = admin.ask(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2);
+    let late =
+        |_| format!("no active controller responded within {} s; check that a majority of the voters is running", QUORUM_TIMEOUT.as_secs());
+    let response = tokio::time::timeout(QUORUM_TIMEOUT, asked).await.map_err(late)??;
     let Response::DescribeQuorum(response) = response else { return Err(unexpected(&response)) };
     accept("cannot describe the quorum", response.error_code, response.error_message.as_deref())?;
     let quorum = response.topics.into_iter().flat_map(|topic| topic.partitions).next().ok_or("the broker did not describe the quorum")?;
@@ -41,6 +46,13 @@ impl State {
         Ok(Self { metadata: admin.metadata(None).await?, quorum: quorum(admin).await? })
     }
 
+    /// Prints what is known even if the quorum cannot be described.
+    pub(super) async fn describe(admin: &mut Admin, output: Output) -> Result<(), String> {
+        let (metadata, quorum) = (admin.metadata(None).await?, quorum(admin).await);
+        Self { metadata, quorum: quorum.clone().unwrap_or_default() }.print(output);
+        quorum.map(drop)
+    }
+
     /// An error says what is not in sync.
     pub(super) fn check(&self) -> Result<(), String> {
         let partitions = self.out_of_sync().count();
@@ -51,7 +63,7 @@ impl State {
         Err(format!("{partitions} partition(s) and {voters} voter(s) are not in sync; `klamm cluster describe` lists them"))
     }
 
-    pub(super) fn print(&self, output: Output) {
+    fn print(&self, output: Output) {
         let rows = self.out_of_sync().map(|(topic, it)| {
             let leader = Some(it.leader_id.0).filter(|id| *id >= 0);
             [json!(topic), json!(it.partition_index.0), json!(leader), ids(&it.replica_nodes), ids(&it.isr_nodes)]
