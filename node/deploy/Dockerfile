@@ -1,7 +1,9 @@
-# From the repository's root: docker build -f node/deploy/Dockerfile -t klamm .
+# From the repository's root: docker build -f node/deploy/Dockerfile --build-arg KLAMM_COMMIT=$(git rev-parse --short HEAD) -t klamm .
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
+# For `klamm --version`, because the build context has no .git.
+ARG KLAMM_COMMIT
 RUN cargo build --release --locked --bin klamm
 
 FROM debian:bookworm-slim

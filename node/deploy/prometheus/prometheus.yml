@@ -1,0 +1,18 @@
+# A Prometheus configuration for one klamm cluster. alerts.yml and the dashboard select the two job names.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files: [alerts.yml]
+
+scrape_configs:
+  # The `http.listen` address of every node.
+  - job_name: klamm
+    static_configs:
+      - targets: ["127.0.0.1:9644", "127.0.0.1:9645", "127.0.0.1:9646"]
+
+  # Each of these brokers polls the whole cluster, so two are enough.
+  - job_name: klamm-lag
+    metrics_path: /lag/metrics
+    static_configs:
+      - targets: ["127.0.0.1:9644", "127.0.0.1:9645"]
