@@ -6,6 +6,7 @@ A host name or port that the file does not provide is an error. Users, capabilit
 
 import concurrent.futures
 import contextlib
+import functools
 import json
 import re
 import subprocess
@@ -246,6 +247,10 @@ def check_kubernetes(klamm: Path, folder: Path, port: int, stack: contextlib.Exi
             expect(status != 404, f"{request['path']} does not exist")
             require(status == 200, f"{request['path']}: {status} {body}")
 
+    def safe_to_stop(container: Container) -> None:
+        status, body = get(engine.port(container, ports["http"]), "/safe-to-stop")
+        require(status == 200, body)
+
     # One pod is scheduled before the others. It must be alive, but not ready.
     engine.start(pods[0])
     engine.wait(pods[0], "startup probe", lambda container: probe(container, "startup", "liveness"))
@@ -260,11 +265,14 @@ def check_kubernetes(klamm: Path, folder: Path, port: int, stack: contextlib.Exi
     # A rolling update. Each hook starts early, while the previous pod is down, and must wait for it.
     engine.wait(pods[-1], "preStop hook", lambda container: engine.execute(container, hook))
     for step, container in enumerate(reversed(pods), 1):
+        engine.wait(container, "/safe-to-stop", safe_to_stop)
         engine.stop(container)
         produce(klamm, bootstrap, lines(10 * step, 10))
-        waiting = engine.spawn(pods[pods.index(container) - 1], hook, "hooks.log")
+        following = pods[pods.index(container) - 1]
+        waiting = engine.spawn(following, hook, "hooks.log")
         time.sleep(0.5)
         expect(waiting.poll() is None, f"the preStop hook did not wait while {container.name} was down")
+        expect_failure(f"/safe-to-stop while {container.name} was down", functools.partial(safe_to_stop, following))
         engine.start(container)
         engine.wait(container, "probes", probe)
         expect(exit_code(waiting) == 0, f"the preStop hook failed after {container.name} was back")
