@@ -17,7 +17,7 @@ from takeover_cluster import BROKERS, SharedCluster
 # Values by a description of what was asked.
 State = dict[str, Any]
 
-BULK = "bulk"
+PLAIN, BULK = "plain", "bulk"
 SHARE_GROUP, SHARE_TOPIC = "share-group", "shared"
 ISOLATION_LEVELS = {"read_uncommitted": 0, "read_committed": 1}
 GROUP_RESOURCE = 32
@@ -132,7 +132,9 @@ def read_partitions(cluster: SharedCluster) -> Iterator[tuple[str, object]]:
 
 
 def committed_offsets(cluster: SharedCluster, node: int, group: str, require_stable: bool) -> dict[str, object]:
-    response = accepted(cluster.ask(node, "OffsetFetch", 7, groupId=group, topics=None, requireStable=require_stable))
+    # A request for all partitions omits those that have only a pending offset.
+    request = [{"name": PLAIN, "partitionIndexes": [0]}] if require_stable else None
+    response = accepted(cluster.ask(node, "OffsetFetch", 7, groupId=group, topics=request, requireStable=require_stable))
     offsets: dict[str, object] = {}
     for topic in response["topics"]:
         for each in topic["partitions"]:

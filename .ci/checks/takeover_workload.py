@@ -18,9 +18,9 @@ from harness import BROKER_RESOURCE, SPREAD, TOPIC_RESOURCE, Body, CheckError, a
 from security import AuthenticationError, Connection, Login, expect
 from takeover_clients import ClassicMember, CommittingMember, ConsumerMember, Partition, Producer, ShareMember, now_ms
 from takeover_cluster import BROKERS, CLIENT, SharedCluster
-from takeover_state import BULK, SHARE_GROUP, SHARE_TOPIC, Digest, Record, State, label
+from takeover_state import BULK, PLAIN, SHARE_GROUP, SHARE_TOPIC, Digest, Record, State, label
 
-PLAIN, TRANSACTIONAL, COMPACTED, TRIMMED = "plain", "transactional", "compacted", "trimmed"
+TRANSACTIONAL, COMPACTED, TRIMMED = "transactional", "compacted", "trimmed"
 PARTITIONS = range(len(SPREAD))
 MIN_SEGMENT_BYTES = 1 << 20
 # Two of these do not fit into a segment.
@@ -294,4 +294,6 @@ class Workload:
         expected[f"start offset of {TRIMMED}-0"] = self.logs[TRIMMED, 0][0].offset
         for group, offset in self.offsets.items():
             expected[f"offsets of group {group}"] = {f"{PLAIN}-0": (offset, f"at {offset}")}
+        for producer in self.pending_offsets:
+            expected[f"stable offsets of group {producer.transactional_id}"] = {f"{PLAIN}-0": "pending"}
         return expected
