@@ -105,6 +105,12 @@ impl Quorum {
 
     /// A voters record was appended at `at` (by this node or by its leader): it holds from now on.
     pub fn voters_changed(&mut self, now: Instant, at: Offset, voters: Voters) {
+        // After a restart, the leader's address is that of the first voter set, which the log may have replaced.
+        if let Role::Follower(Follower { leader, hears: false, .. }) = &mut self.role
+            && let Some(voter) = voters.get(leader.id)
+        {
+            leader.address = voter.address.clone();
+        }
         self.voters.retain(|other, _| *other < at);
         self.voters.insert(at, voters);
         self.change_appended(now, at);
@@ -239,8 +245,11 @@ impl Quorum {
                 follower.leader = known;
                 return;
             }
-            // It asks because it doubts that very leader.
-            Role::Prospective(it) if it.leader.is_some() => return,
+            // It goes on asking for pre-votes, but the leader may only be at another address.
+            Role::Prospective(it) if it.leader.is_some() => {
+                it.leader = Some(known);
+                return;
+            }
             Role::Prospective(_) | Role::Candidate(_) | Role::Unattached(_) => {}
         }
         self.save(Election { leader: Some(known.id), ..self.election });
