@@ -1,5 +1,6 @@
 //! Writes the audit log: lines with the target `klamm::audit`. Text from clients is shortened, quoted and escaped.
 
+use crate::tls::Tls;
 use klamm_core::broker::SecurityEvent;
 use std::io;
 use std::net::IpAddr;
@@ -46,7 +47,7 @@ impl Refusals {
         let is_probe = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
         if !is_probe && self.count() {
             let reason = error.to_string();
-            let reason = if reason.contains("InvalidContentType") { "the client does not use TLS" } else { short(&reason) };
+            let reason = if Tls::is_plaintext_peer(error) { "the client does not use TLS" } else { short(&reason) };
             warn!(%ip, listener, reason, "audit: TLS handshake failed");
         }
     }

@@ -6,6 +6,7 @@ use crate::audit;
 use crate::clock::Clock;
 use crate::connection_limits::DynamicLimits;
 use crate::fairness::Admission;
+use crate::logging;
 use crate::peer::{News, Peers};
 use crate::quota::{Charge, Quota};
 use crate::security::Security;
@@ -17,7 +18,7 @@ use klamm_core::security::sasl::Verified;
 use klamm_core::store::{StoreFault, StoreOp, Stored};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::produce::ProduceRequest;
-use klamm_core::wire::{RequestHeader, Response};
+use klamm_core::wire::{Request, RequestHeader, Response};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
@@ -175,6 +176,10 @@ impl Driver {
         }
     }
 
+    pub(crate) fn broker_epoch(&self) -> Option<i64> {
+        self.broker.view().broker_epoch()
+    }
+
     async fn events(&mut self, events: &mut Vec<Event>) -> Option<Halt> {
         let mut slice_start = self.clock.at();
         for event in events.drain(..) {
@@ -204,6 +209,10 @@ impl Driver {
                 self.settle()
             }
             Event::Request { conn, input, admission } => {
+                // The level can also be changed over HTTP.
+                if let Input::Request { body: Request::DescribeConfigs(_), .. } = input {
+                    logging::level().into_iter().for_each(|level| self.broker.set_log_level(level.to_uppercase()));
+                }
                 self.decide(input);
                 let took = self.clock.at().since(self.last_input);
                 self.broker.charge_request_time(conn, took);
@@ -299,6 +308,11 @@ impl Driver {
 
     fn drain(&mut self) -> Option<Halt> {
         self.drain_security();
+        if let Some(level) = self.broker.poll_log_level() {
+            info!("log level set to {level} by an admin request");
+            // Only FATAL has no counterpart.
+            logging::change(Some(level.parse().unwrap_or(tracing::Level::ERROR)));
+        }
         let decided = self.drain_produce();
         while let Some(effect) = self.broker.poll() {
             match effect {

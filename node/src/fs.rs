@@ -131,13 +131,13 @@ mod real {
     use super::spare::{Claim, SPARE_FILE, Spare};
     use super::{Entry, File, Fs, Open, Space, shortage};
     use crate::meter::Histogram;
+    use crate::sys;
     use bytes::Bytes;
     use klamm_core::time::Timestamp;
     use rustix::buffer::spare_capacity;
-    use rustix::io::{ReadWriteFlags, pread, preadv2, pwritev};
+    use rustix::io::{pread, pwritev};
     use std::fs::{self, OpenOptions};
-    use std::io::{self, IoSlice, IoSliceMut};
-    use std::num::NonZeroU64;
+    use std::io::{self, IoSlice};
     use std::ops::ControlFlow;
     use std::os::fd::{AsFd, BorrowedFd};
     use std::path::{Path, PathBuf};
@@ -371,7 +371,7 @@ mod real {
 
         fn is_warm(&self, at: u64, len: usize) -> bool {
             let end = at + len as u64;
-            (at..end).step_by(PROBE_BYTES).chain([end.saturating_sub(1)]).all(|at| is_cached(&self.file, at))
+            (at..end).step_by(PROBE_BYTES).chain([end.saturating_sub(1)]).all(|at| sys::is_cached(self.file.as_fd(), at))
         }
 
         async fn warm(&self, at: u64, len: usize) -> io::Result<()> {
@@ -453,7 +453,7 @@ mod real {
     /// The bytes, if all of them are in the page cache, or the file ends among them.
     fn read_cached(file: &fs::File, at: u64, len: usize) -> Option<Bytes> {
         let mut buffer = vec![0; len];
-        let got = preadv2(file, &mut [IoSliceMut::new(&mut buffer)], at, ReadWriteFlags::NOWAIT).ok()?;
+        let got = sys::read_if_cached(file.as_fd(), &mut buffer, at)?;
         if got < len && at + (got as u64) < file.metadata().ok()?.len() {
             return None;
         }
@@ -461,16 +461,9 @@ mod real {
         Some(buffer.into())
     }
 
-    /// Whether the page cache holds the byte at `at`, or the file ends before it. Where the file system cannot tell, it is taken to.
-    fn is_cached(file: &fs::File, at: u64) -> bool {
-        let outcome = preadv2(file, &mut [IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT);
-        !matches!(outcome, Err(rustix::io::Errno::AGAIN))
-    }
-
     /// Brings bytes into the page cache, by one large request to the disk where it takes one, and waits for each page without copying it.
     fn read_through(file: &fs::File, at: u64, len: usize) -> io::Result<()> {
-        // Only a hint; what it does not do the reads do.
-        let _ = rustix::fs::fadvise(file, at, NonZeroU64::new(len as u64), rustix::fs::Advice::WillNeed);
+        sys::prefetch(file.as_fd(), at, len);
         let end = at + len as u64;
         for place in (at..end).step_by(PAGE_BYTES).chain([end.saturating_sub(1)]) {
             loop {

@@ -8,6 +8,7 @@ mod asks;
 mod audit;
 #[cfg(feature = "http")]
 mod background;
+mod blocking;
 pub mod client;
 pub mod clock;
 pub mod config;
@@ -42,6 +43,8 @@ pub mod security;
 #[cfg(feature = "http")]
 pub mod status;
 pub mod store;
+#[cfg(not(madsim))]
+mod sys;
 #[cfg_attr(not(feature = "http"), path = "tls/unavailable.rs")]
 mod tls;
 

@@ -167,7 +167,7 @@ impl Node {
         let (files, offload) = (store.files(), store.offload());
         let (close_cleanly, cleanly) = oneshot::channel();
         let (closed, store_closed) = oneshot::channel();
-        let end = StoreEnd { mark: clean_mark(config), cleanly, closed };
+        let end = StoreEnd { cleanly, closed };
         (world.run_store)(Box::pin(keep_store(store, ops, done, end))).map_err(|e| format!("cannot start the store: {e}"))?;
 
         let (news, from_peers) = mpsc::unbounded_channel();
@@ -219,13 +219,14 @@ impl Node {
         let peers = peers.secured(security.to_brokers().clone(), security.to_controllers().clone());
         let mut driver = Driver::new(broker, world.clock, peers, to_store, unsent_records, security, events);
         let (end, ended) = oneshot::channel();
+        let durability = config.durability;
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;
             for shut in &stop_accepting {
                 shut.send_replace(true);
             }
             if matches!(halt, Halt::Stopped | Halt::Unregistered { .. }) {
-                let _ = close_cleanly.send(());
+                let _ = close_cleanly.send(clean_mark(durability, driver.broker_epoch()));
             }
             // Lets go of connections and store: each finishes what it has.
             drop(driver);
@@ -288,6 +289,9 @@ async fn open<F: Fs>(config: &Config, cluster: &str, disks: Vec<F>, options: sto
             Err(OpenError::Disk(why)) if id != config.metadata_dir => recovered.offline.push((id, why)),
             Err(why) => return Err(format!("cannot use {}: {why}{}", path.display(), remedy(&why))),
         }
+    }
+    if let Some((id, why)) = recovered.offline.first().filter(|_| config.has_separate_metadata_dir() && recovered.dirs.len() == 1) {
+        return Err(format!("cannot use {}: {why}; no directory in `log.dirs` works", config.log_dirs[usize::from(id.0)].display()));
     }
     for found in &recovered.dirs {
         spares[usize::from(found.dir.0)].keep_spare().await;
@@ -382,20 +386,18 @@ fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
 
 /// How the store's task ends.
 struct StoreEnd {
-    /// What goes into the mark of a clean shutdown.
-    mark: Bytes,
-    /// Sent before the driver lets go, if the end is a clean one.
-    cleanly: oneshot::Receiver<()>,
+    /// The content of the clean shutdown file. Sent before the driver lets go, if the end is a clean one.
+    cleanly: oneshot::Receiver<Bytes>,
     closed: oneshot::Sender<Result<(), String>>,
 }
 
-/// Kafka's `.kafka_cleanshutdown`, with the durability that the logs were written under: a crash disqualifies a replica or does not, by that.
-fn clean_mark(config: &Config) -> Bytes {
-    let durability = match config.durability {
+/// Kafka's `.kafka_cleanshutdown`. Its broker epoch keeps the broker eligible as a leader if Kafka starts next. The third field shows that klamm wrote it.
+fn clean_mark(durability: Durability, broker_epoch: Option<i64>) -> Bytes {
+    let durability = match durability {
         Durability::Fsync => "fsync",
         Durability::PageCache => "page-cache",
     };
-    format!("{{\"version\":0,\"brokerEpoch\":-1,\"durability\":\"{durability}\"}}").into()
+    format!("{{\"version\":0,\"brokerEpoch\":{},\"durability\":\"{durability}\"}}", broker_epoch.unwrap_or(-1)).into()
 }
 
 /// Hands operations to the store and its outcomes back, until the driver is gone; then closes it.
@@ -423,10 +425,8 @@ async fn keep_store<F: Fs>(
     })
     .await;
     // Only a halt as asked leaves the mark of a clean end.
-    if end.cleanly.try_recv() != Ok(()) {
-        return;
-    }
-    let outcomes = store.close(end.mark).await;
+    let Ok(mark) = end.cleanly.try_recv() else { return };
+    let outcomes = store.close(mark).await;
     // A corrupt log was reported when it was found. It only makes the next start scan its directory.
     let fault = outcomes
         .into_iter()

@@ -44,7 +44,7 @@ pub use api::produce::gate::ProduceEvent;
 pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
 pub use context::{SecurityCounts, SecurityEvent};
-pub use lifecycle::{EPOCH_FILE, ran_with_fsync};
+pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges};
 pub use replica::Traffic;
 pub use view::View;
@@ -190,6 +190,16 @@ impl Broker {
     /// The next event about authentication and authorization. Drain to `None` after each input, before the effects.
     pub fn poll_security(&mut self) -> Option<SecurityEvent> {
         self.cx.poll_security()
+    }
+
+    /// Reports the log level, for `DescribeConfigs`.
+    pub fn set_log_level(&mut self, level: String) {
+        self.api.log_level.set_current(level);
+    }
+
+    /// The log level that a client has set since the last call: `TRACE`, `DEBUG`, `INFO`, `WARN`, `ERROR` or `FATAL`.
+    pub fn poll_log_level(&mut self) -> Option<&'static str> {
+        self.api.log_level.take_requested()
     }
 
     /// The next effect. Drain to `None` after each input.

@@ -11,11 +11,11 @@ use super::api::transactions::coordinator::CoordinatorRequest;
 use super::api::transactions::markers::MarkerTargets;
 use super::api::transactions::{inspect, offsets};
 use crate::broker::api::{
-    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, security, topic_metadata,
-    versions,
+    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, log_level, security,
+    topic_metadata, versions,
 };
 use crate::controller::security::{Planned, credentials, quotas};
-use crate::controller::{Plan, Planner, lists};
+use crate::controller::{Plan, Planner, features, lists};
 use crate::partition::OFFSETS_TOPIC;
 use crate::request::Token;
 use crate::security::Identity;
@@ -98,7 +98,12 @@ impl Broker {
                 let response = describe_topic_partitions::describe(&self.cluster(origin), restricted, &body);
                 self.cx.reply(token, response);
             }
-            Request::DescribeConfigs(body) => cx.reply(token, describe_configs::describe(cx.config(), metadata.image(), &body)),
+            Request::DescribeConfigs(body) => {
+                cx.reply(token, describe_configs::describe(cx.config(), metadata.image(), &api.log_level, &body))
+            }
+            Request::IncrementalAlterConfigs(body) if log_level::is_requested(&body) => {
+                cx.reply(token, api.log_level.alter(cx.me(), &body))
+            }
             Request::ListConfigResources(body) => cx.reply(token, lists::config_resources(metadata.image(), version, &body)),
             Request::ListPartitionReassignments(body) => cx.reply(token, lists::reassignments(metadata.image(), &body)),
 
@@ -141,6 +146,11 @@ impl Broker {
             Request::IncrementalAlterConfigs(body) => self.plan(token, |planner| planner.incremental_alter_configs(&body)),
             Request::ElectLeaders(body) => self.plan(token, |planner| planner.elect_leaders(&body)),
             Request::AlterPartitionReassignments(body) => self.plan(token, |planner| planner.alter_partition_reassignments(&body)),
+            Request::UpdateFeatures(body) if features::is_kraft_upgrade(version, &body) => {
+                let outcome = metadata.upgrade_kraft_version(cx, replicas, body.validate_only);
+                // Without records of its own, the response waits until those of the quorum are committed.
+                self.plan(token, |_| Plan { records: Vec::new(), response: features::kraft_upgrade_response(version, &body, outcome) });
+            }
             Request::UpdateFeatures(body) => self.plan(token, |planner| planner.update_features(version, &body)),
             Request::UnregisterBroker(body) => self.plan(token, |planner| planner.unregister_broker(&body)),
             Request::AlterPartition(body) => self.plan(token, |planner| planner.alter_partition(&body)),

@@ -22,6 +22,8 @@ pub fn keys() -> &'static [Key] {
 
 /// An entry of [`BrokerConfig::fixed`] that lists, separated by commas, the properties whose values DescribeConfigs must hide.
 pub const HIDDEN_PROPERTIES: &str = "klamm.hidden.properties";
+/// An entry of [`BrokerConfig::fixed`] that is present if the last of [`BrokerConfig::dirs`] holds only the metadata log.
+pub const SEPARATE_METADATA_DIR: &str = "klamm.separate.metadata.dir";
 
 /// Where clients find a listener.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -252,6 +254,11 @@ impl BrokerConfig {
     /// The log directories and their numbers.
     pub fn dirs(&self) -> impl Iterator<Item = (DirId, &LogDir)> {
         self.dirs.iter().enumerate().map(|(at, dir)| (DirId(u16::try_from(at).expect("fewer than 2^16 folders")), dir))
+    }
+
+    /// The directories that hold partitions: all but a `metadata.log.dir` that is not one of `log.dirs`, which comes last.
+    pub fn data_dirs(&self) -> impl Iterator<Item = (DirId, &LogDir)> {
+        self.dirs().take(self.dirs.len().saturating_sub(self.fixed.contains_key(SEPARATE_METADATA_DIR).into()))
     }
 
     /// What holds for a topic that sets nothing, before anything was changed while running.

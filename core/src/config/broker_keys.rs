@@ -672,7 +672,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::String,
         default: None,
         valid: Valid::Any,
-        doc: "The directory of the metadata log; defaults to the first of `log.dirs`.",
+        doc: "The directory of the metadata log; defaults to the first of `log.dirs`. If it is not one of them, it holds no partitions.",
     },
     Key {
         name: "metadata.log.max.record.bytes.between.snapshots",

@@ -85,7 +85,9 @@ impl Planner<'_> {
             ResourceKind::Topic => {}
             ResourceKind::Broker if name.is_empty() => {}
             ResourceKind::Broker => self.judge_broker(name)?,
-            ResourceKind::BrokerLogger => return Err(invalid("klamm does not support changing log levels at runtime.")),
+            ResourceKind::BrokerLogger => {
+                return Err(invalid("A log level must be set with IncrementalAlterConfigs, in a request without other resources."));
+            }
             ResourceKind::ClientMetrics => return Err(invalid("klamm does not support client metrics.")),
             ResourceKind::Group if name.is_empty() => return Err(invalid("Default group resources are not allowed.")),
             ResourceKind::Group => {}

@@ -14,6 +14,8 @@ use std::ops::RangeInclusive;
 
 /// The feature that decides how the metadata log's records are written.
 pub const METADATA_FEATURE: &str = "metadata.version";
+/// At level 1, the voters of the metadata quorum can be changed (KIP-853). It is recorded in control records, not in the image.
+pub const KRAFT_FEATURE: &str = "kraft.version";
 /// At level 2, every transaction ends with an epoch bump (KIP-890). Levels 0 and 1 have the original protocol.
 pub const TRANSACTION_FEATURE: &str = "transaction.version";
 /// Below it records cannot say who is eligible: `eligible.leader.replicas.version` 1 needs 4.0-IV1.
@@ -24,6 +26,14 @@ pub(super) const MIN_ISR: &str = "min.insync.replicas";
 /// What this build can work with, by name: each node says so when it registers.
 pub const SUPPORTED: &[(&str, i16, i16)] =
     &[(ELR_FEATURE, 0, 1), (GROUP_FEATURE, 0, 1), (METADATA_FEATURE, METADATA_VERSION_MIN, METADATA_VERSION), (TRANSACTION_FEATURE, 0, 2)];
+
+/// Kafka's features that klamm does not serve, but whose records it keeps. A cluster that Kafka created may have them enabled.
+pub const PRESERVED: &[(&str, i16, i16)] = &[("share.version", 0, 1), ("streams.version", 0, 1)];
+
+/// The features that brokers and controllers announce when they register.
+pub(crate) fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i16)> {
+    SUPPORTED.iter().chain(PRESERVED).chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS])
+}
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing while the ELR is not empty, and
 /// confirms the ISR with AlterPartition (docs/adr/0008).
@@ -94,13 +104,7 @@ impl Planner<'_> {
         if request.validate_only {
             records.clear();
         }
-        let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
-            feature: update.feature.clone(),
-            error_code: ErrorCode::NONE,
-            error_message: None,
-        };
-        let results = if version <= 1 { request.feature_updates.iter().map(result).collect() } else { Vec::new() };
-        Plan { records, response: UpdateFeaturesResponse { error_message: None, results, ..Default::default() } }
+        Plan { records, response: accepted(version, request) }
     }
 
     fn update_feature(&self, version: i16, update: &FeatureUpdateKey, all: &[FeatureUpdateKey]) -> Result<Vec<Record>, Refusal> {
@@ -113,6 +117,9 @@ impl Planner<'_> {
         };
         if wanted < 0 {
             return no("A feature version cannot be less than 0.".to_owned());
+        }
+        if name == KRAFT_FEATURE {
+            return no("It can only be upgraded to 1, in a request without other features.".to_owned());
         }
         if let Some(why) = self.reason_not_supported(name, wanted) {
             return no(why);
@@ -200,6 +207,27 @@ fn lacks(who: &str, range: Option<RangeInclusive<i16>>, level: i16) -> Option<St
 
 fn level(name: &str, feature_level: i16) -> Record {
     Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level })
+}
+
+/// Whether the request only upgrades `kraft.version` to 1, which the quorum does itself.
+pub(crate) fn is_kraft_upgrade(version: i16, request: &UpdateFeaturesRequest) -> bool {
+    let [update] = &request.feature_updates[..] else { return false };
+    update.feature == KRAFT_FEATURE && update.max_version_level == 1 && Direction::of(version, update) == Some(Direction::Upgrade)
+}
+
+/// The response to such a request.
+pub(crate) fn kraft_upgrade_response(version: i16, request: &UpdateFeaturesRequest, outcome: Result<(), String>) -> UpdateFeaturesResponse {
+    outcome.map_or_else(|why| refused(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, why)), |()| accepted(version, request))
+}
+
+fn accepted(version: i16, request: &UpdateFeaturesRequest) -> UpdateFeaturesResponse {
+    let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
+        feature: update.feature.clone(),
+        error_code: ErrorCode::NONE,
+        error_message: None,
+    };
+    let results = if version <= 1 { request.feature_updates.iter().map(result).collect() } else { Vec::new() };
+    UpdateFeaturesResponse { error_message: None, results, ..Default::default() }
 }
 
 fn refused(refusal: Refusal) -> UpdateFeaturesResponse {

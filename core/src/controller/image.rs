@@ -4,6 +4,7 @@
 
 use super::features::MIN_ISR;
 use super::index::Index;
+use super::preserved::Preserved;
 use super::record::{Entry, Record};
 use crate::config::{BrokerConfig, Layers, Properties, TopicConfig};
 use crate::id::{BrokerId, PartitionIndex, ProducerId, Uuid};
@@ -49,6 +50,7 @@ pub struct Image {
     features: BTreeMap<String, i16>,
     next_producer_id: i64,
     security: Security,
+    preserved: Preserved,
     index: Index,
 }
 
@@ -217,6 +219,12 @@ impl Image {
         &self.security
     }
 
+    /// The metadata of features that klamm does not serve.
+    #[must_use]
+    pub fn preserved(&self) -> &Preserved {
+        &self.preserved
+    }
+
     /// The first producer id that was never given out.
     #[must_use]
     pub fn next_producer_id(&self) -> ProducerId {
@@ -247,6 +255,10 @@ impl Image {
         match entry {
             Entry::Cluster(record) => self.replay(record),
             Entry::Security(record) => self.security.replay(record).map(|()| Change::Other).map_err(Contradiction),
+            Entry::Preserved(record) => {
+                self.preserved.replay(record);
+                Ok(Change::Other)
+            }
         }
     }
 
@@ -275,11 +287,9 @@ impl Image {
             Record::FenceBroker(record) => self.fence(record.id, record.epoch, true),
             Record::UnfenceBroker(record) => self.fence(record.id, record.epoch, false),
             Record::ClearElr(record) => Ok(self.clear_elr(&record.topic_name)),
-            Record::BeginTransaction(_) | Record::EndTransaction(_) | Record::AbortTransaction(_) => {
-                refuse("metadata transactions are not supported".to_owned())
-            }
             Record::RegisterController(record) => Ok(self.register_controller(record)),
-            Record::NoOp(_) => Ok(Change::Other),
+            // `Controller::commit` holds back the records of a transaction until it has ended.
+            Record::NoOp(_) | Record::BeginTransaction(_) | Record::EndTransaction(_) | Record::AbortTransaction(_) => Ok(Change::Other),
         }
     }
 

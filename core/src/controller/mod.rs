@@ -32,6 +32,7 @@ pub mod partition;
 mod pending;
 pub mod place;
 pub mod plan;
+pub mod preserved;
 pub mod reassign;
 pub mod record;
 pub mod register;

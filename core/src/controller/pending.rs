@@ -64,6 +64,8 @@ pub struct Controller {
     /// Where the log ends.
     end: Offset,
     uncommitted: VecDeque<Uncommitted>,
+    /// The committed records of a transaction that has not ended (KIP-868), with their offsets. Only Kafka begins one.
+    transaction: Option<Vec<(i64, Entry)>>,
     active: Option<Active>,
     /// Who waits for the log to be committed up to where; what waited when this node ceased to lead goes on to wait.
     waiting: VecDeque<(CommitId, Offset)>,
@@ -121,6 +123,11 @@ impl Controller {
         }
     }
 
+    /// Whether a transaction is open. No snapshot can be taken then, and a new active controller must abort it.
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+
     /// Whether plans may be made here.
     #[must_use]
     pub fn is_active(&self) -> bool {
@@ -167,6 +174,7 @@ impl Controller {
         assert!(!self.is_active(), "an active controller has all that is committed");
         self.untold.extend(self.committed.changes_to(&image));
         self.uncommitted.clear();
+        self.transaction = None;
         (self.committed, self.applied, self.end) = (image, end, end);
         (self.applied_time, self.applied_control) = (time, false);
         std::mem::take(&mut self.waiting).into_iter().map(|(id, _)| id).collect()
@@ -224,17 +232,33 @@ impl Controller {
         let mut committed = Committed { changes: std::mem::take(&mut self.untold), ..Committed::default() };
         while self.uncommitted.front().is_some_and(|first| first.end <= high) {
             let first = self.uncommitted.pop_front().expect("looked at above");
-            for (at, record) in (first.base.0..).zip(&first.records) {
-                let change = self.committed.apply(record).map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?;
-                committed.changes.push(change);
+            let is_control = first.records.is_empty();
+            for (at, record) in (first.base.0..).zip(first.records) {
+                self.replay(at, record, &mut committed.changes)?;
             }
             committed.bytes += u64::from(first.size.bytes);
-            (self.applied, self.applied_time, self.applied_control) = (first.end, first.size.time, first.records.is_empty());
+            (self.applied, self.applied_time, self.applied_control) = (first.end, first.size.time, is_control);
         }
         while self.waiting.front().is_some_and(|(_, end)| *end <= self.applied) {
             committed.done.extend(self.waiting.pop_front().map(|(id, _)| id));
         }
         Ok(committed)
+    }
+
+    fn replay(&mut self, at: i64, record: Entry, changes: &mut Vec<Change>) -> Result<(), String> {
+        match (record, &mut self.transaction) {
+            (Entry::Cluster(Record::BeginTransaction(_)), None) => self.transaction = Some(Vec::new()),
+            (Entry::Cluster(Record::BeginTransaction(_)), Some(_)) => {
+                return Err(format!("at offset {at}: a transaction begins within another"));
+            }
+            (Entry::Cluster(Record::AbortTransaction(_)), _) => self.transaction = None,
+            (Entry::Cluster(Record::EndTransaction(_)), _) => {
+                self.transaction.take().into_iter().flatten().try_for_each(|(at, record)| self.replay(at, record, changes))?;
+            }
+            (record, Some(held)) => held.push((at, record)),
+            (record, None) => changes.push(self.committed.apply(&record).map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?),
+        }
+        Ok(())
     }
 
     /// What must hold after every step.
@@ -282,6 +306,20 @@ mod tests {
             controller.propose(vec![Record::Topic(topic)], Timestamp(0));
         }
         controller
+    }
+
+    #[test]
+    fn the_records_of_a_transaction_take_effect_only_when_it_ends() {
+        let (begin, topic) = (Record::BeginTransaction(Default::default()), Record::Topic(TopicRecord::default()));
+        for (last, topics) in [(Record::EndTransaction(Default::default()), 1), (Record::AbortTransaction(Default::default()), 0)] {
+            let mut controller = Controller::default();
+            for (at, record) in (0..).zip([begin.clone(), topic.clone(), last]) {
+                assert_eq!((controller.is_in_transaction(), controller.image().topics().count()), (at > 0, 0));
+                controller.take_in(&record::batch(&[record], Timestamp(0)).stamp(Offset(at), crate::id::LeaderEpoch(1))).unwrap();
+                controller.commit(Offset(at + 1)).unwrap();
+            }
+            assert_eq!((controller.is_in_transaction(), controller.image().topics().count()), (false, topics));
+        }
     }
 
     #[test]

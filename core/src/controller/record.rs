@@ -8,7 +8,7 @@ use crate::wire::batch::{Batch, Compression};
 use crate::wire::primitive::Malformed;
 use crate::wire::record::{BatchBuilder, Identity, Payload, Records};
 pub use crate::wire::records::metadata::MetadataRecord as Record;
-use crate::wire::records::metadata::SecurityRecord;
+use crate::wire::records::metadata::{PreservedRecord, SecurityRecord};
 use bytes::Bytes;
 
 /// The most that the records of one batch of the metadata log may take unpacked.
@@ -22,6 +22,8 @@ pub enum Entry {
     Cluster(Record),
     /// ACLs, SCRAM credentials and quotas.
     Security(SecurityRecord),
+    /// Features that klamm does not serve.
+    Preserved(PreservedRecord),
 }
 
 impl From<Record> for Entry {
@@ -45,12 +47,14 @@ impl Entry {
         Record::decode(value.clone())
             .map(Self::Cluster)
             .or_else(|why| SecurityRecord::decode(value.clone()).map(Self::Security).or(Err(why)))
+            .or_else(|why| PreservedRecord::decode(value.clone()).map(Self::Preserved).or(Err(why)))
     }
 
     fn encode(&self) -> Bytes {
         match self {
             Self::Cluster(record) => record.encode(version(record)),
             Self::Security(record) => record.encode(0),
+            Self::Preserved(record) => record.encode(0),
         }
     }
 }

@@ -37,7 +37,8 @@ pub fn encode(image: &Image, quorum: &QuorumOf, epoch: LeaderEpoch, time: Timest
     if mutant!(SnapshotForgetsIds) {
         records.retain(|record| !matches!(record, Record::ProducerIds(_)));
     }
-    let entries: Vec<Entry> = records.into_iter().map(Entry::from).chain(image.security().records().map(Entry::from)).collect();
+    let others = image.security().records().map(Entry::from).chain(image.preserved().records().map(Entry::Preserved));
+    let entries: Vec<Entry> = records.into_iter().map(Entry::from).chain(others).collect();
     control::checkpoint(quorum, epoch, time, entries.chunks(BATCH_RECORDS).map(|entries| record::entry_batch(entries, time)))
 }
 
@@ -64,7 +65,7 @@ pub fn decode(snapshot: &Bytes) -> Result<Contents, String> {
 }
 
 impl Image {
-    /// Records whose replay makes this image, without its [`security`](Self::security).
+    /// Records whose replay makes this image, without its [`security`](Self::security) and [`preserved`](Self::preserved) parts.
     #[must_use]
     pub fn records(&self) -> Vec<Record> {
         let level = |(name, level): (&String, &i16)| FeatureLevelRecord { name: name.clone(), feature_level: *level };

@@ -31,6 +31,10 @@ impl PendingOffsets {
         !self.offsets.is_empty() && self.offsets.contains_key(&(group.to_owned(), topic.to_owned(), partition))
     }
 
+    pub(super) fn groups(&self) -> BTreeSet<&str> {
+        self.offsets.keys().map(|(group, ..)| group.as_str()).collect()
+    }
+
     /// The partitions for which a group has pending offsets.
     pub(super) fn of_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = (&'a str, PartitionIndex)> {
         let keys = self.offsets.range((group.to_owned(), String::new(), PartitionIndex(i32::MIN))..).map(|(key, _)| key);

@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;
 
 /// Bytes of an entry: a version and four numbers.
-const ENTRY_BYTES: usize = 2 + 4 * 8;
+pub const ENTRY_BYTES: usize = 2 + 4 * 8;
 const FILE_BYTES: usize = 8 + 8 + 4;
 /// How many entries a fetch takes at once, unless it needs more to make progress.
 const FETCHED_MAX: usize = 1000;
@@ -110,6 +110,30 @@ impl Aborted {
         written
     }
 
+    /// The files that sealed segments should have, but that are not listed yet. `segments` are their base and end offsets.
+    #[must_use]
+    pub fn unlisted_files(&self, segments: impl Iterator<Item = (Offset, Offset)>) -> Vec<(Offset, Bytes)> {
+        let unlisted = segments.filter(|(base, _)| *base >= self.sealed_end());
+        unlisted.map(|(base, end)| (base, self.encode_index(base, end))).filter(|(_, bytes)| !bytes.is_empty()).collect()
+    }
+
+    /// The aborted transactions for a snapshot at `at`, from Kafka's index files. `indexes` has the base offset, end offset and file of each segment,
+    /// in order. `None` if a file is malformed.
+    #[must_use]
+    pub fn import(indexes: &[(Offset, Offset, Bytes)], at: Offset) -> Option<Self> {
+        let mut aborted = Self::default();
+        for (base, end, bytes) in indexes.iter().filter(|(base, _, bytes)| *base < at && !bytes.is_empty()) {
+            for mut chunk in bytes.chunks(ENTRY_BYTES) {
+                let entry = (chunk.len() == ENTRY_BYTES && chunk.starts_with(&[0, 0])).then(|| get_entry(&mut chunk))?;
+                let is_in_order = aborted.entries.back().is_none_or(|previous| previous.last < entry.last);
+                (is_in_order && entry.first < entry.last && (*base..*end).contains(&entry.last)).then_some(())?;
+                aborted.entries.extend((entry.last < at).then_some(entry));
+            }
+            aborted.files.extend((*end <= at).then(|| IndexFile { base: *base, end: *end, crc: crc32c::crc32c(bytes) }));
+        }
+        Some(aborted)
+    }
+
     /// Forgets the files, for a copy of the log that does not have them.
     pub(super) fn unseal(&mut self) {
         self.files.clear();
@@ -131,7 +155,9 @@ impl Aborted {
         true
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    /// Whether it has neither entries nor files.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.files.is_empty()
     }
 

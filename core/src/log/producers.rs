@@ -247,7 +247,7 @@ impl Producers {
         file.freeze()
     }
 
-    /// Reads a snapshot file.
+    /// Reads a snapshot file. One that Kafka wrote has no aborted transactions: see [`Aborted::import`].
     ///
     /// # Errors
     /// `BadSnapshot` where version, checksum or length is wrong.
@@ -256,8 +256,9 @@ impl Producers {
             return Err(BadSnapshot);
         }
         let count = file.get_u32() as usize;
-        let transactions = file.get(count.saturating_mul(ENTRY_BYTES)..).and_then(Transactions::decode).ok_or(BadSnapshot)?;
-        let mut producers = Self { by_id: BTreeMap::new(), transactions };
+        let trailer = file.get(count.saturating_mul(ENTRY_BYTES)..).ok_or(BadSnapshot)?;
+        let has_trailer = !trailer.is_empty();
+        let mut producers = Self { by_id: BTreeMap::new(), transactions: Transactions::decode(trailer).ok_or(BadSnapshot)? };
         for _ in 0..count {
             let id = ProducerId(file.get_i64());
             let epoch = ProducerEpoch(file.get_i16());
@@ -267,7 +268,10 @@ impl Producers {
                 offset_delta: file.get_i32(),
                 timestamp: Timestamp(file.get_i64()),
             };
-            file.advance(12);
+            let (coordinator_epoch, first_offset) = (file.get_i32(), Offset(file.get_i64()));
+            if !has_trailer {
+                producers.transactions.restore(id, first_offset, coordinator_epoch, batch.timestamp);
+            }
             let producer = producers.by_id.entry(id).or_insert(Producer { epoch, batches: VecDeque::new() });
             if producer.epoch != epoch {
                 return Err(BadSnapshot);

@@ -97,6 +97,15 @@ impl Transactions {
         }
     }
 
+    /// Adds a producer as Kafka's snapshot has it. Both numbers are -1 for a producer without transactions.
+    pub(super) fn restore(&mut self, producer: ProducerId, first_offset: Offset, coordinator_epoch: i32, since: Timestamp) {
+        let open = Some(first_offset).filter(|first| first.0 >= 0);
+        if open.is_some() || coordinator_epoch >= 0 {
+            self.producers.insert(producer, Entry { open, coordinator_epoch, since });
+            self.open.extend(open.map(|first| (first, producer)));
+        }
+    }
+
     /// Forgets the producers for which `is_known` returns `false`.
     pub(super) fn retain(&mut self, is_known: impl Fn(ProducerId) -> bool) {
         self.producers.retain(|producer, _| is_known(*producer));

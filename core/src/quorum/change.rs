@@ -141,6 +141,32 @@ impl Quorum {
         Ok(self.voters().with_listeners(Voter { id: body.voter_id, directory: body.voter_directory_id, address }, others))
     }
 
+    /// Upgrades to `kraft.version` 1: writes the static voters to the log, with the directory ids of their latest fetches.
+    pub(crate) fn make_dynamic(&mut self, now: Instant, validate_only: bool) -> Result<(), String> {
+        if !self.voters().is_static() {
+            return Ok(());
+        }
+        let leader = match &self.role {
+            Role::Leader(leader) if leader.high.is_some() && matches!(leader.change, Change::None) => leader,
+            Role::Leader(_) | Role::Unattached(_) | Role::Prospective(_) | Role::Candidate(_) | Role::Follower(_) | Role::Resigned(_) => {
+                return Err("The leader of the quorum is changing. Try again.".to_owned());
+            }
+        };
+        let with_directory = |voter: &Voter| {
+            let fetched = leader.replicas.iter().filter(|((id, directory), _)| *id == voter.id && *directory != Uuid::ZERO);
+            let latest = fetched.max_by_key(|(_, progress)| progress.asked.at);
+            let recent = latest.filter(|(_, progress)| now.since(progress.asked.at) < self.config.fetch_timeout);
+            let directory = if voter.id == self.config.me { Some(self.config.directory) } else { recent.map(|((_, id), _)| *id) };
+            let directory = directory.ok_or_else(|| format!("Voter {} is not running. Start all voters first.", voter.id))?;
+            Ok(Voter { directory, ..voter.clone() })
+        };
+        let voters = self.voters().iter().map(with_directory).collect::<Result<Voters, String>>()?;
+        if !validate_only {
+            self.change(voters, None);
+        }
+        Ok(())
+    }
+
     fn updated(&self, error_code: ErrorCode) -> Response {
         let news = self.news();
         let current_leader = news.leader.map_or_else(CurrentLeader::default, |known| CurrentLeader {
@@ -181,8 +207,7 @@ impl Quorum {
             probe!("voters are asked to change while they do");
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
-        // Voters without directories are those of `controller.quorum.voters`: kraft.version 0, which cannot change.
-        if self.voters().iter().any(|voter| voter.directory == Uuid::ZERO) {
+        if self.voters().is_static() {
             return Err(ErrorCode::UNSUPPORTED_VERSION);
         }
         Ok(())

@@ -33,6 +33,13 @@ impl Quorum {
         self.voters().iter().map(|voter| (voter.id, lag(voter))).collect()
     }
 
+    /// Whether a voter has fetched within the fetch timeout. `None` except on the leader.
+    pub(crate) fn is_fetching(&self, id: BrokerId, now: crate::time::Instant) -> Option<bool> {
+        let Role::Leader(leader) = &self.role else { return None };
+        let progress = self.voters().get(id).and_then(|voter| leader.progress(voter));
+        Some(progress.is_some_and(|progress| now.since(progress.asked.at) < self.config.fetch_timeout))
+    }
+
     fn described(&self, now: Now, body: &DescribeQuorumRequest) -> DescribeQuorumResponse {
         let only = super::replies::only(&body.topics, |topic| &topic.topic_name, |topic| &topic.partitions, |it| it.partition_index);
         if only.is_none() {
@@ -60,7 +67,11 @@ impl Quorum {
             last_fetch_timestamp: now.wall,
             last_caught_up_timestamp: now.wall,
         };
-        let voter = |voter: &Voter| if voter.is(self.me()) { mine.clone() } else { state(voter.replica(), leader.progress(voter)) };
+        let voter = |voter: &Voter| {
+            let state = if voter.is(self.me()) { mine.clone() } else { state(voter.replica(), leader.progress(voter)) };
+            // Zero for a static voter.
+            ReplicaState { replica_directory_id: voter.directory, ..state }
+        };
         let observers = leader.replicas.iter().filter(|(replica, _)| !self.voters().contains(**replica));
         let removed = (!self.is_voter()).then(|| mine.clone());
         PartitionResult {

@@ -80,6 +80,11 @@ impl Voters {
         self.voters.is_empty()
     }
 
+    /// Whether these are the voters of `controller.quorum.voters`, which have no directory ids and cannot change (`kraft.version` 0).
+    pub(crate) fn is_static(&self) -> bool {
+        self.iter().any(|voter| voter.directory == Uuid::ZERO)
+    }
+
     /// How many voters are more than half.
     #[must_use]
     pub fn majority(&self) -> usize {

@@ -107,6 +107,12 @@ impl Quotas {
         }
     }
 
+    /// The number of users, clients and addresses that have quotas.
+    #[must_use]
+    pub fn entities(&self) -> usize {
+        self.iter().count()
+    }
+
     /// Every entity that has a quota.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Entity, &Values)> {
         let clients = self.clients.iter(USER).flat_map(|(user, clients)| {

@@ -137,12 +137,13 @@ impl Run {
             return named(path);
         }
         if self.target == Target::Kafka {
-            return Ok(workspace().join(".ci/kafka/node"));
+            let hint = "--target kafka needs a checkout of klamm: pass the path of its .ci/kafka/node with --klamm PATH";
+            return named(&workspace().join(".ci/kafka/node")).map_err(|_| hint.to_owned());
         }
         let me = env::current_exe().map_err(|e| format!("cannot locate the klamm-jepsen executable: {e}"))?;
         let beside = me.with_file_name("klamm");
         // Cargo names itself to what it runs. What it finds up to date costs nothing.
-        if let Some(cargo) = env::var_os("CARGO").filter(|_| !super::world::is_inside()) {
+        if let Some(cargo) = env::var_os("CARGO").filter(|_| !super::world::is_inside() && workspace().join("node").is_dir()) {
             let mut command = Command::new(cargo);
             // Cargo describes this package in the environment. Build scripts that watch these variables would rebuild the node on every run.
             let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
@@ -157,7 +158,7 @@ impl Run {
         if beside.is_file() {
             Ok(beside)
         } else {
-            Err(format!("{} does not exist: build it or pass a binary with --klamm PATH", beside.display()))
+            Err(format!("{} does not exist: install klamm there, or pass a binary with --klamm PATH", beside.display()))
         }
     }
 

@@ -395,6 +395,21 @@ tests:
               summary: The ACLs keep denying operations on a.
               description: The audit log names the clients.
 
+  - name: KlammInternalTopicLacksReplicas
+    interval: 1m
+    input_series:
+      - { series: 'klamm_internal_partitions_lacking_replicas{job="klamm",instance="a",topic="__consumer_offsets"}', values: 50x70 }
+      - { series: 'klamm_internal_partitions_lacking_replicas{job="klamm",instance="a",topic="__transaction_state"}', values: 0x70 }
+    alert_rule_test:
+      - { alertname: KlammInternalTopicLacksReplicas, eval_time: 29m }
+      - alertname: KlammInternalTopicLacksReplicas
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, topic: __consumer_offsets }
+            exp_annotations:
+              summary: "50 partitions of __consumer_offsets have too few replicas."
+              description: The cluster has grown since the topic was created. Run klamm cluster rebalance.
+
   - name: KlammLeaderImbalance
     interval: 1m
     input_series:

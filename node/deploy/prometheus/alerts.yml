@@ -214,6 +214,14 @@ groups:
           summary: The ACLs keep denying operations on {{ $labels.instance }}.
           description: The audit log names the clients.
 
+      - alert: KlammInternalTopicLacksReplicas
+        expr: max by (topic) (klamm_internal_partitions_lacking_replicas{job="klamm"}) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.topic }} have too few replicas."
+          description: The cluster has grown since the topic was created. Run klamm cluster rebalance.
+
       - alert: KlammLeaderImbalance
         expr: sum(kafka_controller_kafkacontroller_preferredreplicaimbalancecount{job="klamm"}) > 0
         for: 30m

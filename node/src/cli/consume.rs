@@ -153,7 +153,7 @@ impl Consume {
         let mut client = Client::with_connector(Consumer::new(config, seed()), Clock::new(), "klamm-consume", admin.connector().clone());
         self.begin(&mut admin, &mut client).await?;
         let mut signals = StopSignals::listen()?;
-        let outcome = self.read(&mut client, printer, &mut signals).await;
+        let outcome = self.read(&mut admin, &mut client, printer, &mut signals).await;
         // Leaving the group lets its other members take over at once.
         client.tell(Command::Close);
         tokio::select! {
@@ -165,8 +165,15 @@ impl Consume {
         outcome.or_else(|why| if why == PIPE_CLOSED { Ok(()) } else { Err(why) })
     }
 
-    async fn read(&self, client: &mut Client<Consumer>, mut printer: Printer, signals: &mut StopSignals) -> Result<(), String> {
+    async fn read(
+        &self,
+        admin: &mut Admin,
+        client: &mut Client<Consumer>,
+        mut printer: Printer,
+        signals: &mut StopSignals,
+    ) -> Result<(), String> {
         self.poll(client, &printer);
+        let mut ends = offsets::Offsets::new();
         loop {
             let event = client.take_event();
             let is_idle = event.is_none();
@@ -174,7 +181,7 @@ impl Consume {
                 printer = self.take(client, printer, event).await?;
             }
             // What was handed on counts as read: all of it is printed before it is asked whether the end is reached.
-            if is_idle && self.is_done(client, &printer) {
+            if is_idle && (self.left(&printer) == 0 || self.is_at_end(admin, client, &mut ends).await) {
                 break;
             }
             self.follow_growth(client);
@@ -287,15 +294,21 @@ impl Consume {
         Ok(printer)
     }
 
-    fn is_done(&self, client: &Client<Consumer>, printer: &Printer) -> bool {
-        if self.count.is_some_and(|count| printer.printed() >= count) {
-            return true;
-        }
+    /// A new leader's fetch responses may have an outdated high watermark, so the end is confirmed with `ListOffsets`. `ends` keeps the lowest
+    /// confirmed offsets, so that a topic that is being written has an end too.
+    async fn is_at_end(&self, admin: &mut Admin, client: &Client<Consumer>, ends: &mut offsets::Offsets) -> bool {
         let machine = client.machine();
-        let mut parts = machine.positions().peekable();
-        let at_end = |(part, position): (&TopicPartition, Option<Offset>)| {
-            position.is_some_and(|at| machine.high(part).is_some_and(|high| at >= high))
+        let has_reached = |end: &dyn Fn(&TopicPartition) -> Option<Offset>| {
+            machine.positions().all(|(part, position)| position.zip(end(part)).is_some_and(|(at, end)| at >= end))
         };
-        self.exit_at_end && parts.peek().is_some() && parts.all(at_end)
+        if !self.exit_at_end || machine.positions().next().is_none() || !has_reached(&|part| machine.high(part)) {
+            return false;
+        }
+        let parts: Vec<TopicPartition> = machine.positions().map(|(part, _)| part.clone()).collect();
+        // After an error, the next fetch response leads here again.
+        for (part, end) in offsets::ends(admin, &parts, self.read_committed).await.unwrap_or_default() {
+            ends.entry(part).and_modify(|lowest| *lowest = end.min(*lowest)).or_insert(end);
+        }
+        has_reached(&|part| ends.get(part).copied())
     }
 }

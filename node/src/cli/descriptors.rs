@@ -6,8 +6,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// usually meant for programs that open few files.
 pub(super) fn raise() {
     let limit = getrlimit(Resource::Nofile);
-    // Some systems refuse their own hard limit. The soft limit then stays.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+    let set = |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit });
+    // macOS refuses its own hard limit, which is infinite, but accepts `OPEN_MAX`. If both fail, the soft limit stays.
+    let _ = set(limit.maximum).or_else(|_| set(limit.current.max(Some(10_240))));
     let current = getrlimit(Resource::Nofile).current.and_then(|current| usize::try_from(current).ok());
     klamm::descriptors::set_limit(current.unwrap_or(usize::MAX));
 }

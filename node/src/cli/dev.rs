@@ -73,7 +73,7 @@ impl Dev {
         self.logging.start()?;
         loaded.iter().take(1).flat_map(|first| &first.warnings).for_each(|line| warn!("{line}"));
         let configs: Vec<Config> = loaded.into_iter().map(|loaded| loaded.config).collect();
-        configs.iter().try_for_each(|config| preflight::check(&config.log_dirs)).map_err(|e| vec![e])?;
+        configs.iter().try_for_each(|config| preflight::check(&config.log_dirs).map(drop)).map_err(|e| vec![e])?;
         descriptors::raise();
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|e| vec![format!("cannot start threads: {e}")])?;

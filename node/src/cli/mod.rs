@@ -3,6 +3,7 @@
 mod acl;
 mod ask;
 mod bench;
+mod check;
 mod cluster;
 mod configs;
 mod consume;
@@ -30,13 +31,14 @@ mod user;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// A Kafka-compatible replicated log: broker, client and admin commands.
 #[derive(Debug, Parser)]
 #[command(
     name = "klamm",
-    version,
+    version = env!("KLAMM_VERSION"),
     arg_required_else_help = true,
     after_help = "\
 Examples:
@@ -58,6 +60,7 @@ struct Cli {
 enum Command {
     Serve(serve::Serve),
     Format(format::Format),
+    Check(check::Check),
     Container(container::Container),
     Repair(repair::Repair),
     Dev(dev::Dev),
@@ -78,6 +81,12 @@ enum Command {
         /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
+    /// Write man pages
+    #[command(after_help = "Example:\n  klamm man ~/.local/share/man/man1")]
+    Man {
+        /// Directory to write them to
+        dir: PathBuf,
+    },
 }
 
 /// An error that the operator can do something about: one or more lines.
@@ -87,6 +96,7 @@ pub(crate) fn main() -> ExitCode {
     let done = match Cli::parse_from(command_first(std::env::args_os().collect())).command {
         Command::Serve(serve) => serve.run(),
         Command::Format(format) => format.run(),
+        Command::Check(check) => check.run(),
         Command::Container(container) => container.run(),
         Command::Repair(repair) => repair.run(),
         Command::Dev(dev) => dev.run(),
@@ -107,6 +117,9 @@ pub(crate) fn main() -> ExitCode {
             output::outln!("{}", String::from_utf8_lossy(&script).trim_end());
             Ok(())
         }
+        Command::Man { dir } => std::fs::create_dir_all(&dir)
+            .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
+            .map_err(|error| vec![format!("cannot write to {}: {error}", dir.display())]),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -14,6 +14,15 @@ pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
 
 /// The offset of each partition at `time`, which may be one of Kafka's special ones. Asks each partition's leader.
 async fn offsets_at(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp) -> Result<Offsets, String> {
+    list(admin, parts, time, false).await
+}
+
+/// The offsets up to which a consumer can read. A new leader responds with an error until it knows them (KIP-207).
+pub(super) async fn ends(admin: &mut Admin, parts: &[TopicPartition], read_committed: bool) -> Result<Offsets, String> {
+    list(admin, parts, Timestamp(-1), read_committed).await
+}
+
+async fn list(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp, read_committed: bool) -> Result<Offsets, String> {
     let mut names = parts.iter().map(|part| part.topic.to_string()).collect::<Vec<_>>();
     names.dedup();
     let metadata = admin.metadata(Some(&names)).await?;
@@ -22,7 +31,12 @@ async fn offsets_at(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp
         let at = leader(&metadata, part)?;
         let partitions = vec![ListOffsetsPartition { partition_index: part.partition, timestamp: time, ..ListOffsetsPartition::default() }];
         let topics = vec![ListOffsetsTopic { name: part.topic.to_string(), partitions }];
-        let request = ListOffsetsRequest { replica_id: klamm_core::id::BrokerId(-1), topics, ..ListOffsetsRequest::default() };
+        let request = ListOffsetsRequest {
+            replica_id: klamm_core::id::BrokerId(-1),
+            isolation_level: read_committed.into(),
+            topics,
+            ..ListOffsetsRequest::default()
+        };
         let response = admin.ask_at(&at, Request::ListOffsets(request), 7).await?;
         let Response::ListOffsets(response) = response else { return Err(unexpected(&response)) };
         for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {

@@ -14,13 +14,14 @@ use klamm::config::{Config, Loaded, secrets};
 use klamm::founding::{self, Founders};
 use klamm::fs::Disk;
 use klamm::identity::{self, Found, NamedDisk};
+use klamm::preflight::{self, Inspection};
 use klamm::security::Security;
-use klamm::store::CLEAN_FILE;
-use klamm::store::Identity;
-use klamm::{Node, Sizes, Stopped, World, preflight};
+use klamm::store::{CLEAN_FILE, Identity, takeover};
+use klamm::{Node, Sizes, Stopped, World};
 use klamm_core::client::io::Address;
 use klamm_core::wire::Response;
 use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::{error, info, warn};
@@ -89,7 +90,7 @@ impl Serve {
         self.logging.start()?;
         loaded.warnings.iter().for_each(|line| warn!("{line}"));
         let config = loaded.config;
-        preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
+        let from_kafka = Some(preflight::check(&config.log_dirs).map_err(|e| vec![e])?).filter(Inspection::is_kafkas);
         descriptors::raise();
         take_guard_away();
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -99,15 +100,18 @@ impl Serve {
             .enable_all()
             .build()
             .map_err(|e| vec![format!("cannot start threads: {e}")])?;
-        runtime.block_on(self.serve(&config)).map_err(|e| vec![e])
+        runtime.block_on(self.serve(&config, from_kafka)).map_err(|e| vec![e])
     }
 
-    async fn serve(&self, config: &Config) -> Result<(), String> {
+    async fn serve(&self, config: &Config, from_kafka: Option<Inspection>) -> Result<(), String> {
         let mut signals = StopSignals::listen()?;
         let security = Security::load(config)?;
         let to_controllers = security.to_controllers().clone();
         let disks = disks_to_serve(config)?;
         let cluster = self.identity(config, &to_controllers, &disks).await?.cluster;
+        if let Some(inspection) = from_kafka {
+            take_over(config, &disks, inspection).await?;
+        }
         let pages = Pages::open(config, &disks).await?;
         let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).exists());
         let mut starting = std::pin::pin!(Node::start_with(config, security, world(cluster.clone(), disks, 1)));
@@ -207,6 +211,22 @@ impl Serve {
             line("ID", "--no-initial-controllers ")
         )
     }
+}
+
+async fn take_over(config: &Config, disks: &[NamedDisk<Disk>], inspection: Inspection) -> Result<(), String> {
+    let compacts_by_default = config.given.get("log.cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+    let dirs: Vec<Disk> = disks.iter().map(|(_, disk)| disk.clone()).collect();
+    let done = takeover::take_over(&dirs, config.metadata_dir, &|topic| inspection.is_compacted(topic, compacts_by_default)).await;
+    done.map_err(|(dir, error)| {
+        let why = if error.kind() == ErrorKind::WouldBlock {
+            "another process holds its lock; stop Kafka first".to_owned()
+        } else {
+            error.to_string()
+        };
+        format!("cannot take over {} from Kafka: {why}", disks[usize::from(dir.0)].0.display())
+    })?;
+    info!("took over the log directories from Apache Kafka");
+    Ok(())
 }
 
 /// Logs both ids if the controller belongs to another cluster. The quorum's own error response carries neither.

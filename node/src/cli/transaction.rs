@@ -3,7 +3,7 @@
 mod partition;
 
 use super::Failure;
-use super::ask::{Bootstrap, accept, refusal, run};
+use super::ask::{self, Bootstrap, accept, refusal, run};
 use super::output::{Output, Table, columns, outln, printable};
 use super::produce::seed;
 use super::time;
@@ -104,7 +104,7 @@ impl Transaction {
 async fn find(admin: &mut Admin, request: ListTransactionsRequest) -> Result<Vec<(Address, list_transactions::TransactionState)>, String> {
     let mut found = Vec::new();
     for broker in admin.metadata(Some(&[])).await?.brokers {
-        let at = Address { host: broker.host, port: u16::try_from(broker.port).unwrap_or(0) };
+        let at = ask::address(&broker);
         let response = admin.ask_extension_at(&at, &request.clone().into(), 0).await?;
         let ExtensionResponse::ListTransactions(response) = response else { return Err(unexpected_extension(&response)) };
         accept(&format!("{at}: cannot list transactions"), response.error_code, None)?;

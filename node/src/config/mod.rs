@@ -36,9 +36,9 @@ pub struct Config {
     pub roles: Roles,
     /// `listeners` and what belongs to it.
     pub listeners: Listeners,
-    /// `log.dirs`
+    /// `log.dirs`, followed by `metadata.log.dir` if that is not one of them.
     pub log_dirs: Vec<PathBuf>,
-    /// `metadata.log.dir`, by its place in `log.dirs`
+    /// `metadata.log.dir`, by its place in `log_dirs`
     pub metadata_dir: DirId,
     /// `log.durability`
     pub durability: Durability,
@@ -113,7 +113,16 @@ impl Config {
         known()
             .map(|(key, value)| (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned()))
             .chain(hidden)
+            .chain(self.has_separate_metadata_dir().then(|| (broker::SEPARATE_METADATA_DIR.to_owned(), String::new())))
             .collect()
+    }
+
+    /// Whether the last of `log_dirs` holds only the metadata log.
+    #[must_use]
+    pub fn has_separate_metadata_dir(&self) -> bool {
+        let mut dirs = data_dirs(&mut Taker { given: &self.given, problems: &mut Vec::new() });
+        let count = dirs.len();
+        usize::from(metadata_dir(&self.given, &mut dirs).0) == count
     }
 
     /// Where the quorum is told to dial this node.
@@ -134,7 +143,7 @@ fn told(given: &Given, endpoint: &listeners::Endpoint, port: u16) -> Endpoint {
 }
 
 /// As an operator finds it from any folder.
-fn absolute(path: &Path) -> String {
+pub(crate) fn absolute(path: &Path) -> String {
     // By its components: Kafka's tools name it without a slash at its end.
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).components().collect::<PathBuf>().display().to_string()
 }
@@ -216,11 +225,11 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
     let roles = t.list("process.roles", "broker,controller");
     let roles = Roles { broker: roles.iter().any(|r| r == "broker"), controller: roles.iter().any(|r| r == "controller") };
     let node = t.number(if given.get("node.id").is_none() { "broker.id" } else { "node.id" }, 1, 0, i64::from(i32::MAX));
-    let dirs = t.list(if given.get("log.dirs").is_some() { "log.dirs" } else { "log.dir" }, "/tmp/kafka-logs");
+    let mut dirs = data_dirs(&mut t);
     if dirs.is_empty() {
         t.wrong("log.dirs", "expected at least one directory");
     }
-    let metadata_dir = metadata_dir(&mut t, &dirs);
+    let metadata_dir = metadata_dir(given, &mut dirs);
     check_quorum(&mut t, roles, node);
     if let Err(why) = connections::overrides(given.get(connections::OVERRIDES).unwrap_or_default()) {
         t.wrong(connections::OVERRIDES, &why);
@@ -263,14 +272,18 @@ fn sockets(t: &mut Taker<'_>) -> Sockets {
     Sockets { send_bytes, receive_bytes, backlog: u32::try_from(backlog).expect("an `int` of Kafka's") }
 }
 
-/// The metadata log lies in the first of `log.dirs`, unless the operator chose another.
-fn metadata_dir(t: &mut Taker<'_>, dirs: &[String]) -> DirId {
-    let Some(own) = t.given.get("metadata.log.dir").filter(|dir| !dir.is_empty()) else { return DirId(0) };
-    let at = dirs.iter().position(|dir| absolute(Path::new(dir)) == absolute(Path::new(own)));
-    if at.is_none() {
-        t.wrong("metadata.log.dir", "expected one of the directories in `log.dirs`; klamm does not support a separate metadata directory");
-    }
-    DirId(at.and_then(|at| u16::try_from(at).ok()).unwrap_or(0))
+fn data_dirs(t: &mut Taker<'_>) -> Vec<String> {
+    t.list(if t.given.get("log.dirs").is_some() { "log.dirs" } else { "log.dir" }, "/tmp/kafka-logs")
+}
+
+/// The position of the metadata log's directory in `dirs`, to which it is added if necessary.
+fn metadata_dir(given: &Given, dirs: &mut Vec<String>) -> DirId {
+    let Some(own) = given.get("metadata.log.dir").filter(|dir| !dir.is_empty()) else { return DirId(0) };
+    let at = dirs.iter().position(|dir| absolute(Path::new(dir)) == absolute(Path::new(own))).unwrap_or_else(|| {
+        dirs.push(own.to_owned());
+        dirs.len() - 1
+    });
+    DirId(u16::try_from(at).unwrap_or(0))
 }
 
 /// Who else is in the quorum, and whether this node can be.
@@ -349,7 +362,8 @@ mod tests {
         assert!(problem(&["process.roles=broker"]).contains("needs the addresses of the controllers"));
         let loaded = load(&with(&["node.id=2", "controller.quorum.voters=1@a:1,2@b:2", "log.dirs=/a,/b", "metadata.log.dir=/b"]));
         assert_eq!(loaded.expect("valid").config.metadata_dir, DirId(1));
-        assert!(problem(&["metadata.log.dir=/elsewhere"]).contains("one of the directories"));
+        let config = load(&with(&["log.dirs=/a", "metadata.log.dir=/elsewhere"])).expect("valid").config;
+        assert_eq!((config.metadata_dir, config.log_dirs.len(), config.has_separate_metadata_dir()), (DirId(1), 2, true));
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Connector {
         tls.connect(host, reader, writer).await.map_err(|error| {
             let hint = if error.kind() != io::ErrorKind::InvalidData {
                 "; does this listener use TLS?"
-            } else if error.to_string().contains("UnknownIssuer") {
+            } else if Tls::is_unknown_issuer(&error) {
                 "; the trust store (`ssl.truststore.location` or `ssl.ca.location`) lacks the authority of the server's certificate"
             } else {
                 ""

@@ -96,10 +96,7 @@ async fn step(
             client.step_with(&message, |scram, password, salt, iterations| credentials.salt_password(scram, password, salt, iterations));
         (client, next)
     };
-    #[cfg(madsim)]
-    return Ok(step());
-    #[cfg(not(madsim))]
-    Ok(tokio::task::spawn_blocking(step).await?)
+    crate::blocking::run(step).await
 }
 
 async fn send(transport: &mut impl Transport, request: impl Into<ExtensionRequest>) -> io::Result<ExtensionResponse> {

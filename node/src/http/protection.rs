@@ -23,7 +23,7 @@ const USERS: &str = "http.basic.auth.users";
 /// The name of the HTTP port in settings, logs and metrics.
 pub(crate) const LISTENER: &str = "HTTP";
 /// The health checks. Load balancers have no credentials.
-const OPEN_PATHS: [&str; 4] = ["/healthz", "/readyz", "/burrow/admin", "/burrow/admin/ready"];
+const OPEN_PATHS: [&str; 6] = ["/healthz", "/readyz", "/serving", "/safe-to-stop", "/burrow/admin", "/burrow/admin/ready"];
 /// Slows down the guessing of passwords.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 

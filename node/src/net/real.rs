@@ -5,10 +5,10 @@ pub(crate) mod encrypted;
 mod late;
 
 use super::Sockets;
-use crate::fs;
+use crate::{fs, sys};
 use bytes::BufMut;
 use late::LateResults;
-use rustix::net::{SendAncillaryBuffer, SendFlags, sockopt};
+use rustix::net::{SendAncillaryBuffer, sockopt};
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::os::fd::AsFd;
@@ -186,7 +186,7 @@ impl Writer {
             #[cfg(feature = "http")]
             Writing::Encrypted(half) => return half.write(pieces).await,
         };
-        let flags = if more { SendFlags::MORE | SendFlags::NOSIGNAL } else { SendFlags::NOSIGNAL };
+        let flags = sys::send_flags(more);
         loop {
             // Most writes find room: only a full socket costs a wait.
             let send = || Ok(rustix::net::sendmsg(socket.as_fd(), pieces, &mut SendAncillaryBuffer::default(), flags)?);
@@ -223,13 +223,13 @@ impl Writer {
     }
 
     /// Like `send_file`, but returns `None` instead of waiting when the socket is full.
-    pub(crate) async fn try_send_file(&mut self, file: &impl Sendable, mut position: u64, len: usize) -> io::Result<Option<usize>> {
+    pub(crate) async fn try_send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<Option<usize>> {
         let socket: &TcpStream = match &mut self.0 {
             Writing::Plain(half) => (*half).as_ref(),
             #[cfg(feature = "http")]
             Writing::Encrypted(half) => return std::future::poll_fn(|cx| half.try_send_file(cx, file.as_fd(), position, len).into()).await,
         };
-        match socket.try_io(Interest::WRITABLE, || Ok(rustix::fs::sendfile(socket.as_fd(), file.as_fd(), Some(&mut position), len)?)) {
+        match socket.try_io(Interest::WRITABLE, || sys::send_file(socket.as_fd(), file.as_fd(), position, len)) {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
             Err(full) if full.kind() == io::ErrorKind::WouldBlock => Ok(None),
             sent => sent.map(Some),

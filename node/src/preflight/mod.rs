@@ -1,76 +1,106 @@
-//! A read-only check of the log directories, before anything in them is locked, recovered or formatted.
+//! A read-only inspection of the log directories, before anything in them is locked, recovered or formatted.
 //!
-//! It refuses data that Apache Kafka wrote and klamm cannot serve. It only acts on evidence that klamm never writes: what is unreadable,
-//! torn or corrupt is left to recovery. It uses `std::fs` because the store's file seam opens every file for writing.
+//! It finds out whether Apache Kafka wrote them last, and what in them klamm cannot serve. It refuses only on evidence that klamm never writes: what is
+//! unreadable, torn or corrupt is left to recovery. It uses `std::fs` because the store's file seam opens every file for writing.
 
 mod metadata;
+mod partitions;
 
-use crate::store::CLEAN_FILE;
+use crate::store::takeover::{CLEANER_FILE, kafka_shutdown_epoch};
+use crate::store::{BOUNDS_FILE, CLEAN_FILE, MetaProperties, synced_ends};
 use klamm_core::config::quorum::METADATA_FOLDER;
-use klamm_core::controller::name::TRANSACTION_STATE;
+use klamm_core::controller::Image;
+use klamm_core::id::BrokerId;
+use metadata::Metadata;
+pub use partitions::Partitions;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Kafka creates this file in each log directory when a broker starts; klamm never does.
-const KAFKA_FILE: &str = "cleaner-offset-checkpoint";
-/// Only klamm writes these, beside the metadata log.
-const KLAMM_FILES: [&str; 2] = ["broker-epoch", "directory-ids"];
+/// What the log directories of a node hold.
+#[derive(Debug)]
+pub struct Inspection {
+    dirs: Vec<PathBuf>,
+    metadata: Metadata,
+    is_kafkas: bool,
+}
 
-/// Checks that klamm can serve `log_dirs`. Directories that are missing, empty, or only formatted by Kafka pass.
+/// Checks that klamm can serve `log_dirs`. Directories that are missing or empty pass.
 ///
 /// # Errors
-/// A message that names the first such directory and lists what was found in it.
-pub fn check(log_dirs: &[PathBuf]) -> Result<(), String> {
-    let klamm_has_run = log_dirs.iter().any(|dir| KLAMM_FILES.iter().any(|file| dir.join(file).exists()));
-    for dir in log_dirs {
-        let mut found = metadata::unsupported(&dir.join(METADATA_FOLDER));
-        found.extend(unsupported_partitions(dir, klamm_has_run));
-        if !found.is_empty() {
-            let list: String = found.iter().map(|finding| format!("\n  - {finding}")).collect();
-            return Err(format!(
-                "{} holds Apache Kafka data that this version of klamm does not support:{list}\n\
-                 Nothing was changed. Keep running Kafka on this directory; to migrate, start klamm on empty directories and copy the topics",
-                dir.display()
-            ));
+/// A message that lists what cannot be served.
+pub fn check(log_dirs: &[PathBuf]) -> Result<Inspection, String> {
+    let inspection = Inspection::of(log_dirs);
+    let list: String = inspection.refusals().iter().map(|finding| format!("\n  - {finding}")).collect();
+    if list.is_empty() {
+        return Ok(inspection);
+    }
+    Err(format!("the log directories hold data that this version of klamm cannot serve:{list}\nNothing was changed. See docs/MIGRATION.md"))
+}
+
+impl Inspection {
+    /// Reads the metadata and the small files of the directories.
+    #[must_use]
+    pub fn of(log_dirs: &[PathBuf]) -> Self {
+        let metadata_dir = log_dirs.iter().find(|dir| dir.join(METADATA_FOLDER).exists());
+        let metadata = metadata_dir.map(|dir| metadata::replay(&dir.join(METADATA_FOLDER))).unwrap_or_default();
+        let has_kafka_file = |dir: &PathBuf| {
+            dir.join(CLEANER_FILE).exists() || fs::read(dir.join(CLEAN_FILE)).is_ok_and(|file| kafka_shutdown_epoch(&file).is_some())
+        };
+        let is_kafkas = log_dirs.iter().any(has_kafka_file) || metadata_dir.is_some_and(|dir| has_kafka_run(dir, &metadata));
+        Self { dirs: log_dirs.to_vec(), metadata, is_kafkas }
+    }
+
+    /// Whether Apache Kafka ran on the directories last, so that they need a [takeover](crate::store::takeover).
+    #[must_use]
+    pub fn is_kafkas(&self) -> bool {
+        self.is_kafkas
+    }
+
+    /// The cluster's metadata as far as this node has it, committed or not.
+    #[must_use]
+    pub fn image(&self) -> &Image {
+        self.metadata.image()
+    }
+
+    /// Whether a topic is or recently was compacted. `by_default` is the node's `log.cleanup.policy`.
+    #[must_use]
+    pub fn is_compacted(&self, topic: &str, by_default: bool) -> bool {
+        by_default || self.metadata.is_compacted(topic)
+    }
+
+    /// Lists the partitions, and reads the first bytes of each segment.
+    #[must_use]
+    pub fn partitions(&self) -> Partitions {
+        Partitions::read(&self.dirs)
+    }
+
+    /// What cannot be served, one line each.
+    #[must_use]
+    pub fn refusals(&self) -> Vec<String> {
+        let zookeeper = self.dirs.iter().filter(|dir| is_zookeeper_mode(dir));
+        let zookeeper =
+            zookeeper.map(|dir| format!("{} belongs to a broker in ZooKeeper mode; migrate the cluster to KRaft first", dir.display()));
+        let mut found: Vec<String> = zookeeper.chain(self.metadata.unknown()).collect();
+        if self.is_kafkas {
+            found.extend(self.metadata.unserved().into_iter().chain(self.partitions().refusals));
         }
+        found
     }
-    Ok(())
 }
 
-fn unsupported_partitions(dir: &Path, klamm_has_run: bool) -> Vec<String> {
-    let partitions: Vec<String> = names(dir).into_iter().filter(|name| is_partition(name)).collect();
-    let mut found = Vec::new();
-    let (started_by_kafka, stopped_by_kafka) = (dir.join(KAFKA_FILE).exists(), has_kafka_shutdown_file(dir));
-    // klamm reads only the indexes that its own producer snapshots list.
-    let has_foreign_indexes = started_by_kafka || stopped_by_kafka || !klamm_has_run;
-    if let Some(index) = partitions.iter().filter(|_| has_foreign_indexes).find_map(|partition| transaction_index(dir, partition)) {
-        found.push(format!("aborted transactions, which klamm would serve as committed ({index})"));
-    }
-    let transaction_log = partitions.iter().find(|name| name.rsplit_once('-').is_some_and(|(topic, _)| topic == TRANSACTION_STATE));
-    if let Some(log) = transaction_log.filter(|_| started_by_kafka || stopped_by_kafka) {
-        found.push(format!("the state of transactions ({log})"));
-    }
-    if let Some(first) = partitions.first().filter(|_| stopped_by_kafka || (started_by_kafka && !klamm_has_run)) {
-        let evidence = if stopped_by_kafka { CLEAN_FILE } else { KAFKA_FILE };
-        found.push(format!("partitions last written by a Kafka broker, such as {first} (its {evidence} is there)"));
-    }
-    found
+/// A Kafka controller leaves no file of its own. It has run if it is the registered one and has written beyond what klamm last synced.
+fn has_kafka_run(dir: &Path, metadata: &Metadata) -> bool {
+    let synced = fs::read(dir.join(BOUNDS_FILE)).ok().and_then(|file| synced_ends(&file).remove(METADATA_FOLDER));
+    node_id(dir).is_some_and(|id| metadata.is_registered_by_kafka(id)) && synced < Some(metadata.end())
 }
 
-fn is_partition(name: &str) -> bool {
-    name != METADATA_FOLDER && name.rsplit_once('-').is_some_and(|(_, index)| index.parse::<u32>().is_ok())
+fn node_id(dir: &Path) -> Option<BrokerId> {
+    Some(MetaProperties::decode(&fs::read_to_string(dir.join(MetaProperties::FILE)).ok()?).ok()?.owner.node)
 }
 
-/// The path of a non-empty index of aborted transactions in the partition.
-fn transaction_index(dir: &Path, partition: &str) -> Option<String> {
-    let indexes = names(&dir.join(partition)).into_iter().filter(|name| name.ends_with(".txnindex"));
-    indexes.map(|name| format!("{partition}/{name}")).find(|path| fs::metadata(dir.join(path)).is_ok_and(|file| file.len() > 0))
-}
-
-/// Kafka's clean shutdown file has exactly these two fields; klamm's has more.
-fn has_kafka_shutdown_file(dir: &Path) -> bool {
-    let fields = fs::read(dir.join(CLEAN_FILE)).ok().and_then(|bytes| serde_json::from_slice::<serde_json::Map<_, _>>(&bytes).ok());
-    fields.is_some_and(|fields| fields.len() == 2 && fields.contains_key("version") && fields.contains_key("brokerEpoch"))
+fn is_zookeeper_mode(dir: &Path) -> bool {
+    let text = fs::read_to_string(dir.join(MetaProperties::FILE)).unwrap_or_default();
+    text.lines().any(|line| line == "version=0") && text.lines().any(|line| line.starts_with("broker.id="))
 }
 
 /// The sorted names in a directory; none if it cannot be read.

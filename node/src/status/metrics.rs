@@ -114,6 +114,15 @@ const DIR_FULL: Family =
     Family::gauge("klamm_log_dir_full", "1 if the log directory is so low on space that produce requests are rejected");
 const SYNCS: Family = Family::histogram("klamm_log_sync_seconds", "Time taken to sync appended records to disk");
 
+const LACKING_REPLICAS: Family = Family::gauge(
+    "klamm_internal_partitions_lacking_replicas",
+    "Number of partitions of the offsets or transaction topic with fewer replicas than configured, although there are enough brokers",
+);
+
+pub(super) fn add_internal_topics(page: &mut Page, lacking: &[(&str, usize)]) {
+    lacking.iter().for_each(|(topic, partitions)| page.add(&LACKING_REPLICAS, &[("topic", topic)], partitions));
+}
+
 /// Adds a node as its core shows it.
 pub(super) fn add(page: &mut Page, gauges: &Gauges) {
     page.add(&INFO, &[("version", env!("CARGO_PKG_VERSION")), ("node", &gauges.node.to_string())], 1);
@@ -271,6 +280,7 @@ mod tests {
         meter.failed(ApiKey::Fetch, &[ErrorCode::OFFSET_OUT_OF_RANGE]);
         add(&mut page, &full());
         add_requests(&mut page, &meter);
+        add_internal_topics(&mut page, &[("__consumer_offsets", 0)]);
         add_syncs(&mut page, "/data", &Counted::default());
         super::super::process::add(&mut page);
         page.answer().body

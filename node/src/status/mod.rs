@@ -32,6 +32,12 @@ const TURN_MAX: Duration = Duration::from_secs(10);
 /// Metrics are gathered no oftener, whoever asks: each time the node stands still for a moment.
 const GATHERED_FOR: Duration = Duration::from_secs(1);
 
+type Probe = (&'static str, fn(View<'_>) -> Option<String>);
+
+const READY: Probe = ("ready", |view| view.unready());
+const SERVING: Probe = ("serving", |view| view.not_serving().map(str::to_owned));
+const SAFE_TO_STOP: Probe = ("safe to stop", |view| view.unsafe_to_stop());
+
 /// What a node shows.
 #[derive(Debug, Default)]
 pub struct Status {
@@ -61,7 +67,7 @@ impl Status {
     /// Of a node that has these log directories and is about to start.
     #[must_use]
     pub fn new<'a>(disks: impl IntoIterator<Item = &'a (PathBuf, Disk)>) -> Self {
-        let syncs = disks.into_iter().map(|(path, disk)| (path.display().to_string(), disk.syncs()));
+        let syncs = disks.into_iter().map(|(path, disk)| (crate::config::absolute(path), disk.syncs()));
         Self { syncs: syncs.collect(), ..Self::default() }
     }
 
@@ -94,9 +100,10 @@ impl Status {
         lives.map_or_else(unavailable, |()| Answer::text(StatusCode::OK, "alive\n"))
     }
 
-    async fn readiness(&self) -> Answer {
-        match self.look(|view| view.unready()).await {
-            Ok(None) => Answer::text(StatusCode::OK, "ready\n"),
+    /// Responds with `word`, unless `check` finds a reason against it.
+    async fn probe(&self, (word, check): Probe) -> Answer {
+        match self.look(check).await {
+            Ok(None) => Answer::text(StatusCode::OK, format!("{word}\n")),
             Ok(Some(why)) => unavailable(&why),
             Err(why) => unavailable(why),
         }
@@ -115,9 +122,11 @@ impl Status {
             security::add_listeners(&mut page, running.viewer.security());
         }
         self.protection.tls().into_iter().for_each(|tls| security::add_stores(&mut page, http::protection::LISTENER, tls));
-        if let Ok((gauges, transactions, counts)) =
-            self.look(|view| (view.gauges(), view.transaction_gauges(), view.security_counts())).await
-        {
+        let all = |view: View<'_>| {
+            (view.gauges(), view.transaction_gauges(), view.security_counts(), view.internal_partitions_lacking_replicas())
+        };
+        if let Ok((gauges, transactions, counts, lacking)) = self.look(all).await {
+            metrics::add_internal_topics(&mut page, &lacking);
             security::add_counts(&mut page, counts);
             metrics::add(&mut page, &gauges);
             metrics::add_transactions(&mut page, &transactions);
@@ -149,7 +158,9 @@ impl Site for Status {
     async fn answer(&self, request: &Request) -> Answer {
         match (&request.method, request.path.as_str()) {
             (&Method::GET, "/healthz") => self.health().await,
-            (&Method::GET, "/readyz") => self.readiness().await,
+            (&Method::GET, "/readyz") => self.probe(READY).await,
+            (&Method::GET, "/serving") => self.probe(SERVING).await,
+            (&Method::GET, "/safe-to-stop") => self.probe(SAFE_TO_STOP).await,
             (&Method::GET, "/metrics") => self.metrics().await,
             _ => match self.lag() {
                 Ok(routes) => http::answer_with(routes, request).await,
@@ -165,9 +176,12 @@ impl Site for Status {
                 Err(answer) => answer.into_response(),
             }
         };
+        let probe = |probe: Probe| get(move |State(status): State<Arc<Self>>| async move { status.probe(probe).await });
         Router::new()
             .route("/healthz", get(|State(status): State<Arc<Self>>| async move { status.health().await }))
-            .route("/readyz", get(|State(status): State<Arc<Self>>| async move { status.readiness().await }))
+            .route("/readyz", probe(READY))
+            .route("/serving", probe(SERVING))
+            .route("/safe-to-stop", probe(SAFE_TO_STOP))
             .route("/metrics", get(|State(status): State<Arc<Self>>| async move { status.metrics().await }))
             .fallback(lag)
             .method_not_allowed_fallback(lag)

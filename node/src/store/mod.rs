@@ -20,6 +20,7 @@
 //! | `write_times` | file times of segments whose records have no timestamps |
 //! | `bound` `bounds` `reconcile` | the synced range of a log · the file that records it · checking a start against it |
 //! | `repair` `salvage` | offline repair of a corrupt log · finding its intact batches |
+//! | `takeover` | preparing directories that Apache Kafka wrote |
 //! | `meta` | small text files, and how one is replaced |
 
 mod anew;
@@ -48,6 +49,7 @@ mod shape;
 mod side;
 mod space;
 mod swap;
+pub mod takeover;
 mod tasks;
 mod walk;
 mod window;

@@ -117,6 +117,20 @@ impl Tls {
         Ok((reader, writer, user))
     }
 
+    /// Whether a handshake failed because the peer's certificate authority is not trusted.
+    pub(crate) fn is_unknown_issuer(error: &io::Error) -> bool {
+        Self::cause(error) == Some(&rustls::CertificateError::UnknownIssuer.into())
+    }
+
+    /// Whether a handshake failed because the peer sent something other than TLS.
+    pub(crate) fn is_plaintext_peer(error: &io::Error) -> bool {
+        Self::cause(error) == Some(&rustls::InvalidMessage::InvalidContentType.into())
+    }
+
+    fn cause(error: &io::Error) -> Option<&rustls::Error> {
+        error.get_ref()?.downcast_ref()
+    }
+
     /// Secures a connection to `host`.
     pub(crate) async fn connect(&self, host: &str, reader: Reader, writer: Writer) -> io::Result<(Reader, Writer)> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;

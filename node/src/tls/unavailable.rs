@@ -23,6 +23,14 @@ impl Tls {
         match *self {}
     }
 
+    pub(crate) fn is_unknown_issuer(_: &io::Error) -> bool {
+        false
+    }
+
+    pub(crate) fn is_plaintext_peer(_: &io::Error) -> bool {
+        false
+    }
+
     pub(crate) async fn connect(&self, _: &str, _: Reader, _: Writer) -> io::Result<(Reader, Writer)> {
         match *self {}
     }

@@ -14,6 +14,7 @@ mod lag;
 mod lag_transactions;
 mod node;
 mod notifiers;
+mod operations;
 mod preflight;
 mod process;
 mod properties;

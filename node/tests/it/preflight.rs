@@ -1,23 +1,25 @@
-//! A log directory with Kafka's data is refused before a byte of it changes; klamm's own never is.
+//! Kafka's log directories are served, or else refused before a byte of them changes. klamm's own are never taken for Kafka's.
 
 use crate::process::{PLAIN, Site};
 use bytes::Bytes;
 use klamm::preflight;
 use klamm_core::controller::record::Record;
-use klamm_core::id::{LeaderEpoch, Offset};
+use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::records::control::{FIRST_CHECKPOINT, QuorumOf, checkpoint};
-use klamm_core::wire::records::metadata::{BeginTransactionRecord, FeatureLevelRecord};
+use klamm_core::wire::records::metadata::{
+    BeginTransactionRecord, ConfigRecord, DelegationTokenRecord, FeatureLevelRecord, PreservedRecord, TopicRecord, ZkMigrationStateRecord,
+};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const SEGMENT: &str = "__cluster_metadata-0/00000000000000000000.log";
 const SNAPSHOT_AT_2: &str = "__cluster_metadata-0/00000000000000000002-0000000001.checkpoint";
-/// The frame of a `DelegationTokenRecord`.
-const TOKEN: Bytes = Bytes::from_static(&[1, 10, 0]);
+/// The frame of a record type that Kafka does not have yet.
+const UNKNOWN: Bytes = Bytes::from_static(&[1, 99, 0]);
 
 type Files = Vec<(&'static str, Vec<u8>)>;
 
@@ -61,56 +63,88 @@ fn formatted_with(name: &str, files: Files) -> Site {
 }
 
 #[test]
-fn kafkas_data_is_refused_untouched() {
+fn what_cannot_be_served_is_refused_untouched() {
     let (supported, started) = (|| feature("metadata.version", 30), || ("cleaner-offset-checkpoint", Vec::new()));
     // The entry for offset 1, followed by the zeros that Kafka preallocates.
     let index = [&1_u32.to_be_bytes()[..], &u32::try_from(segment(&[supported()]).len()).expect("small").to_be_bytes(), &[0; 64]].concat();
-    let cases: [(&str, Files); 9] = [
-        ("a metadata transaction", vec![(SEGMENT, segment(&[begin_transaction()]))]),
-        ("the feature share.version=1", vec![(SNAPSHOT_AT_2, snapshot(&[supported(), feature("share.version", 1)]))]),
+    let (name, value) = ("remote.storage.enable".to_owned(), Some("true".to_owned()));
+    let tiered = Record::Config(ConfigRecord { resource_type: 2, resource_name: "t".to_owned(), name, value }).encode(0);
+    let migrating = PreservedRecord::ZkMigrationState(ZkMigrationStateRecord { zk_migration_state: 1 }).encode(0);
+    // Offset, length, checksum and format version of a message.
+    let old_message = [&[0; 8][..], &22_u32.to_be_bytes(), &[7; 4], &[1], &[0; 17]].concat();
+    let cases: [(&str, Files); 10] = [
         ("the feature metadata.version=99", vec![(SEGMENT, segment(&[feature("metadata.version", 99)]))]),
         (
-            "delegation tokens",
+            "unknown type 99",
             vec![
                 (SNAPSHOT_AT_2, snapshot(&[supported()])),
-                (SEGMENT, segment(&[supported(), supported(), TOKEN])),
+                (SEGMENT, segment(&[supported(), supported(), UNKNOWN])),
                 ("__cluster_metadata-0/00000000000000000000.index", index),
             ],
         ),
-        ("delegation tokens", vec![(SNAPSHOT_AT_2, snapshot(&[supported()])[..100].to_vec()), (SEGMENT, segment(&[TOKEN]))]),
-        ("aborted transactions", vec![("payments-0/00000000000000000000.txnindex", vec![0; 34])]),
-        ("the state of transactions", vec![started(), ("broker-epoch", vec![]), ("__transaction_state-7/partition.metadata", vec![])]),
-        ("partitions last written by a Kafka broker", vec![started(), ("payments-0/partition.metadata", vec![])]),
+        ("unknown type 99", vec![(SNAPSHOT_AT_2, snapshot(&[supported()])[..100].to_vec()), (SEGMENT, segment(&[UNKNOWN]))]),
+        ("ZooKeeper mode", vec![("meta.properties", b"version=0\nbroker.id=3\ncluster.id=c\n".to_vec())]),
+        ("a migration from ZooKeeper", vec![started(), (SEGMENT, segment(&[migrating]))]),
+        ("topic t uses tiered storage", vec![started(), (SNAPSHOT_AT_2, snapshot(&[supported(), tiered]))]),
+        ("below 3.7-IV2", vec![started(), (SEGMENT, segment(&[feature("metadata.version", 14)]))]),
+        ("older than Kafka 0.11", vec![started(), ("t-0/00000000000000000000.log", old_message)]),
+        ("an interrupted compaction", vec![started(), ("t-0/00000000000000000000.log.swap", vec![])]),
         (
-            "partitions last written by a Kafka broker",
-            vec![
-                (".kafka_cleanshutdown", br#"{"version":0,"brokerEpoch":15}"#.to_vec()),
-                ("broker-epoch", vec![]),
-                ("payments-0/partition.metadata", vec![]),
-            ],
+            "an unfinished move",
+            vec![(".kafka_cleanshutdown", br#"{"version":0,"brokerEpoch":15}"#.to_vec()), ("t-0.1f-future/partition.metadata", vec![])],
         ),
     ];
     for (finding, files) in cases {
         let site = formatted_with("kafkas", files);
         let before = contents(&site.path("data"));
-        let mut node = site.serve();
-        node.line_after("holds Apache Kafka data");
-        assert!(!node.wait().success());
-        assert!(node.output().contains(finding) && !node.output().contains("ready"), "{finding}: {}", node.output());
+        for command in ["check", "serve"] {
+            let output = site.run(&mut site.command(command)).expect_err(finding);
+            assert!(output.contains(finding) && !output.contains("ready"), "{finding}: {output}");
+        }
         assert!(contents(&site.path("data")) == before, "{finding}: files changed");
     }
 }
 
 #[test]
+fn kafkas_unserved_metadata_is_kept_and_its_open_transaction_is_aborted() {
+    let token = PreservedRecord::DelegationToken(DelegationTokenRecord { token_id: "id".to_owned(), ..Default::default() }).encode(0);
+    let topic = Record::Topic(TopicRecord { name: "unfinished".to_owned(), topic_id: Uuid([5; 16]) }).encode(0);
+    let log = segment(&[feature("metadata.version", 30), feature("share.version", 1), token, begin_transaction(), topic]);
+    let site = formatted_with("kept", vec![(SEGMENT, log), ("cleaner-offset-checkpoint", Vec::new())]);
+    let report = site.run(&mut site.command("check")).expect("nothing is refused");
+    assert!(["last written by Apache Kafka", "share groups", "1 delegation token"].iter().all(|text| report.contains(text)), "{report}");
+
+    let mut node = site.spawn(site.command("serve").args(["-o", "metadata.log.max.record.bytes.between.snapshots=1"]));
+    node.line_after("this broker is unfenced");
+    node.signal(Signal::TERM);
+    assert!(node.wait().success());
+    let files = contents(&site.path("data/__cluster_metadata-0"));
+    let (_, newest) = files.into_iter().rfind(|(path, _)| path.extension().is_some_and(|it| it == "checkpoint")).expect("a snapshot");
+    let image = klamm_core::controller::snapshot::decode(&newest.into()).expect("whole").image;
+    assert_eq!((image.features().get("share.version"), image.preserved().delegation_tokens(), image.topics().count()), (Some(&1), 1, 0));
+    assert!(!preflight::check(&[site.path("data")]).expect("klamm's own").is_kafkas());
+}
+
+#[test]
+fn nothing_is_taken_over_while_another_process_holds_the_lock() {
+    let site = formatted_with("locked", Vec::new());
+    let mut running = site.serve();
+    running.line_after("this broker is unfenced");
+    site.write("data/cleaner-offset-checkpoint", "");
+    assert!(site.run(&mut site.command("serve")).expect_err("locked").contains("stop Kafka first"));
+    assert!(["cleaner-offset-checkpoint", "broker-epoch"].iter().all(|name| site.path("data").join(name).exists()));
+}
+
+#[test]
 fn what_a_start_does_not_replay_is_no_obstacle() {
-    let bootstrap = || snapshot(&[feature("share.version", 1)]);
+    let bootstrap = || snapshot(&[feature("future.version", 1)]);
     let formatted_by_kafka = formatted_with("not-replayed", vec![("bootstrap.checkpoint", bootstrap())]);
     formatted_by_kafka.write(&format!("data/__cluster_metadata-0/{FIRST_CHECKPOINT}"), bootstrap());
     formatted_by_kafka.serve().line_after("this broker is unfenced");
 
-    let disabled = segment(&[begin_transaction(), TOKEN, feature("share.version", 0)]);
+    let disabled = segment(&[begin_transaction(), UNKNOWN, feature("future.version", 0)]);
     let site = formatted_with("not-replayed-2", vec![(SNAPSHOT_AT_2, bootstrap()), (SEGMENT, disabled)]);
-    assert_eq!(preflight::check(&[site.path("data"), site.path("absent")]), Ok(()));
+    assert_eq!(preflight::check(&[site.path("data"), site.path("absent")]).map(drop), Ok(()));
 }
 
 #[test]
@@ -131,7 +165,7 @@ fn damage_to_klamms_own_files_is_left_to_recovery() {
             flipped[at] ^= 1 << (at % 8);
             for damaged in [&flipped[..], &good[..at]] {
                 std::fs::write(&path, damaged).expect("ours");
-                assert_eq!(preflight::check(&dirs), Ok(()), "{} at {at}", path.display());
+                assert_eq!(preflight::check(&dirs).map(|found| found.is_kafkas()), Ok(false), "{} at {at}", path.display());
             }
         }
         std::fs::write(&path, good).expect("ours");

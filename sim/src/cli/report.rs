@@ -34,8 +34,11 @@ pub(super) fn write(job: &Job, ran: &Ran, recorder: &Recorder, path: &Path) -> s
     report::write(&recorder.sheet(told), path)
 }
 
-/// The commit of the sources in the folder in which this was built, as git tells it.
+/// The commit that an installed binary was built from. A development build asks git about its sources.
 fn commit() -> String {
+    if !env!("KLAMM_VERSION").contains("development") {
+        return env!("KLAMM_VERSION").to_owned();
+    }
     let git = |words: &[&str]| {
         let output = Command::new("git")
             .args(["-C", env!("CARGO_MANIFEST_DIR")])

@@ -10,6 +10,7 @@ mod pace;
 mod rare;
 mod restart;
 mod sealing;
+mod takeover;
 
 use full::Full;
 use klamm::store::contract;

@@ -10,6 +10,7 @@ use super::connections::QueuedRequest;
 use super::delayed::tokens_of;
 use super::errors::{Rejected, error_response, not_controller_response, standard_message};
 use super::forward::is_forwarded;
+use super::log_level;
 use super::throttling::Throttling;
 use super::versions::{is_extension_served, is_served_on_listener};
 use crate::broker::context::{Context, LOCAL};
@@ -77,8 +78,9 @@ impl Admission {
             return Ruling::NoSession;
         }
         let (mut rejected, mut redaction) = (Rejected::new(api, version), None);
+        let is_local = matches!(&request.body, Request::IncrementalAlterConfigs(body) if log_level::is_requested(body));
         // The controller authorizes what is forwarded.
-        let must_forward = !metadata.is_active() && is_forwarded(api, version);
+        let must_forward = !metadata.is_active() && is_forwarded(api, version) && !is_local;
         let mut verdict: Verdict = Ok(());
         if let Some(identity) = sender.restricted(cx).filter(|_| !must_forward) {
             let name = api_name(api, version);
@@ -97,6 +99,7 @@ impl Admission {
                 denial => denial,
             },
             Ok(()) if must_forward => return Ruling::Forward,
+            Ok(()) if is_local => None,
             Ok(()) if !metadata.is_active() => not_controller_response(api),
             Ok(()) => self.check_size(cx, metadata.planned(), version, &request.body),
         };

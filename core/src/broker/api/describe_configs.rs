@@ -2,6 +2,7 @@
 //!
 //! Follows Kafka's `ConfigHelper`. The output was compared with that of a Kafka 4.3.1 broker.
 
+use super::log_level::LogLevel;
 use crate::config::known::{self, Class};
 use crate::config::layers::Layers;
 use crate::config::topic::{self, TopicKey};
@@ -20,8 +21,13 @@ const GROUPS_MAX: usize = 2_000;
 
 type Described = Vec<DescribeConfigsResourceResult>;
 
-pub(crate) fn describe(config: &BrokerConfig, image: &Image, body: &DescribeConfigsRequest) -> DescribeConfigsResponse {
-    let (configs, mut seen, mut groups) = (Configs { config, image }, BTreeSet::new(), 0);
+pub(crate) fn describe(
+    config: &BrokerConfig,
+    image: &Image,
+    log_level: &LogLevel,
+    body: &DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let (configs, mut seen, mut groups) = (Configs { config, image, log_level }, BTreeSet::new(), 0);
     let describe = |requested: &DescribeConfigsResource| {
         let is_first = seen.insert((requested.resource_type, requested.resource_name.as_str().to_owned()));
         groups += usize::from(ResourceKind::of(requested.resource_type) == Some(ResourceKind::Group));
@@ -34,6 +40,7 @@ pub(crate) fn describe(config: &BrokerConfig, image: &Image, body: &DescribeConf
 struct Configs<'a> {
     config: &'a BrokerConfig,
     image: &'a Image,
+    log_level: &'a LogLevel,
 }
 
 impl Configs<'_> {
@@ -57,7 +64,7 @@ impl Configs<'_> {
             Some(ResourceKind::Topic) => self.describe_topic_settings(&requested.resource_name),
             Some(ResourceKind::Broker) if requested.resource_name.is_empty() => Ok(self.describe_all_brokers()),
             Some(ResourceKind::Broker) => self.describe_broker(&requested.resource_name),
-            Some(ResourceKind::BrokerLogger) => Err(invalid("klamm does not support dynamic log levels.")),
+            Some(ResourceKind::BrokerLogger) => self.log_level.describe(self.config.id, &requested.resource_name),
             Some(ResourceKind::ClientMetrics) => Err(invalid("klamm does not support client metrics.")),
             Some(ResourceKind::Group) if requested.resource_name.is_empty() => Err(invalid("Group name must not be empty.")),
             Some(ResourceKind::Group) if groups > GROUPS_MAX => {
@@ -130,8 +137,9 @@ impl Configs<'_> {
         let used = broker::keys().iter().map(|key| self.describe_broker_key(key));
         // Keys that are set but unused by klamm are listed too, because the operator configured them.
         let mut unused = BTreeMap::new();
+        let is_internal = |name: &str| [broker::HIDDEN_PROPERTIES, broker::SEPARATE_METADATA_DIR].contains(&name);
         for (source, properties) in self.layers().each() {
-            for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none() && *name != broker::HIDDEN_PROPERTIES) {
+            for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none() && !is_internal(name)) {
                 unused.entry(name).or_insert((value, source));
             }
         }

@@ -21,7 +21,7 @@ pub(crate) fn describe(cx: &Context, replicas: &ReplicaManager, body: &DescribeL
         .map(|topics| topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index))).collect());
     let is_requested =
         |p: &Partition| p.id != METADATA && requested.as_ref().is_none_or(|requested| requested.contains(&(&*p.topic, p.id.index)));
-    let results = replicas.storage().dirs().map(|dir| describe_dir(cx, replicas, dir, is_requested)).collect();
+    let results = cx.config().data_dirs().map(|(dir, _)| describe_dir(cx, replicas, dir, is_requested)).collect();
     DescribeLogDirsResponse { results, ..Default::default() }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn alter(
 ) -> AlterReplicaLogDirsResponse {
     let mut results: BTreeMap<String, Vec<AlterReplicaLogDirPartitionResult>> = BTreeMap::new();
     for dir in body.dirs {
-        let to = cx.config().dirs().find(|(_, known)| known.path == dir.path).map(|(id, _)| id).ok_or(ErrorCode::LOG_DIR_NOT_FOUND);
+        let to = cx.config().data_dirs().find(|(_, known)| known.path == dir.path).map(|(id, _)| id).ok_or(ErrorCode::LOG_DIR_NOT_FOUND);
         for topic in dir.topics {
             for partition_index in topic.partitions {
                 let error_code =

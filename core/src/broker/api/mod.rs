@@ -21,6 +21,7 @@ pub(crate) mod forward;
 pub(crate) mod leader_hints;
 pub(crate) mod list_offsets;
 pub(crate) mod log_dirs;
+pub(crate) mod log_level;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
 pub(crate) mod security;
@@ -71,6 +72,7 @@ pub(crate) struct Api {
     pub(crate) delete_records: delete_records::DeleteRecordsHandler,
     pub(crate) topic_metadata: topic_metadata::MetadataHandler,
     pub(crate) auto_create: auto_create::AutoTopicCreation,
+    pub(crate) log_level: log_level::LogLevel,
     pub(crate) producer_ids: producer_ids::ProducerIdManager,
     pub(crate) transactions: transactions::coordinator::CoordinatorHandler,
     pub(crate) markers: transactions::markers::MarkerHandler,
@@ -81,6 +83,7 @@ impl Api {
     pub(crate) fn new(cx: &Context) -> Self {
         Self {
             connections: connections::Connections::default(),
+            log_level: log_level::LogLevel::default(),
             authentication: authentication::Authentication::default(),
             admission: admission::Admission::default(),
             forwarder: forward::Forwarder::default(),

@@ -4,16 +4,11 @@ use super::Origin;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::config::quorum::KRAFT_VERSIONS;
-use crate::controller::features::SUPPORTED;
+use crate::controller::features::{KRAFT_FEATURE, SUPPORTED};
 use crate::error::ErrorCode;
-use crate::id::Uuid;
-use crate::quorum::Quorum;
 use crate::wire::ApiKey;
 use crate::wire::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey};
 use crate::wire::extension::ExtensionKey;
-
-/// Whether the voters of the metadata quorum can be changed (KIP-853).
-const KRAFT_FEATURE: &str = "kraft.version";
 
 /// The response to an `ApiVersions` request of an unsupported version. It lists only the range that the client needs to retry.
 ///
@@ -36,8 +31,8 @@ pub(crate) fn describe(cx: &Context, metadata: &MetadataManager, origin: Origin,
     let finalized =
         |(name, level): (&str, i16)| FinalizedFeatureKey { name: name.to_owned(), max_version_level: level, min_version_level: level };
     let levels = metadata.image().features().iter().map(|(name, level)| (name.as_str(), *level));
-    let is_dynamic = |quorum: &Quorum| quorum.voters().iter().all(|voter| voter.directory != Uuid::ZERO);
-    let kraft = metadata.quorum().is_some_and(is_dynamic).then_some((KRAFT_FEATURE, KRAFT_VERSIONS.max_supported_version));
+    let is_dynamic = metadata.quorum().is_some_and(|quorum| !quorum.voters().is_static());
+    let kraft = is_dynamic.then_some((KRAFT_FEATURE, KRAFT_VERSIONS.max_supported_version));
     let is_controller = origin.is_controller_listener(cx);
     let mut api_keys: Vec<_> =
         ApiKey::ALL.iter().filter(|key| is_served_on_listener(**key, is_controller)).map(|key| range(*key)).collect();

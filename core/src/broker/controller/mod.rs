@@ -82,7 +82,7 @@ impl QuorumController {
     pub(crate) fn activate(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
         probe!("a controller becomes active");
         cx.info(format!("this node is now the active controller (epoch {})", metadata.quorum().map_or(LeaderEpoch(-1), Quorum::epoch)));
-        metadata.activate();
+        metadata.activate(cx, replicas);
         self.sessions = Some(sessions::Sessions::new(cx));
         let mut records: Vec<Entry> = cx.planner(metadata.planned()).activate().into_iter().map(Entry::from).collect();
         // Only a new cluster has any.

@@ -9,7 +9,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::config::Endpoint;
 use crate::config::quorum::KRAFT_VERSIONS;
 use crate::controller::Image;
-use crate::controller::features::{SECURITY_RECORDS, SUPPORTED};
+use crate::controller::features;
 use crate::id::Uuid;
 use crate::probe;
 use crate::quorum::Quorum;
@@ -59,7 +59,7 @@ fn registration(cx: &Context, image: &Image) -> Option<Request> {
         incarnation_id: cx.status().incarnation(),
         zk_migration_ready: false,
         listeners: cx.config().controllers.iter().map(listener).collect(),
-        features: SUPPORTED.iter().chain([&SECURITY_RECORDS]).map(feature).collect(),
+        features: features::announced().map(feature).collect(),
     };
     Some(request.into())
 }

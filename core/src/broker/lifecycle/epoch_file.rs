@@ -53,7 +53,7 @@ impl EpochFile {
     }
 
     fn save(&mut self, cx: &mut Context, epoch: i64) {
-        let bytes = format!("{epoch} {:?}\n", cx.config().durability).into();
+        let bytes = encode_epoch(epoch, cx.config().durability);
         self.write = Some(cx.store(StoreOp::Save { dir: cx.quorum_config().dir, name: EPOCH_FILE.to_owned(), bytes }));
     }
 
@@ -101,11 +101,17 @@ impl Lifecycle {
 /// page-cache mode all directories must have been shut down cleanly, with all logs intact.
 fn previous_epoch(cx: &Context, recovered: &RecoveredNode, files: &SmallFiles) -> Option<i64> {
     let epoch = String::from_utf8_lossy(files.get(EPOCH_FILE)?).trim().split_once(' ')?.0.parse().ok()?;
-    let is_clean = recovered.dirs.len() == cx.config().dirs.len() && recovered.dirs.iter().all(|dir| dir.clean.is_some());
+    let is_clean = cx.config().data_dirs().all(|(id, _)| recovered.dirs.iter().any(|dir| dir.dir == id && dir.clean.is_some()));
     let was_synced = ran_with_fsync(files);
     let mut faults = recovered.dirs.iter().flat_map(|dir| &dir.logs).filter_map(|log| log.state.as_ref().err());
     let is_intact = faults.all(|fault| was_synced && matches!(fault, StoreFault::Damaged { .. }));
     ((was_synced || is_clean) && is_intact).then_some(epoch)
+}
+
+/// The content of [`EPOCH_FILE`].
+#[must_use]
+pub fn encode_epoch(epoch: i64, durability: Durability) -> Bytes {
+    format!("{epoch} {durability:?}\n").into()
 }
 
 /// Whether the broker last registered with `log.durability=fsync`, according to the small files of its metadata directory.

@@ -11,7 +11,7 @@ mod heartbeat;
 mod registration;
 mod shutdown;
 
-pub use epoch_file::{EPOCH_FILE, ran_with_fsync};
+pub use epoch_file::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 
 use super::config::{RecoveredNode, SmallFiles, ms};
 use super::context::{CallOutcome, Calls, Context, Deadline, Phase, TimerKind, Timers};

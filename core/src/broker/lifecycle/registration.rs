@@ -7,7 +7,7 @@ use crate::broker::io::{Halt, Unreachable};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::config::Endpoint;
-use crate::controller::features::{ISR_CONFIRMATION, SECURITY_RECORDS, SUPPORTED};
+use crate::controller::features::{self, ISR_CONFIRMATION};
 use crate::error::ErrorCode;
 use crate::id::Uuid;
 use crate::wire::Response;
@@ -44,9 +44,9 @@ impl Lifecycle {
             cluster_id: config.cluster.clone(),
             incarnation_id: cx.status().incarnation(),
             listeners: config.advertised().map(listener).collect(),
-            features: SUPPORTED.iter().chain([&ISR_CONFIRMATION, &SECURITY_RECORDS]).map(feature).collect(),
+            features: features::announced().chain([&ISR_CONFIRMATION]).map(feature).collect(),
             rack: config.rack.clone(),
-            log_dirs: config.dirs.iter().map(|dir| dir.id).filter(|dir| *dir != Uuid::ZERO && !offline_dirs.contains(dir)).collect(),
+            log_dirs: config.data_dirs().map(|(_, dir)| dir.id).filter(|dir| *dir != Uuid::ZERO && !offline_dirs.contains(dir)).collect(),
             previous_broker_epoch: self.epoch_file.previous().unwrap_or(-1),
             ..Default::default()
         }

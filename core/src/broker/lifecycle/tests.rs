@@ -53,7 +53,7 @@ impl Test {
     /// The metadata shows this broker and another one as unfenced.
     fn unfence(&mut self) {
         let incarnation = self.f.cx.status().incarnation();
-        self.metadata.activate();
+        self.metadata.activate(&mut self.f.cx, &mut self.f.replicas);
         self.metadata.propose(&mut self.f.cx, &mut self.f.replicas, [ME, PEER].map(|id| registration(id, incarnation)).into());
         self.f.run_metadata(&mut self.metadata);
         self.lifecycle.on_metadata_changed(&mut self.f.cx, &self.metadata, &mut self.f.replicas);

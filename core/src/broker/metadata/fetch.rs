@@ -63,7 +63,8 @@ impl MetadataManager {
             partition: METADATA.index,
             current_leader_epoch: epoch,
             fetch_offset: follower.log.end(),
-            last_fetched_epoch: self.last_epoch(&follower.log).unwrap_or(LeaderEpoch(-1)),
+            // Kafka rejects -1 for an empty log.
+            last_fetched_epoch: self.last_epoch(&follower.log).unwrap_or(LeaderEpoch(0)),
             log_start_offset: follower.log.start(),
             // Zero would tell the leader that this disk is full.
             partition_max_bytes: config.fetch_max_bytes.max(1),

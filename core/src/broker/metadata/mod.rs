@@ -5,6 +5,7 @@
 
 mod config_warnings;
 mod fetch;
+pub(crate) mod internal_topics;
 mod leader_watch;
 mod load;
 mod raft;
@@ -18,7 +19,7 @@ use super::context::{CallOutcome, Calls, Context, Deadline, Operations, Phase, S
 use super::io::Fetched;
 use super::replica::{Appended, METADATA, MetadataLogEvent, ReplicaManager};
 use crate::controller::snapshot::Contents;
-use crate::controller::{Change, CommitId, Committed, Controller, Entry, Image};
+use crate::controller::{Change, CommitId, Committed, Controller, Entry, Image, Record};
 use crate::id::{CallId, LeaderEpoch, Offset, Ticket};
 use crate::log::snapshot::SnapshotId;
 use crate::mutant;
@@ -27,6 +28,7 @@ use crate::quorum::Quorum;
 use crate::request::Token;
 use crate::rng::Rng;
 use crate::wire::batch::Batch;
+use crate::wire::records::metadata::AbortTransactionRecord;
 use std::collections::{BTreeSet, VecDeque};
 
 #[derive(Clone, Debug)]
@@ -175,10 +177,15 @@ impl MetadataManager {
         self.has_caught_up || cx.phase() == Phase::Running || mutant!(ServeBeforeAcls)
     }
 
-    /// Allows `propose`, after `MetadataEvent::ReadyToActivate`.
-    pub(crate) fn activate(&mut self) {
+    /// Allows `propose`, after `MetadataEvent::ReadyToActivate`. Aborts a transaction that a Kafka controller has left open.
+    pub(crate) fn activate(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
         self.images.activate();
         self.has_caught_up = true;
+        internal_topics::warn(cx, self.image());
+        if self.images.is_in_transaction() {
+            let abort = AbortTransactionRecord { reason: Some("controller failover".to_owned()) };
+            self.propose(cx, replicas, vec![Record::AbortTransaction(abort)]);
+        }
     }
 
     pub(crate) fn deactivate(&mut self) {
@@ -215,11 +222,15 @@ impl MetadataManager {
         if self.is_below_recovery_floor(cx, replicas) {
             return;
         }
+        let brokers = self.image().brokers().len();
         let Committed { changes, done, bytes } = match self.images.commit(high) {
             Ok(committed) => committed,
             Err(why) => return cx.halt_on_metadata(why),
         };
         self.config_warnings.check(cx, self.images.image(), &changes);
+        if self.is_active() && self.image().brokers().len() > brokers {
+            internal_topics::warn(cx, self.image());
+        }
         let creating = replicas.apply_changes(cx, self.image(), &changes);
         if !changes.is_empty() || !done.is_empty() {
             self.events.push_back(MetadataEvent::Committed { changes, proposals: done, creating });

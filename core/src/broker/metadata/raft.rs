@@ -11,7 +11,7 @@ use crate::store::StoreOp;
 use crate::time::Now;
 use crate::wire::batch::{Batch, BatchHeader};
 use crate::wire::records::control::ControlRecord;
-use crate::wire::records::raft::{LeaderChangeMessage, Voter as VoterName};
+use crate::wire::records::raft::{KRaftVersionRecord, LeaderChangeMessage, Voter as VoterName};
 
 /// Kafka's file with the newest election, in the metadata log's folder.
 pub(super) const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";
@@ -68,11 +68,26 @@ impl MetadataManager {
             Action::High(high) => self.on_high_watermark(cx, replicas, high),
             Action::Change { epoch, voters } => {
                 if replicas.leader(METADATA).is_some_and(|leader| leader.epoch == epoch) {
-                    self.append_control(cx, replicas, ControlRecord::KRaftVoters(voters.to_record(cx.controller_listener())));
+                    let was_static = self.quorum().is_some_and(|quorum| quorum.voters().is_static());
+                    let upgrade = was_static.then_some(ControlRecord::KRaftVersion(KRaftVersionRecord { version: 0, k_raft_version: 1 }));
+                    let voters = ControlRecord::KRaftVoters(voters.to_record(cx.controller_listener()));
+                    self.append_control(cx, replicas, &upgrade.into_iter().chain([voters]).collect::<Vec<_>>());
                 }
             }
         }
         true
+    }
+
+    /// Turns a static quorum into a dynamic one. When this returns, the records are in the log, but not committed.
+    pub(crate) fn upgrade_kraft_version(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        validate_only: bool,
+    ) -> Result<(), String> {
+        self.quorum.as_mut().expect("the active controller leads the quorum").make_dynamic(cx.now(), validate_only)?;
+        while self.step_quorum(cx, replicas) {}
+        Ok(())
     }
 
     pub(super) fn on_election_saved(&mut self, cx: &mut Context, number: u64, outcome: &StoreOutcome) {
@@ -98,7 +113,7 @@ impl MetadataManager {
         };
         // Kafka's `DumpLogSegments` always reads this record as version 0. The directory ids of version 1 are in `KRaftVoters`.
         let change = LeaderChangeMessage { version: 0, leader_id: cx.me(), voters: names(voters), granting_voters: names(granting) };
-        self.append_control(cx, replicas, ControlRecord::LeaderChange(change));
+        self.append_control(cx, replicas, &[ControlRecord::LeaderChange(change)]);
     }
 
     fn become_follower(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, epoch: LeaderEpoch, leader: Option<BrokerId>) {
@@ -149,11 +164,10 @@ impl MetadataManager {
         });
     }
 
-    fn append_control(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, record: ControlRecord) {
-        let records = [record];
-        let batch = ControlRecord::batch(&records, Offset::ZERO, LeaderEpoch(-1), cx.wall());
+    fn append_control(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, records: &[ControlRecord]) {
+        let batch = ControlRecord::batch(records, Offset::ZERO, LeaderEpoch(-1), cx.wall());
         if let Some(appended) = self.append(cx, replicas, &batch) {
-            self.read_control_records(cx, replicas, batch.stamp(appended.base, LeaderEpoch(-1)).header(), &records);
+            self.read_control_records(cx, replicas, batch.stamp(appended.base, LeaderEpoch(-1)).header(), records);
         }
     }
 

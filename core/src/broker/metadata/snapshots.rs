@@ -9,7 +9,7 @@ use crate::broker::context::{Context, Phase};
 use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::controller::Image;
 use crate::controller::snapshot::{self, Contents};
-use crate::id::{Offset, Uuid};
+use crate::id::Offset;
 use crate::log::Log;
 use crate::log::snapshot::SnapshotId;
 use crate::probe;
@@ -161,7 +161,7 @@ impl MetadataManager {
         // After a crash, only the record of its deletion shows that a half-deleted log has to go. A snapshot would hide that record.
         let is_allowed =
             !self.snapshots.is_writing && !replicas.storage().is_deleting() && matches!(cx.phase(), Phase::Joining | Phase::Running);
-        if is_due && is_allowed {
+        if is_due && is_allowed && !self.images.is_in_transaction() {
             self.write_snapshot(cx, replicas);
         }
     }
@@ -187,8 +187,7 @@ impl MetadataManager {
 
     fn quorum_state_at(&self, cx: &Context, end: Offset) -> Option<QuorumOf> {
         let voters = self.quorum()?.voters_below(end)?;
-        // Voters without directory ids come from `controller.quorum.voters`, not from the log.
-        if voters.is_empty() || voters.iter().any(|voter| voter.directory == Uuid::ZERO) {
+        if voters.is_empty() || voters.is_static() {
             return Some(QuorumOf::default());
         }
         Some(QuorumOf { version: 1, voters: voters.to_record(cx.controller_listener()).voters })

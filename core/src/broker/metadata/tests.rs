@@ -17,7 +17,7 @@ use bytes::Bytes;
 fn active(properties: &[(&str, &str)]) -> (Fixture, MetadataManager) {
     let mut f = Fixture::new(config(properties), recovered(Vec::new(), &[]));
     let mut metadata = f.lead_metadata();
-    metadata.activate();
+    metadata.activate(&mut f.cx, &mut f.replicas);
     (f, metadata)
 }
 

@@ -4,6 +4,7 @@
 
 use crate::broker::Broker;
 use crate::broker::context::Context;
+use crate::broker::metadata::internal_topics;
 use crate::broker::replica::{METADATA, Traffic};
 use crate::broker::storage::LogManager;
 use crate::broker::view::View;
@@ -148,6 +149,14 @@ impl View<'_> {
             isr_shrinks: replicas.isr_shrinks(),
             isr_expands: replicas.isr_expands(),
         }
+    }
+}
+
+impl View<'_> {
+    /// For the offsets and the transaction topic: how many partitions have fewer replicas than configured, although there are enough brokers.
+    #[must_use]
+    pub fn internal_partitions_lacking_replicas(&self) -> [(&'static str, usize); 2] {
+        internal_topics::under_replicated(&self.broker().cx, self.image()).map(|(topic, _, partitions)| (topic, partitions))
     }
 }
 

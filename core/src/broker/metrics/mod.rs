@@ -2,6 +2,7 @@
 
 mod gauges;
 mod readiness;
+mod stopping;
 mod summary;
 mod transactions;
 

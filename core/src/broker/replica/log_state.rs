@@ -367,14 +367,14 @@ impl ReplicaManager {
         }
     }
 
-    /// Takes all replicas in a failed directory offline. The broker halts if it held the metadata log.
+    /// Takes all replicas in a failed directory offline. The broker halts if it held the metadata log, or was the last one for partitions.
     pub(crate) fn on_directory_failed(&mut self, cx: &mut Context, image: &Image, dir: DirId, why: &str) {
         if !self.storage.mark_offline(cx, dir, why) {
             return;
         }
         let affected: Vec<PartitionId> = self.table.values().filter(|p| p.dir == dir && !self.has_no_log(cx, p)).map(|p| p.id).collect();
         affected.iter().for_each(|id| self.take_offline(*id, format!("its log directory is offline: {why}"), Loss::Directory));
-        if dir == cx.quorum_config().dir {
+        if dir == cx.quorum_config().dir || cx.config().data_dirs().all(|(dir, _)| !self.storage.is_online(dir)) {
             return cx.halt(Halt::DirsOffline { why: why.to_owned() });
         }
         // A replica that moved here and then ran out of space has not been reported yet, and the failure of its former directory would wait for that.

@@ -315,18 +315,18 @@ impl ReplicaManager {
         let requested = self.moves.take_preferred_dir(&spec.topic, spec.id.index).filter(|dir| self.storage.is_online(*dir));
         let assigned = || self.storage.online_dir(cx, assigned_dir(cx, image, spec.id).filter(|dir| *dir != Uuid::ZERO)?);
         let fixed = (spec.id == METADATA).then_some(cx.quorum_config().dir);
-        let Some(dir) = fixed.or_else(assigned).or(requested).or_else(|| self.least_used_dir()) else { return };
+        let Some(dir) = fixed.or_else(assigned).or(requested).or_else(|| self.least_used_dir(cx)) else { return };
         let log = self.storage.new_log();
         self.add_replica(spec, dir, log);
         self.submit_shape(cx, spec.id, Shape::Create);
     }
 
-    fn least_used_dir(&self) -> Option<DirId> {
+    fn least_used_dir(&self, cx: &Context) -> Option<DirId> {
         let mut counts = vec![0_usize; self.storage.dirs().count()];
         if counts.len() > 1 {
             self.table.values().for_each(|partition| counts[usize::from(partition.dir.0)] += 1);
         }
-        self.storage.dirs().filter(|dir| self.storage.is_online(*dir)).min_by_key(|dir| counts[usize::from(dir.0)])
+        cx.config().data_dirs().map(|(dir, _)| dir).filter(|dir| self.storage.is_online(*dir)).min_by_key(|dir| counts[usize::from(dir.0)])
     }
 
     fn apply_config(&mut self, cx: &mut Context, image: &Image, resource: &Resource) {

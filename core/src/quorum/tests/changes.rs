@@ -1,11 +1,11 @@
 //! Tests of adding, removing and updating voters (KIP-853).
 
-use super::help::{Solo, TOKEN, replica, voters};
+use super::help::{Solo, TOKEN, election, replica, tail, voters};
 use super::world::{address, ms, voter};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::passes;
-use crate::quorum::{Action, State, Voters};
+use crate::quorum::{Action, State, Voter, Voters};
 use crate::wire::Response;
 use crate::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use crate::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
@@ -184,5 +184,37 @@ fn a_leader_is_not_contacted_on_the_listener_of_another_node() {
     for (epoch, named, used) in [(5, secure, address(BrokerId(2))), (6, moved.clone(), moved)] {
         solo.q.heard(solo.now, LeaderEpoch(epoch), Some(BrokerId(2)), Some(named));
         assert_eq!(solo.q.leader(), Some((BrokerId(2), used)));
+    }
+}
+
+#[test]
+fn a_restarted_follower_finds_its_leader_at_the_address_in_the_log() {
+    let mut solo = Solo::start(1, &[1, 2, 3], election(4, Some(2), None), tail(4, 10));
+    let moved = Voter { address: address(BrokerId(8)), ..voter(replica(2)) };
+    solo.q.voters_changed(solo.now, Offset(5), voters(&[1, 2, 3]).with(moved));
+    assert_eq!(solo.q.leader(), Some((BrokerId(2), address(BrokerId(8)))));
+}
+
+#[test]
+fn a_follower_that_cannot_reach_its_leader_learns_the_address_from_other_voters() {
+    let mut solo = Solo::start(1, &[1, 2, 3], election(4, Some(2), None), tail(4, 10));
+    solo.q.gone(solo.now, BrokerId(2));
+    assert_eq!(solo.q.role(), State::Prospective);
+    solo.q.heard(solo.now, LeaderEpoch(4), Some(BrokerId(2)), Some(address(BrokerId(8))));
+    assert_eq!(solo.q.leader(), Some((BrokerId(2), address(BrokerId(8)))));
+}
+
+#[test]
+fn static_voters_become_dynamic_once_all_have_fetched() {
+    let mut solo = Solo::leading(&[1, 2, 3]);
+    let without_directories = voters(&[1, 2, 3]).iter().map(|voter| Voter { directory: Uuid::ZERO, ..voter.clone() }).collect();
+    solo.q.voters_changed(solo.now, Offset::UNKNOWN, without_directories);
+    solo.fetched(2, 1);
+    assert!(solo.q.make_dynamic(solo.now, false).is_err_and(|why| why.contains("Voter 3")));
+    solo.fetched(3, 1);
+    for (validate_only, expected) in [(true, None), (false, Some(voters(&[1, 2, 3])))] {
+        assert_eq!(solo.q.make_dynamic(solo.now, validate_only), Ok(()));
+        solo.drain();
+        assert_eq!(change(&mut solo), expected);
     }
 }

@@ -116,6 +116,42 @@ metadata_records! {
     22 RemoveUserScramCredential(RemoveUserScramCredentialRecord) ..=0;
 }
 
+metadata_records! {
+    /// A record of a feature that klamm does not serve. It is kept so that Kafka can take the cluster back.
+    #[non_exhaustive]
+    PreservedRecord;
+    10 DelegationToken(DelegationTokenRecord) ..=0;
+    21 ZkMigrationState(ZkMigrationStateRecord) ..=0;
+    26 RemoveDelegationToken(RemoveDelegationTokenRecord) ..=0;
+}
+
+message! {
+    /// A delegation token was created or renewed.
+    DelegationTokenRecord {
+        owner: String = ..,
+        requester: String = ..,
+        renewers: Vec<String> = ..,
+        issue_timestamp: i64 = ..,
+        max_timestamp: i64 = ..,
+        expiration_timestamp: i64 = ..,
+        token_id: String = ..,
+    }
+}
+
+message! {
+    /// A delegation token has expired.
+    RemoveDelegationTokenRecord {
+        token_id: String = ..,
+    }
+}
+
+message! {
+    /// The state of a migration from ZooKeeper (KIP-866): 0 if there never was one, 3 if it is complete.
+    ZkMigrationStateRecord {
+        zk_migration_state: i8 = ..,
+    }
+}
+
 message! {
     /// A broker registered; it is fenced until its first heartbeats.
     RegisterBrokerRecord {

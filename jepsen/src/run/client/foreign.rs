@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 /// How often to look whether a client has ended.
 const LOOK: Duration = Duration::from_millis(10);
 
-const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/librdkafka.py");
+const PROGRAM: &str = include_str!("../../../clients/librdkafka.py");
 
 pub(in super::super) struct Foreign {
     process: Process,
@@ -40,7 +40,7 @@ pub(in super::super) fn python() -> Result<PathBuf, String> {
 
 impl Foreign {
     pub(super) fn start(python: &Path, clients: &Clients, process: Process) -> Result<Self, String> {
-        Self::spawn(python, clients, process).map_err(|e| format!("{PROGRAM}: {e}"))
+        Self::spawn(python, clients, process).map_err(|e| format!("cannot start the librdkafka client with {}: {e}", python.display()))
     }
 
     pub(super) async fn act(&mut self, action: &Action) -> Completion {
@@ -61,7 +61,7 @@ impl Foreign {
         let bootstrap: Vec<String> = clients.bootstrap.iter().map(ToString::to_string).collect();
         let acks = if clients.acks_of_one { "1" } else { "all" };
         let mut command = Command::new(python);
-        command.arg(PROGRAM).args([&bootstrap.join(","), &process.to_string().replace(' ', "-"), acks, &PARTITIONS.to_string()]);
+        command.args(["-c", PROGRAM]).args([&bootstrap.join(","), &process.to_string().replace(' ', "-"), acks, &PARTITIONS.to_string()]);
         if let Some(protocol) = &clients.group {
             command.args([GROUP, if *protocol == Protocol::Classic { "classic" } else { "consumer" }]);
         }

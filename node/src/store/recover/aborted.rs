@@ -1,9 +1,9 @@
 //! Recovers a log's aborted transactions, from the `.txnindex` files that the producer snapshot lists or else from the log.
 
 use super::Loader;
-use crate::fs::Fs;
+use crate::fs::{Fs, is_full};
 use crate::store::inventory::Inventory;
-use crate::store::meta::{LARGE_BYTES, read_at_most};
+use crate::store::meta::{LARGE_BYTES, read_at_most, replace};
 use crate::store::replay::Replay;
 use crate::store::walk::Walk;
 use klamm_core::id::Offset;
@@ -39,8 +39,16 @@ impl<F: Fs> Loader<'_, F> {
             *aborted = std::mem::take(replay.producers.aborted_mut());
         }
         aborted.forget_below(floor);
-        let listed: BTreeSet<Offset> = aborted.files().collect();
-        for base in inventory.transaction_indexes.difference(&listed) {
+        let mut needed: BTreeSet<Offset> = aborted.files().collect();
+        // The next roll writes these too, but Kafka may take over before that, and it trusts the indexes of sealed segments.
+        for (base, bytes) in aborted.unlisted_files(walks.windows(2).map(|pair| (pair[0].segment.base, pair[1].segment.base))) {
+            let path = index_path(self.folder, base);
+            match replace(&*self.dir.fs, &path, bytes).await {
+                Err(error) if !is_full(&error) => return Err(self.offline("replacing", &path, &error)),
+                outcome => needed.extend(outcome.is_ok().then_some(base)),
+            }
+        }
+        for base in inventory.transaction_indexes.difference(&needed) {
             self.remove(&index_path(self.folder, *base)).await?;
         }
         Ok(())

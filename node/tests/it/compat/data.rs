@@ -46,6 +46,39 @@ fn format_version_3_opens_whole() {
     assert_eq!(["user", "acl", "quota"].map(list).concat(), recorded("format-3/listings.txt"));
 }
 
+/// Kafka 4.3.1 wrote it and was killed, and klamm took it over.
+#[test]
+fn format_version_4_opens_whole() {
+    assert_serves_kafkas_data("format-4", "share groups");
+}
+
+#[test]
+fn a_directory_of_kafka_3_9_is_taken_over() {
+    assert_serves_kafkas_data("kafka-3.9", "last written by Apache Kafka");
+}
+
+fn assert_serves_kafkas_data(fixture: &str, reported: &str) {
+    let keep = "log.retention.ms=-1\noffsets.retention.minutes=100000000";
+    let site = Site::new(fixture, format!("node.id=1\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=data\n{keep}"));
+    site.run(Command::new("tar").arg("-xzf").arg(path(&format!("{fixture}/data.tar.gz")))).expect("tar extracts the fixture");
+    assert!(site.run(&mut site.command("check")).expect("nothing is refused").contains(reported));
+    let terminal = Site::new(&format!("{fixture}-terminal"), "");
+    // The second start follows a crash.
+    for _ in 0..2 {
+        let mut node = site.serve();
+        let address = node.address();
+        let offsets =
+            |line: &str| klamm(&terminal, &format!("consume {line} -f %o -b {address}"), "").expect("it reads").replace('\n', " ");
+        // The last record follows an open transaction, which has timed out.
+        assert_eq!(offsets("txn --from-beginning --read-committed -n 5"), "0 4 8 12 17 ");
+        assert_eq!(offsets("txn --from-beginning -e"), "0 2 4 6 8 10 12 14 16 17 ");
+        assert_eq!(offsets("compacted --from-beginning -e"), "7 8 9 10 11 ");
+        assert_eq!(offsets("plain -p 0 --from-beginning -e").split_whitespace().count(), 28);
+        let group = klamm(&terminal, &format!("group describe txn-group -b {address}"), "").expect("the group exists");
+        assert!(group.lines().any(|line| line.split_whitespace().take(3).eq(["plain", "0", "6"])), "{group}");
+    }
+}
+
 async fn assert_opens_whole(release: &str) {
     let mut expected: BTreeSet<String> = recorded(&format!("{release}/cluster.txt")).lines().map(str::to_owned).collect();
     let mut cluster = Cluster::unpack(release);

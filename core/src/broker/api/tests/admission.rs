@@ -25,7 +25,7 @@ fn ruling(is_active_controller: bool, origin: Origin, request: impl Into<Request
     let mut f = Fixture::loading();
     let mut metadata = f.lead_metadata();
     if is_active_controller {
-        metadata.activate();
+        metadata.activate(&mut f.cx, &mut f.replicas);
     }
     let body = request.into();
     let header = RequestHeader { api: body.api(), version: origin.version, correlation: CorrelationId(0), client_id: None };

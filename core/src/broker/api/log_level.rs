@@ -1,0 +1,82 @@
+//! The log level as a config of type `BROKER_LOGGER` (KIP-412). klamm has one logger, `root`. A change is local to the node, and lasts until it restarts.
+
+use crate::controller::Refusal;
+use crate::controller::image::ResourceKind;
+use crate::error::ErrorCode;
+use crate::id::BrokerId;
+use crate::wire::api::describe_configs::DescribeConfigsResourceResult;
+use crate::wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterConfigsResourceResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+};
+
+const LOGGER: &str = "root";
+const LEVELS: [&str; 6] = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL"];
+/// Kafka's `DYNAMIC_BROKER_LOGGER_CONFIG`.
+const SOURCE: i8 = 6;
+/// The config operation `SET`.
+const SET: i8 = 0;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LogLevel {
+    /// What the driver last reported, or a client set since.
+    current: Option<String>,
+    /// A change that the driver has not taken yet.
+    requested: Option<&'static str>,
+}
+
+/// Whether the request is only about loggers, and so is not for the controller.
+pub(crate) fn is_requested(body: &IncrementalAlterConfigsRequest) -> bool {
+    !body.resources.is_empty() && body.resources.iter().all(|resource| resource.resource_type == ResourceKind::BrokerLogger.wire())
+}
+
+impl LogLevel {
+    pub(crate) fn set_current(&mut self, level: String) {
+        self.current = Some(level);
+    }
+
+    pub(crate) fn take_requested(&mut self) -> Option<&'static str> {
+        self.requested.take()
+    }
+
+    pub(super) fn describe(&self, me: BrokerId, node: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
+        check_node(me, node)?;
+        let value = Some(self.current.as_deref().unwrap_or("INFO").to_owned());
+        Ok(vec![DescribeConfigsResourceResult { name: LOGGER.to_owned(), value, config_source: SOURCE, ..Default::default() }])
+    }
+
+    pub(crate) fn alter(&mut self, me: BrokerId, body: &IncrementalAlterConfigsRequest) -> IncrementalAlterConfigsResponse {
+        let respond = |resource: &AlterConfigsResource| {
+            let outcome = requested_level(me, resource);
+            if let (&Ok(Some(level)), false) = (&outcome, body.validate_only) {
+                (self.current, self.requested) = (Some(level.to_owned()), Some(level));
+            }
+            let (error_code, error_message) = outcome.map_or_else(|refusal| (refusal.code, refusal.message), |_| (ErrorCode::NONE, None));
+            let (resource_type, resource_name) = (resource.resource_type, resource.resource_name.clone());
+            AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
+        };
+        IncrementalAlterConfigsResponse { responses: body.resources.iter().map(respond).collect(), ..Default::default() }
+    }
+}
+
+fn requested_level(me: BrokerId, resource: &AlterConfigsResource) -> Result<Option<&'static str>, Refusal> {
+    check_node(me, &resource.resource_name)?;
+    let mut level = None;
+    for config in &resource.configs {
+        if config.name != LOGGER {
+            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, format!("The only logger is {LOGGER}.")));
+        }
+        if config.config_operation != SET {
+            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, format!("The level of the {LOGGER} logger can only be set.")));
+        }
+        let unknown = || Refusal::new(ErrorCode::INVALID_CONFIG, format!("The log level must be one of {}.", LEVELS.join(", ")));
+        level = Some(LEVELS.into_iter().find(|level| config.value.as_deref() == Some(level)).ok_or_else(unknown)?);
+    }
+    Ok(level)
+}
+
+fn check_node(me: BrokerId, node: &str) -> Result<(), Refusal> {
+    if node == me.to_string() {
+        return Ok(());
+    }
+    Err(Refusal::new(ErrorCode::INVALID_REQUEST, format!("Unexpected broker id, expected {me} but received {node}")))
+}

@@ -1,0 +1,27 @@
+//! Finds the offsets and transaction topics that were created with fewer replicas than the cluster could give them now.
+
+use crate::broker::context::Context;
+use crate::config::broker::number;
+use crate::controller::Image;
+use crate::partition::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+
+const TOPICS: [(&str, &str); 2] =
+    [(OFFSETS_TOPIC, "offsets.topic.replication.factor"), (TRANSACTIONS_TOPIC, "transaction.state.log.replication.factor")];
+
+/// Each topic, the number of replicas that its partitions should have, and how many of them have fewer.
+pub(crate) fn under_replicated(cx: &Context, image: &Image) -> [(&'static str, usize, usize); 2] {
+    TOPICS.map(|(name, key)| {
+        let wanted = usize::try_from(number(&cx.config().fixed, key)).unwrap_or(0).min(image.brokers().len());
+        let partitions = image.topic(name).into_iter().flat_map(|topic| topic.partitions.values());
+        (name, wanted, partitions.filter(|partition| partition.replicas.len() < wanted).count())
+    })
+}
+
+pub(super) fn warn(cx: &mut Context, image: &Image) {
+    for (name, wanted, partitions) in under_replicated(cx, image).into_iter().filter(|(.., partitions)| *partitions > 0) {
+        cx.warn(format!(
+            "{partitions} partition(s) of {name} have fewer than {wanted} replicas, although the cluster has enough brokers now. \
+             Run `klamm cluster rebalance` to add them"
+        ));
+    }
+}

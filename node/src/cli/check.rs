@@ -1,0 +1,145 @@
+//! `klamm check`: reports what a node would serve, ignore and refuse. It writes nothing and takes no lock, so Kafka may be running.
+
+use super::Failure;
+use super::format::load;
+use super::output::{Output, outln, printable};
+use clap::Args;
+use klamm::config::{Config, Loaded};
+use klamm::preflight::Inspection;
+use klamm::security::Security;
+use klamm::store::MetaProperties;
+use klamm_core::config::known::{self, Class};
+use klamm_core::config::{broker, ineffective};
+use klamm_core::controller::features::PRESERVED;
+use klamm_core::controller::image::{Resource, ResourceKind};
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+const ABORTED_MAX: &str = "transaction.aborted.max.per.broker";
+
+/// Check a configuration and its data directories, such as Kafka's, without changing them
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  klamm check /etc/kafka/server.properties
+
+Exits with 1 if `klamm serve` would refuse to start. See docs/MIGRATION.md.")]
+pub(super) struct Check {
+    /// Set a property
+    #[arg(short = 'o', value_name = "KEY=VALUE")]
+    options: Vec<String>,
+    #[command(flatten)]
+    output: Output,
+    /// Properties file, in the format of Kafka's server.properties
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+#[derive(Debug, Default)]
+struct Report {
+    served: Vec<String>,
+    ignored: Vec<String>,
+    refused: Vec<String>,
+}
+
+impl Check {
+    pub(super) fn run(&self) -> Result<(), Failure> {
+        let report = match load(Some(&self.file), &self.options, false, |_| {}) {
+            Ok(loaded) => Report::of(loaded),
+            Err(refused) => Report { refused, ..Report::default() },
+        };
+        if self.output.json {
+            outln!("{}", json!({ "served": report.served, "ignored": report.ignored, "refused": report.refused }));
+        } else {
+            for (heading, lines) in [("Served", &report.served), ("Ignored", &report.ignored), ("Refused", &report.refused)] {
+                outln!("{heading}:{}", if lines.is_empty() { " nothing" } else { "" });
+                lines.iter().for_each(|line| outln!("  {}", printable(line)));
+            }
+        }
+        if report.refused.is_empty() { Ok(()) } else { Err(vec![format!("cannot serve {}", self.file.display())]) }
+    }
+}
+
+impl Report {
+    fn of(Loaded { config, warnings }: Loaded) -> Self {
+        let inspection = Inspection::of(&config.log_dirs);
+        let mut report = Self { served: Vec::new(), ignored: warnings, refused: inspection.refusals() };
+        report.refused.extend(Security::load(&config).err());
+        if report.refused.is_empty() {
+            report.refused.extend(config.log_dirs.iter().filter_map(|dir| check_owner(&config, dir).err()));
+        }
+        report.add_served(&config, &inspection);
+        report.add_ignored(&inspection);
+        report
+    }
+
+    fn add_served(&mut self, config: &Config, inspection: &Inspection) {
+        let (image, partitions) = (inspection.image(), inspection.partitions());
+        let (security, writer) = (image.security(), if inspection.is_kafkas() { ", last written by Apache Kafka" } else { "" });
+        let features = image.features().iter().filter(|(name, _)| !is_preserved(name)).map(|(name, level)| format!("{name}={level}"));
+        self.served = vec![
+            format!("node {}: {} partition(s) with {} bytes{writer}", config.node, partitions.count, partitions.bytes),
+            format!("cluster: {} topic(s), {} broker(s)", image.topics().count(), image.brokers().len()),
+            format!(
+                "security: {} ACL(s), {} SCRAM credential(s), {} client(s) with quotas",
+                security.acls().iter().count(),
+                security.credentials().count(),
+                security.quotas().entities()
+            ),
+            format!("features: {}", features.collect::<Vec<_>>().join(", ")),
+        ];
+        let limit = config.given.get(ABORTED_MAX).or_else(|| broker::key(ABORTED_MAX)?.default).and_then(|limit| limit.parse().ok());
+        if limit.is_some_and(|limit: u64| partitions.aborted_transactions >= limit) {
+            self.ignored.push(format!("new transactions, until {ABORTED_MAX} is raised above {}", partitions.aborted_transactions));
+        }
+    }
+
+    fn add_ignored(&mut self, inspection: &Inspection) {
+        let image = inspection.image();
+        for name in image.features().keys().filter(|name| is_preserved(name)) {
+            self.ignored
+                .push(format!("{} groups: their clients cannot connect, and their records are kept", name.trim_end_matches(".version")));
+        }
+        if let tokens @ 1.. = image.preserved().delegation_tokens() {
+            self.ignored.push(format!("{tokens} delegation token(s): they are kept, but cannot be used to log in"));
+        }
+        for resource in image.configured() {
+            let unused = image.properties(resource).iter().filter(|(key, value)| has_no_effect(resource, key, value));
+            self.ignored.extend(unused.map(|(key, _)| format!("`{key}` of {} is kept, but has no effect", describe(resource))));
+        }
+    }
+}
+
+fn is_preserved(feature: &str) -> bool {
+    PRESERVED.iter().any(|(name, ..)| *name == feature)
+}
+
+fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
+    match resource.kind {
+        ResourceKind::Topic => ineffective::reason(key, value).is_some(),
+        // TLS and SASL settings are read only from the file.
+        ResourceKind::Broker => {
+            known::class(key) != Some(Class::Used) || known::is_tls_or_sasl(key) || ineffective::reason(key, value).is_some()
+        }
+        ResourceKind::Group => !key.starts_with("consumer."),
+        ResourceKind::BrokerLogger | ResourceKind::ClientMetrics => true,
+    }
+}
+
+fn describe(Resource { kind, name }: &Resource) -> String {
+    match kind {
+        ResourceKind::Broker if name.is_empty() => "all brokers".to_owned(),
+        ResourceKind::Broker | ResourceKind::BrokerLogger => format!("broker {name}"),
+        ResourceKind::Topic => format!("topic {name}"),
+        ResourceKind::Group => format!("group {name}"),
+        ResourceKind::ClientMetrics => format!("the client metrics subscription {name}"),
+    }
+}
+
+fn check_owner(config: &Config, dir: &Path) -> Result<(), String> {
+    let path = dir.join(MetaProperties::FILE);
+    let text =
+        std::fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}; is the directory formatted?", path.display()))?;
+    let owner = MetaProperties::decode(&text).map_err(|why| format!("{}: {why}", dir.display()))?.owner;
+    if owner.node == config.node { Ok(()) } else { Err(format!("{} belongs to {owner}, but `node.id` is {}", dir.display(), config.node)) }
+}

@@ -1,0 +1,134 @@
+//! The system calls that only Linux has, and what other Unix systems do in their place. The tests run both on Linux.
+
+#[cfg(target_os = "linux")]
+pub(crate) use linux::{is_cached, prefetch, read_if_cached, send_file, send_flags};
+#[cfg(not(target_os = "linux"))]
+pub(crate) use portable::{is_cached, prefetch, read_if_cached, send_file, send_flags};
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use rustix::io::{Errno, ReadWriteFlags, preadv2};
+    use rustix::net::SendFlags;
+    use std::io::{self, IoSliceMut};
+    use std::num::NonZeroU64;
+    use std::os::fd::BorrowedFd;
+
+    /// Reads as much as the page cache has. `None` if that would have to wait for the disk.
+    pub(crate) fn read_if_cached(file: BorrowedFd<'_>, buffer: &mut [u8], at: u64) -> Option<usize> {
+        preadv2(file, &mut [IoSliceMut::new(buffer)], at, ReadWriteFlags::NOWAIT).ok()
+    }
+
+    /// Whether the page cache holds the byte at `at`, or the file ends before it. Also true where the file system cannot tell.
+    pub(crate) fn is_cached(file: BorrowedFd<'_>, at: u64) -> bool {
+        preadv2(file, &mut [IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT) != Err(Errno::AGAIN)
+    }
+
+    /// Hints that these bytes will be read soon.
+    pub(crate) fn prefetch(file: BorrowedFd<'_>, at: u64, len: usize) {
+        let _ = rustix::fs::fadvise(file, at, NonZeroU64::new(len as u64), rustix::fs::Advice::WillNeed);
+    }
+
+    /// With `more`, the system may wait for what follows before it sends a packet.
+    pub(crate) fn send_flags(more: bool) -> SendFlags {
+        if more { SendFlags::MORE | SendFlags::NOSIGNAL } else { SendFlags::NOSIGNAL }
+    }
+
+    /// Sends up to `len` bytes of a file to a socket, and returns how many. That is 0 at the end of the file.
+    pub(crate) fn send_file(socket: BorrowedFd<'_>, file: BorrowedFd<'_>, mut at: u64, len: usize) -> io::Result<usize> {
+        Ok(rustix::fs::sendfile(socket, file, Some(&mut at), len)?)
+    }
+}
+
+#[cfg(any(test, not(target_os = "linux")))]
+mod portable {
+    use rustix::net::SendFlags;
+    use std::io;
+    use std::os::fd::BorrowedFd;
+
+    /// What a full socket does not take is read again, so the pieces are small.
+    const PIECE_BYTES: usize = 64 << 10;
+
+    /// Without a read that cannot wait, every read goes to a thread that may.
+    pub(crate) fn read_if_cached(_: BorrowedFd<'_>, _: &mut [u8], _: u64) -> Option<usize> {
+        None
+    }
+
+    pub(crate) fn is_cached(_: BorrowedFd<'_>, _: u64) -> bool {
+        true
+    }
+
+    pub(crate) fn prefetch(_: BorrowedFd<'_>, _: u64, _: usize) {}
+
+    /// Rust programs ignore SIGPIPE, so no flag is needed against it.
+    pub(crate) fn send_flags(_: bool) -> SendFlags {
+        SendFlags::empty()
+    }
+
+    pub(crate) fn send_file(socket: BorrowedFd<'_>, file: BorrowedFd<'_>, at: u64, len: usize) -> io::Result<usize> {
+        let mut piece = vec![0; len.min(PIECE_BYTES)];
+        let read = rustix::io::pread(file, &mut piece[..], at)?;
+        if read == 0 { Ok(0) } else { Ok(rustix::net::send(socket, &piece[..read], send_flags(false))?) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    /// The same tests for each implementation.
+    macro_rules! contract {
+        ($system:ident) => {
+            mod $system {
+                use super::super::$system::{is_cached, prefetch, read_if_cached, send_file, send_flags};
+                use std::io::{ErrorKind, Read as _};
+                use std::net::{TcpListener, TcpStream};
+                use std::os::fd::AsFd as _;
+
+                fn file_with(name: &str, content: &[u8]) -> std::fs::File {
+                    let path = std::env::temp_dir().join(format!("klamm-{}-{name}-{}", stringify!($system), std::process::id()));
+                    std::fs::write(&path, content).unwrap();
+                    let file = std::fs::File::open(&path).unwrap();
+                    std::fs::remove_file(path).unwrap();
+                    file
+                }
+
+                #[test]
+                fn a_file_arrives_whole_through_a_socket_that_fills_up() {
+                    let content: Vec<u8> = (0..24_u32 << 20).map(|at| (at % 251) as u8).collect();
+                    let file = file_with("send", &content);
+                    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+                    let sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+                    let mut receiver = listener.accept().unwrap().0;
+                    sender.set_nonblocking(true).unwrap();
+                    assert_eq!(rustix::net::send(&sender, &content[..7], send_flags(true)), Ok(7));
+                    let (mut sent, mut received) = (7, Vec::new());
+                    loop {
+                        match send_file(sender.as_fd(), file.as_fd(), sent, 1 << 20) {
+                            Ok(0) => break,
+                            Ok(more) => sent += more as u64,
+                            Err(full) if full.kind() == ErrorKind::WouldBlock => {
+                                let waiting = sent - received.len() as u64;
+                                receiver.by_ref().take(waiting).read_to_end(&mut received).unwrap();
+                            }
+                            Err(error) => panic!("{error}"),
+                        }
+                    }
+                    assert!(!received.is_empty(), "the socket was never full");
+                    drop(sender);
+                    receiver.read_to_end(&mut received).unwrap();
+                    assert!(received == content);
+                }
+
+                #[test]
+                fn a_cached_read_gives_the_right_bytes_or_none() {
+                    let (file, mut buffer) = (file_with("read", b"0123456789"), [0; 4]);
+                    prefetch(file.as_fd(), 0, 10);
+                    assert!(is_cached(file.as_fd(), 3));
+                    assert!(read_if_cached(file.as_fd(), &mut buffer, 3).is_none_or(|read| buffer[..read] == *b"3456"));
+                }
+            }
+        };
+    }
+
+    #[cfg(target_os = "linux")]
+    contract!(linux);
+    contract!(portable);
+}

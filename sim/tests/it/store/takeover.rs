@@ -1,0 +1,157 @@
+//! A directory as Apache Kafka leaves it is taken over, with a crash at each disk completion. Its transactions must come out as they were written.
+
+use super::pace::Slow;
+use bytes::{BufMut as _, Bytes};
+use klamm::fs::{File as _, Fs as _, Open};
+use klamm::store::takeover::{CLEANER_FILE, take_over};
+use klamm::store::{CLEAN_FILE, Identity, MetaProperties, Options, format, open};
+use klamm_core::id::{BrokerId, DirId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_core::log::aborted::{AbortedTxn, index_path};
+use klamm_core::time::Timestamp;
+use klamm_core::wire::batch::Compression;
+use klamm_core::wire::record::{self, BatchBuilder, Payload};
+use klamm_core::wire::records::marker::Marker;
+use klamm_sim::chance::Chance;
+use klamm_sim::disk::Disk;
+use rand::Rng as _;
+use std::collections::BTreeMap;
+
+const FOLDER: &str = "t-0";
+const SEGMENT_OFFSETS: i64 = 12;
+const END: i64 = 44;
+
+/// A random log of three transactional producers, in Kafka's files.
+#[derive(Default)]
+struct KafkaDir {
+    files: BTreeMap<String, Vec<u8>>,
+    /// The index of each segment, including those that a power loss has taken from `files`.
+    indexes: BTreeMap<i64, Vec<u8>>,
+    open: BTreeMap<ProducerId, Offset>,
+    aborted: Vec<AbortedTxn>,
+}
+
+impl KafkaDir {
+    /// Even seeds are compacted. One in three is shut down cleanly.
+    fn new(seed: u64) -> Self {
+        let (mut dir, mut rng) = (Self::default(), klamm_core::rng::stream(seed, "kafka"));
+        for offset in 0..END {
+            if offset % SEGMENT_OFFSETS == 0 && offset > 0 {
+                dir.snapshot(offset);
+            }
+            let is_gap = seed.is_multiple_of(2) && offset < 2 * SEGMENT_OFFSETS && rng.random_ratio(1, 3);
+            if !is_gap {
+                dir.append(offset, ProducerId(rng.random_range(1..=3)), rng.random_bool(0.6).then(|| rng.random_bool(0.4)));
+            }
+        }
+        let flushed = if seed.is_multiple_of(3) { END } else { rng.random_range(0..=3) * SEGMENT_OFFSETS };
+        if flushed == END {
+            dir.snapshot(END);
+            dir.files.insert(CLEAN_FILE.to_owned(), br#"{"version":0,"brokerEpoch":15}"#.to_vec());
+        }
+        dir.files.extend(dir.indexes.range(..flushed).map(|(base, index)| (index_path(FOLDER, Offset(*base)), index.clone())));
+        dir.files.insert("recovery-point-offset-checkpoint".to_owned(), format!("0\n1\nt 0 {flushed}\n").into());
+        dir.files.insert(format!("{FOLDER}/leader-epoch-checkpoint"), b"0\n1\n0 0\n".to_vec());
+        dir.files.insert(CLEANER_FILE.to_owned(), Vec::new());
+        dir
+    }
+
+    /// Ends the producer's transaction if it has one and `is_commit` says how. Otherwise adds a record.
+    fn append(&mut self, offset: i64, producer: ProducerId, is_commit: Option<bool>) {
+        let (base, epoch, time) = (offset - offset % SEGMENT_OFFSETS, ProducerEpoch(0), Timestamp(offset));
+        let batch = if let Some((is_commit, first)) = is_commit.and_then(|is_commit| Some((is_commit, self.open.remove(&producer)?))) {
+            let stable = self.open.values().min().copied().unwrap_or(Offset(offset + 1));
+            if !is_commit {
+                self.aborted.push(AbortedTxn { producer, first, last: Offset(offset), stable });
+                let index = self.indexes.entry(base).or_default();
+                index.put_i16(0);
+                [producer.0, first.0, offset, stable.0].into_iter().for_each(|number| index.put_i64(number));
+            }
+            Marker { producer, epoch, is_commit, coordinator_epoch: 0 }.batch(time)
+        } else {
+            self.open.entry(producer).or_insert(Offset(offset));
+            let mut builder = BatchBuilder::new(Compression::None, None);
+            builder.push(time, &Payload::default());
+            builder.finish_transactional(record::Identity { id: producer, epoch, sequence: Sequence(0) })
+        };
+        let segment = self.files.entry(format!("{FOLDER}/{base:020}.log")).or_default();
+        batch.stamp(Offset(offset), LeaderEpoch(0)).pieces().for_each(|piece| segment.extend_from_slice(piece));
+    }
+
+    fn snapshot(&mut self, at: i64) {
+        let mut body = u32::try_from(self.open.len()).expect("three at most").to_be_bytes().to_vec();
+        for (producer, first) in &self.open {
+            body.put_i64(producer.0);
+            // Epoch, last sequence, last offset, offset delta, timestamp and coordinator epoch.
+            body.put_bytes(0, 2 + 4 + 8 + 4 + 8 + 4);
+            body.put_i64(first.0);
+        }
+        self.files.insert(format!("{FOLDER}/{at:020}.snapshot"), [&[0, 1][..], &crc32c::crc32c(&body).to_be_bytes(), &body].concat());
+    }
+
+    async fn write(&self, disk: &Disk) -> std::io::Result<()> {
+        format(disk, &MetaProperties { owner: owner(), directory: Uuid([1; 16]) }).await?;
+        disk.create_dir(FOLDER).await?;
+        for (path, content) in &self.files {
+            let file = disk.open(path, Open::New).await?;
+            file.write_at(0, &[Bytes::from(content.clone())]).await?;
+            file.sync().await?;
+        }
+        disk.sync_dir(FOLDER).await?;
+        disk.sync_dir("").await
+    }
+
+    /// Opens the directory as klamm, and compares.
+    async fn verify(&self, disk: &Disk) -> Result<(), String> {
+        let found = open(vec![(DirId(0), disk.clone())], &owner(), Options::default()).await.dirs.remove(0).1.expect("the directory opens");
+        let log = found.logs[0].state.as_ref().map_err(ToString::to_string)?;
+        let transactions = log.producers.transactions();
+        let open: BTreeMap<_, _> = (1..=3).map(ProducerId).filter_map(|id| Some((id, transactions.first_offset(id)?))).collect();
+        if (log.end.0, &open) != (END, &self.open) || !transactions.aborted().iter().eq(&self.aborted) {
+            return Err(format!("up to {}: {transactions:?}", log.end));
+        }
+        let mut sealed = self.indexes.range(..END - END % SEGMENT_OFFSETS);
+        let wrong = sealed.find(|(base, index)| disk.content(&index_path(FOLDER, Offset(**base))).as_deref() != Some(index));
+        wrong.map_or(Ok(()), |(base, _)| Err(format!("Kafka would miss the aborted transactions of segment {base}")))
+    }
+}
+
+fn owner() -> Identity {
+    Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
+}
+
+fn prepared(seed: u64) -> (KafkaDir, Slow, Disk) {
+    let (kafka, slow) = (KafkaDir::new(seed), Slow::new(seed));
+    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+    slow.block_on(kafka.write(&disk)).expect("a healthy disk");
+    (kafka, slow, disk)
+}
+
+#[test]
+fn transactions_survive_a_takeover_that_a_crash_interrupts() {
+    for seed in 0..12_u64 {
+        for completions in 0.. {
+            let (kafka, slow, disk) = prepared(seed);
+            let run = |disk: Disk| async move { take_over(&[disk], DirId(0), &|_| seed.is_multiple_of(2)).await.unwrap() };
+            let is_complete = slow.run(run(disk.clone()), completions).is_some();
+            let mut disk = disk.crash(completions % 4 != 0);
+            if disk.content(CLEANER_FILE).is_some() {
+                slow.block_on(run(disk.clone()));
+            }
+            assert_eq!(disk.content("broker-epoch").as_deref(), seed.is_multiple_of(3).then_some(&b"15 PageCache\n"[..]));
+            for start in 1..=2 {
+                slow.block_on(kafka.verify(&disk))
+                    .unwrap_or_else(|why| panic!("seed {seed}, crash at {completions}, start {start}: {why}"));
+                disk = disk.crash(true);
+            }
+            if is_complete {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn without_a_takeover_aborted_transactions_are_lost() {
+    let (kafka, slow, disk) = prepared(3);
+    assert!(slow.block_on(kafka.verify(&disk)).is_err());
+}
