@@ -124,7 +124,8 @@ pub async fn read_with<F: Fs>(disks: &[NamedDisk<F>], metadata_dir: DirId) -> Re
         let path = path.display();
         let Some(meta) = meta else {
             return Err(format!(
-                "{path} is not formatted, but other directories in `log.dirs` are; run `klamm format --ignore-formatted FILE`, where FILE is the node's server.properties"
+                "{path} is not formatted, but other directories in `log.dirs` are; check that its disk is mounted. For a new disk, run \
+                 `klamm format --ignore-formatted FILE`, where FILE is the node's server.properties"
             ));
         };
         if meta.owner != first.owner {

@@ -20,6 +20,12 @@ pub fn index_path(folder: &str, base: Offset) -> String {
     format!("{folder}/{:020}.txnindex", base.0)
 }
 
+/// The entries of an index file whose markers are at or above `offset`.
+#[must_use]
+pub fn entries_from(index: &[u8], offset: Offset) -> Bytes {
+    index.chunks_exact(ENTRY_BYTES).filter(|entry| get_entry(&mut &entry[..]).last >= offset).flatten().copied().collect()
+}
+
 /// An aborted transaction in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AbortedTxn {
@@ -113,7 +119,7 @@ impl Aborted {
     /// The files that sealed segments should have, but that are not listed yet. `segments` are their base and end offsets.
     #[must_use]
     pub fn unlisted_files(&self, segments: impl Iterator<Item = (Offset, Offset)>) -> Vec<(Offset, Bytes)> {
-        let unlisted = segments.filter(|(base, _)| *base >= self.sealed_end());
+        let unlisted = segments.filter(|(base, _)| self.files.binary_search_by_key(base, |file| file.base).is_err());
         unlisted.map(|(base, end)| (base, self.encode_index(base, end))).filter(|(_, bytes)| !bytes.is_empty()).collect()
     }
 

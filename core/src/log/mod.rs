@@ -499,14 +499,17 @@ impl Log {
     }
 
     /// The store has cleaned it, or a part. The producer snapshots of segments that were joined to others go, below the newest one that is durable,
-    /// and so do the transaction indexes of the part that no longer has aborted records. Returns their names.
+    /// and so do their transaction indexes, if they have no aborted records left. Returns their names.
     pub fn take_over_cleaned(&mut self, cleaned: &Cleaned) -> Vec<String> {
         self.has_gaps |= cleaned.has_gaps;
         self.cleaned = cleaned.dirty;
         let joined = self.segments.replace(&cleaned.segments, cleaned.until);
         let newest = self.snapshots.iter().rev().find(|(_, is_saved)| **is_saved).map_or(Offset::ZERO, |(at, _)| *at);
         let gone: Vec<Offset> = joined.into_iter().filter(|base| *base < newest && self.snapshots.remove(base).is_some()).collect();
-        let indexes = self.producers.aborted_mut().forget_below(self.cleaned).into_iter().map(|base| aborted::index_path(&self.name, base));
+        let mut forgotten = self.producers.aborted_mut().forget_below(self.cleaned);
+        // The store has moved the entries of joined segments into the index of the segment that remains.
+        forgotten.retain(|base| self.segments.all().binary_search_by_key(base, |segment| segment.base).is_err());
+        let indexes = forgotten.into_iter().map(|base| aborted::index_path(&self.name, base));
         gone.into_iter().map(|at| self.snapshot_name(at)).chain(indexes).collect()
     }
 

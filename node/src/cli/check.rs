@@ -68,7 +68,9 @@ impl Report {
         if report.refused.is_empty() {
             report.refused.extend(config.log_dirs.iter().filter_map(|dir| check_owner(&config, dir).err()));
         }
-        report.add_served(&config, &inspection);
+        if report.refused.is_empty() {
+            report.add_served(&config, &inspection);
+        }
         report.add_ignored(&inspection);
         report
     }
@@ -86,7 +88,7 @@ impl Report {
                 security.credentials().count(),
                 security.quotas().entities()
             ),
-            format!("features: {}", features.collect::<Vec<_>>().join(", ")),
+            format!("feature levels: {}", features.collect::<Vec<_>>().join(", ")),
         ];
         let limit = config.given.get(ABORTED_MAX).or_else(|| broker::key(ABORTED_MAX)?.default).and_then(|limit| limit.parse().ok());
         if limit.is_some_and(|limit: u64| partitions.aborted_transactions >= limit) {
@@ -97,8 +99,10 @@ impl Report {
     fn add_ignored(&mut self, inspection: &Inspection) {
         let image = inspection.image();
         for name in image.features().keys().filter(|name| is_preserved(name)) {
-            self.ignored
-                .push(format!("{} groups: their clients cannot connect, and their records are kept", name.trim_end_matches(".version")));
+            self.ignored.push(format!(
+                "{} groups, if there are any: their clients cannot connect, and their records are kept",
+                name.trim_end_matches(".version")
+            ));
         }
         if let tokens @ 1.. = image.preserved().delegation_tokens() {
             self.ignored.push(format!("{tokens} delegation token(s): they are kept, but cannot be used to log in"));

@@ -19,6 +19,8 @@ use klamm::security::Security;
 use klamm::store::{CLEAN_FILE, Identity, takeover};
 use klamm::{Node, Sizes, Stopped, World};
 use klamm_core::client::io::Address;
+use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::id::DirId;
 use klamm_core::wire::Response;
 use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
 use std::io::ErrorKind;
@@ -216,7 +218,12 @@ impl Serve {
 async fn take_over(config: &Config, disks: &[NamedDisk<Disk>], inspection: Inspection) -> Result<(), String> {
     let compacts_by_default = config.given.get("log.cleanup.policy").is_some_and(|policy| policy.contains("compact"));
     let dirs: Vec<Disk> = disks.iter().map(|(_, disk)| disk.clone()).collect();
-    let done = takeover::take_over(&dirs, config.metadata_dir, &|topic| inspection.is_compacted(topic, compacts_by_default)).await;
+    // The node uses the metadata log where it is, even if the order of `log.dirs` has changed.
+    let found = (0..).map(DirId).zip(&config.log_dirs).find(|(_, dir)| dir.join(METADATA_FOLDER).exists());
+    let done = takeover::take_over(&dirs, found.map_or(config.metadata_dir, |(id, _)| id), &|topic| {
+        inspection.is_compacted(topic, compacts_by_default)
+    })
+    .await;
     done.map_err(|(dir, error)| {
         let why = if error.kind() == ErrorKind::WouldBlock {
             "another process holds its lock; stop Kafka first".to_owned()

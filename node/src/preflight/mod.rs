@@ -10,7 +10,7 @@ use crate::store::takeover::{CLEANER_FILE, kafka_shutdown_epoch};
 use crate::store::{BOUNDS_FILE, CLEAN_FILE, MetaProperties, synced_ends};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::Image;
-use klamm_core::id::BrokerId;
+use klamm_core::id::Offset;
 use metadata::Metadata;
 pub use partitions::Partitions;
 use std::fs;
@@ -82,20 +82,36 @@ impl Inspection {
             zookeeper.map(|dir| format!("{} belongs to a broker in ZooKeeper mode; migrate the cluster to KRaft first", dir.display()));
         let mut found: Vec<String> = zookeeper.chain(self.metadata.unknown()).collect();
         if self.is_kafkas {
-            found.extend(self.metadata.unserved().into_iter().chain(self.partitions().refusals));
+            let partitions = self.partitions();
+            if partitions.count > 0 && self.metadata.end() == Offset::ZERO {
+                found.push("there are partitions, but no metadata log; check `log.dirs`, `metadata.log.dir` and the mounts".to_owned());
+            }
+            found.extend(self.metadata.unserved().into_iter().chain(partitions.refusals).chain(self.missing_dirs()));
         }
         found
+    }
+
+    /// The directories of Kafka's last registration that are not among these. Their replicas would be created again, empty.
+    fn missing_dirs(&self) -> Vec<String> {
+        let present: Vec<MetaProperties> = self.dirs.iter().filter_map(|dir| meta_properties(dir)).collect();
+        let registered = present.first().and_then(|first| self.image().brokers().get(&first.owner.node)).into_iter();
+        let missing = registered.flat_map(|broker| &broker.directories).filter(|id| present.iter().all(|dir| dir.directory != **id));
+        missing
+            .map(|id| {
+                format!("Kafka's log directory with directory.id={id} is missing; add it to `log.dirs`, or run Kafka once without it")
+            })
+            .collect()
     }
 }
 
 /// A Kafka controller leaves no file of its own. It has run if it is the registered one and has written beyond what klamm last synced.
 fn has_kafka_run(dir: &Path, metadata: &Metadata) -> bool {
     let synced = fs::read(dir.join(BOUNDS_FILE)).ok().and_then(|file| synced_ends(&file).remove(METADATA_FOLDER));
-    node_id(dir).is_some_and(|id| metadata.is_registered_by_kafka(id)) && synced < Some(metadata.end())
+    meta_properties(dir).is_some_and(|meta| metadata.is_registered_by_kafka(meta.owner.node)) && synced < Some(metadata.end())
 }
 
-fn node_id(dir: &Path) -> Option<BrokerId> {
-    Some(MetaProperties::decode(&fs::read_to_string(dir.join(MetaProperties::FILE)).ok()?).ok()?.owner.node)
+fn meta_properties(dir: &Path) -> Option<MetaProperties> {
+    MetaProperties::decode(&fs::read_to_string(dir.join(MetaProperties::FILE)).ok()?).ok()
 }
 
 fn is_zookeeper_mode(dir: &Path) -> bool {

@@ -4,6 +4,8 @@
 //! Sealed segments are immutable, so only the swap is ordered with other writes. Truncating or closing the log, or deleting segments,
 //! aborts the compaction. `klamm_core::log::clean` decides which records are retained.
 
+mod aborted;
+
 use super::bound::CleanedSize;
 use super::decode::Decoder;
 use super::files::Kind;
@@ -263,6 +265,9 @@ impl<F: Fs> Cleaner<'_, F> {
             self.note_gaps(end).await?;
         }
         self.log.dir.relax_bound(&self.log.folder, |bound| bound.cleaned = CleanedSize::default()).await?;
+        let (fs, folder) = (&*self.log.dir.fs, &self.log.folder);
+        let failed = |error| self.failed("updating the transaction indexes of", folder, &error);
+        let indexes = aborted::remove_below(fs, folder, &group.bases(), self.order.dirty).await.map_err(failed)?;
         enqueue(self.shared, self.log, Job::Swap(Arc::clone(&swap)));
         let mut outcome = None;
         let log = self.log;
@@ -284,6 +289,7 @@ impl<F: Fs> Cleaner<'_, F> {
             self.note_gaps(end).await?;
         }
         outcome.unwrap_or(Ok(()))?;
+        aborted::join(fs, folder, group.base(), &indexes).await.map_err(failed)?;
         Ok(record_cleaned_size(log).await?)
     }
 

@@ -4,13 +4,14 @@ use crate::process::{PLAIN, Site};
 use bytes::Bytes;
 use klamm::preflight;
 use klamm_core::controller::record::Record;
-use klamm_core::id::{LeaderEpoch, Offset, Uuid};
+use klamm_core::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::records::control::{FIRST_CHECKPOINT, QuorumOf, checkpoint};
 use klamm_core::wire::records::metadata::{
-    BeginTransactionRecord, ConfigRecord, DelegationTokenRecord, FeatureLevelRecord, PreservedRecord, TopicRecord, ZkMigrationStateRecord,
+    BeginTransactionRecord, ConfigRecord, DelegationTokenRecord, FeatureLevelRecord, PreservedRecord, RegisterBrokerRecord, TopicRecord,
+    ZkMigrationStateRecord,
 };
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -70,9 +71,13 @@ fn what_cannot_be_served_is_refused_untouched() {
     let (name, value) = ("remote.storage.enable".to_owned(), Some("true".to_owned()));
     let tiered = Record::Config(ConfigRecord { resource_type: 2, resource_name: "t".to_owned(), name, value }).encode(0);
     let migrating = PreservedRecord::ZkMigrationState(ZkMigrationStateRecord { zk_migration_state: 1 }).encode(0);
+    let registration = RegisterBrokerRecord { broker_id: BrokerId(3), log_dirs: vec![Uuid([5; 16])], ..Default::default() };
+    let with_another_dir = Record::RegisterBroker(registration).encode(3);
     // Offset, length, checksum and format version of a message.
     let old_message = [&[0; 8][..], &22_u32.to_be_bytes(), &[7; 4], &[1], &[0; 17]].concat();
-    let cases: [(&str, Files); 10] = [
+    let cases: [(&str, Files); 12] = [
+        ("no metadata log", vec![started(), ("t-0/partition.metadata", vec![])]),
+        ("directory.id=BQUFBQUFBQUFBQUFBQUFBQ is missing", vec![started(), (SEGMENT, segment(&[supported(), with_another_dir]))]),
         ("the feature metadata.version=99", vec![(SEGMENT, segment(&[feature("metadata.version", 99)]))]),
         (
             "unknown type 99",

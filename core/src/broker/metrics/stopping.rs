@@ -16,13 +16,13 @@ impl View<'_> {
         self.unready().or_else(|| self.needed_as_voter()).or_else(|| self.needed_as_replica())
     }
 
-    /// Only the leader knows how far the voters are. A follower goes by their registrations as brokers, if they have any.
+    /// Only the leader sees whether voters fetch. Those that are brokers too also show in their registrations, and sooner.
     fn needed_as_voter(&self) -> Option<String> {
         let Broker { cx, metadata, .. } = self.broker();
         let quorum = metadata.quorum().filter(|quorum| quorum.is_voter() && quorum.voters().len() > 2)?;
-        let is_fenced = |id| self.image().brokers().get(&id).is_some_and(|broker| broker.is_fenced);
+        let is_inactive = |id| self.image().brokers().get(&id).is_some_and(|broker| !broker.is_active());
         let others = quorum.voters().iter().map(|voter| voter.id).filter(|id| *id != cx.me());
-        let down: Vec<BrokerId> = others.filter(|id| quorum.is_fetching(*id, cx.now()).map_or_else(|| is_fenced(*id), |is| !is)).collect();
+        let down: Vec<BrokerId> = others.filter(|id| is_inactive(*id) || quorum.is_fetching(*id, cx.now()) == Some(false)).collect();
         let voter = down.first().filter(|_| quorum.voters().len() - down.len() <= quorum.voters().majority())?;
         Some(format!("the metadata quorum would lose its majority, because voter {voter} is down"))
     }

@@ -1,20 +1,22 @@
 //! A directory as Apache Kafka leaves it is taken over, with a crash at each disk completion. Its transactions must come out as they were written.
 
 use super::pace::Slow;
-use bytes::{BufMut as _, Bytes};
+use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm::fs::{File as _, Fs as _, Open};
 use klamm::store::takeover::{CLEANER_FILE, take_over};
 use klamm::store::{CLEAN_FILE, Identity, MetaProperties, Options, format, open};
-use klamm_core::id::{BrokerId, DirId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
 use klamm_core::log::aborted::{AbortedTxn, index_path};
+use klamm_core::log::clean::Terms;
+use klamm_core::store::{StoreOp, Stored};
 use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::Compression;
+use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{self, BatchBuilder, Payload};
 use klamm_core::wire::records::marker::Marker;
 use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 use rand::Rng as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const FOLDER: &str = "t-0";
 const SEGMENT_OFFSETS: i64 = 12;
@@ -70,7 +72,8 @@ impl KafkaDir {
         } else {
             self.open.entry(producer).or_insert(Offset(offset));
             let mut builder = BatchBuilder::new(Compression::None, None);
-            builder.push(time, &Payload::default());
+            let key = Bytes::from((offset % 9).to_string());
+            builder.push(time, &Payload { key: Some(key.clone()), value: Some(key), headers: Vec::new() });
             builder.finish_transactional(record::Identity { id: producer, epoch, sequence: Sequence(0) })
         };
         let segment = self.files.entry(format!("{FOLDER}/{base:020}.log")).or_default();
@@ -154,4 +157,51 @@ fn transactions_survive_a_takeover_that_a_crash_interrupts() {
 fn without_a_takeover_aborted_transactions_are_lost() {
     let (kafka, slow, disk) = prepared(3);
     assert!(slow.block_on(kafka.verify(&disk)).is_err());
+}
+
+/// What Kafka relies on: the index of each segment has an entry for each transaction with aborted records, and none without a marker.
+/// Returns the number of markers in sealed segments.
+fn assert_indexes_match_segments(disk: &Disk, context: &str) -> usize {
+    let files = disk.files().into_iter().filter_map(|(path, _)| Some((path.strip_suffix(".log")?.to_owned(), disk.content(&path)?)));
+    let (mut with_records, mut markers) = (BTreeSet::new(), 0);
+    for (stem, segment) in files.filter(|(stem, _)| !stem.ends_with(&(END - END % SEGMENT_OFFSETS).to_string())) {
+        let index = disk.content(&format!("{stem}.txnindex")).unwrap_or_default();
+        let mut indexed: Vec<i64> = index.chunks(34).map(|entry| (&entry[18..]).get_i64()).collect();
+        for batch in Batch::all(&segment).expect("a whole segment") {
+            let header = batch.header();
+            let Some(marker) = Marker::of(&batch) else {
+                with_records.extend((header.records > 0).then_some(header.producer_id));
+                continue;
+            };
+            let is_indexed = indexed.first() == Some(&header.base_offset.0) && !marker.is_commit;
+            assert!(!with_records.remove(&marker.producer) || marker.is_commit || is_indexed, "{context}: {header:?} is not indexed");
+            indexed.drain(..usize::from(is_indexed));
+            markers += 1;
+        }
+        assert_eq!(indexed, [0; 0], "{context}: entries of {stem} without a marker");
+    }
+    markers
+}
+
+#[test]
+fn compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
+    let mut removed_markers = 0;
+    for seed in 0..24_u64 {
+        let (_, slow, disk) = prepared(seed);
+        slow.block_on(take_over(std::slice::from_ref(&disk), DirId(0), &|_| true)).unwrap();
+        let mut store = slow.block_on(open(vec![(DirId(0), disk.clone())], &owner(), Options::default())).store;
+        let (mut dirty, before) = (Offset::ZERO, assert_indexes_match_segments(&disk, "after the takeover"));
+        for pass in 1..=8 {
+            // With little memory for keys, a pass ends within a segment.
+            let (key_bytes, segment_bytes) = ([200, 1 << 20][seed as usize % 2], [1, 1 << 20][seed as usize / 2 % 2]);
+            let (wall, producers) = (Timestamp(1000 * pass), BTreeSet::new());
+            let terms = Box::new(Terms { wall, delete_retention_ms: 1, keeps_tombstones: false, producers, segment_bytes, key_bytes });
+            store.submit(Ticket(pass as u64), StoreOp::Clean { log: LogId(0), dirty, until: Offset(END - END % SEGMENT_OFFSETS), terms });
+            let Ok(Stored::Cleaned(cleaned)) = slow.block_on(store.done()).1 else { panic!("seed {seed}: the pass failed") };
+            dirty = cleaned.dirty;
+            let markers = assert_indexes_match_segments(&disk, &format!("seed {seed}, pass {pass}"));
+            removed_markers += if pass == 8 { before - markers } else { 0 };
+        }
+    }
+    assert!(removed_markers > 50, "{removed_markers}");
 }
