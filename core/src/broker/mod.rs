@@ -46,7 +46,7 @@ pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAUL
 pub use context::{SecurityCounts, SecurityEvent};
 pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges};
-pub use replica::Traffic;
+pub use replica::{PENDING_MOVES_FILE, Traffic};
 pub use view::View;
 
 use crate::controller::Image;
@@ -73,7 +73,7 @@ use replica::ReplicaManager;
 use std::time::Duration;
 use storage::{DIR_IDS_FILE, LogManager, STALE_LOGS_FILE, restore_dir_ids};
 
-/// The small files that a broker keeps in its log directories, besides those of the metadata log. It never touches any others.
+/// The small files that a broker keeps in its log directories, besides those of the metadata log and [`PENDING_MOVES_FILE`]. It never touches any others.
 pub const FILES: [&str; 5] = [DIR_IDS_FILE, STALE_LOGS_FILE, EPOCH_FILE, HIGHS_FILE, STARTS_FILE];
 
 /// One node of a cluster: a broker, a controller, or both.
@@ -104,6 +104,7 @@ impl Broker {
         let lifecycle = Lifecycle::new(&cx, &recovered, &files);
         let storage = LogManager::new(&mut cx, recovered, &files);
         let mut replicas = ReplicaManager::new(&cx, storage, tail_bytes_max);
+        replicas.restore_pending_moves(files.get(PENDING_MOVES_FILE).map_or(&[], |file| file));
         let mut broker = Self {
             metadata: MetadataManager::new(&mut cx, &mut replicas, &files),
             fetchers: ReplicaFetchers::default(),

@@ -12,7 +12,7 @@ use super::recover::snapshot_path;
 use super::swap::{Compacted, read_compacted, save_compacted};
 use super::tasks::at_most;
 use crate::fs::Fs;
-use klamm_core::broker::{EPOCH_FILE, FILES, encode_epoch};
+use klamm_core::broker::{EPOCH_FILE, FILES, PENDING_MOVES_FILE, encode_epoch};
 use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, Offset};
@@ -129,7 +129,7 @@ async fn add_to_snapshot<F: Fs>(fs: &F, path: &str, aborted: Aborted) -> io::Res
 /// Removes what an earlier run of klamm recorded about the node. With the epoch of a clean shutdown, the broker stays eligible as a leader (KIP-966).
 async fn replace_node_files<F: Fs>(fs: &F, epoch: Option<i64>) -> io::Result<()> {
     let own = FILES.into_iter().filter(|name| ![HIGHS_FILE, STARTS_FILE].contains(name));
-    remove_durably(fs, "", own.map(str::to_owned)).await?;
+    remove_durably(fs, "", own.chain([PENDING_MOVES_FILE]).map(str::to_owned)).await?;
     match epoch {
         Some(epoch) => replace(fs, EPOCH_FILE, encode_epoch(epoch, Durability::PageCache)).await,
         None => Ok(()),

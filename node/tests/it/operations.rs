@@ -1,11 +1,13 @@
-//! Three nodes as an operator runs them: health routes, a metadata directory of its own, a quorum that becomes dynamic, and log levels.
+//! Nodes as an operator runs them: health routes, a metadata directory of its own, a quorum that becomes dynamic, log levels, and moves between disks.
 
 use crate::lag::http_ask;
 use crate::node::ask;
 use crate::process::{Process, Site};
 use crate::security::klamm;
 use klamm_core::error::ErrorCode;
+use klamm_core::id::PartitionIndex;
 use klamm_core::wire::Response;
+use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
@@ -158,4 +160,25 @@ async fn the_log_level_is_set_on_the_broker_that_is_asked() {
     assert_eq!(response.results[0].configs[0].value.as_deref(), Some("WARN"));
     let output = std::fs::read_to_string(nodes.remove(1).stop().path("output")).unwrap();
     assert!(output.contains("log level set to WARN") && !output.contains("shutting down"), "{output}");
+}
+
+#[tokio::test]
+async fn a_move_between_directories_continues_after_a_restart() {
+    let (site, terminal) =
+        (Site::new("resumed-move", "listeners=PLAINTEXT://127.0.0.1:0\nlog.dirs=a,b"), Site::new("resumed-terminal", ""));
+    site.format().unwrap();
+    let mut slow = site.spawn(site.command("serve").args(["-o", "replica.alter.log.dirs.io.max.bytes.per.second=1"]));
+    let address = slow.address();
+    let lines = format!("{:1000}\n", "x").repeat(5000);
+    klamm(&terminal, &format!("produce t -b {address}"), &lines).unwrap();
+    let (from, to) = if site.path("a/t-0").exists() { ("a", "b") } else { ("b", "a") };
+    let topics = vec![AlterReplicaLogDirTopic { name: "t".to_owned(), partitions: vec![PartitionIndex(0)] }];
+    let dirs = vec![AlterReplicaLogDir { path: site.path(to).display().to_string(), topics }];
+    ask(&address, 2, AlterReplicaLogDirsRequest { dirs }.into()).await;
+    slow.signal(Signal::TERM);
+    assert!(slow.wait().success() && site.path(from).join("t-0").exists() && !slow.output().contains("moved to"));
+
+    let mut node = site.serve();
+    assert!(node.line_after("t-0: moved to log directory").ends_with(to));
+    assert!(klamm(&terminal, &format!("consume t --from-beginning -e -b {}", node.address()), "").unwrap() == lines);
 }

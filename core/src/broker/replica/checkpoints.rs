@@ -44,6 +44,7 @@ impl ReplicaManager {
         let dirs: BTreeSet<DirId> = self.table.values().map(|partition| partition.dir).collect();
         dirs.into_iter().for_each(|dir| self.write_checkpoint(cx, dir, CheckpointFile::LogStarts));
         self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
+        self.save_pending_moves(cx);
     }
 
     pub(super) fn write_checkpoints(&mut self, cx: &mut Context, file: CheckpointFile) {

@@ -15,6 +15,7 @@ mod isr;
 mod log_state;
 mod moves;
 mod offset_query;
+mod pending_moves;
 mod producer_limits;
 mod provision;
 mod quotas;
@@ -28,6 +29,7 @@ pub(crate) use append::Appended;
 pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
 pub(crate) use isr::IsrResult;
 pub(crate) use offset_query::LogBound;
+pub use pending_moves::PENDING_MOVES_FILE;
 pub(crate) use table::ReplicaTable;
 pub use traffic::Traffic;
 
@@ -95,6 +97,7 @@ enum Timer {
     OfferLeadership(PartitionId),
     ProbeLeader(PartitionId),
     ResumeMoves,
+    PendingMoves,
 }
 
 impl TimerKind for Timer {
@@ -104,7 +107,7 @@ impl TimerKind for Timer {
             Self::RetryAssignments => "directory assignment retry",
             Self::OfferLeadership(_) => "leadership handover of a corrupt replica",
             Self::ProbeLeader(_) => "replacement of a corrupt log",
-            Self::ResumeMoves => "moves between log directories",
+            Self::ResumeMoves | Self::PendingMoves => "moves between log directories",
         }
     }
 }
@@ -125,6 +128,7 @@ pub(crate) struct ReplicaManager {
     provisioning: provision::Provisioning,
     assignments: assignments::Assignments,
     moves: moves::Moves,
+    pending_moves: pending_moves::PendingMoves,
     /// The newest batches of each log.
     tails: Tails,
     quotas: quotas::Quotas,
@@ -145,6 +149,7 @@ impl ReplicaManager {
             provisioning: provision::Provisioning::default(),
             assignments: assignments::Assignments::default(),
             moves: moves::Moves::default(),
+            pending_moves: pending_moves::PendingMoves::default(),
             tails: Tails::new(tail_bytes_max),
             quotas: quotas::Quotas::default(),
             producer_limits: producer_limits::ProducerLimits::new(&cx.config().fixed),
@@ -164,6 +169,7 @@ impl ReplicaManager {
         self.checkpoint_all(cx, image);
         self.ids().into_iter().for_each(|id| self.check_assignment(cx, image, id));
         self.send_assignments(cx, image);
+        self.watch_pending_moves(cx);
     }
 
     pub(crate) fn storage(&self) -> &LogManager {
@@ -247,6 +253,7 @@ impl ReplicaManager {
             Some(Timer::OfferLeadership(id)) => self.offer_leadership_again(cx, image, id),
             Some(Timer::ProbeLeader(id)) => self.replace_lost_replica(cx, image, id),
             Some(Timer::ResumeMoves) => self.resume_moves(cx, image),
+            Some(Timer::PendingMoves) => self.on_pending_moves_timer(cx, image),
             None => self.storage.on_timer(cx),
         }
     }

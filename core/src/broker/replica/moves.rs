@@ -97,6 +97,11 @@ impl Moves {
         self.preferred_dirs.remove(&(topic.to_owned(), index))
     }
 
+    /// The directory that each replica is moving to.
+    pub(super) fn targets(&self) -> impl Iterator<Item = (PartitionId, DirId)> {
+        self.active.iter().map(|(id, m)| (*id, m.to))
+    }
+
     /// The future logs in `dir` whose start offsets belong in its checkpoint.
     pub(super) fn complete_logs(&self, dir: DirId) -> impl Iterator<Item = (PartitionId, &Log)> {
         let complete = self
@@ -145,6 +150,7 @@ impl ReplicaManager {
             Role::Leader(_) | Role::Follower(_) => {}
         }
         let (id, from, future) = (partition.id, partition.dir, stale_entry(cx, partition, to));
+        self.forget_interrupted_move(id);
         if self.moves.active.get(&id).is_some_and(|m| m.to == to) {
             return Ok(());
         }
@@ -173,6 +179,7 @@ impl ReplicaManager {
         self.moves.active.insert(id, attempt);
         self.storage.stale_mut().insert(stale_entry(cx, partition, to));
         self.storage.save_stale_logs(cx, Some(AfterSave::CreateFutureLog { partition: id, number }));
+        self.watch_pending_moves(cx);
     }
 
     /// Ends a move and deletes its future log.
