@@ -9,7 +9,7 @@ use klamm::preflight::Inspection;
 use klamm::security::Security;
 use klamm::store::MetaProperties;
 use klamm_core::config::known::{self, Class};
-use klamm_core::config::{broker, ineffective};
+use klamm_core::config::{broker, ineffective, topic};
 use klamm_core::controller::features::PRESERVED;
 use klamm_core::controller::image::{Resource, ResourceKind};
 use serde_json::json;
@@ -120,7 +120,10 @@ fn is_preserved(feature: &str) -> bool {
 
 fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
     match resource.kind {
-        ResourceKind::Topic => ineffective::reason(key, value).is_some(),
+        // Kafka 3.9 has some keys, and allows some values, that 4.x does not.
+        ResourceKind::Topic => {
+            topic::key(key).is_none_or(|known| known.key.parse(value).is_err()) || ineffective::reason(key, value).is_some()
+        }
         // TLS and SASL settings are read only from the file.
         ResourceKind::Broker => {
             known::class(key) != Some(Class::Used) || known::is_tls_or_sasl(key) || ineffective::reason(key, value).is_some()

@@ -7,13 +7,14 @@ pub(crate) mod quotas;
 
 pub use bootstrap::{BOOTSTRAP_FILE, bootstrap_checkpoint, bootstrap_records};
 
-use super::features::SECURITY_RECORDS;
+use super::features::{KRAFT_FEATURE, SECURITY_RECORDS};
 use super::{Image, Refusal};
 use crate::error::ErrorCode;
 use crate::security::Security;
 use crate::security::sasl::NAME_BYTES_MAX;
 use crate::wire::extension::ExtensionResponse;
 use crate::wire::records::metadata::SecurityRecord;
+use std::collections::BTreeMap;
 
 /// The estimated memory of all ACLs, credentials and quotas.
 const TOTAL_BYTES_MAX: usize = 64 << 20;
@@ -29,7 +30,9 @@ pub(crate) type Planned = Result<(Vec<SecurityRecord>, ExtensionResponse), Refus
 pub(crate) fn check_support(image: &Image) -> Result<(), Refusal> {
     let brokers = image.brokers().iter().map(|(id, broker)| (id, &broker.features));
     let mut nodes = brokers.chain(image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
-    let Some((id, _)) = nodes.find(|(_, features)| !features.contains_key(SECURITY_RECORDS.0)) else { return Ok(()) };
+    // Kafka announces `kraft.version`, and klamm 0.1.0 does not. The registrations of Kafka's former controllers stay for good.
+    let can_read = |features: &BTreeMap<String, _>| [SECURITY_RECORDS.0, KRAFT_FEATURE].iter().any(|name| features.contains_key(*name));
+    let Some((id, _)) = nodes.find(|(_, features)| !can_read(features)) else { return Ok(()) };
     let why = format!("Node {id} runs a version of klamm without ACLs, SCRAM credentials and quotas. Upgrade or unregister it first.");
     Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, why))
 }
@@ -53,4 +56,21 @@ fn check_length(name: &str) -> Result<(), Refusal> {
 
 fn invalid(message: impl Into<String>) -> Refusal {
     Refusal::new(ErrorCode::INVALID_REQUEST, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::Record;
+    use crate::wire::records::metadata::{ControllerFeature, RegisterControllerRecord};
+
+    #[test]
+    fn only_a_node_of_the_first_release_blocks_security_records() {
+        for (feature, is_supported) in [("metadata.version", false), (KRAFT_FEATURE, true), (SECURITY_RECORDS.0, true)] {
+            let features = vec![ControllerFeature { name: feature.to_owned(), ..Default::default() }];
+            let mut image = Image::default();
+            image.replay(&Record::RegisterController(RegisterControllerRecord { features, ..Default::default() })).unwrap();
+            assert_eq!(check_support(&image).is_ok(), is_supported, "{feature}");
+        }
+    }
 }
