@@ -1,4 +1,4 @@
-//! Sets `KLAMM_VERSION` to the package's version and commit, for `--version`. All three binaries share this file.
+//! Sets `VERSION_WITH_COMMIT` to the package's version and commit, for `--version`. All three binaries share this file.
 
 use std::env;
 use std::process::Command;
@@ -10,7 +10,7 @@ fn main() {
     let given = env::var("KLAMM_COMMIT").ok().filter(|commit| !commit.is_empty());
     let commit = given.or_else(from_package).or_else(|| is_release.then(from_git)?);
     let commit = commit.as_deref().unwrap_or(if is_release { "unknown commit" } else { "development build" });
-    println!("cargo::rustc-env=KLAMM_VERSION={} ({commit})", env!("CARGO_PKG_VERSION"));
+    println!("cargo::rustc-env=VERSION_WITH_COMMIT={} ({commit})", env!("CARGO_PKG_VERSION"));
 }
 
 /// `cargo package` records the commit in this file.

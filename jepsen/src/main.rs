@@ -17,7 +17,7 @@ use klamm_jepsen::history::{History, JsonLines, Op};
 
 /// Consistency tests for Kafka-compatible logs, based on Jepsen's Kafka workload.
 #[derive(Parser)]
-#[command(version = env!("KLAMM_VERSION"), about)]
+#[command(version = env!("VERSION_WITH_COMMIT"), about)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

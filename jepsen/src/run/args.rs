@@ -146,7 +146,7 @@ impl Run {
         if let Some(cargo) = env::var_os("CARGO").filter(|_| !super::world::is_inside() && workspace().join("node").is_dir()) {
             let mut command = Command::new(cargo);
             // Cargo describes this package in the environment. Build scripts that watch these variables would rebuild the node on every run.
-            let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+            let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR";
             for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_package)) {
                 command.env_remove(name);
             }

@@ -38,7 +38,7 @@ use std::process::ExitCode;
 #[derive(Debug, Parser)]
 #[command(
     name = "klamm",
-    version = env!("KLAMM_VERSION"),
+    version = env!("VERSION_WITH_COMMIT"),
     arg_required_else_help = true,
     after_help = "\
 Examples:

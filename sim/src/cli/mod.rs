@@ -31,7 +31,7 @@ const VIOLATIONS_MAX: usize = 20;
 #[derive(Parser)]
 #[command(
     name = "cargo sim",
-    version = env!("KLAMM_VERSION"),
+    version = env!("VERSION_WITH_COMMIT"),
     after_help = "Examples:\n  cargo sim run --seed 7\n  cargo sim sweep --seeds 0..1000\n  cargo sim shrink --seed 7 --nodes 3 --mutant trunc-to-hw --out small.json\n  \
                   cargo sim replay small.json\n  cargo sim explore --model quorum\n  cargo sim mutants"
 )]

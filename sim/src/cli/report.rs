@@ -36,8 +36,8 @@ pub(super) fn write(job: &Job, ran: &Ran, recorder: &Recorder, path: &Path) -> s
 
 /// The commit that an installed binary was built from. A development build asks git about its sources.
 fn commit() -> String {
-    if !env!("KLAMM_VERSION").contains("development") {
-        return env!("KLAMM_VERSION").to_owned();
+    if !env!("VERSION_WITH_COMMIT").contains("development") {
+        return env!("VERSION_WITH_COMMIT").to_owned();
     }
     let git = |words: &[&str]| {
         let output = Command::new("git")
