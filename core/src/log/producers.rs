@@ -270,7 +270,7 @@ impl Producers {
             };
             let (coordinator_epoch, first_offset) = (file.get_i32(), Offset(file.get_i64()));
             if !has_trailer {
-                producers.transactions.restore(id, first_offset, coordinator_epoch, batch.timestamp);
+                producers.transactions.restore(id, first_offset, coordinator_epoch, batch.timestamp).ok_or(BadSnapshot)?;
             }
             let producer = producers.by_id.entry(id).or_insert(Producer { epoch, batches: VecDeque::new() });
             if producer.epoch != epoch {

@@ -97,13 +97,14 @@ impl Transactions {
         }
     }
 
-    /// Adds a producer as Kafka's snapshot has it. Both numbers are -1 for a producer without transactions.
-    pub(super) fn restore(&mut self, producer: ProducerId, first_offset: Offset, coordinator_epoch: i32, since: Timestamp) {
+    /// Adds a producer as Kafka's snapshot has it. Both numbers are -1 for a producer without transactions. `None` if it contradicts an earlier entry.
+    pub(super) fn restore(&mut self, producer: ProducerId, first_offset: Offset, coordinator_epoch: i32, since: Timestamp) -> Option<()> {
         let open = Some(first_offset).filter(|first| first.0 >= 0);
-        if open.is_some() || coordinator_epoch >= 0 {
-            self.producers.insert(producer, Entry { open, coordinator_epoch, since });
-            self.open.extend(open.map(|first| (first, producer)));
+        if open.is_none() && coordinator_epoch < 0 {
+            return Some(());
         }
+        let is_new = self.producers.insert(producer, Entry { open, coordinator_epoch, since }).is_none();
+        (is_new && open.is_none_or(|first| self.open.insert(first, producer).is_none())).then_some(())
     }
 
     /// Forgets the producers for which `is_known` returns `false`.
