@@ -22,8 +22,8 @@ use tokio::net::TcpStream;
 const USERS: &str = "http.basic.auth.users";
 /// The name of the HTTP port in settings, logs and metrics.
 pub(crate) const LISTENER: &str = "HTTP";
-/// The health checks. Load balancers have no credentials.
-const OPEN_PATHS: [&str; 6] = ["/healthz", "/readyz", "/serving", "/safe-to-stop", "/burrow/admin", "/burrow/admin/ready"];
+/// The health checks. Load balancers have no credentials. `/safe-to-stop` is not among them: it visits every replica, and names one.
+const OPEN_PATHS: [&str; 5] = ["/healthz", "/readyz", "/serving", "/burrow/admin", "/burrow/admin/ready"];
 /// Slows down the guessing of passwords.
 const FAILURE_DELAY: Duration = Duration::from_millis(100);
 
