@@ -43,7 +43,6 @@ pub mod security;
 #[cfg(feature = "http")]
 pub mod status;
 pub mod store;
-#[cfg(not(madsim))]
 mod sys;
 #[cfg_attr(not(feature = "http"), path = "tls/unavailable.rs")]
 mod tls;

@@ -1,4 +1,5 @@
 //! The system calls that only Linux has, and what other Unix systems do in their place. The tests run both on Linux.
+#![cfg(not(madsim))]
 
 #[cfg(target_os = "linux")]
 pub(crate) use linux::{is_cached, prefetch, read_if_cached, send_file, send_flags};

@@ -9,7 +9,7 @@ const TOPICS: [(&str, &str); 2] =
     [(OFFSETS_TOPIC, "offsets.topic.replication.factor"), (TRANSACTIONS_TOPIC, "transaction.state.log.replication.factor")];
 
 /// Each topic, the number of replicas that its partitions should have, and how many of them have fewer.
-pub(crate) fn under_replicated(cx: &Context, image: &Image) -> [(&'static str, usize, usize); 2] {
+pub(crate) fn lacking_replicas(cx: &Context, image: &Image) -> [(&'static str, usize, usize); 2] {
     TOPICS.map(|(name, key)| {
         let wanted = usize::try_from(number(&cx.config().fixed, key)).unwrap_or(0).min(image.brokers().len());
         let partitions = image.topic(name).into_iter().flat_map(|topic| topic.partitions.values());
@@ -18,7 +18,7 @@ pub(crate) fn under_replicated(cx: &Context, image: &Image) -> [(&'static str, u
 }
 
 pub(super) fn warn(cx: &mut Context, image: &Image) {
-    for (name, wanted, partitions) in under_replicated(cx, image).into_iter().filter(|(.., partitions)| *partitions > 0) {
+    for (name, wanted, partitions) in lacking_replicas(cx, image).into_iter().filter(|(.., partitions)| *partitions > 0) {
         cx.warn(format!(
             "{partitions} partition(s) of {name} have fewer than {wanted} replicas, although the cluster has enough brokers now. \
              Run `klamm cluster rebalance` to add them"
