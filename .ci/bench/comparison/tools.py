@@ -1,0 +1,37 @@
+"""Builds the load generator and installs matplotlib, both on demand and outside the checkout."""
+
+import functools
+import hashlib
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "klamm-ci"
+MATPLOTLIB = "matplotlib==3.10.7"
+
+
+@functools.cache
+def load_generator() -> Path:
+    source = HERE / "loadgen.c"
+    binary = CACHE / "bin" / f"loadgen-{hashlib.sha256(source.read_bytes()).hexdigest()[:12]}"
+    if binary.exists():
+        return binary
+    if subprocess.run(["cc", "-E", "-"], input=b"#include <librdkafka/rdkafka.h>", capture_output=True).returncode:
+        subprocess.run(["apt-get", "update", "-q"], check=True, stdout=sys.stderr)
+        install = ["apt-get", "install", "-qy", "--no-install-recommends", "librdkafka-dev"]
+        subprocess.run(install, check=True, stdout=sys.stderr, env=os.environ | {"DEBIAN_FRONTEND": "noninteractive"})
+    binary.parent.mkdir(parents=True, exist_ok=True)
+    unfinished = binary.with_suffix(f".{os.getpid()}")
+    subprocess.run(["cc", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-o", unfinished, source, "-lrdkafka"], check=True)
+    return unfinished.replace(binary)
+
+
+def plot_python() -> Path:
+    """A Python interpreter that has matplotlib."""
+    environment = CACHE / "plot"
+    if not (environment / "bin/pip").exists():
+        subprocess.run([sys.executable, "-m", "venv", environment], check=True)
+    subprocess.run([environment / "bin/pip", "install", "-q", "--disable-pip-version-check", MATPLOTLIB], check=True, stdout=sys.stderr)
+    return environment / "bin/python"

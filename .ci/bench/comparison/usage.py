@@ -1,0 +1,83 @@
+"""CPU, memory and disk reads of processes, from /proc."""
+
+import contextlib
+import os
+import re
+import time
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+
+
+def name_and_ticks(stat: Path) -> tuple[str, int]:
+    head, _, tail = stat.read_text().rpartition(")")
+    user, system = tail.split()[11:13]
+    return head.partition("(")[2], int(user) + int(system)
+
+
+def cpu_seconds(pid: int) -> float:
+    """From the clock that clock_getcpuclockid(3) returns on Linux. The 10 ms ticks of /proc are too coarse for short cases."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def field(pid: int, file: str, name: str) -> int:
+    fields = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/{file}").read_text().splitlines())
+    return int(fields[name].split()[0])
+
+
+def rss_mib(pid: int) -> float:
+    return field(pid, "status", "VmRSS") / 1024
+
+
+def peak_rss_mib(pid: int) -> float:
+    return field(pid, "status", "VmHWM") / 1024
+
+
+def reset_peak_rss(pid: int) -> None:
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
+
+
+def bytes_read(pid: int) -> int:
+    return field(pid, "io", "rchar")
+
+
+def bytes_read_from_disk(pid: int) -> int:
+    return field(pid, "io", "read_bytes")
+
+
+def machine_busy_seconds() -> float:
+    user, nice, system, _, _, irq, softirq, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
+    return (user + nice + system + irq + softirq + steal) / TICKS_PER_SECOND
+
+
+@dataclass(frozen=True)
+class Sample:
+    """The CPU time that some processes have used so far."""
+
+    time: float
+    cpu_seconds: float
+    machine_seconds: float
+    # Name and ticks by thread id.
+    threads: dict[int, tuple[str, int]]
+
+    @classmethod
+    def take(cls, pids: Sequence[int]) -> Self:
+        threads = {}
+        for pid in pids:
+            for task in Path(f"/proc/{pid}/task").iterdir():
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                    threads[int(task.name)] = name_and_ticks(task / "stat")
+        return cls(time.monotonic(), sum(map(cpu_seconds, pids)), machine_busy_seconds(), threads)
+
+    def thread_shares(self, before: Self) -> dict[str, float]:
+        """The share of the CPU time since `before` by thread name, without the number that ends a name."""
+        ticks: Counter[str] = Counter()
+        for thread, (name, used) in self.threads.items():
+            ticks[re.sub(r"[-#_ \d]+$", "", name)] += used - before.threads.get(thread, (name, 0))[1]
+        # The remainder belongs to threads that have exited, or is lost to each thread's rounding.
+        ticks["unattributed"] = max(0, round((self.cpu_seconds - before.cpu_seconds) * TICKS_PER_SECOND) - ticks.total())
+        return {name: round(used / ticks.total(), 3) for name, used in ticks.most_common() if used > 0}
