@@ -86,6 +86,7 @@ pub struct Uuid(pub [u8; 16]);
 
 impl Ord for Uuid {
     // As the bytes are ordered, in two comparisons of words: partitions are looked up by it a hundred thousand times a second in a large cluster.
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
     }

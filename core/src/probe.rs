@@ -305,6 +305,18 @@ mutants! {
     CorruptionTakenForTorn = "corruption-taken-for-torn",
     /// A truncation leaves the durable bound above the new log end, so the log is reported as corrupt.
     BoundOutlivesTruncation = "bound-outlives-truncation",
+    /// An append is acknowledged before the journal is synced.
+    JournalNotSynced = "journal-not-synced",
+    /// Recovery ignores the journal.
+    JournalNotReplayed = "journal-not-replayed",
+    /// A checkpoint invalidates journal entries without syncing their segments.
+    JournalCheckpointEarly = "journal-checkpoint-early",
+    /// A log is truncated or deleted while the journal has entries for it, so recovery brings the old records back.
+    JournalOutlivesTruncation = "journal-outlives-truncation",
+    /// Recovery replays journal entries into a segment that compaction has replaced.
+    JournalReplaysCompacted = "journal-replays-compacted",
+    /// A change to an idle partition of a fetch session does not reach the fetch that is waiting.
+    IdlePartitionNotWoken = "idle-partition-not-woken",
     /// A voter that discarded its corrupt metadata log votes based on what is left of it.
     RecoveringVoterVotes = "recovering-voter-votes",
     /// A leader commits records while replicas that the controller removed from the ISR are still eligible.

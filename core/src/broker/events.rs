@@ -33,6 +33,9 @@ impl Broker {
                 transactions.run(cx, metadata.image(), replicas, |coordinator, now| coordinator.on_markers_written(now, shard, &id));
             } else if let Some(completion) = self.cx.poll_completion() {
                 self.on_completion(completion);
+            } else if let Some(id) = self.replicas.poll_changed() {
+                self.api.fetch.on_partition_changed(id);
+                self.fetchers.on_partition_changed(&self.replicas, id);
             } else {
                 return;
             }

@@ -186,7 +186,7 @@ impl Broker {
     }
 
     pub(super) fn on_closed(&mut self, conn: ConnId) {
-        self.api.on_closed(self.metadata.image(), &mut self.replicas, conn);
+        self.api.on_closed(&mut self.replicas, conn);
         self.controller.on_connection_closed(&mut self.cx, self.metadata.image(), conn);
     }
 }

@@ -263,6 +263,7 @@ impl Broker {
     pub fn check(&self) {
         self.metadata.check(&self.cx, &self.replicas);
         self.replicas.check(&self.cx, self.metadata.image());
+        self.fetchers.check(&self.replicas);
         self.api.fetch.check(&self.cx, &self.metadata, &self.replicas);
     }
 

@@ -355,6 +355,10 @@ impl Log {
         self.epochs_unsaved = !is_saved;
     }
 
+    pub(crate) fn has_unsaved_epochs(&self) -> bool {
+        self.epochs_unsaved
+    }
+
     /// Saves the epochs, if they could not be saved before.
     pub fn save_epochs_again(&mut self, ops: &mut Ops) {
         if self.epochs_unsaved {

@@ -206,6 +206,12 @@ impl Isr {
         replica.broker_epoch = broker_epoch;
     }
 
+    /// If `id` is a confirmed member that has fetched up to `end`, the leader's end offset, counts it as caught up until `until`. Returns whether it is.
+    pub(crate) fn stays_caught_up(&mut self, id: BrokerId, end: Offset, until: Instant) -> bool {
+        let replica = self.replicas.get_mut(&id).filter(|replica| replica.end == Some(end) && self.confirmed.contains(&id));
+        replica.map(|replica| replica.caught_up = until).is_some()
+    }
+
     /// Excludes `pause`, during which no follower could fetch, from every follower's lag.
     pub fn paused(&mut self, pause: Duration) {
         for replica in self.replicas.values_mut() {

@@ -34,7 +34,6 @@ use super::context::{Context, Deadline, earliest};
 use super::coordination::GroupRuntime;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
-use crate::controller::Image;
 use crate::id::{ConnId, ListenerId};
 use crate::request::Token;
 use crate::wire::ApiKey;
@@ -140,13 +139,13 @@ impl Api {
     }
 
     /// Drops the delayed requests of a closed connection. Its appends stay in the logs.
-    pub(crate) fn on_closed(&mut self, image: &Image, replicas: &mut ReplicaManager, conn: ConnId) {
+    pub(crate) fn on_closed(&mut self, replicas: &mut ReplicaManager, conn: ConnId) {
         self.connections.remove(conn);
         self.authentication.on_closed(conn);
         self.admission.on_closed(conn);
         self.forwarder.on_closed(conn);
         self.produce.on_closed(conn);
-        self.fetch.on_closed(image, replicas, conn);
+        self.fetch.on_closed(replicas, conn);
         self.list_offsets.on_closed(conn);
         self.delete_records.on_closed(conn);
         self.topic_metadata.on_closed(conn);

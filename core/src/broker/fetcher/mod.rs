@@ -40,6 +40,10 @@ struct Position {
 struct Fetcher {
     /// The followed partitions, each with its position in the session if it has one.
     partitions: BTreeMap<PartitionId, Option<Position>>,
+    /// Partitions whose position may differ from the session's. A request looks only at these.
+    outdated: BTreeSet<PartitionId>,
+    /// Whether a log directory was full at the last request.
+    was_disk_full: bool,
     /// Partitions that the next request removes from the session.
     forgotten: BTreeSet<PartitionId>,
     /// Partitions whose fetched records are not durable yet.
@@ -61,11 +65,13 @@ impl Fetcher {
         (self.session_id, self.session_epoch) = (0, 0);
         self.forgotten.clear();
         self.partitions.values_mut().for_each(|position| *position = None);
+        self.outdated = self.partitions.keys().copied().collect();
     }
 
     fn remove_from_session(&mut self, id: PartitionId) {
         if self.partitions.get_mut(&id).and_then(Option::take).is_some() {
             self.forgotten.insert(id);
+            self.outdated.insert(id);
         }
     }
 }
@@ -99,6 +105,7 @@ impl ReplicaFetchers {
     pub(crate) fn add_partition(&mut self, cx: &Context, replicas: &ReplicaManager, id: PartitionId, leader: BrokerId) {
         let fetcher = self.fetchers.entry(leader).or_default();
         fetcher.partitions.insert(id, None);
+        fetcher.outdated.insert(id);
         fetcher.delayed.remove(&id);
         if replicas.log(id).is_some_and(|log| log.durable() < log.end()) {
             probe!("a follower changes its leader epoch before its log is durable");
@@ -115,6 +122,7 @@ impl ReplicaFetchers {
         let Some(fetcher) = self.fetchers.get_mut(&leader).filter(|fetcher| fetcher.partitions.contains_key(&id)) else { return };
         fetcher.remove_from_session(id);
         fetcher.partitions.remove(&id);
+        fetcher.outdated.remove(&id);
         fetcher.delayed.remove(&id);
         fetcher.flushing.remove(&id);
         fetcher.out_of_range.remove(id);
@@ -126,6 +134,25 @@ impl ReplicaFetchers {
         } else {
             // The others may have waited for this one to be flushed.
             self.ready.insert(leader);
+        }
+    }
+
+    pub(crate) fn on_partition_changed(&mut self, replicas: &ReplicaManager, id: PartitionId) {
+        let fetcher = replicas.follower(id).and_then(|follower| self.fetchers.get_mut(&follower.leader?));
+        if let Some(fetcher) = fetcher.filter(|fetcher| fetcher.partitions.contains_key(&id)) {
+            fetcher.outdated.insert(id);
+        }
+    }
+
+    /// Asserts that the leaders' sessions have the positions of all touched partitions that the next requests will not look at.
+    pub(crate) fn check(&self, replicas: &ReplicaManager) {
+        for partition in replicas.table().touched().filter(|_| !replicas.table().has_unreported_changes()) {
+            let Some(follower) = partition.follower() else { continue };
+            let fetcher = follower.leader.and_then(|leader| self.fetchers.get(&leader)).filter(|it| !it.outdated.contains(&partition.id));
+            let Some(sent) = fetcher.and_then(|fetcher| fetcher.partitions.get(&partition.id)) else { continue };
+            let current = (follower.log.start(), follower.log.end(), follower.epoch);
+            let sent = sent.map(|sent| (sent.log_start, sent.offset, sent.leader_epoch));
+            assert_eq!(sent, Some(current), "the fetch session has an outdated position of {}", partition.folder());
         }
     }
 

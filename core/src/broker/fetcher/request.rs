@@ -93,10 +93,15 @@ impl Fetcher {
     /// Updates the session. Returns the partitions whose position has changed, and whether a new log start offset is waiting for its checkpoint.
     fn changed_partitions(&mut self, cx: &Context, replicas: &ReplicaManager) -> (Vec<(PartitionId, FetchPartition)>, bool) {
         let (mut changed, mut awaits_checkpoint) = (Vec::new(), false);
-        for (id, sent) in &mut self.partitions {
+        let is_disk_full = replicas.storage().dirs().any(|dir| replicas.storage().is_full(dir));
+        if std::mem::replace(&mut self.was_disk_full, is_disk_full) || is_disk_full {
+            self.outdated.extend(self.partitions.keys());
+        }
+        self.outdated.retain(|id| {
             let Some((partition, follower)) = replicas.get(*id).and_then(|partition| Some((partition, partition.follower()?))) else {
-                continue;
+                return true;
             };
+            let sent = self.partitions.get_mut(id).expect("only followed partitions are outdated");
             let (log, is_full) = (&follower.log, is_out_of_space(replicas, partition));
             // DeleteRecords waits for this offset, so it must survive a crash.
             let is_reported = sent.is_some_and(|sent| sent.log_start == log.start());
@@ -104,8 +109,11 @@ impl Fetcher {
             awaits_checkpoint |= log_start < log.start() && !is_full;
             let last_fetched_epoch = log.epochs().latest().unwrap_or(LeaderEpoch(-1));
             let position = Position { offset: log.end(), leader_epoch: follower.epoch, last_fetched_epoch, log_start, is_full };
-            if *sent == Some(position) || self.delayed.contains(id) || self.out_of_range.contains(*id) {
-                continue;
+            if self.delayed.contains(id) || self.out_of_range.contains(*id) {
+                return true;
+            }
+            if *sent == Some(position) {
+                return log_start < log.start();
             }
             // It may be in `forgotten` too. The leader removes it first, and then reports all its offsets again.
             *sent = Some(position);
@@ -119,7 +127,8 @@ impl Fetcher {
                 ..Default::default()
             };
             changed.push((*id, partition));
-        }
+            log_start < log.start()
+        });
         (changed, awaits_checkpoint)
     }
 }

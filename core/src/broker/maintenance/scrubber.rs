@@ -7,7 +7,7 @@ use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::id::{Offset, Ticket};
-use crate::partition::PartitionId;
+use crate::partition::{Partition, PartitionId};
 use crate::probe;
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::time::Instant;
@@ -88,5 +88,6 @@ impl Scrubber {
 }
 
 fn next_log(replicas: &ReplicaManager, from: Bound<PartitionId>) -> Option<(PartitionId, Offset)> {
-    replicas.table().range((from, Bound::Unbounded)).next().map(|(id, _)| (*id, Offset::ZERO))
+    let has_records = |partition: &Partition| partition.open_log().is_some_and(|log| log.start() < log.durable());
+    replicas.table().range((from, Bound::Unbounded)).find(|(_, partition)| has_records(partition)).map(|(id, _)| (*id, Offset::ZERO))
 }

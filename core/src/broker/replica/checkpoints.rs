@@ -22,7 +22,10 @@ impl ReplicaManager {
         self.timers.set(cx, period(cx.config().high_watermark_checkpoint_ms), Timer::Checkpoint);
         self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
         self.write_checkpoints(cx, CheckpointFile::LogStarts);
-        self.ids().into_iter().for_each(|id| _ = self.update_log(cx, id, Log::save_epochs_again));
+        let unsaved = self.table.values().filter(|partition| partition.open_log().is_some_and(Log::has_unsaved_epochs));
+        for id in unsaved.map(|partition| partition.id).collect::<Vec<_>>() {
+            self.update_log(cx, id, Log::save_epochs_again);
+        }
         // The files of a directory that has gone offline no longer block a name.
         self.unblock_after_checkpoints(cx, image);
     }

@@ -13,6 +13,7 @@ use crate::log::Log;
 use crate::partition::isr::{Isr, Refusal};
 use crate::partition::leader::Leader;
 use crate::partition::{Partition, PartitionId};
+use crate::time::Instant;
 use crate::wire::api::alter_partition::PartitionResult;
 use crate::{mutant, probe};
 use std::collections::BTreeSet;
@@ -36,11 +37,10 @@ impl ReplicaManager {
         (follower, broker_epoch): (BrokerId, i64),
         held: Range<Offset>,
     ) {
-        let Some(leader) = self.table.leader_mut(id) else { return };
+        let Some(leader) = self.table.get_mut_unreported(id).and_then(Partition::leader_mut) else { return };
         let (end, high) = (leader.log.end(), leader.high());
         let Some(isr) = leader.isr_mut() else { return };
         isr.fetched(cx.now(), follower, broker_epoch, held, end);
-        // Most of thousands of partitions are idle, and are fetched twice a second.
         if high != end || !isr.is_whole() {
             self.advance_high_watermark(cx, id);
             self.expand_isr(cx, image, id);
@@ -48,6 +48,17 @@ impl ReplicaManager {
         if self.is_corrupt(id) && is_eligible(image, follower, broker_epoch) {
             self.on_peer_seen(cx, image, id, follower);
         }
+    }
+
+    /// Stops expecting `on_follower_fetch` for an ISR member that has the whole committed log. It counts as caught up until `until`, when its fetches
+    /// must be recorded again. Returns `false`, and changes nothing, if the leader still needs to see them.
+    pub(crate) fn suspend_follower_tracking(&mut self, id: PartitionId, follower: BrokerId, until: Instant) -> bool {
+        let partition = self.table.get_mut_unreported(id).filter(|partition| partition.damage.is_none());
+        let Some(leader) = partition.and_then(Partition::leader_mut).filter(|leader| leader.high() == leader.log.end()) else {
+            return false;
+        };
+        let end = leader.log.end();
+        leader.isr_mut().is_some_and(|isr| isr.stays_caught_up(follower, end, until))
     }
 
     fn expand_isr(&mut self, cx: &Context, image: &Image, id: PartitionId) {

@@ -242,6 +242,11 @@ impl ReplicaManager {
         self.events.pop_front()
     }
 
+    /// The next replica that may have changed in any way, or was added or removed.
+    pub(crate) fn poll_changed(&mut self) -> Option<PartitionId> {
+        self.table.poll_changed()
+    }
+
     pub(crate) fn deadline(&self) -> Deadline {
         earliest([self.timers.deadline(), self.storage.deadline()])
     }

@@ -56,6 +56,8 @@ pub(super) struct Provisioning {
     duplicates: BTreeMap<PartitionId, Vec<LogId>>,
     /// Topics whose deletion was replayed at startup. A crash may have left their logs behind.
     deleted_topics: BTreeSet<Uuid>,
+    /// The config of the replica that was added last.
+    last_config: Option<Arc<TopicConfig>>,
 }
 
 impl Provisioning {
@@ -118,7 +120,7 @@ impl ReplicaManager {
         creating: &mut BTreeSet<PartitionId>,
     ) -> Option<Arc<TopicConfig>> {
         image.topic_by_id(id.topic)?;
-        let Some(spec) = ReplicaSpec::assigned(cx, image, id, config.clone()) else {
+        let Some(mut spec) = ReplicaSpec::assigned(cx, image, id, config.clone()) else {
             if self.table.contains_key(&id) {
                 probe!("a replica is reassigned to another broker");
                 self.delete_replica(cx, image, id);
@@ -131,6 +133,9 @@ impl ReplicaManager {
             self.update_role(cx, image, id);
             self.check_assignment(cx, image, id);
         } else {
+            // Thousands of topics often have the same config, and can share one copy.
+            spec.config = self.provisioning.last_config.take().filter(|last| *last == spec.config).unwrap_or(spec.config);
+            self.provisioning.last_config = Some(spec.config.clone());
             self.provision(cx, image, &spec);
             if self.is_being_created(image, id) {
                 creating.insert(id);

@@ -140,7 +140,7 @@ impl ReplicaManager {
 
     /// Starts or stops raising `ReplicaEvent::FetchWoken` for a delayed fetch. The watch ends with the replica's role.
     pub(crate) fn watch_fetch(&mut self, id: PartitionId, token: Token, is_from_replica: bool, is_watching: bool) {
-        let watchers = match self.table.get_mut(id).map(|partition| &mut partition.role) {
+        let watchers = match self.table.get_mut_unreported(id).map(|partition| &mut partition.role) {
             Some(Role::Leader(leader)) if is_from_replica => &mut leader.replica_fetches,
             Some(Role::Leader(leader)) => &mut leader.fetches,
             Some(Role::Follower(follower)) => &mut follower.fetches,

@@ -1,5 +1,5 @@
-//! The replicas on this broker, by partition. The table records which of them were borrowed mutably, so that invariant checks after each input need
-//! not visit all of them.
+//! The replicas on this broker, by partition. The table records which of them were borrowed mutably, so that neither fetch sessions nor the invariant
+//! checks after each input need to visit all of them.
 
 use crate::id::{PartitionIndex, Uuid};
 use crate::log::Log;
@@ -7,8 +7,8 @@ use crate::partition::follower::Follower;
 use crate::partition::isr::Isr;
 use crate::partition::leader::Leader;
 use crate::partition::{Owner, Partition, PartitionId};
-use std::collections::BTreeMap;
 use std::collections::btree_map::{Values, ValuesMut};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -20,6 +20,8 @@ pub(crate) struct ReplicaTable {
     all: BTreeMap<PartitionId, Partition>,
     /// The ids of the topics that have a replica here, without the metadata log.
     names: BTreeMap<Arc<str>, Uuid>,
+    /// Replicas that may have changed, until `poll_changed` reports them.
+    changed: BTreeSet<PartitionId>,
     touched: Tracked,
     /// Replicas that became leader since `forget_touched`.
     elected: Tracked,
@@ -72,6 +74,12 @@ impl ReplicaTable {
     }
 
     pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        self.changed.insert(id);
+        self.get_mut_unreported(id)
+    }
+
+    /// For recording a fetch itself, which must not make the replica count as changed.
+    pub(super) fn get_mut_unreported(&mut self, id: PartitionId) -> Option<&mut Partition> {
         self.touched.add(id);
         self.all.get_mut(&id)
     }
@@ -93,6 +101,7 @@ impl ReplicaTable {
     }
 
     pub(super) fn values_mut(&mut self) -> ValuesMut<'_, PartitionId, Partition> {
+        self.changed.extend(self.all.keys());
         self.touched.add_all();
         self.all.values_mut()
     }
@@ -101,6 +110,7 @@ impl ReplicaTable {
         if partition.owner != Owner::Controller {
             self.names.insert(partition.topic.clone(), partition.id.topic);
         }
+        self.changed.insert(partition.id);
         self.touched.add(partition.id);
         if let Some(before) = self.all.insert(partition.id, partition) {
             panic!("{} was created twice", before.folder());
@@ -109,10 +119,19 @@ impl ReplicaTable {
 
     pub(super) fn remove(&mut self, id: PartitionId) -> Option<Partition> {
         let partition = self.all.remove(&id)?;
+        self.changed.insert(id);
         if self.of_topic(id.topic).next().is_none() && self.topic_id(&partition.topic) == Some(id.topic) {
             self.names.remove(&partition.topic);
         }
         Some(partition)
+    }
+
+    pub(super) fn poll_changed(&mut self) -> Option<PartitionId> {
+        self.changed.pop_first()
+    }
+
+    pub(crate) fn has_unreported_changes(&self) -> bool {
+        !self.changed.is_empty()
     }
 
     /// The replicas that may have changed since `forget_touched`, each once.

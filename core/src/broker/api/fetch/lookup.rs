@@ -1,6 +1,6 @@
 //! What one partition of a fetch finds in its log: an error, a divergence, or how many bytes are available.
 
-use super::Fetch;
+use super::Sender;
 use super::replica_selector::{ReadSource, preferred_replica};
 use super::session::PartitionRequest;
 use crate::broker::context::Context;
@@ -41,19 +41,32 @@ pub(super) struct Logs<'a> {
     pub(super) replicas: &'a ReplicaManager,
 }
 
-impl Logs<'_> {
-    /// `id` is the result of `Fetch::resolve`.
-    pub(super) fn look_up(&self, fetch: &Fetch, id: Option<PartitionId>, request: &PartitionRequest) -> Lookup {
-        request.denial.map_or_else(|| self.try_look_up(fetch, id, request), Err).unwrap_or_else(Lookup::Error)
+impl<'a> Logs<'a> {
+    /// `id` is the result of `Sender::resolve`. Unless there is an error, also returns the replica that serves the request.
+    pub(super) fn look_up(&self, sender: &Sender, id: Option<PartitionId>, request: &PartitionRequest) -> (Lookup, Option<ReadSource<'a>>) {
+        let found = request.denial.map_or_else(|| self.source(sender, id), Err);
+        match found.and_then(|(partition, source)| Ok((self.look_up_in(sender, partition, &source, request)?, source))) {
+            Ok((lookup, source)) => (lookup, Some(source)),
+            Err(code) => (Lookup::Error(code), None),
+        }
     }
 
-    fn try_look_up(&self, fetch: &Fetch, id: Option<PartitionId>, request: &PartitionRequest) -> Result<Lookup, ErrorCode> {
-        let unknown = if fetch.version >= 13 { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
+    fn source(&self, sender: &Sender, id: Option<PartitionId>) -> Result<(&'a Partition, ReadSource<'a>), ErrorCode> {
+        let unknown = if sender.version >= 13 { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
         let partition = self.replicas.hosted(self.metadata.image(), id, unknown)?;
-        if fetch.version < 10 && fetch.replica.is_none() && partition.config.compression == Some(Compression::Zstd) {
+        if sender.version < 10 && sender.replica.is_none() && partition.config.compression == Some(Compression::Zstd) {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
         }
-        let source = ReadSource::of(partition, fetch.rack.is_some())?;
+        Ok((partition, ReadSource::of(partition, sender.rack.is_some())?))
+    }
+
+    fn look_up_in(
+        &self,
+        sender: &Sender,
+        partition: &Partition,
+        source: &ReadSource<'_>,
+        request: &PartitionRequest,
+    ) -> Result<Lookup, ErrorCode> {
         if let Err(code) = check_leader_epoch(request.leader_epoch, source.epoch)
             && !(source.is_follower && mutant!(FollowerAnyEpoch))
         {
@@ -63,21 +76,21 @@ impl Logs<'_> {
             return Err(code);
         }
         let is_assigned = |replica| self.metadata.image().partition(partition.id).is_none_or(|state| state.replicas.contains(&replica));
-        if fetch.replica.is_some_and(|(replica, _)| !is_assigned(replica)) {
+        if sender.replica.is_some_and(|(replica, _)| !is_assigned(replica)) {
             // A sender that knows the leader epoch may have newer metadata than this broker.
             return Err(if request.leader_epoch.0 < 0 { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::UNKNOWN_LEADER_EPOCH });
         }
         if let Some(replica) =
-            fetch.rack.as_ref().and_then(|rack| preferred_replica(self.cx, self.metadata.image(), partition, request.offset, rack))
+            sender.rack.as_ref().and_then(|rack| preferred_replica(self.cx, self.metadata.image(), partition, request.offset, rack))
         {
             return Ok(Lookup::PreferredReplica(replica));
         }
-        if let Some(lookup) = self.compare_logs(fetch, partition, &source, request)? {
+        if let Some(lookup) = self.compare_logs(sender, partition, source, request)? {
             return Ok(lookup);
         }
-        let until = source.readable_end(fetch);
+        let until = source.readable_end(sender);
         // A follower whose disk is full asks for no bytes, but keeps fetching the offsets.
-        let is_withheld = fetch
+        let is_withheld = sender
             .replica
             .is_some_and(|(replica, _)| request.max_bytes == 0 || self.replicas.should_leader_throttle(self.cx, partition, replica));
         if is_withheld || request.offset >= until {
@@ -91,7 +104,7 @@ impl Logs<'_> {
     /// `None` if this log continues the sender's at its fetch offset.
     fn compare_logs(
         &self,
-        fetch: &Fetch,
+        sender: &Sender,
         partition: &Partition,
         source: &ReadSource<'_>,
         request: &PartitionRequest,
@@ -110,7 +123,7 @@ impl Logs<'_> {
         if let Some(diverging) = diverging_epoch(request, source.log) {
             return Ok(Some(diverging));
         }
-        if fetch.replica.is_some_and(|(replica, _)| self.cannot_be_verified(partition, replica, request)) {
+        if sender.replica.is_some_and(|(replica, _)| self.cannot_be_verified(partition, replica, request)) {
             probe!("all that a follower holds is deleted at its leader, with its epochs");
             return Ok(Some(Lookup::Diverging { epoch: request.last_fetched_epoch, end: Offset::UNKNOWN }));
         }

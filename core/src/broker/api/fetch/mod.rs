@@ -6,6 +6,7 @@
 //!
 //! A partition's offsets are taken at the same moment as the range of records, so a response never shows records above its high watermark.
 
+mod idle;
 mod lookup;
 mod read;
 mod replica_selector;
@@ -29,28 +30,34 @@ use crate::security::acl::Operation;
 use crate::wire::api::fetch::{FetchRequest, FetchResponse};
 use crate::{mutant, probe};
 use lookup::{Logs, Lookup};
-use session::{PartitionRequest, SessionContext, Sessions};
+use session::{Arrival, PartitionRequest, SessionContext, Sessions, is_same_topic};
 use std::collections::{BTreeSet, VecDeque};
 
 /// The largest response, whatever the request asks for. Clients are also limited by `fetch.max.bytes`.
 const RESPONSE_BYTES_MAX: u64 = 55 * 1024 * 1024;
 
-/// A fetch request, with the partitions of its session.
+/// A fetch request, with the active partitions of its session.
 #[derive(Clone, Debug)]
 struct Fetch {
-    version: i16,
+    sender: Sender,
     session: SessionContext,
     partitions: Vec<PartitionRequest>,
+    min_bytes: u64,
+    max_bytes: u64,
+}
+
+/// Who fetches, and how. With the state of a partition, this determines the response for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Sender {
+    version: i16,
     is_read_committed: bool,
     /// The id and broker epoch of a fetching replica. `None` for a client.
     replica: Option<(BrokerId, i64)>,
     /// `client.rack`, possibly empty. `None` unless the client can read from followers (KIP-392).
     rack: Option<String>,
     is_controller_listener: bool,
-    /// The sender, if ACLs apply to its partitions.
+    /// Its identity, if ACLs apply to its partitions.
     restricted: Option<Identity>,
-    min_bytes: u64,
-    max_bytes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -79,21 +86,21 @@ impl FetchHandler {
         body: FetchRequest,
     ) {
         let max_wait = ms(body.max_wait_ms.into());
-        let mut fetch = match self.open(cx, origin, body) {
-            // On a controller listener, admission has checked the whole request.
-            Ok(fetch) => Fetch { restricted: restricted.filter(|_| !fetch.is_controller_listener).cloned(), ..fetch },
+        let mut fetch = match self.open(cx, origin, restricted, body) {
+            Ok(fetch) => fetch,
             Err(error_code) => return cx.reply(origin.token, FetchResponse { error_code, ..Default::default() }),
         };
+        fetch.resolve(metadata.image(), replicas);
         fetch.authorize(cx, metadata);
         fetch.record_replica_progress(cx, metadata, replicas);
         if max_wait.is_zero() || self.is_satisfied(&Logs { cx, metadata, replicas }, &fetch) {
             return self.read(cx, metadata, replicas, origin.token, fetch);
         }
-        fetch.watch(metadata.image(), replicas, origin.token, true);
+        fetch.watch(replicas, origin.token, true);
         self.delayed.insert(origin.token, cx.now().after(max_wait), fetch);
     }
 
-    fn open(&mut self, cx: &mut Context, origin: Origin, body: FetchRequest) -> Result<Fetch, ErrorCode> {
+    fn open(&mut self, cx: &mut Context, origin: Origin, identity: Option<&Identity>, body: FetchRequest) -> Result<Fetch, ErrorCode> {
         let (version, is_controller_listener) = (origin.version, origin.is_controller_listener(cx));
         if is_controller_listener && body.cluster_id.as_ref().is_some_and(|cluster| *cluster != cx.config().cluster) {
             probe!("a fetch comes from a node of another cluster");
@@ -107,45 +114,39 @@ impl FetchHandler {
         let min_bytes = u64::try_from(body.min_bytes).unwrap_or(0).min(max_bytes.max(1));
         let rack = (version >= 11 && replica.is_none()).then(|| body.rack_id.clone());
         let is_read_committed = body.isolation_level == 1 && replica.is_none();
-        let (session, partitions) = self
-            .sessions
-            .open(version, body, replica.is_some(), cx.now(), cx.rng())
-            .inspect_err(|_| probe!("a fetch session is refused"))?;
-        Ok(Fetch {
-            version,
-            session,
-            partitions,
-            is_read_committed,
-            replica,
-            rack,
-            is_controller_listener,
-            restricted: None,
-            min_bytes,
-            max_bytes,
-        })
+        // On a controller listener, admission has checked the whole request.
+        let restricted = identity.filter(|_| !is_controller_listener).cloned();
+        let sender = Sender { version, is_read_committed, replica, rack, is_controller_listener, restricted };
+        let arrival = Arrival { token: origin.token, at: cx.now(), review_interval: idle::review_interval(cx) };
+        let (session, partitions) =
+            self.sessions.open(&sender, body, arrival, cx.rng()).inspect_err(|_| probe!("a fetch session is refused"))?;
+        Ok(Fetch { sender, session, partitions, min_bytes, max_bytes })
     }
 
     /// Whether there are enough bytes, or something else that the sender has to know at once.
     fn is_satisfied(&self, logs: &Logs<'_>, fetch: &Fetch) -> bool {
         let mut bytes = 0;
         for request in &fetch.partitions {
-            let id = fetch.resolve(logs.metadata.image(), logs.replicas, request);
-            match logs.look_up(fetch, id, request) {
+            let id = request.id;
+            match logs.look_up(&fetch.sender, id, request).0 {
                 Lookup::Error(_) | Lookup::Diverging { .. } | Lookup::Snapshot(_) | Lookup::PreferredReplica(_) => return true,
                 Lookup::Empty if id.is_some_and(|id| self.has_new_high_watermark(logs, fetch, id, request)) => return true,
                 Lookup::Empty => {}
                 Lookup::Records { bytes: more } => bytes += more.min(u64::from(request.max_bytes)),
             }
+            if bytes >= fetch.min_bytes {
+                return true;
+            }
         }
         // A request that empties its session is answered too.
-        bytes >= fetch.min_bytes || fetch.partitions.is_empty()
+        fetch.min_bytes == 0 || (fetch.partitions.is_empty() && !self.sessions.is_open(fetch.session))
     }
 
     /// Replicas of the metadata log learn a new high watermark at once (KIP-1166), and so do followers that may serve clients (KAFKA-9731).
     fn has_new_high_watermark(&self, logs: &Logs<'_>, fetch: &Fetch, id: PartitionId, request: &PartitionRequest) -> bool {
         let known = if id == METADATA {
             Some(request.high)
-        } else if logs.cx.config().is_rack_aware && fetch.replica.is_some() {
+        } else if logs.cx.config().is_rack_aware && fetch.sender.replica.is_some() {
             self.sessions.told_high(&fetch.session, request)
         } else {
             None
@@ -171,12 +172,12 @@ impl FetchHandler {
             let Some(fetch) = self.delayed.get(token) else { return true };
             if !self.is_satisfied(&Logs { cx, metadata, replicas }, fetch) {
                 // A replica that has changed its role has dropped its watchers.
-                fetch.watch(metadata.image(), replicas, token, true);
+                fetch.watch(replicas, token, true);
                 return true;
             }
             (token, self.delayed.remove(token).expect("found above"))
         };
-        fetch.watch(metadata.image(), replicas, token, false);
+        fetch.watch(replicas, token, false);
         // An ACL may have been revoked during the wait.
         fetch.authorize(cx, metadata);
         self.read(cx, metadata, replicas, token, fetch);
@@ -193,24 +194,26 @@ impl FetchHandler {
         }
     }
 
-    pub(super) fn on_closed(&mut self, image: &Image, replicas: &mut ReplicaManager, conn: ConnId) {
+    pub(super) fn on_closed(&mut self, replicas: &mut ReplicaManager, conn: ConnId) {
         for (token, fetch) in self.delayed.remove_connection(conn) {
-            fetch.watch(image, replicas, token, false);
+            fetch.watch(replicas, token, false);
         }
         self.reads.on_closed(conn);
     }
 
     /// Asserts that no fetch waits for records that the leaders of touched partitions already have.
     pub(crate) fn check(&self, cx: &Context, metadata: &MetadataManager, replicas: &ReplicaManager) {
+        let logs = Logs { cx, metadata, replicas };
+        self.check_idle(&logs);
         if self.delayed.is_empty() {
             return;
         }
-        let logs = Logs { cx, metadata, replicas };
         for (partition, leader) in replicas.table().touched().filter_map(|p| Some((p, p.leader().filter(|leader| leader.isr().is_some())?)))
         {
             // Delayed fetches are not woken when a quota allows more.
-            let may_wait =
-                |fetch: &Fetch| fetch.min_bytes > 1 || (fetch.replica.is_some() && partition.config.throttled_leaders != Throttled::None);
+            let may_wait = |fetch: &Fetch| {
+                fetch.min_bytes > 1 || (fetch.sender.replica.is_some() && partition.config.throttled_leaders != Throttled::None)
+            };
             for fetch in leader
                 .fetches
                 .iter()
@@ -219,12 +222,9 @@ impl FetchHandler {
                 .filter(|fetch| !may_wait(fetch))
             {
                 let id = Some(partition.id);
-                let mut requests = fetch
-                    .partitions
-                    .iter()
-                    .filter(|request| request.max_bytes > 0 && fetch.resolve(metadata.image(), replicas, request) == id);
+                let mut requests = fetch.partitions.iter().filter(|request| request.max_bytes > 0 && request.id == id);
                 let has_records =
-                    requests.any(|request| matches!(logs.look_up(fetch, id, request), Lookup::Records { bytes } if bytes > 0));
+                    requests.any(|request| matches!(logs.look_up(&fetch.sender, id, request).0, Lookup::Records { bytes } if bytes > 0));
                 assert!(!has_records, "a fetch waits for records that {} already has", partition.folder());
             }
         }
@@ -234,43 +234,37 @@ impl FetchHandler {
 impl Fetch {
     /// Marks the partitions that the sender may not read. A replica needs `ClusterAction` instead of permissions on topics.
     fn authorize(&mut self, cx: &mut Context, metadata: &MetadataManager) {
-        let Some(identity) = &self.restricted else { return };
+        let Some(identity) = &self.sender.restricted else { return };
         let mut access = Access::new(cx, metadata, identity, "Fetch");
         let of_replica =
-            self.replica.map(|_| (!access.cluster(Operation::CLUSTER_ACTION)).then_some(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
+            self.sender.replica.map(|_| (!access.cluster(Operation::CLUSTER_ACTION)).then_some(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
         for topic in self.partitions.chunk_by_mut(|a, b| a.topic_id == b.topic_id && a.topic == b.topic) {
-            let denial =
-                of_replica.unwrap_or_else(|| access.topic_error(Operation::READ, self.version >= 13, (&topic[0].topic, topic[0].topic_id)));
+            let denial = of_replica
+                .unwrap_or_else(|| access.topic_error(Operation::READ, self.sender.version >= 13, (&topic[0].topic, topic[0].topic_id)));
             topic.iter_mut().for_each(|partition| partition.denial = denial);
         }
     }
 
-    /// The partition that an entry refers to. Controller listeners serve only the metadata log, only to replicas, and no other listener serves it.
-    fn resolve(&self, image: &Image, replicas: &ReplicaManager, request: &PartitionRequest) -> Option<PartitionId> {
-        let id = if self.version >= 13 {
-            PartitionId { topic: request.topic_id, index: request.partition }
-        } else {
-            replicas.resolve(image, &request.topic, request.partition)?
-        };
-        let is_allowed =
-            if id.topic == METADATA.topic { self.is_controller_listener && self.replica.is_some() } else { !self.is_controller_listener };
-        is_allowed.then_some(id)
+    /// Sets the id of each partition. A topic name is looked up once.
+    fn resolve(&mut self, image: &Image, replicas: &ReplicaManager) {
+        for topic in self.partitions.chunk_by_mut(|a, b| is_same_topic(self.sender.version, a, b)) {
+            let first = self.sender.resolve(image, replicas, &topic[0]);
+            topic.iter_mut().for_each(|request| request.id = first.map(|first| PartitionId { index: request.partition, ..first }));
+        }
     }
 
-    fn watch(&self, image: &Image, replicas: &mut ReplicaManager, token: Token, is_watching: bool) {
-        for request in &self.partitions {
-            if let Some(id) = self.resolve(image, replicas, request) {
-                replicas.watch_fetch(id, token, self.replica.is_some(), is_watching);
-            }
+    fn watch(&self, replicas: &mut ReplicaManager, token: Token, is_watching: bool) {
+        for id in self.partitions.iter().filter_map(|request| request.id) {
+            replicas.watch_fetch(id, token, self.sender.replica.is_some(), is_watching);
         }
     }
 
     /// A replica's fetch offset says that everything below it is durable there.
     fn record_replica_progress(&self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
-        let Some(replica) = self.replica else { return };
+        let Some(replica) = self.sender.replica else { return };
         for request in &self.partitions {
-            let Some(id) = self.resolve(metadata.image(), replicas, request) else { continue };
-            let lookup = Logs { cx, metadata, replicas }.look_up(self, Some(id), request);
+            let Some(id) = request.id else { continue };
+            let lookup = Logs { cx, metadata, replicas }.look_up(&self.sender, Some(id), request).0;
             let is_valid = match lookup {
                 Lookup::Error(_) | Lookup::Snapshot(_) => false,
                 // KAFKA-13141: it is about to truncate, so its offset says nothing about what it has.
@@ -294,5 +288,19 @@ impl Fetch {
                 replicas.on_follower_fetch(cx, metadata.image(), id, replica, request.start..request.offset);
             }
         }
+    }
+}
+
+impl Sender {
+    /// The partition that an entry refers to. Controller listeners serve only the metadata log, only to replicas, and no other listener serves it.
+    fn resolve(&self, image: &Image, replicas: &ReplicaManager, request: &PartitionRequest) -> Option<PartitionId> {
+        let id = if self.version >= 13 {
+            PartitionId { topic: request.topic_id, index: request.partition }
+        } else {
+            replicas.resolve(image, &request.topic, request.partition)?
+        };
+        let is_allowed =
+            if id.topic == METADATA.topic { self.is_controller_listener && self.replica.is_some() } else { !self.is_controller_listener };
+        is_allowed.then_some(id)
     }
 }

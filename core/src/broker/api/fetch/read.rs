@@ -1,14 +1,12 @@
 //! Builds a fetch response. Recent batches come from memory. For older ones the store locates file regions, which the driver sends without copying.
 
 use super::lookup::{Logs, Lookup};
-use super::replica_selector::ReadSource;
 use super::session::PartitionRequest;
 use super::{Fetch, FetchHandler};
 use crate::broker::api::delayed::tokens_of;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, ConnId, Offset, Ticket};
 use crate::log::Log;
@@ -62,7 +60,16 @@ impl Reads {
 
 impl FetchHandler {
     /// Fixes the offsets of every partition, takes what is cached, and asks the store for the rest.
-    pub(super) fn read(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager, token: Token, fetch: Fetch) {
+    pub(super) fn read(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+        token: Token,
+        mut fetch: Fetch,
+    ) {
+        // Partitions that became active during the wait were added at the end.
+        fetch.partitions.sort_by_key(PartitionRequest::turn);
         let (logs, mut budget, mut is_first) = (Logs { cx, metadata, replicas }, fetch.max_bytes, true);
         let (mut partitions, mut locates) = (Vec::with_capacity(fetch.partitions.len()), Vec::new());
         for (at, request) in fetch.partitions.iter().enumerate() {
@@ -92,7 +99,7 @@ impl FetchHandler {
             partitions.push(data);
         }
         if locates.is_empty() {
-            return self.respond(cx, metadata.image(), replicas, token, fetch, partitions);
+            return self.respond(cx, metadata, replicas, token, fetch, partitions);
         }
         self.reads.pending.insert(token, PendingRead { fetch, partitions, locates_in_flight: locates.len(), oversized: None });
         locates.into_iter().for_each(|(op, locate)| self.reads.locates.submit(cx, op, locate));
@@ -126,13 +133,13 @@ impl FetchHandler {
         if let Some((at, region)) = oversized.filter(|_| !partitions.iter().any(has_records)) {
             partitions[at].records = Some(Records(vec![Chunk::Region(region)]));
         }
-        self.respond(cx, metadata.image(), replicas, locate.token, fetch, partitions);
+        self.respond(cx, metadata, replicas, locate.token, fetch, partitions);
     }
 
     fn respond(
         &mut self,
         cx: &mut Context,
-        image: &Image,
+        metadata: &MetadataManager,
         replicas: &mut ReplicaManager,
         token: Token,
         fetch: Fetch,
@@ -141,19 +148,20 @@ impl FetchHandler {
         for (request, data) in fetch.partitions.iter().zip(&mut partitions) {
             // The mutant takes the offsets later than the records.
             if mutant!(FetchMixedState)
-                && let Some(leader) = fetch.resolve(image, replicas, request).and_then(|id| replicas.leader(id))
+                && let Some(leader) = request.id.and_then(|id| replicas.leader(id))
             {
                 (data.high_watermark, data.log_start_offset) = (leader.high(), leader.log.start());
             }
             let bytes = data.records.as_ref().map_or(0, |records| records.len() as u64);
             data.aborted_transactions.iter_mut().filter(|_| bytes == 0).for_each(Vec::clear);
             if bytes > 0
-                && let Some(id) = fetch.resolve(image, replicas, request)
+                && let Some(id) = request.id
             {
-                replicas.count_served(cx, id, fetch.replica.map(|(replica, _)| replica), bytes);
+                replicas.count_served(cx, id, fetch.sender.replica.map(|(replica, _)| replica), bytes);
             }
         }
-        cx.reply(token, self.sessions.answer(fetch.version, fetch.session, fetch.partitions, partitions));
+        cx.reply(token, self.sessions.answer(fetch.sender.version, fetch.session, &fetch.partitions, partitions));
+        self.find_idle(cx, metadata, replicas, token, &fetch);
     }
 }
 
@@ -189,7 +197,7 @@ impl PendingRead {
 
     /// The lookup of the segment that starts at `from`, if there is one and the follower is far behind.
     fn next_segment(&self, replicas: &ReplicaManager, locate: Locate, from: Offset) -> Option<StoreOp> {
-        if self.fetch.replica.is_none() || locate.max_bytes == 0 {
+        if self.fetch.sender.replica.is_none() || locate.max_bytes == 0 {
             return None;
         }
         // A log is not truncated within one leader epoch, so the regions fit together.
@@ -207,21 +215,18 @@ impl PendingRead {
 impl Logs<'_> {
     /// A partition's response without records. If there are some, also returns the partition, its log, and the offset up to which it may be read.
     fn describe(&self, fetch: &Fetch, request: &PartitionRequest) -> (PartitionData, Option<(PartitionId, &Log, Offset)>) {
-        let id = fetch.resolve(self.metadata.image(), self.replicas, request);
-        let lookup = self.look_up(fetch, id, request);
+        let id = request.id;
+        let (lookup, source) = self.look_up(&fetch.sender, id, request);
         let mut data = PartitionData {
             partition_index: request.partition,
             high_watermark: Offset::UNKNOWN,
             last_stable_offset: Offset::UNKNOWN,
             // As in Kafka, the list is null unless the client reads committed records.
-            aborted_transactions: fetch.is_read_committed.then(Vec::new),
+            aborted_transactions: fetch.sender.is_read_committed.then(Vec::new),
             records: Some(Records::default()),
             ..Default::default()
         };
         // As in Kafka, an error comes without offsets.
-        let source = id
-            .filter(|_| !matches!(lookup, Lookup::Error(_)))
-            .and_then(|id| ReadSource::of(self.replicas.get(id)?, fetch.rack.is_some()).ok());
         if let Some(source) = &source {
             (data.high_watermark, data.last_stable_offset, data.log_start_offset) = (source.high, source.stable, source.log.start());
         }
@@ -245,7 +250,9 @@ impl Logs<'_> {
                 (data.snapshot_id.end_offset, data.snapshot_id.epoch) = (snapshot.end, snapshot.epoch);
             }
             Lookup::Empty => {}
-            Lookup::Records { .. } => return (data, id.zip(source).map(|(id, source)| (id, source.log, source.readable_end(fetch)))),
+            Lookup::Records { .. } => {
+                return (data, id.zip(source).map(|(id, source)| (id, source.log, source.readable_end(&fetch.sender))));
+            }
         }
         (data, None)
     }

@@ -3,7 +3,7 @@
 //! With `replica.selector.class` set to Kafka's `RackAwareReplicaSelector`, a leader in another rack redirects a client to the most up-to-date in-sync
 //! replica in the client's rack.
 
-use super::Fetch;
+use super::Sender;
 use crate::broker::context::Context;
 use crate::controller::Image;
 use crate::error::ErrorCode;
@@ -41,11 +41,11 @@ impl<'a> ReadSource<'a> {
     }
 
     /// Replicas read what is written, and clients what is committed. With `read_committed` they stop at the first open transaction.
-    pub(super) fn readable_end(&self, fetch: &Fetch) -> Offset {
-        if fetch.replica.is_some() || mutant!(ReadAboveHw) {
+    pub(super) fn readable_end(&self, sender: &Sender) -> Offset {
+        if sender.replica.is_some() || mutant!(ReadAboveHw) {
             return self.log.written();
         }
-        if fetch.is_read_committed && !mutant!(ReadPastLso) { self.stable } else { self.high }
+        if sender.is_read_committed && !mutant!(ReadPastLso) { self.stable } else { self.high }
     }
 }
 

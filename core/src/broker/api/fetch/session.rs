@@ -1,14 +1,17 @@
 //! Fetch sessions (KIP-227): the broker caches a client's partitions, so that requests and responses carry only what has changed.
 
+use super::Sender;
 use crate::controller::name::LENGTH_MAX;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
+use crate::partition::PartitionId;
 use crate::probe;
+use crate::request::Token;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::api::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use rand::Rng as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,10 +42,27 @@ pub(super) struct PartitionRequest {
     pub(super) high: Offset,
     /// The replica's directory.
     pub(super) directory: Uuid,
+    /// The partition that it refers to, if any. Like `denial`, it is set for each request.
+    pub(super) id: Option<PartitionId>,
     /// The error if the sender may not read it. It is set for each request, and not cached in the session.
     pub(super) denial: Option<ErrorCode>,
     /// Its position in the session's order, if it belongs to a session.
     turn: u64,
+}
+
+impl PartitionRequest {
+    pub(super) fn turn(&self) -> u64 {
+        self.turn
+    }
+}
+
+/// A request's token and time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub(super) token: Token,
+    pub(super) at: Instant,
+    /// How long its session may leave partitions idle.
+    pub(super) review_interval: Duration,
 }
 
 /// The kind of response that a fetch gets.
@@ -56,25 +76,50 @@ pub(super) enum SessionContext {
     Incremental(i32),
 }
 
+impl SessionContext {
+    pub(super) fn id(self) -> Option<i32> {
+        match self {
+            Self::Sessionless => None,
+            Self::New(id) | Self::Incremental(id) => Some(id),
+        }
+    }
+}
+
 type Key = (Uuid, Arc<str>, PartitionIndex);
+/// The idle partitions of all sessions, by session id, each with its turn.
+type IdleIndex = BTreeMap<(PartitionId, i32), u64>;
+
+/// What the last response said about a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Reported {
+    pub(super) high: Offset,
+    pub(super) start: Offset,
+    pub(super) failed: bool,
+}
 
 #[derive(Clone, Debug)]
 struct Cached {
+    /// It has an `id` while the partition is idle.
     want: PartitionRequest,
-    high: Offset,
-    start: Offset,
-    failed: bool,
+    reported: Reported,
 }
 
 #[derive(Clone, Debug)]
 struct Session {
+    id: i32,
     epoch: i32,
-    by_id: bool,
     is_replicas: bool,
+    /// The sender and the token of the latest request.
+    sender: Sender,
+    token: Token,
     used: Instant,
+    /// The first request from then on examines all partitions.
+    review_at: Instant,
     /// In serving order. A partition that returned records moves to the end, so that none starves.
     cached: BTreeMap<u64, Cached>,
     turns: BTreeMap<Key, u64>,
+    /// The turns of the partitions that are not idle.
+    active: BTreeSet<u64>,
     next_turn: u64,
 }
 
@@ -83,39 +128,38 @@ struct Session {
 pub(super) struct Sessions {
     limit: usize,
     sessions: BTreeMap<i32, Session>,
+    idle: IdleIndex,
 }
 
 impl Sessions {
     pub(super) fn new(limit: usize) -> Self {
-        Self { limit, sessions: BTreeMap::new() }
+        Self { limit, sessions: BTreeMap::new(), idle: IdleIndex::new() }
     }
 
-    /// Opens or continues a session. Returns the partitions to read, including those cached in the session.
+    /// Opens or continues a session. Returns the partitions to read, including the active ones that are cached in the session.
     pub(super) fn open(
         &mut self,
-        version: i16,
+        sender: &Sender,
         request: FetchRequest,
-        is_replicas: bool,
-        now: Instant,
+        arrival: Arrival,
         rng: &mut Rng,
     ) -> Result<(SessionContext, Vec<PartitionRequest>), ErrorCode> {
-        let (id, epoch) = if version >= 7 { (request.session_id, request.session_epoch) } else { (0, -1) };
+        let (id, epoch) = if sender.version >= 7 { (request.session_id, request.session_epoch) } else { (0, -1) };
         if epoch > 0 {
-            return self.resume(version, id, epoch, &request, now);
+            return self.resume(sender, id, epoch, &request, arrival);
         }
-        if id != 0 {
-            // A full fetch closes the session that it names.
-            self.sessions.remove(&id);
-        }
+        // A full fetch closes the session that it names.
+        self.close(id);
         let mut entries = partitions_of(&request);
-        if epoch != 0 || id != 0 && epoch == -1 {
+        if epoch != 0 {
             return Ok((SessionContext::Sessionless, entries));
         }
-        Ok((self.create(version, is_replicas, &mut entries, now, rng), entries))
+        Ok((self.create(sender, &mut entries, arrival, rng), entries))
     }
 
-    fn create(&mut self, version: i16, is_replicas: bool, entries: &mut [PartitionRequest], now: Instant, rng: &mut Rng) -> SessionContext {
-        if entries.is_empty() || !is_cacheable(entries) || !self.make_room(entries.len(), is_replicas, now) {
+    fn create(&mut self, sender: &Sender, entries: &mut [PartitionRequest], arrival: Arrival, rng: &mut Rng) -> SessionContext {
+        let is_replicas = sender.replica.is_some();
+        if entries.is_empty() || !is_cacheable(sender, entries) || !self.make_room(entries.len(), is_replicas, arrival.at) {
             return SessionContext::Sessionless;
         }
         let id = loop {
@@ -124,11 +168,20 @@ impl Sessions {
                 break id;
             }
         };
-        let (cached, turns) = (BTreeMap::new(), BTreeMap::new());
-        let mut session = Session { epoch: 1, by_id: version >= 13, is_replicas, used: now, cached, turns, next_turn: 0 };
-        entries.iter_mut().for_each(|entry| entry.turn = session.put(entry.clone()));
+        let (cached, turns, active) = Default::default();
+        let (sender, Arrival { token, at: used, .. }, review_at) = (sender.clone(), arrival, arrival.at.after(arrival.review_interval));
+        let mut session = Session { id, epoch: 1, is_replicas, sender, token, used, review_at, cached, turns, active, next_turn: 0 };
+        entries.iter_mut().for_each(|entry| entry.turn = session.put(entry.clone(), &mut self.idle));
         self.sessions.insert(id, session);
         SessionContext::New(id)
+    }
+
+    fn close(&mut self, id: i32) {
+        self.sessions.remove(&id).iter_mut().for_each(|session| session.activate_all(&mut self.idle));
+    }
+
+    pub(super) fn is_open(&self, context: SessionContext) -> bool {
+        context.id().is_some_and(|id| self.sessions.contains_key(&id))
     }
 
     /// Evicts sessions, the least recently used first, until one of `partitions` fits. Evicts none if that is not possible.
@@ -151,55 +204,59 @@ impl Sessions {
             return false;
         };
         for (_, id, _) in &evictable[..=last] {
-            self.sessions.remove(id);
+            self.close(*id);
         }
         true
     }
 
     fn resume(
         &mut self,
-        version: i16,
+        sender: &Sender,
         id: i32,
         epoch: i32,
         request: &FetchRequest,
-        now: Instant,
+        arrival: Arrival,
     ) -> Result<(SessionContext, Vec<PartitionRequest>), ErrorCode> {
         let session = self.sessions.get_mut(&id).ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
         if session.epoch != epoch {
             return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         }
-        if session.by_id != (version >= 13) {
+        if (session.sender.version >= 13) != (sender.version >= 13) {
             return Err(ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR);
         }
         session.epoch = if epoch == i32::MAX { 1 } else { epoch + 1 };
-        session.used = now;
+        (session.token, session.used) = (arrival.token, arrival.at);
+        if arrival.at >= session.review_at || session.sender != *sender {
+            (session.sender, session.review_at) = (sender.clone(), arrival.at.after(arrival.review_interval));
+            session.activate_all(&mut self.idle);
+        }
         for topic in &request.forgotten_topics_data {
             let name: Arc<str> = topic.topic.as_str().into();
             for partition in &topic.partitions {
-                session.remove(&(topic.topic_id, Arc::clone(&name), PartitionIndex(partition.0)));
+                session.remove(&(topic.topic_id, Arc::clone(&name), PartitionIndex(partition.0)), &mut self.idle);
             }
         }
         let (added, before) = (partitions_of(request), session.cached.len());
-        if !is_cacheable(&added) {
+        if !is_cacheable(sender, &added) {
             return Err(self.evict(id));
         }
         for entry in added {
-            session.put(entry);
+            session.put(entry, &mut self.idle);
         }
         if session.cached.len() > before && self.partitions() > PARTITIONS_MAX {
             return Err(self.evict(id));
         }
         let session = &self.sessions[&id];
-        let entries = session.cached.values().map(|cached| cached.want.clone()).collect();
+        let entries = session.active.iter().map(|turn| session.cached[turn].want.clone()).collect();
         if session.cached.is_empty() {
-            self.sessions.remove(&id);
+            self.close(id);
         }
         Ok((SessionContext::Incremental(id), entries))
     }
 
     /// Closes a session. On the returned error its client starts again with a full fetch.
     fn evict(&mut self, id: i32) -> ErrorCode {
-        self.sessions.remove(&id);
+        self.close(id);
         ErrorCode::FETCH_SESSION_ID_NOT_FOUND
     }
 
@@ -209,8 +266,47 @@ impl Sessions {
 
     /// The high watermark that was last sent for `entry`, if its session has cached it.
     pub(super) fn told_high(&self, context: &SessionContext, entry: &PartitionRequest) -> Option<Offset> {
-        let (SessionContext::New(id) | SessionContext::Incremental(id)) = context else { return None };
-        Some(self.sessions.get(id)?.cached.get(&entry.turn)?.high)
+        Some(self.sessions.get(&context.id()?)?.cached.get(&entry.turn)?.reported.high)
+    }
+
+    /// Activates partition `id` in the next session in which it is idle. Returns that session's id and latest request, and the entry to add to it.
+    pub(super) fn activate_next(&mut self, id: PartitionId) -> Option<(i32, Token, PartitionRequest)> {
+        let ((_, session), turn) = self.idle.range((id, 0)..=(id, i32::MAX)).next().map(|(key, turn)| (*key, *turn))?;
+        let session = self.sessions.get_mut(&session).expect("a closed session has no idle partitions");
+        let request = session.cached[&turn].want.clone();
+        session.activate(turn, &mut self.idle);
+        Some((session.id, session.token, request))
+    }
+
+    /// If `token` is the session's latest request, marks as idle the active partitions for which `find_idle` returns their id. It also gets the time of
+    /// the next review.
+    pub(super) fn deactivate(
+        &mut self,
+        context: SessionContext,
+        token: Token,
+        mut find_idle: impl FnMut(&PartitionRequest, Reported, Instant) -> Option<PartitionId>,
+    ) {
+        let Some(session) = context.id().and_then(|id| self.sessions.get_mut(&id)).filter(|session| session.token == token) else { return };
+        session.active.retain(|turn| {
+            let cached = session.cached.get_mut(turn).expect("an active partition is cached");
+            // The index holds one entry per session. A caller that skips the codec can name a partition by two keys.
+            let id = find_idle(&cached.want, cached.reported, session.review_at).filter(|id| !self.idle.contains_key(&(*id, session.id)));
+            cached.want.id = id;
+            id.map(|id| self.idle.insert((id, session.id), *turn)).is_none()
+        });
+    }
+
+    /// The entries of the sessions in which partition `id` is idle.
+    pub(super) fn idle(&self, id: PartitionId) -> impl Iterator<Item = (&Sender, &PartitionRequest, Reported)> {
+        self.idle.range((id, 0)..=(id, i32::MAX)).map(|((_, session), turn)| {
+            let session = &self.sessions[session];
+            (&session.sender, &session.cached[turn].want, session.cached[turn].reported)
+        })
+    }
+
+    /// The id, the latest request and the number of active partitions of each session.
+    pub(super) fn active_counts(&self) -> impl Iterator<Item = (i32, Token, usize)> {
+        self.sessions.values().map(|session| (session.id, session.token, session.active.len()))
     }
 
     /// Builds the response. An incremental one omits the partitions that have not changed.
@@ -218,7 +314,7 @@ impl Sessions {
         &mut self,
         version: i16,
         context: SessionContext,
-        entries: Vec<PartitionRequest>,
+        entries: &[PartitionRequest],
         mut results: Vec<PartitionData>,
     ) -> FetchResponse {
         let unknown = [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::UNKNOWN_TOPIC_ID, ErrorCode::TOPIC_AUTHORIZATION_FAILED];
@@ -227,7 +323,7 @@ impl Sessions {
             SessionContext::Sessionless => 0,
             // Id 0 tells the client that the session is closed.
             SessionContext::New(id) | SessionContext::Incremental(id) if results.iter().filter(is_unknown).count() > UNKNOWN_MAX => {
-                self.sessions.remove(&id);
+                self.close(id);
                 0
             }
             SessionContext::New(id) | SessionContext::Incremental(id) => id,
@@ -262,29 +358,45 @@ impl Sessions {
 }
 
 impl Session {
-    /// Adds or updates a partition. Returns its position in the serving order.
-    fn put(&mut self, mut entry: PartitionRequest) -> u64 {
+    /// Adds or updates a partition, and activates it. Returns its position in the serving order.
+    fn put(&mut self, mut entry: PartitionRequest, idle: &mut IdleIndex) -> u64 {
         let turn = *self.turns.entry(key_of(&entry)).or_insert(self.next_turn);
         entry.turn = turn;
+        self.activate(turn, idle);
         match self.cached.get_mut(&turn) {
             Some(cached) => {
                 if cached.want.leader_epoch != entry.leader_epoch {
                     // The client may have discarded a response from another leader epoch, so the offsets are sent again.
-                    (cached.high, cached.start) = (Offset::UNKNOWN, Offset::UNKNOWN);
+                    (cached.reported.high, cached.reported.start) = (Offset::UNKNOWN, Offset::UNKNOWN);
                 }
                 cached.want = entry;
             }
             None => {
                 self.next_turn += 1;
                 // The first response always includes the partition, whatever its offsets are.
-                self.cached.insert(turn, Cached { want: entry, high: Offset::UNKNOWN, start: Offset::UNKNOWN, failed: false });
+                let reported = Reported { high: Offset::UNKNOWN, start: Offset::UNKNOWN, failed: false };
+                self.cached.insert(turn, Cached { want: entry, reported });
             }
         }
         turn
     }
 
-    fn remove(&mut self, key: &Key) {
+    fn activate(&mut self, turn: u64, idle: &mut IdleIndex) {
+        self.active.insert(turn);
+        if let Some(id) = self.cached.get_mut(&turn).and_then(|cached| cached.want.id.take()) {
+            idle.remove(&(id, self.id));
+        }
+    }
+
+    fn activate_all(&mut self, idle: &mut IdleIndex) {
+        self.active = self.cached.keys().copied().collect();
+        self.cached.values_mut().filter_map(|cached| cached.want.id.take()).for_each(|id| _ = idle.remove(&(id, self.id)));
+    }
+
+    fn remove(&mut self, key: &Key, idle: &mut IdleIndex) {
         if let Some(turn) = self.turns.remove(key) {
+            self.activate(turn, idle);
+            self.active.remove(&turn);
             self.cached.remove(&turn);
         }
     }
@@ -292,6 +404,8 @@ impl Session {
     fn move_to_end(&mut self, turn: u64) {
         let Some(mut cached) = self.cached.remove(&turn) else { return };
         let last = self.next_turn;
+        self.active.remove(&turn);
+        self.active.insert(last);
         self.next_turn += 1;
         cached.want.turn = last;
         self.turns.insert(key_of(&cached.want), last);
@@ -300,18 +414,18 @@ impl Session {
 
     /// Caches the result for a partition. Returns whether an incremental response must include it.
     fn update(&mut self, entry: &PartitionRequest, result: &PartitionData) -> bool {
-        let Some(cached) = self.cached.get_mut(&entry.turn) else { return true };
+        // It is idle only if a later request of the session has been answered first.
+        let Some(Cached { reported, .. }) = self.cached.get_mut(&entry.turn).filter(|cached| cached.want.id.is_none()) else { return true };
         let records = result.records.as_ref().is_some_and(|records| !records.0.is_empty());
         let failed = result.error_code != ErrorCode::NONE;
         let diverging = result.diverging_epoch.epoch.0 >= 0;
-        let moved = cached.high != result.high_watermark || cached.start != result.log_start_offset;
-        let recovered = cached.failed && !failed;
-        (cached.high, cached.start, cached.failed) = (result.high_watermark, result.log_start_offset, failed);
+        let before = std::mem::replace(reported, Reported { high: result.high_watermark, start: result.log_start_offset, failed });
+        let has_changed = before != *reported;
         if records {
             self.move_to_end(entry.turn);
         }
         let is_redirected = result.preferred_read_replica.0 >= 0;
-        records || failed || diverging || moved || recovered || is_redirected
+        records || failed || diverging || has_changed || is_redirected
     }
 }
 
@@ -319,9 +433,9 @@ fn key_of(entry: &PartitionRequest) -> Key {
     (entry.topic_id, entry.topic.clone(), entry.partition)
 }
 
-/// Whether all topic names are within the length limit. Sessions store and compare them.
-fn is_cacheable(entries: &[PartitionRequest]) -> bool {
-    entries.iter().all(|entry| entry.topic.len() <= LENGTH_MAX)
+/// Whether the rack and all topic names are within the length limit of names. Sessions store and compare them.
+fn is_cacheable(sender: &Sender, entries: &[PartitionRequest]) -> bool {
+    sender.rack.as_ref().is_none_or(|rack| rack.len() <= LENGTH_MAX) && entries.iter().all(|entry| entry.topic.len() <= LENGTH_MAX)
 }
 
 /// As in Kafka, a partition that is named twice is read once: at its first position, with its last values.
@@ -344,6 +458,7 @@ fn partitions_of(request: &FetchRequest) -> Vec<PartitionRequest> {
                 last_fetched_epoch: partition.last_fetched_epoch,
                 high: partition.high_watermark,
                 directory: partition.replica_directory_id,
+                id: None,
                 denial: None,
                 turn: 0,
             };
@@ -351,7 +466,8 @@ fn partitions_of(request: &FetchRequest) -> Vec<PartitionRequest> {
             entries.push(entry);
         }
     }
-    positions.sort_unstable();
+    // This sort takes linear time for the ascending runs that clients send.
+    positions.sort();
     let mut repeated = Vec::new();
     for same in positions.chunk_by(|a, b| a.0 == b.0) {
         if let [(_, first), .., (_, last)] = same {
@@ -367,108 +483,9 @@ fn partitions_of(request: &FetchRequest) -> Vec<PartitionRequest> {
     entries
 }
 
-fn is_same_topic(version: i16, a: &PartitionRequest, b: &PartitionRequest) -> bool {
+pub(super) fn is_same_topic(version: i16, a: &PartitionRequest, b: &PartitionRequest) -> bool {
     if version >= 13 { a.topic_id == b.topic_id } else { Arc::ptr_eq(&a.topic, &b.topic) || a.topic == b.topic }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::rng;
-    use crate::wire::api::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
-    use crate::wire::{Chunk, Records};
-    use bytes::Bytes;
-
-    const TOPIC: Uuid = Uuid([1; 16]);
-
-    fn request(session_id: i32, session_epoch: i32, partitions: &[i32], forgotten: &[i32]) -> FetchRequest {
-        let partition = |number: &i32| FetchPartition { partition: PartitionIndex(*number), ..Default::default() };
-        let topic = FetchTopic { topic_id: TOPIC, partitions: partitions.iter().map(partition).collect(), ..Default::default() };
-        let forgotten = ForgottenTopic {
-            topic_id: TOPIC,
-            partitions: forgotten.iter().map(|number| PartitionIndex(*number)).collect(),
-            ..Default::default()
-        };
-        FetchRequest { session_id, session_epoch, topics: vec![topic], forgotten_topics_data: vec![forgotten], ..Default::default() }
-    }
-
-    fn numbers(entries: &[PartitionRequest]) -> Vec<i32> {
-        entries.iter().map(|entry| entry.partition.0).collect()
-    }
-
-    /// Builds a response in which the partitions in `full` have records. Returns the partitions that it includes.
-    fn answer(sessions: &mut Sessions, (context, entries): (SessionContext, Vec<PartitionRequest>), full: &[i32]) -> Vec<i32> {
-        let records =
-            |entry: &PartitionRequest| full.contains(&entry.partition.0).then(|| Records(vec![Chunk::Bytes(Bytes::from_static(b"x"))]));
-        let data =
-            |entry: &PartitionRequest| PartitionData { partition_index: entry.partition, records: records(entry), ..Default::default() };
-        let results = entries.iter().map(data).collect();
-        let response = sessions.answer(13, context, entries, results);
-        response.responses.iter().flat_map(|topic| &topic.partitions).map(|result| result.partition_index.0).collect()
-    }
-
-    #[test]
-    fn a_repeated_partition_keeps_its_first_position_and_its_last_values() {
-        let mut request = request(0, -1, &[2, 0, 2, 1, 0, 2], &[]);
-        request.topics[0].partitions.iter_mut().zip(0..).for_each(|(partition, offset)| partition.fetch_offset = Offset(offset));
-        let entries: Vec<_> = partitions_of(&request).iter().map(|entry| (entry.partition.0, entry.offset.0)).collect();
-        assert_eq!(entries, [(2, 5), (0, 4), (1, 3)]);
-    }
-
-    #[test]
-    fn results_are_grouped_by_topic_without_copying_the_first_topic() {
-        let (mut request, other) = (request(0, -1, &[0, 1], &[]), request(0, -1, &[5, 6, 7], &[]).topics.remove(0));
-        request.topics.push(FetchTopic { topic_id: Uuid([2; 16]), ..other });
-        let entries = partitions_of(&request);
-        let results: Vec<_> =
-            entries.iter().map(|entry| PartitionData { partition_index: entry.partition, ..Default::default() }).collect();
-        let memory = results.as_ptr();
-        let topics = Sessions::new(1).answer(13, SessionContext::Sessionless, entries, results).responses;
-        let indexes = |at: usize| topics[at].partitions.iter().map(|result| result.partition_index.0).collect::<Vec<_>>();
-        assert_eq!((topics.len(), topics[0].topic_id, indexes(0), indexes(1)), (2, TOPIC, vec![0, 1], vec![5, 6, 7]));
-        assert_eq!(topics[0].partitions.as_ptr(), memory);
-    }
-
-    #[test]
-    fn a_session_is_evicted_only_when_idle_or_for_a_follower() {
-        let mut sessions = Sessions::new(1);
-        let mut rng = rng::stream(7, "fetch sessions");
-        let mut creates_session = |is_replicas, at| {
-            let now = Instant::default().after(Duration::from_secs(at));
-            let (context, _) =
-                sessions.open(15, request(0, 0, &[0], &[]), is_replicas, now, &mut rng).expect("a full fetch is never rejected");
-            matches!(context, SessionContext::New(_))
-        };
-        assert!(creates_session(false, 0));
-        assert!(!creates_session(false, 119));
-        assert!(creates_session(false, 120));
-        assert!(creates_session(true, 121));
-        assert!(!creates_session(false, 122) && !creates_session(true, 122));
-        assert!(creates_session(false, 241));
-    }
-
-    #[test]
-    fn partitions_with_records_move_to_the_end_and_only_changes_are_sent() {
-        let mut sessions = Sessions::new(1);
-        let mut rng = rng::stream(7, "fetch sessions");
-        let mut open =
-            |sessions: &mut Sessions, request| sessions.open(13, request, false, Instant::default(), &mut rng).expect("a session");
-        let (context, entries) = open(&mut sessions, request(0, 0, &[0, 1, 2], &[]));
-        let SessionContext::New(id) = context else { panic!("{context:?}") };
-        assert_eq!(numbers(&entries), [0, 1, 2]);
-        assert_eq!(answer(&mut sessions, (context, entries), &[0]), [0, 1, 2], "the first response is full");
-        let opened = open(&mut sessions, request(id, 1, &[], &[]));
-        assert_eq!(numbers(&opened.1), [1, 2, 0]);
-        assert_eq!(answer(&mut sessions, opened, &[1, 0]), [1, 0]);
-        let opened = open(&mut sessions, request(id, 2, &[2], &[1]));
-        assert_eq!(numbers(&opened.1), [2, 0], "1 is removed, and updating 2 keeps its position");
-        assert_eq!(answer(&mut sessions, opened, &[]), [0; 0]);
-        let opened = open(&mut sessions, request(id, 3, &[1], &[]));
-        assert_eq!(numbers(&opened.1), [2, 0, 1]);
-        assert_eq!(answer(&mut sessions, opened, &[]), [1], "a newly added partition is included");
-        let mut newer = request(id, 4, &[2], &[]);
-        newer.topics[0].partitions[0].current_leader_epoch = LeaderEpoch(5);
-        let opened = open(&mut sessions, newer);
-        assert_eq!(answer(&mut sessions, opened, &[]), [2], "a partition with a new leader epoch is included");
-    }
-}
+mod tests;

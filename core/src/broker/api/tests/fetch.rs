@@ -72,7 +72,7 @@ fn a_delayed_fetch_must_complete_when_a_record_is_committed() {
 #[test]
 fn closing_the_connection_drops_its_delayed_fetch() {
     let mut t = Test::waiting();
-    t.handler.on_closed(&t.f.image, &mut t.f.replicas, ConnId(1));
+    t.handler.on_closed(&mut t.f.replicas, ConnId(1));
     assert!(t.f.replicas.leader(T0).unwrap().fetches.is_empty());
     t.commit_record();
     assert_eq!((t.response(), t.handler.deadline()), (None, None));
