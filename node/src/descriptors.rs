@@ -3,10 +3,14 @@
 //! The state is global because the limit is: `klamm dev` runs several nodes in one process. Until [`set_limit`] is called there is no limit.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tracing::{debug, warn};
 
+/// An open file pins its inode in the kernel's memory, so caches borrow from no more unused descriptors than this.
+const UNUSED_MAX: usize = 1 << 17;
+
 static CONNECTIONS: Connections = Connections::new(usize::MAX);
+static CACHE_COUNT: AtomicUsize = AtomicUsize::new(0);
 static CACHES: Mutex<Vec<Weak<dyn FileCache>>> = Mutex::new(Vec::new());
 
 /// Sets how many descriptors the process may have open.
@@ -18,6 +22,11 @@ pub fn set_limit(limit: usize) {
 #[must_use]
 pub fn cached_files_max() -> usize {
     Shares::of(CONNECTIONS.limit.load(Relaxed)).cached_files
+}
+
+/// How many more files each cache may hold for now: its part of half the descriptors that clients are not using.
+pub(crate) fn borrowable_files() -> usize {
+    CONNECTIONS.unused() / 2 / CACHE_COUNT.load(Relaxed).max(1)
 }
 
 /// The division of a limit. What is left is for file operations in progress, outgoing connections and HTTP.
@@ -51,12 +60,21 @@ pub(crate) struct Slot<'a>(&'a Connections);
 
 /// Counts a new connection, or logs that the limit is reached. `is_node`: its listener is dedicated to brokers or controllers.
 pub(crate) fn admit(is_node: bool) -> Option<Slot<'static>> {
-    CONNECTIONS.admit(is_node)
+    let slot = CONNECTIONS.admit(is_node)?;
+    caches().iter().for_each(|cache| cache.shrink());
+    Some(slot)
 }
 
 impl Connections {
     const fn new(limit: usize) -> Self {
         Self { limit: AtomicUsize::new(limit), open: AtomicUsize::new(0), is_logged: AtomicBool::new(false) }
+    }
+
+    fn unused(&self) -> usize {
+        match self.limit.load(Relaxed) {
+            usize::MAX => 0,
+            limit => Shares::of(limit).clients.saturating_sub(self.open.load(Relaxed)).min(UNUSED_MAX),
+        }
     }
 
     fn admit(&self, is_node: bool) -> Option<Slot<'_>> {
@@ -88,6 +106,8 @@ impl Drop for Slot<'_> {
 pub(crate) trait FileCache: Send + Sync {
     /// Closes them and returns how many there were.
     fn close_all(&self) -> usize;
+    /// Closes those that it has borrowed and may no longer hold.
+    fn shrink(&self);
 }
 
 /// Includes a cache in [`close_cached_files`] for as long as it exists.
@@ -95,12 +115,16 @@ pub(crate) fn register(cache: Weak<dyn FileCache>) {
     let mut caches = CACHES.lock().unwrap_or_else(PoisonError::into_inner);
     caches.retain(|cache| cache.strong_count() > 0);
     caches.push(cache);
+    CACHE_COUNT.store(caches.len(), Relaxed);
 }
 
 /// Closes the cached files of every store in the process and returns how many there were. They are reopened on demand.
 pub fn close_cached_files() -> usize {
-    let caches = CACHES.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    caches.iter().filter_map(Weak::upgrade).map(|cache| cache.close_all()).sum()
+    caches().iter().map(|cache| cache.close_all()).sum()
+}
+
+fn caches() -> Vec<Arc<dyn FileCache>> {
+    CACHES.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
 }
 
 #[cfg(test)]
@@ -116,6 +140,18 @@ mod tests {
             let shares = Shares::of(limit);
             assert!(shares.connections + shares.cached_files < limit, "{limit}: {shares:?}");
         }
+    }
+
+    #[test]
+    fn caches_borrow_only_what_clients_do_not_use() {
+        assert_eq!(Connections::new(usize::MAX).unused(), 0);
+        let connections = Connections::new(64);
+        let mut clients = Vec::new();
+        for unused in (1..=16).rev() {
+            assert_eq!(connections.unused(), unused);
+            clients.push(connections.admit(false).expect("there is room"));
+        }
+        assert_eq!(connections.unused(), 0);
     }
 
     #[test]

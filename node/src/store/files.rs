@@ -285,6 +285,11 @@ impl<F: Fs> FileCache for Mutex<Inner<F>> {
         };
         open.len() + retired.len()
     }
+
+    fn shrink(&self) {
+        // In a simulation, the caches of other runs are registered too. Without a descriptor limit this changes none of them.
+        self.lock().iter_mut().for_each(|inner| inner.evict());
+    }
 }
 
 impl<F: Fs> Inner<F> {
@@ -316,7 +321,12 @@ impl<F: Fs> Inner<F> {
         self.uses += 1;
         self.open.insert(key, (file, self.uses));
         self.by_use.insert(self.uses, key);
-        while self.open.len() > self.limit {
+        self.evict();
+    }
+
+    fn evict(&mut self) {
+        let limit = self.limit + descriptors::borrowable_files();
+        while self.open.len() > limit {
             probe!("the cache of open files closed one");
             let (_, oldest) = self.by_use.pop_first().expect("each open file has a last use");
             self.open.remove(&oldest);
