@@ -13,6 +13,7 @@ use crate::meter::Meter;
 use crate::net::{self, Listener, Sendable};
 use crate::peer::{Peers, SetupTimeout};
 use crate::pool::Pool;
+use crate::random;
 use crate::security::Security;
 use crate::store::{self, OpenError, SpacePolicy, Store};
 use bytes::Bytes;
@@ -147,7 +148,7 @@ impl Node {
         let limiter = Arc::new(Limiter::new(config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&limiter)).await;
         let fs = world.disks[0].clone();
-        let (store, recovered) = open(config, &world.cluster, world.disks.clone(), world.sizes.store).await?;
+        let (mut store, recovered) = open(config, &world.cluster, world.disks.clone(), world.sizes.store).await?;
         let write_times = store::write_times(&world.disks, &recovered.dirs).await;
         let (listeners, addresses) = bind(config).await?;
         let ports = listeners.iter().map(|l| l.local_addr().map(|a| a.port())).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
@@ -156,6 +157,9 @@ impl Node {
         let told = broker::Config { tail_bytes_max, reserve_bytes, ..broker::Config::of(told, config.metadata_dir, &recovered.dirs)? };
         let remedy = metadata_remedy(config, &world.cluster, told.quorum.dir);
         store.files().set_policy(SpacePolicy::new(reserve_bytes, told.broker.topic_defaults().file_delete_delay_ms));
+        let mut salt = [0; 8];
+        random::fill(&mut salt);
+        store.use_journal(told.broker.journal_bytes(), u64::from_le_bytes(salt));
         let mut broker = Broker::new(told, world.seed, recovered);
         broker.set_write_times(write_times);
         broker.set_sasl(security.sasl());

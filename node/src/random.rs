@@ -1,4 +1,4 @@
-//! Unpredictable bytes for SASL nonces.
+//! Unpredictable bytes for SASL nonces and the journal's salt.
 
 /// Asks the operating system.
 #[cfg(not(madsim))]

@@ -233,6 +233,12 @@ impl BrokerConfig {
         self.endpoints.iter().chain(&self.controllers).nth(usize::from(listener.0)).map_or("", |endpoint| &endpoint.name)
     }
 
+    /// `log.journal.bytes`, or 0 if partitions are not synced.
+    #[must_use]
+    pub fn journal_bytes(&self) -> u64 {
+        if self.durability == Durability::Fsync { u64::try_from(number(&self.fixed, "log.journal.bytes")).unwrap_or(0) } else { 0 }
+    }
+
     /// The endpoint that is advertised to the clients of `listener`.
     #[must_use]
     pub fn endpoint(&self, listener: ListenerId) -> &Endpoint {

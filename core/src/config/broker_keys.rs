@@ -500,6 +500,13 @@ pub(super) const KEYS: &[Key] = &[
         doc: "The maximum size of a segment's offset index.",
     },
     Key {
+        name: "log.journal.bytes",
+        kind: Kind::Long,
+        default: Some("134217728"),
+        valid: Valid::AtLeast(0),
+        doc: "The size limit of each log directory's write-ahead journal, with `log.durability=fsync`; 0 syncs each partition separately.",
+    },
+    Key {
         name: "log.message.timestamp.after.max.ms",
         kind: Kind::Long,
         default: Some("3600000"),

@@ -215,6 +215,7 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("log.index.interval.bytes", Class::Used, Some("4096")),
     ("log.index.size.max.bytes", Class::Used, Some("10485760")),
     ("log.initial.task.delay.ms", Class::Ignored, Some("30000")),
+    ("log.journal.bytes", Class::Used, Some("134217728")),
     ("log.local.retention.bytes", Class::Ignored, Some("-2")),
     ("log.local.retention.ms", Class::Ignored, Some("-2")),
     ("log.message.timestamp.after.max.ms", Class::Used, Some("3600000")),

@@ -19,7 +19,7 @@ const STEP_BYTES: u64 = 128 << 10;
 /// How much of the spare space a write may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// Records of topics, and new partitions.
+    /// Records of topics, their copies in the journal, and new partitions.
     Nothing,
     /// Indexes, snapshots and other per-partition files: there may be thousands of them.
     Half,
@@ -31,6 +31,7 @@ impl Claim {
     /// The claim of the contents of the file at `path`.
     pub(super) fn of(path: &str) -> Self {
         match path.split_once('/') {
+            None if path.starts_with("journal-") => Self::Nothing,
             None => Self::All,
             Some((METADATA_FOLDER, name)) if !name.contains(".checkpoint") => Self::All,
             Some((_, name)) if name.ends_with(".log") || name.ends_with(".cleaned") || name == "partition.metadata" => Self::Nothing,
@@ -120,6 +121,7 @@ mod tests {
         };
         spare.replenish(u64::MAX).unwrap();
         assert_eq!(write("t-0/00000000000000000000.log", 1), (false, SPARE_BYTES));
+        assert_eq!(crate::store::JOURNAL_FILES.map(|name| write(name, 1)), [(false, SPARE_BYTES); 2]);
         assert_eq!(write("t-0/00000000000000000000.index", 1), (true, SPARE_BYTES - STEP_BYTES));
         assert_eq!(write("t-0/00000000000000000009.snapshot.tmp", 3 << 20), (false, SPARE_BYTES / 2));
         assert_eq!(write("__cluster_metadata-0/quorum-state.tmp", 3 << 20), (true, 1 << 20));

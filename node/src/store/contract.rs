@@ -460,7 +460,7 @@ async fn segments_below_the_start_stay_until_they_are_discarded<F: Fs + Clone>(f
     let mut names: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
     names.retain(|name| name.starts_with("0"));
     names.sort_unstable();
-    let left = ["10.index", "10.log", "10.snapshot", "10.timeindex", "20.snapshot"].map(|end| "0".repeat(18) + end);
+    let left = ["10.log", "10.snapshot", "20.snapshot"].map(|end| "0".repeat(18) + end);
     assert_eq!(names, left);
 }
 

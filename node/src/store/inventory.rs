@@ -2,7 +2,8 @@
 
 use super::anew::ANEW;
 use super::files::Kind;
-use super::swap::SWAP;
+use super::recover::EPOCHS_FILE;
+use super::swap::{COMPACTED_FILE, SWAP};
 use crate::fs::Entry;
 use klamm_core::id::Offset;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,10 @@ pub(crate) struct Inventory {
     pub(crate) snapshots: BTreeSet<Offset>,
     /// The base offsets of the indexes of aborted transactions.
     pub(crate) transaction_indexes: BTreeSet<Offset>,
+    /// Whether the compaction checkpoint is there.
+    pub(crate) has_compacted_file: bool,
+    /// Whether the leader epoch checkpoint is there.
+    pub(crate) has_epochs_file: bool,
     /// Left by operations that were interrupted.
     pub(crate) junk: Vec<String>,
 }
@@ -36,6 +41,8 @@ impl Inventory {
     pub(crate) fn of(entries: Vec<Entry>) -> Self {
         let mut inventory = Self::default();
         for Entry { name, is_dir, len } in entries {
+            inventory.has_compacted_file |= name == COMPACTED_FILE;
+            inventory.has_epochs_file |= name == EPOCHS_FILE;
             if is_dir {
                 continue;
             }

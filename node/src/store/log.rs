@@ -3,11 +3,13 @@
 //! Three watermarks: accepted (the end of the queue) ≥ written (`Body::end`, readable) ≥ synced.
 
 use super::bound::CleanedSize;
-use super::dir::{Dir, Round};
+use super::dir::Dir;
 use super::files::Kind;
 use super::index::Tail;
+use super::journal::{self, Staging};
 use super::side::{self, Chore};
 use super::swap::Compacted;
+use super::sync::Round;
 use super::tasks::{Signal, lock};
 use super::{Shared, Slip, clean, shape, write};
 use crate::fs::Fs;
@@ -45,8 +47,12 @@ pub(crate) struct State<F: Fs> {
     pub(crate) predecessor: Option<Arc<Log<F>>>,
     /// Syncs asked for and not yet answered.
     pub(crate) syncs: usize,
-    pub(crate) sync_slips: Vec<Slip>,
-    /// Whether a round of group commit is syncing this log.
+    /// Those that no sync has begun to cover. The journal's own requests have no slip.
+    pub(crate) sync_slips: Vec<Option<Slip>>,
+    /// Whether a sync of this log waits for its turn or is in progress.
+    pub(crate) is_sync_scheduled: bool,
+    pub(crate) staging: Staging,
+    /// Whether a sync of this log is in progress.
     pub(crate) in_round: bool,
     /// Sealed segments are being synced beside the rounds.
     pub(crate) is_sealing: bool,
@@ -103,6 +109,7 @@ pub(crate) enum Job {
     Create { slip: Slip, topic: Uuid },
     Append(Append),
     Sync { slip: Slip },
+    Flush,
     Roll { slip: Slip, at: Offset },
     Truncate { slip: Slip, to: Offset },
     Restart { slip: Slip, at: Offset },
@@ -134,6 +141,8 @@ impl<F: Fs> Log<F> {
             predecessor: None,
             syncs: 0,
             sync_slips: Vec::new(),
+            is_sync_scheduled: false,
+            staging: Staging::default(),
             in_round: false,
             is_sealing: false,
             reshaping: false,
@@ -236,6 +245,7 @@ impl<F: Fs> State<F> {
         let sealed = body.dirty.iter().any(|(base, _)| *base != active);
         let files = std::mem::take(&mut body.dirty);
         self.in_round = true;
+        self.staging.on_flush_begun();
         Some(Round { end: body.end, epoch: body.epoch, active, sealed, files, names: std::mem::take(&mut body.names_dirty) })
     }
 
@@ -280,12 +290,17 @@ async fn execute<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, job: Job) {
     match job {
         Job::Append(append) => write::append(shared, log, vec![append]).await,
         Job::Sync { slip } => write::sync(shared, log, slip),
+        Job::Flush => journal::begin_flush(shared, log),
         // What is rare is boxed: else each task that appends would be as large as one that recovers a log.
         Job::Roll { slip, at } => Box::pin(write::roll(shared, log, slip, at)).await,
-        Job::Create { slip, topic } => Box::pin(shape::create(shared, log, slip, topic)).await,
+        Job::Create { slip, topic } => {
+            Box::pin(shape::create(shared, log, slip, topic)).await;
+            // Most of many thousands of logs stay idle.
+            lock(&log.state).queue.shrink_to_fit();
+        }
         Job::Truncate { slip, to } => Box::pin(shape::truncate(shared, log, slip, to)).await,
         Job::Restart { slip, at } => Box::pin(shape::restart(shared, log, slip, at)).await,
-        Job::Discard { slip, start, below } => shape::discard(shared, log, slip, start, below),
+        Job::Discard { slip, start, below } => Box::pin(shape::discard(shared, log, slip, start, below)).await,
         Job::Reopen { slip } => Box::pin(shape::reopen(shared, log, slip)).await,
         Job::Delete { slip, aside } => Box::pin(shape::delete(shared, log, slip, aside)).await,
         Job::Chore(chore) => side::enqueue_for_log(shared, log, chore),

@@ -9,7 +9,8 @@
 //! |---|---|
 //! | `tasks` | the executor within the store |
 //! | `anew` | emptying a log and restarting it at another offset |
-//! | `dir` | one log directory: online state, group commit, recovery points |
+//! | `dir` | one log directory: online state, recovery points |
+//! | `sync` `journal` | group commit · the write-ahead journal for small appends |
 //! | `log` | one log in memory, its queue of writes |
 //! | `write` `shape` `side` `read` | appends and rolls · create, truncate, delete · small files and unlinking · locate, load, find by time |
 //! | `clean` `swap` | compaction: copying the retained records · swapping the copy in |
@@ -34,6 +35,7 @@ mod dir;
 mod files;
 mod index;
 mod inventory;
+mod journal;
 mod log;
 mod meta;
 mod open;
@@ -49,6 +51,7 @@ mod shape;
 mod side;
 mod space;
 mod swap;
+mod sync;
 pub mod takeover;
 mod tasks;
 mod walk;
@@ -58,6 +61,7 @@ mod write_times;
 
 pub use bounds::{BOUNDS_FILE, synced_ends};
 pub use files::Files;
+pub use journal::JOURNAL_FILES;
 pub use meta::{Identity, MetaProperties};
 pub use open::{CLEAN_FILE, OpenError, Opened, format, open, properties, put_checkpoint};
 
@@ -99,7 +103,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { index_interval_bytes: 4096, index_run: 64, open_files: 512, recoveries: 4 }
+        Self { index_interval_bytes: 4096, index_run: 64, open_files: 512, recoveries: 8 }
     }
 }
 
@@ -177,6 +181,12 @@ pub struct Store<F: Fs> {
 }
 
 impl<F: Fs> Store<F> {
+    /// Gives each directory a journal of at most `bytes`, through which syncs of small appends share one disk write. Call it before the first
+    /// operation. `salt` must be unpredictable for clients.
+    pub fn use_journal(&mut self, bytes: u64, salt: u64) {
+        self.shared.dirs.values().for_each(|dir| dir.journal.configure(bytes, salt));
+    }
+
     /// Begins an operation. Its outcome comes from `done`, once, whatever happens.
     pub fn submit(&mut self, ticket: Ticket, op: StoreOp) {
         let bytes = bytes_of(&op);

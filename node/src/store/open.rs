@@ -13,7 +13,7 @@ use super::repair::CORRUPT;
 use super::shape::{is_deleted_folder, remove_folder};
 use super::swap::{CLEANED, COMPACTED_FILE, SWAP};
 use super::tasks::{Tasks, at_most, lock};
-use super::{Desk, Files, Logs, Options, Shared, Store, dir, reconcile, write};
+use super::{Desk, Files, Logs, Options, Shared, Store, dir, journal, reconcile, sync, write};
 use crate::fs::{Fs, is_full};
 use bytes::Bytes;
 use klamm_core::broker::{EPOCH_FILE, ran_with_fsync};
@@ -213,6 +213,7 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
     let properties = properties(&fs).await?.ok_or(OpenError::Unformatted)?;
     check(&properties, identity)?;
     let clean = take_mark(&fs).await.map_err(disk)?;
+    journal::replay(&fs).await.map_err(|error| disk(format!("replaying the journal: {error}")))?;
     let mut ready_logs = Vec::new();
     let mut saved = BTreeMap::new();
     for entry in fs.list("").await.map_err(disk)? {
@@ -220,7 +221,6 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
             probe!("recovery removed a folder that was half made or half removed");
             remove_folder(&fs, &entry.name).await.map_err(disk)?;
         } else if entry.is_dir && is_log_folder(&entry.name) {
-            save_others(&fs, &entry.name, &mut saved).await.map_err(disk)?;
             ready_logs.push(entry.name);
         } else if entry.name == BOUNDS_FILE {
             // Read below.
@@ -230,6 +230,8 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
             save_other(&fs, entry.name, SMALL_BYTES, &mut saved).await.map_err(disk)?;
         }
     }
+    let folders = ready_logs.clone();
+    saved.extend(fs.together(|fs| other_files(fs, folders)).await.map_err(disk)?);
     let points = read_offsets(&fs, dir::POINTS_FILE).await.map_err(disk)?;
     let starts = read_offsets(&fs, STARTS_FILE).await.map_err(disk)?;
     let fs = Arc::new(fs);
@@ -255,6 +257,14 @@ async fn take_mark<F: Fs>(fs: &F) -> io::Result<Option<Bytes>> {
         sync_dir(fs, "").await?;
     }
     Ok(mark)
+}
+
+async fn other_files<F: Fs>(fs: F, folders: Vec<String>) -> io::Result<BTreeMap<String, Bytes>> {
+    let mut saved = BTreeMap::new();
+    for folder in &folders {
+        save_others(&fs, folder, &mut saved).await?;
+    }
+    Ok(saved)
 }
 
 /// Small files in a log's folder that are not the store's own.
@@ -380,6 +390,7 @@ impl<F: Fs> Store<F> {
 }
 
 async fn close_dir<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, mark: Bytes) -> Result<(), StoreFault> {
+    journal::close(shared, dir).await?;
     let logs: Vec<Arc<Log<F>>> = lock(&shared.logs).by_id.values().filter(|log| log.dir.id == dir.id).cloned().collect();
     let closed = at_most(shared.options.recoveries, logs.into_iter().map(|log| close_log(Arc::clone(shared), log))).await;
     if let Some(fault) = dir.offline() {
@@ -399,7 +410,7 @@ async fn close_log<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>) -> Result<()
     log.alone().await;
     write::seal(&shared, &log).await.map_err(|fault| if fault == StoreFault::Gone { lock(&log.state).refusal() } else { fault })?;
     let Some(round) = lock(&log.state).begin_sync() else { return Err(StoreFault::Gone) };
-    dir::make_durable(&shared, &log, &round).await?;
+    sync::make_durable(&shared, &log, &round).await?;
     log.dir.set_point(&log.folder, round.end);
     log.dir.advance_bound(&log.folder, round.end, round.epoch).await
 }

@@ -76,8 +76,9 @@ pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Off
         How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
         how @ (How::Scan { .. } | How::Trust { .. }) => how,
     };
-    let interval = options.index_interval_bytes;
-    let mut loader = Loader { dir, folder, how, interval, compacted: None, unsynced: Vec::new(), changed: false };
+    let (interval, index_run) = (options.index_interval_bytes, options.index_run);
+    let mut loader =
+        Loader { dir, folder, how, interval, index_run, compacted: None, saved_epochs: None, unsynced: Vec::new(), changed: false };
     loader.run(start).await
 }
 
@@ -86,8 +87,11 @@ struct Loader<'a, F: Fs> {
     folder: &'a str,
     how: How,
     interval: u64,
+    index_run: usize,
     /// What compaction has done to the log.
     compacted: Option<Compacted>,
+    /// The content of the leader epoch checkpoint.
+    saved_epochs: Option<String>,
     /// Files that must be synced before the log is reported.
     unsynced: Vec<F::File>,
     /// Whether names in the folder changed.
@@ -97,7 +101,13 @@ struct Loader<'a, F: Fs> {
 impl<F: Fs> Loader<'_, F> {
     async fn run(&mut self, start: Offset) -> Result<Loaded, StoreFault> {
         let mut inventory = self.inventory().await?;
-        self.compacted = self.read_compacted(start).await?;
+        if inventory.has_compacted_file {
+            self.compacted = self.read_compacted(start).await?;
+        }
+        if inventory.has_epochs_file {
+            let path = format!("{}/{EPOCHS_FILE}", self.folder);
+            self.saved_epochs = read_text(&*self.dir.fs, &path).await.map_err(|error| self.offline("reading", &path, &error))?;
+        }
         let first = inventory.logs.keys().next().copied();
         if let Some((first, bound)) = first.zip(self.bound()).filter(|(first, bound)| *first > bound.start) {
             return Err(damaged(bound.start, format!("the segments below offset {first} are missing")));
@@ -116,8 +126,8 @@ impl<F: Fs> Loader<'_, F> {
             How::Trust { .. } => (self.trust(&inventory).await?, None),
             How::Scan { point } => {
                 let (walks, replay) = self.scan(&mut inventory, point).await?;
-                // The crash may have come before its name was durable.
-                self.changed |= replay.taken.is_some();
+                // The crash may have come before the last changes of names were durable.
+                self.changed = true;
                 (walks, Some(replay))
             }
         };
@@ -291,7 +301,11 @@ impl<F: Fs> Loader<'_, F> {
             if !broken {
                 next = following;
             }
-            self.write_indexes(&mut walk).await?;
+            // As while appending, a short active segment needs no index files yet.
+            let has_files = [Kind::Offsets, Kind::Times].iter().any(|kind| inventory.indexes.contains(&(base, *kind)));
+            if at + 1 < scanned.len() || has_files || walk.tail.unwritten() >= self.index_run {
+                self.write_indexes(&mut walk).await?;
+            }
             walks.push(walk);
             if broken {
                 self.drop_above(inventory, base).await?;
@@ -494,9 +508,8 @@ impl<F: Fs> Loader<'_, F> {
 
     /// What checkpoint and snapshots say, and where a replay up to `until` must begin.
     async fn prepare(&mut self, inventory: &Inventory, until: Offset, first: Offset) -> Result<(Replay, Offset), StoreFault> {
-        let path = format!("{}/{EPOCHS_FILE}", self.folder);
-        let text = read_text(&*self.dir.fs, &path).await.map_err(|error| self.offline("reading", &path, &error))?;
-        let mut epochs = text.and_then(|text| Epochs::decode(&text).or_else(|| mutant!(SpoiltEpochsNone).then(Epochs::default)));
+        let mut epochs =
+            self.saved_epochs.as_ref().and_then(|text| Epochs::decode(text).or_else(|| mutant!(SpoiltEpochsNone).then(Epochs::default)));
         let noted = epochs.clone().unwrap_or_default();
         // What the checkpoint says of batches that are scanned anyway may be newer, or older, than what is there.
         if !mutant!(EpochCacheNotCut) {
@@ -648,7 +661,7 @@ impl<F: Fs> Loader<'_, F> {
     async fn save_epochs(&mut self, epochs: &Epochs) -> Result<bool, StoreFault> {
         let path = format!("{}/{EPOCHS_FILE}", self.folder);
         let text = epochs.encode();
-        let old = read_text(&*self.dir.fs, &path).await.map_err(|error| self.offline("reading", &path, &error))?;
+        let old = self.saved_epochs.take();
         if old.as_ref() == Some(&text) || (old.is_none() && epochs.entries().is_empty()) {
             return Ok(true);
         }

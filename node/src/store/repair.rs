@@ -71,12 +71,13 @@ impl Damage {
 }
 
 impl<F: Fs> Directory<F> {
-    /// Locks the directory.
+    /// Locks the directory. If a crash has left a journal, it is replayed first, as at a start.
     ///
     /// # Errors
     /// `WouldBlock` if a node is running on it; otherwise as the disk reports.
     pub async fn lock(fs: F) -> io::Result<Self> {
         let (lock, fs) = (fs.lock(LOCK_FILE).await?, Arc::new(fs));
+        super::journal::replay(&*fs).await?;
         Ok(Self { bounds: Bounds::read(Arc::clone(&fs)).await?, fs, _lock: lock })
     }
 

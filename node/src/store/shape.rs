@@ -6,6 +6,7 @@ use super::clean::note_compacted;
 use super::dir::Dir;
 use super::files::Kind;
 use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, Tail, TimeEntry, search};
+use super::journal;
 use super::log::{Body, Log};
 use super::meta::{encode_topic, is_log_folder, remove_if_there, sync_dir, sync_file};
 use super::permits::Activity;
@@ -136,7 +137,7 @@ async fn empty_folder<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
 
 /// Takes the folder's name away, durably; then unlinks what is in it, unless it is only put aside.
 pub(crate) async fn delete<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, aside: bool) {
-    log.alone().await;
+    journal::release(shared, log).await;
     let hidden = if aside { free_stray_name(log).await } else { hidden_name(&log.folder, &format!("{:032x}", log.id.0), "delete") };
     let outcome = match log.dir.offline() {
         Some(fault) => Err(fault),
@@ -180,7 +181,10 @@ async fn take_name<F: Fs>(log: &Arc<Log<F>>, hidden: &str) -> Outcome {
 }
 
 /// Takes segments out of the log; their files are unlinked beside later writes.
-pub(crate) fn discard<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, start: Offset, below: Offset) {
+pub(crate) async fn discard<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, start: Offset, below: Offset) {
+    // No checkpoint syncs a discarded segment, and a crash may still leave its file.
+    let first_kept = lock(&log.state).base_of(below);
+    journal::flush_below(shared, log, first_kept).await;
     let (bases, first) = {
         let mut state = lock(&log.state);
         let refusal = state.refusal();
@@ -208,7 +212,7 @@ pub(crate) fn discard<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: S
 
 /// Recovers the log from its files.
 pub(crate) async fn reopen<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip) {
-    log.alone().await;
+    journal::release(shared, log).await;
     let outcome = reshape(shared, log, async {
         let point = log.dir.point(&log.folder).unwrap_or(Offset::ZERO);
         recovered(shared, log, How::Scan { point }).await
@@ -230,7 +234,7 @@ pub(crate) async fn truncate<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, 
     if let Some(fault) = refused {
         return shared.finish(slip, &log.dir, Err(fault));
     }
-    log.alone().await;
+    journal::release(shared, log).await;
     let outcome = reshape(shared, log, async {
         cut(shared, log, to).await?;
         recovered(shared, log, How::Trust { point: Offset::ZERO }).await
@@ -241,7 +245,7 @@ pub(crate) async fn truncate<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, 
 
 /// Drops everything, and begins at `at`.
 pub(crate) async fn restart<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, at: Offset) {
-    log.alone().await;
+    journal::release(shared, log).await;
     let refused = {
         let state = lock(&log.state);
         match &state.fault {

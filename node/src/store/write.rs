@@ -1,11 +1,12 @@
 //! Appends, syncs and segment rolls.
 
 use super::clean::note_compacted;
-use super::dir::{keep_point_up, make_durable, request_sealed, request_sync};
 use super::files::Kind;
 use super::index::Tail;
+use super::journal;
 use super::log::{Append, Log};
 use super::swap::Compacted;
+use super::sync::{keep_point_up, make_durable, request_sealed, request_sync};
 use super::tasks::lock;
 use super::{Shared, Slip};
 use crate::fs::{File, Fs, is_full};
@@ -89,9 +90,11 @@ async fn write_run<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, run: &[App
             probe!("a half written append was cut back");
             file.set_len(position).await.map_err(|error| log.dir.take_offline(format!("truncating {}: {error}", path())))?;
             mark_dirty(log, base, Kind::Log);
+            lock(&log.state).staging.bypass();
         }
         return Err(fault);
     }
+    journal::stage(log, (base, position), &pieces);
     note(shared, log, run, *ends.last().expect("a run is not empty"));
     mark_dirty(log, base, Kind::Log);
     Ok(ends)
@@ -134,7 +137,7 @@ fn mark_dirty<F: Fs>(log: &Log<F>, base: Offset, kind: Kind) {
     lock(&log.state).body.as_mut().expect("only the writer takes it away").dirty.insert((base, kind));
 }
 
-/// Hands a sync to the directory's next round.
+/// Requests a sync, unless the log has failed.
 pub(crate) fn sync<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip) {
     let refused = {
         let state = lock(&log.state);
@@ -147,7 +150,7 @@ pub(crate) fn sync<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip
     };
     match refused {
         Some(fault) => shared.finish(slip, &log.dir, Err(fault)),
-        None => request_sync(shared, log, slip),
+        None => request_sync(shared, log, Some(slip)),
     }
 }
 
@@ -205,6 +208,8 @@ async fn begin_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Of
         body.tail = Tail::new(at);
         body.end = at;
         body.names_dirty = true;
+        // The journal records neither the new file's name nor the end of the old segment.
+        state.staging.bypass();
     }
     mark_dirty(log, at, Kind::Log);
     request_sealed(shared, log);

@@ -88,6 +88,8 @@ fn profile_of(mutant: Mutation) -> Profile {
     use Mutation as M;
     match mutant {
         M::TornTailKept | M::FsyncErrorIgnored | M::RenameNoDirsync | M::RenameNoSync | M::DiscardUnremembered => Profile::Disks,
+        M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly => Profile::Disks,
+        M::JournalOutlivesTruncation => Profile::Elections,
         M::EpochsTakenForSaved => Profile::FullDisks,
         M::OfflineLogCounts => Profile::Returns,
         M::GivenUpInNeed | M::GivenUpFollows | M::RottenEpochTaken => Profile::Rot,
@@ -128,6 +130,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::RenameNoSync | M::DiscardUnremembered | M::VoidForgotten => 1,
         M::TombstoneEarly | M::SwapUnsure | M::GapsNotedLate | M::CleanedShown | M::SpanUnbounded => 1,
         M::SpoiltProducersNone => 1,
+        M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly | M::JournalReplaysCompacted => 1,
         M::TailsGrow | M::ProducersForgotten | M::SegmentsStay | M::LaggardsStay | M::StartForgotten => 1,
         M::SettingsOutlive | M::EmptiedExpires | M::LivingDeleted | M::LookupTakenForNone => 1,
         M::LateEndTxn | M::LateProduce | M::InitPidNoAbort | M::ReadPastLso | M::AbortIndexStopsEarly | M::AbortIndexTrusted => 1,

@@ -277,7 +277,8 @@ impl Node {
             Life::Down => None,
             Life::Recovering(opening) => match opening.as_mut().poll(&mut cx) {
                 Poll::Pending => None,
-                Poll::Ready(opened) => {
+                Poll::Ready(mut opened) => {
+                    opened.store.use_journal(self.spec.config.broker.journal_bytes(), self.lives << 32);
                     let mut recovered = RecoveredNode::default();
                     for (dir, found) in opened.dirs {
                         match found {

@@ -73,6 +73,8 @@ impl Inode {
     }
 
     pub(super) fn write(&mut self, at: u64, bytes: Vec<u8>) {
+        let overwritten: Vec<u64> = self.rotten.extract_if(.., |flipped| (at..at + bytes.len() as u64).contains(flipped)).collect();
+        overwritten.into_iter().for_each(|flipped| self.flip(flipped));
         self.change(Change::Write { at, bytes });
     }
 

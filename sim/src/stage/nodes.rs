@@ -6,8 +6,10 @@ use bytes::Bytes;
 use klamm::store::{Identity, MetaProperties, Options as StoreOptions};
 use klamm_core::config::{Durability, quorum};
 use klamm_core::id::{BrokerId, Uuid};
+use klamm_core::rng;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::records::control::first_checkpoint as first_checkpoint_of;
+use rand::Rng as _;
 
 /// Kafka's selector that sends clients to replicas in their rack.
 const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
@@ -20,6 +22,8 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
     };
     let mut all = vec![
         ("log.durability", durability.to_owned()),
+        // No journal, one that is always checkpointing, and two that last longer.
+        ("log.journal.bytes", [0, 8 << 10, 64 << 10, 1 << 20][rng::stream(plan.seed, "journal").random_range(0..4)].to_string()),
         ("num.partitions", "2".to_owned()),
         ("offsets.topic.num.partitions", "2".to_owned()),
         ("transaction.state.log.num.partitions", "2".to_owned()),

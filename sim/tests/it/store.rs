@@ -4,6 +4,7 @@ mod clean;
 mod corruption;
 mod crash;
 mod full;
+mod journal;
 mod names;
 mod opening;
 mod pace;
@@ -21,6 +22,9 @@ use klamm_sim::chance::Chance;
 use klamm_sim::disk::Disk;
 use pace::Slow;
 use rand::Rng as _;
+
+/// No journal, one that checkpoints all the time, and one that does not fill up.
+const JOURNALS: [u64; 3] = [0, 8 << 10, 1 << 20];
 
 #[test]
 fn the_contract_holds_on_the_faulty_disk() {
@@ -42,8 +46,8 @@ fn what_was_acknowledged_survives_crashes() {
     let mut total = crash::Seen::default();
     // `KLAMM_STORE_SEEDS=5000` runs more of them.
     let seeds = std::env::var("KLAMM_STORE_SEEDS").map_or(100, |seeds| seeds.parse().expect("a number of seeds"));
-    for seed in 0..seeds {
-        total.add(&crash::run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
+    for (seed, journal) in (0..seeds).flat_map(|seed| [(seed, 0), (seed, JOURNALS[1 + seed as usize % 2])]) {
+        total.add(&crash::run(seed, journal).unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}")));
     }
     // A test that never tears, loses or cuts anything proves nothing.
     assert!(total.crashes > 200, "{total:?}");
@@ -55,8 +59,8 @@ fn what_was_acknowledged_survives_crashes() {
 fn cleaning_keeps_the_newest_of_each_key_whatever_crashes() {
     let mut total = clean::Seen::default();
     let seeds = std::env::var("KLAMM_STORE_SEEDS").map_or(60, |seeds| seeds.parse().expect("a number of seeds"));
-    for seed in 0..seeds {
-        total.add(&clean::run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}")));
+    for (seed, journal) in (0..seeds).flat_map(|seed| [(seed, 0), (seed, JOURNALS[1 + seed as usize % 2])]) {
+        total.add(&clean::run(seed, journal).unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}")));
     }
     assert!(total.cleanings > 300 && total.crashes > 300 && total.cut_short > 100, "{total:?}");
     assert!(total.records_gone > 1000 && total.tombstones_gone > 20 && total.empty_batches > 20, "{total:?}");
@@ -69,7 +73,7 @@ fn each_missing_guard_of_a_cleaning_is_noticed() {
     use klamm_core::probe::{Mutant, switch};
     for mutant in [Mutant::TombstoneEarly, Mutant::SwapUnsure, Mutant::GapsNotedLate] {
         switch(Some(mutant));
-        let caught = (0..400).find(|seed| std::panic::catch_unwind(|| clean::run(*seed)).map_or(true, |outcome| outcome.is_err()));
+        let caught = (0..400).find(|seed| std::panic::catch_unwind(|| clean::run(*seed, 0)).map_or(true, |outcome| outcome.is_err()));
         switch(None);
         assert!(caught.is_some(), "{} went unnoticed", mutant.name());
     }
@@ -102,8 +106,26 @@ fn each_missing_guard_is_noticed() {
         [Mutant::TornTailKept, Mutant::FsyncErrorIgnored, Mutant::RenameNoDirsync, Mutant::SnapshotLostNoReplay, Mutant::TimeIndexStale]
     {
         switch(Some(mutant));
-        let caught = (0..400).find(|seed| std::panic::catch_unwind(|| crash::run(*seed)).map_or(true, |outcome| outcome.is_err()));
+        let caught = (0..400).find(|seed| std::panic::catch_unwind(|| crash::run(*seed, 0)).map_or(true, |outcome| outcome.is_err()));
         switch(None);
+        assert!(caught.is_some(), "{} went unnoticed", mutant.name());
+    }
+}
+
+#[cfg(feature = "sim")]
+#[test]
+fn each_missing_guard_of_the_journal_is_noticed() {
+    use klamm_core::probe::{Mutation as M, activate};
+    for mutant in
+        [M::JournalNotSynced, M::JournalNotReplayed, M::JournalCheckpointEarly, M::JournalOutlivesTruncation, M::JournalReplaysCompacted]
+    {
+        let fails = |seed: u64| {
+            let journal = JOURNALS[1 + seed as usize % 2];
+            if mutant == M::JournalReplaysCompacted { clean::run(seed, journal).is_err() } else { crash::run(seed, journal).is_err() }
+        };
+        activate(Some(mutant));
+        let caught = (0..400).find(|seed| std::panic::catch_unwind(|| fails(*seed)).unwrap_or(true));
+        activate(None);
         assert!(caught.is_some(), "{} went unnoticed", mutant.name());
     }
 }

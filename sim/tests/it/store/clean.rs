@@ -70,10 +70,11 @@ struct World {
     time: i64,
     sequence: i32,
     seen: Seen,
+    journal_bytes: u64,
 }
 
 /// Runs a seed; the first thing that is wrong, if any is.
-pub(crate) fn run(seed: u64) -> Result<Seen, String> {
+pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
     let slow = Slow::new(seed);
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
     let owner = Identity { cluster: String::new(), node: BrokerId(1) };
@@ -95,6 +96,7 @@ pub(crate) fn run(seed: u64) -> Result<Seen, String> {
         time: 1000,
         sequence: 0,
         seen: Seen::default(),
+        journal_bytes,
     };
     for life in 0..6 {
         world.life(&slow, &owner, life)?;
@@ -111,7 +113,8 @@ impl World {
             self.disk = self.disk.crash(true);
             self.kept = self.synced;
         }
-        let Opened { store, mut dirs } = slow.block_on(open(vec![(DIR, self.disk.clone())], owner, OPTIONS));
+        let Opened { mut store, mut dirs } = slow.block_on(open(vec![(DIR, self.disk.clone())], owner, OPTIONS));
+        store.use_journal(self.journal_bytes, self.tickets << 32);
         self.store = Some(store);
         let found = dirs.remove(0).1.map_err(|why| why.to_string())?;
         match found.logs.first() {

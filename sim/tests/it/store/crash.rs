@@ -2,7 +2,7 @@
 
 use super::pace::Slow;
 use bytes::Bytes;
-use klamm::store::{Identity, MetaProperties, Opened, Options, Outcome, Store, format, open};
+use klamm::store::{Identity, JOURNAL_FILES, MetaProperties, Opened, Options, Outcome, Store, format, open};
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid};
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::producers::Producers;
@@ -100,10 +100,11 @@ struct World {
     seen: Seen,
     /// Whether a sync was made to fail in this life.
     failing: bool,
+    journal_bytes: u64,
 }
 
 /// Runs a seed; the first thing that is wrong, if any is.
-pub(crate) fn run(seed: u64) -> Result<Seen, String> {
+pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
     let slow = Slow::new(seed);
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
     let mut world = World {
@@ -118,6 +119,7 @@ pub(crate) fn run(seed: u64) -> Result<Seen, String> {
         time: 1_000_000,
         seen: Seen::default(),
         failing: false,
+        journal_bytes,
     };
     let properties = MetaProperties { owner: identity().clone(), directory: Uuid([1; 16]) };
     slow.block_on(format(&world.disk, &properties)).map_err(|error| error.to_string())?;
@@ -144,7 +146,8 @@ impl World {
                 break;
             }
         }
-        let Opened { store, mut dirs } = slow.block_on(open(vec![(DIR, self.disk.clone())], identity(), options()));
+        let Opened { mut store, mut dirs } = slow.block_on(open(vec![(DIR, self.disk.clone())], identity(), options()));
+        store.use_journal(self.journal_bytes, self.tickets << 32);
         self.store = Some(store);
         let found = dirs.remove(0).1.map_err(|why| format!("the directory does not open: {why}"))?;
         self.compare(slow, found)?;
@@ -178,6 +181,9 @@ impl World {
                 let closed = slow.block_on(store.close(Bytes::from_static(b"{}")));
                 if closed.iter().any(|(_, outcome)| outcome.is_err()) {
                     return Err(format!("it does not close: {closed:?}"));
+                }
+                if let Some(left) = JOURNAL_FILES.iter().find(|name| self.disk.content(name).is_some()) {
+                    return Err(format!("{left} is left after a clean shutdown"));
                 }
                 for log in &mut self.logs {
                     log.synced = log.written;

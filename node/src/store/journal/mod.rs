@@ -1,0 +1,301 @@
+//! The write-ahead journal of a log directory: one sync makes small appends to any number of logs durable (docs/adr/0014).
+//!
+//! Appends go to their segments at once, and a copy goes to the journal when they are synced. The journal has two files, which successive *generations*
+//! use in turn. A *checkpoint* syncs the segments that the previous generation has entries for, and then invalidates its file.
+//!
+//! Invariant: every valid entry on disk is true of its segment, so that replaying it is harmless. [`release`] upholds this for truncation and deletion.
+
+mod frame;
+mod replay;
+mod staging;
+
+pub use frame::JOURNAL_FILES;
+pub(crate) use replay::replay;
+pub(crate) use staging::Staging;
+
+use super::Shared;
+use super::dir::Dir;
+use super::log::{Job, Log, enqueue};
+use super::meta::sync_file;
+use super::sync;
+use super::tasks::{Signal, at_most, lock};
+use crate::fs::{File as _, Fs, Open, is_full};
+use crate::quota::Quota;
+use bytes::Bytes;
+use frame::Entry;
+use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::id::{LogId, Offset};
+use klamm_core::store::StoreFault;
+use klamm_core::{mutant, probe};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+/// A log with more unsynced bytes than this syncs its own segment, which then costs less than writing them twice.
+const LOG_BYTES_MAX: u64 = 64 << 10;
+/// The memory for appends that wait for a commit, in one directory.
+const STAGED_BYTES_MAX: usize = 8 << 20;
+/// A write that begins a page fills it with zeros. Otherwise the kernel would first read the page, if it has left the cache since the file's last use.
+static PAGE: [u8; 4 << 10] = [0; 4 << 10];
+/// The segments that a checkpoint syncs at once. More would delay commits.
+const FLUSHES_AT_ONCE: usize = 8;
+
+pub(crate) struct Journal<F: Fs> {
+    state: Mutex<State<F>>,
+    memory: Quota,
+    checkpointed: Signal,
+}
+
+struct State<F: Fs> {
+    /// The size limit of each file. 0 turns the journal off.
+    file_bytes: u64,
+    /// Added to a generation's number on disk. It is secret, so that no record's content can pass for a frame when a file is reused.
+    salt: u64,
+    /// The files that exist.
+    files: [Option<F::File>; 2],
+    generation: u64,
+    /// Where the next frame goes.
+    position: u64,
+    /// The logs with entries in this generation.
+    logs: BTreeMap<LogId, Arc<Log<F>>>,
+    /// The oldest generation whose file is valid. While it is below `generation`, a checkpoint is running.
+    oldest: u64,
+    is_checkpoint_wanted: bool,
+    /// The logs for the next commit.
+    waiting: Vec<Arc<Log<F>>>,
+    is_committing: bool,
+}
+
+impl<F: Fs> Journal<F> {
+    pub(crate) fn new() -> Self {
+        let state = State {
+            file_bytes: 0,
+            salt: 0,
+            files: [None, None],
+            generation: 0,
+            position: 0,
+            logs: BTreeMap::new(),
+            oldest: 0,
+            is_checkpoint_wanted: false,
+            waiting: Vec::new(),
+            is_committing: false,
+        };
+        Self { state: Mutex::new(state), memory: Quota::new(STAGED_BYTES_MAX), checkpointed: Signal::default() }
+    }
+
+    pub(crate) fn configure(&self, bytes: u64, salt: u64) {
+        let state = &mut *lock(&self.state);
+        assert!(state.files[0].is_none(), "the journal is configured before its first use");
+        (state.file_bytes, state.salt) = (bytes / 2, salt);
+    }
+
+    /// Drops its references to logs, which refer to the directory in turn.
+    pub(crate) fn clear(&self) {
+        let mut state = lock(&self.state);
+        let logs = (std::mem::take(&mut state.waiting), std::mem::take(&mut state.logs));
+        drop(state);
+        drop(logs);
+    }
+}
+
+/// Records that `pieces` were appended to a segment at a position. The metadata log is always synced itself, since tools read it while the node is down.
+pub(crate) fn stage<F: Fs>(log: &Log<F>, at: (Offset, u64), pieces: &[Bytes]) {
+    let journal = &log.dir.journal;
+    let bytes_max = if log.folder == METADATA_FOLDER { 0 } else { LOG_BYTES_MAX.min(lock(&journal.state).file_bytes / 4) };
+    let state = &mut *lock(&log.state);
+    // Replay skips such a segment. It is the active one only after an interrupted roll.
+    if state.body.as_ref().and_then(|body| body.compacted).is_some_and(|compacted| at.0 < compacted.gaps_below) {
+        return state.staging.bypass();
+    }
+    state.staging.push(at, pieces, bytes_max as usize, &journal.memory);
+}
+
+/// Adds a log to the next commit.
+pub(crate) fn request_commit<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+    lock(&log.dir.journal.state).waiting.push(Arc::clone(log));
+    start(shared, &log.dir);
+}
+
+/// Starts the task that writes frames and begins checkpoints, unless it is running.
+fn start<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
+    if std::mem::replace(&mut lock(&dir.journal.state).is_committing, true) {
+        return;
+    }
+    let (again, dir) = (Arc::clone(shared), Arc::clone(dir));
+    shared.spawner.spawn(async move {
+        loop {
+            begin_checkpoint_if_due(&again, &dir);
+            let logs = std::mem::take(&mut lock(&dir.journal.state).waiting);
+            if logs.is_empty() {
+                return lock(&dir.journal.state).is_committing = false;
+            }
+            commit(&again, &dir, logs).await;
+        }
+    });
+}
+
+/// Writes and syncs one frame. A log that it cannot take syncs its own files.
+async fn commit<F: Fs>(shared: &Arc<Shared<F>>, dir: &Dir<F>, logs: Vec<Arc<Log<F>>>) {
+    let (generation, id, mut room) = {
+        let state = lock(&dir.journal.state);
+        let room = state.file_bytes.saturating_sub(state.position + frame::HEADER_BYTES as u64);
+        (state.generation, state.salt.wrapping_add(state.generation), room)
+    };
+    let (mut entries, mut syncs) = (Vec::with_capacity(logs.len()), Vec::with_capacity(logs.len()));
+    for log in logs {
+        let staged = lock(&log.state).staging.staged_bytes();
+        let Some(left) = staged.and_then(|bytes| room.checked_sub(Entry::encoded_len(&log.folder, bytes))) else {
+            probe!("a log that waited for the journal syncs its own files");
+            sync::request_round(shared, &log);
+            continue;
+        };
+        room = left;
+        entries.push(lock(&log.state).staging.take(&log.folder, generation));
+        lock(&dir.journal.state).logs.entry(log.id).or_insert_with(|| Arc::clone(&log));
+        syncs.push(sync::Journaled::begin(log));
+    }
+    if entries.is_empty() {
+        return;
+    }
+    let outcome = write_frame(dir, generation, frame::encode(id, entries)).await;
+    syncs.into_iter().for_each(|sync| sync.finish(shared, outcome.clone()));
+}
+
+/// After `StoreFault::Full` the frame may or may not be valid, and the next one overwrites it.
+async fn write_frame<F: Fs>(dir: &Dir<F>, generation: u64, mut frame: Vec<Bytes>) -> Result<(), StoreFault> {
+    dir.offline().map_or(Ok(()), Err)?;
+    let (slot, name) = file_of(generation);
+    let (file, position, file_bytes) = {
+        let state = lock(&dir.journal.state);
+        (state.files[slot].clone(), state.position, state.file_bytes)
+    };
+    let file = match file {
+        Some(file) => file,
+        None => {
+            let file = dir.fs.open(name, Open::Empty).await.map_err(|error| dir.fault("creating", name, &error))?;
+            dir.sync_names().await.map_err(|error| dir.take_offline(format!("creating {name}: {error}")))?;
+            lock(&dir.journal.state).files[slot].insert(file).clone()
+        }
+    };
+    let end = position + frame.iter().map(|piece| piece.len() as u64).sum::<u64>();
+    let page_end = end.next_multiple_of(PAGE.len() as u64);
+    if page_end - position >= PAGE.len() as u64 {
+        frame.push(Bytes::from_static(&PAGE[..(page_end.min(file_bytes) - end) as usize]));
+    }
+    file.write_at(position, &frame).await.map_err(|error| dir.fault("writing", name, &error))?;
+    if !mutant!(JournalNotSynced) {
+        sync_file(&file).await.map_err(|error| dir.take_offline(format!("syncing {name}: {error}")))?;
+    }
+    lock(&dir.journal.state).position = end;
+    Ok(())
+}
+
+fn file_of(generation: u64) -> (usize, &'static str) {
+    let slot = usize::from(generation % 2 == 1);
+    (slot, JOURNAL_FILES[slot])
+}
+
+/// A generation ends when its file is three quarters full. The rest is for commits while the previous checkpoint is still running.
+fn begin_checkpoint_if_due<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
+    let (generation, logs) = {
+        let state = &mut *lock(&dir.journal.state);
+        let is_due = state.is_checkpoint_wanted || state.position > state.file_bytes / 4 * 3;
+        if !is_due || state.oldest < state.generation {
+            return;
+        }
+        (state.generation, state.position, state.is_checkpoint_wanted) = (state.generation + 1, 0, false);
+        (state.oldest, std::mem::take(&mut state.logs))
+    };
+    let (again, dir) = (Arc::clone(shared), Arc::clone(dir));
+    shared.spawner.spawn(async move {
+        let logs = logs.into_values().filter(|_| !mutant!(JournalCheckpointEarly));
+        at_most(FLUSHES_AT_ONCE, logs.map(|log| flush_for_checkpoint(&again, log, generation))).await;
+        if dir.offline().is_none()
+            && let Err(error) = invalidate(&dir, generation).await
+        {
+            dir.take_offline(format!("resetting {}: {error}", file_of(generation).1));
+        }
+        lock(&dir.journal.state).oldest = generation + 1;
+        dir.journal.checkpointed.ring();
+        start(&again, &dir);
+    });
+}
+
+async fn flush_for_checkpoint<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>, generation: u64) {
+    let is_done = || lock(&log.state).staging.unflushed().is_none_or(|(oldest, _)| oldest > generation) || log.dir.offline().is_some();
+    if !is_done() {
+        // Like any sync, it must not begin during a truncation.
+        enqueue(shared, &log, Job::Flush);
+        log.idle.until(is_done).await;
+    }
+}
+
+/// Durably erases the first frame's header, without which no frame of the file counts.
+async fn invalidate<F: Fs>(dir: &Dir<F>, generation: u64) -> io::Result<()> {
+    let (slot, _) = file_of(generation);
+    let Some(file) = lock(&dir.journal.state).files[slot].clone() else { return Ok(()) };
+    match file.write_at(0, &[Bytes::from_static(&PAGE[..frame::HEADER_BYTES])]).await {
+        Err(error) if is_full(&error) => {
+            probe!("a journal file is emptied on a full disk");
+            file.set_len(0).await?;
+        }
+        outcome => outcome?,
+    }
+    sync_file(&file).await
+}
+
+/// Executes `Job::Flush`: starts a sync of the log's files, if it depends on the journal.
+pub(crate) fn begin_flush<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+    if lock(&log.state).staging.unflushed().is_some() {
+        lock(&log.state).staging.bypass();
+        sync::request_sync(shared, log, None);
+    }
+}
+
+/// Waits until no segment below `offset` depends on the journal. Only the log's writer may call it.
+pub(crate) async fn flush_below<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, offset: Offset) {
+    let is_done = || lock(&log.state).staging.unflushed().is_none_or(|(_, oldest)| oldest >= offset) || log.dir.offline().is_some();
+    if !is_done() {
+        begin_flush(shared, log);
+        log.idle.until(is_done).await;
+    }
+}
+
+/// Waits until nothing but the caller works on the log's files, and the journal has no entry for them, or the directory is offline. Only the log's
+/// writer may call it, and must before bytes or names of segments can be reused.
+pub(crate) async fn release<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+    log.alone().await;
+    // The checkpoint's own `Job::Flush` would be queued behind the caller.
+    flush_below(shared, log, Offset(i64::MAX)).await;
+    log.alone().await;
+    let newest = lock(&log.state).staging.newest();
+    if let Some(newest) = newest.filter(|_| !mutant!(JournalOutlivesTruncation)) {
+        checkpoint(shared, &log.dir, newest).await;
+    }
+    lock(&log.state).staging.bypass();
+}
+
+/// Waits for the checkpoint of `generation`, and starts it if that is the current one.
+async fn checkpoint<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, generation: u64) {
+    let journal = &dir.journal;
+    if lock(&journal.state).generation == generation {
+        probe!("an operation waits for a checkpoint of the journal");
+        lock(&journal.state).is_checkpoint_wanted = true;
+        start(shared, dir);
+    }
+    journal.checkpointed.until(|| lock(&journal.state).oldest > generation).await;
+}
+
+/// At a clean shutdown, after the last operation: syncs all segments that depend on the journal, and removes it.
+pub(crate) async fn close<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) -> Result<(), StoreFault> {
+    let generation = {
+        let state = lock(&dir.journal.state);
+        if state.generation == 0 && state.logs.is_empty() {
+            return Ok(());
+        }
+        state.generation
+    };
+    checkpoint(shared, dir, generation).await;
+    dir.offline().map_or(Ok(()), Err)?;
+    replay::remove(&*dir.fs).await.map_err(|error| dir.take_offline(format!("removing the journal: {error}")))
+}

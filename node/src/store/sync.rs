@@ -1,0 +1,319 @@
+//! Makes appends durable. Small ones share a commit of the journal. For the others, each round syncs the files of all logs that wait (group commit).
+//!
+//! A log has at most one sync in progress, of either kind. Sealed segments are synced beside those, and move the recovery point.
+
+use super::dir::Dir;
+use super::files::Kind;
+use super::journal;
+use super::log::Log;
+use super::meta::{sync_dir, sync_file};
+use super::permits::Activity;
+use super::tasks::{at_most, lock};
+use super::{Outcome, Shared, Slip};
+use crate::fs::Fs;
+use klamm_core::id::{LeaderEpoch, LogId, Offset};
+use klamm_core::probe;
+use klamm_core::store::{StoreFault, Stored};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+/// So many logs are synced at once within a round.
+const SYNCS_AT_ONCE: usize = 16;
+/// So many files of one log are: a clean stop may find thousands of segments that page-cache durability never synced.
+const FILES_AT_ONCE: usize = 8;
+/// So many segments may follow one that holds records which were reported as durable, while the checkpoint's point has not passed those.
+const SEGMENTS_AHEAD: usize = 2;
+
+/// The logs of one directory whose files are to be synced.
+pub(crate) struct Queues<F: Fs> {
+    /// For the next round.
+    waiting: BTreeMap<LogId, Arc<Log<F>>>,
+    in_round: bool,
+    /// Logs with sealed segments that are to be synced beside the rounds.
+    sealed: BTreeMap<LogId, Arc<Log<F>>>,
+    sealed_running: bool,
+}
+
+impl<F: Fs> Default for Queues<F> {
+    fn default() -> Self {
+        Self { waiting: BTreeMap::new(), in_round: false, sealed: BTreeMap::new(), sealed_running: false }
+    }
+}
+
+/// Asks that everything written to `log` so far becomes durable; `slip` is answered then.
+pub(crate) fn request_sync<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Option<Slip>) {
+    let is_next = {
+        let mut state = lock(&log.state);
+        state.syncs += 1;
+        state.sync_slips.push(slip);
+        !std::mem::replace(&mut state.is_sync_scheduled, true)
+    };
+    if is_next {
+        schedule(shared, log);
+    }
+}
+
+fn schedule<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+    let is_staged = lock(&log.state).staging.staged_bytes().is_some();
+    if is_staged { journal::request_commit(shared, log) } else { request_round(shared, log) }
+}
+
+/// Adds a log whose sync is scheduled to the next round.
+pub(crate) fn request_round<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+    let start = {
+        let mut dir = lock(&log.dir.syncs);
+        dir.waiting.insert(log.id, Arc::clone(log));
+        !std::mem::replace(&mut dir.in_round, true)
+    };
+    if start {
+        let (again, dir) = (Arc::clone(shared), Arc::clone(&log.dir));
+        shared.spawner.spawn(async move { rounds(&again, &dir).await });
+    }
+}
+
+/// Group commit: one round after the other, each syncing all logs that asked before it began.
+async fn rounds<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
+    loop {
+        let logs = {
+            let mut state = lock(&dir.syncs);
+            if state.waiting.is_empty() {
+                state.in_round = false;
+                return;
+            }
+            std::mem::take(&mut state.waiting)
+        };
+        at_most(SYNCS_AT_ONCE, logs.into_values().map(|log| sync_log(shared, log))).await;
+    }
+}
+
+/// Has the sealed segments of `log` synced and its recovery point moved, beside the rounds: nobody's acknowledgement waits for a whole segment.
+pub(crate) fn request_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+    let start = {
+        let mut dir = lock(&log.dir.syncs);
+        if dir.sealed.insert(log.id, Arc::clone(log)).is_none() {
+            lock(&log.state).syncs += 1;
+        }
+        !std::mem::replace(&mut dir.sealed_running, true)
+    };
+    if !start {
+        return;
+    }
+    let (again, dir) = (Arc::clone(shared), Arc::clone(&log.dir));
+    shared.spawner.spawn(async move {
+        while let Some(log) = next_sealed(&dir) {
+            sync_sealed(&again, &log).await;
+            lock(&log.state).syncs -= 1;
+            log.idle.ring();
+            dir.save_point(&log.folder).await;
+        }
+    });
+}
+
+fn next_sealed<F: Fs>(dir: &Dir<F>) -> Option<Arc<Log<F>>> {
+    let mut state = lock(&dir.syncs);
+    let next = state.sealed.pop_first();
+    state.sealed_running = next.is_some();
+    next.map(|(_, log)| log)
+}
+
+/// Waits, before a segment is begun, until the recovery point has caught up, if it has fallen behind. A full disk does not hold the segment up.
+pub(crate) async fn keep_point_up<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> Result<(), StoreFault> {
+    let synced = lock(&log.state).body.as_ref().map(|body| body.synced);
+    if synced.is_some_and(|synced| is_point_behind(log, synced)) {
+        probe!("a new segment waits for the recovery point");
+        sync_sealed(shared, log).await;
+        log.dir.save_point(&log.folder).await;
+        return log.dir.offline().map_or(Ok(()), Err);
+    }
+    Ok(())
+}
+
+/// Whether a start would take rot just below `synced` for a torn tail, although the log has gone on by [`SEGMENTS_AHEAD`] since.
+fn is_point_behind<F: Fs>(log: &Log<F>, synced: Offset) -> bool {
+    let has_gone_on = lock(&log.state).has_segments_from(synced, SEGMENTS_AHEAD);
+    has_gone_on && log.dir.saved_point(&log.folder) < synced
+}
+
+/// Syncs the sealed segments of one log when nobody else does, and moves its recovery point.
+async fn sync_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+    // A round that has taken some of them moves the recovery point itself, when it ends.
+    let is_free = || {
+        let state = lock(&log.state);
+        !state.in_round && !state.is_sealing
+    };
+    log.idle.until(is_free).await;
+    pass_sealed(shared, log).await;
+}
+
+/// Syncs the sealed segments of one log, and moves its recovery point past them. No other sync of it may be under way.
+async fn pass_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+    let Some(round) = lock(&log.state).begin_sealed() else { return };
+    if make_durable(shared, log, &round).await.is_ok() {
+        advance_point(log, &round);
+    }
+    lock(&log.state).is_sealing = false;
+    log.idle.ring();
+}
+
+/// Moves the recovery point to the active segment, when all sealed ones are durable.
+fn advance_point<F: Fs>(log: &Log<F>, round: &Round) {
+    if round.sealed && log.dir.point(&log.folder).is_none_or(|point| point < round.active) {
+        log.dir.set_point(&log.folder, round.active);
+    }
+}
+
+/// Syncs the files of one log.
+async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
+    let (slips, round) = {
+        let mut state = lock(&log.state);
+        (std::mem::take(&mut state.sync_slips), state.begin_sync())
+    };
+    let Some(round) = round else {
+        let refusal = lock(&log.state).refusal();
+        return complete(shared, &log, slips, Err(refusal));
+    };
+    let outcome = make_durable(shared, &log, &round).await;
+    let outcome = acknowledge(shared, &log, &round, outcome).await;
+    if outcome.is_ok() {
+        lock(&log.state).staging.on_flushed();
+    }
+    complete(shared, &log, slips, outcome);
+}
+
+/// A sync of one log that is part of a commit of the journal.
+pub(crate) struct Journaled<F: Fs> {
+    log: Arc<Log<F>>,
+    slips: Vec<Option<Slip>>,
+    round: Round,
+}
+
+impl<F: Fs> Journaled<F> {
+    /// The commit covers all that was appended to `log` so far.
+    pub(crate) fn begin(log: Arc<Log<F>>) -> Self {
+        let mut state = lock(&log.state);
+        let body = state.body.as_ref().expect("a log with staged appends is open");
+        let round =
+            Round { end: body.end, epoch: body.epoch, active: body.active.base, sealed: false, files: BTreeSet::new(), names: false };
+        state.in_round = true;
+        let slips = std::mem::take(&mut state.sync_slips);
+        drop(state);
+        Self { log, slips, round }
+    }
+
+    /// Takes the outcome of the commit.
+    pub(crate) fn finish(self, shared: &Arc<Shared<F>>, outcome: Result<(), StoreFault>) {
+        let Self { log, slips, round } = self;
+        if outcome == Err(StoreFault::Full) {
+            probe!("a commit of the journal does not fit the disk");
+            lock(&log.state).sync_slips.splice(..0, slips);
+            return request_round(shared, &log);
+        }
+        // It may have to wait for a sealed segment, which must not delay the next commit.
+        let again = Arc::clone(shared);
+        shared.spawner.spawn(async move {
+            let outcome = acknowledge(&again, &log, &round, outcome).await;
+            complete(&again, &log, slips, outcome);
+        });
+    }
+}
+
+/// The result of a sync, given the outcome of its I/O.
+async fn acknowledge<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round, outcome: Result<(), StoreFault>) -> Outcome {
+    // What was written may lie in segments that were sealed meanwhile, and are synced beside the round.
+    log.idle.until(|| !lock(&log.state).is_sealing).await;
+    outcome.and(log.dir.offline().map_or(Ok(()), Err))?;
+    conclude(shared, log, round).await?;
+    Ok(Stored::Synced { end: round.end })
+}
+
+/// Answers the requests that a sync has covered, and schedules the next one if more have arrived.
+fn complete<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slips: Vec<Option<Slip>>, outcome: Outcome) {
+    let has_more = {
+        let mut state = lock(&log.state);
+        state.syncs -= slips.len();
+        state.in_round = false;
+        state.is_sync_scheduled = !state.sync_slips.is_empty();
+        state.is_sync_scheduled
+    };
+    slips.into_iter().flatten().for_each(|slip| shared.finish(slip, &log.dir, outcome.clone()));
+    log.idle.ring();
+    if has_more {
+        schedule(shared, log);
+    }
+}
+
+/// Advances the durable bound and the recovery point before a sync is acknowledged. Above both, recovery takes corruption for a torn tail.
+async fn conclude<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round) -> Result<(), StoreFault> {
+    log.dir.advance_bound(&log.folder, round.end, round.epoch).await?;
+    advance_point(log, round);
+    // Once for each segment.
+    log.dir.save_point(&log.folder).await;
+    // From here on no segment is begun that would leave the point behind.
+    if let Some(body) = &mut lock(&log.state).body {
+        body.synced = round.end;
+    }
+    if is_point_behind(log, round.end) {
+        probe!("the log went on by segments during a sync");
+        pass_sealed(shared, log).await;
+        log.dir.save_point(&log.folder).await;
+        return log.dir.offline().map_or(Ok(()), Err);
+    }
+    Ok(())
+}
+
+/// What one sync of a log covers.
+pub(crate) struct Round {
+    /// The written end when it began.
+    pub(crate) end: Offset,
+    /// The leader epoch of the last batch written by then.
+    pub(crate) epoch: LeaderEpoch,
+    /// The active segment when it began.
+    pub(crate) active: Offset,
+    /// Whether files of sealed segments are among them.
+    pub(crate) sealed: bool,
+    /// What is to be synced.
+    pub(crate) files: BTreeSet<(Offset, Kind)>,
+    /// Whether names in the folder changed.
+    pub(crate) names: bool,
+}
+
+pub(crate) async fn make_durable<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round) -> Result<(), StoreFault> {
+    if let Some(fault) = log.dir.offline() {
+        return Err(fault);
+    }
+    let syncing = round.files.clone().into_iter().map(|(base, kind)| sync_one(Arc::clone(shared), Arc::clone(log), base, kind));
+    at_most(FILES_AT_ONCE, syncing).await.into_iter().collect::<Result<Vec<()>, StoreFault>>()?;
+    if round.names
+        && let Err(error) = sync_dir(&*log.dir.fs, &log.folder).await
+    {
+        return Err(log.dir.take_offline(format!("syncing directory {}: {error}", log.folder)));
+    }
+    Ok(())
+}
+
+/// Syncs one file of a log. Once that has failed nothing may count on a later one: the kernel forgets what it could not write.
+async fn sync_one<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>, base: Offset, kind: Kind) -> Result<(), StoreFault> {
+    let cuts = lock(&log.state).cuts;
+    let _permit = shared.files.permit(Activity::Sync).await;
+    let synced = match shared.files.get(log.id, base, kind).await {
+        Ok(file) => sync_file(&file).await,
+        Err(error) => Err(error),
+    };
+    match synced {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !lock(&log.state).holds(base) => {
+            probe!("a segment was deleted before its sync");
+            Ok(())
+        }
+        // A start counts what it has found as durable, so that it may be cleaned before it is synced here; and what takes its place is durable as well.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && lock(&log.state).is_reshaped_since(cuts) => {
+            probe!("a segment was replaced before its sync");
+            Ok(())
+        }
+        Err(error) => {
+            probe!("a sync failed");
+            Err(log.dir.take_offline(format!("syncing {}: {error}", kind.path(&log.folder, base))))
+        }
+        Ok(()) => Ok(()),
+    }
+}

@@ -1,0 +1,187 @@
+//! The journal: what a commit costs, and what happens when the journal is corrupt, stale or does not fit the disk. `crash` covers random crashes.
+
+use super::pace::Slow;
+use klamm::store::repair::Directory;
+use klamm::store::takeover::take_over;
+use klamm::store::{Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store, contract, format, open};
+use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_core::passes;
+use klamm_core::store::{StoreFault, StoreOp};
+use klamm_sim::chance::Chance;
+use klamm_sim::disk::Disk;
+
+const DIR: DirId = DirId(0);
+const JOURNAL_BYTES: u64 = 64 << 10;
+
+struct Node {
+    slow: Slow,
+    disk: Disk,
+    store: Option<Store<Disk>>,
+    /// The end offset of each log.
+    ends: Vec<i64>,
+}
+
+fn identity() -> Identity {
+    Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
+}
+
+fn segment(log: usize) -> String {
+    format!("t-{log}/{:020}.log", 0)
+}
+
+impl Node {
+    fn new(seed: u64, logs: u64) -> Self {
+        let slow = Slow::new(seed);
+        let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+        slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
+        let mut node = Self { slow, disk, store: None, ends: vec![0; logs as usize] };
+        node.start().expect("the directory opens");
+        node.run((0..logs).map(|log| StoreOp::Create { log: LogId(log), dir: DIR, name: format!("t-{log}"), topic: Uuid([2; 16]) }));
+        node
+    }
+
+    /// Returns the end offset of each log, or why it is offline.
+    fn start(&mut self) -> Result<Vec<Result<i64, StoreFault>>, OpenError> {
+        let Opened { mut store, mut dirs } = self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), Options::default()));
+        store.use_journal(JOURNAL_BYTES, 7);
+        self.store = Some(store);
+        Ok(dirs.remove(0).1?.logs.into_iter().map(|log| log.state.map(|found| found.end.0)).collect())
+    }
+
+    fn crash(&mut self, power: bool) {
+        self.store = None;
+        self.disk = self.disk.crash(power);
+    }
+
+    /// Submits all operations at once. All must succeed.
+    fn run(&mut self, ops: impl IntoIterator<Item = StoreOp>) {
+        let store = self.store.as_mut().expect("it runs");
+        for _ in 0..ops.into_iter().map(|op| store.submit(Ticket(1), op)).count() {
+            self.slow.block_on(store.done()).1.expect("the operation succeeds");
+        }
+    }
+
+    /// Appends a record to each log.
+    fn append(&mut self, value_bytes: usize) {
+        let append = |(log, end): (u64, &i64)| StoreOp::Append {
+            log: LogId(log),
+            at: Offset(*end),
+            batches: vec![contract::batch(*end, 1, 1, 1000, value_bytes)],
+        };
+        self.run((0..).zip(&self.ends).map(append).collect::<Vec<_>>());
+        self.ends.iter_mut().for_each(|end| *end += 1);
+    }
+
+    fn sync(&mut self) {
+        self.run((0..self.ends.len() as u64).map(|log| StoreOp::Sync { log: LogId(log) }));
+    }
+
+    fn commit(&mut self, value_bytes: usize) {
+        self.append(value_bytes);
+        self.sync();
+    }
+
+    fn unsynced_segments(&self) -> usize {
+        (0..self.ends.len()).filter(|log| self.disk.has_unsynced(&format!("t-{log}"))).count()
+    }
+
+    fn assert_recovers(&mut self) {
+        assert_eq!(self.start(), Ok(self.ends.iter().copied().map(Ok).collect()));
+    }
+
+    /// As after a power loss that has taken all unsynced records.
+    fn lose_segments(&mut self) {
+        self.crash(false);
+        (0..self.ends.len()).for_each(|log| self.disk.edit(&segment(log), Vec::clear));
+    }
+}
+
+#[test]
+fn small_appends_sync_no_segment_and_large_ones_bypass_the_journal() {
+    let mut node = Node::new(1, 50);
+    node.commit(10);
+    assert_eq!(node.unsynced_segments(), 50);
+    let journal = node.disk.content(JOURNAL_FILES[0]);
+    node.commit(JOURNAL_BYTES as usize / 4);
+    assert_eq!((node.unsynced_segments(), node.disk.content(JOURNAL_FILES[0])), (0, journal));
+}
+
+#[test]
+fn the_journal_stays_within_its_size_and_its_reused_files_lose_nothing() {
+    for seed in 0..10 {
+        let mut node = Node::new(seed, 8);
+        for round in 0..20 + 7 * seed {
+            node.commit(50 * (round as usize % 11));
+            let bytes: usize = JOURNAL_FILES.iter().filter_map(|name| node.disk.content(name)).map(|file| file.len()).sum();
+            assert!(bytes as u64 <= JOURNAL_BYTES, "{bytes}");
+        }
+        assert!(node.disk.content(JOURNAL_FILES[1]).is_some(), "there was no checkpoint");
+        node.crash(true);
+        node.assert_recovers();
+    }
+}
+
+#[test]
+fn a_corrupt_journal_is_harmless_if_the_segments_are_intact_and_is_reported_otherwise() {
+    for (at, are_segments_lost) in (0..200).step_by(7).flat_map(|at| [(at, false), (at, true)]) {
+        let mut node = Node::new(1, 1);
+        (0..3).for_each(|_| node.commit(10));
+        if are_segments_lost {
+            node.lose_segments()
+        } else {
+            node.crash(false)
+        }
+        node.disk.edit(JOURNAL_FILES[0], |bytes| bytes[at] ^= 1);
+        let end = node.start().expect("the directory opens").remove(0);
+        assert!(if are_segments_lost { matches!(end, Err(StoreFault::Damaged { .. })) } else { end == Ok(3) }, "byte {at}: {end:?}");
+    }
+}
+
+#[test]
+fn on_a_full_disk_a_sync_falls_back_to_the_segment_and_logs_can_be_deleted() {
+    passes!("a commit of the journal does not fit the disk");
+    passes!("a journal file is emptied on a full disk");
+    let mut node = Node::new(1, 2);
+    node.append(10);
+    node.disk.faults(|faults| faults.capacity = Some(0));
+    node.sync();
+    assert_eq!(node.unsynced_segments(), 0);
+    node.run([StoreOp::Delete { log: LogId(1), aside: false }]);
+    node.ends.pop();
+    node.crash(true);
+    node.disk.faults(|faults| faults.make_room());
+    node.assert_recovers();
+}
+
+#[test]
+fn a_replay_that_does_not_fit_the_disk_keeps_the_journal_for_the_next_start() {
+    let mut node = Node::new(1, 2);
+    node.commit(10);
+    node.lose_segments();
+    node.disk.faults(|faults| faults.capacity = Some(0));
+    assert!(matches!(node.start(), Err(OpenError::Disk(why)) if why.contains("journal")));
+    node.crash(true);
+    node.disk.faults(|faults| faults.make_room());
+    node.assert_recovers();
+}
+
+#[test]
+fn a_repair_sees_the_records_that_only_the_journal_has() {
+    let mut node = Node::new(1, 1);
+    node.commit(10);
+    node.lose_segments();
+    let damage = node.slow.block_on(async { Directory::lock(node.disk.clone()).await?.check("t-0").await });
+    assert!(damage.expect("the log is readable").is_none());
+    node.assert_recovers();
+}
+
+#[test]
+fn a_journal_is_not_replayed_over_what_kafka_has_written_since() {
+    let mut node = Node::new(1, 1);
+    node.commit(10);
+    node.crash(false);
+    let kafkas: Vec<u8> = contract::batch(0, 2, 5, 2000, 10).pieces().flatten().copied().collect();
+    node.disk.edit(&segment(0), |bytes| bytes.clone_from(&kafkas));
+    node.slow.block_on(take_over(&[node.disk.clone()], DIR, &|_| false)).expect("the takeover succeeds");
+    assert_eq!((node.start(), node.disk.content(&segment(0))), (Ok(vec![Ok(5)]), Some(kafkas.into())));
+}
