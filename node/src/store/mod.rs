@@ -374,6 +374,7 @@ fn space<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId) {
     let spawner = shared.spawner.clone();
     spawner.spawn(async move {
         // The core asks once a second. A failure takes the directory offline, which `finish` reports.
+        journal::tick(&shared, &dir);
         let _ = dir.flush_bounds().await;
         let outcome = space::check(&shared.files, &dir).await;
         shared.finish(slip, &dir, outcome);

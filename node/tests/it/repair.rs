@@ -8,21 +8,49 @@ use std::process::Command;
 
 const SEGMENT: &str = "data/orders-0/00000000000000000000.log";
 
-#[test]
-fn a_flipped_byte_costs_one_batch_and_only_after_an_explicit_repair() {
-    let (site, client) = (Site::new("repair", PLAIN), Site::new("repair-client", ""));
-    site.format().unwrap();
+/// Writes three batches, kills the node and corrupts the second batch. Returns the segment.
+fn crash_and_flip_a_byte(site: &Site, client: &Site) -> Vec<u8> {
+    site.format().expect("a new directory");
     let mut node = site.serve();
     for value in ["first", "second", "third"] {
         client.write("input", value);
-        let input = File::open(client.path("input")).unwrap();
-        client.run(Command::new(KLAMM).args(["produce", "-b", &node.address(), "orders"]).stdin(input)).unwrap();
+        let input = File::open(client.path("input")).expect("the step succeeds");
+        client.run(Command::new(KLAMM).args(["produce", "-b", &node.address(), "orders"]).stdin(input)).expect("the step succeeds");
     }
     drop(node);
-    let mut corrupt = read(site.path(SEGMENT)).unwrap();
-    let at = corrupt.windows(6).position(|bytes| bytes == b"second").unwrap();
+    let mut corrupt = read(site.path(SEGMENT)).expect("the step succeeds");
+    let at = corrupt.windows(6).position(|bytes| bytes == b"second").expect("the step succeeds");
     corrupt[at] ^= 1;
     site.write(SEGMENT, &corrupt);
+    corrupt
+}
+
+#[test]
+fn a_flipped_byte_that_the_journal_covers_costs_nothing() {
+    let (site, client) = (Site::new("repair-journal", PLAIN), Site::new("repair-journal-client", ""));
+    crash_and_flip_a_byte(&site, &client);
+    let mut node = site.serve();
+    let consumed = client.run(Command::new(KLAMM).args(["consume", "-b", &node.address(), "--from-beginning", "-e", "orders"]));
+    assert_eq!(consumed.unwrap(), "first\nsecond\nthird\n");
+}
+
+#[test]
+fn the_journal_is_kept_until_a_linked_partition_is_mounted() {
+    let (site, client) = (Site::new("repair-link", PLAIN), Site::new("repair-link-client", ""));
+    crash_and_flip_a_byte(&site, &client);
+    std::fs::rename(site.path("data/orders-0"), site.path("unmounted")).unwrap();
+    std::os::unix::fs::symlink(site.path("mounted"), site.path("data/orders-0")).unwrap();
+    assert!(site.run(&mut site.command("serve")).unwrap_err().contains("orders-0"));
+    std::fs::rename(site.path("unmounted"), site.path("mounted")).unwrap();
+    let mut node = site.serve();
+    let consumed = client.run(Command::new(KLAMM).args(["consume", "-b", &node.address(), "--from-beginning", "-e", "orders"]));
+    assert_eq!(consumed.unwrap(), "first\nsecond\nthird\n");
+}
+
+#[test]
+fn a_flipped_byte_costs_one_batch_and_only_after_an_explicit_repair() {
+    let (site, client) = (Site::new("repair", format!("{PLAIN}log.journal.bytes=0\n")), Site::new("repair-client", ""));
+    let corrupt = crash_and_flip_a_byte(&site, &client);
 
     let mut node = site.serve();
     assert!(node.line_after("orders-0 is offline").contains("klamm repair"));

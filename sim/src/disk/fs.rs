@@ -142,6 +142,13 @@ impl Disk {
         state.change_file(ino, |inode| inode.edit(change));
     }
 
+    /// As after a failed sync without a reboot: the file's unsynced writes stay readable, but never become durable.
+    pub fn forget_writes(&self, path: &str) {
+        let mut state = self.lock_state();
+        let ino = state.file(path).expect("a file that is there");
+        state.change_file(ino, |inode| inode.synced(inode.changes(), true));
+    }
+
     /// Somebody removes a file while no process runs, and syncs its folder.
     pub fn take_away(&self, path: &str) {
         let mut state = self.lock_state();

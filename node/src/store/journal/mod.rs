@@ -37,6 +37,8 @@ const LOG_BYTES_MAX: u64 = 64 << 10;
 const STAGED_BYTES_MAX: usize = 8 << 20;
 /// A write that begins a page fills it with zeros. Otherwise the kernel would first read the page, if it has left the cache since the file's last use.
 static PAGE: [u8; 4 << 10] = [0; 4 << 10];
+/// A generation ends at this age at the latest. The kernel may forget a write error of a file that stays closed and unsynced for long.
+const AGE_SECONDS_MAX: u32 = 60;
 /// The segments that a checkpoint syncs at once. More would delay commits.
 const FLUSHES_AT_ONCE: usize = 8;
 
@@ -61,6 +63,8 @@ struct State<F: Fs> {
     /// The oldest generation whose file is valid. While it is below `generation`, a checkpoint is running.
     oldest: u64,
     is_checkpoint_wanted: bool,
+    /// For how long this generation has had entries.
+    age_seconds: u32,
     /// The logs for the next commit.
     waiting: Vec<Arc<Log<F>>>,
     is_committing: bool,
@@ -77,6 +81,7 @@ impl<F: Fs> Journal<F> {
             logs: BTreeMap::new(),
             oldest: 0,
             is_checkpoint_wanted: false,
+            age_seconds: 0,
             waiting: Vec::new(),
             is_committing: false,
         };
@@ -114,6 +119,14 @@ pub(crate) fn stage<F: Fs>(log: &Log<F>, at: (Offset, u64), pieces: &[Bytes]) {
 pub(crate) fn request_commit<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
     lock(&log.dir.journal.state).waiting.push(Arc::clone(log));
     start(shared, &log.dir);
+}
+
+/// Called once a second.
+pub(crate) fn tick<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
+    if !lock(&dir.journal.state).logs.is_empty() {
+        lock(&dir.journal.state).age_seconds += 1;
+        start(shared, dir);
+    }
 }
 
 /// Starts the task that writes frames and begins checkpoints, unless it is running.
@@ -199,11 +212,12 @@ fn file_of(generation: u64) -> (usize, &'static str) {
 fn begin_checkpoint_if_due<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
     let (generation, logs) = {
         let state = &mut *lock(&dir.journal.state);
-        let is_due = state.is_checkpoint_wanted || state.position > state.file_bytes / 4 * 3;
+        let is_due = state.is_checkpoint_wanted || state.age_seconds >= AGE_SECONDS_MAX || state.position > state.file_bytes / 4 * 3;
         if !is_due || state.oldest < state.generation {
             return;
         }
-        (state.generation, state.position, state.is_checkpoint_wanted) = (state.generation + 1, 0, false);
+        state.generation += 1;
+        (state.position, state.age_seconds, state.is_checkpoint_wanted) = (0, 0, false);
         (state.oldest, std::mem::take(&mut state.logs))
     };
     let (again, dir) = (Arc::clone(shared), Arc::clone(dir));

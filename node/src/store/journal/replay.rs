@@ -1,11 +1,12 @@
 //! After a crash, writes the journal's entries back into their segments, syncs those, and removes the journal. It runs before anything reads a log.
 
 use super::super::files::Kind;
+use super::super::inventory::Inventory;
 use super::super::meta::{remove_if_there, sync_dir, sync_file};
 use super::super::swap::read_compacted;
 use super::super::tasks::at_most;
 use super::frame::{self, Entry, JOURNAL_FILES};
-use crate::fs::{File, Fs, Open};
+use crate::fs::{File, Fs, Open, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::{mutant, probe};
@@ -34,9 +35,14 @@ pub(crate) async fn replay<F: Fs>(fs: &F) -> io::Result<()> {
             at_most(SEGMENTS_AT_ONCE, restoring).await.into_iter().collect::<io::Result<()>>()?;
         }
     }
+    if !is_found {
+        return Ok(());
+    }
+    let names: BTreeSet<String> = fs.list("").await?.into_iter().map(|entry| entry.name).collect();
+    touched.retain(|(folder, _)| names.contains(folder));
     let syncing = touched.into_iter().map(|segment| fs.together(|fs| sync_segment(fs, segment)));
     at_most(SEGMENTS_AT_ONCE, syncing).await.into_iter().collect::<io::Result<()>>()?;
-    if is_found { remove(fs).await } else { Ok(()) }
+    remove(fs).await
 }
 
 /// Durably removes the journal's files.
@@ -75,7 +81,7 @@ impl<F: File> Reader<F> {
     }
 }
 
-/// `None` if retention has deleted the segment. If it was lost instead, the log's durable bound shows that.
+/// `None` if the segment is gone. Retention may have deleted it; if it was lost instead, the log's durable bound shows that.
 async fn open<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<Option<F::File>> {
     match fs.open(&Kind::Log.path(folder, *base), Open::Existing).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -83,32 +89,39 @@ async fn open<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<Option<
     }
 }
 
+/// Compaction replaces only synced segments, never the newest one, and records their range first.
+async fn may_be_compacted<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<bool> {
+    match read_compacted(fs, folder).await {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Ok(Inventory::of(fs.list(folder).await?).logs.keys().any(|other| other > base))
+        }
+        compacted => Ok(compacted?.is_some_and(|compacted| *base < compacted.gaps_below)),
+    }
+}
+
 async fn restore<F: Fs>(fs: F, segment: SegmentName, entries: Vec<Entry>) -> io::Result<()> {
-    // Compaction replaces only synced segments, and records their range first. If that record is corrupt, recovery reports the log as corrupt.
-    let may_be_replaced = match read_compacted(&fs, &segment.0).await {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => true,
-        compacted => compacted?.is_some_and(|compacted| segment.1 < compacted.gaps_below),
-    };
-    if may_be_replaced && !mutant!(JournalReplaysCompacted) {
+    if may_be_compacted(&fs, &segment).await? && !mutant!(JournalReplaysCompacted) {
         probe!("the journal has entries of a compacted segment");
         return Ok(());
     }
     let Some(file) = open(&fs, &segment).await? else { return Ok(()) };
     for run in entries.chunk_by(|a, b| a.position + a.data.len() as u64 == b.position) {
         let (position, data) = (run[0].position, Bytes::from(run.iter().map(|entry| &entry.data[..]).collect::<Vec<_>>().concat()));
-        // Unless the machine has lost power, the bytes are there. Rewriting them could fail on a full copy-on-write file system.
-        if file.read_at(position, data.len()).await? != data {
-            probe!("the journal restores records that a segment has lost");
-            file.write_at(position, &[data]).await?;
+        // Bytes that are there are written too: after a failed sync, the page cache has what the disk does not.
+        match file.write_at(position, std::slice::from_ref(&data)).await {
+            // A full copy-on-write file system refuses even that.
+            Err(error) if is_full(&error) && file.read_at(position, data.len()).await? == data => {}
+            outcome => outcome?,
         }
     }
     Ok(())
 }
 
 async fn sync_segment<F: Fs>(fs: F, segment: SegmentName) -> io::Result<()> {
-    match open(&fs, &segment).await? {
-        Some(file) => sync_file(&file).await,
-        // Its removal may not be durable yet.
-        None => sync_dir(&fs, &segment.0).await.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }),
+    if let Some(file) = open(&fs, &segment).await? {
+        return sync_file(&file).await;
     }
+    // Its removal may not be durable yet. This also fails for a symbolic link to a disk that is not mounted, whose entries must be kept.
+    let folder = &segment.0;
+    sync_dir(&fs, folder).await.map_err(|error| io::Error::new(error.kind(), format!("{folder}: {error}")))
 }

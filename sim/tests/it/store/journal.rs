@@ -166,6 +166,29 @@ fn a_replay_that_does_not_fit_the_disk_keeps_the_journal_for_the_next_start() {
 }
 
 #[test]
+fn a_quiet_journal_is_checkpointed_after_a_minute() {
+    let mut node = Node::new(1, 3);
+    node.commit(10);
+    let mut wait = |seconds| {
+        (0..seconds).for_each(|_| node.run([StoreOp::Space { dir: DIR }]));
+        node.unsynced_segments()
+    };
+    assert_eq!(wait(59), 3);
+    assert!((0..1000).any(|_| wait(1) == 0));
+}
+
+#[test]
+fn replay_rewrites_what_a_failed_sync_has_left_only_in_the_page_cache() {
+    let mut node = Node::new(1, 1);
+    node.commit(10);
+    node.crash(false);
+    node.disk.forget_writes(&segment(0));
+    node.assert_recovers();
+    node.crash(true);
+    node.assert_recovers();
+}
+
+#[test]
 fn a_repair_sees_the_records_that_only_the_journal_has() {
     let mut node = Node::new(1, 1);
     node.commit(10);
