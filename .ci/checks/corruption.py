@@ -85,6 +85,7 @@ class Damage:
 
 
 LOG, SEGMENTS, INDEXES = f"{TOPIC}-0", ("*.log",), ("*.index", "*.timeindex")
+JOURNAL = "../journal-?.tmp"
 DAMAGES = [
     Damage(LOG, SEGMENTS, flip, newest_only=True),
     Damage(METADATA_LOG, SEGMENTS, flip),
@@ -108,6 +109,7 @@ DAMAGES = [
     Damage(METADATA_LOG, ("*checkpoint", "*.snapshot", "partition.metadata", "../bootstrap.checkpoint", *INDEXES), any_damage),
     Damage(LOG, ("partition.metadata",), any_damage),
     Damage(f"{OFFSETS}-0", ("*",), any_damage),
+    Damage(LOG, (JOURNAL,), any_damage),
     Damage(METADATA_LOG, ("quorum-state", "../meta.properties"), any_damage, may_refuse=True),
 ]
 
@@ -225,9 +227,12 @@ def play(klamm: Path, folder: Path, port: int, seed: int, seconds: float) -> boo
     rng, damage, started = random.Random(seed), DAMAGES[seed % len(DAMAGES)], time.monotonic()
     # With the default interval nothing is checkpointed before the crash; with the short one nearly everything is.
     checkpoint_ms = rng.choice([50, 5000])
+    # The journal repairs most damage to recent batches, which would otherwise have to be detected. Only every other pass over DAMAGES uses it.
+    has_journal = JOURNAL in damage.patterns or seed // len(DAMAGES) % 2 == 1
+    settings = SETTINGS | {"replica.high.watermark.checkpoint.interval.ms": checkpoint_ms, "log.journal.bytes": 65536 * has_journal}
     done, problem = "before any damage", None
     try:
-        with Cluster(klamm, folder, port, SETTINGS | {"replica.high.watermark.checkpoint.interval.ms": checkpoint_ms}) as cluster:
+        with Cluster(klamm, folder, port, settings) as cluster:
             cluster.start_brokers()
             cluster.create(TOPIC, [rng.choice(harness.SPREAD)], {"internal.segment.bytes": 16384})
             acknowledged = Acknowledged({})

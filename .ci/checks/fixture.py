@@ -1,11 +1,13 @@
 """Writes the data fixture of a release: cluster.tar.gz and cluster.txt, which node/tests/it/compat opens.
 
 Three nodes get plain, compressed and compacted topics, transactions, a group of each protocol and a metadata snapshot, and are killed
-with SIGKILL.
+with SIGKILL. The segments then lose what the journals can restore, as in a power loss.
 cluster.txt lists what librdkafka and raw requests saw just before. Nothing in the data expires, and the ports may change.
 """
 
+import os
 import signal
+import struct
 import tarfile
 import time
 from collections.abc import Iterator, Sequence
@@ -183,6 +185,30 @@ def without_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
     return entry
 
 
+def journal_entries(path: Path) -> Iterator[tuple[Path, int, int]]:
+    """The segment, start and end of each entry in a journal file that was used only once (docs/adr/0014)."""
+    data, at = path.read_bytes(), 0
+    while data[at + 4 : at + 5] == b"\x01":
+        frame_end = at + 17 + int.from_bytes(data[at + 13 : at + 17], "big")
+        at += 17
+        while at < frame_end:
+            name_bytes, base, position, length = struct.unpack_from(">HqQI", data, at)
+            name = data[at + 22 : at + 22 + name_bytes].decode()
+            yield path.parent / name / f"{base:020}.log", position, position + length
+            at += 22 + name_bytes + length
+
+
+def lose_journaled_records(data: Path) -> None:
+    lost = 0
+    for journal in data.glob("journal-?.tmp"):
+        for segment, start, end in reversed(list(journal_entries(journal))):
+            is_active = segment == max(segment.parent.glob("*.log"))
+            if is_active and segment.stat().st_size == end:
+                os.truncate(segment, start)
+                lost += 1
+    require(lost, f"no segment in {data} ends with a journal entry")
+
+
 def main() -> None:
     parser = harness.arguments(__doc__)
     parser.add_argument("klamm", type=harness.binary)
@@ -209,6 +235,7 @@ def main() -> None:
         (args.output / "cluster.txt").write_text("".join(f"{line}\n" for line in lines))
         with tarfile.open(args.output / "cluster.tar.gz", "w:gz") as archive:
             for node in cluster.ids:
+                lose_journaled_records(cluster.data(node))
                 archive.add(cluster.data(node), f"node-{node}", filter=without_owner)
     print(f"wrote cluster.tar.gz and the {len(lines)} lines of cluster.txt to {args.output}")
 

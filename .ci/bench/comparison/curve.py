@@ -8,7 +8,7 @@ from .load import WIDE_TOPIC
 from .peers import Peer
 from .results import Results
 
-RATES = (1000, 5000, 20_000, 50_000, 100_000)
+RATES = (1000, 2000, 5000, 20_000, 50_000, 100_000)
 
 
 def run(results: Results, peers: Sequence[Peer], quick: bool) -> None:

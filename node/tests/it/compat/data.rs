@@ -52,6 +52,12 @@ fn format_version_4_opens_whole() {
     assert_serves_kafkas_data("format-4", "share groups");
 }
 
+/// Its segments lack the records that are in the journals.
+#[tokio::test(flavor = "multi_thread")]
+async fn format_version_5_opens_whole() {
+    assert_opens_whole("format-5").await;
+}
+
 #[test]
 fn a_directory_of_kafka_3_9_is_taken_over() {
     assert_serves_kafkas_data("kafka-3.9", "last written by Apache Kafka");
