@@ -101,7 +101,8 @@ pub(crate) fn clean<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Sli
     let (shared, log) = (Arc::clone(shared), Arc::clone(log));
     let spawner = shared.spawner.clone();
     spawner.spawn(async move {
-        let outcome = Cleaner { shared: &shared, log: &log, order: &order, bytes: 0, decoder: Decoder::new(&shared, &log) }.run().await;
+        let outcome =
+            Cleaner { shared: &shared, log: &log, order: &order, bytes: 0, decoder: Decoder::for_cleaning(&shared, &log) }.run().await;
         lock(&log.state).cleaning = None;
         log.idle.ring();
         shared.finish(slip, &log.dir, outcome);

@@ -4,7 +4,7 @@
 use super::Shared;
 use super::log::Log;
 use crate::fs::Fs;
-use crate::offload::{Lane, Offload, Step};
+use crate::offload::{INLINE_WORK, Lane, Offload, Step};
 use crate::quota::{Charge, Quota};
 use klamm_core::id::Offset;
 use klamm_core::log::clean::{Left, Newest, Terms, left_of_within};
@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 /// Bytes of batches that searches by time may hold together.
 const SEARCHED_BYTES_MAX: usize = 16 << 20;
-/// What a search or a compaction may spend on the store's thread at a time. Appends and syncs wait meanwhile.
-const INLINE_WORK: u64 = 64 << 10;
+/// What one search may spend on the store's thread. Clients can start many at once.
+const SEARCH_WORK: u64 = 64 << 10;
 
 /// What all decoding of a store shares.
 pub(super) struct Decoding {
@@ -50,11 +50,20 @@ pub(super) struct Decoder<'a, F: Fs> {
     fs: &'a F,
     /// What the store's thread may still spend. Renewed by each hand-over, during which that thread does other work.
     inline: Work,
+    units: u64,
 }
 
 impl<'a, F: Fs> Decoder<'a, F> {
-    pub(super) fn new(shared: &'a Shared<F>, log: &'a Log<F>) -> Self {
-        Self { offload: &shared.decoding.offload, fs: &log.dir.fs, inline: Work::new(INLINE_WORK) }
+    pub(super) fn for_cleaning(shared: &'a Shared<F>, log: &'a Log<F>) -> Self {
+        Self::new(shared, log, INLINE_WORK)
+    }
+
+    pub(super) fn for_search(shared: &'a Shared<F>, log: &'a Log<F>) -> Self {
+        Self::new(shared, log, SEARCH_WORK)
+    }
+
+    fn new(shared: &'a Shared<F>, log: &'a Log<F>, units: u64) -> Self {
+        Self { offload: &shared.decoding.offload, fs: &log.dir.fs, inline: Work::new(units), units }
     }
 
     /// [`Newest::take_in`].
@@ -89,7 +98,7 @@ impl<'a, F: Fs> Decoder<'a, F> {
     }
 
     async fn hand_over<S: Send + 'static, T: Send + 'static>(&mut self, state: S, step: Step<S, T>) -> Result<(S, T), StoreFault> {
-        self.inline = Work::new(INLINE_WORK);
+        self.inline = Work::new(self.units);
         let (state, outcome, _) = self.offload.complete(self.fs, Lane::Short, state, step).await.map_err(|_| StoreFault::Gone)?;
         Ok((state, outcome))
     }

@@ -359,7 +359,7 @@ async fn find_time_in<F: Fs>(
 ) -> Result<Option<FoundTime>, Failed> {
     let older = floor_time(shared, log, view, time).await?;
     let offset = older.max(from);
-    let mut decoder = Decoder::new(shared, log);
+    let mut decoder = Decoder::for_search(shared, log);
     let mut position = floor(shared, log, view, offset).await?;
     let mut window = open(shared, log, view).await?;
     while position < view.segment.bytes {
