@@ -227,7 +227,8 @@ def play(klamm: Path, folder: Path, port: int, seed: int, seconds: float) -> boo
     rng, damage, started = random.Random(seed), DAMAGES[seed % len(DAMAGES)], time.monotonic()
     # With the default interval nothing is checkpointed before the crash; with the short one nearly everything is.
     checkpoint_ms = rng.choice([50, 5000])
-    # The journal repairs most damage to recent batches, which would otherwise have to be detected. Only every other pass over DAMAGES uses it.
+    # The journal repairs most damage to recent batches, so only every other pass over DAMAGES uses it.
+    # In the other passes, that damage has to be detected.
     has_journal = JOURNAL in damage.patterns or seed // len(DAMAGES) % 2 == 1
     settings = SETTINGS | {"replica.high.watermark.checkpoint.interval.ms": checkpoint_ms, "log.journal.bytes": 65536 * has_journal}
     done, problem = "before any damage", None
