@@ -92,6 +92,10 @@ pub trait Fs: Clone + Send + Sync + 'static {
     fn keep_spare(&self) -> impl Future<Output = ()> + Send {
         async {}
     }
+    /// Opens an existing segment to restore acknowledged records. Unlike new records, these may use the space that was set aside.
+    fn open_to_restore(&self, path: &str) -> impl Future<Output = io::Result<Self::File>> + Send {
+        self.open(path, Open::Existing)
+    }
 }
 
 /// A handle of an open file; the file is closed with its last clone.
@@ -295,6 +299,10 @@ mod real {
             let claim_to_create = if claim == Claim::Nothing { Claim::Half } else { claim };
             let file = self.from.wait_to_open(move || spare.retry(claim_to_create, || options.open(&path))).await?;
             Ok(self.handle(Arc::new(file), claim, None))
+        }
+
+        async fn open_to_restore(&self, path: &str) -> io::Result<DiskFile> {
+            Ok(DiskFile { claim: Claim::Half, ..self.open(path, Open::Existing).await? })
         }
 
         async fn rename(&self, from: &str, to: &str) -> io::Result<()> {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm repair server.properties                      report corrupt logs; changes nothing
+  klamm repair server.properties                      report corrupt logs
   klamm repair server.properties --apply orders-0     drop the corrupt batches of one partition
   klamm repair --data klamm-data --apply orders-0     the same for a node without a properties file
 

@@ -377,6 +377,8 @@ fn space<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId) {
         journal::tick(&shared, &dir);
         let _ = dir.flush_bounds().await;
         let outcome = space::check(&shared.files, &dir).await;
+        let is_low = matches!(outcome, Ok(Stored::Space { free, .. }) if shared.files.policy().is_low(free));
+        journal::set_space_low(&shared, &dir, is_low);
         shared.finish(slip, &dir, outcome);
     });
 }

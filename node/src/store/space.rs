@@ -19,6 +19,10 @@ impl SpacePolicy {
     pub(crate) fn new(reserve_bytes: u64, delete_delay_ms: i64) -> Self {
         Self { reserve_bytes, delay_checks: u64::try_from(delete_delay_ms / 1_000).unwrap_or(0) }
     }
+
+    pub(super) fn is_low(self, free: u64) -> bool {
+        free < self.reserve_bytes
+    }
 }
 
 impl Default for SpacePolicy {
@@ -32,7 +36,7 @@ pub(super) async fn check<F: Fs>(files: &Files<F>, dir: &Dir<F>) -> Outcome {
     let policy = files.policy();
     close(dir, files.expire_retired(&dir.fs, policy.delay_checks)).await;
     let Space { total, free } = dir.fs.space().await.map_err(|error| dir.take_offline(format!("querying free space: {error}")))?;
-    if free < policy.reserve_bytes {
+    if policy.is_low(free) {
         close(dir, files.expire_retired(&dir.fs, 0)).await;
     }
     dir.fs.keep_spare().await;

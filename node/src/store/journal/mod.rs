@@ -3,7 +3,7 @@
 //! Appends go to their segments at once, and a copy goes to the journal when they are synced. The journal has two files, which successive *generations*
 //! use in turn. A *checkpoint* syncs the segments that the previous generation has entries for, and then invalidates its file.
 //!
-//! Invariant: every valid entry on disk is true of its segment, so that replaying it is harmless. [`release`] upholds this for truncation and deletion.
+//! Invariant: every valid entry on disk matches its segment, so that replaying it is harmless. [`release`] upholds this for truncation and deletion.
 
 mod frame;
 mod replay;
@@ -55,6 +55,10 @@ struct State<F: Fs> {
     salt: u64,
     /// The files that exist.
     files: [Option<F::File>; 2],
+    /// How far each file has been written.
+    lengths: [u64; 2],
+    /// Whether the directory is below its reserve of free space. A checkpoint then empties its file.
+    is_space_low: bool,
     generation: u64,
     /// Where the next frame goes.
     position: u64,
@@ -76,6 +80,8 @@ impl<F: Fs> Journal<F> {
             file_bytes: 0,
             salt: 0,
             files: [None, None],
+            lengths: [0, 0],
+            is_space_low: false,
             generation: 0,
             position: 0,
             logs: BTreeMap::new(),
@@ -125,6 +131,17 @@ pub(crate) fn request_commit<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) 
 pub(crate) fn tick<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
     if !lock(&dir.journal.state).logs.is_empty() {
         lock(&dir.journal.state).age_seconds += 1;
+        start(shared, dir);
+    }
+}
+
+/// While space is low, checkpoints follow each other until both files are small.
+pub(crate) fn set_space_low<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, is_low: bool) {
+    let mut state = lock(&dir.journal.state);
+    state.is_space_low = is_low;
+    if is_low && state.lengths.iter().any(|len| *len > state.file_bytes / 64) {
+        state.is_checkpoint_wanted = true;
+        drop(state);
         start(shared, dir);
     }
 }
@@ -199,7 +216,8 @@ async fn write_frame<F: Fs>(dir: &Dir<F>, generation: u64, mut frame: Vec<Bytes>
     if !mutant!(JournalNotSynced) {
         sync_file(&file).await.map_err(|error| dir.take_offline(format!("syncing {name}: {error}")))?;
     }
-    lock(&dir.journal.state).position = end;
+    let state = &mut *lock(&dir.journal.state);
+    (state.position, state.lengths[slot]) = (end, state.lengths[slot].max(end));
     Ok(())
 }
 
@@ -255,7 +273,12 @@ async fn invalidate<F: Fs>(dir: &Dir<F>, generation: u64) -> io::Result<()> {
         }
         outcome => outcome?,
     }
-    sync_file(&file).await
+    sync_file(&file).await?;
+    if lock(&dir.journal.state).is_space_low {
+        file.set_len(0).await?;
+        lock(&dir.journal.state).lengths[slot] = 0;
+    }
+    Ok(())
 }
 
 /// Executes `Job::Flush`: starts a sync of the log's files, if it depends on the journal.
@@ -312,4 +335,47 @@ pub(crate) async fn close<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) -> 
     checkpoint(shared, dir, generation).await;
     dir.offline().map_or(Ok(()), Err)?;
     replay::remove(&*dir.fs).await.map_err(|error| dir.take_offline(format!("removing the journal: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::space::SpacePolicy;
+    use super::super::{Identity, MetaProperties, Options, Store, contract, format, open};
+    use super::*;
+    use crate::fs::Disk;
+    use klamm_core::id::{BrokerId, DirId, Ticket, Uuid};
+    use klamm_core::store::StoreOp;
+
+    async fn run(store: &mut Store<Disk>, op: StoreOp) {
+        store.submit(Ticket(1), op);
+        store.done().await.1.unwrap();
+    }
+
+    #[tokio::test]
+    async fn both_files_are_emptied_when_the_directory_is_below_its_reserve() {
+        let root = std::env::temp_dir().join(format!("klamm-journal-{}", std::process::id()));
+        let (disk, dir, log) = (Disk::new(&root).unwrap(), DirId(0), LogId(0));
+        let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
+        format(&disk, &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) }).await.unwrap();
+        let mut store = open(vec![(dir, disk)], &owner, Options::default()).await.store;
+        store.use_journal(64 << 10, 7);
+        run(&mut store, StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid([2; 16]) }).await;
+        for at in 0..12 {
+            run(&mut store, StoreOp::Append { log, at: Offset(at), batches: vec![contract::batch(at, 1, 1, 1000, 4000)] }).await;
+            run(&mut store, StoreOp::Sync { log }).await;
+            run(&mut store, StoreOp::Space { dir }).await;
+        }
+        let lengths = || JOURNAL_FILES.map(|name| std::fs::metadata(root.join(name)).unwrap().len());
+        assert!(!lengths().contains(&0), "{:?}", lengths());
+
+        store.files().set_policy(SpacePolicy::new(u64::MAX, 0));
+        for _ in 0..6000 {
+            if lengths() != [0, 0] {
+                run(&mut store, StoreOp::Space { dir }).await;
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+        }
+        assert_eq!(lengths(), [0, 0]);
+        std::fs::remove_dir_all(&root).unwrap();
+    }
 }

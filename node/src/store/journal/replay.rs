@@ -12,6 +12,7 @@ use klamm_core::id::Offset;
 use klamm_core::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use tracing::{info, warn};
 
 /// The journal is read and applied in parts of this size, or of one larger frame.
 const PART_BYTES: usize = 8 << 20;
@@ -31,18 +32,28 @@ pub(crate) async fn replay<F: Fs>(fs: &F) -> io::Result<()> {
         let mut reader = Reader { size: file.size().await?, file, position: 0, generation: None };
         while let Some(part) = reader.next_part().await?.filter(|_| !mutant!(JournalNotReplayed)) {
             touched.extend(part.keys().cloned());
-            let restoring = part.into_iter().map(|(segment, entries)| fs.together(|fs| restore(fs, segment, entries)));
+            let restoring = part.into_iter().map(|(segment, entries)| {
+                fs.together(|fs| async move { restore(fs, &segment, entries).await.map_err(|error| explain(&segment, &error)) })
+            });
             at_most(SEGMENTS_AT_ONCE, restoring).await.into_iter().collect::<io::Result<()>>()?;
         }
+        info!("replayed the valid part of {name}: {} of {} bytes", reader.position, reader.size);
     }
     if !is_found {
         return Ok(());
     }
     let names: BTreeSet<String> = fs.list("").await?.into_iter().map(|entry| entry.name).collect();
     touched.retain(|(folder, _)| names.contains(folder));
-    let syncing = touched.into_iter().map(|segment| fs.together(|fs| sync_segment(fs, segment)));
+    let syncing = touched
+        .into_iter()
+        .map(|segment| fs.together(|fs| async move { sync_segment(fs, &segment).await.map_err(|error| explain(&segment, &error)) }));
     at_most(SEGMENTS_AT_ONCE, syncing).await.into_iter().collect::<io::Result<()>>()?;
     remove(fs).await
+}
+
+fn explain((folder, base): &SegmentName, error: &io::Error) -> io::Error {
+    let remedy = if is_full(error) { "; free some space, but keep journal-*.tmp, which hold acknowledged records" } else { "" };
+    io::Error::new(error.kind(), format!("restoring {} from the journal: {error}{remedy}", Kind::Log.path(folder, *base)))
 }
 
 /// Durably removes the journal's files.
@@ -83,7 +94,7 @@ impl<F: File> Reader<F> {
 
 /// `None` if the segment is gone. Retention may have deleted it; if it was lost instead, the log's durable bound shows that.
 async fn open<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<Option<F::File>> {
-    match fs.open(&Kind::Log.path(folder, *base), Open::Existing).await {
+    match fs.open_to_restore(&Kind::Log.path(folder, *base)).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         file => file.map(Some),
     }
@@ -99,12 +110,15 @@ async fn may_be_compacted<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Re
     }
 }
 
-async fn restore<F: Fs>(fs: F, segment: SegmentName, entries: Vec<Entry>) -> io::Result<()> {
-    if may_be_compacted(&fs, &segment).await? && !mutant!(JournalReplaysCompacted) {
+async fn restore<F: Fs>(fs: F, segment: &SegmentName, entries: Vec<Entry>) -> io::Result<()> {
+    if may_be_compacted(&fs, segment).await? && !mutant!(JournalReplaysCompacted) {
         probe!("the journal has entries of a compacted segment");
         return Ok(());
     }
-    let Some(file) = open(&fs, &segment).await? else { return Ok(()) };
+    let Some(file) = open(&fs, segment).await? else {
+        warn!("{}: skipping {} journal entries: segment {} was deleted or is missing", segment.0, entries.len(), segment.1);
+        return Ok(());
+    };
     for run in entries.chunk_by(|a, b| a.position + a.data.len() as u64 == b.position) {
         let (position, data) = (run[0].position, Bytes::from(run.iter().map(|entry| &entry.data[..]).collect::<Vec<_>>().concat()));
         // Bytes that are there are written too: after a failed sync, the page cache has what the disk does not.
@@ -117,11 +131,10 @@ async fn restore<F: Fs>(fs: F, segment: SegmentName, entries: Vec<Entry>) -> io:
     Ok(())
 }
 
-async fn sync_segment<F: Fs>(fs: F, segment: SegmentName) -> io::Result<()> {
-    if let Some(file) = open(&fs, &segment).await? {
+async fn sync_segment<F: Fs>(fs: F, segment: &SegmentName) -> io::Result<()> {
+    if let Some(file) = open(&fs, segment).await? {
         return sync_file(&file).await;
     }
     // Its removal may not be durable yet. This also fails for a symbolic link to a disk that is not mounted, whose entries must be kept.
-    let folder = &segment.0;
-    sync_dir(&fs, folder).await.map_err(|error| io::Error::new(error.kind(), format!("{folder}: {error}")))
+    sync_dir(&fs, &segment.0).await
 }
