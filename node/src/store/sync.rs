@@ -1,6 +1,6 @@
 //! Makes appends durable. Small ones share a commit of the journal. For the others, each round syncs the files of all logs that wait (group commit).
 //!
-//! A log has at most one sync in progress, of either kind. Sealed segments are synced beside those, and move the recovery point.
+//! A log has at most one sync in progress, of either kind. Sealed segments are synced in the background, which advances the recovery point.
 
 use super::dir::Dir;
 use super::files::Kind;
@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// So many logs are synced at once within a round.
+/// The number of logs that a round syncs concurrently.
 const SYNCS_AT_ONCE: usize = 16;
-/// So many files of one log are: a clean stop may find thousands of segments that page-cache durability never synced.
+/// The number of files of one log that are synced concurrently. With page-cache durability, a clean shutdown may find thousands unsynced.
 const FILES_AT_ONCE: usize = 8;
-/// So many segments may follow one that holds records which were reported as durable, while the checkpoint's point has not passed those.
+/// How many segments may follow one with acknowledged records before the saved recovery point has passed those records.
 const SEGMENTS_AHEAD: usize = 2;
 
 /// The logs of one directory whose files are to be synced.
@@ -30,7 +30,7 @@ pub(crate) struct Queues<F: Fs> {
     /// For the next round.
     waiting: BTreeMap<LogId, Arc<Log<F>>>,
     in_round: bool,
-    /// Logs with sealed segments that are to be synced beside the rounds.
+    /// Logs with sealed segments to sync in the background.
     sealed: BTreeMap<LogId, Arc<Log<F>>>,
     sealed_running: bool,
 }
@@ -41,7 +41,7 @@ impl<F: Fs> Default for Queues<F> {
     }
 }
 
-/// Asks that everything written to `log` so far becomes durable; `slip` is answered then.
+/// Makes everything written to `log` so far durable, and then completes `slip`.
 pub(crate) fn request_sync<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Option<Slip>) {
     let is_next = {
         let mut state = lock(&log.state);
@@ -87,7 +87,7 @@ async fn rounds<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
     }
 }
 
-/// Has the sealed segments of `log` synced and its recovery point moved, beside the rounds: nobody's acknowledgement waits for a whole segment.
+/// Syncs the sealed segments of `log` in the background and advances its recovery point, so that no acknowledgement waits for a whole segment.
 pub(crate) fn request_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
     let start = {
         let mut dir = lock(&log.dir.syncs);
@@ -117,7 +117,7 @@ fn next_sealed<F: Fs>(dir: &Dir<F>) -> Option<Arc<Log<F>>> {
     next.map(|(_, log)| log)
 }
 
-/// Waits, before a segment is begun, until the recovery point has caught up, if it has fallen behind. A full disk does not hold the segment up.
+/// Before a roll, waits for the recovery point to catch up. A full disk does not block the roll.
 pub(crate) async fn keep_point_up<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> Result<(), StoreFault> {
     let synced = lock(&log.state).body.as_ref().map(|body| body.synced);
     if synced.is_some_and(|synced| is_point_behind(log, synced)) {
@@ -129,13 +129,13 @@ pub(crate) async fn keep_point_up<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<
     Ok(())
 }
 
-/// Whether a start would take rot just below `synced` for a torn tail, although the log has gone on by [`SEGMENTS_AHEAD`] since.
+/// Whether recovery would treat corruption just below `synced` as a torn tail, although the log has rolled [`SEGMENTS_AHEAD`] times since.
 fn is_point_behind<F: Fs>(log: &Log<F>, synced: Offset) -> bool {
     let has_gone_on = lock(&log.state).has_segments_from(synced, SEGMENTS_AHEAD);
     has_gone_on && log.dir.saved_point(&log.folder) < synced
 }
 
-/// Syncs the sealed segments of one log when nobody else does, and moves its recovery point.
+/// Waits until no other sync of the log is running, then calls [`pass_sealed`].
 async fn sync_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
     // A round that has taken some of them moves the recovery point itself, when it ends.
     let is_free = || {
@@ -220,7 +220,7 @@ impl<F: Fs> Journaled<F> {
 
 /// The result of a sync, given the outcome of its I/O.
 async fn acknowledge<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round, outcome: Result<(), StoreFault>) -> Outcome {
-    // What was written may lie in segments that were sealed meanwhile, and are synced beside the round.
+    // The records may be in segments that were sealed meanwhile and are being synced in the background.
     log.idle.until(|| !lock(&log.state).is_sealing).await;
     outcome.and(log.dir.offline().map_or(Ok(()), Err))?;
     conclude(shared, log, round).await?;
@@ -249,7 +249,7 @@ async fn conclude<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Rou
     advance_point(log, round);
     // Once for each segment.
     log.dir.save_point(&log.folder).await;
-    // From here on no segment is begun that would leave the point behind.
+    // From here on, a roll waits for the recovery point.
     if let Some(body) = &mut lock(&log.state).body {
         body.synced = round.end;
     }
@@ -292,7 +292,7 @@ pub(crate) async fn make_durable<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F
     Ok(())
 }
 
-/// Syncs one file of a log. Once that has failed nothing may count on a later one: the kernel forgets what it could not write.
+/// Syncs one file of a log. A failed sync is never retried, because the kernel may have dropped the dirty pages.
 async fn sync_one<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>, base: Offset, kind: Kind) -> Result<(), StoreFault> {
     let cuts = lock(&log.state).cuts;
     let _permit = shared.files.permit(Activity::Sync).await;
@@ -305,7 +305,7 @@ async fn sync_one<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>, base: Offset,
             probe!("a segment was deleted before its sync");
             Ok(())
         }
-        // A start counts what it has found as durable, so that it may be cleaned before it is synced here; and what takes its place is durable as well.
+        // A recovered segment counts as durable, so it may be compacted before it is synced here. Its replacement is durable.
         Err(error) if error.kind() == io::ErrorKind::NotFound && lock(&log.state).is_reshaped_since(cuts) => {
             probe!("a segment was replaced before its sync");
             Ok(())

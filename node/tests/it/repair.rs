@@ -14,12 +14,12 @@ fn crash_and_flip_a_byte(site: &Site, client: &Site) -> Vec<u8> {
     let mut node = site.serve();
     for value in ["first", "second", "third"] {
         client.write("input", value);
-        let input = File::open(client.path("input")).expect("the step succeeds");
-        client.run(Command::new(KLAMM).args(["produce", "-b", &node.address(), "orders"]).stdin(input)).expect("the step succeeds");
+        let input = File::open(client.path("input")).expect("the input exists");
+        client.run(Command::new(KLAMM).args(["produce", "-b", &node.address(), "orders"]).stdin(input)).expect("the record is produced");
     }
     drop(node);
-    let mut corrupt = read(site.path(SEGMENT)).expect("the step succeeds");
-    let at = corrupt.windows(6).position(|bytes| bytes == b"second").expect("the step succeeds");
+    let mut corrupt = read(site.path(SEGMENT)).expect("the segment exists");
+    let at = corrupt.windows(6).position(|bytes| bytes == b"second").expect("the segment has the second record");
     corrupt[at] ^= 1;
     site.write(SEGMENT, &corrupt);
     corrupt

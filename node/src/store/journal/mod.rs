@@ -275,8 +275,12 @@ async fn invalidate<F: Fs>(dir: &Dir<F>, generation: u64) -> io::Result<()> {
     }
     sync_file(&file).await?;
     if lock(&dir.journal.state).is_space_low {
-        file.set_len(0).await?;
-        lock(&dir.journal.state).lengths[slot] = 0;
+        match file.set_len(0).await {
+            Ok(()) => lock(&dir.journal.state).lengths[slot] = 0,
+            // A full copy-on-write file system can refuse a truncation. A later checkpoint tries again.
+            Err(error) if is_full(&error) => {}
+            Err(error) => return Err(error),
+        }
     }
     Ok(())
 }
