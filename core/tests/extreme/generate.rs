@@ -1,10 +1,12 @@
 //! Random requests of every API with long names, long lists, repeated entries and the largest numbers.
 
+use crate::batches::{Sample, pick};
 use crate::node::frame;
 use bytes::Bytes;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::Timestamp;
+use klamm_core::wire::api::produce::ProduceRequest;
 use klamm_core::wire::extension::{ExtensionKey, ExtensionRequest};
 use klamm_core::wire::value::Float64;
 use klamm_core::wire::{ApiKey, Request};
@@ -13,6 +15,15 @@ use rand::Rng as _;
 /// Entries and bytes of one request. Small enough for an unoptimized build; their product is a gigabyte and more.
 const ENTRIES: usize = 6_000;
 const BYTES: usize = 1 << 20;
+/// One in this many produce requests exceeds the limit on decompressed bytes, which is slow.
+const OVERSIZED_EVERY: usize = 32;
+
+/// Topics besides `t`, each with a config that makes the broker read records a second time.
+pub(crate) const CONFIGURED_TOPICS: [(&str, (&str, &str)); 3] = [
+    ("compacted", ("cleanup.policy", "compact")),
+    ("lz4", ("compression.type", "lz4")),
+    ("uncompressed", ("compression.type", "uncompressed")),
+];
 
 pub(crate) struct Generator {
     rng: Rng,
@@ -22,12 +33,23 @@ pub(crate) struct Generator {
     /// Whether the names and indexes within a list are all the same.
     repeats: bool,
     next: i32,
+    produce_requests: usize,
+    sample: Option<Sample>,
 }
 
 impl Generator {
     /// `topic` is the id of the topic `t`.
     pub(crate) fn new(seed: u64, topic: Uuid) -> Self {
-        Self { rng: rng::stream(seed, "extreme requests"), topic, entries: 0, bytes: 0, repeats: false, next: 0 }
+        Self {
+            rng: rng::stream(seed, "extreme requests"),
+            topic,
+            entries: 0,
+            bytes: 0,
+            repeats: false,
+            next: 0,
+            produce_requests: 0,
+            sample: None,
+        }
     }
 
     /// A request of `api` in one of its versions, as a frame.
@@ -45,6 +67,27 @@ impl Generator {
         let version = self.rng.random_range(key.versions());
         let (extension, request) = self.extension(key).envelope(version);
         frame(extension.envelope_version(), &request)
+    }
+
+    /// The batch in the last frame, if that was a produce request.
+    pub(crate) fn take_sample(&mut self) -> Option<Sample> {
+        self.sample.take()
+    }
+
+    /// The first partitions get copies of one batch, and the others no records.
+    fn produce(&mut self, request: &mut ProduceRequest) {
+        self.produce_requests += 1;
+        let is_oversized = self.produce_requests.is_multiple_of(OVERSIZED_EVERY);
+        let sample = if is_oversized { Sample::oversized(&mut self.rng) } else { Sample::random(&mut self.rng) };
+        let mut copies = std::iter::repeat_n(&sample.bytes, sample.copies);
+        (request.acks, request.timeout_ms, self.entries) = (self.pick(&[1, -1]), 1_000, self.pick(&[50, 50, 50, ENTRIES]));
+        self.list(&mut request.topic_data, |g, t| {
+            let known = if g.rng.random() { "t" } else { g.pick(&CONFIGURED_TOPICS).0 };
+            (t.name, t.topic_id) = (if g.rng.random() { known.to_owned() } else { g.name(known) }, g.topic_id());
+            g.entries += 1;
+            g.list(&mut t.partition_data, |g, p| (p.index, p.records) = (g.index(), copies.next().map(|bytes| bytes.clone().into())));
+        });
+        self.sample = Some(sample);
     }
 
     /// The producer of the transactional id `txn`, or an unknown one.
@@ -124,7 +167,7 @@ impl Generator {
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.rng.random_range(0..choices.len())]
+        pick(&mut self.rng, choices)
     }
 
     fn number(&mut self) -> i32 {
@@ -184,13 +227,7 @@ impl Generator {
     fn fill_request(&mut self, request: &mut Request) {
         let g = self;
         match request {
-            Request::Produce(r) => {
-                r.acks = 1;
-                g.list(&mut r.topic_data, |g, t| {
-                    (t.name, t.topic_id) = (g.name("t"), g.topic_id());
-                    g.list(&mut t.partition_data, |g, p| p.index = g.index());
-                });
-            }
+            Request::Produce(r) => g.produce(r),
             Request::Fetch(r) => {
                 (r.min_bytes, r.max_bytes, r.session_epoch, r.rack_id) = (g.number(), g.number(), g.pick(&[-1, 0]), g.name(""));
                 g.list(&mut r.topics, |g, t| {

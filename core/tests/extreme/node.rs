@@ -3,14 +3,73 @@
 use crate::answer;
 use crate::bench::Bench;
 use bytes::Bytes;
+use klamm_core::broker::io::Input;
+use klamm_core::broker::{ProduceBatches, ProduceEvent};
 use klamm_core::error::ErrorCode;
-use klamm_core::id::{CorrelationId, ProducerId, Uuid};
-use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_core::id::{ConnId, CorrelationId, ListenerId, ProducerId, Uuid};
+use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_core::wire::{Request, RequestHeader, encode_request};
+use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
+use klamm_core::wire::work::Work;
+use klamm_core::wire::{Request, RequestHeader, Response, decode_request, encode_request, encode_response};
 
 pub(crate) const MIB: u64 = 1 << 20;
+
+/// The budget of a node's connection for checking the records of a request: a base, a multiple of the request's size, and a maximum.
+const INLINE_WORK_BASE: u64 = 256 << 10;
+const INLINE_WORK_PER_BYTE: u64 = 1 << 10;
+const INLINE_WORK_MAX: u64 = 4 << 20;
+
+/// The outcome of one request. All but the first field are about produce requests, with work in the units of `Work`.
+#[derive(Default)]
+pub(crate) struct Served {
+    pub(crate) is_answered: bool,
+    pub(crate) produced: Option<ProduceResponse>,
+    pub(crate) inline_budget: u64,
+    /// Spent by the connection, before the broker has seen the request.
+    pub(crate) inline_work: u64,
+    /// Spent on the checks that the broker asked for.
+    pub(crate) offloaded_work: u64,
+}
+
+/// Sends a frame by a new connection, and encodes the response. `None` if the decoder refuses it.
+pub(crate) fn serve(bench: &mut Bench, listener: ListenerId, conn: ConnId, frame: &Bytes) -> Option<Served> {
+    let (header, body) = decode_request(frame.clone()).ok()?;
+    let (version, mut served) = (header.version, Served::default());
+    bench.input(Input::Opened { conn, listener, peer: ([127, 0, 0, 1], 5).into() });
+    if let Request::Produce(body) = body {
+        served = produce(bench, conn, header, body, frame.len());
+    } else {
+        bench.input(Input::Request { conn, header, body, batches: Vec::new() });
+    }
+    bench.settle();
+    for (_, correlation, response) in bench.replies.drain(..).filter(|(to, ..)| *to == conn) {
+        served.is_answered = !encode_response(correlation, version, &response).is_empty();
+        if let Response::Produce(response) = response {
+            served.produced = Some(response);
+        }
+    }
+    bench.input(Input::Closed { conn });
+    Some(served)
+}
+
+/// Checks records as a node does: first within the connection's budget, then as far as the broker asks for it.
+fn produce(bench: &mut Bench, conn: ConnId, header: RequestHeader, mut body: ProduceRequest, frame_bytes: usize) -> Served {
+    let inline_budget = INLINE_WORK_MAX.min(INLINE_WORK_BASE + INLINE_WORK_PER_BYTE * frame_bytes as u64);
+    let (mut inline, mut offloaded, now) = (Work::new(inline_budget), Work::unlimited(), bench.now());
+    let batches = ProduceBatches::take(&mut body, frame_bytes, &mut inline);
+    bench.broker.handle_produce(now, conn, header, body, batches);
+    while let Some(event) = bench.broker.poll_produce() {
+        if let ProduceEvent::Check { conn, mut check } = event {
+            check.run(&mut offloaded).expect("the budget is unlimited");
+            bench.broker.handle_checked(now, conn, *check);
+        }
+    }
+    // Collects the effects.
+    bench.input(Input::Tick);
+    Served { inline_budget, inline_work: inline.spent(), offloaded_work: offloaded.spent(), ..Served::default() }
+}
 
 /// A broker that coordinates groups and has a topic `t` of eight partitions; and that topic's id.
 pub(crate) fn ready(fixed: &[(&str, &str)]) -> (Bench, Uuid) {
@@ -23,7 +82,17 @@ pub(crate) fn ready(fixed: &[(&str, &str)]) -> (Bench, Uuid) {
 }
 
 pub(crate) fn create(bench: &mut Bench, name: &str, num_partitions: i32) -> Result<Uuid, ErrorCode> {
-    let topic = CreatableTopic { name: name.to_owned(), num_partitions, replication_factor: 1, ..Default::default() };
+    create_with(bench, name, num_partitions, &[])
+}
+
+pub(crate) fn create_with(bench: &mut Bench, name: &str, num_partitions: i32, configs: &[(&str, &str)]) -> Result<Uuid, ErrorCode> {
+    let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
+        name: (*name).to_owned(),
+        value: Some((*value).to_owned()),
+        ..Default::default()
+    };
+    let configs = configs.iter().map(config).collect();
+    let topic = CreatableTopic { name: name.to_owned(), num_partitions, replication_factor: 1, configs, ..Default::default() };
     let created = answer!(CreateTopics, bench.ask(7, CreateTopicsRequest { topics: vec![topic], ..Default::default() })).topics.remove(0);
     if created.error_code.is_none() { Ok(created.topic_id) } else { Err(created.error_code) }
 }
