@@ -1,28 +1,31 @@
 //! `klamm dev`: runs a multi-node cluster in one process, for development.
 
+mod chaos;
+mod nodes;
 mod secure;
+
+pub(super) use chaos::Trigger;
 
 use super::Failure;
 use super::descriptors;
-use super::http::Pages;
 use super::logging::Logging;
-use super::serve::{disks, world};
+use super::serve::disks;
 use super::signals::StopSignals;
+use chaos::Chaos;
 use clap::Args;
 use klamm::clock::Clock;
 use klamm::config::given::Given;
 use klamm::config::{self, Config, Loaded};
 use klamm::founding::{self, Founders};
 use klamm::identity::{self, Found, Voter};
+use klamm::preflight;
 use klamm::store::Identity;
-use klamm::{Node, Stopped, preflight};
 use klamm_core::client::io::Address;
 use klamm_core::controller::security::bootstrap_checkpoint;
 use klamm_core::id::BrokerId;
+use nodes::Nodes;
 use secure::Files;
-use std::future::poll_fn;
 use std::path::PathBuf;
-use std::task::Poll;
 use tracing::{info, warn};
 
 /// Controllers' ports begin so far above those of clients.
@@ -36,11 +39,13 @@ const NODES_MAX: i64 = 50;
 Examples:
   klamm dev                                 three nodes on 127.0.0.1:9092, 9093 and 9094, with data in ./klamm-dev
   klamm dev --secure                        with TLS, SASL and ACLs; writes the files that clients need
+  klamm dev --chaos --seed 7                with a repeatable schedule of faults; see also `klamm chaos --help`
   klamm dev --brokers 5 --port 19092 --dir /tmp/cluster
   klamm dev -o log.durability=page-cache
   klamm dev -o http.listen=127.0.0.1:9644   serve metrics and the lag page, on consecutive ports
 
 The first three nodes are also controllers (only the first, if there are fewer than three). Controller ports start at PORT+100.
+With --chaos, ports up to PORT+200 are used, and the default log level is error.
 Ctrl-C stops all nodes. The next start reuses their data.")]
 pub(super) struct Dev {
     /// Number of nodes
@@ -55,6 +60,8 @@ pub(super) struct Dev {
     /// Use SASL_SSL and ACLs, with a new certificate authority and the super user `admin`
     #[arg(long)]
     secure: bool,
+    #[command(flatten)]
+    faults: chaos::Options,
     /// Set a property on all nodes
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
@@ -70,7 +77,8 @@ impl Dev {
         }
         let files = self.secure.then(|| Files::open(&self.dir)).transpose().map_err(|e| vec![e])?;
         let loaded = (1..=self.brokers).map(|node| self.config(node, files.as_ref())).collect::<Result<Vec<_>, _>>()?;
-        self.logging.start()?;
+        // A node's ordinary log lines would bury the timeline.
+        self.logging.start_with_default(if self.faults.chaos { "error" } else { "info" })?;
         loaded.iter().take(1).flat_map(|first| &first.warnings).for_each(|line| warn!("{line}"));
         let configs: Vec<Config> = loaded.into_iter().map(|loaded| loaded.config).collect();
         configs.iter().try_for_each(|config| preflight::check(&config.log_dirs).map(drop)).map_err(|e| vec![e])?;
@@ -95,6 +103,9 @@ impl Dev {
     fn config(&self, node: i32, files: Option<&Files>) -> Result<Loaded, Failure> {
         let is_controller = node <= self.controllers();
         let mut listeners = format!("{}://{}", if self.secure { "SASL_SSL" } else { "PLAINTEXT" }, self.address(node, 0));
+        if self.faults.chaos {
+            listeners = chaos::Ports(self.port).listeners(node);
+        }
         if is_controller {
             listeners += &format!(",CONTROLLER://{}", self.address(node, CONTROLLERS_ABOVE));
         }
@@ -123,6 +134,11 @@ impl Dev {
         ] {
             given.option(&format!("{key}={value}")).expect("it has an equals sign");
         }
+        if self.faults.chaos {
+            for (key, value) in chaos::Ports(self.port).properties(node) {
+                given.option(&format!("{key}={value}")).expect("it has an equals sign");
+            }
+        }
         if let Some(own) = given.get("http.listen").and_then(|first| later_port(first, node - 1)) {
             given.option(&format!("http.listen={own}")).expect("it has an equals sign");
         }
@@ -131,22 +147,10 @@ impl Dev {
 
     async fn serve(&self, configs: &[Config], files: Option<&Files>) -> Result<(), String> {
         let mut signals = StopSignals::listen()?;
+        let mut chaos =
+            if self.faults.chaos { Some(Chaos::listen(&self.faults, chaos::Ports(self.port), self.brokers).await?) } else { None };
         let cluster = self.identity(configs, files).await?;
-        let mut nodes = Vec::new();
-        for config in configs {
-            let disks = disks(config)?;
-            let pages = Pages::open(config, &disks).await?;
-            match Node::start(config, world(cluster.clone(), disks, configs.len())).await {
-                Ok(node) => {
-                    pages.iter().for_each(|pages| pages.show(config, &node));
-                    nodes.push(node);
-                }
-                Err(why) => {
-                    drop(stop(nodes).await);
-                    return Err(format!("node {}: {why}", config.node));
-                }
-            }
-        }
+        let mut nodes = Nodes::start(configs, &cluster).await?;
         let servers = self.addresses(self.brokers, 0);
         if let Some(files) = files {
             files.write_clients(&servers)?;
@@ -154,16 +158,22 @@ impl Dev {
             println!("connect as the super user admin:\n  klamm topic list -F {java}\n  kcat -L -F {kcat}");
             println!("  kafka-topics.sh --list --bootstrap-server {} --command-config {java}", self.address(1, 0));
         }
-        println!("klamm is ready: {} nodes, bootstrap servers {servers} (cluster {cluster})", nodes.len());
+        println!("klamm is ready: {} nodes, bootstrap servers {servers} (cluster {cluster})", configs.len());
+        let running = async {
+            match &mut chaos {
+                Some(chaos) => chaos.run(&mut nodes).await,
+                None => nodes.first_to_end().await,
+            }
+        };
         let ended = tokio::select! {
             biased;
-            ended = first_to_end(&mut nodes) => Some(ended),
+            ended = running => Some(ended),
             _ = signals.next() => None,
         };
         info!("shutting down all nodes");
         let asked = tokio::select! {
             biased;
-            stopped = stop(nodes) => stopped,
+            stopped = nodes.stop() => stopped,
             _ = signals.next() => Err("stopped immediately by a second signal; the next start runs log recovery".to_owned()),
         };
         ended.map_or(asked, Err)
@@ -213,38 +223,4 @@ fn later_port(address: &str, by: i32) -> Option<String> {
     let (host, port) = address.rsplit_once(':')?;
     let port = port.parse::<u16>().ok().filter(|port| *port > 0)?;
     Some(format!("{host}:{}", i32::from(port) + by))
-}
-
-/// Waits until a node ends by itself; says why.
-async fn first_to_end(nodes: &mut [Node]) -> String {
-    let mut waiting: Vec<_> = nodes.iter_mut().map(|node| Box::pin(node.stopped())).collect();
-    poll_fn(|cx| {
-        for (at, wait) in waiting.iter_mut().enumerate() {
-            if let Poll::Ready(stopped) = wait.as_mut().poll(cx) {
-                return Poll::Ready(format!("node {}: {}", at + 1, words(stopped)));
-            }
-        }
-        Poll::Pending
-    })
-    .await
-}
-
-/// Stops all nodes; fails with the first that did not end well.
-async fn stop(nodes: Vec<Node>) -> Result<(), String> {
-    nodes.iter().for_each(Node::stop);
-    let mut outcome = Ok(());
-    for (at, mut node) in nodes.into_iter().enumerate() {
-        match node.stopped().await {
-            Stopped::Clean => {}
-            failed @ Stopped::Failed(_) => outcome = outcome.and(Err(format!("node {}: {}", at + 1, words(failed)))),
-        }
-    }
-    outcome
-}
-
-fn words(stopped: Stopped) -> String {
-    match stopped {
-        Stopped::Clean => "stopped unexpectedly".to_owned(),
-        Stopped::Failed(why) => why,
-    }
 }

@@ -11,12 +11,14 @@ use klamm_core::security::AUTHORIZER;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
 use tracing::warn;
 
 /// What the node shows, and where.
 pub(super) struct Pages {
     status: Arc<Status>,
     address: String,
+    server: JoinHandle<()>,
 }
 
 impl Pages {
@@ -34,8 +36,8 @@ impl Pages {
         }
         let address = format!("{}://{bound}", protection.scheme());
         let status = Arc::new(Status::new(disks).protected_by(protection.clone()));
-        tokio::spawn(http::serve_protected(listener, status.clone(), protection));
-        Ok(Some(Self { status, address }))
+        let server = tokio::spawn(http::serve_protected(listener, status.clone(), protection));
+        Ok(Some(Self { status, address, server }))
     }
 
     /// The node runs. Its lag monitor connects to it as another broker would.
@@ -50,6 +52,12 @@ impl Pages {
             Address { host: host.unwrap_or_else(|| bound.ip().to_string()), port: port.unwrap_or(bound.port()) }
         });
         self.status.started(viewer, broker);
+    }
+
+    /// Stops listening, and returns when the port is free.
+    pub(super) async fn close(self) {
+        self.server.abort();
+        drop(self.server.await);
     }
 
     /// Where it listens.

@@ -25,10 +25,15 @@ pub(super) struct Logging {
 impl Logging {
     /// Starts logging.
     pub(super) fn start(&self) -> Result<(), super::Failure> {
+        self.start_with_default("info")
+    }
+
+    /// Starts logging, at level `default` unless the option or `RUST_LOG` sets one.
+    pub(super) fn start_with_default(&self, default: &str) -> Result<(), super::Failure> {
         let filter = match &self.log_level {
             Some(level) => EnvFilter::try_new(level)
                 .map_err(|e| vec![format!("`--log-level {level}`: {e}; want error, warn, info, debug or trace")])?,
-            None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info")),
+            None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default)),
         };
         klamm::logging::start(filter, matches!(self.log_format, LogFormat::Json));
         Ok(())

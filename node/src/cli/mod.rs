@@ -45,6 +45,7 @@ Examples:
   klamm serve                            run a single-node cluster with its data in ./klamm-data
   klamm dev --brokers 3                  run a three-node cluster in one process
   klamm dev --secure                     the same with TLS, SASL and ACLs
+  klamm dev --chaos                      a local cluster with injected faults, to test an application
   klamm topic create words -P 6          create a topic with six partitions
   seq 5 | klamm produce words            produce one record per line
   klamm consume words --from-beginning   read them back
@@ -64,6 +65,7 @@ enum Command {
     Container(container::Container),
     Repair(repair::Repair),
     Dev(dev::Dev),
+    Chaos(dev::Trigger),
     Cluster(cluster::Cluster),
     Topic(topic::Topic),
     Produce(produce::Produce),
@@ -100,6 +102,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Container(container) => container.run(),
         Command::Repair(repair) => repair.run(),
         Command::Dev(dev) => dev.run(),
+        Command::Chaos(trigger) => trigger.run(),
         Command::Cluster(cluster) => cluster.run(),
         Command::Topic(topic) => topic.run(),
         Command::Produce(produce) => produce.run(),

@@ -35,6 +35,14 @@ pub async fn ask(question: Question<'_>, wait: Duration) -> Result<StatusCode, S
     Client::new(Trust::new(None, false)?)?.send(question, wait).await
 }
 
+/// Like [`ask`], and also returns the response body.
+///
+/// # Errors
+/// As `ask`, or the body is larger than 1 MiB.
+pub async fn fetch(question: Question<'_>, wait: Duration) -> Result<(StatusCode, String), String> {
+    Client::new(Trust::new(None, false)?)?.fetch(question, wait).await
+}
+
 /// Sends requests, each on a new connection. Redirects are not followed: most would turn a POST into a GET without a body.
 #[derive(Debug)]
 pub(crate) struct Client {

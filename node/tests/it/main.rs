@@ -1,5 +1,6 @@
 //! The node's integration tests, in one binary.
 
+mod chaos;
 mod clients;
 mod cluster_commands;
 mod commands;

@@ -1,0 +1,90 @@
+//! Starts, watches and stops the nodes of `klamm dev`.
+
+use crate::cli::http::Pages;
+use crate::cli::serve::{disks, world};
+use klamm::config::Config;
+use klamm::{Node, Stopped};
+use std::future::poll_fn;
+use std::task::Poll;
+
+/// The nodes of the cluster. Node `n` has index `n - 1`.
+pub(super) struct Nodes<'a> {
+    configs: &'a [Config],
+    cluster: &'a str,
+    started: Vec<(Node, Option<Pages>)>,
+}
+
+impl<'a> Nodes<'a> {
+    /// Starts all nodes. If one fails to start, stops the others.
+    pub(super) async fn start(configs: &'a [Config], cluster: &'a str) -> Result<Self, String> {
+        let mut nodes = Self { configs, cluster, started: Vec::new() };
+        for at in 0..configs.len() {
+            match nodes.launch(at).await {
+                Ok(node) => nodes.started.push(node),
+                Err(why) => {
+                    drop(nodes.stop().await);
+                    return Err(why);
+                }
+            }
+        }
+        Ok(nodes)
+    }
+
+    /// Waits until a node ends by itself, and returns the reason.
+    pub(super) async fn first_to_end(&mut self) -> String {
+        let mut waiting: Vec<_> = self.started.iter_mut().map(|(node, _)| Box::pin(node.stopped())).collect();
+        poll_fn(|cx| {
+            for (at, wait) in waiting.iter_mut().enumerate() {
+                if let Poll::Ready(stopped) = wait.as_mut().poll(cx) {
+                    return Poll::Ready(outcome(at, stopped).err().unwrap_or_else(|| format!("node {}: stopped unexpectedly", at + 1)));
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Shuts one node down, and closes its HTTP port.
+    pub(super) async fn stop_one(&mut self, at: usize) -> Result<(), String> {
+        let (node, pages) = &mut self.started[at];
+        node.stop();
+        outcome(at, node.stopped().await)?;
+        if let Some(pages) = pages.take() {
+            pages.close().await;
+        }
+        Ok(())
+    }
+
+    /// Starts a node that [`stop_one`](Self::stop_one) has stopped.
+    pub(super) async fn start_again(&mut self, at: usize) -> Result<(), String> {
+        self.started[at] = self.launch(at).await?;
+        Ok(())
+    }
+
+    /// Stops all nodes, and returns the first failure.
+    pub(super) async fn stop(self) -> Result<(), String> {
+        self.started.iter().for_each(|(node, _)| node.stop());
+        let mut first = Ok(());
+        for (at, (mut node, _)) in self.started.into_iter().enumerate() {
+            first = first.and(outcome(at, node.stopped().await));
+        }
+        first
+    }
+
+    async fn launch(&self, at: usize) -> Result<(Node, Option<Pages>), String> {
+        let config = &self.configs[at];
+        let disks = disks(config)?;
+        let pages = Pages::open(config, &disks).await?;
+        let world = world(self.cluster.to_owned(), disks, self.configs.len());
+        let node = Node::start(config, world).await.map_err(|why| format!("node {}: {why}", config.node))?;
+        pages.iter().for_each(|pages| pages.show(config, &node));
+        Ok((node, pages))
+    }
+}
+
+fn outcome(at: usize, stopped: Stopped) -> Result<(), String> {
+    match stopped {
+        Stopped::Clean => Ok(()),
+        Stopped::Failed(why) => Err(format!("node {}: {why}", at + 1)),
+    }
+}
