@@ -361,6 +361,42 @@ mutants! {
     SessionNeverExpires = "session-never-expires",
     /// A client that ignores its throttle time is served at once (KIP-219).
     ThrottleNotEnforced = "throttle-not-enforced",
+    /// A request's memory is charged when its length is announced, and a sender that trickles it has no deadline.
+    FrameChargedAtOnce = "frame-charged-at-once",
+    /// Deleted segments stay open without a time limit, so their disk space is not freed.
+    DeletedFilesStayOpen = "deleted-files-stay-open",
+    /// Validation builds all records of a batch in memory, with their headers.
+    HeadersInMemory = "headers-in-memory",
+    /// A produce request holds its memory until it is acknowledged, so a silent follower stalls unrelated clients.
+    MemoryHeldUntilAck = "memory-held-until-ack",
+    /// A produce request is decompressed whole on its connection's thread, before its topics are looked up.
+    DecompressionUnbounded = "decompression-unbounded",
+    /// A fetch copies the topic's name for each of its partitions.
+    FetchCopiesNames = "fetch-copies-names",
+    /// The store runs any number of operations that hold a file open.
+    DescriptorsUnbounded = "descriptors-unbounded",
+    /// Batches are accepted that Kafka's Java client cannot read.
+    UnreadableBatchStored = "unreadable-batch-stored",
+    /// The driver keeps its entry for a connection that has closed.
+    ConnectionLeaks = "connection-leaks",
+    /// A request with acks=0 never returns its place in the connection's window.
+    WindowLeaks = "window-leaks",
+    /// The driver does not move its timer forward when the broker's deadline becomes earlier.
+    TimerNotAdvanced = "timer-not-advanced",
+    /// Idle connections are never closed, so half-open ones stay forever.
+    IdleNeverClosed = "idle-never-closed",
+    /// A broker sends heartbeats too rarely, and is fenced although nothing has failed.
+    HeartbeatsLate = "heartbeats-late",
+    /// The controller accepts a heartbeat with a stale broker epoch (KIP-631).
+    StaleHeartbeatAccepted = "stale-heartbeat-accepted",
+    /// A fetch without data returns after half of its `max_wait_ms`.
+    FetchWaitHalved = "fetch-wait-halved",
+    /// Producer state expires after half of `producer.id.expiration.ms`.
+    ProducerExpiryEarly = "producer-expiry-early",
+    /// A lagging follower stays in the ISR for four times `replica.lag.time.max.ms`.
+    IsrShrinkLate = "isr-shrink-late",
+    /// A node without the broker role never closes the metadata segments that it has deleted.
+    ControllerKeepsDeletedFiles = "controller-keeps-deleted-files",
 }
 
 #[cfg(feature = "sim")]

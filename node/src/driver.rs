@@ -7,6 +7,7 @@ use crate::clock::Clock;
 use crate::connection_limits::DynamicLimits;
 use crate::fairness::Admission;
 use crate::logging;
+use crate::observer::{self, Step};
 use crate::peer::{News, Peers};
 use crate::quota::{Charge, Quota};
 use crate::security::Security;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use klamm_core::broker::io::{Effect, Halt, Input, Level};
 use klamm_core::broker::{Broker, ProduceBatches, ProduceEvent, RecordCheck, SecurityEvent, View};
 use klamm_core::id::{ConnId, CorrelationId, ListenerId, Ticket};
+use klamm_core::mutant;
 use klamm_core::security::sasl::Verified;
 use klamm_core::store::{StoreFault, StoreOp, Stored};
 use klamm_core::time::{Instant, Now};
@@ -204,6 +206,10 @@ impl Driver {
             }
             Event::Produce { conn, header, body, batches, charge } => {
                 self.conns.get_mut(&conn)?.undecided.push_back(charge);
+                if cfg!(feature = "sim") {
+                    let input = Input::Request { conn, header: header.clone(), body: body.clone().into(), batches: Vec::new() };
+                    observer::notify(self.broker.view(), Step::Input(&input));
+                }
                 self.step(|broker, now| broker.handle_produce(now, conn, header, body, batches));
                 self.broker.charge_request_time(conn, self.clock.at().since(self.last_input));
                 self.settle()
@@ -228,7 +234,9 @@ impl Driver {
                 self.settle()
             }
             Event::Input(input) => {
-                if let Input::Closed { conn } = input {
+                if let Input::Closed { conn } = input
+                    && !mutant!(ConnectionLeaks)
+                {
                     self.conns.remove(&conn);
                 }
                 self.input(input)
@@ -251,6 +259,7 @@ impl Driver {
     }
 
     fn decide(&mut self, input: Input) {
+        observer::notify(self.broker.view(), Step::Input(&input));
         self.step(|broker, now| broker.handle(now, input));
     }
 
@@ -258,10 +267,6 @@ impl Driver {
         let now = self.clock.now();
         self.last_input = now.at;
         handle(&mut self.broker, now);
-        if cfg!(feature = "sim") {
-            self.broker.check();
-            self.broker.forget_touched();
-        }
     }
 
     /// Starts all effects, and those of the answers that follow at once: a call that is given up takes others with it.
@@ -307,6 +312,16 @@ impl Driver {
     }
 
     fn drain(&mut self) -> Option<Halt> {
+        let halt = self.start_effects();
+        if cfg!(feature = "sim") {
+            self.broker.check();
+            observer::notify(self.broker.view(), Step::Settled { connections: self.conns.len() });
+            self.broker.forget_touched();
+        }
+        halt
+    }
+
+    fn start_effects(&mut self) -> Option<Halt> {
         self.drain_security();
         if let Some(level) = self.broker.poll_log_level() {
             info!("log level set to {level} by an admin request");
@@ -315,6 +330,7 @@ impl Driver {
         }
         let decided = self.drain_produce();
         while let Some(effect) = self.broker.poll() {
+            observer::notify(self.broker.view(), Step::Effect(&effect));
             match effect {
                 Effect::Reply { conn, correlation, version, body } => {
                     self.tell(conn, Out::Reply { correlation, version, body: Box::new(body) })
@@ -379,7 +395,7 @@ type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 impl Alarm {
     fn set(&mut self, clock: &Clock, deadline: Option<Instant>) {
         let Some(at) = deadline else { return self.0 = None };
-        if self.0.as_ref().is_none_or(|(set, _)| at < *set) {
+        if self.0.as_ref().is_none_or(|(set, _)| at < *set && !mutant!(TimerNotAdvanced)) {
             let clock = clock.clone();
             self.0 = Some((at, Box::pin(async move { clock.sleep_until(at).await })));
         }

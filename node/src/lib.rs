@@ -33,6 +33,7 @@ pub mod net;
 mod node;
 #[cfg_attr(not(feature = "http"), path = "oauth/unavailable.rs")]
 mod oauth;
+pub mod observer;
 mod offload;
 mod peer;
 mod pool;

@@ -102,6 +102,8 @@ pub struct Viewer {
     events: mpsc::Sender<Event>,
     meter: Arc<Meter>,
     security: Security,
+    /// Of the listeners for clients, and of those for the quorum.
+    limits: [(Budget, Arc<Limiter>); 2],
 }
 
 impl Viewer {
@@ -117,6 +119,18 @@ impl Viewer {
     #[must_use]
     pub fn security(&self) -> &Security {
         &self.security
+    }
+
+    /// The bytes that requests and unsent responses hold of the shared budgets.
+    #[must_use]
+    pub fn budgeted_bytes(&self) -> usize {
+        self.limits.iter().map(|(budget, _)| budget.used()).sum()
+    }
+
+    /// How many connections the listeners have admitted and not yet closed.
+    #[must_use]
+    pub fn admitted_connections(&self) -> usize {
+        self.limits.iter().map(|(_, limiter)| limiter.count()).sum()
     }
 
     /// What the connections have counted.
@@ -181,7 +195,7 @@ impl Node {
         let stop_accepting: Vec<_> = listeners.iter().map(|_| watch::Sender::new(false)).collect();
         let (leave, all_left) = mpsc::channel(1);
         let (pool, cold) = (Pool::default(), Arc::new(Semaphore::new(COLD_READS_MAX)));
-        let viewer = Viewer { events: events.clone(), meter: Arc::default(), security: security.clone() };
+        let meter = Arc::<Meter>::default();
         let shared = |held_bytes_max| {
             Arc::new(Shared {
                 events: events.clone(),
@@ -195,13 +209,15 @@ impl Node {
                 frame_bytes_max: config.frame_bytes_max,
                 idle_max: config.idle_max,
                 clock: world.clock.clone(),
-                meter: Arc::clone(&viewer.meter),
+                meter: Arc::clone(&meter),
                 _leave: leave.clone(),
             })
         };
         // The quorum has its own memory and limiter, so that clients cannot starve it.
         let (of_clients, of_quorum) = (shared(config.held_bytes_max), shared(QUORUM_HELD_BYTES));
         let quorum_limiter = Arc::new(limiter.unbounded());
+        let limits = [(of_clients.budget.clone(), Arc::clone(&limiter)), (of_quorum.budget.clone(), Arc::clone(&quorum_limiter))];
+        let viewer = Viewer { events: events.clone(), meter, security: security.clone(), limits };
         for (index, listener) in listeners.into_iter().enumerate() {
             let id = ListenerId(u16::try_from(index).expect("few listeners"));
             let is_client = index < config.listeners.clients.len();

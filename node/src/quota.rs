@@ -47,6 +47,10 @@ impl Quota {
         charge
     }
 
+    pub(crate) fn used(&self) -> usize {
+        self.state().used
+    }
+
     /// Whether more is in use than the limit: requests have to wait.
     pub(crate) fn is_exceeded(&self) -> bool {
         let state = self.state();

@@ -82,6 +82,7 @@ impl Broker {
                 // A node without the broker role never reaches `LifecycleEvent::Serving`.
                 if !cx.quorum_config().roles.broker {
                     self.maintenance.start_scrubber(cx);
+                    replicas.start_measuring_space(cx);
                 }
             }
             MetadataEvent::Committed { changes, proposals, mut creating } => {

@@ -235,6 +235,11 @@ impl Broker {
         *self.cx.rng() = rng;
     }
 
+    /// Shares the memory of all topics that are equal in `other`. Nothing else changes. Hundreds of brokers then fit into one simulation.
+    pub fn share_metadata(&mut self, other: &Image) {
+        self.metadata.share_topics(other);
+    }
+
     /// Read-only access for metrics and invariant checks.
     #[must_use]
     pub fn view(&self) -> View<'_> {

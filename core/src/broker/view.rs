@@ -38,6 +38,12 @@ impl<'a> View<'a> {
         self.broker.replicas.table().values()
     }
 
+    /// The local replica of a partition.
+    #[must_use]
+    pub fn partition(&self, id: PartitionId) -> Option<&'a Partition> {
+        self.broker.replicas.table().get(&id)
+    }
+
     /// The replicas that may have changed since `Broker::forget_touched`, and those that are moving to another directory.
     pub fn touched(&self) -> impl Iterator<Item = &'a Partition> + use<'a> {
         let table = self.broker.replicas.table();
@@ -84,6 +90,12 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn security_counts(&self) -> SecurityCounts {
         self.broker.cx.security_counts()
+    }
+
+    /// Whether the broker has joined its cluster, and handles the requests of clients.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        self.broker.cx.phase() == Phase::Running
     }
 
     /// Whether a shutdown has begun.

@@ -42,7 +42,8 @@ pub const GROUP_FEATURE: &str = "group.version";
 /// All metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Image {
-    topics: BTreeMap<Uuid, Topic>,
+    /// Copies of an image share the topics that neither has changed.
+    topics: BTreeMap<Uuid, Arc<Topic>>,
     names: BTreeMap<Arc<str>, Uuid>,
     configs: BTreeMap<Resource, Properties>,
     brokers: BTreeMap<BrokerId, Registration>,
@@ -105,24 +106,45 @@ impl Image {
     /// The topic called `name`.
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&Topic> {
-        self.names.get(name).and_then(|id| self.topics.get(id))
+        self.topic_by_id(*self.names.get(name)?)
     }
 
     /// The topic `id`.
     #[must_use]
     pub fn topic_by_id(&self, id: Uuid) -> Option<&Topic> {
-        self.topics.get(&id)
+        self.topics.get(&id).map(Arc::as_ref)
     }
 
     /// Every topic, by name.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
-        self.names.values().map(|id| self.topics.get(id).expect("each name has its topic"))
+        self.names.values().map(|id| self.topic_by_id(*id).expect("each name has its topic"))
     }
 
     /// Every topic from `name` on, by name.
     pub fn topics_from(&self, name: &str) -> impl Iterator<Item = &Topic> {
         let from = (std::ops::Bound::Included(name), std::ops::Bound::Unbounded);
-        self.names.range::<str, _>(from).map(|(_, id)| self.topics.get(id).expect("each name has its topic"))
+        self.names.range::<str, _>(from).map(|(_, id)| self.topic_by_id(*id).expect("each name has its topic"))
+    }
+
+    /// The topics that are new or different since `before`, by id. It is fast if both images are copies of one.
+    pub fn changed_topics<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Topic> {
+        let mut earlier = before.topics.iter().peekable();
+        self.topics.iter().filter_map(move |(id, topic)| {
+            while earlier.next_if(|(other, _)| *other < id).is_some() {}
+            let is_same = earlier.peek().is_some_and(|(_, other)| Arc::ptr_eq(other, topic) || *other == topic);
+            (!is_same).then_some(&**topic)
+        })
+    }
+
+    /// Frees its own copy of each topic that is equal in `other`. The image stays the same.
+    pub(crate) fn share_topics(&mut self, other: &Self) {
+        let mut others = other.topics.iter().peekable();
+        for (id, topic) in &mut self.topics {
+            while others.next_if(|(other, _)| *other < id).is_some() {}
+            if let Some((_, equal)) = others.peek().filter(|(_, other)| !Arc::ptr_eq(other, topic) && **other == *topic) {
+                *topic = Arc::clone(equal);
+            }
+        }
     }
 
     /// How many topics, configured resources and brokers there are, and the next producer id: a quick look whether two images may be the same.
@@ -204,7 +226,7 @@ impl Image {
 
     /// What must hold of all metadata: for tests, since it reads everything.
     pub fn check_all(&self) {
-        assert!(self.index == Index::recount(&self.topics), "the index and the partitions differ");
+        assert!(self.index == Index::recount(self.topics()), "the index and the partitions differ");
     }
 
     /// The finalized features and their levels.
@@ -367,13 +389,15 @@ impl Image {
     fn clear_elr(&mut self, name: &str) -> Change {
         let (mut partitions, has_elr) = (Vec::new(), self.has_elr());
         let of_all = self.configs.get(&Resource::all_brokers()).and_then(|properties| properties.get(MIN_ISR));
-        for topic in self.topics.values_mut().filter(|t| name.is_empty() || &*t.name == name) {
+        let has_eligible = |p: &Partition| !p.elr.is_empty() || !p.last_known_elr.is_empty();
+        let named = self.topics.values_mut().filter(|t| name.is_empty() || &*t.name == name);
+        for topic in named.filter(|t| t.partitions.values().any(has_eligible)).map(Arc::make_mut) {
             let own = self.configs.get(&Resource::topic(&topic.name)).and_then(|properties| properties.get(MIN_ISR));
             // Without ELR nobody keeps it. What was set may have blanks around it.
             let min = own.or(of_all).and_then(|text| text.trim().parse().ok()).filter(|_| has_elr).map(|min: usize| min.max(1));
             let is_frozen = |p: &Partition| min.is_some_and(|min| p.isr.len() < p.min_isr(min));
             let moving = topic.partitions.iter_mut().filter(|(_, p)| !is_frozen(p));
-            for (index, partition) in moving.filter(|(_, p)| !p.elr.is_empty() || !p.last_known_elr.is_empty()) {
+            for (index, partition) in moving.filter(|(_, p)| has_eligible(p)) {
                 partition.elr.clear();
                 partition.last_known_elr.clear();
                 // As if each had its own record: a leader that asks from before is out of date.
@@ -390,7 +414,7 @@ impl Image {
         }
         let name: Arc<str> = record.name.as_str().into();
         self.names.insert(name.clone(), record.topic_id);
-        self.topics.insert(record.topic_id, Topic { id: record.topic_id, name, partitions: BTreeMap::new() });
+        self.topics.insert(record.topic_id, Arc::new(Topic { id: record.topic_id, name, partitions: BTreeMap::new() }));
         Ok(Change::TopicCreated { topic: record.topic_id })
     }
 
@@ -405,12 +429,12 @@ impl Image {
         if !mutant!(SettingsOutlive) {
             self.configs.remove(&Resource::topic(&topic.name));
         }
-        Ok(Change::TopicDeleted { topic: id, name: topic.name })
+        Ok(Change::TopicDeleted { topic: id, name: topic.name.clone() })
     }
 
     fn create_partition(&mut self, record: &PartitionRecord) -> Result<Change, Contradiction> {
         let (id, index) = (record.topic_id, record.partition_id);
-        let Some(topic) = self.topics.get_mut(&id) else {
+        let Some(topic) = self.topics.get_mut(&id).map(Arc::make_mut) else {
             return refuse(format!("cannot add partition {index}: topic {id} does not exist"));
         };
         let partition = Partition::of(record);
@@ -422,7 +446,8 @@ impl Image {
 
     fn change_partition(&mut self, record: &PartitionChangeRecord) -> Result<Change, Contradiction> {
         let (id, index) = (record.topic_id, record.partition_id);
-        let known = self.topics.get_mut(&id).and_then(|topic| topic.partitions.get_mut(&index).map(|p| (topic.name.clone(), p)));
+        let known =
+            self.topics.get_mut(&id).map(Arc::make_mut).and_then(|topic| topic.partitions.get_mut(&index).map(|p| (topic.name.clone(), p)));
         let Some((name, partition)) = known else {
             return refuse(format!("cannot change partition {index} of topic {id}: it does not exist"));
         };

@@ -3,7 +3,7 @@
 //! It is derived state, maintained during replay, and can be rebuilt from the partitions.
 
 use super::image::{Partition, Topic};
-use crate::id::{BrokerId, Uuid};
+use crate::id::BrokerId;
 use crate::partition::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,9 +62,9 @@ impl Index {
     }
 
     /// The same, counted anew.
-    pub(super) fn recount(topics: &BTreeMap<Uuid, Topic>) -> Self {
+    pub(super) fn recount<'a>(topics: impl Iterator<Item = &'a Topic>) -> Self {
         let mut index = Self::default();
-        for topic in topics.values() {
+        for topic in topics {
             for (at, partition) in &topic.partitions {
                 index.update(PartitionId { topic: topic.id, index: *at }, None, Some(partition));
             }

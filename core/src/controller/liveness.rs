@@ -17,10 +17,10 @@ use super::image::{Image, Registration};
 use super::plan::{Plan, Planner};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset};
-use crate::probe;
 use crate::time::Instant;
 use crate::wire::api::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use crate::wire::api::broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
+use crate::{mutant, probe};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -131,7 +131,8 @@ impl Liveness {
         at: Offset,
     ) -> Plan<BrokerHeartbeatResponse> {
         let id = request.broker_id;
-        let Some(broker) = planner.image.brokers().get(&id).filter(|b| b.epoch == request.broker_epoch) else {
+        let Some(broker) = planner.image.brokers().get(&id).filter(|b| b.epoch == request.broker_epoch || mutant!(StaleHeartbeatAccepted))
+        else {
             let error_code = ErrorCode::STALE_BROKER_EPOCH;
             return Plan { records: Vec::new(), response: BrokerHeartbeatResponse { error_code, ..Default::default() } };
         };

@@ -288,6 +288,11 @@ impl Controller {
             assert!(self.committed == active.planned, "everything is committed, and the images differ");
         }
     }
+
+    /// See `Image::share_topics`.
+    pub(crate) fn share_topics(&mut self, other: &Image) {
+        self.committed.share_topics(other);
+    }
 }
 
 #[cfg(test)]

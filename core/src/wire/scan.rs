@@ -11,6 +11,7 @@ use super::record::{BadRecords, put_varint};
 use super::structure::PLAIN_BYTES_MAX;
 use super::work::{self, OverBudget, Work};
 use crate::id::Offset;
+use crate::mutant;
 use crate::time::Timestamp;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use std::borrow::Cow;
@@ -124,7 +125,9 @@ pub(crate) fn scan<T>(
     if codec == Compression::None {
         return read(&mut Scanner::new(header, codec, origin, &records, work));
     }
-    if let (Origin::Producer { .. }, Some(why)) = (origin, compress::unsupported_by_kafka(codec, &records)) {
+    if let (Origin::Producer { .. }, Some(why)) = (origin, compress::unsupported_by_kafka(codec, &records))
+        && !mutant!(UnreadableBatchStored)
+    {
         return Err(ScanError::Unsupported(why));
     }
     work.start_decoder(codec, records.len())?;
@@ -148,7 +151,7 @@ impl Origin {
 
 impl<'a> Scanner<'a> {
     fn new(header: &'a BatchHeader, codec: Compression, origin: Origin, records: &'a [u8], work: &'a mut Work) -> Self {
-        let varint_bytes = if matches!(origin, Origin::Log) { VARLONG_BYTES } else { VARINT_BYTES };
+        let varint_bytes = if matches!(origin, Origin::Log) || mutant!(UnreadableBatchStored) { VARLONG_BYTES } else { VARINT_BYTES };
         let (buffer, limit) = (Cow::Borrowed(records), origin.limit());
         Self { header, codec, buffer, decoder: None, passed: 0, at: 0, record_end: 0, next_index: 0, limit, varint_bytes, work }
     }

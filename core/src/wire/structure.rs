@@ -4,8 +4,10 @@
 //! that its records are older than they are.
 
 use super::batch::{BadBatch, Batch, Compression};
+use super::record::Records;
 use super::scan::{MALFORMED, Origin, ScanError, scan};
 use super::work::Work;
+use crate::mutant;
 use crate::time::Timestamp;
 
 /// Bytes that a batch's records may have when decompressed: a small batch must cost neither much memory nor much time.
@@ -41,6 +43,7 @@ impl Summary {
 
 /// Checks all records of a produced batch, which may decompress to `limit` bytes.
 pub(crate) fn summarize(batch: &Batch, limit: usize, work: &mut Work) -> Result<Summary, ScanError> {
+    let _records: Option<Vec<_>> = mutant!(HeadersInMemory).then(|| Records::of(batch, limit).into_iter().flatten().collect());
     let is_compressed = batch.header().compression() != Some(Compression::None);
     scan(batch, Origin::Producer { limit }, work, |scanner| {
         let mut summary = Summary { has_null_key: false, earliest: Timestamp::NONE, latest: Timestamp(i64::MIN) };
@@ -66,7 +69,7 @@ mod tests {
     use crate::time::Timestamp;
     use crate::wire::batch::{self, BatchHeader};
     use crate::wire::compress;
-    use crate::wire::record::{BatchBuilder, Header, Identity, Payload, Records};
+    use crate::wire::record::{BatchBuilder, Header, Identity, Payload};
     use bytes::Bytes;
     use proptest::prelude::*;
 

@@ -114,15 +114,15 @@ impl Run {
         let counted = allocation_counter::measure(|| {
             for listener in [ListenerId(0), CONTROLLER_LISTENER] {
                 self.next_conn += 1;
-                outcomes.extend(serve(&mut self.bench, listener, ConnId(self.next_conn), frame).map(|served| (listener, served)));
+                outcomes.extend(serve(&mut self.bench, listener, ConnId(self.next_conn), frame));
             }
         });
         let (peak, total) = (counted.bytes_max, counted.bytes_total);
         let is_bounded = peak <= PEAK_MAX.min(PEAK_BASE + PEAK_PER_BYTE * size) && total <= TOTAL_MAX;
         require(is_bounded, Property::BoundedMemory, || format!("held {peak} bytes and allocated {total}"))?;
-        for (listener, served) in &outcomes {
+        for served in &outcomes {
             self.responses += usize::from(served.is_answered);
-            check_work(served, *listener, size)?;
+            check_work(served, size)?;
             if let (Some(response), Some(sample)) = (&served.produced, sample) {
                 self.read_back(response, sample)?;
             }
@@ -157,14 +157,13 @@ impl Run {
 }
 
 /// The connection keeps to its budget. Further work is done only for partitions that exist, and within the limit for a request.
-fn check_work(served: &Served, listener: ListenerId, size: u64) -> Result<(), Violation> {
+fn check_work(served: &Served, size: u64) -> Result<(), Violation> {
     let Served { inline_budget, inline_work, offloaded_work, .. } = *served;
     let inline_max = inline_budget + OVERDRAFT_BASE + OVERDRAFT_PER_BYTE * size;
     require(inline_work <= inline_max, Property::BoundedWork, || format!("the connection spent {inline_work} of {inline_budget} units"))?;
     let unknown = [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::UNKNOWN_TOPIC_ID];
     let mut partitions = served.produced.iter().flat_map(|response| &response.responses).flat_map(|topic| &topic.partition_responses);
-    // On the controller listener the broker checks the records before it closes the connection, so only the limit applies there.
-    let has_known = listener == CONTROLLER_LISTENER || partitions.any(|partition| !unknown.contains(&partition.error_code));
+    let has_known = partitions.any(|partition| !unknown.contains(&partition.error_code));
     let offloaded_max = if has_known { (DECOMPRESSED_BASE + DECOMPRESSED_PER_BYTE * size) * WORK_PER_DECOMPRESSED_BYTE } else { 0 };
     require(offloaded_work <= offloaded_max, Property::BoundedWork, || format!("checks spent {offloaded_work} of {offloaded_max} units"))
 }

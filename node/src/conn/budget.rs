@@ -83,6 +83,12 @@ impl Budget {
         self.unsent_records.clone()
     }
 
+    /// The bytes in use, in all quotas.
+    pub(crate) fn used(&self) -> usize {
+        let Self { short, ordinary, bulk, replication, fetches, rebalances, unsent, unsent_records } = self;
+        [short, ordinary, bulk, replication, fetches, rebalances, unsent, unsent_records].iter().map(|quota| quota.used()).sum()
+    }
+
     /// The quota that a frame is charged to. `is_expensive`: recent records of its connection took long to check.
     pub(super) fn quota(&self, frame: &Announced, is_expensive: bool) -> &Quota {
         if frame.len > ORDINARY_BYTES_MAX || (is_expensive && frame.is_produce()) {

@@ -29,6 +29,7 @@ use klamm_core::broker::io::Input;
 use klamm_core::broker::{ProduceBatches, RecordCheck};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{ConnId, ListenerId};
+use klamm_core::mutant;
 use klamm_core::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
 use klamm_core::wire::api::produce::ProduceRequest;
 use klamm_core::wire::extension::api_number;
@@ -205,7 +206,7 @@ impl<F: Fs> Reading<'_, F> {
                 flow.widen(&mut place, body.topic_data.iter().map(|topic| topic.partition_data.len()).sum()).await;
                 // The records' memory is released once they are appended. The rest of the request lives until it is answered, but is
                 // worth counting only if it is large.
-                let rest = announced.len.saturating_sub(batches.bytes());
+                let rest = announced.len.saturating_sub(if mutant!(MemoryHeldUntilAck) { 0 } else { batches.bytes() });
                 flow.begin(
                     place,
                     Arrived {
@@ -310,7 +311,7 @@ async fn watch<F: Fs>(shared: &Shared<F>, flow: &Flow) -> End {
             let seconds = HOARD_MAX.as_secs();
             return End::fault(format!("a request has held memory for over {seconds} s that other connections are waiting for"));
         }
-        if shared.idle_max.is_some_and(|max| idle >= max) {
+        if shared.idle_max.is_some_and(|max| idle >= max) && !mutant!(IdleNeverClosed) {
             return End::quiet("idle for longer than `connections.max.idle.ms`");
         }
     }

@@ -7,6 +7,7 @@ use crate::frames::{Frames, SHORT_BYTES_MAX};
 use crate::fs::Fs;
 use crate::quota::{Charge, Quota};
 use bytes::Bytes;
+use klamm_core::mutant;
 use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
@@ -67,7 +68,7 @@ pub(super) async fn receive<'a, F: Fs>(shared: &Shared<F>, flow: &'a Flow, frame
 async fn long_frame<F: Fs>(shared: &Shared<F>, frames: &mut Frames<'_>, len: usize, quota: &Quota) -> Result<(Bytes, Charge), End> {
     let mut charge = quota.charge();
     let start = frames.take_start(len);
-    let mut room = charge.grow(len.min(2 * start.len()), len).await;
+    let mut room = charge.grow(if mutant!(FrameChargedAtOnce) { len } else { len.min(2 * start.len()) }, len).await;
     let mut frame = if room == len { shared.pool.lend(len) } else { shared.pool.lend_exactly(room) };
     frame.buffer().extend_from_slice(&start);
     drop(start);
@@ -82,7 +83,7 @@ async fn long_frame<F: Fs>(shared: &Shared<F>, frames: &mut Frames<'_>, len: usi
         let got = timeout(TICK, frames.read_into(frame.buffer(), room - filled)).await.unwrap_or(Ok(0))?;
         // More than a tick means that this process did not run, which is not the peer's fault.
         pace.note(got, shared.clock.at().since(before).min(TICK));
-        if filled + got < len && pace.is_late(true) {
+        if filled + got < len && pace.is_late(true) && !mutant!(FrameChargedAtOnce) {
             let is_contended = charge.is_contended();
             if pace.is_late(is_contended) {
                 return Err(too_slow(filled + got, len, is_contended));

@@ -9,6 +9,7 @@ use crate::fs::Fs;
 use crate::net::Sendable;
 use crate::offload::Lane;
 use crate::quota::Charge;
+use klamm_core::mutant;
 use klamm_core::wire::extension::api_number;
 use klamm_core::wire::{Chunk, Response, encode_response};
 use std::collections::VecDeque;
@@ -130,7 +131,7 @@ impl Outbox {
                     self.chunks.extend(frame.chunks);
                     self.requests += 1;
                 }
-                Out::Done => self.requests += 1,
+                Out::Done => self.requests += usize::from(!mutant!(WindowLeaks)),
                 Out::Aside { frame } => {
                     self.chunks.push_back(Chunk::Bytes(frame));
                     self.requests += 1;

@@ -110,6 +110,11 @@ impl Limiter {
         self.open().address_rates = rates;
     }
 
+    /// How many connections count against the limits.
+    pub(crate) fn count(&self) -> usize {
+        self.open().total()
+    }
+
     /// An id that no other connection of this node has.
     pub(crate) fn next_id(&self) -> ConnId {
         ConnId(self.next.fetch_add(1, Ordering::Relaxed))

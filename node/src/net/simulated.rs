@@ -1,6 +1,7 @@
 //! madsim sockets, extended with the network faults that madsim does not model.
 
 pub mod weather;
+mod window;
 
 use super::Sockets;
 use crate::fs;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use weather::Barrier;
+use window::Window;
 
 /// The receiving half of a connection.
 #[derive(Debug)]
@@ -73,12 +75,16 @@ struct Wire {
     losses: u64,
     /// Something was sent that the peer's system has not confirmed.
     owed: AtomicBool,
+    incoming: Window,
+    outgoing: Window,
 }
 
 impl Wire {
     fn of(stream: &TcpStream) -> Self {
         let peer = stream.peer_addr().expect("it is connected");
-        Self { here: plugin::node(), peer, fetches: OnceLock::new(), losses: weather::losses(peer.ip()), owed: AtomicBool::new(false) }
+        let (incoming, outgoing) = window::windows(stream.local_addr().expect("it is connected"), peer);
+        let (losses, owed) = (weather::losses(peer.ip()), AtomicBool::new(false));
+        Self { here: plugin::node(), peer, fetches: OnceLock::new(), losses, owed, incoming, outgoing }
     }
 
     /// No word of the peer's comes through.
@@ -150,6 +156,12 @@ pub(super) fn split(stream: TcpStream) -> (Reader, Writer) {
     (Reader { half: reader, wire: Arc::clone(&wire), held_until: None }, Writer(writer, wire, false))
 }
 
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.wire.incoming.close();
+    }
+}
+
 impl Reader {
     /// Reads what is there into the spare room of `buf`, which must have some, at least one byte; 0 at the end of the stream.
     ///
@@ -162,6 +174,7 @@ impl Reader {
             self.held_until = None;
         }
         let got = self.half.read_buf(buf).await?;
+        self.wire.incoming.on_read(got);
         self.held_until = weather::held_until(self.wire.here, self.wire.peer.ip());
         if self.wire.fetches.get() == Some(&true) {
             self.held_until = self.held_until.max(weather::fetches_held_until(self.wire.here, self.wire.peer));
@@ -186,8 +199,9 @@ impl Writer {
             self.1.fetches.get_or_init(|| api == Some(&(ApiKey::Fetch as i16).to_be_bytes()));
         }
         let all: usize = pieces.iter().map(|piece| piece.len()).sum();
-        let is_partial = all > 1 && thread_rng().gen_ratio(1, PARTIAL_ONE_IN);
-        let taken = if is_partial { thread_rng().gen_range(1..all) } else { all };
+        let wanted = if all > 1 && thread_rng().gen_ratio(1, PARTIAL_ONE_IN) { thread_rng().gen_range(1..all) } else { all };
+        let taken = wanted.min(self.room().await?);
+        let is_partial = taken < all;
         self.2 = is_partial;
         self.send(pieces, taken).await?;
         if is_partial {
@@ -212,7 +226,8 @@ impl Writer {
     /// # Errors
     /// `UnexpectedEof` if the file ends at or before `position`; what the disk says; else the connection broke.
     pub async fn send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<usize> {
-        let piece = file.read_at(position, len.min(PIECE_BYTES)).await?;
+        let room = self.room().await?;
+        let piece = file.read_at(position, len.min(PIECE_BYTES).min(room)).await?;
         if piece.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -221,20 +236,31 @@ impl Writer {
         Ok(piece.len())
     }
 
-    /// A simulated socket never reports that it is full: this waits like `send_file`.
+    /// Like `send_file`, but returns `None` if the socket is full.
     pub(crate) async fn try_send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<Option<usize>> {
+        if self.1.outgoing.room() == 0 {
+            return Ok(None);
+        }
         self.send_file(file, position, len).await.map(Some)
     }
 
-    /// Waits until what was written has left.
+    /// Waits until the socket takes more.
     pub(crate) async fn writable(&mut self) -> io::Result<()> {
-        self.flush().await
+        self.room().await.map(drop)
+    }
+
+    async fn room(&mut self) -> io::Result<usize> {
+        if self.1.outgoing.room() == 0 {
+            self.flush().await?;
+        }
+        Ok(self.1.outgoing.wait_for_room().await)
     }
 
     /// Writes the first `len` bytes of `pieces`, unless the connection breaks within them: then what is before the break still arrives.
     async fn send(&mut self, pieces: &[IoSlice<'_>], len: usize) -> io::Result<()> {
         let torn = weather::torn_within(len);
         let mut left = torn.unwrap_or(len);
+        self.1.outgoing.on_written(left);
         for piece in pieces {
             let part = left.min(piece.len());
             self.0.write_all(&piece[..part]).await?;

@@ -1,5 +1,6 @@
 //! Bounds on concurrent operations that hold files open. One request may name thousands of partitions; without these each would take a descriptor.
 
+use klamm_core::mutant;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -23,7 +24,8 @@ pub(super) struct Permits([Arc<Semaphore>; 4]);
 impl Permits {
     /// In proportion to the size of the file cache, which follows the descriptor limit.
     pub(super) fn new(cached_files: usize) -> Self {
-        let share = |divisor: usize, min: usize, max: usize| Arc::new(Semaphore::new((cached_files / divisor).clamp(min, max)));
+        let unbounded = if mutant!(DescriptorsUnbounded) { 1 << 20 } else { 0 };
+        let share = |divisor: usize, min: usize, max: usize| Arc::new(Semaphore::new((cached_files / divisor).clamp(min, max) + unbounded));
         Self([share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64)])
     }
 

@@ -4,6 +4,7 @@
 
 use crate::fs::Fs;
 use klamm_core::id::{LogId, Offset};
+use klamm_core::mutant;
 use klamm_core::store::Region;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -63,7 +64,7 @@ impl<F: Fs> Retired<F> {
             let max = if self.awaited.contains_key(&entry.segment) { max_checks } else { max_checks.min(UNUSED_CHECKS) };
             let is_here = Arc::ptr_eq(&entry.fs, fs);
             entry.checks += u64::from(is_here);
-            if is_here && entry.checks >= max {
+            if is_here && entry.checks >= max && !mutant!(DeletedFilesStayOpen) {
                 expired.push(entry.file);
             } else {
                 self.entries.push_back(entry);

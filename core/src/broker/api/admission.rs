@@ -178,6 +178,11 @@ impl Admission {
         }
         error_response(request, version, ErrorCode::POLICY_VIOLATION, None)
     }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.amendments.keys().map(|token| token.conn)
+    }
 }
 
 fn total_config_bytes(image: &Image) -> usize {

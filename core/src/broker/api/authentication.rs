@@ -289,6 +289,11 @@ impl Authentication {
         self.sessions.remove(&conn);
         self.failures.remove_connection(conn);
     }
+
+    /// The connections that have a session.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.sessions.keys().copied().chain(self.failures.connections())
+    }
 }
 
 /// A session ends with its token, if not earlier. Zero would tell the client that it never ends.

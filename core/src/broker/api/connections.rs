@@ -193,6 +193,7 @@ impl Connections {
     }
 
     /// Takes a request whose turn has come. One that `admits` rejects stays at the head of its connection until `resume`.
+    /// Controller listeners serve no writes, so `admits` is not asked there.
     pub(super) fn next_request(
         &mut self,
         cx: &mut Context,
@@ -201,7 +202,7 @@ impl Connections {
         while let Some(conn) = self.ready.pop_first() {
             let Some(connection) = self.open.get_mut(&conn) else { continue };
             if !connection.due().is_some_and(|request| connection.is_served(cx, request))
-                || !admits(cx, conn, connection.queue.front_mut()?)
+                || !(cx.config().is_controller(connection.listener) || admits(cx, conn, connection.queue.front_mut()?))
             {
                 continue;
             }
@@ -291,6 +292,11 @@ impl Connections {
                 cx.close(*conn, "this broker has not joined its cluster yet");
             }
         }
+    }
+
+    /// The open connections.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.open.keys().copied()
     }
 }
 

@@ -70,6 +70,11 @@ impl<T> Delayed<T> {
         let (_, token) = *self.deadlines.first().filter(|(at, _)| *at <= cx.now())?;
         self.remove(token).map(|request| (token, request))
     }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.requests.keys().map(|token| token.conn)
+    }
 }
 
 /// All tokens of a connection.

@@ -112,6 +112,11 @@ impl DeleteRecordsHandler {
     pub(super) fn on_closed(&mut self, conn: ConnId) {
         self.delayed.remove_connection(conn);
     }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.delayed.connections()
+    }
 }
 
 /// Raises a log's start offset to `to`, where -1 means the high watermark. Returns the partition and that offset.

@@ -172,6 +172,11 @@ impl Forwarder {
         self.taken_back.retain(|(token, _)| token.conn != conn);
         self.incoming.retain(|token, _| token.conn != conn);
     }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.outgoing.keys().chain(self.incoming.keys()).map(|token| token.conn)
+    }
 }
 
 fn envelope_error(error_code: ErrorCode) -> EnvelopeResponse {

@@ -5,6 +5,7 @@
 use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers};
 use crate::broker::io::Lane;
 use crate::error::ErrorCode;
+use crate::id::ConnId;
 use crate::id::{CallId, ProducerEpoch, ProducerId};
 use crate::request::Token;
 use crate::wire::Response;
@@ -104,5 +105,10 @@ impl ProducerIdManager {
         while self.timers.pop_expired(cx).is_some() {
             self.issue(cx);
         }
+    }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.waiting.iter().map(|token| token.conn)
     }
 }

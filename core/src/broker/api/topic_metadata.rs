@@ -95,6 +95,11 @@ impl MetadataHandler {
     pub(super) fn on_closed(&mut self, conn: ConnId) {
         self.delayed.remove_connection(conn);
     }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.delayed.connections()
+    }
 }
 
 fn suspected_leaders(

@@ -88,9 +88,7 @@ impl Context {
 
     /// Abandons and returns a call that has timed out.
     pub(crate) fn pop_expired_call(&mut self) -> Option<CallId> {
-        let (call, _) =
-            self.network.in_flight.iter().filter(|(_, open)| open.deadline <= self.now()).min_by_key(|(_, open)| open.deadline)?;
-        let call = *call;
+        let call = self.network.timeouts.first_expired(self.now())?;
         self.hang_up(call);
         Some(call)
     }

@@ -61,6 +61,10 @@ impl<T: TimerKind> Timers<T> {
         self.0.first().map(|(at, timer)| (*at, timer.reason()))
     }
 
+    pub(super) fn first_expired(&self, now: Instant) -> Option<T> {
+        self.0.first().filter(|(at, _)| *at <= now).map(|(_, timer)| *timer)
+    }
+
     /// Removes the earliest timer if it has expired.
     pub(crate) fn pop_expired(&mut self, cx: &Context) -> Option<T> {
         self.0.first().filter(|(at, _)| *at <= cx.now())?;

@@ -11,6 +11,7 @@ use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use crate::controller::image::ResourceKind;
 use crate::controller::{Change, CommitId, Entry, Plan, Planner};
+use crate::id::ConnId;
 use crate::id::{BrokerId, LeaderEpoch};
 use crate::partition::PartitionId;
 use crate::probe;
@@ -211,6 +212,11 @@ impl QuorumController {
             Some(Timer::ElectUncleanLeaders) => self.elect_unclean_leaders(cx, metadata, replicas),
             None => {}
         }
+    }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.awaiting_commit.values().chain(self.awaiting_logs.iter().map(|(_, held)| held)).map(|held| held.token.conn)
     }
 }
 

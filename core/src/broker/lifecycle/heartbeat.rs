@@ -9,6 +9,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::error::ErrorCode;
+use crate::mutant;
 use crate::wire::Response;
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use std::time::Duration;
@@ -97,7 +98,7 @@ impl Lifecycle {
         self.heartbeats.backoff = Duration::ZERO;
         let delay =
             if std::mem::take(&mut self.heartbeats.is_due) { Duration::ZERO } else { period(cx.config().heartbeat_interval_ms.into()) };
-        self.timers.reset(cx, delay, Timer::Heartbeat);
+        self.timers.reset(cx, if mutant!(HeartbeatsLate) { 5 * delay } else { delay }, Timer::Heartbeat);
         self.serve_if_unfenced(cx, metadata, replicas);
     }
 

@@ -317,6 +317,11 @@ impl MetadataManager {
         }
     }
 
+    /// See `Broker::share_metadata`.
+    pub(crate) fn share_topics(&mut self, other: &Image) {
+        self.images.share_topics(other);
+    }
+
     /// See `Broker::reseed`.
     pub(crate) fn reseed(&mut self, rng: Rng) {
         if let Some(quorum) = &mut self.quorum {

@@ -4,6 +4,7 @@ mod gauges;
 mod readiness;
 mod stopping;
 mod summary;
+mod tables;
 mod transactions;
 
 pub use gauges::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges};

@@ -78,8 +78,9 @@ impl ReplicaManager {
     /// Proposes to remove the followers that lag by more than `replica.lag.time.max.ms`, and repeats confirmations that were rejected.
     pub(crate) fn shrink_isrs(&mut self, cx: &Context, image: &Image) {
         let leaders = || self.table.values().filter_map(|p| Some((p.id, p.leader()?, p.leader()?.isr()?)));
+        let max_lag = if mutant!(IsrShrinkLate) { 4 * max_lag(cx) } else { max_lag(cx) };
         let shrunk: Vec<_> =
-            leaders().filter_map(|(id, leader, isr)| Some((id, isr.shrunk(cx.now(), max_lag(cx), leader.log.end())?))).collect();
+            leaders().filter_map(|(id, leader, isr)| Some((id, isr.shrunk(cx.now(), max_lag, leader.log.end())?))).collect();
         let unconfirmed: Vec<PartitionId> = leaders().filter(|(.., isr)| isr.is_unconfirmed()).map(|(id, ..)| id).collect();
         for (id, isr) in shrunk {
             probe!("a follower lags and must leave the ISR");

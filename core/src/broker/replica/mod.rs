@@ -172,6 +172,13 @@ impl ReplicaManager {
         self.watch_pending_moves(cx);
     }
 
+    /// The part of [`Self::start`] for a node without the broker role. With each measurement, the store also closes deleted segments.
+    pub(crate) fn start_measuring_space(&mut self, cx: &Context) {
+        if !mutant!(ControllerKeepsDeletedFiles) {
+            self.storage.start(cx);
+        }
+    }
+
     pub(crate) fn storage(&self) -> &LogManager {
         &self.storage
     }

@@ -1,6 +1,7 @@
 //! Network faults that the simulator adds to madsim's: broken connections, links that drop or refuse traffic, and power loss. The state is
 //! thread-local, because each run has its own thread.
 
+pub use super::window::set_window;
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::task::NodeId;
 use std::cell::RefCell;

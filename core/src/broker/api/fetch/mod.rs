@@ -85,7 +85,7 @@ impl FetchHandler {
         (origin, restricted): (Origin, Option<&Identity>),
         body: FetchRequest,
     ) {
-        let max_wait = ms(body.max_wait_ms.into());
+        let max_wait = ms(body.max_wait_ms.into()) / if mutant!(FetchWaitHalved) { 2 } else { 1 };
         let mut fetch = match self.open(cx, origin, restricted, body) {
             Ok(fetch) => fetch,
             Err(error_code) => return cx.reply(origin.token, FetchResponse { error_code, ..Default::default() }),
@@ -228,6 +228,11 @@ impl FetchHandler {
                 assert!(!has_records, "a fetch waits for records that {} already has", partition.folder());
             }
         }
+    }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.delayed.connections().chain(self.reads.connections())
     }
 }
 

@@ -56,6 +56,11 @@ impl Reads {
     pub(super) fn on_closed(&mut self, conn: ConnId) {
         self.pending.extract_if(tokens_of(conn), |_, _| true).for_each(drop);
     }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.pending.keys().map(|token| token.conn)
+    }
 }
 
 impl FetchHandler {

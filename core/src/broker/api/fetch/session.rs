@@ -4,6 +4,7 @@ use super::Sender;
 use crate::controller::name::LENGTH_MAX;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
+use crate::mutant;
 use crate::partition::PartitionId;
 use crate::probe;
 use crate::request::Token;
@@ -447,7 +448,7 @@ fn partitions_of(request: &FetchRequest) -> Vec<PartitionRequest> {
         let name: Arc<str> = topic.topic.as_str().into();
         for partition in &topic.partitions {
             let entry = PartitionRequest {
-                topic: Arc::clone(&name),
+                topic: if mutant!(FetchCopiesNames) { topic.topic.as_str().into() } else { Arc::clone(&name) },
                 topic_id: topic.topic_id,
                 partition: partition.partition,
                 offset: partition.fetch_offset,

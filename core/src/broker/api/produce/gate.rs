@@ -129,6 +129,11 @@ impl ProduceGate {
         self.checking.remove(&conn);
         self.offloading.remove(&conn);
     }
+
+    /// The connections that it has state for.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.offloading.iter().chain(&self.checking).chain(self.opening.keys()).copied()
+    }
 }
 
 /// Whether the metadata names this broker as the partition's leader while its log is not online yet.

@@ -131,6 +131,11 @@ impl ProduceHandler {
         self.delayed.remove_connection(conn);
         self.gate.on_closed(conn);
     }
+
+    /// The connections that it has state for.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.delayed.connections().chain(self.gate.connections())
+    }
 }
 
 impl PendingProduce {

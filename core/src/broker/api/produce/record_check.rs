@@ -11,6 +11,7 @@ use super::validate::{Refused, Rules, of_bad_batch, refused, unreadable};
 use crate::config::TopicConfig;
 use crate::error::ErrorCode;
 use crate::id::Offset;
+use crate::mutant;
 use crate::time::Timestamp;
 use crate::wire::Records;
 use crate::wire::api::produce::ProduceRequest;
@@ -98,6 +99,9 @@ impl ProduceBatches {
     /// small part of the buffer is copied.
     #[must_use]
     pub fn take(request: &mut ProduceRequest, buffer_bytes: usize, work: &mut Work) -> Self {
+        if mutant!(DecompressionUnbounded) {
+            *work = Work::unlimited();
+        }
         let mut submitted = |records: Option<Records>| {
             // KIP-98: a produce request holds exactly one batch for each partition.
             let bytes = records.and_then(|records| records.bytes()).filter(|bytes| !bytes.is_empty()).ok_or(BadBatch::NotOne);

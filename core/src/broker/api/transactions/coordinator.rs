@@ -7,6 +7,7 @@ use crate::broker::replica::ReplicaManager;
 use crate::controller::{Image, name};
 use crate::coordinator::{Topics as _, partition_for};
 use crate::error::ErrorCode;
+use crate::id::ConnId;
 use crate::id::{PartitionIndex, ProducerEpoch, ProducerId};
 use crate::partition::OFFSETS_TOPIC;
 use crate::request::Token;
@@ -185,6 +186,11 @@ impl CoordinatorHandler {
             let Pending { request, version, outcomes, .. } = self.pending.remove(&part.token).expect("found above");
             cx.reply(part.token, request.response(image, version, outcomes));
         }
+    }
+
+    /// The connection of each request that it holds.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.pending.keys().map(|token| token.conn)
     }
 }
 

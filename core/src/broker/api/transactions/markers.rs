@@ -110,6 +110,11 @@ impl MarkerHandler {
         self.delayed.remove_connection(conn);
         self.senders.remove(&conn);
     }
+
+    /// The connections that it has state for.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.delayed.connections().chain(self.senders.keys().copied())
+    }
 }
 
 impl MarkerTargets<'_> {

@@ -226,6 +226,11 @@ impl Verifier {
         self.checks.remove(&conn);
         self.failed.remove(&conn);
     }
+
+    /// The connections that it has state for.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
+        self.checks.keys().chain(self.failed.keys()).copied()
+    }
 }
 
 impl Check {
