@@ -206,14 +206,18 @@ def pod(stateful_set: Yaml, services: Sequence[Yaml], index: int) -> Container:
     return Container(name, f"{name}.{spec['serviceName']}.{NAMESPACE}.svc", environment, volumes)
 
 
+def check_schema(resource: Yaml) -> None:
+    for version in KUBERNETES_VERSIONS:
+        try:
+            kubernetes_validate.validate(resource, version, strict=True)
+        except kubernetes_validate.ValidationError as error:
+            raise CheckError(f"{resource['kind']} in Kubernetes {version}: {error.json_path}: {error.message}") from None
+
+
 def check_manifest(resources: Sequence[Yaml], spec: Yaml, services: Sequence[Yaml]) -> None:
     """The schemas, and what running the pods as processes cannot show."""
     for resource in resources:
-        for version in KUBERNETES_VERSIONS:
-            try:
-                kubernetes_validate.validate(resource, version, strict=True)
-            except kubernetes_validate.ValidationError as error:
-                raise CheckError(f"{resource['kind']} in Kubernetes {version}: {error.json_path}: {error.message}") from None
+        check_schema(resource)
         selector = resource["spec"]["selector"]
         is_selected = selector.get("matchLabels", selector).items() <= spec["template"]["metadata"]["labels"].items()
         expect(is_selected, f"{resource['kind']} {resource['metadata']['name']} does not select the pods")
@@ -234,6 +238,8 @@ def check_kubernetes(klamm: Path, folder: Path, port: int, stack: contextlib.Exi
     services = [resource for resource in resources if resource["kind"] == "Service"]
     (stateful_set,) = (resource for resource in resources if resource["kind"] == "StatefulSet")
     check_manifest(resources, stateful_set["spec"], services)
+    for resource in yaml.safe_load_all((DEPLOY.parent.parent / "sim/deploy/sweep-job.yaml").read_text()):
+        check_schema(resource)
     (spec,) = stateful_set["spec"]["template"]["spec"]["containers"]
     ports = {port["name"]: port["containerPort"] for port in spec["ports"]}
     hook = spec["lifecycle"]["preStop"]["exec"]["command"]

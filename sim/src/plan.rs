@@ -2,6 +2,7 @@
 //! does not shift the others.
 
 mod ambush;
+pub(crate) mod bounds;
 mod compaction;
 mod describe;
 mod fault;
@@ -45,6 +46,12 @@ pub const LOAD: u64 = 32 * SECOND;
 
 /// Partitions of each topic, as Jepsen's kafka workload has it.
 pub const PARTITIONS: u32 = 2;
+
+/// The most nodes that a plan may have.
+pub const NODES_MAX: u32 = 1_000;
+
+/// `group.max.bytes`
+pub(crate) const GROUP_BYTES_MAX: usize = 50_000;
 
 /// What the topics' retention allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -341,6 +348,11 @@ impl Plan {
     #[must_use]
     pub fn consumer_session(&self) -> Option<Duration> {
         self.groups.iter().filter(|group| group.consumer.is_some()).map(|group| group.session).max()
+    }
+
+    /// The same, with a short one for the scenarios of a plan that has no such group.
+    pub(crate) fn consumer_session_or_default(&self) -> Duration {
+        self.consumer_session().unwrap_or(Duration::from_secs(6))
     }
 
     /// The rack of whoever has this number: the racks take turns.

@@ -2,11 +2,14 @@
 
 mod apps;
 mod failover;
+mod finale;
+mod large;
 mod reboot;
 mod strike;
 
 pub use apps::Ended;
 pub(crate) use apps::{Apps, run_apps};
+pub use large::{Size, run_large};
 
 use crate::actor::ClientId;
 use crate::chance::{Chance, Matter};
@@ -133,7 +136,7 @@ pub fn run_by(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
         },
         Runner::settle_replicas,
         Runner::compare_derived,
-        Runner::fail_over,
+        Runner::finale,
     ];
     for act in acts {
         // What follows from a violation says nothing.
@@ -147,7 +150,7 @@ pub fn run_by(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
 impl Runner {
     fn new(plan: Plan, chance: Chance, recorder: &Recorder) -> Self {
         let weather = Weather { delay: plan.delay, bytes: plan.codec, ..Default::default() };
-        let mut mesh = Mesh::new(chance.clone(), weather, Oracle::new(first_voters(&plan), plan.durability));
+        let mut mesh = Mesh::new(chance.clone(), weather, Oracle::new(stage::first_voters(&plan), plan.durability));
         let mut stations = BTreeMap::new();
         for node in plan.nodes() {
             mesh.oracle().formatted(node, stage::directory(node));
@@ -179,6 +182,7 @@ impl Runner {
             plan,
             chance,
         };
+        runner.mesh.oracle().follow(&runner.plan, runner.book.borrow().operations.clone());
         runner.mesh.record(recorder.clone());
         recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
         runner.mesh.die_in_swaps(Swaps::of(&runner.plan, runner.chance.clone()));
@@ -206,7 +210,7 @@ impl Runner {
     /// The operators know the disks of the nodes, as often as they formatted them.
     fn tell_disk(&mut self, node: u32, formats: u32) {
         let (mut book, id) = (self.book.borrow_mut(), BrokerId(node as i32));
-        book.disks.insert(id, metadata_directory(node, formats));
+        book.disks.insert(id, stage::metadata_directory(node, formats));
         if formats > 0 {
             book.replaced.insert(id);
         }
@@ -636,7 +640,7 @@ impl Runner {
         for _ in before.garbled..self.counted.garbled {
             self.station(NODE).ledger.bit("garble");
         }
-        for node in self.plan.nodes() {
+        for node in self.mesh.take_stopped() {
             let is_down = self.mesh.node(node).is_down();
             let station = self.station(node);
             if is_down && !std::mem::replace(&mut station.start_is_set, is_down) {
@@ -803,13 +807,4 @@ fn wait_for(pace: &DiskPace, work: impl Future<Output = std::io::Result<()>>) {
         }
     };
     done.expect("a new disk takes what a format writes");
-}
-
-/// The directory of a node's metadata log, on the disk that was formatted for the so manieth time.
-fn metadata_directory(node: u32, formats: u32) -> Uuid {
-    stage::directory(node + 100 * formats)
-}
-
-fn first_voters(plan: &Plan) -> BTreeSet<Voter> {
-    plan.first_voters().into_iter().map(|node| (BrokerId(node as i32), metadata_directory(node, 0))).collect()
 }

@@ -6,6 +6,7 @@
 
 use crate::chance::{Decisions, Matter};
 use crate::plan::{Fault, Plan, SIMPLER, STALL_BEYOND_LOAD};
+use crate::stage::{ADMIN, players};
 use crate::tape::Tape;
 use std::collections::BTreeSet;
 
@@ -152,8 +153,9 @@ impl Shrinker<'_> {
         minimal(all, &mut |faults: &[(u64, Fault)]| self.keeps_plan(|plan| plan.faults = faults.to_vec()));
     }
 
+    /// The client that creates the topics stays: without it, a run fails for another reason.
     fn drop_clients(&mut self) {
-        let all: Vec<u32> = crate::stage::players(&self.best.plan).into_iter().collect();
+        let all: Vec<u32> = players(&self.best.plan).into_iter().filter(|client| *client != ADMIN).collect();
         let everybody: BTreeSet<u32> = all.iter().copied().chain(self.best.plan.absent.iter().copied()).collect();
         minimal(all, &mut |there: &[u32]| {
             let absent = everybody.iter().copied().filter(|client| !there.contains(client)).collect();
@@ -282,7 +284,7 @@ mod tests {
         let small = shrink(tape, 500, &|tape| tried(needs(tape)), &mut |_, _| {}).expect("it breaks a rule");
         assert_eq!((&small.plan.faults[..], small.plan.nodes, small.plan.groups.len()), (&needed[..], 2, 0));
         assert_eq!((small.breaks.as_deref(), small.usual.len()), (Some("a rule"), USUAL.len()));
-        assert!(crate::stage::players(&small.plan).is_empty(), "nobody was needed");
+        assert_eq!(players(&small.plan), BTreeSet::from([ADMIN]));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod nodes;
 mod one_sender;
 mod rot;
 mod spoil;
+mod validate;
 
 use crate::actor::{Actor, ClientId};
 pub(crate) use crate::plan::{CLUSTER, LOG_DIRS, controller_endpoint};
@@ -25,7 +26,9 @@ use klamm_core::client::io::Address;
 use klamm_core::rng::Rng;
 use klamm_jepsen::history::Key;
 pub(crate) use ledger::{Ledger, struck};
-pub(crate) use nodes::{directories, directory, first_checkpoint, meta, owner, properties, seed_of, store_options};
+pub(crate) use nodes::{
+    directories, directory, first_checkpoint, first_voters, meta, metadata_directory, owner, properties, seed_of, store_options,
+};
 use rand::Rng as _;
 pub(crate) use rot::{delete_corrupt_files, rot};
 pub(crate) use spoil::spoil;
@@ -37,6 +40,10 @@ pub(crate) const NODE: u32 = 1;
 pub(crate) const ADMIN: u32 = 100;
 /// And of the first producer.
 pub(crate) const FIRST_PRODUCER: u32 = 200;
+/// Stands for the finale in a plan's absent clients.
+pub(crate) const FINALE: u32 = 899;
+/// The first client id of the scenarios.
+pub(crate) const SCENARIOS: u32 = 840;
 /// Below so many free bytes a simulated broker takes no more records.
 pub(crate) const RESERVE_BYTES: u64 = 8_000;
 /// Nanoseconds.

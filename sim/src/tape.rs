@@ -75,7 +75,7 @@ impl Tape {
     /// # Errors
     /// What is wrong, and where.
     pub fn decode(text: &str) -> Result<Self, String> {
-        serde_json::from_str(text).map_err(|error| format!("invalid tape: {error}"))
+        serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| format!("invalid tape: {error}"))
     }
 }
 

@@ -90,6 +90,12 @@ impl Access {
         self.reached.remove(&node);
     }
 
+    /// The node's next process numbers its connections from the start.
+    pub(super) fn on_exit(&mut self, node: u32) {
+        self.pending.retain(|(of, ..), _| *of != node);
+        self.challenges.retain(|(of, _), _| *of != node);
+    }
+
     pub(super) fn on_applied(&mut self, node: u32, applied: Offset) {
         let reached = self.reached.entry(node).or_default();
         *reached = applied.max(*reached);

@@ -18,7 +18,7 @@ pub(super) fn fetched<'a>(view: View<'a>, response: &'a FetchResponse) -> impl I
         let id = if topic.topic_id == Uuid::ZERO { named() } else { Some(topic.topic_id) };
         topic.partitions.iter().filter_map(move |answer| {
             let id = PartitionId { topic: id?, index: answer.partition_index };
-            let partition = view.partitions().find(|partition| partition.id == id)?;
+            let partition = view.partition(id)?;
             Some(judge(view, partition, answer).map_err(|what| format!("{}: {what}", partition.folder())))
         })
     })

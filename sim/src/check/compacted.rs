@@ -37,7 +37,12 @@ pub(super) struct Keys {
     markers: BTreeMap<Offset, Vec<Offset>>,
     /// Tombstones that the cleaner of some replica was allowed to take.
     pub(super) expired: BTreeSet<Offset>,
+    /// The latest wall clock time of a cleaning, in ms.
+    cleaned_at: i64,
 }
+
+/// `producer.id.expiration.ms`
+const PRODUCER_EXPIRATION_MS: i64 = 86_400_000;
 
 impl Keys {
     /// Another batch is committed.
@@ -103,6 +108,7 @@ impl Keys {
     fn is_remembered(&self, batch: &Batch) -> bool {
         let header = batch.header();
         let producer = self.producers.get(header.producer_id).filter(|producer| producer.epoch == header.producer_epoch);
+        let producer = producer.filter(|_| self.cleaned_at < header.max_timestamp.0 + PRODUCER_EXPIRATION_MS);
         producer.is_some_and(|producer| producer.batches.iter().any(|batch| batch.last_offset == header.last_offset()))
     }
 
@@ -202,6 +208,7 @@ impl Oracle {
         let expired = seen.replicas.entry(id).or_default().tombstones.clean(until, terms);
         if let Some(keys) = self.truths.get_mut(&id).and_then(|truth| truth.keys.as_mut()) {
             keys.expired.extend(expired);
+            keys.cleaned_at = keys.cleaned_at.max(terms.wall.0);
         }
         if until > high.min(active) {
             let what =

@@ -1,15 +1,18 @@
-//! Watches the nodes of a mesh from within: what they give to their stores, what they answer, and what they show after every event. The rules are
+//! Watches the nodes of both tiers from within: what they give to their stores, what they answer, and what they show after every event. The rules are
 //! those of `klamm_core::invariant`; here is what they need to know of the past and of the other nodes.
 
 mod access;
 mod answers;
+pub(crate) mod at_rest;
 mod claims;
 mod clients;
 mod compacted;
 mod epochs;
+mod following;
 mod producer_ids;
 mod quorum;
 mod replica;
+mod rules;
 mod settled;
 #[cfg(test)]
 mod tests;
@@ -43,6 +46,9 @@ use truth::Truth;
 
 /// The file with a voter's vote.
 const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";
+
+/// All images are compared while the product of brokers and topics is below this.
+const IMAGES_COMPARED_UP_TO: usize = 100_000;
 
 /// What was last seen of a replica: while that stays the same, there is nothing to look at.
 type Glance = (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>);
@@ -96,6 +102,7 @@ struct Seen {
     metadata_floor: Option<Offset>,
     /// Its disk refused something in this life.
     has_failed: bool,
+    has_exited: bool,
 }
 
 /// Sees everything.
@@ -127,6 +134,7 @@ pub struct Oracle {
     /// Where replicas have begun anew, and so forgot the producers of all before.
     restarts: Vec<(TopicPartition, Offset)>,
     reference: Reference,
+    rules: Option<Box<rules::Rules>>,
     found: Vec<String>,
 }
 
@@ -154,6 +162,7 @@ impl Oracle {
             deleted: BTreeSet::new(),
             restarts: Vec::new(),
             reference: Reference::default(),
+            rules: None,
             found: Vec::new(),
         }
     }
@@ -178,9 +187,14 @@ impl Oracle {
 
     /// A process dies that shows this.
     pub fn dies(&mut self, node: u32, view: View<'_>) {
+        self.on_crash(node, view.broker_epoch());
+    }
+
+    /// A process dies that was registered with this epoch.
+    pub(crate) fn on_crash(&mut self, node: u32, broker_epoch: Option<i64>) {
         if self.durability == Durability::PageCache {
             let seen = self.seen(node);
-            seen.died = seen.died.max(view.broker_epoch());
+            seen.died = seen.died.max(broker_epoch);
         }
     }
 
@@ -214,6 +228,7 @@ impl Oracle {
 
     /// What is wrong, since the last time.
     pub fn found(&mut self) -> Vec<String> {
+        self.rules.iter_mut().for_each(|rules| self.found.append(&mut rules.found));
         std::mem::take(&mut self.found)
     }
 
@@ -233,6 +248,10 @@ impl Oracle {
     pub(crate) fn input(&mut self, node: u32, input: &Input) {
         if let Input::Request { conn, header, body, .. } = input {
             self.access.on_request(node, *conn, header, body);
+            self.rules.iter_mut().for_each(|rules| rules.on_request(node, *conn, header, body));
+        }
+        if let Input::Closed { conn } = input {
+            self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn));
         }
         if let Input::Request { conn, header, body: Request::InitProducerId(request), .. } = input {
             self.producer_ids.on_request((node, *conn, header.correlation), request);
@@ -245,8 +264,13 @@ impl Oracle {
         self.enter(node, life, view);
         if let Effect::Reply { conn, correlation, body, .. } = effect {
             self.access.on_response((node, *conn, *correlation), view, body);
+            self.rules.iter_mut().for_each(|rules| rules.on_response((node, *conn, *correlation), &self.newest.1, body));
+        }
+        if let Effect::Halt { .. } = effect {
+            self.on_exit(node);
         }
         match effect {
+            Effect::Close { conn, .. } => self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn)),
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
                 clients::fetched(view, fetch).for_each(|verdict| self.judge(node, verdict));
@@ -382,7 +406,7 @@ impl Oracle {
             seen.restarting.clear();
             seen.cleaning.clear();
             seen.applied = Offset(-1);
-            seen.has_failed = false;
+            (seen.has_failed, seen.has_exited) = (false, false);
             // It died before they were gone. It finds them, and takes them up until it has read again that they are to go.
             for (id, replica) in std::mem::take(&mut seen.deleting).into_values() {
                 seen.replicas.entry(id).or_insert(replica);
@@ -405,11 +429,14 @@ impl Oracle {
     /// An event of a node is over: what it shows now, of the replicas that it may have changed.
     pub fn look(&mut self, node: u32, life: u64, view: View<'_>) {
         self.enter(node, life, view);
+        if !self.seen(node).has_exited {
+            self.rules.iter_mut().for_each(|rules| rules.on_view(node, view, &self.newest.1));
+        }
         // What it leads may follow from metadata that it has just applied.
         let applied = view.applied();
         if std::mem::replace(&mut self.seen(node).applied, applied) != applied {
             self.access.on_applied(node, applied);
-            let verdict = self.see_image(applied, view.image());
+            let verdict = self.see_image(node, applied, view.image());
             self.judge(node, verdict);
         }
         for partition in view.touched() {
@@ -585,10 +612,16 @@ impl Oracle {
         registered.is_none_or(|broker| !seen.incarnations.contains(&broker.incarnation))
     }
 
-    fn see_image(&mut self, applied: Offset, image: &Image) -> Verdict {
-        let mut hasher = crate::trace::Trace::default();
-        image.hash(&mut hasher);
-        self.images.give(applied, hasher.finish()).map_err(|_| format!("the metadata image at offset {applied} differs between nodes"))?;
+    fn see_image(&mut self, node: u32, applied: Offset, image: &Image) -> Verdict {
+        // A large cluster compares a sample of its images.
+        let stride = (image.brokers().len() * image.counts().0 / IMAGES_COMPARED_UP_TO + 1) as i64;
+        if stride == 1 || (applied.0 % stride == 0 && node % 16 == 0) {
+            let mut hasher = crate::trace::Trace::default();
+            image.hash(&mut hasher);
+            self.images
+                .give(applied, hasher.finish())
+                .map_err(|_| format!("the metadata image at offset {applied} differs between nodes"))?;
+        }
         if applied <= self.newest.0 {
             return Ok(());
         }
@@ -600,8 +633,16 @@ impl Oracle {
             return Err(format!("topic {} has configuration overrides, but does not exist", of.name));
         }
         let before = std::mem::replace(&mut self.newest, (applied, image.clone())).1;
-        self.deleted.extend(before.topics().filter(|topic| image.topic_by_id(topic.id).is_none()).map(|topic| topic.name.to_string()));
-        for topic in image.topics() {
+        self.rules.iter_mut().for_each(|rules| rules.on_metadata(&before, image));
+        let mut changed: Vec<_> = image.changed_topics(&before).collect();
+        if before.counts().0 + changed.iter().filter(|topic| before.topic_by_id(topic.id).is_none()).count() != image.counts().0 {
+            self.deleted.extend(before.topics().filter(|topic| image.topic_by_id(topic.id).is_none()).map(|topic| topic.name.to_string()));
+        }
+        let is_reconfigured = |of: &Resource| image.properties(of) != before.properties(of);
+        if image.has_elr() != before.has_elr() || image.configured().chain(before.configured()).any(is_reconfigured) {
+            changed = image.topics().collect();
+        }
+        for topic in changed {
             let min = min_isr(image, &topic.name);
             let is_min_unchanged = min == min_isr(&before, &topic.name);
             for (index, decided) in &topic.partitions {

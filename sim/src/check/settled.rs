@@ -103,7 +103,7 @@ impl Oracle {
     #[must_use]
     pub fn committed(&self, folder: &str) -> Offset {
         let named = folder.rsplit_once('-').and_then(|(topic, index)| Some((topic, PartitionIndex(index.parse().ok()?))));
-        let topic = |name: &str| self.newest.1.topics().find(|topic| *topic.name == *name);
+        let topic = |name: &str| self.newest.1.topic(name);
         let id = named.and_then(|(name, index)| Some(PartitionId { topic: topic(name)?.id, index }));
         let id = if folder == METADATA_FOLDER { Some(View::METADATA) } else { id };
         id.and_then(|id| self.truths.get(&id)).map_or(Offset::ZERO, |truth| truth.high)

@@ -24,7 +24,7 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
             return ExitCode::from(2);
         }
     };
-    let summary = run_through(seeds, how, jobs, true, None).expect("only a journal can fail");
+    let summary = run_through(seeds, how, jobs);
     let (mut scripted, mut cold) = (0, 0);
     for name in known.keys() {
         let hits = summary.probes.get(name.as_str()).copied().unwrap_or(0);

@@ -1,58 +1,83 @@
-//! How far a sweep has come, in a file: one that was ended goes on from there.
+//! A sweep's result file. A sweep resumes from it, and `merge` combines those of several shards.
 
-use super::sweep::Summary;
-use super::{How, replay_line, word};
+use super::shard::Shard;
+use super::summary::Summary;
+use super::{How, replay_options, word};
 use klamm_sim::trace::Trace;
 use serde::{Deserialize, Serialize};
 use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// The file of one sweep.
-pub(super) struct Journal {
-    path: PathBuf,
-    of: String,
+/// What the shards of one sweep have in common.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Origin {
+    /// A hash of the simulator's executable: what was clean in another build says nothing of this one.
+    pub(super) build: String,
+    pub(super) tier: String,
+    pub(super) profile: String,
+    /// The options of `cargo sim run` that replay its seeds.
+    pub(super) options: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Kept<S> {
-    /// Which build ran what.
+pub(super) struct Results<S = Summary> {
+    /// `origin` and `shard` as one line.
     of: String,
-    summary: S,
+    pub(super) origin: Origin,
+    pub(super) shard: Shard,
+    pub(super) summary: S,
+}
+
+impl Results {
+    pub(super) fn read(path: &Path) -> Result<Self, Error> {
+        Ok(serde_json::from_slice(&std::fs::read(path)?)?)
+    }
+}
+
+/// The file of one sweep.
+pub(super) struct Journal {
+    path: PathBuf,
+    origin: Origin,
+    shard: Shard,
 }
 
 impl Journal {
     /// The journal at `path`, and what was run before; nothing where there is no file yet.
-    pub(super) fn open(path: &Path, how: How) -> Result<(Self, Summary), String> {
+    pub(super) fn open(path: &Path, how: How, shard: Shard) -> Result<(Self, Summary), String> {
         let program =
             std::env::current_exe().and_then(std::fs::read).map_err(|error| format!("cannot read the simulator's executable: {error}"))?;
         let mut build = Trace::default();
         build.note(0, 0, "build", &program);
-        let of = format!("build {:016x}, profile {}, options of `{}`", build.digest(), word(&how.profile), replay_line(0, how));
-        let journal = Self { path: path.to_owned(), of };
+        let (build, tier) = (format!("{:016x}", build.digest()), how.tier.name().to_owned());
+        let origin = Origin { build, tier, profile: word(&how.profile), options: replay_options(how) };
+        let journal = Self { path: path.to_owned(), origin, shard };
         let summary = journal
             .read()
             .map_err(|why| format!("cannot resume from {}: {why}; delete it or pass a different file to --resume", path.display()))?;
-        // Whoever cannot write there hears of it before hours are spent.
+        // A path that cannot be written is reported before hours are spent.
         journal.keep(&summary)?;
         Ok((journal, summary))
     }
 
+    fn describe(&self) -> String {
+        let (Origin { build, profile, options, .. }, Shard { index, count }) = (&self.origin, self.shard);
+        format!("build {build}, profile {profile}, shard {index}/{count}, options `{options}`")
+    }
+
     fn read(&self) -> Result<Summary, Error> {
-        let kept: Kept<Summary> = match std::fs::read(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Summary::default()),
-            bytes => serde_json::from_slice(&bytes?)?,
-        };
-        // What was clean in another build says nothing of this one.
-        if kept.of == self.of {
-            Ok(kept.summary)
-        } else {
-            Err(Error::other(format!("it was written for {}, but this sweep is {}", kept.of, self.of)))
+        match Results::read(&self.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Summary::default()),
+            Ok(kept) if kept.of != self.describe() => {
+                Err(Error::other(format!("it was written for {}, but this sweep is {}", kept.of.escape_debug(), self.describe())))
+            }
+            kept => kept.map(|kept| kept.summary),
         }
     }
 
     /// Replaces the file as a whole: a sweep may be ended at any moment.
     pub(super) fn keep(&self, summary: &Summary) -> Result<(), String> {
-        let bytes = serde_json::to_vec(&Kept { of: self.of.clone(), summary }).expect("a summary has only string keys");
+        let results = Results { of: self.describe(), origin: self.origin.clone(), shard: self.shard, summary };
+        let bytes = serde_json::to_vec(&results).expect("a summary has only string keys");
         let next = self.path.with_added_extension("next");
         let written = std::fs::write(&next, bytes).and_then(|()| std::fs::rename(&next, &self.path));
         written.map_err(|error| format!("cannot write {}: {error}", self.path.display()))

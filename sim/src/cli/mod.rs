@@ -3,10 +3,14 @@
 mod coverage;
 mod explore;
 mod journal;
+mod large;
+mod merge;
 mod meta;
 mod mutants;
 mod report;
+mod shard;
 mod speed;
+mod summary;
 mod sweep;
 mod tapes;
 
@@ -14,7 +18,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use klamm_core::probe::{self, Mutation};
 use klamm_sim::chance::Chance;
 use klamm_sim::outcome::{Outcome, rule_of};
-use klamm_sim::plan::{Plan, Profile, Traffic};
+use klamm_sim::plan::{NODES_MAX, Plan, Profile, Traffic};
 use klamm_sim::report::Recorder;
 use klamm_sim::run;
 use klamm_sim::tape::Tape;
@@ -52,7 +56,7 @@ enum Command {
         #[command(flatten)]
         keep: Keep,
         /// Dump the state of all nodes at this virtual time (see `--notes`) and keep the messages around it in the report. Mesh tier only.
-        #[arg(long, value_name = "SECONDS")]
+        #[arg(long, value_name = "SECONDS", value_parser = amount)]
         look_at: Option<f64>,
     },
     /// Replay a tape (a recorded run). Decisions missing from the tape are drawn from its seed and counted.
@@ -80,22 +84,15 @@ enum Command {
         tries: u32,
     },
     /// Run a range of seeds in parallel. The last line is a summary. Exits with 1 on any violation.
-    Sweep {
-        /// Seed range as START..END; END is excluded.
-        #[arg(long, value_parser = seeds, default_value = "0..1000")]
-        seeds: Range<u64>,
-        #[command(flatten)]
-        how: How,
-        /// Number of seeds to run in parallel [default: number of cores].
-        #[arg(long)]
-        jobs: Option<usize>,
-        /// Continue after a violation and report all failing seeds.
-        #[arg(long)]
-        all: bool,
-        /// Save progress to this file and resume from it. The file is only valid for the same build and options.
-        #[arg(long, value_name = "FILE")]
-        resume: Option<PathBuf>,
+    Sweep(sweep::Sweep),
+    /// Merge the result files of a sweep's shards into one report. Exits with 1 on any violation, or if a shard is missing.
+    Merge {
+        /// Files written by `sweep --resume`.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
     },
+    /// Run a large cluster through a rack failure and a controller failover, on the mesh tier. Exits with 1 on a violation.
+    Large(large::Large),
     /// Run a range of seeds and count how many hit each probe in core and node. Exits with 1 if neither a seed nor a test hits a probe.
     Coverage {
         /// Seed range as START..END; END is excluded.
@@ -117,7 +114,7 @@ enum Command {
         #[arg(long, value_parser = seeds, default_value = "0..10")]
         seeds: Range<u64>,
         /// Number of nodes; 0 lets the seed choose.
-        #[arg(long, default_value_t = 3)]
+        #[arg(long, default_value_t = 3, value_parser = nodes())]
         nodes: u32,
         /// Compare with this simulator executable, such as an unoptimized build [default: this executable].
         #[arg(long, value_name = "PROGRAM")]
@@ -154,7 +151,7 @@ struct How {
     #[arg(long, value_parser = mutant)]
     mutant: Option<Mutation>,
     /// Number of nodes; 0 lets the seed choose.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, value_parser = nodes())]
     nodes: u32,
     /// Focus on one area: from each block of 32 seeds, run the one that exercises it most.
     #[arg(long, default_value = "general")]
@@ -197,6 +194,18 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
     if range.is_empty() { Err(wrong()) } else { Ok(range) }
 }
 
+fn nodes() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(0..=i64::from(NODES_MAX))
+}
+
+/// A number of seconds or minutes.
+fn amount(text: &str) -> Result<f64, String> {
+    text.parse()
+        .ok()
+        .filter(|amount| (0.0..1e9).contains(amount))
+        .ok_or_else(|| "expected a number that is not negative, such as 1.5".to_owned())
+}
+
 fn mutant(text: &str) -> Result<Mutation, String> {
     let names = || Mutation::ALL.iter().map(|mutant| mutant.name()).collect::<Vec<_>>().join(", ");
     Mutation::ALL
@@ -216,9 +225,13 @@ struct Ran {
 
 /// The command that runs a seed again.
 fn replay_line(seed: u64, how: How) -> String {
+    format!("cargo sim run --seed {seed} {}", replay_options(how))
+}
+
+fn replay_options(how: How) -> String {
     let mutant = how.mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
     let traffic = if how.traffic == Traffic::Mixed { String::new() } else { format!(" --traffic {}", word(&how.traffic)) };
-    format!("cargo sim run --seed {seed} --tier {} --nodes {}{traffic}{mutant}", how.tier.name(), how.nodes)
+    format!("--tier {} --nodes {}{traffic}{mutant}", how.tier.name(), how.nodes)
 }
 
 /// As it is written on the command line.
@@ -371,7 +384,9 @@ pub(super) fn main() -> ExitCode {
         }
         Command::Replay { file, clean, tier, keep } => tapes::replay_and_tell(&file, tier, clean, &keep),
         Command::Shrink { what, out, tries } => tapes::shrink_and_write(what, &out, tries),
-        Command::Sweep { seeds, how, jobs, all, resume } => sweep::sweep(seeds, how, jobs, all, resume.as_deref()),
+        Command::Sweep(options) => sweep::sweep(&options),
+        Command::Merge { files } => merge::merge(&files),
+        Command::Large(options) => large::large(&options),
         Command::Coverage { seeds, how, jobs } => coverage::coverage(seeds, how, jobs),
         Command::Explore(how) => explore::explore(&how),
         Command::Mutants(search) => mutants::mutants(&search),
@@ -388,6 +403,9 @@ fn failed(why: &str) -> ExitCode {
 
 /// Runs, writes down what is to be kept, and tells what it came to; the last line is the verdict.
 fn run_and_tell(job: &Job, keep: &Keep) -> ExitCode {
+    if keep.tape.is_some() && job.tier != Tier::Mesh {
+        return failed("tapes can only be recorded on the mesh tier; remove --tier or --tape");
+    }
     let recorder = if keep.report.is_some() { Recorder::on() } else { Recorder::default() };
     let ran = job.run(&recorder);
     if let Err(why) = keep.write(job, &ran, &recorder) {
@@ -413,11 +431,7 @@ impl Keep {
         if let Some(path) = &self.report {
             report::write(job, ran, recorder, path).map_err(|error| cannot("report", path, error))?;
         }
-        match &self.tape {
-            Some(_) if job.tier != Tier::Mesh => Err("tapes can only be recorded on the mesh tier; remove --tier or --tape".to_owned()),
-            Some(path) => tapes::write(&job.written(ran), path),
-            None => Ok(()),
-        }
+        self.tape.as_ref().map_or(Ok(()), |path| tapes::write(&job.written(ran), path))
     }
 }
 

@@ -13,6 +13,20 @@ const APART: u64 = 1_000_000;
 /// Without a mutant, so many times as many seeds as the median one took must be clean: else it may not be the mutants that were found.
 const SILENT_FOR: u64 = 100;
 
+/// No simulated client sends what these need. The extreme-request property test of the core finds them.
+const NEED_EXTREME_REQUESTS: [Mutation; 4] =
+    [Mutation::HeadersInMemory, Mutation::DecompressionUnbounded, Mutation::FetchCopiesNames, Mutation::UnreadableBatchStored];
+
+/// Bugs in the production driver, which only the madsim tier runs.
+const IN_THE_DRIVER: [Mutation; 6] = [
+    Mutation::FrameChargedAtOnce,
+    Mutation::MemoryHeldUntilAck,
+    Mutation::ConnectionLeaks,
+    Mutation::WindowLeaks,
+    Mutation::TimerNotAdvanced,
+    Mutation::IdleNeverClosed,
+];
+
 /// How a bug was found.
 struct Found {
     /// With the so manieth seed.
@@ -44,7 +58,8 @@ pub(super) struct Search {
 
 pub(super) fn mutants(search: &Search) -> ExitCode {
     let Search { seeds, trials, .. } = search;
-    let chosen = if search.only.is_empty() { Mutation::ALL } else { &search.only };
+    let all: Vec<Mutation> = Mutation::ALL.iter().copied().filter(|mutant| !NEED_EXTREME_REQUESTS.contains(mutant)).collect();
+    let chosen = if search.only.is_empty() { &all } else { &search.only };
     let (mut missed, mut took) = (0, Vec::new());
     println!("{:26} nodes {:11}   found  seeds: median   95th  virtual s: median   95th  violation", "mutant", "profile");
     for mutant in chosen {
@@ -69,7 +84,7 @@ pub(super) fn mutants(search: &Search) -> ExitCode {
 /// Whether so many seeds find nothing where every guard stands.
 fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
     let how = How { tier: Tier::Mesh, mutant: None, nodes: 0, profile: Profile::General, traffic: Traffic::Mixed, look_at: None };
-    let summary = run_through(0..seeds, how, jobs, true, None).expect("only a journal can fail");
+    let summary = run_through(0..seeds, how, jobs);
     summary.failed.iter().for_each(|(seed, _)| println!("  replay: {}", replay_line(*seed, how)));
     println!("control sweep without a mutant: {} of {seeds} seeds failed", summary.failed.len());
     summary.failed.is_empty()
@@ -78,7 +93,8 @@ fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
 impl Search {
     fn how(&self, mutant: Mutation) -> How {
         let profile = if self.full { Profile::General } else { profile_of(mutant) };
-        How { tier: Tier::Mesh, mutant: Some(mutant), nodes: nodes_of(mutant), profile, traffic: Traffic::Mixed, look_at: None }
+        let tier = if IN_THE_DRIVER.contains(&mutant) { Tier::Madsim } else { Tier::Mesh };
+        How { tier, mutant: Some(mutant), nodes: nodes_of(mutant), profile, traffic: Traffic::Mixed, look_at: None }
     }
 }
 
@@ -135,6 +151,8 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::SettingsOutlive | M::EmptiedExpires | M::LivingDeleted | M::LookupTakenForNone => 1,
         M::LateEndTxn | M::LateProduce | M::InitPidNoAbort | M::ReadPastLso | M::AbortIndexStopsEarly | M::AbortIndexTrusted => 1,
         M::SnapshotForgetsOpenTxn | M::MarkerRemovedEarly | M::CleanPastLso => 1,
+        M::FrameChargedAtOnce | M::ConnectionLeaks | M::WindowLeaks | M::IdleNeverClosed => 1,
+        M::DeletedFilesStayOpen | M::DescriptorsUnbounded | M::FetchWaitHalved | M::ProducerExpiryEarly => 1,
         _ => 3,
     }
 }

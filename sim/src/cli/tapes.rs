@@ -23,15 +23,34 @@ pub(super) struct What {
 impl What {
     fn tape(self) -> Result<Tape, String> {
         match (self.file, self.seed) {
-            (Some(file), _) => read(&file),
+            (Some(file), _) => {
+                if self.how.mutant.is_some() || self.how.nodes > 0 {
+                    eprintln!("warning: --mutant and --nodes are ignored, because the tape has its own");
+                }
+                read(&file)
+            }
             (None, seed) => Ok(Job::of_seed(seed.unwrap_or_default(), self.how).tape),
         }
     }
 }
 
 fn read(file: &Path) -> Result<Tape, String> {
-    let text = std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    Tape::decode(&text).map_err(|why| format!("{}: {why}", file.display()))
+    let bytes = std::fs::read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let decode = || {
+        let tape = Tape::decode(&text_of(bytes).ok_or("invalid tape: the file is not UTF-8 or UTF-16 text")?)?;
+        tape.plan.validate().map_err(|why| format!("invalid plan: {why}")).map(|()| tape)
+    };
+    decode().map_err(|why: String| format!("{}: {}", file.display(), why.escape_debug().to_string().replace("\\\"", "\"")))
+}
+
+/// Editors on Windows may save UTF-16, with a byte order mark.
+fn text_of(bytes: Vec<u8>) -> Option<String> {
+    let unit = match bytes[..] {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes).ok(),
+    };
+    String::from_utf16(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok()
 }
 
 pub(super) fn write(tape: &Tape, file: &Path) -> Result<(), String> {
@@ -58,7 +77,10 @@ pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep)
         Err(why) => return failed(&why),
     };
     let ended = run_and_tell(&job, keep);
-    println!("{} decisions were missing from the tape and were drawn from the seed", job.chance.missing());
+    match job.chance.missing() {
+        1 => println!("1 decision was missing from the tape and was drawn from the seed"),
+        missing => println!("{missing} decisions were missing from the tape and were drawn from the seed"),
+    }
     ended
 }
 
@@ -102,6 +124,11 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
         return failed(&why);
     }
     println!("violated rule: {}", small.breaks.as_deref().unwrap_or_default());
+    let ran = Job { tier, mutant, chance: small.chance(), replay: String::new(), tape: small.clone() }.run_apart();
+    ran.violations().iter().take(1).for_each(|violation| println!("violation: {violation}"));
+    if small.plan.seed != seed {
+        println!("the seed changed from {seed} to {}: the smaller plan violates the rule only with that one", small.plan.seed);
+    }
     println!("{} nodes, {} of {faults} faults:", small.plan.nodes, small.plan.faults.len());
     for (at, fault) in &small.plan.faults {
         println!("{:10.6}s {}", *at as f64 / 1e9, fault.words());

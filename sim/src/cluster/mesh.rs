@@ -33,7 +33,7 @@ use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::Now;
 use net::Net;
 use rand::Rng as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Something that is to come.
 #[derive(Debug)]
@@ -102,6 +102,8 @@ struct Host {
     has_told_news: bool,
     /// How often it was looked at.
     looks: u64,
+    /// The offset at which it last shared its metadata.
+    shared_at: i64,
     /// Its connections to other nodes.
     peers: Peers,
 }
@@ -137,6 +139,8 @@ pub struct Mesh {
     swaps: Option<Swaps>,
     /// What leaders asked of the controller, while somebody wants to know.
     proposals: Option<Vec<Proposal>>,
+    /// Nodes that have gone down since the runner last asked.
+    stopped: BTreeSet<u32>,
 }
 
 impl Mesh {
@@ -157,6 +161,7 @@ impl Mesh {
             oracle,
             swaps: None,
             proposals: None,
+            stopped: BTreeSet::new(),
         }
     }
 
@@ -216,6 +221,7 @@ impl Mesh {
                 tick: None,
                 has_told_news: false,
                 looks: 0,
+                shared_at: 0,
                 peers: Peers::default(),
             },
         );
@@ -303,6 +309,7 @@ impl Mesh {
         if let Some(broker) = self.hosts[&id].node.broker() {
             self.oracle.dies(id, broker.view());
         }
+        self.oracle.on_exit(id);
         self.turns(id, State::Down, if power { "crashed (power loss)" } else { "crashed" });
         self.hosts.get_mut(&id).expect("a node of this mesh").node.crash(power);
         self.counts.crashes += 1;
@@ -378,6 +385,22 @@ impl Mesh {
         self.hosts.get_mut(&id).expect("a node of this mesh").clock.jump(by_ms);
     }
 
+    /// Sets a node's wall clock this far ahead of the true time.
+    pub(crate) fn set_wall_offset(&mut self, id: u32, ms: i64) {
+        let true_ms = self.client_now().wall.0;
+        self.jump_clock(id, true_ms + ms - self.now_at(id).wall.0);
+    }
+
+    /// The connections that a node has accepted, and that are still open.
+    pub(crate) fn connections_to(&self, node: u32) -> usize {
+        self.links.such_as(|link| link.open && link.node == node).len()
+    }
+
+    /// The nodes that have gone down since the last call.
+    pub(crate) fn take_stopped(&mut self) -> BTreeSet<u32> {
+        std::mem::take(&mut self.stopped)
+    }
+
     /// A node's clocks run faster from now on by so many millionths, or slower.
     pub fn drift(&mut self, id: u32, millionths: i64) {
         let now = self.timeline.now();
@@ -396,6 +419,7 @@ impl Mesh {
     /// Goes on by one event that comes no later than `until`.
     pub fn step(&mut self, until: u64) -> Step {
         let Some(event) = self.timeline.next(until) else { return Step::Idle };
+        self.oracle.advance(self.timeline.now());
         match event {
             Event::ToNode { link } => self.arrive(link),
             Event::ToClient { link } => self.come_back(link),
@@ -411,7 +435,8 @@ impl Mesh {
     }
 
     /// A node does something else: for the report.
-    fn turns(&self, id: u32, state: State, why: &str) {
+    fn turns(&mut self, id: u32, state: State, why: &str) {
+        self.stopped.extend((state == State::Down).then_some(id));
         self.recorder.keep(|recording| recording.turn(self.timeline.now(), id, state, why));
     }
 

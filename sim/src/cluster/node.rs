@@ -12,6 +12,7 @@ use klamm::fs::File as _;
 use klamm::store::{self, Identity, Opened, Options, Store};
 use klamm_core::broker::io::{Effect, Input};
 use klamm_core::broker::{Broker, Config, RecoveredNode, View};
+use klamm_core::controller::Image;
 use klamm_core::id::{ConnId, DirId, ListenerId, Ticket, Uuid};
 use klamm_core::store::{Region, StoreOp};
 use klamm_core::time::Now;
@@ -152,6 +153,13 @@ impl Node {
             }
             with(up.broker.view());
             up.broker.forget_touched();
+        }
+    }
+
+    /// Lets its broker keep one copy of the topics that are equal in `newest`.
+    pub(super) fn share_metadata(&mut self, newest: &Image) {
+        if let Life::Up(up) = &mut self.life {
+            up.broker.share_metadata(newest);
         }
     }
 

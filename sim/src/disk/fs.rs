@@ -1,5 +1,6 @@
 //! The `Fs` over the faulty state: each operation takes its time, then happens at once.
 
+use super::descriptors::{Descriptor, Descriptors};
 use super::{Bites, Cost, Faults, NameChange, Pace, State, below, folder_of};
 use crate::chance::{Chance, Matter};
 use crate::disk::inode::Inode;
@@ -18,6 +19,7 @@ pub struct Disk {
     pace: Arc<dyn Pace>,
     /// The life in which this handle of the disk was taken; after a crash it is dead.
     life: u64,
+    descriptors: Descriptors,
 }
 
 /// An open file.
@@ -25,6 +27,7 @@ pub struct Disk {
 pub struct Handle {
     disk: Disk,
     ino: u64,
+    _descriptor: Arc<Descriptor>,
     /// Dropping the last clone gives the lock back.
     _lock: Option<Arc<Lock>>,
 }
@@ -53,7 +56,7 @@ impl Disk {
     /// The empty disk of that number of a node.
     pub fn new(chance: Chance, node: u32, disk: u32, pace: Arc<dyn Pace>) -> Self {
         let (loss, torn) = (chance.about(Matter::Loss { node, disk }), chance.about(Matter::Torn { node, disk }));
-        Self { state: Arc::new(Mutex::new(State::new(loss, torn))), pace, life: 0 }
+        Self { state: Arc::new(Mutex::new(State::new(loss, torn))), pace, life: 0, descriptors: Descriptors::default() }
     }
 
     pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
@@ -65,7 +68,7 @@ impl Disk {
     pub fn crash(&self, power: bool) -> Self {
         let mut state = self.lock_state();
         state.crash(!power);
-        Self { life: state.life, ..self.clone() }
+        Self { life: state.life, descriptors: Descriptors::default(), ..self.clone() }
     }
 
     /// Switches faults on or off.
@@ -81,6 +84,17 @@ impl Disk {
     /// Bytes that are in use.
     pub fn used(&self) -> u64 {
         self.lock_state().used
+    }
+
+    /// Bytes of files that have no name any more, and that the process keeps open.
+    pub(crate) fn deleted_but_open(&self) -> u64 {
+        let (open, state) = (self.descriptors.inodes(), self.lock_state());
+        open.iter().filter_map(|ino| state.inodes.get(ino)).filter(|inode| !inode.has_name).map(Inode::size).sum()
+    }
+
+    /// The most files that the process has had open at once.
+    pub(crate) fn peak_descriptors(&self) -> usize {
+        self.descriptors.peak()
     }
 
     /// All files, with their sizes, in order of their paths.
@@ -203,7 +217,7 @@ impl Disk {
     }
 
     fn handle(&self, ino: u64) -> Handle {
-        Handle { disk: self.clone(), ino, _lock: None }
+        Handle { disk: self.clone(), ino, _descriptor: Arc::new(self.descriptors.open(ino)), _lock: None }
     }
 }
 
@@ -366,7 +380,7 @@ impl Fs for Disk {
             return Err(ErrorKind::WouldBlock.into());
         }
         let lock = Lock { disk: self.clone(), path: path.to_owned() };
-        Ok(Handle { disk: self.clone(), ino, _lock: Some(Arc::new(lock)) })
+        Ok(Handle { _lock: Some(Arc::new(lock)), ..self.handle(ino) })
     }
 }
 
@@ -384,7 +398,7 @@ impl File for Handle {
     async fn write_at(&self, at: u64, pieces: &[Bytes]) -> Result<()> {
         let mut bytes = Vec::with_capacity(pieces.iter().map(Bytes::len).sum());
         pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
-        self.disk.pace.pass(Cost::Write(bytes.len() as u64)).await;
+        self.disk.descriptors.while_writing(self.disk.pace.pass(Cost::Write(bytes.len() as u64))).await;
         let mut state = self.disk.alive()?;
         let size = self.inode(&mut state)?.size();
         let growth = (at + bytes.len() as u64).saturating_sub(size);

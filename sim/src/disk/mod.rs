@@ -7,6 +7,7 @@
 //!
 //! Never knows what a log is.
 
+mod descriptors;
 mod fs;
 mod inode;
 

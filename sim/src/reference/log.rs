@@ -124,7 +124,7 @@ impl Logs {
                 log.ends(known.map_or(Offset::ZERO, BatchHeader::next_offset), answer.high_watermark).map_err(words)?;
                 // Within a fetch session an offset is named only when it changes.
                 let from = wanted.clone().find(|wanted| wanted.partition == id.index).map(|wanted| wanted.fetch_offset);
-                log.reads(from, answer, [compacted::TOPIC, KEYED].contains(&name))
+                log.reads(from, answer, name.ends_with(compacted::TOPIC) || name == KEYED)
                     .or_else(|what| if by.is_rotten() { Ok(()) } else { Err(words(what)) })?;
             }
         }

@@ -1,14 +1,12 @@
-//! The last that happens to a cluster that is whole: one of its brokers dies, for good, and others must serve soon what it held.
-//! Looks at the nodes from within; never produces.
+//! The outage on the mesh, with a tight bound on the failover: others must soon serve what its victim held. Looks at the nodes from within.
 
 use super::Runner;
-use crate::chance::Matter;
+use crate::health::Outage;
 use crate::stage::SECOND;
 use klamm_core::id::BrokerId;
 use klamm_core::partition::isr::Isr;
 use klamm_core::partition::leader::Leader;
 use klamm_core::partition::{Partition, PartitionId};
-use rand::Rng as _;
 
 /// Whoever is in sync must lead within this, and know everything to be committed. Who dies is known by its connections, and the controller may have to be
 /// elected first: that takes less than the `broker.session.timeout.ms` of most plans.
@@ -21,30 +19,27 @@ const COMING_BACK: u64 = 10 * SECOND;
 const FOR_GOOD: u64 = 1_000 * SECOND;
 
 impl Runner {
-    /// Kills some broker, unless too few voters would be left, and waits until whatever it held is served by others. In half of the runs it dies as it is
-    /// about to be in sync again, and nobody knows yet whether it is. In a quarter it only falls silent.
-    pub(super) fn fail_over(&mut self) {
-        let victims: Vec<u32> = self.plan.brokers().filter(|node| self.voters_are_enough_without(*node)).collect();
-        if victims.is_empty() {
-            return;
+    /// Starts the outage, and waits until whatever its victim held is served by others.
+    pub(super) fn fail_over(&mut self, outage: Outage) {
+        let since = self.mesh.now();
+        match outage {
+            Outage::Cut(one, other) => self.mesh.cut_nodes(one, other, since + FOR_GOOD),
+            Outage::Isolation(victim) => {
+                self.plan.nodes().filter(|node| *node != victim).for_each(|node| self.mesh.cut_nodes(victim, node, since + FOR_GOOD));
+            }
+            Outage::Pause(victim) => self.mesh.pause(victim, since + FOR_GOOD),
+            Outage::Crash(victim) | Outage::CrashWhileJoining(victim) | Outage::PowerLoss(victim) => {
+                self.station(victim).down = FOR_GOOD;
+                self.mesh.crash(victim, outage == Outage::PowerLoss(victim));
+            }
         }
-        let mut rng = self.chance.rng(Matter::FailOver);
-        let victim = victims[rng.random_range(0..victims.len())];
-        let is_joining = rng.random_bool(0.5);
-        if is_joining && !self.come_back(victim) {
-            return;
-        }
-        let held = self.mesh.oracle().held_with_others(BrokerId(victim as i32));
-        let (since, is_silent) = (self.mesh.now(), !is_joining && rng.random_bool(0.5));
-        let limit = if is_silent {
-            self.mesh.pause(victim, since + FOR_GOOD);
-            SUCCESSION + self.plan.session_ms * 1_000_000 + LIMIT
-        } else {
-            self.station(victim).down = FOR_GOOD;
-            self.mesh.crash(victim, false);
-            LIMIT
-        };
-        while held.iter().any(|id| !self.is_served_by_others(*id, victim)) && self.step(since + limit) {
+        let Some(victim) = outage.victim() else { return };
+        let mut held = self.mesh.oracle().held_with_others(BrokerId(victim as i32));
+        let is_silent = !matches!(outage, Outage::Crash(_) | Outage::CrashWhileJoining(_));
+        let limit = if is_silent { SUCCESSION + self.plan.session_ms * 1_000_000 + LIMIT } else { LIMIT };
+        let is_measured = !held.is_empty() && outage == Outage::Crash(victim);
+        while !held.is_empty() && self.step(since + limit) {
+            while held.pop_if(|id| self.is_served_by_others(*id, victim)).is_some() {}
             if is_silent && let Some(other) = self.fenced_voter_beside(victim) {
                 return self
                     .violations
@@ -54,10 +49,9 @@ impl Runner {
         let (left, after) = (held.iter().filter(|id| !self.is_served_by_others(**id, victim)).count(), self.mesh.now() - since);
         if left > 0 && self.violations.is_empty() {
             let ms = limit / 1_000_000;
-            self.violations
-                .push(format!("liveness: {left} partitions are unavailable {ms} ms after node {victim} of a healthy cluster crashed"));
+            self.violations.push(format!("liveness: {left} partitions are unavailable {ms} ms after {}", outage.describe()));
         }
-        self.failover_ns = (!held.is_empty() && !is_joining && !is_silent).then_some(after);
+        self.failover_ns = is_measured.then_some(after);
     }
 
     /// A voter is told at once who is elected. Other brokers have to look for that one, which may take longer than sessions as short as these.
@@ -70,7 +64,7 @@ impl Runner {
 
     /// Has a broker stop and start again, up to the moment when a leader asks the controllers to take it in. That one's connections to them break then.
     /// Says whether it came to that.
-    fn come_back(&mut self, victim: u32) -> bool {
+    pub(super) fn come_back(&mut self, victim: u32) -> bool {
         self.station(victim).down = SECOND / 10;
         self.mesh.stop(victim);
         let limit = self.mesh.now() + COMING_BACK;
@@ -91,15 +85,6 @@ impl Runner {
         self.plan.brokers().find(|node| self.mesh.node(*node).broker().is_some_and(|broker| broker.view().partitions().any(leads)))
     }
 
-    fn voters_are_enough_without(&self, node: u32) -> bool {
-        let views = self.plan.nodes().filter(|other| *other != node).filter_map(|other| Some(self.mesh.node(other).broker()?.view()));
-        let voters = views.filter_map(|view| view.quorum_voters()).max_by_key(|voters| voters.iter().count());
-        voters.is_some_and(|voters| {
-            let left = voters.iter().filter(|voter| voter.id != BrokerId(node as i32)).count();
-            left > voters.iter().count() / 2
-        })
-    }
-
     /// Whether another broker plays the part of the leader, not only by the metadata, waits no more for the dead one, and knows everything to be committed,
     /// if enough are in sync for that.
     fn is_served_by_others(&self, id: PartitionId, victim: u32) -> bool {
@@ -108,6 +93,6 @@ impl Runner {
             let Some((leader, isr)) = partition.leader().and_then(|leader| Some((leader, leader.isr()?))) else { return false };
             !isr.counting().any(|member| *member == BrokerId(victim as i32)) && (isr.is_under_min() || leader.high() == leader.log.end())
         };
-        others.any(|view| view.partitions().any(|partition| partition.id == id && is_served(partition)))
+        others.any(|view| view.partition(id).is_some_and(is_served))
     }
 }

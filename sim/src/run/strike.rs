@@ -1,6 +1,6 @@
 //! Faults strike: what each of them does to the mesh. Whether it bit is written into the ledger of the node it struck.
 
-use super::{Alarm, Runner, Station, formatted, metadata_directory, with_second};
+use super::{Alarm, Runner, Station, formatted, with_second};
 use crate::chance::Matter;
 use crate::cluster::mesh::{Ambush, Garble};
 use crate::disk::Bites;
@@ -25,6 +25,7 @@ impl Runner {
             return;
         }
         self.mesh.befell(node, format!("fault {}", fault.words()));
+        self.mesh.oracle().health().on_fault(now, node, fault);
         let until = now + fault.lasts().unwrap_or(0);
         self.recorder.keep(|recording| recording.band((now, until), (node, None), fault.name(), fault.words()));
         let up = self.mesh.node(node).broker().is_some();
@@ -204,7 +205,7 @@ impl Runner {
         station.ledger.another_disk(Bites::default());
         let formats = station.formats;
         self.mesh.replace(node, formatted(&self.plan, &self.chance, node, formats));
-        self.mesh.oracle().formatted(node, metadata_directory(node, formats));
+        self.mesh.oracle().formatted(node, stage::metadata_directory(node, formats));
         self.tell_disk(node, formats);
         self.station(node).ledger.bit(name);
     }

@@ -1,6 +1,6 @@
 //! Which clients a plan puts on stage, and how each is set.
 
-use super::{ADMIN, FIRST_PRODUCER, Player, SECOND, keys, may_lose_side, reading, side_keys, side_reading};
+use super::{ADMIN, FINALE, FIRST_PRODUCER, Player, SECOND, keys, may_lose_side, reading, side_keys, side_reading};
 use crate::actor::{ClientId, node_address};
 use crate::chance::{Chance, Matter};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
@@ -26,7 +26,7 @@ use crate::workload::throttle::Throttle;
 use crate::workload::times::Times;
 use crate::workload::trim::Trim;
 use crate::workload::voters::Voters;
-use crate::workload::{Book, PARTITIONS, security, transactions};
+use crate::workload::{Book, PARTITIONS, canary, security, transactions};
 use klamm_core::client::consumer::{GroupConfig, Protocol};
 use klamm_core::client::io::{Address, Common};
 use klamm_core::client::producer::{Acks, Config as ProducerConfig};
@@ -39,6 +39,8 @@ use std::time::Duration;
 
 /// Members of groups that stand in a rack ask their leaders so often who is near.
 const NEAR_FOR: Duration = Duration::from_secs(5);
+/// At most this many brokers get clients of their own.
+const BROKERS_WITH_CLIENTS: u32 = 20;
 /// Under light traffic a producer sends about so often.
 const LIGHT_RECORD_EVERY: Duration = Duration::from_millis(40);
 
@@ -88,6 +90,9 @@ pub(crate) fn cast(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance
     cast.extend(of_compacted(plan, &at, book));
     cast.extend(transactions::clients(plan, &at, book));
     cast.extend(security::clients(plan, &at, book));
+    if plan.has_canaries() {
+        cast.extend(canary::clients(plan, book, canary::DURING_LOAD));
+    }
     if plan.nodes > 1 {
         cast.extend(questioners(plan, &at, book));
     }
@@ -109,11 +114,12 @@ pub(crate) fn cast(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance
     cast
 }
 
-/// The numbers of those who are on stage from the beginning.
+/// The ids of the clients that a plan starts with, and of the finale.
 pub(crate) fn players(plan: &Plan) -> BTreeSet<u32> {
     let (book, side) = (Book::default(), Book::default());
     let at: Vec<Address> = plan.brokers().map(node_address).collect();
-    cast(plan, &at, &book, &side, &Chance::of_seed(plan.seed)).into_iter().map(|(id, _)| id.0).collect()
+    let finale = Some(FINALE).filter(|id| !plan.absent.contains(id));
+    cast(plan, &at, &book, &side, &Chance::of_seed(plan.seed)).into_iter().map(|(id, _)| id.0).chain(finale).collect()
 }
 
 /// Who reads every key from the nearest replica, with these pauses and waits, where somebody stands in a rack.
@@ -148,6 +154,10 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
     let knobs = TopicKnobs { replication: plan.replication, min_isr: i16::try_from(plan.min_isr).expect("few"), unclean: false };
     let (name, configs) = (sequence::TOPIC.to_owned(), topic_configs(&kept, &knobs));
     all.push(NewTopic { name, partitions: PARTITIONS, replication: plan.replication, configs });
+    if plan.has_canaries() {
+        let configs = vec![("message.timestamp.after.max.ms", i64::MAX.to_string())];
+        all.push(NewTopic { name: canary::TOPIC.to_owned(), partitions: canary::PARTITIONS, replication: plan.replication, configs });
+    }
     all.extend(plan.compaction.map(|compaction| compacted_topic(plan, &knobs, &compaction)));
     all.extend(plan.transactions().into_iter().flat_map(|_| transaction_topics(plan, &knobs)));
     all
@@ -247,7 +257,7 @@ fn of_compacted(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Play
 /// Clients that ask each node of a cluster the same.
 fn questioners(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Player)> {
     let mut cast: Vec<(ClientId, Player)> = Vec::new();
-    for (node, at) in (0..).zip(at) {
+    for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
         let think = Duration::from_millis(300);
         let rng = klamm_core::rng::stream(plan.seed, &format!("ends of {node}"));
         cast.push((ClientId(700 + node), Box::new(Soloist::new(vec![at.clone()], Ends::new(keys(plan), think, book.clone(), rng)))));
@@ -261,7 +271,7 @@ fn dir_movers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Player
     let mover = |(node, at): (u32, &Address)| -> (ClientId, Player) {
         (ClientId(720 + node), Box::new(Soloist::new(vec![at.clone()], DirMoves::new(plan, node, every, book.clone()))))
     };
-    (0..).zip(at).map(mover).collect()
+    (0..BROKERS_WITH_CLIENTS).zip(at).map(mover).collect()
 }
 
 /// Clients that ask one thing after the other.
@@ -304,7 +314,7 @@ fn soloists(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Player)>
 
 /// Whether a client puts things in order, where others produce, read, and compare what they are told.
 pub(crate) fn is_operator(client: ClientId) -> bool {
-    matches!(client.0, 602..=603 | 605..=608 | 720..)
+    matches!(client.0, 602..=603 | 605..=608 | 720..canary::DURING_LOAD)
 }
 
 pub(super) fn group_name(number: usize) -> String {

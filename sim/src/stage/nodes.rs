@@ -1,15 +1,17 @@
 //! How the nodes of a plan are configured and formatted.
 
 use super::NODE;
-use crate::plan::{CLUSTER, Plan, controller_endpoint};
+use crate::plan::{CLUSTER, GROUP_BYTES_MAX, Plan, controller_endpoint};
 use bytes::Bytes;
 use klamm::store::{Identity, MetaProperties, Options as StoreOptions};
 use klamm_core::config::{Durability, quorum};
 use klamm_core::id::{BrokerId, Uuid};
+use klamm_core::quorum::Replica as Voter;
 use klamm_core::rng;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::records::control::first_checkpoint as first_checkpoint_of;
 use rand::Rng as _;
+use std::collections::BTreeSet;
 
 /// Kafka's selector that sends clients to replicas in their rack.
 const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
@@ -32,6 +34,10 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         ("group.min.session.timeout.ms", "500".to_owned()),
         ("log.retention.check.interval.ms", "1000".to_owned()),
         ("producer.id.expiration.check.interval.ms", "1000".to_owned()),
+        ("offsets.retention.check.interval.ms", "1000".to_owned()),
+        ("transaction.remove.expired.transaction.cleanup.interval.ms", "1000".to_owned()),
+        ("log.cleaner.backoff.ms", plan.compaction.map_or(1_000, |knobs| knobs.backoff_ms).to_string()),
+        ("group.max.bytes", GROUP_BYTES_MAX.to_string()),
         // A broker that starts in an outage is to see its end.
         ("initial.broker.registration.timeout.ms", i32::MAX.to_string()),
         // In a quarter of the runs some members are one too many.
@@ -45,12 +51,11 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("internal.metadata.log.segment.bytes", metadata.segment_bytes.to_string()));
         all.push(("controller.quorum.fetch.snapshot.max.bytes", metadata.piece_bytes.to_string()));
     }
-    if let Some(session) = plan.consumer_session().map(|session| session.as_millis()) {
-        all.extend(["group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"].map(|key| (key, session.to_string())));
-        let beats = ["group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"];
-        all.extend(beats.map(|key| (key, (session / 4).to_string())));
-        all.push(("group.consumer.max.size", if plan.seed % 4 == 1 { "3" } else { "1000" }.to_owned()));
-    }
+    let session = plan.consumer_session_or_default().as_millis();
+    all.extend(["group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"].map(|key| (key, session.to_string())));
+    let beats = ["group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"];
+    all.extend(beats.map(|key| (key, (session / 4).to_string())));
+    all.push(("group.consumer.max.size", if plan.seed % 4 == 1 { "3" } else { "1000" }.to_owned()));
     if let Some(knobs) = plan.patience {
         all.push(("controller.quorum.election.timeout.ms", knobs.election_ms.to_string()));
         all.push(("controller.quorum.election.backoff.max.ms", knobs.backoff_ms.to_string()));
@@ -73,18 +78,15 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("log.cleaner.delete.retention.ms", knobs.delete_retention_ms.to_string()));
         all.push(("log.cleaner.min.compaction.lag.ms", knobs.min_lag_ms.to_string()));
         all.push(("log.cleaner.max.compaction.lag.ms", knobs.max_lag_ms.to_string()));
-        all.push(("log.cleaner.backoff.ms", knobs.backoff_ms.to_string()));
         all.push(("log.cleaner.dedupe.buffer.size", knobs.key_bytes.to_string()));
     }
     if let Some(knobs) = plan.transactions() {
         all.extend(plan.compaction.map(|knobs| ("transaction.state.log.segment.bytes", knobs.segment_bytes.to_string())));
         all.push(("transactional.id.expiration.ms", knobs.id_expiration_ms.to_string()));
-        all.push(("transaction.remove.expired.transaction.cleanup.interval.ms", "1000".to_owned()));
     }
     all.extend(plan.security().into_iter().flat_map(|knobs| knobs.properties()));
     if plan.idles {
         all.push(("offsets.retention.minutes", "1".to_owned()));
-        all.push(("offsets.retention.check.interval.ms", "1000".to_owned()));
     }
     if let Some(rack) = plan.rack_of(node).filter(|_| node > plan.controllers) {
         all.push(("broker.rack", rack));
@@ -112,16 +114,34 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
     all
 }
 
-/// The id of the log directory of that number; a node's first one has the node's.
-pub(crate) fn directory(number: u32) -> Uuid {
-    let mut id = [6u8.wrapping_add(number as u8); 16];
-    id[15] ^= (number >> 8) as u8;
+/// The id of a node's first log directory.
+pub(crate) fn directory(node: u32) -> Uuid {
+    numbered_directory(node, 0)
+}
+
+fn numbered_directory(node: u32, more: u32) -> Uuid {
+    let mut id = [6u8.wrapping_add((node + more) as u8); 16];
+    id[15] ^= ((node + more) >> 8) as u8;
+    // The sum alone is unique only in small clusters.
+    if node >= 20 {
+        id[..4].copy_from_slice(&(!node).to_be_bytes());
+    }
     Uuid(id)
 }
 
 /// The ids of a node's log directories: so often all of them were formatted, and so often the second one alone.
 pub(crate) fn directories(plan: &Plan, node: u32, formats: u32, seconds: u32) -> Vec<Uuid> {
-    (0..plan.disks).map(|disk| directory(node + 100 * formats + disk * (20 + 1000 * seconds))).collect()
+    (0..plan.disks).map(|disk| numbered_directory(node, 100 * formats + disk * (20 + 1000 * seconds))).collect()
+}
+
+/// The directory of a node's metadata log, on the disk that was formatted this often.
+pub(crate) fn metadata_directory(node: u32, formats: u32) -> Uuid {
+    numbered_directory(node, 100 * formats)
+}
+
+/// The voters before the metadata log names any.
+pub(crate) fn first_voters(plan: &Plan) -> BTreeSet<Voter> {
+    plan.first_voters().into_iter().map(|node| (BrokerId(node as i32), directory(node))).collect()
 }
 
 /// What feeds a node's own chance.

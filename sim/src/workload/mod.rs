@@ -1,6 +1,7 @@
 //! What simulated clients do, and the history they write down.
 
 pub mod admin;
+pub(crate) mod canary;
 pub mod compacted;
 pub mod dir_moves;
 pub mod elect;
@@ -9,6 +10,7 @@ pub mod fleeting;
 pub mod gone;
 pub mod group;
 pub mod line;
+pub(crate) mod many_topics;
 pub mod minimum;
 pub mod moves;
 pub mod nearby;
@@ -16,6 +18,8 @@ pub mod operator;
 pub mod producer;
 pub mod reader;
 pub(crate) mod rewritten;
+pub(crate) mod scenarios;
+pub(crate) mod script;
 pub(crate) mod security;
 pub mod sequence;
 pub mod solo;
@@ -84,6 +88,11 @@ pub struct Shared {
     /// What is known of each partition of the compacted topic.
     pub compacted: BTreeMap<i32, compacted::Ledger>,
     pub(crate) transactions: transactions::Ledger,
+    pub(crate) operations: crate::operation::Operations,
+    /// Scenarios that have not ended.
+    pub(crate) scenarios: u32,
+    /// How far a scenario wants all wall clocks to be ahead.
+    pub(crate) wall_offset_ms: i64,
     /// What is known of each consumer group.
     pub groups: BTreeMap<String, Ledger>,
     /// Processes that read as members of a group.

@@ -1,8 +1,8 @@
 //! What `cargo sim` runs: built by a nested cargo, exactly as `cargo sim` does it and in the same folder, then run for a few seeds of the tier that needs
-//! `--cfg madsim`, and for the kept ones of both.
+//! `--cfg madsim`, and for the kept tapes.
 
-use crate::seeds::kept;
 use klamm_sim::outcome::rule_of;
+use klamm_sim::plan::Plan;
 use klamm_sim::tape::Tape;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -60,12 +60,10 @@ fn line(output: &str) -> &str {
 }
 
 /// Runs a seed in two processes; the line on which they agree.
-fn twice(binary: &Path, words: &[&str], why: &str) -> String {
-    let (one, clean) = sim(binary, words);
-    assert!(clean, "{words:?} ({why}):\n{one}");
-    let (other, _) = sim(binary, words);
-    assert_eq!(line(&one), line(&other), "{words:?} ({why})");
-    line(&one).to_owned()
+fn twice(binary: &Path, seed: &str) -> String {
+    let [one, other] = [(); 2].map(|()| sim(binary, &["run", "--tier", "madsim", "--nodes", "1", "--seed", seed]).0);
+    assert_eq!(line(&one), line(&other), "seed {seed}");
+    line(&one).split_once(" trace ").expect("it has a trace").1.to_owned()
 }
 
 #[test]
@@ -73,21 +71,50 @@ fn whole_nodes_are_clean_and_the_same_in_another_process() {
     let binary = build();
     let (output, clean) = sim(&binary, &["sweep", "--tier", "madsim", "--nodes", "1", "--seeds", &format!("0..{SEEDS}"), "--all"]);
     assert!(clean, "{output}");
-    let mut lines: Vec<String> = kept("madsim").into_iter().map(|(words, why)| twice(&binary, &words, why)).collect();
-    let all = lines.len();
-    lines.sort();
-    lines.dedup();
-    assert_eq!(lines.len(), all, "different seeds give different runs");
+    assert_ne!(twice(&binary, "0"), twice(&binary, "1"), "different seeds give different runs");
 }
 
-/// Some are of full size many times over, which takes an optimised build.
 #[test]
-fn kept_seeds_of_the_mesh_are_clean() {
+fn shards_merge_into_the_report_of_the_whole_sweep() {
     let binary = build();
-    for (words, why) in kept("mesh") {
-        let (output, clean) = sim(&binary, &words);
-        assert!(clean, "{words:?} ({why}):\n{output}");
+    let files = [0, 1].map(|shard| std::env::temp_dir().join(format!("klamm-shard-{}-{shard}.json", std::process::id())));
+    let [one, other] = [0, 1].map(|shard| files[shard].to_str().expect("a path of ours"));
+    let sweep = |more: &[&str]| sim(&binary, &[&["sweep", "--nodes", "1", "--traffic", "light", "--seeds", "1..4"], more].concat());
+    let counts = |(output, _): (String, bool)| output.split_once(" in seeds of full size").expect("a summary").0.to_owned();
+    sweep(&["--shard", "0/2", "--resume", one]);
+    sweep(&["--shard", "1/2", "--resume", other]);
+    assert_eq!(counts(sim(&binary, &["merge", one, other])), counts(sweep(&[])));
+    for (words, message) in [(&["merge", one][..], "no results of shard 1/2"), (&["merge", one, one], "seed 2 is also in an earlier file")]
+    {
+        let (output, is_complete) = sim(&binary, words);
+        assert!(!is_complete && output.contains(message), "{output}");
     }
+    assert!(sweep(&["--minutes", "0"]).0.contains("swept 0 seeds"));
+    files.iter().for_each(|file| std::fs::remove_file(file).expect("it was written"));
+}
+
+#[test]
+fn a_bad_tape_or_option_is_an_error_and_not_a_violation() {
+    let (binary, file) = (build(), std::env::temp_dir().join(format!("klamm-bad-tape-{}.json", std::process::id())));
+    let tape = Tape::of(Plan { replication: 7, ..Plan::plain(0, 3) }, None);
+    std::fs::write(&file, format!("\u{feff}{}", tape.encode())).expect("a temporary file");
+    let cases = [
+        (&["replay", file.to_str().expect("a path of ours")][..], "invalid plan: `replication` is 7, expected 1 to 3"),
+        (&["sweep", "--shard", "2/2"], "I from 0 to N-1"),
+        (&["run", "--seed", "0", "--nodes", "1001"], "0..=1000"),
+        (&["run", "--seed", "0", "--look-at", "NaN"], "expected a number"),
+    ];
+    for (words, message) in cases {
+        let output = Command::new(&binary).args(words).output().expect("it was built");
+        assert!(output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(message), "{words:?}: {output:?}");
+    }
+    std::fs::remove_file(&file).expect("it was written");
+}
+
+#[test]
+fn a_cluster_with_racks_survives_the_loss_of_one_and_of_its_controller() {
+    let (output, clean) = sim(&build(), &["large", "--brokers", "24", "--topics", "600"]);
+    assert!(clean && output.contains("a rack of 6 brokers lost power") && output.contains("the rack is back in all ISRs"), "{output}");
 }
 
 #[test]

@@ -11,18 +11,6 @@ const SEEDS: u64 = 4;
 /// And on a cluster of three.
 const CLUSTER_SEEDS: u64 = 2;
 
-/// The seeds that are kept for `tier`: the words that run each, and the reason.
-pub(crate) fn kept(tier: &str) -> Vec<([&'static str; 9], &'static str)> {
-    let lines = include_str!("seeds.txt").lines().filter(|line| !line.starts_with('#') && !line.is_empty());
-    let of_tier = |line: &'static str| match line.splitn(5, ' ').collect::<Vec<_>>()[..] {
-        [seed, of @ ("mesh" | "madsim"), nodes, traffic, why] => {
-            (of == tier).then_some((["run", "--seed", seed, "--tier", of, "--nodes", nodes, "--traffic", traffic], why))
-        }
-        _ => panic!("`{line}` is not: seed, tier, nodes, traffic, reason"),
-    };
-    lines.filter_map(of_tier).collect()
-}
-
 /// Runs a seed in a thread of its own, as every run wants it.
 fn run_seed(seed: u64, nodes: u32) -> Outcome {
     std::thread::spawn(move || run::run(Plan::general(seed).on(nodes))).join().unwrap_or_else(|_| panic!("seed {seed} panicked"))

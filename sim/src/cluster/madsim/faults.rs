@@ -1,6 +1,6 @@
 //! The plan's faults, as they strike whole nodes, and their end.
 
-use super::{Alarm, Party, Runner, Station, host};
+use super::{Alarm, End, Party, Runner, Station, host, observe};
 use crate::plan::Fault;
 use crate::plan::security::SASL_PORT;
 use crate::stage::{self, NODE, ROLLING_PAUSE};
@@ -25,6 +25,14 @@ impl Runner {
         self.station(node).ledger.planned(fault.name());
         let (from, until) = (self.now(), self.now() + fault.lasts().unwrap_or(0));
         self.recorder.keep(|recording| recording.band((from, until), (node, None), fault.name(), fault.words()));
+        // madsim retries a blocked link with exponential backoff, and a reset strikes with a later byte.
+        let lingers = if matches!(fault, Fault::Reset(_)) { u64::MAX } else { from + 2 * (until - from) };
+        observe::oracle(|oracle| {
+            oracle.health().on_fault(from, node, fault);
+            if matches!(fault, Fault::Reset(_) | Fault::Cut(_) | Fault::OneWay(_) | Fault::Ring(_) | Fault::Refuse(_)) {
+                oracle.health().affect_all(lingers);
+            }
+        });
         // A plan that was shrunk may lack the one that chance picks.
         let client = self.clients.get(&stage::some_client(&self.plan, &mut self.rng)).copied();
         if self.act(fault, node, client).await {
@@ -157,7 +165,7 @@ impl Runner {
                 let other = self.another(node);
                 for victim in self.plan.nodes().filter(|victim| all || [node, other].contains(victim)) {
                     self.station(victim).down = self.rng.random_range(0..=down);
-                    self.go_down(victim, power);
+                    self.go_down(victim, End::of_crash(power));
                 }
             }
             Fault::Rolling { down } => {
@@ -199,15 +207,19 @@ impl Runner {
         } else {
             self.plan.brokers().collect()
         };
-        spare.retain(|node| !is_unsure && sights.can_spare(stage::owner(*node).node));
+        spare.retain(|node| !is_unsure && sights.can_spare(stage::owner(*node).node) && observe::oracle(|oracle| oracle.can_spare(*node)));
         let Some(&node) = spare.choose(&mut self.rng) else { return false };
         self.station(node).down = down;
-        self.go_down(node, true);
+        let lost = sights.on_second_disk(stage::owner(node).node);
+        self.go_down(node, End::PowerLoss);
         let (station, keeps_first) = (self.station(node), matches!(fault, Fault::LoseSecondDisk { .. }));
         *if keeps_first { &mut station.second_disks } else { &mut station.formats } += 1;
         let (host, formats, seconds) = (station.host.clone(), station.formats, station.second_disks);
         let directories = stage::directories(&self.plan, node, formats, seconds);
-        if !keeps_first {
+        if keeps_first {
+            observe::oracle(|oracle| oracle.lost(node, stage::directories(&self.plan, node, formats, seconds - 1)[1], lost));
+        } else {
+            observe::oracle(|oracle| oracle.formatted(node, directories[0]));
             let (mut book, id) = (self.book.borrow_mut(), stage::owner(node).node);
             book.disks.insert(id, directories[0]);
             book.replaced.insert(id);
@@ -229,7 +241,7 @@ impl Runner {
         weather::hold_fetches(self.party(node).machine, (host::ip(from), port).into(), during);
     }
 
-    fn pause(&mut self, machine: NodeId, until: u64) {
+    pub(super) fn pause(&mut self, machine: NodeId, until: u64) {
         self.madsim.pause(machine);
         self.alarm(until, Alarm::Resume(machine));
     }
@@ -251,7 +263,7 @@ impl Runner {
     }
 
     /// Holds what one sends to the other, and lets neither connect.
-    fn hold(&mut self, from: Party, to: Party, barrier: Barrier, until: u64) {
+    pub(super) fn hold(&mut self, from: Party, to: Party, barrier: Barrier, until: u64) {
         weather::bar(from.machine, to.ip, Some(barrier));
         weather::bar(to.machine, from.ip, Some(barrier));
         NetSim::current().clog_link(from.machine, to.machine);
@@ -270,7 +282,7 @@ impl Runner {
         others[self.rng.random_range(0..others.len())]
     }
 
-    fn party(&self, node: u32) -> Party {
+    pub(super) fn party(&self, node: u32) -> Party {
         Party { machine: self.stations[&node].machine, ip: host::ip(node) }
     }
 }

@@ -1,11 +1,13 @@
 //! A client as a machine of madsim: an actor of the workload on the production client driver, with real frames.
 
-use super::{Party, SharedTrace};
+use super::{Party, SharedTrace, observe};
 use crate::actor::{ClientId, FromClient, ToClient};
+use crate::reference::Question;
 use crate::stage::Player;
 use klamm::client::{Client, Machine};
 use klamm::clock::Clock;
 use klamm_core::client::io::{Effect, Input};
+use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::{Instant, Now};
 use madsim::runtime::Handle;
 use std::cell::RefCell;
@@ -24,7 +26,7 @@ pub(super) fn build(madsim: &Handle, id: ClientId, actor: Player, clock: &Clock,
     let (clock, log) = (clock.clone(), log.clone());
     let live = move || {
         let actor = WINGS.with_borrow_mut(|wings| wings.remove(&id)).expect("a client has one life");
-        let puppet = Puppet { id, actor, log: log.clone(), now: Now::default() };
+        let puppet = Puppet { id, actor, log: log.clone(), now: Now::default(), nodes: BTreeMap::new(), questions: BTreeMap::new() };
         let clock = clock.clone();
         async move {
             let mut client = Client::new(puppet, clock, &format!("client-{}", id.0));
@@ -46,9 +48,18 @@ struct Puppet {
     log: SharedTrace,
     /// Of the last input.
     now: Now,
+    /// The node at the other end of each connection.
+    nodes: BTreeMap<ConnId, u32>,
+    /// For the reference model: the unanswered requests, with their connections.
+    questions: BTreeMap<CallId, (ConnId, Question)>,
 }
 
 impl Puppet {
+    fn forget(&mut self, conn: ConnId) {
+        self.nodes.remove(&conn);
+        self.questions.retain(|_, (of, _)| *of != conn);
+    }
+
     fn note(&self, kind: &str, what: &impl std::hash::Hash) {
         let mut log = self.log.lock().expect("nothing panics holding it");
         log.trace.note(self.now.at.0, self.id.0, kind, what);
@@ -69,10 +80,15 @@ impl Machine for Puppet {
             }
             Input::Closed { conn } => {
                 self.note("closed", &conn);
+                self.forget(conn);
                 ToClient::Closed { conn }
             }
             Input::Answer { call, response } => {
                 self.note("answer", &*response);
+                if let Some((node, question)) = self.questions.remove(&call).and_then(|(conn, it)| Some((*self.nodes.get(&conn)?, it))) {
+                    let is_rotten = observe::is_rotten(node);
+                    observe::oracle(|oracle| oracle.answered(node, is_rotten, &question, &response));
+                }
                 ToClient::Answer { call, response }
             }
             // The actor takes that for granted as soon as it has sent something.
@@ -84,13 +100,21 @@ impl Machine for Puppet {
 
     fn poll(&mut self) -> Option<Effect<Infallible>> {
         Some(match self.actor.poll()? {
-            FromClient::Connect { conn, to } => Effect::Connect { conn, to },
+            FromClient::Connect { conn, to } => {
+                self.nodes.extend(to.host.strip_prefix("node-").and_then(|number| number.parse().ok()).map(|node| (conn, node)));
+                Effect::Connect { conn, to }
+            }
             FromClient::Send { conn, call, version, request, answered } => {
                 self.note("send", &*request);
                 self.log.lock().expect("nothing panics holding it").counts.inputs += 1;
+                let question = answered.then(|| observe::oracle(|oracle| oracle.asked(&request))).flatten();
+                self.questions.extend(question.map(|question| (call, (conn, question))));
                 Effect::Send { conn, call, version, request, answered }
             }
-            FromClient::Close { conn } => Effect::Close { conn, why: "the actor says so" },
+            FromClient::Close { conn } => {
+                self.forget(conn);
+                Effect::Close { conn, why: "the actor says so" }
+            }
         })
     }
 

@@ -2,6 +2,7 @@
 
 use super::pace::Pace;
 use super::sight::Sight;
+use crate::check::at_rest::Resources;
 use crate::disk::{Bites, Disk};
 use crate::plan::Plan;
 use crate::plan::security::{SASL_LISTENER, SASL_PORT, SESSION};
@@ -23,6 +24,9 @@ use tokio::sync::{mpsc, watch};
 /// A node that shows nothing within this is paused.
 const SIGHT_WITHIN: Duration = Duration::from_millis(1);
 
+/// Little enough for a few large requests to exhaust it.
+const REQUEST_MEMORY: usize = 300_000;
+
 /// What the runner hears of a node.
 #[derive(Debug)]
 pub(super) enum News {
@@ -42,7 +46,13 @@ fn name(node: u32) -> String {
 }
 
 pub(super) fn ip(node: u32) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(10, 0, 0, u8::try_from(node).expect("few nodes")))
+    let [high, low] = u16::try_from(node).expect("the number of nodes is limited").to_be_bytes();
+    IpAddr::V4(Ipv4Addr::new(10, 0, high, low))
+}
+
+/// `connections.max.idle.ms`, in the runs that set it.
+pub(super) fn idle_max(plan: &Plan) -> Option<Duration> {
+    plan.seed.is_multiple_of(2).then_some(Duration::from_secs(12))
 }
 
 /// The machine.
@@ -102,6 +112,14 @@ impl Host {
         tokio::time::timeout(SIGHT_WITHIN, viewer.look(Sight::of)).await.ok()?
     }
 
+    pub(super) async fn resources(&self) -> Option<Resources> {
+        let viewer = self.viewer.lock().expect("nothing panics holding it").clone()?;
+        let mut resources = tokio::time::timeout(SIGHT_WITHIN, viewer.look(Resources::of)).await.ok()??;
+        resources.connection_counts.push(("the listeners", viewer.admitted_connections()));
+        (resources.budgeted_bytes, resources.disks) = (viewer.budgeted_bytes(), self.disks());
+        Some(resources)
+    }
+
     pub(super) fn bites(&self) -> Bites {
         self.disks().iter().map(Disk::bites).fold(Bites::default(), Bites::and)
     }
@@ -133,6 +151,11 @@ impl Host {
     /// Moves the wall clock by so many ms.
     pub(super) fn jump_clock(&self, by: i64) {
         self.skew.set_wall(self.wall_ms.fetch_add(by, Ordering::Relaxed) + by);
+    }
+
+    /// Sets the wall clock this far ahead of the true time.
+    pub(super) fn set_wall_offset(&self, ms: i64) {
+        self.jump_clock(ms - self.wall_ms.load(Ordering::Relaxed));
     }
 
     /// Its monotonic clock runs faster by so many millionths, from its next start on.
@@ -204,7 +227,9 @@ fn configure(plan: &Plan, node: u32) -> Config {
     };
     let dirs = stage::LOG_DIRS[..plan.disks as usize].join(",");
     let own = [("node.id", node.to_string()), ("process.roles", roles.to_owned()), ("log.dirs", dirs), ("listeners", listeners)];
-    let of_plan = stage::properties(plan, node);
+    let mut of_plan = stage::properties(plan, node);
+    of_plan.push(("queued.max.request.bytes", REQUEST_MEMORY.to_string()));
+    of_plan.extend(idle_max(plan).map(|limit| ("connections.max.idle.ms", limit.as_millis().to_string())));
     let of_sasl = plan.security().into_iter().flat_map(|_| sasl_properties());
     for (key, value) in own.into_iter().chain(of_plan).chain(of_sasl) {
         given.option(&format!("{key}={value}")).expect("it has an equals sign");

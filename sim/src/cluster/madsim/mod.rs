@@ -4,16 +4,19 @@
 //! Decides when the nodes live and what follows from their ends; what a node does is the node's. One thread for each run.
 
 mod faults;
+mod finale;
 mod guest;
 mod host;
 mod notes;
+mod observe;
 mod pace;
 mod sight;
+mod sockets;
 
 use super::client::ClientId;
 use super::mesh::Counts;
 use crate::chance::Chance;
-use crate::check::Progress;
+use crate::check::{Oracle, Progress};
 use crate::disk::Disk;
 use crate::outcome::{Ending, Outcome};
 use crate::plan::{Plan, Spoilt};
@@ -73,20 +76,16 @@ pub fn record(plan: Plan, recorder: &Recorder) -> Outcome {
     config.net.send_latency = Duration::from_nanos(plan.delay.0)..Duration::from_nanos(plan.delay.1);
     config.net.packet_loss_rate = PACKET_LOSS;
     let runtime = Runtime::with_seed_and_config(plan.seed, config);
+    // A small window over a long distance would be slower than any bound allows.
+    weather::set_window(if plan.delay.1 > 1_000_000 { 256 << 10 } else { 4 << 10 });
     let notes = notes::Notes::default();
     let _guard = tracing::subscriber::set_default(notes.clone());
     let outcome = runtime.block_on(async move {
         let mut runner = Runner::new(plan, &notes, recorder).await;
-        runner.load().await;
-        runner.heal().await;
-        runner.calm().await;
-        runner.drain().await;
-        runner.read_all().await;
-        runner.settle_groups().await;
-        runner.settle_replicas(0).await;
-        runner.settle_voters().await;
+        Box::pin(runner.run_phases()).await;
         runner.judge(&notes)
     });
+    observe::stop();
     weather::stop_tearing();
     outcome
 }
@@ -105,6 +104,21 @@ enum Alarm {
     Empty(u32),
     /// A node's second disk works again.
     Repair(u32),
+}
+
+/// How a node's process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    /// By itself.
+    Exit,
+    Crash,
+    PowerLoss,
+}
+
+impl End {
+    fn of_crash(power: bool) -> Self {
+        if power { Self::PowerLoss } else { Self::Crash }
+    }
 }
 
 /// A machine, and its address.
@@ -180,6 +194,10 @@ impl Runner {
             plan,
         };
         runner.recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
+        let mut oracle = Oracle::new(stage::first_voters(&runner.plan), runner.plan.durability);
+        oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
+        runner.plan.nodes().for_each(|node| oracle.formatted(node, stage::directory(node)));
+        observe::start(oracle, runner.clock.clone());
         for node in runner.plan.nodes() {
             let station = runner.station_of(node, &tell).await;
             notes.know(station.machine, node);
@@ -201,6 +219,7 @@ impl Runner {
         let disks = self.formatted(node, &pace, (0..).zip(stage::directories(&self.plan, node, 0, 0))).await;
         self.book.borrow_mut().disks.insert(stage::owner(node).node, stage::directory(node));
         let host = Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()));
+        observe::add_node(node, host.clone());
         let machine = host::build(&self.madsim, &host);
         Station { host, machine, alive: Some(1), down: 0, formats: 0, second_disks: 0, ledger: Ledger::default() }
     }
@@ -260,6 +279,28 @@ impl Runner {
     }
 
     // --- phases ---------------------------------------------------------------------------------------------------------------------------
+
+    /// Returns `None` at the first violation, because what follows from it says nothing.
+    async fn run_phases(&mut self) -> Option<()> {
+        let is_clean = |runner: &Self| runner.violations.is_empty().then_some(());
+        self.load().await;
+        is_clean(self)?;
+        self.heal().await;
+        self.calm().await;
+        is_clean(self)?;
+        self.drain().await;
+        is_clean(self)?;
+        self.read_all().await;
+        is_clean(self)?;
+        self.settle_groups().await;
+        self.settle_replicas(0).await;
+        self.settle_voters().await;
+        self.compare_replicas().await;
+        is_clean(self)?;
+        let (plan, book) = (self.plan.clone(), self.book.clone());
+        crate::finale::run(self, &plan, &book).await;
+        is_clean(self)
+    }
 
     async fn load(&mut self) {
         let until = self.plan.load;
@@ -325,14 +366,12 @@ impl Runner {
         self.add_client(ClientId(id.0 + round), actor);
         let (mut patience, mut progress) = (Patience::new(self.now(), REPLICAS_LIMIT), Progress::towards(self.sights().await.ends()));
         let full_speed_until = self.now() + stage::FULL_SPEED;
-        // Only what lay on a lost disk may take longer than the limit.
-        let refills = self.stations.values().any(Station::has_lost_a_disk);
         while self.violations.is_empty() && !self.book.borrow().missing.is_empty() {
             let (sights, now) = (self.sights().await, self.now());
-            if now >= patience.until(now, if refills { progress.look(sights.ends()) } else { 0 }) {
+            if now >= patience.until(now, progress.look(sights.ends())) {
                 break;
             }
-            if refills && now > full_speed_until {
+            if now > full_speed_until {
                 stage::rest([&self.book, &self.side], Duration::from_secs(1));
                 self.elect(&sights);
             }
@@ -360,6 +399,22 @@ impl Runner {
         }
     }
 
+    /// All replicas hold the same, the metadata log replays to the nodes' image, and indexes match their segments.
+    async fn compare_replicas(&mut self) {
+        let (brokers, limit): (Vec<u32>, _) = (self.plan.brokers().collect(), self.now() + REPLICAS_LIMIT);
+        let unsettled = || observe::oracle(|oracle| oracle.unsettled(&brokers));
+        while self.violations.is_empty() && !unsettled().is_empty() {
+            if !self.step(limit).await {
+                self.violations.extend(unsettled().into_iter().map(|what| format!("liveness: long after all faults ended, {what}")));
+            }
+        }
+        self.violations.extend(observe::oracle(|oracle| oracle.replayed()).err());
+        for node in brokers.iter().filter(|_| !self.plan.rots()) {
+            let wrong: Vec<String> = self.stations[node].host.disks().iter().flat_map(crate::derived::wrong).collect();
+            self.violations.extend(wrong.into_iter().map(|what| format!("node {node}: {what}")));
+        }
+    }
+
     /// Goes on until something has happened; false when `limit` is reached, or a violation ends the run.
     async fn step(&mut self, limit: u64) -> bool {
         let due = self.alarms.first_key_value().map_or(limit, |((at, _), _)| *at);
@@ -380,6 +435,8 @@ impl Runner {
         for station in self.stations.values_mut() {
             station.ledger.count(station.host.bites());
         }
+        self.violations.extend(observe::oracle(Oracle::found));
+        [&self.book, &self.side].into_iter().for_each(|book| self.violations.append(&mut book.borrow_mut().violations));
         self.violations.is_empty() && now < limit
     }
 
@@ -420,10 +477,17 @@ impl Runner {
     }
 
     /// Ends a node's life, if it has not ended already.
-    fn go_down(&mut self, node: u32, power: bool) {
-        let station = self.station(node);
+    fn go_down(&mut self, node: u32, end: End) {
+        let (station, power) = (self.station(node), end == End::PowerLoss);
         if station.alive.take().is_none() {
             return;
+        }
+        observe::oracle(|oracle| oracle.on_exit(node));
+        if end != End::Exit {
+            observe::on_crash(node);
+        }
+        if power {
+            observe::oracle(|oracle| oracle.without_power(node));
         }
         station.host.pace().disarm();
         if power {
@@ -441,16 +505,16 @@ impl Runner {
 
     fn hear(&mut self, news: News) {
         match news {
-            News::Crashed { node, power } => self.go_down(node, power),
+            News::Crashed { node, power } => self.go_down(node, End::of_crash(power)),
             News::Ended { node, life, .. } if self.stations[&node].alive != Some(life) => {}
-            News::Ended { node, outcome: Ok(()), .. } => self.go_down(node, false),
+            News::Ended { node, outcome: Ok(()), .. } => self.go_down(node, End::Exit),
             News::Ended { node, outcome: Err(why), .. } => {
                 let station = self.station(node);
                 let bites = station.host.bites();
                 match station.ledger.halted(&why, bites) {
                     Ok(power) => {
                         station.down = stage::HALTED_DOWN;
-                        self.go_down(node, power);
+                        self.go_down(node, if power { End::PowerLoss } else { End::Exit });
                     }
                     Err(violation) => self.violations.push(format!("node {node}: {violation}")),
                 }

@@ -4,7 +4,7 @@ use crate::check::is_at_hand;
 use klamm_core::broker::View;
 use klamm_core::controller::Image;
 use klamm_core::controller::image::Partition as Decided;
-use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_core::id::{BrokerId, DirId, Offset, PartitionIndex, Uuid};
 use klamm_core::partition::{Partition, PartitionId};
 use klamm_core::quorum::{Replica, Voter};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +17,7 @@ pub(super) struct Sight {
     voters: BTreeSet<Replica>,
     /// Of the logs that are open.
     ends: BTreeMap<PartitionId, Offset>,
+    on_second_disk: BTreeSet<PartitionId>,
 }
 
 impl Sight {
@@ -28,6 +29,7 @@ impl Sight {
             image: view.image().clone(),
             voters: view.quorum_voters().iter().flat_map(|voters| voters.iter().map(Voter::replica)).collect(),
             ends: view.partitions().filter_map(end).collect(),
+            on_second_disk: view.held_in(DirId(1)).collect(),
         }
     }
 }
@@ -37,6 +39,10 @@ impl Sight {
 pub(super) struct Sights(pub(super) BTreeMap<BrokerId, Sight>);
 
 impl Sights {
+    pub(super) fn on_second_disk(&self, node: BrokerId) -> BTreeSet<PartitionId> {
+        self.0.get(&node).map(|sight| sight.on_second_disk.clone()).unwrap_or_default()
+    }
+
     /// Where the log of each replica ends.
     pub(super) fn ends(&self) -> impl Iterator<Item = (PartitionId, BrokerId, Offset)> {
         self.0.iter().flat_map(|(node, sight)| sight.ends.iter().map(|(id, end)| (*id, *node, *end)))

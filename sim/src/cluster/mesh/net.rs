@@ -343,7 +343,9 @@ impl Mesh {
         self.send_to_client(ended, BackToClient::Closed);
         if tell_node && was_open {
             let now = self.now_at(node);
-            self.hosts.get_mut(&node).expect("a node of this mesh").node.handle(now, Input::Closed { conn: ConnId(id.0) });
+            let closed = Input::Closed { conn: ConnId(id.0) };
+            self.oracle.input(node, &closed);
+            self.hosts.get_mut(&node).expect("a node of this mesh").node.handle(now, closed);
             self.settle(node);
         }
     }

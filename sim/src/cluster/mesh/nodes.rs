@@ -12,6 +12,8 @@ use klamm_core::wire::{ApiKey, Chunk, Records, Response};
 
 /// One look at a node in so many is at everything.
 const LOOKS: u64 = 256;
+/// After this many metadata records a node shares its metadata with the others, so that large clusters fit into memory.
+const SHARED_EVERY: u64 = 1_000;
 
 impl Mesh {
     pub(super) fn arrive(&mut self, id: LinkId) -> Step {
@@ -200,6 +202,11 @@ impl Mesh {
             oracle.look(id, life, view);
             recorder.keep(|recording| recording.look(now, id, view, oracle));
         });
+        let applied = host.node.broker().map_or(0, |broker| broker.view().applied().0);
+        if applied.abs_diff(host.shared_at) >= SHARED_EVERY {
+            host.shared_at = applied;
+            host.node.share_metadata(oracle.image());
+        }
     }
 
     /// Compares the compacted logs of a node with what they were given; `only` one of them, if it is named.
@@ -344,6 +351,7 @@ impl Mesh {
             let conn = ConnId(id.0);
             self.end_link(id, false);
             let now = self.now_at(node);
+            self.oracle.input(node, &Input::Closed { conn });
             self.hosts.get_mut(&node).expect("a node of this mesh").node.handle(now, Input::Closed { conn });
             return;
         };

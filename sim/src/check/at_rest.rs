@@ -1,0 +1,48 @@
+//! When all clients have left, every table, budget and file of a node is back at its baseline.
+
+use crate::disk::Disk;
+use crate::plan::Plan;
+use klamm_core::broker::View;
+use klamm_core::id::ConnId;
+use std::collections::BTreeSet;
+
+/// What a node holds at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Resources {
+    /// The connections that the broker knows.
+    connections: usize,
+    /// Tables with entries for other connections.
+    stale_tables: Vec<&'static str>,
+    /// Who else counts the node's connections, and how many.
+    pub(crate) connection_counts: Vec<(&'static str, usize)>,
+    /// Bytes of the driver's budgets for requests and responses.
+    pub(crate) budgeted_bytes: usize,
+    pub(crate) disks: Vec<Disk>,
+}
+
+impl Resources {
+    pub(crate) fn of(view: View<'_>) -> Self {
+        let open: BTreeSet<ConnId> = view.connections().collect();
+        let stale = view.connection_tables().into_iter().filter(|(_, entries)| entries.iter().any(|conn| !open.contains(conn)));
+        Self { connections: open.len(), stale_tables: stale.map(|(name, _)| name).collect(), ..Self::default() }
+    }
+
+    /// What is not at its baseline. Nodes keep talking to each other, so this must be `None` only at some moment.
+    pub(crate) fn excess(&self, plan: &Plan) -> Option<String> {
+        if let Some(table) = self.stale_tables.first() {
+            return Some(format!("still has {table} of closed connections"));
+        }
+        if let Some((who, count)) = self.connection_counts.iter().find(|(_, count)| *count != self.connections) {
+            return Some(format!("has {} connections in the broker, but {count} in {who}", self.connections));
+        }
+        if self.budgeted_bytes > 0 {
+            return Some(format!("still holds {} bytes of its memory budgets", self.budgeted_bytes));
+        }
+        if let Some(bytes) = self.disks.iter().map(Disk::deleted_but_open).find(|bytes| *bytes > 0) {
+            return Some(format!("keeps {bytes} bytes of deleted files open"));
+        }
+        // The file cache, the operations in progress, and retired segments.
+        let (peak, limit) = (self.disks.iter().map(Disk::peak_descriptors).sum::<usize>(), plan.open_files * 3 / 2 + 80);
+        (peak > limit).then(|| format!("had {peak} files open at once, with a limit of {limit}"))
+    }
+}

@@ -1,0 +1,41 @@
+//! Connects the oracle to the rules about time and causes, which need a plan.
+
+use super::Oracle;
+use super::rules::{Rules, Run};
+use crate::health::Health;
+use crate::operation::Operations;
+use crate::plan::Plan;
+
+impl Oracle {
+    /// Switches the rules on.
+    pub(crate) fn follow(&mut self, plan: &Plan, operations: Operations) {
+        self.rules = Some(Box::new(Rules::new(Run::new(plan, operations))));
+    }
+
+    /// The run's clock has reached `now`, in ns.
+    pub(crate) fn advance(&mut self, now: u64) {
+        self.rules.iter_mut().for_each(|rules| rules.advance(now, &self.newest.1));
+    }
+
+    /// A node's process has ended.
+    pub(crate) fn on_exit(&mut self, node: u32) {
+        self.seen(node).has_exited = true;
+        self.access.on_exit(node);
+        self.rules.iter_mut().for_each(|rules| rules.on_exit(node));
+    }
+
+    pub(crate) fn health(&mut self) -> &mut Health {
+        &mut self.rules.as_mut().expect("runners call `follow` first").run.health
+    }
+
+    /// The active controller, and the voters that it knows.
+    pub(crate) fn quorum(&self) -> Option<(u32, &[u32])> {
+        let run = &self.rules.as_ref()?.run;
+        Some((run.controller?.node, &run.voters))
+    }
+
+    /// Whether a rule still waits for the cluster to recover from the outage.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.rules.as_ref().is_some_and(|rules| rules.is_pending(&self.newest.1))
+    }
+}

@@ -1,0 +1,68 @@
+//! Each election, fencing, ISR shrink and leader change follows a fault or an operator's action that affects it.
+//!
+//! Rebalances are covered by `progress`: one without a cause fails a canary's operation.
+
+use super::Rule;
+use super::facts::{Facts, Leadership, node_of, ns};
+use crate::health::Outage;
+use crate::plan::bounds::REQUEST_TIMEOUT;
+use crate::show;
+use klamm_core::controller::Image;
+use klamm_core::controller::image::Partition;
+use klamm_core::id::BrokerId;
+use klamm_core::invariant::Verdict;
+use klamm_core::partition::PartitionId;
+
+#[derive(Debug)]
+pub(super) struct Causes;
+
+impl Rule for Causes {
+    fn on_election(&mut self, facts: Facts<'_>, previous: Leadership) -> Verdict {
+        // Nodes that a fault has left behind keep starting elections for a while.
+        let since = previous.last_seen.saturating_sub(ns(2 * facts.bounds.quorum_fetch + REQUEST_TIMEOUT));
+        if previous.elected >= since || facts.is_quorum_affected(previous.node, since) {
+            return Ok(());
+        }
+        Err(format!("the active controller {} was deposed, although it and a majority of the voters were healthy", previous.node))
+    }
+
+    fn on_metadata(&mut self, facts: Facts<'_>, before: &Image) -> Verdict {
+        let is_fenced = |id: &&BrokerId| before.is_active(**id) && !facts.image.is_active(**id);
+        if let Some(id) = facts.image.brokers().keys().filter(is_fenced).find(|id| !may_be_fenced(facts, **id)) {
+            return Err(format!("broker {id} was fenced, although it and the controller were healthy"));
+        }
+        for topic in facts.image.changed_topics(before) {
+            for (index, after) in &topic.partitions {
+                let Some(former) = before.partition(PartitionId { topic: topic.id, index: *index }) else { continue };
+                explain(facts, former, after).map_err(|what| format!("{}-{index}: {what} {}", topic.name, show::partition(after)))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn may_be_fenced(facts: Facts<'_>, broker: BrokerId) -> bool {
+    // A heartbeat that was lost in a fault is given up after the request timeout.
+    let since = facts.ago(facts.bounds.session + REQUEST_TIMEOUT + facts.bounds.slack);
+    facts.health.is_affected([node_of(broker)], since) || facts.is_controller_affected(since)
+}
+
+fn explain(facts: Facts<'_>, before: &Partition, after: &Partition) -> Verdict {
+    let is_reassigned = before.replicas != after.replicas || before.is_moving();
+    let Some(leader) = before.leader.filter(|leader| !is_reassigned && !may_be_fenced(facts, *leader)) else { return Ok(()) };
+    if after.leader != before.leader && after.leader.as_ref() != after.replicas.first() {
+        return Err(format!("leader {leader} was replaced by a replica that is not the preferred one, although it was healthy"));
+    }
+    let since = facts.ago(facts.bounds.isr_shrink() + REQUEST_TIMEOUT);
+    // Under load, small fetches and throttles keep a follower from catching up.
+    let is_overloaded = !facts.health.is_idle() && (facts.plan.fetchers.is_some() || facts.plan.throttle.is_some() || !facts.plan.is_light);
+    let may_lag = |member: BrokerId| {
+        let is_cut = facts.health.outage().is_some_and(|(_, outage): (_, Outage)| outage.separates(node_of(leader), node_of(member)));
+        let is_affected = facts.health.is_affected([leader, member].map(node_of), since) || facts.is_controller_affected(since);
+        is_cut || is_affected || is_overloaded || facts.directories_changed >= since
+    };
+    match before.isr.iter().find(|member| !after.isr.contains(member) && !may_be_fenced(facts, **member) && !may_lag(**member)) {
+        Some(member) => Err(format!("broker {member} left the ISR, although it and its leader were healthy")),
+        None => Ok(()),
+    }
+}

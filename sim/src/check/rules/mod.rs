@@ -1,0 +1,154 @@
+//! Rules about time and causes. Each sees a run's requests, responses, metadata changes and faults, on both tiers.
+//!
+//! To add one, implement [`Rule`] in a file of its own, and list it in [`all`]. Its name prefixes its violations.
+
+mod causes;
+mod facts;
+mod progress;
+mod response_shape;
+mod response_time;
+mod timeouts;
+
+pub(super) use facts::Run;
+
+use facts::{Facts, Leadership};
+use klamm_core::controller::Image;
+use klamm_core::id::{ConnId, CorrelationId};
+use klamm_core::invariant::Verdict;
+use klamm_core::wire::{Request, RequestHeader, Response};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The time between two calls of [`Rule::on_tick`], in ns.
+const TICK: u64 = 100_000_000;
+
+fn all() -> Vec<(&'static str, Box<dyn Rule>)> {
+    vec![
+        ("causes", Box::new(causes::Causes)),
+        ("progress", Box::<progress::Progress>::default()),
+        ("response-shape", Box::new(response_shape::ResponseShape)),
+        ("response-time", Box::new(response_time::ResponseTime)),
+        ("timeouts", Box::<timeouts::Timeouts>::default()),
+    ]
+}
+
+trait Rule: std::fmt::Debug {
+    /// A node responds to a request. Fetches of replicas are left out.
+    fn on_response(&mut self, _: Facts<'_>, _: &Exchange, _: &Response) -> Verdict {
+        Ok(())
+    }
+
+    /// Called on each tick for the oldest request of each connection.
+    fn on_waiting(&mut self, _: Facts<'_>, _: &Exchange) -> Verdict {
+        Ok(())
+    }
+
+    /// The newest metadata was `before`.
+    fn on_metadata(&mut self, _: Facts<'_>, _before: &Image) -> Verdict {
+        Ok(())
+    }
+
+    /// Another controller has become active, or the same one in a new epoch.
+    fn on_election(&mut self, _: Facts<'_>, _previous: Leadership) -> Verdict {
+        Ok(())
+    }
+
+    fn on_tick(&mut self, _: Facts<'_>) -> Verdict {
+        Ok(())
+    }
+
+    /// Whether it still waits for the cluster to recover from the outage.
+    fn is_pending(&self, _: Facts<'_>) -> bool {
+        false
+    }
+}
+
+/// A request that a node has received. Times are in ns.
+#[derive(Debug)]
+struct Exchange {
+    node: u32,
+    correlation: CorrelationId,
+    request: Request,
+    arrived: u64,
+    /// When the requests before it on its connection had been answered.
+    first_since: u64,
+}
+
+/// All rules, and what they know of the run.
+#[derive(Debug)]
+pub(super) struct Rules {
+    pub(super) run: Run,
+    rules: Vec<(&'static str, Box<dyn Rule>)>,
+    waiting: BTreeMap<(u32, ConnId), VecDeque<Exchange>>,
+    next_tick: u64,
+    pub(super) found: Vec<String>,
+}
+
+impl Rules {
+    pub(super) fn new(run: Run) -> Self {
+        Self { run, rules: all(), waiting: BTreeMap::new(), next_tick: 0, found: Vec::new() }
+    }
+
+    fn each(&mut self, image: &Image, mut call: impl FnMut(&mut dyn Rule, Facts<'_>) -> Verdict) {
+        for (name, rule) in &mut self.rules {
+            self.found.extend(call(rule.as_mut(), Facts::new(&self.run, image)).err().map(|what| format!("{name}: {what}")));
+        }
+    }
+
+    pub(super) fn advance(&mut self, now: u64, image: &Image) {
+        self.run.now = now;
+        if now >= self.next_tick {
+            self.next_tick = now + TICK;
+            let waiting = std::mem::take(&mut self.waiting);
+            self.each(image, |rule, facts| {
+                rule.on_tick(facts)?;
+                waiting.values().filter_map(VecDeque::front).try_for_each(|exchange| rule.on_waiting(facts, exchange))
+            });
+            self.waiting = waiting;
+        }
+    }
+
+    pub(super) fn on_request(&mut self, node: u32, conn: ConnId, header: &RequestHeader, request: &Request) {
+        self.run.on_request(header, request);
+        let is_of_replica = matches!(request, Request::Fetch(fetch) if fetch.replica_id.0 >= 0 || fetch.replica_state.replica_id.0 >= 0);
+        if !is_of_replica && !matches!(request, Request::Produce(produce) if produce.acks == 0) {
+            let (now, correlation) = (self.run.now, header.correlation);
+            let exchange = Exchange { node, correlation, request: request.clone(), arrived: now, first_since: now };
+            self.waiting.entry((node, conn)).or_default().push_back(exchange);
+        }
+    }
+
+    pub(super) fn on_response(&mut self, (node, conn, correlation): (u32, ConnId, CorrelationId), image: &Image, response: &Response) {
+        let Some(queue) = self.waiting.get_mut(&(node, conn)) else { return };
+        let exchange = queue.pop_front_if(|exchange| exchange.correlation == correlation);
+        queue.front_mut().into_iter().for_each(|next| next.first_since = self.run.now);
+        if queue.is_empty() {
+            self.on_closed(node, conn);
+        }
+        if let Some(exchange) = exchange {
+            self.each(image, |rule, facts| rule.on_response(facts, &exchange, response));
+        }
+    }
+
+    pub(super) fn on_closed(&mut self, node: u32, conn: ConnId) {
+        self.waiting.remove(&(node, conn));
+    }
+
+    pub(super) fn on_exit(&mut self, node: u32) {
+        self.run.health.set_serving(self.run.now, node, false);
+        self.waiting.retain(|(of, _), _| *of != node);
+    }
+
+    pub(super) fn on_metadata(&mut self, before: &Image, image: &Image) {
+        self.each(image, |rule, facts| rule.on_metadata(facts, before));
+    }
+
+    pub(super) fn on_view(&mut self, node: u32, view: klamm_core::broker::View<'_>, image: &Image) {
+        if let Some(previous) = self.run.on_view(node, view) {
+            self.each(image, |rule, facts| rule.on_election(facts, previous));
+        }
+    }
+
+    pub(super) fn is_pending(&self, image: &Image) -> bool {
+        self.rules.iter().any(|(_, rule)| rule.is_pending(Facts::new(&self.run, image)))
+    }
+}

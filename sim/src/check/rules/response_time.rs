@@ -1,0 +1,57 @@
+//! A healthy node answers a request within the time that the request allows, and reports no timeout before that time.
+
+use super::facts::{Facts, ns};
+use super::{Exchange, Rule};
+use klamm_core::error::ErrorCode;
+use klamm_core::invariant::Verdict;
+use klamm_core::wire::{Request, Response};
+use std::time::Duration;
+
+/// What the load of other clients may add.
+const QUEUEING: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct ResponseTime;
+
+impl Rule for ResponseTime {
+    fn on_waiting(&mut self, facts: Facts<'_>, exchange: &Exchange) -> Verdict {
+        let Some(allowed) = allowed(&exchange.request) else { return Ok(()) };
+        let limit = allowed.mul_f64(1.06) + facts.bounds.slack + QUEUEING;
+        // Quotas delay requests on purpose.
+        if facts.since(exchange.first_since) <= limit || facts.plan.security().is_some() {
+            return Ok(());
+        }
+        // A node that is cut off from the others still has its timers.
+        let is_isolated = matches!(facts.health.outage(), Some((_, crate::health::Outage::Isolation(node))) if node == exchange.node);
+        if !is_isolated && facts.health.is_affected([exchange.node], facts.now - ns(limit)) {
+            return Ok(());
+        }
+        Err(format!("node {} has not answered {:?} in time [it allows {allowed:?}]", exchange.node, exchange.request.api()))
+    }
+
+    fn on_response(&mut self, facts: Facts<'_>, exchange: &Exchange, response: &Response) -> Verdict {
+        let (Response::Produce(produce), Some(allowed)) = (response, allowed(&exchange.request)) else { return Ok(()) };
+        let mut partitions = produce.responses.iter().flat_map(|topic| &topic.partition_responses);
+        let took = facts.since(exchange.arrived);
+        if took < allowed.mul_f64(0.94) && partitions.any(|partition| partition.error_code == ErrorCode::REQUEST_TIMED_OUT) {
+            return Err(format!("node {} timed Produce out early [after {took:?} of {allowed:?}]", exchange.node));
+        }
+        Ok(())
+    }
+}
+
+/// How long the request may wait, if that does not depend on other nodes or clients.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other requests wait for a controller or a group")]
+fn allowed(request: &Request) -> Option<Duration> {
+    let ms = match request {
+        Request::Produce(produce) if produce.transactional_id.is_none() => produce.timeout_ms,
+        Request::Fetch(fetch) => fetch.max_wait_ms,
+        Request::DeleteRecords(delete) => delete.timeout_ms,
+        // `offsets.commit.timeout.ms`
+        Request::OffsetCommit(_) => 5_000,
+        Request::Metadata(metadata) if !metadata.allow_auto_topic_creation => 0,
+        Request::ApiVersions(_) | Request::ListOffsets(_) | Request::OffsetForLeaderEpoch(_) | Request::DescribeConfigs(_) => 0,
+        _ => return None,
+    };
+    Some(Duration::from_millis(ms.max(0).cast_unsigned().into()))
+}

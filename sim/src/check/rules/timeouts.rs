@@ -1,0 +1,76 @@
+//! In an outage, `broker.session.timeout.ms` and `replica.lag.time.max.ms` act neither early nor late.
+
+use super::Rule;
+use super::facts::{Facts, node_of};
+use crate::health::Outage;
+use crate::workload::canary;
+use klamm_core::id::{BrokerId, PartitionIndex};
+use klamm_core::invariant::Verdict;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// The controller notices a crash by the closed connection, without waiting for the session.
+const CRASH_NOTICED: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Timeouts {
+    has_acted: bool,
+    /// The controller that was active when the outage began.
+    controller: Option<u32>,
+}
+
+impl Rule for Timeouts {
+    fn on_tick(&mut self, facts: Facts<'_>) -> Verdict {
+        let Some((began, outage)) = facts.health.outage().filter(|_| !self.has_acted) else {
+            self.controller = facts.controller.map(|active| active.node);
+            return Ok(());
+        };
+        let (what, expected, has_acted) = match outage {
+            Outage::Cut(leader, follower) => ("the ISR shrink", shrink_time(facts), !are_in_sync(facts, leader, follower)),
+            Outage::Crash(node)
+            | Outage::CrashWhileJoining(node)
+            | Outage::PowerLoss(node)
+            | Outage::Pause(node)
+            | Outage::Isolation(node) => {
+                let is_gone = !facts.image.is_active(BrokerId(node.cast_signed()));
+                ("the fencing", fencing_time(facts, outage, self.controller == Some(node)), is_gone)
+            }
+        };
+        self.has_acted = has_acted;
+        let (took, cause) = (facts.since(began), outage.describe());
+        if has_acted && took < *expected.start() {
+            return Err(format!("{what} was early after {cause} [{took:?}, expected {expected:?}]"));
+        }
+        if !has_acted && took > *expected.end() { Err(format!("{what} is late after {cause} [expected {expected:?}]")) } else { Ok(()) }
+    }
+
+    fn is_pending(&self, _: Facts<'_>) -> bool {
+        !self.has_acted
+    }
+}
+
+fn fencing_time(facts: Facts<'_>, outage: Outage, was_controller: bool) -> RangeInclusive<Duration> {
+    let bounds = facts.bounds;
+    let late = 2 * bounds.slack + if was_controller { bounds.election } else { Duration::ZERO };
+    match outage {
+        Outage::Crash(_) => Duration::ZERO..=CRASH_NOTICED + late,
+        // The last heartbeat may be an interval old. A new controller knows sooner that its predecessor is gone.
+        Outage::Pause(_) | Outage::Isolation(_) if !was_controller => {
+            bounds.session.mul_f64(0.7).saturating_sub(bounds.slack)..=bounds.session.mul_f64(1.06) + late
+        }
+        Outage::CrashWhileJoining(_) | Outage::PowerLoss(_) | Outage::Pause(_) | Outage::Isolation(_) | Outage::Cut(..) => {
+            Duration::ZERO..=bounds.session.mul_f64(1.06) + late
+        }
+    }
+}
+
+/// The follower's last fetch may be as old as it waits for data.
+fn shrink_time(facts: Facts<'_>) -> RangeInclusive<Duration> {
+    facts.bounds.lag.mul_f64(0.94).saturating_sub(Duration::from_millis(500) + facts.bounds.slack)..=facts.bounds.isr_shrink()
+}
+
+/// Whether both are in the ISR of the partition that a canary writes with acks=all.
+fn are_in_sync(facts: Facts<'_>, leader: u32, follower: u32) -> bool {
+    let state = facts.image.topic(canary::TOPIC).and_then(|topic| topic.partitions.get(&PartitionIndex(0)));
+    state.is_some_and(|state| [leader, follower].iter().all(|node| state.isr.iter().any(|member| node_of(*member) == *node)))
+}

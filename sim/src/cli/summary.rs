@@ -1,0 +1,115 @@
+//! The totals of many runs, and their report.
+
+use super::{How, Ran};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What many runs came to.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Summary {
+    /// Those that were run, by their numbers within the profile.
+    pub(super) seeds: BTreeSet<u64>,
+    pub(super) failed: Vec<(u64, Vec<String>)>,
+    small: u64,
+    inputs: u64,
+    /// Those of them that went to seeds below full size.
+    small_inputs: u64,
+    pub(super) virtual_ns: u64,
+    failovers: Vec<u64>,
+    cpu_ns: u64,
+    acknowledged: Vec<u64>,
+    bites: Vec<u64>,
+    faults: BTreeMap<String, (u64, u64)>,
+    /// By probe, how many seeds passed it.
+    pub(super) probes: BTreeMap<String, u64>,
+}
+
+impl Summary {
+    pub(super) fn add(&mut self, number: u64, how: How, ran: &Ran) {
+        self.seeds.insert(number);
+        self.cpu_ns += u64::try_from(ran.cpu.as_nanos()).unwrap_or(u64::MAX);
+        let violations = ran.violations();
+        if !violations.is_empty() {
+            self.failed.push((how.seed(number), violations));
+        }
+        let Ok(outcome) = &ran.outcome else { return };
+        self.small += u64::from(!outcome.is_full_size());
+        self.inputs += outcome.counts.inputs;
+        self.small_inputs += if outcome.is_full_size() { 0 } else { outcome.counts.inputs };
+        self.virtual_ns += outcome.virtual_ns;
+        self.failovers.extend(outcome.failover_ns);
+        self.acknowledged.push(outcome.acknowledged);
+        self.bites.push(outcome.bites());
+        for (name, (planned, bit)) in &outcome.faults {
+            let sum = self.faults.entry((*name).to_owned()).or_default();
+            (sum.0, sum.1) = (sum.0 + planned, sum.1 + bit);
+        }
+        outcome.probes.keys().for_each(|name| *self.probes.entry((*name).to_owned()).or_default() += 1);
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        let Self { seeds, failed, small, inputs, small_inputs, virtual_ns, failovers, cpu_ns, acknowledged, bites, faults, probes } = other;
+        self.seeds.extend(seeds);
+        self.failed.extend(failed);
+        self.small += small;
+        self.inputs += inputs;
+        self.small_inputs += small_inputs;
+        self.virtual_ns = self.virtual_ns.saturating_add(virtual_ns);
+        self.failovers.extend(failovers);
+        self.cpu_ns += cpu_ns;
+        self.acknowledged.extend(acknowledged);
+        self.bites.extend(bites);
+        for (name, (planned, bit)) in faults {
+            let sum = self.faults.entry(name).or_default();
+            (sum.0, sum.1) = (sum.0 + planned, sum.1 + bit);
+        }
+        probes.into_iter().for_each(|(name, seeds)| *self.probes.entry(name).or_default() += seeds);
+    }
+}
+
+fn median(of: &mut [u64]) -> u64 {
+    of.sort_unstable();
+    of.get(of.len() / 2).copied().unwrap_or(0)
+}
+
+/// So many violations of a seed are told in words.
+const WORDS_MAX: usize = 3;
+
+impl Summary {
+    /// Prints the report, and returns whether all seeds were clean. `options` are those of `cargo sim run`.
+    pub(super) fn print(&mut self, tier: &str, options: &str) -> bool {
+        for (name, seeds) in &self.probes {
+            println!("probe {seeds:7} {name}");
+        }
+        for (name, (planned, bit)) in &self.faults {
+            println!("fault {name:12} planned {planned:7} took effect {bit:7}");
+        }
+        self.failed.sort();
+        for (seed, violations) in self.failed.iter().take(20) {
+            let more = violations.len().saturating_sub(WORDS_MAX);
+            let and_more = if more > 0 { format!(" | and {more} more") } else { String::new() };
+            println!("seed {seed}: {}{and_more}", violations[..violations.len() - more].join(" | "));
+            println!("  replay: cargo sim run --seed {seed} {options}");
+        }
+        if let Some(longest) = self.failovers.iter().max().copied() {
+            let (count, median) = (self.failovers.len(), median(&mut self.failovers));
+            println!("failovers after recovery: {count}, median {:.3} s, max {:.3} s", median as f64 / 1e9, longest as f64 / 1e9);
+        }
+        let (acknowledged, bites) = (median(&mut self.acknowledged), median(&mut self.bites));
+        let virtual_s = self.virtual_ns as f64 / 1e9;
+        let cpu_s = (self.cpu_ns as f64 / 1e9).max(1e-9);
+        println!(
+            "swept {} seeds tier {tier}: {} failed, {} below full size, median {acknowledged} acknowledged sends and {bites} effective faults, \
+             {:.1} virtual h, {} inputs ({} in seeds of full size), {:.0} inputs and {:.0} virtual s per CPU-second",
+            self.seeds.len(),
+            self.failed.len(),
+            self.small,
+            virtual_s / 3600.0,
+            self.inputs,
+            self.inputs - self.small_inputs,
+            self.inputs as f64 / cpu_s,
+            virtual_s / cpu_s,
+        );
+        self.failed.is_empty()
+    }
+}

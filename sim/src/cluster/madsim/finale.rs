@@ -1,0 +1,93 @@
+//! The finale on whole nodes.
+
+use super::{End, Runner, host, observe, sockets};
+use crate::actor::{Actor, ClientId};
+use crate::check::Oracle;
+use crate::check::at_rest::Resources;
+use crate::finale::Tier;
+use crate::health::Outage;
+use crate::stage::SECOND;
+use klamm::net::weather::Barrier;
+use klamm_core::id::BrokerId;
+
+/// The victim stays away for longer than the run lasts.
+const FOR_GOOD: u64 = 1_000 * SECOND;
+/// A broker that restarts is unfenced within this.
+const COMING_BACK: u64 = 20 * SECOND;
+
+impl Tier for Runner {
+    fn now(&self) -> u64 {
+        Self::now(self)
+    }
+
+    fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T {
+        observe::oracle(with)
+    }
+
+    async fn run_until(&mut self, time: u64) -> bool {
+        while self.step(time).await {}
+        self.violations.is_empty()
+    }
+
+    fn report(&mut self, violation: String) {
+        self.violations.push(violation);
+    }
+
+    fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {
+        Self::add_client(self, id, actor);
+    }
+
+    fn remove_clients(&mut self) {
+        std::mem::take(&mut self.clients).into_values().for_each(|client| self.madsim.kill(client.machine));
+    }
+
+    fn set_wall_offset(&mut self, ms: i64) {
+        self.stations.values().for_each(|station| station.host.set_wall_offset(ms));
+    }
+
+    async fn misuse_sockets(&mut self, node: u32) {
+        let client = sockets::start(&self.madsim, &self.plan, host::ip(node));
+        while !client.is_finished() && self.run_until(self.now() + SECOND / 10).await {}
+        if self.violations.is_empty() {
+            self.violations
+                .extend(client.await.expect("the client is not killed").err().map(|what| format!("sockets: node {node}: {what}")));
+        }
+    }
+
+    async fn resources(&mut self, node: u32) -> Option<Resources> {
+        let mut resources = self.stations[&node].host.resources().await?;
+        resources.connection_counts.push(("the driver", observe::driver_connections(node)));
+        Some(resources)
+    }
+
+    async fn prepare(&mut self, outage: Outage) -> bool {
+        let Outage::CrashWhileJoining(victim) = outage else { return true };
+        let id = BrokerId(victim.cast_signed());
+        let active_epoch = || observe::oracle(|oracle| oracle.image().brokers().get(&id).filter(|it| it.is_active()).map(|it| it.epoch));
+        let (before, limit) = (active_epoch(), self.now() + COMING_BACK);
+        self.station(victim).restart(SECOND / 10);
+        // Leaders add it to their ISRs as soon as it is unfenced.
+        while active_epoch() <= before {
+            if self.now() > limit || !self.run_until(self.now() + SECOND / 200).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn strike(&mut self, outage: Outage) {
+        let until = self.now() + FOR_GOOD;
+        let (one, others) = match outage {
+            Outage::Cut(one, other) => (one, vec![other]),
+            Outage::Isolation(victim) => (victim, self.plan.nodes().filter(|node| *node != victim).collect()),
+            Outage::Pause(victim) => return self.pause(self.party(victim).machine, until),
+            Outage::Crash(victim) | Outage::CrashWhileJoining(victim) | Outage::PowerLoss(victim) => {
+                self.station(victim).down = FOR_GOOD;
+                return self.go_down(victim, if outage == Outage::PowerLoss(victim) { End::PowerLoss } else { End::Crash });
+            }
+        };
+        for (from, to) in others.into_iter().flat_map(|other| [(one, other), (other, one)]) {
+            self.hold(self.party(from), self.party(to), Barrier::Swallows, until);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Shows the oracle what the production drivers of a run do. Nodes and clients run on the runner's thread.
+
+use super::host::Host;
+use crate::check::Oracle;
+use klamm::clock::Clock;
+use klamm::observer::{self, Step};
+use klamm_core::broker::View;
+use klamm_core::broker::io::Input;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+struct Observed {
+    oracle: Oracle,
+    clock: Clock,
+    nodes: BTreeMap<u32, Node>,
+}
+
+struct Node {
+    host: Arc<Host>,
+    /// The last life that the oracle has seen.
+    life: u64,
+    broker_epoch: Option<i64>,
+    /// The driver's entries for connections.
+    connections: usize,
+}
+
+thread_local! {
+    static OBSERVED: RefCell<Option<Observed>> = const { RefCell::new(None) };
+}
+
+fn observed<T>(with: impl FnOnce(&mut Observed) -> T) -> T {
+    OBSERVED.with_borrow_mut(|observed| with(observed.as_mut().expect("a run is being observed")))
+}
+
+pub(super) fn start(oracle: Oracle, clock: Clock) {
+    OBSERVED.set(Some(Observed { oracle, clock, nodes: BTreeMap::new() }));
+    observer::set(Some(Box::new(|view, step| observed(|observed| observed.on_step(view, step)))));
+}
+
+pub(super) fn stop() {
+    observer::set(None);
+    OBSERVED.set(None);
+}
+
+pub(super) fn add_node(node: u32, host: Arc<Host>) {
+    observed(|observed| observed.nodes.insert(node, Node { host, life: 0, broker_epoch: None, connections: 0 }));
+}
+
+/// The oracle, at the current time.
+pub(super) fn oracle<T>(with: impl FnOnce(&mut Oracle) -> T) -> T {
+    observed(|observed| {
+        observed.oracle.advance(observed.clock.now().at.0);
+        with(&mut observed.oracle)
+    })
+}
+
+/// A node's process has ended without a clean shutdown.
+pub(super) fn on_crash(node: u32) {
+    observed(|observed| observed.oracle.on_crash(node, observed.nodes.get_mut(&node).and_then(|known| known.broker_epoch.take())));
+}
+
+/// Whether a bit has flipped on one of the node's disks.
+pub(super) fn is_rotten(node: u32) -> bool {
+    observed(|observed| observed.nodes[&node].host.bites().rotten > 0)
+}
+
+pub(super) fn driver_connections(node: u32) -> usize {
+    observed(|observed| observed.nodes[&node].connections)
+}
+
+impl Observed {
+    fn on_step(&mut self, view: View<'_>, step: Step<'_>) {
+        let (node, oracle) = (view.id().0.cast_unsigned(), &mut self.oracle);
+        let known = self.nodes.get_mut(&node).expect("a node of this run");
+        let life = known.host.lives();
+        oracle.advance(self.clock.now().at.0);
+        if std::mem::replace(&mut known.life, life) != life {
+            oracle.opened(node, &known.host.disks()[0]);
+        }
+        match step {
+            Step::Input(Input::Stored { ticket, outcome }) => {
+                oracle.stored(node, *ticket, outcome.is_ok());
+                oracle.cleaned(node, *ticket);
+            }
+            Step::Input(input) => oracle.input(node, input),
+            Step::Effect(effect) => oracle.effect(node, life, view, effect),
+            Step::Settled { connections } => {
+                (known.connections, known.broker_epoch) = (connections, view.broker_epoch());
+                oracle.look(node, life, view);
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! A client that misuses sockets: it trickles a frame, never reads, says nothing, and announces too much. The node must serve it and others as documented.
+
+use super::host;
+use crate::plan::Plan;
+use crate::workload::canary;
+use crate::workload::script::{Outcome, batch, produce_request, require};
+use bytes::{Buf as _, Bytes, BytesMut};
+use klamm::net::{self, Reader, Writer};
+use klamm_core::id::CorrelationId;
+use klamm_core::time::Timestamp;
+use klamm_core::wire::api::api_versions::ApiVersionsRequest;
+use klamm_core::wire::record::Identity;
+use klamm_core::wire::{Request, RequestHeader, encode_request};
+use madsim::runtime::Handle;
+use madsim::task::JoinHandle;
+use std::io::IoSlice;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// More requests than a connection may have in progress.
+const PIPELINED: i32 = 300;
+
+pub(super) fn start(madsim: &Handle, plan: &Plan, node: IpAddr) -> JoinHandle<Outcome> {
+    let machine = madsim.create_node().name("raw-client").ip(IpAddr::V4(Ipv4Addr::new(10, 2, 0, 1))).build();
+    let client = Client { node: SocketAddr::new(node, 9092), slack: plan.bounds().slack, idle_max: host::idle_max(plan) };
+    machine.spawn(async move {
+        client.trickles().await?;
+        client.reads_late().await?;
+        client.announces_too_much().await?;
+        client.says_nothing().await
+    })
+}
+
+struct Client {
+    node: SocketAddr,
+    slack: Duration,
+    idle_max: Option<Duration>,
+}
+
+impl Client {
+    async fn connect(&self) -> Outcome<(Incoming, Writer)> {
+        // A healthy network refuses a connection now and then.
+        let connected = match net::connect(self.node).await {
+            Err(_) => net::connect(self.node).await,
+            connected => connected,
+        };
+        let (reader, writer) = connected.map_err(|error| format!("cannot connect: {error}"))?;
+        Ok((Incoming { reader, buffer: BytesMut::new() }, writer))
+    }
+
+    /// A frame that has hardly begun must not take the memory that other requests need.
+    async fn trickles(&self) -> Outcome {
+        let mut slow = Vec::new();
+        for _ in 0..4 {
+            let (incoming, mut writer) = self.connect().await?;
+            send(&mut writer, &produce(0, 1, 200_000)[..1_000]).await?;
+            slow.push((incoming, writer));
+        }
+        sleep(self.slack).await;
+        let (mut incoming, mut writer) = self.connect().await?;
+        let served = async {
+            send(&mut writer, &produce(7, 1, 100_000)).await?;
+            require("the response to a large request", incoming.next().await, Some(7))
+        };
+        timeout(2 * self.slack, served).await.map_err(|_| "connections that trickle a frame stall another one")?
+    }
+
+    /// The node stops reading while its responses are not read, and then answers everything in order. Requests with acks=0 get no response.
+    async fn reads_late(&self) -> Outcome {
+        let (mut incoming, mut writer) = self.connect().await?;
+        let frames = (0..PIPELINED).flat_map(|id| [produce(-1, 0, 8), frame(id, 3, api_versions())]).collect::<Vec<_>>();
+        // A broker closes the connection when a request with acks=0 fails, so they go to the leader only.
+        let frames: Vec<Bytes> = if self.is_leader().await? { frames } else { frames.into_iter().skip(1).step_by(2).collect() };
+        let reads = async {
+            sleep(Duration::from_secs(1)).await;
+            for id in 0..PIPELINED {
+                let response = timeout(4 * self.slack, incoming.next()).await.map_err(|_| "pipelined requests are not answered")?;
+                require("the next pipelined response", response, Some(id))?;
+            }
+            Ok(())
+        };
+        let all = frames.concat();
+        tokio::try_join!(send(&mut writer, &all), reads).map(drop)
+    }
+
+    async fn is_leader(&self) -> Outcome<bool> {
+        let (mut incoming, mut writer) = self.connect().await?;
+        send(&mut writer, &[produce(-1, 0, 8), frame(1, 3, api_versions())].concat()).await?;
+        timeout(2 * self.slack, incoming.next())
+            .await
+            .map(|id| id.is_some())
+            .map_err(|_| "a request after one with acks=0 is not answered".to_owned())
+    }
+
+    async fn announces_too_much(&self) -> Outcome {
+        let (mut incoming, mut writer) = self.connect().await?;
+        send(&mut writer, &[&i32::MAX.to_be_bytes()[..], &[0; 64]].concat()).await?;
+        require("the response to an oversized frame", timeout(self.slack, incoming.next()).await.ok(), Some(None))
+    }
+
+    /// To the node this is the same as a half-open connection.
+    async fn says_nothing(&self) -> Outcome {
+        let Some(limit) = self.idle_max else { return Ok(()) };
+        let ((mut incoming, _writer), since) = (self.connect().await?, Instant::now());
+        let closed = timeout(limit.mul_f64(1.3) + self.slack, incoming.next()).await;
+        closed.map_err(|_| "an idle connection is still open after connections.max.idle.ms")?;
+        require("an idle connection was closed early", since.elapsed() < limit.mul_f64(0.9), false)
+    }
+}
+
+struct Incoming {
+    reader: Reader,
+    buffer: BytesMut,
+}
+
+impl Incoming {
+    /// The correlation id of the next response, or `None` if the connection has closed.
+    async fn next(&mut self) -> Option<i32> {
+        while self.buffer.len() < 4 || self.buffer.len() < 4 + (&self.buffer[..]).get_u32() as usize {
+            self.buffer.reserve(1 << 10);
+            self.reader.read(&mut self.buffer).await.ok().filter(|read| *read > 0)?;
+        }
+        let len = self.buffer.get_u32() as usize;
+        Some(self.buffer.split_to(len).get_i32())
+    }
+}
+
+async fn send(writer: &mut Writer, mut bytes: &[u8]) -> Outcome {
+    let failed = |error| format!("cannot send: {error}");
+    while !bytes.is_empty() {
+        bytes.advance(writer.write(&[IoSlice::new(bytes)], false).await.map_err(failed)?);
+    }
+    writer.flush().await.map_err(failed)
+}
+
+fn frame(id: i32, version: i16, request: Request) -> Bytes {
+    let header = RequestHeader { api: request.api(), version, correlation: CorrelationId(id), client_id: None };
+    encode_request(&header, &request).bytes().expect("a request is in memory")
+}
+
+fn api_versions() -> Request {
+    ApiVersionsRequest { client_software_name: "raw".to_owned(), client_software_version: "1".to_owned(), ..Default::default() }.into()
+}
+
+fn produce(id: i32, acks: i16, bytes: usize) -> Bytes {
+    frame(id, 11, produce_request((canary::TOPIC, 1), acks, &batch(Timestamp(0), bytes).finish(Identity::NONE)).into())
+}

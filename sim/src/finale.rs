@@ -1,0 +1,186 @@
+//! The end of a run on both tiers, when the cluster has recovered and the workload has been checked.
+//!
+//! 1. All clients leave, and scenarios talk to the idle cluster.
+//! 2. Every node must return to its baseline.
+//! 3. A fault strikes that is never healed, and canaries must make progress without its victim.
+
+use crate::actor::{Actor, ClientId};
+use crate::check::Oracle;
+use crate::check::at_rest::Resources;
+use crate::health::Outage;
+use crate::plan::Plan;
+use crate::stage::{FINALE, SCENARIOS, SECOND};
+use crate::workload::scenarios::{self, Scenario, Start};
+use crate::workload::{Book, canary};
+use klamm_core::config::Durability;
+use klamm_core::id::PartitionIndex;
+use klamm_core::rng::{self, Rng};
+use rand::Rng as _;
+use rand::seq::IndexedRandom as _;
+
+/// How often the finale looks at what it waits for.
+const POLL: u64 = SECOND / 10;
+/// Retired segments are closed after three checks of a second each.
+const REST_LIMIT: u64 = 8 * SECOND;
+/// No rule waits longer for the recovery from an outage.
+const OUTAGE_LIMIT: u64 = 200 * SECOND;
+
+/// What the finale needs of a runner.
+pub(crate) trait Tier {
+    fn now(&self) -> u64;
+    fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T;
+    /// Runs until then. Returns false once there is a violation.
+    async fn run_until(&mut self, time: u64) -> bool;
+    fn report(&mut self, violation: String);
+    fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>);
+    fn remove_clients(&mut self);
+    /// Sets all nodes' wall clocks this far ahead of the true time.
+    fn set_wall_offset(&mut self, ms: i64);
+    /// Runs the clients that misuse sockets, if the tier has sockets.
+    async fn misuse_sockets(&mut self, _node: u32) {}
+    async fn resources(&mut self, node: u32) -> Option<Resources>;
+    /// Prepares the outage. Returns false if its moment has not come.
+    async fn prepare(&mut self, outage: Outage) -> bool;
+    async fn strike(&mut self, outage: Outage);
+}
+
+struct Finale<'a, T> {
+    tier: &'a mut T,
+    plan: &'a Plan,
+    book: &'a Book,
+    rng: Rng,
+    /// The broker that scenarios send their requests to, and another one.
+    entry: u32,
+    silent: Option<u32>,
+}
+
+pub(crate) async fn run(tier: &mut impl Tier, plan: &Plan, book: &Book) {
+    if !plan.absent.contains(&FINALE) {
+        let (mut rng, brokers) = (rng::stream(plan.seed, "finale"), plan.brokers().collect::<Vec<_>>());
+        let entry = *brokers.choose(&mut rng).expect("a plan has a broker");
+        Finale { tier, plan, book, rng, entry, silent: None }.run().await;
+    }
+}
+
+impl<T: Tier> Finale<'_, T> {
+    /// Returns `None` at the first violation.
+    async fn run(&mut self) -> Option<()> {
+        self.tier.remove_clients();
+        self.book.borrow().operations.borrow_mut().clear();
+        self.tier.set_wall_offset(0);
+        self.wait(SECOND).await?;
+        self.tier.oracle(|oracle| oracle.health().on_idle());
+
+        let outage = self.choose_outage();
+        if let Some(Outage::Pause(victim) | Outage::Isolation(victim)) = outage {
+            self.silent = Some(victim).filter(|victim| *victim != self.entry && self.rng.random_bool(0.5));
+        }
+        self.play(&[(0, scenarios::SETUP)]).await?;
+        let chosen: Vec<_> = (1..).zip(scenarios::AT_REST).filter(|(_, (_, one_in))| self.rng.random_ratio(1, *one_in)).collect();
+        self.play(&chosen.into_iter().map(|(number, (scenario, _))| (number, scenario)).collect::<Vec<_>>()).await?;
+        if self.rng.random_ratio(1, 3) {
+            self.tier.misuse_sockets(self.entry).await;
+        }
+        self.rest().await?;
+        if self.rng.random_ratio(1, 5) {
+            self.play(&[(20, scenarios::AGEING)]).await?;
+            self.rest().await?;
+        }
+
+        canary::clients(self.plan, self.book, canary::AT_THE_END).into_iter().for_each(|(id, actor)| self.add_client(id, actor));
+        self.wait(2 * SECOND).await?;
+        let outage = outage.or_else(|| self.choose_cut())?;
+        self.survive(outage).await
+    }
+
+    async fn wait(&mut self, ns: u64) -> Option<()> {
+        self.tier.run_until(self.tier.now() + ns).await.then_some(())
+    }
+
+    fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {
+        if !self.plan.absent.contains(&id.0) {
+            self.tier.add_client(id, actor);
+        }
+    }
+
+    fn start(&mut self, (number, scenario): (u32, Scenario)) {
+        let (image, controller) = self.tier.oracle(|oracle| (oracle.image().clone(), oracle.quorum().map_or(1, |(node, _)| node)));
+        let actor = scenario.client(self.plan, self.book, Start { image, controller, entry: self.entry, silent: self.silent });
+        self.tier.add_client(ClientId(SCENARIOS + number), actor);
+    }
+
+    /// Runs scenarios side by side, until all have ended. Each of their requests has a timeout.
+    async fn play(&mut self, scenarios: &[(u32, Scenario)]) -> Option<()> {
+        scenarios.iter().for_each(|scenario| self.start(*scenario));
+        let (mut until, mut offset) = (self.tier.now(), self.book.borrow().wall_offset_ms);
+        while self.book.borrow().scenarios > 0 {
+            until += POLL;
+            self.tier.run_until(until).await.then_some(())?;
+            if offset != self.book.borrow().wall_offset_ms {
+                offset = self.book.borrow().wall_offset_ms;
+                self.tier.set_wall_offset(offset);
+            }
+        }
+        self.tier.run_until(until).await.then_some(())
+    }
+
+    async fn rest(&mut self) -> Option<()> {
+        let mut until = self.tier.now();
+        let limit = until + REST_LIMIT;
+        for node in self.plan.nodes() {
+            while let Some(excess) = self.tier.resources(node).await.map_or(Some("is not running".to_owned()), |it| it.excess(self.plan)) {
+                if until >= limit {
+                    self.tier.report(format!("at-rest: node {node} {excess}"));
+                }
+                until += POLL;
+                self.tier.run_until(until).await.then_some(())?;
+            }
+        }
+        Some(())
+    }
+
+    /// An outage of a broker that the quorum can do without.
+    fn choose_outage(&mut self) -> Option<Outage> {
+        let voters = self.tier.oracle(|oracle| Some(oracle.quorum()?.1.to_vec()))?;
+        let has_majority = |node: &u32| voters.iter().filter(|voter| *voter != node).count() > voters.len() / 2;
+        let victim = *self.plan.brokers().filter(has_majority).collect::<Vec<_>>().choose(&mut self.rng)?;
+        match self.rng.random_range(0..12) {
+            0..=3 => Some(Outage::CrashWhileJoining(victim)),
+            4 if self.plan.durability == Durability::Fsync => Some(Outage::PowerLoss(victim)),
+            4..=6 => Some(Outage::Crash(victim)),
+            7..=8 => Some(Outage::Pause(victim)),
+            9 => Some(Outage::Isolation(victim)),
+            _ => None,
+        }
+    }
+
+    /// A cut between the leader and a follower of a canary's partition. Both still reach the active controller.
+    fn choose_cut(&mut self) -> Option<Outage> {
+        let has_writer = !self.plan.absent.contains(&canary::AT_THE_END);
+        self.tier.oracle(|oracle| {
+            let (state, controller) = (oracle.image().topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0))?, oracle.quorum()?.0);
+            let leader = state.leader.map(|id| id.0.cast_unsigned()).filter(|leader| has_writer && *leader != controller)?;
+            let follower = state.isr.iter().map(|id| id.0.cast_unsigned()).find(|node| ![leader, controller].contains(node))?;
+            Some(Outage::Cut(leader, follower))
+        })
+    }
+
+    async fn survive(&mut self, outage: Outage) -> Option<()> {
+        self.tier.prepare(outage).await.then_some(())?;
+        let began = self.tier.now();
+        self.tier.oracle(|oracle| oracle.health().on_outage(began, outage));
+        if self.silent.is_some() {
+            self.start((21, scenarios::SILENT_FOLLOWER));
+        }
+        self.tier.strike(outage).await;
+        let mut until = self.tier.now();
+        while self.book.borrow().scenarios > 0 || self.tier.oracle(|oracle| oracle.is_recovering()) {
+            if until > began + OUTAGE_LIMIT {
+                self.tier.report(format!("progress: the cluster does not come to rest after {}", outage.describe()));
+            }
+            until += POLL;
+            self.tier.run_until(until).await.then_some(())?;
+        }
+        Some(())
+    }
+}

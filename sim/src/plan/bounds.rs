@@ -1,0 +1,60 @@
+//! How long operations may take, derived from a plan's configuration and network.
+
+use super::Plan;
+use std::time::Duration;
+
+/// Two slow syncs of a healthy disk.
+const SYNCS: Duration = Duration::from_millis(60);
+/// Two packets that a healthy network has to send again.
+const RETRANSMISSIONS: Duration = Duration::from_millis(450);
+/// After this, a node or a canary gives up on an unanswered request.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Bounds {
+    /// One request to an idle, healthy cluster, with the replication that it waits for.
+    pub(crate) request: Duration,
+    /// The same with retransmissions. It is also the tolerance of timers.
+    pub(crate) slack: Duration,
+    /// `broker.session.timeout.ms`
+    pub(crate) session: Duration,
+    /// `replica.lag.time.max.ms`
+    pub(crate) lag: Duration,
+    /// `controller.quorum.fetch.timeout.ms`
+    pub(crate) quorum_fetch: Duration,
+    /// From the failure of the active controller until all nodes know its successor, with three rounds of voting.
+    pub(crate) election: Duration,
+}
+
+impl Plan {
+    pub(crate) fn bounds(&self) -> Bounds {
+        let ms = Duration::from_millis;
+        let round_trip = Duration::from_nanos(self.delay.1.saturating_mul(2)) + ms(2);
+        // Followers that ask for a minimum size wait for it.
+        let fetch_wait = self.fetchers.filter(|knobs| knobs.min_bytes > 1).map_or(0, |knobs| knobs.wait_ms);
+        let request = 4 * round_trip + SYNCS + 2 * ms(fetch_wait);
+        let (election, backoff, fetch, timeout) = self
+            .patience
+            .map_or((1_000, 1_000, 2_000, 2_000), |knobs| (knobs.election_ms, knobs.backoff_ms, knobs.fetch_ms, knobs.request_ms));
+        Bounds {
+            request,
+            slack: request + RETRANSMISSIONS,
+            session: ms(self.session_ms),
+            lag: ms(self.lag_ms),
+            quorum_fetch: ms(fetch),
+            election: 2 * (ms(fetch) + ms(timeout)) + 3 * (2 * ms(election) + ms(backoff)),
+        }
+    }
+}
+
+impl Bounds {
+    /// From a node's failure until clients are served by others. A client may meanwhile run into the failed node three times.
+    pub(crate) fn failover(self) -> Duration {
+        self.election + self.session + 3 * REQUEST_TIMEOUT + 4 * self.slack
+    }
+
+    /// From when a leader and a follower stop reaching each other until the follower has left the ISR.
+    pub(crate) fn isr_shrink(self) -> Duration {
+        2 * self.lag + Duration::from_secs(1) + 2 * self.slack
+    }
+}

@@ -1,0 +1,205 @@
+//! Scenarios: short conversations with a healthy, idle cluster, in which the protocol and the configuration determine every response and its time.
+//!
+//! To add one, write `async fn run(cluster: &Cluster) -> Outcome` in a file of its own, and list it in [`AT_REST`].
+
+mod ageing;
+mod classic_group;
+mod consumer_group;
+mod fetch;
+mod produce;
+mod silent_follower;
+mod stale_peers;
+mod transaction;
+mod wide_topic;
+
+use super::script::{Outcome, Script, ScriptActor, require_ok};
+use super::{Book, canary};
+use crate::actor::Actor;
+use crate::plan::Plan;
+use crate::plan::bounds::Bounds;
+use klamm_core::controller::Image;
+use klamm_core::id::BrokerId;
+use klamm_core::time::Instant;
+use klamm_core::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_core::wire::api::elect_leaders::ElectLeadersRequest;
+use std::ops::Deref;
+use std::pin::Pin;
+use std::time::Duration;
+
+/// No request of a scenario takes longer.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause between two looks at something that is about to change.
+const POLL: Duration = Duration::from_millis(100);
+
+type Run = for<'a> fn(&'a Cluster) -> Pin<Box<dyn Future<Output = Outcome> + 'a>>;
+
+/// A scenario's name, which prefixes its violations, and its function.
+#[derive(Clone, Copy)]
+pub(crate) struct Scenario(&'static str, Run);
+
+macro_rules! scenario {
+    ($name:ident) => {
+        Scenario(stringify!($name), |cluster| Box::pin($name::run(cluster)))
+    };
+}
+
+/// The scenarios that run side by side, each in one of so many runs.
+pub(crate) const AT_REST: [(Scenario, u32); 7] = [
+    (scenario!(classic_group), 3),
+    (scenario!(consumer_group), 3),
+    (scenario!(fetch), 3),
+    (scenario!(produce), 3),
+    (scenario!(stale_peers), 3),
+    (scenario!(transaction), 3),
+    (scenario!(wide_topic), 12),
+];
+/// Runs first.
+pub(crate) const SETUP: Scenario = Scenario("setup", |cluster| Box::pin(set_up(cluster)));
+/// Runs alone, because it moves all clocks.
+pub(crate) const AGEING: Scenario = scenario!(ageing);
+/// Runs just after a broker has become unreachable for the others.
+pub(crate) const SILENT_FOLLOWER: Scenario = scenario!(silent_follower);
+
+/// What a scenario knows of its run.
+pub(crate) struct Cluster {
+    script: Script,
+    plan: Plan,
+    bounds: Bounds,
+    /// The metadata when the scenario started.
+    image: Image,
+    /// The active controller.
+    controller: u32,
+    /// The broker that gets the requests that any broker can serve.
+    entry: u32,
+    /// The broker that `entry` cannot reach.
+    silent: Option<u32>,
+}
+
+/// The state of the cluster when a scenario starts.
+#[derive(Clone)]
+pub(crate) struct Start {
+    pub(crate) image: Image,
+    pub(crate) controller: u32,
+    pub(crate) entry: u32,
+    pub(crate) silent: Option<u32>,
+}
+
+impl Scenario {
+    pub(crate) fn client(self, plan: &Plan, book: &Book, Start { image, controller, entry, silent }: Start) -> Box<dyn Actor> {
+        let (plan, Self(name, run)) = (plan.clone(), self);
+        book.borrow_mut().scenarios += 1;
+        Box::new(ScriptActor::new(book, TIMEOUT, move |script| async move {
+            let cluster = Cluster { script, bounds: plan.bounds(), plan, image, controller, entry, silent };
+            let outcome = run(&cluster).await;
+            let book = &mut *cluster.book().borrow_mut();
+            book.violations.extend(outcome.err().map(|what| format!("{}: {what}", name.replace('_', "-"))));
+            book.scenarios -= 1;
+        }))
+    }
+}
+
+impl Deref for Cluster {
+    type Target = Script;
+
+    fn deref(&self) -> &Script {
+        &self.script
+    }
+}
+
+impl Cluster {
+    /// Creates a topic, and returns the leader of partition 0 once all leaders serve it.
+    async fn create_topic(&self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> Outcome<u32> {
+        let topic = CreatableTopic { num_partitions: partitions, replication_factor: self.plan.replication, ..topic(name, configs) };
+        self.create(topic).await?;
+        for index in (1..partitions).rev() {
+            self.await_leader((name, index)).await?;
+        }
+        self.await_leader((name, 0)).await
+    }
+
+    async fn create(&self, topic: CreatableTopic) -> Outcome {
+        let response = self.call(self.entry, CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false }).await?;
+        response.topics.iter().try_for_each(|topic| require_ok("CreateTopics", topic.error_code))
+    }
+
+    async fn await_leader(&self, partition: (&str, i32)) -> Outcome<u32> {
+        let serves = async || {
+            let (leader, _) = self.leader(self.entry, partition).await?;
+            self.list_offset(leader, partition, -1).await.map(|_| leader)
+        };
+        self.eventually(serves).await
+    }
+
+    /// Repeats an attempt that may fail while a change spreads.
+    async fn eventually<T>(&self, mut attempt: impl AsyncFnMut() -> Outcome<T>) -> Outcome<T> {
+        let deadline = self.now().after(8 * self.bounds.slack);
+        loop {
+            match attempt().await {
+                Err(_) if self.now() < deadline => self.sleep(POLL).await,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Requires that something which a request at `since` has scheduled happens after `timeout`, neither early nor late.
+    async fn expires(
+        &self,
+        what: &str,
+        since: Instant,
+        timeout: Duration,
+        mut has_happened: impl AsyncFnMut() -> Outcome<bool>,
+    ) -> Outcome {
+        loop {
+            let asked = self.now();
+            if has_happened().await? {
+                return self.took(what, since, timeout, POLL + 2 * self.bounds.slack);
+            }
+            if asked.since(since) > timeout + 3 * self.bounds.slack {
+                return Err(format!("{what} is late: nothing has happened after {:?}, expected {timeout:?}", asked.since(since)));
+            }
+            self.sleep(POLL).await;
+        }
+    }
+
+    /// Requires that `expected` has passed since then, and not more than that with `more` and the usual slack.
+    fn took(&self, what: &str, since: Instant, expected: Duration, more: Duration) -> Outcome {
+        // A node's clock may be 5% off.
+        match self.now().since(since) {
+            took if took < expected.mul_f64(0.94) => Err(format!("{what} was early: {took:?}, expected {expected:?}")),
+            took if took > expected.mul_f64(1.06) + more + self.bounds.slack => {
+                Err(format!("{what} was late: {took:?}, expected {expected:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn topic(name: &str, configs: &[(&str, &str)]) -> CreatableTopic {
+    let config = |(name, value): &(&str, &str)| CreatableTopicConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) };
+    CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: -1,
+        replication_factor: -1,
+        configs: configs.iter().map(config).collect(),
+        ..Default::default()
+    }
+}
+
+fn assignment(index: i32, brokers: &[u32]) -> CreatableReplicaAssignment {
+    let broker_ids = brokers.iter().map(|node| BrokerId(node.cast_signed())).collect();
+    CreatableReplicaAssignment { partition_index: klamm_core::id::PartitionIndex(index), broker_ids }
+}
+
+/// Creates what later scenarios and the canaries need, and elects the preferred leaders, so that no automatic election interferes.
+async fn set_up(cluster: &Cluster) -> Outcome {
+    cluster.call(cluster.entry, ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 10_000 }).await?;
+    if cluster.image.topic(canary::TOPIC).is_none() {
+        cluster.create_topic(canary::TOPIC, canary::PARTITIONS.cast_signed(), &[]).await?;
+    }
+    for key_type in [0, 1] {
+        cluster.eventually(async || cluster.coordinator(cluster.entry, key_type, "setup").await).await?;
+    }
+    silent_follower::set_up(cluster).await?;
+    cluster.sleep(2 * cluster.bounds.slack).await;
+    Ok(())
+}

@@ -1,0 +1,26 @@
+//! One produce request for more partitions than the store may have files open, and the deletion of their topic. `at-rest` checks the descriptors.
+
+use super::{Cluster, assignment, topic};
+use crate::workload::script::{Outcome, batch, produce_request, require, require_ok};
+use klamm_core::id::PartitionIndex;
+use klamm_core::wire::api::create_topics::CreatableTopic;
+use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_core::wire::api::produce::PartitionProduceData;
+use klamm_core::wire::record::Identity;
+
+const TOPIC: &str = "scenario-wide";
+const PARTITIONS: i32 = 200;
+
+pub(super) async fn run(cluster: &Cluster) -> Outcome {
+    let assignments = (0..PARTITIONS).map(|index| assignment(index, &[cluster.entry])).collect();
+    cluster.create(CreatableTopic { assignments, ..topic(TOPIC, &[]) }).await?;
+    let leader = cluster.await_leader((TOPIC, PARTITIONS - 1)).await?;
+    let mut request = produce_request((TOPIC, 0), -1, &batch(cluster.wall(), 8).finish(Identity::NONE));
+    let first = request.topic_data[0].partition_data.remove(0);
+    request.topic_data[0].partition_data =
+        (0..PARTITIONS).map(|index| PartitionProduceData { index: PartitionIndex(index), ..first.clone() }).collect();
+    let results = cluster.call(leader, request).await?.responses.into_iter().flat_map(|topic| topic.partition_responses);
+    require("the partitions that were written", results.filter(|it| it.error_code.is_none()).count(), PARTITIONS as usize)?;
+    let request = DeleteTopicsRequest { topic_names: vec![TOPIC.to_owned()], timeout_ms: 10_000, ..Default::default() };
+    cluster.call(cluster.entry, request).await?.responses.iter().try_for_each(|it| require_ok("DeleteTopics", it.error_code))
+}

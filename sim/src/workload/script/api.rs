@@ -1,0 +1,98 @@
+//! The APIs that scripts use: the response type and the version of each request type.
+
+use super::Outcome;
+use klamm_core::wire::extension::{Extension, ExtensionKey, ExtensionRequest, ExtensionResponse};
+use klamm_core::wire::{Request, Response, api};
+
+/// A request and its version.
+pub(super) type Encoded = (i16, Request);
+
+pub(crate) trait Api {
+    type Response;
+
+    fn encode(self) -> Encoded;
+    fn decode(response: Response) -> Outcome<Self::Response>;
+}
+
+fn mismatch<T>(api: &str) -> Outcome<T> {
+    Err(format!("{api} got a response of another API"))
+}
+
+macro_rules! apis {
+    ($($api:ident v $version:literal: $module:ident::{$request:ident, $response:ident};)*) => {$(
+        impl Api for api::$module::$request {
+            type Response = api::$module::$response;
+
+            fn encode(self) -> Encoded {
+                ($version, self.into())
+            }
+
+            fn decode(response: Response) -> Outcome<Self::Response> {
+                if let Response::$api(body) = response { Ok(body) } else { mismatch(stringify!($api)) }
+            }
+        }
+    )*};
+}
+
+macro_rules! extensions {
+    ($($api:ident v $version:literal: $module:ident::{$request:ident, $response:ident};)*) => {$(
+        impl Api for api::$module::$request {
+            type Response = api::$module::$response;
+
+            fn encode(self) -> Encoded {
+                let (extension, request) = ExtensionRequest::from(self).envelope($version);
+                (extension.envelope_version(), request)
+            }
+
+            fn decode(response: Response) -> Outcome<Self::Response> {
+                let response = Extension::new(ExtensionKey::$api, $version).and_then(|extension| extension.response(&response));
+                if let Some(ExtensionResponse::$api(body)) = response { Ok(body) } else { mismatch(stringify!($api)) }
+            }
+        }
+    )*};
+}
+
+apis! {
+    AllocateProducerIds v 0: allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
+    AlterPartition v 3: alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
+    BeginQuorumEpoch v 0: begin_quorum_epoch::{BeginQuorumEpochRequest, BeginQuorumEpochResponse};
+    BrokerHeartbeat v 1: broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+    ConsumerGroupDescribe v 0: consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
+    ConsumerGroupHeartbeat v 1: consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+    CreatePartitions v 3: create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
+    CreateTopics v 7: create_topics::{CreateTopicsRequest, CreateTopicsResponse};
+    DeleteGroups v 2: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
+    DeleteRecords v 2: delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
+    DeleteTopics v 5: delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+    DescribeGroups v 5: describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
+    DescribeLogDirs v 4: describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+    DescribeQuorum v 1: describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse};
+    ElectLeaders v 2: elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
+    EndQuorumEpoch v 0: end_quorum_epoch::{EndQuorumEpochRequest, EndQuorumEpochResponse};
+    Fetch v 12: fetch::{FetchRequest, FetchResponse};
+    FindCoordinator v 3: find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+    Heartbeat v 4: heartbeat::{HeartbeatRequest, HeartbeatResponse};
+    IncrementalAlterConfigs v 1: incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
+    InitProducerId v 4: init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+    JoinGroup v 7: join_group::{JoinGroupRequest, JoinGroupResponse};
+    LeaveGroup v 2: leave_group::{LeaveGroupRequest, LeaveGroupResponse};
+    ListGroups v 5: list_groups::{ListGroupsRequest, ListGroupsResponse};
+    ListOffsets v 7: list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+    Metadata v 12: metadata::{MetadataRequest, MetadataResponse};
+    OffsetCommit v 8: offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+    OffsetDelete v 0: offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
+    OffsetFetch v 7: offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+    Produce v 11: produce::{ProduceRequest, ProduceResponse};
+    SyncGroup v 5: sync_group::{SyncGroupRequest, SyncGroupResponse};
+    Vote v 2: vote::{VoteRequest, VoteResponse};
+}
+
+extensions! {
+    AddOffsetsToTxn v 3: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+    AddPartitionsToTxn v 3: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+    DescribeProducers v 0: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
+    DescribeTransactions v 0: describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+    EndTxn v 3: end_txn::{EndTxnRequest, EndTxnResponse};
+    ListTransactions v 1: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
+    TxnOffsetCommit v 3: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+}

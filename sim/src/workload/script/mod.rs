@@ -1,0 +1,225 @@
+//! Clients that are written as `async` functions, and send raw requests. They run on both tiers.
+
+mod api;
+mod members;
+mod steps;
+
+pub(crate) use members::{ClassicMember, ConsumerMember, Transactor};
+pub(crate) use steps::{batch, produce_request, require, require_ok};
+
+use super::Book;
+use crate::actor::{Actor, FromClient, ToClient};
+use api::Api;
+use klamm_core::client::io::Address;
+use klamm_core::id::{CallId, ConnId};
+use klamm_core::time::{Instant, Now, Timestamp};
+use klamm_core::wire::Response;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// The port of the listener for clients, and that for the quorum.
+const PORTS: [u16; 2] = [9092, 9093];
+/// A healthy network refuses a connection now and then.
+const CONNECT_ATTEMPTS: u32 = 2;
+
+/// A result whose error is a description for the run's report.
+pub(crate) type Outcome<T = ()> = Result<T, String>;
+
+#[derive(Default)]
+struct Io {
+    now: Now,
+    wake_at: Option<Instant>,
+    out: VecDeque<FromClient>,
+    last_id: u64,
+    /// Whether each connection is established. Closed ones are removed.
+    connections: BTreeMap<ConnId, bool>,
+    responses: BTreeMap<CallId, Response>,
+}
+
+impl Io {
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+}
+
+/// A script's access to the cluster. It has one connection to each listener, for one request at a time.
+pub(crate) struct Script {
+    io: Rc<RefCell<Io>>,
+    book: Book,
+    connections: RefCell<BTreeMap<(u32, u16), ConnId>>,
+    timeout: Duration,
+}
+
+impl Script {
+    /// Another handle with connections of its own, for concurrent requests.
+    pub(crate) fn fork(&self) -> Self {
+        Self { io: self.io.clone(), book: self.book.clone(), connections: RefCell::default(), timeout: self.timeout }
+    }
+
+    pub(crate) fn book(&self) -> &Book {
+        &self.book
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.io.borrow().now.at
+    }
+
+    pub(crate) fn wall(&self) -> Timestamp {
+        Timestamp(self.io.borrow().now.wall.0 + self.book.borrow().wall_offset_ms)
+    }
+
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        self.wait(self.now().after(duration), |_| None::<()>).await;
+    }
+
+    async fn wait<T>(&self, deadline: Instant, mut ready: impl FnMut(&mut Io) -> Option<T>) -> Option<T> {
+        poll_fn(|_| {
+            let io = &mut *self.io.borrow_mut();
+            let value = ready(io);
+            if value.is_some() || io.now.at >= deadline {
+                return Poll::Ready(value);
+            }
+            io.wake_at = Some(io.wake_at.map_or(deadline, |at| at.min(deadline)));
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Sends a request to a broker, and waits for the response.
+    pub(crate) async fn call<A: Api>(&self, node: u32, request: A) -> Outcome<A::Response> {
+        A::decode(self.exchange((node, PORTS[0]), request.encode()).await?)
+    }
+
+    /// The same on a node's controller listener.
+    pub(crate) async fn call_controller<A: Api>(&self, node: u32, request: A) -> Outcome<A::Response> {
+        A::decode(self.exchange((node, PORTS[1]), request.encode()).await?)
+    }
+
+    /// Sends a request that has no response.
+    pub(crate) async fn send(&self, node: u32, request: impl Api) -> Outcome {
+        self.write((node, PORTS[0]), request.encode(), false).await.map(drop)
+    }
+
+    async fn exchange(&self, to: (u32, u16), request: api::Encoded) -> Outcome<Response> {
+        let name = klamm_core::wire::extension::api_name(request.1.api(), request.0);
+        let (conn, call) = self.write(to, request, true).await?;
+        let ended = |io: &mut Io| Some(io.responses.remove(&call)).filter(|it| it.is_some() || !io.connections.contains_key(&conn));
+        match self.wait(self.now().after(self.timeout), ended).await {
+            Some(Some(response)) => Ok(response),
+            Some(None) => Err(format!("the connection closed during {name} to node {}", to.0)),
+            None => {
+                self.close(conn);
+                Err(format!("no response to {name} from node {} within {:?}", to.0, self.timeout))
+            }
+        }
+    }
+
+    async fn write(&self, to: (u32, u16), (version, request): api::Encoded, answered: bool) -> Outcome<(ConnId, CallId)> {
+        let conn = self.connect(to).await?;
+        let io = &mut *self.io.borrow_mut();
+        let call = CallId(io.next_id());
+        io.out.push_back(FromClient::Send { conn, call, version, request: Box::new(request), answered });
+        Ok((conn, call))
+    }
+
+    async fn connect(&self, (node, port): (u32, u16)) -> Outcome<ConnId> {
+        let known = self.connections.borrow().get(&(node, port)).copied();
+        if let Some(conn) = known.filter(|conn| self.io.borrow().connections.contains_key(conn)) {
+            return Ok(conn);
+        }
+        let deadline = self.now().after(self.timeout);
+        for _ in 0..CONNECT_ATTEMPTS {
+            let conn = ConnId(self.io.borrow_mut().next_id());
+            self.io.borrow_mut().connections.insert(conn, false);
+            self.io.borrow_mut().out.push_back(FromClient::Connect { conn, to: Address { host: format!("node-{node}"), port } });
+            let is_open = |io: &mut Io| io.connections.get(&conn).map_or(Some(false), |is_open| is_open.then_some(true));
+            if self.wait(deadline, is_open).await == Some(true) {
+                self.connections.borrow_mut().insert((node, port), conn);
+                return Ok(conn);
+            }
+            self.close(conn);
+        }
+        Err(format!("cannot connect to node {node}"))
+    }
+
+    fn close(&self, conn: ConnId) {
+        let io = &mut *self.io.borrow_mut();
+        if io.connections.remove(&conn).is_some() {
+            io.out.push_back(FromClient::Close { conn });
+        }
+    }
+}
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        self.connections.take().into_values().for_each(|conn| self.close(conn));
+    }
+}
+
+/// Runs a script as a client.
+pub(crate) struct ScriptActor {
+    io: Rc<RefCell<Io>>,
+    main: Option<Pin<Box<dyn Future<Output = ()>>>>,
+}
+
+impl ScriptActor {
+    /// Each request of the script fails after `timeout`.
+    pub(crate) fn new<F: Future<Output = ()> + 'static>(book: &Book, timeout: Duration, main: impl FnOnce(Script) -> F) -> Self {
+        let io = Rc::new(RefCell::new(Io { wake_at: Some(Instant::default()), ..Io::default() }));
+        let script = Script { io: io.clone(), book: book.clone(), connections: RefCell::default(), timeout };
+        Self { io, main: Some(Box::pin(main(script))) }
+    }
+}
+
+impl Actor for ScriptActor {
+    fn handle(&mut self, now: Now, input: ToClient) {
+        {
+            let io = &mut *self.io.borrow_mut();
+            (io.now, io.wake_at) = (now, None);
+            match input {
+                ToClient::Tick => {}
+                ToClient::Connected { conn } => drop(io.connections.entry(conn).and_modify(|is_open| *is_open = true)),
+                ToClient::Closed { conn } => drop(io.connections.remove(&conn)),
+                ToClient::Answer { call, response } => drop(io.responses.insert(call, *response)),
+            }
+        }
+        self.main.take_if(|main| main.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
+    }
+
+    fn poll(&mut self) -> Option<FromClient> {
+        self.io.borrow_mut().out.pop_front()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.io.borrow().wake_at
+    }
+}
+
+/// Runs two futures of a script concurrently. Every event polls the whole script, so no waker is involved.
+pub(crate) async fn both<A, B>(one: impl Future<Output = Outcome<A>>, other: impl Future<Output = Outcome<B>>) -> Outcome<(A, B)> {
+    let (mut one, mut other, mut results) = (Box::pin(one), Box::pin(other), (None, None));
+    poll_fn(|cx| {
+        if results.0.is_none()
+            && let Poll::Ready(result) = one.as_mut().poll(cx)
+        {
+            results.0 = Some(result?);
+        }
+        if results.1.is_none()
+            && let Poll::Ready(result) = other.as_mut().poll(cx)
+        {
+            results.1 = Some(result?);
+        }
+        if results.0.is_some() && results.1.is_some() {
+            Poll::Ready(Ok(results.0.take().zip(results.1.take()).expect("both are done")))
+        } else {
+            Poll::Pending
+        }
+    })
+    .await
+}
