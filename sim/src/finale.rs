@@ -165,8 +165,19 @@ impl<T: Tier> Finale<'_, T> {
         })
     }
 
+    /// No leader has added the restarted broker to an ISR. That is right only if there was none to add it to.
+    async fn await_recovery(&mut self) -> Option<()> {
+        self.wait(SECOND).await?;
+        let brokers: Vec<u32> = self.plan.brokers().collect();
+        let missing = self.tier.oracle(|oracle| oracle.incomplete(&brokers)).into_iter().next()?;
+        self.tier.report(format!("progress: long after a clean restart, {missing}"));
+        None
+    }
+
     async fn survive(&mut self, outage: Outage) -> Option<()> {
-        self.tier.prepare(outage).await.then_some(())?;
+        if !self.tier.prepare(outage).await {
+            return self.await_recovery().await;
+        }
         let began = self.tier.now();
         self.tier.oracle(|oracle| oracle.health().on_outage(began, outage));
         if self.silent.is_some() {

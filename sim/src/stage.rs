@@ -1,6 +1,7 @@
 //! What both tiers put on stage from a plan: the node's settings, its clients, and the ledger of the faults that struck.
 
 mod cast;
+mod comeback;
 mod ledger;
 mod nodes;
 mod one_sender;
@@ -21,6 +22,7 @@ use crate::workload::whole::Whole;
 use crate::workload::{Book, PARTITIONS, place, transactions};
 pub(crate) use cast::{cast, is_operator, players};
 use cast::{group_name, kept, near_readers};
+pub(crate) use comeback::{Relay, recall, relay};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::rng::Rng;

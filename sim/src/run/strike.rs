@@ -5,7 +5,7 @@ use crate::chance::Matter;
 use crate::cluster::mesh::{Ambush, Garble};
 use crate::disk::Bites;
 use crate::plan::Fault;
-use crate::stage::{self, NODE, ROLLING_PAUSE, SECOND};
+use crate::stage::{self, NODE, ROLLING_PAUSE, Relay, SECOND};
 use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, Offset};
@@ -294,22 +294,11 @@ impl Runner {
 
     /// A node is back, and has not learned yet what it missed: another one dies meanwhile, or all others do.
     pub(super) fn pass_on(&mut self, node: u32) {
-        let now = self.mesh.now();
-        if self.healed || now < SECOND || self.plan.relay == 0 {
+        if self.healed || self.mesh.now() < SECOND {
             return;
         }
-        let mut rng = self.chance.rng(Matter::Relay { node });
-        if !rng.random_ratio(self.plan.relay, 100) {
-            return;
-        }
-        let others: Vec<u32> = self.plan.nodes().filter(|other| *other != node).collect();
-        let chosen = others[rng.random_range(0..others.len())];
-        let within: u32 = rng.random_range(0..11);
-        let after = rng.random_range(0..1 << within);
-        let power = self.plan.durability == Durability::Fsync && rng.random_bool(0.5);
-        let down = rng.random_range(10_000_000..2 * SECOND);
-        let dies_alone = rng.random_ratio(3, 4);
-        for other in others.into_iter().filter(|other| *other == chosen || !dies_alone) {
+        let Some(Relay { victims, after, power, down }) = stage::relay(&self.plan, &self.chance, node) else { return };
+        for other in victims {
             self.station(other).down = down;
             self.station(other).ledger.planned("relay");
             if self.mesh.node(other).broker().is_some() {
@@ -322,15 +311,10 @@ impl Runner {
     /// A node is back, and is told to stop: perhaps before it has read what it had.
     pub(super) fn recall(&mut self, node: u32) {
         let now = self.mesh.now();
-        if self.healed || now < SECOND || self.plan.recall == 0 {
+        if self.healed || now < SECOND {
             return;
         }
-        let mut rng = self.chance.rng(Matter::Recall { node });
-        if !rng.random_ratio(self.plan.recall, 100) {
-            return;
-        }
-        let within: u32 = rng.random_range(10..30);
-        let (wait, down) = (rng.random_range(0..1 << within), rng.random_range(10_000_000..SECOND));
+        let Some((wait, down)) = stage::recall(&self.plan, &self.chance, node) else { return };
         self.station(node).ledger.planned("recall");
         self.alarm(now + wait, Alarm::Recall(node, down));
     }

@@ -3,6 +3,7 @@
 //! To add one, implement [`Rule`] in a file of its own, and list it in [`all`]. Its name prefixes its violations.
 
 mod causes;
+mod clean_restart;
 mod facts;
 mod progress;
 mod response_shape;
@@ -24,6 +25,7 @@ const TICK: u64 = 100_000_000;
 fn all() -> Vec<(&'static str, Box<dyn Rule>)> {
     vec![
         ("causes", Box::new(causes::Causes)),
+        ("clean-restart", Box::<clean_restart::CleanRestart>::default()),
         ("progress", Box::<progress::Progress>::default()),
         ("response-shape", Box::new(response_shape::ResponseShape)),
         ("response-time", Box::new(response_time::ResponseTime)),

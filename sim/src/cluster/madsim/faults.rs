@@ -3,7 +3,7 @@
 use super::{Alarm, End, Party, Runner, Station, host, observe};
 use crate::plan::Fault;
 use crate::plan::security::SASL_PORT;
-use crate::stage::{self, NODE, ROLLING_PAUSE};
+use crate::stage::{self, NODE, ROLLING_PAUSE, Relay};
 use klamm::net::weather::{self, Barrier};
 use klamm_core::log::checkpoint::{self, HIGHS_FILE};
 use madsim::net::NetSim;
@@ -40,8 +40,31 @@ impl Runner {
         }
     }
 
+    /// A node restarts during the load.
+    pub(super) fn strike_comeback(&mut self, node: u32) {
+        if let Some(Relay { victims, after, power, down }) = stage::relay(&self.plan, &self.chance, node) {
+            for station in self.stations.iter_mut().filter(|(id, _)| victims.contains(id)).map(|(_, station)| station) {
+                station.ledger.planned("relay");
+                if station.alive.is_some() {
+                    station.down = down;
+                    station.ledger.bit("relay");
+                    station.host.pace().arm(after, station.machine, power);
+                }
+            }
+        }
+        if let Some((wait, down)) = stage::recall(&self.plan, &self.chance, node) {
+            self.station(node).ledger.planned("recall");
+            self.alarm(self.now() + wait, Alarm::Recall(node, down));
+        }
+    }
+
     /// Faults end.
     pub(super) async fn heal(&mut self) {
+        self.is_healed = true;
+        for _ in 0..observe::stop_swaps() {
+            self.station(NODE).ledger.planned("swap");
+            self.station(NODE).ledger.bit("swap");
+        }
         self.at_start.clear();
         self.torn = weather::stop_tearing();
         (0..self.torn).for_each(|_| self.station(NODE).ledger.bit("reset"));
@@ -50,7 +73,7 @@ impl Runner {
             match alarm {
                 Alarm::Resume(_) | Alarm::Mend(..) => self.ring(alarm).await,
                 Alarm::Start(_) => drop(self.alarms.insert(at, alarm)),
-                Alarm::Strike(_) | Alarm::Restart(..) | Alarm::Unslow(_) | Alarm::Empty(_) | Alarm::Repair(_) => {}
+                Alarm::Strike(_) | Alarm::Restart(..) | Alarm::Recall(..) | Alarm::Unslow(_) | Alarm::Empty(_) | Alarm::Repair(_) => {}
             }
         }
         self.stations.values_mut().for_each(Station::heal);

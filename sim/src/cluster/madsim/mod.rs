@@ -14,7 +14,7 @@ mod sight;
 mod sockets;
 
 use super::client::ClientId;
-use super::mesh::Counts;
+use super::mesh::{Counts, Swaps};
 use crate::chance::Chance;
 use crate::check::{Oracle, Progress};
 use crate::disk::Disk;
@@ -97,6 +97,8 @@ enum Alarm {
     Start(u32),
     /// A node stops, and stays down for so long.
     Restart(u32, u64),
+    /// The same, just after it has started.
+    Recall(u32, u64),
     Resume(NodeId),
     /// What one machine sends reaches the other again.
     Mend(Party, Party),
@@ -147,6 +149,8 @@ struct Runner {
     /// Connections that were reset.
     torn: u64,
     violations: Vec<String>,
+    is_healed: bool,
+    chance: Chance,
     rng: Rng,
     /// Decides of what kind cuts are.
     cuts: Rng,
@@ -188,6 +192,8 @@ impl Runner {
             at_start: Vec::new(),
             torn: 0,
             violations: Vec::new(),
+            is_healed: false,
+            chance: Chance::of_seed(plan.seed),
             rng: rng::stream(plan.seed, "runner"),
             cuts: rng::stream(plan.seed, "cuts"),
             recorder,
@@ -197,7 +203,7 @@ impl Runner {
         let mut oracle = Oracle::new(stage::first_voters(&runner.plan), runner.plan.durability);
         oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
         runner.plan.nodes().for_each(|node| oracle.formatted(node, stage::directory(node)));
-        observe::start(oracle, runner.clock.clone());
+        observe::start(oracle, runner.clock.clone(), Swaps::of(&runner.plan, runner.chance.clone()));
         for node in runner.plan.nodes() {
             let station = runner.station_of(node, &tell).await;
             notes.know(station.machine, node);
@@ -445,6 +451,11 @@ impl Runner {
             Alarm::Strike(at) => self.strike(at).await,
             Alarm::Start(node) => self.start(node),
             Alarm::Restart(node, down) => drop(self.station(node).restart(down)),
+            Alarm::Recall(node, down) => {
+                if self.station(node).restart(down) {
+                    self.station(node).ledger.bit("recall");
+                }
+            }
             Alarm::Resume(machine) => self.madsim.resume(machine),
             Alarm::Mend(one, other) => Self::mend(one, other),
             Alarm::Unslow(node) => self.stations[&node].host.pace().slow_down(1.0),
@@ -474,6 +485,9 @@ impl Runner {
         self.turns(node, State::Up, "starts");
         weather::lighten(host::ip(node));
         self.madsim.restart(machine);
+        if !self.is_healed {
+            self.strike_comeback(node);
+        }
     }
 
     /// Ends a node's life, if it has not ended already.

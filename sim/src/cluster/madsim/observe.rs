@@ -1,11 +1,12 @@
-//! Shows the oracle what the production drivers of a run do. Nodes and clients run on the runner's thread.
+//! Shows the oracle what the production drivers of a run do, and triggers the `swap` fault. Nodes and clients run on the runner's thread.
 
 use super::host::Host;
 use crate::check::Oracle;
+use crate::cluster::mesh::Swaps;
 use klamm::clock::Clock;
 use klamm::observer::{self, Step};
 use klamm_core::broker::View;
-use klamm_core::broker::io::Input;
+use klamm_core::broker::io::{Effect, Input};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +15,9 @@ struct Observed {
     oracle: Oracle,
     clock: Clock,
     nodes: BTreeMap<u32, Node>,
+    swaps: Option<Swaps>,
+    /// How often `swaps` has struck.
+    swapped: u64,
 }
 
 struct Node {
@@ -33,14 +37,19 @@ fn observed<T>(with: impl FnOnce(&mut Observed) -> T) -> T {
     OBSERVED.with_borrow_mut(|observed| with(observed.as_mut().expect("a run is being observed")))
 }
 
-pub(super) fn start(oracle: Oracle, clock: Clock) {
-    OBSERVED.set(Some(Observed { oracle, clock, nodes: BTreeMap::new() }));
+pub(super) fn start(oracle: Oracle, clock: Clock, swaps: Option<Swaps>) {
+    OBSERVED.set(Some(Observed { oracle, clock, nodes: BTreeMap::new(), swaps, swapped: 0 }));
     observer::set(Some(Box::new(|view, step| observed(|observed| observed.on_step(view, step)))));
 }
 
 pub(super) fn stop() {
     observer::set(None);
     OBSERVED.set(None);
+}
+
+/// Returns how many there were.
+pub(super) fn stop_swaps() -> u64 {
+    observed(|observed| observed.swaps.take().map_or(0, |_| observed.swapped))
 }
 
 pub(super) fn add_node(node: u32, host: Arc<Host>) {
@@ -84,7 +93,15 @@ impl Observed {
                 oracle.cleaned(node, *ticket);
             }
             Step::Input(input) => oracle.input(node, input),
-            Step::Effect(effect) => oracle.effect(node, life, view, effect),
+            Step::Effect(effect) => {
+                oracle.effect(node, life, view, effect);
+                if let Effect::Store { op, .. } = effect
+                    && let Some((after, power)) = self.swaps.as_ref().and_then(|swaps| swaps.strikes(node, op))
+                {
+                    known.host.pace().arm(after, madsim::plugin::node(), power);
+                    self.swapped += 1;
+                }
+            }
             Step::Settled { connections } => {
                 (known.connections, known.broker_epoch) = (connections, view.broker_epoch());
                 oracle.look(node, life, view);

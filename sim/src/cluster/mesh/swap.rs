@@ -36,7 +36,7 @@ impl Swaps {
     }
 
     /// Whether a node dies that has just asked its store for `op`: after so many more effects, and perhaps with its machine's power.
-    pub(super) fn strikes(&self, node: u32, op: &StoreOp) -> Option<(u64, bool)> {
+    pub(in crate::cluster) fn strikes(&self, node: u32, op: &StoreOp) -> Option<(u64, bool)> {
         let is_restart = matches!(op, StoreOp::Restart { .. });
         if !self.of_metadata || !is_restart && !matches!(op, StoreOp::Save { name, .. } if name.ends_with(CHECKPOINT)) {
             return None;

@@ -1,0 +1,33 @@
+//! A broker that restarts on an idle cluster proves its clean shutdown with its previous epoch, and so stays electable (KIP-966).
+
+use super::facts::Facts;
+use super::{Exchange, Rule};
+use klamm_core::id::BrokerId;
+use klamm_core::invariant::Verdict;
+use klamm_core::wire::{Request, Response};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub(super) struct CleanRestart {
+    /// The broker epochs when the cluster became idle.
+    epochs: BTreeMap<BrokerId, i64>,
+}
+
+impl Rule for CleanRestart {
+    fn on_tick(&mut self, facts: Facts<'_>) -> Verdict {
+        if facts.health.is_idle() && self.epochs.is_empty() {
+            self.epochs = facts.image.brokers().iter().map(|(id, broker)| (*id, broker.epoch)).collect();
+        }
+        Ok(())
+    }
+
+    fn on_response(&mut self, _: Facts<'_>, exchange: &Exchange, _: &Response) -> Verdict {
+        let Request::BrokerRegistration(request) = &exchange.request else { return Ok(()) };
+        match self.epochs.get(&request.broker_id).filter(|epoch| **epoch != request.previous_broker_epoch) {
+            Some(epoch) => {
+                Err(format!("broker {} stopped in epoch {epoch}, but claims {}", request.broker_id, request.previous_broker_epoch))
+            }
+            None => Ok(()),
+        }
+    }
+}
