@@ -126,9 +126,10 @@ impl<T: Tier> Finale<'_, T> {
 
     async fn rest(&mut self) -> Option<()> {
         let mut until = self.tier.now();
-        let limit = until + REST_LIMIT;
         for node in self.plan.nodes() {
-            while let Some(excess) = self.tier.resources(node).await.map_or(Some("is not running".to_owned()), |it| it.excess(self.plan)) {
+            let (limit, deleted) = (until + REST_LIMIT, self.tier.resources(node).await.map(|it| it.deleted_files()).unwrap_or_default());
+            let excess = |held: Option<Resources>| held.map_or(Some("is not running".to_owned()), |it| it.excess(self.plan, &deleted));
+            while let Some(excess) = excess(self.tier.resources(node).await) {
                 if until >= limit {
                     self.tier.report(format!("at-rest: node {node} {excess}"));
                 }

@@ -27,8 +27,13 @@ impl Resources {
         Self { connections: open.len(), stale_tables: stale.map(|(name, _)| name).collect(), ..Self::default() }
     }
 
-    /// What is not at its baseline. Nodes keep talking to each other, so this must be `None` only at some moment.
-    pub(crate) fn excess(&self, plan: &Plan) -> Option<String> {
+    pub(crate) fn deleted_files(&self) -> Vec<String> {
+        self.disks.iter().flat_map(Disk::deleted_but_open).collect()
+    }
+
+    /// What is not at its baseline. Nodes keep talking to each other, so this must be `None` only at some moment. Retention keeps
+    /// deleting files too, so only those count that were `deleted` at the start.
+    pub(crate) fn excess(&self, plan: &Plan, deleted: &[String]) -> Option<String> {
         if let Some(table) = self.stale_tables.first() {
             return Some(format!("still has {table} of closed connections"));
         }
@@ -38,11 +43,11 @@ impl Resources {
         if self.budgeted_bytes > 0 {
             return Some(format!("still holds {} bytes of its memory budgets", self.budgeted_bytes));
         }
-        if let Some(bytes) = self.disks.iter().map(Disk::deleted_but_open).find(|bytes| *bytes > 0) {
-            return Some(format!("keeps {bytes} bytes of deleted files open"));
+        if let Some(path) = self.deleted_files().into_iter().find(|path| deleted.contains(path)) {
+            return Some(format!("keeps a deleted file open [{path}]"));
         }
         // The file cache, the operations in progress, and retired segments.
-        let (peak, limit) = (self.disks.iter().map(Disk::peak_descriptors).sum::<usize>(), plan.open_files * 3 / 2 + 80);
-        (peak > limit).then(|| format!("had {peak} files open at once, with a limit of {limit}"))
+        let ((peak, path), limit) = (self.disks.iter().map(Disk::peak_descriptors).max()?, plan.open_files * 3 / 2 + 80);
+        (peak > limit).then(|| format!("had {peak} files open at once, with a limit of {limit} [the last was {path}]"))
     }
 }

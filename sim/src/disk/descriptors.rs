@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 #[derive(Debug, Default)]
 struct Table {
-    by_inode: BTreeMap<Ino, usize>,
+    /// How often each file is open, and the path by which it was first opened.
+    by_inode: BTreeMap<Ino, (usize, String)>,
     open: usize,
     writing: usize,
-    peak: usize,
+    /// With the path that reached it.
+    peak: (usize, String),
 }
 
 /// Clones share the table.
@@ -24,11 +26,13 @@ impl Descriptors {
         self.0.lock().expect("nothing panics holding it")
     }
 
-    pub(super) fn open(&self, ino: Ino) -> Descriptor {
+    pub(super) fn open(&self, ino: Ino, path: &str) -> Descriptor {
         let table = &mut *self.table();
-        *table.by_inode.entry(ino).or_default() += 1;
+        table.by_inode.entry(ino).or_insert_with(|| (0, path.to_owned())).0 += 1;
         table.open += 1;
-        table.peak = table.peak.max(table.open.saturating_sub(table.writing));
+        if table.open > table.peak.0 + table.writing {
+            table.peak = (table.open - table.writing, path.to_owned());
+        }
         Descriptor(self.clone(), ino)
     }
 
@@ -39,12 +43,12 @@ impl Descriptors {
         self.table().writing -= 1;
     }
 
-    pub(super) fn peak(&self) -> usize {
-        self.table().peak
+    pub(super) fn peak(&self) -> (usize, String) {
+        self.table().peak.clone()
     }
 
-    pub(super) fn inodes(&self) -> Vec<Ino> {
-        self.table().by_inode.keys().copied().collect()
+    pub(super) fn files(&self) -> Vec<(Ino, String)> {
+        self.table().by_inode.iter().map(|(ino, (_, path))| (*ino, path.clone())).collect()
     }
 }
 
@@ -52,7 +56,7 @@ impl Drop for Descriptor {
     fn drop(&mut self) {
         let table = &mut *self.0.table();
         table.open -= 1;
-        let count = table.by_inode.get_mut(&self.1).expect("it was counted when it was opened");
+        let (count, _) = table.by_inode.get_mut(&self.1).expect("it was counted when it was opened");
         *count -= 1;
         if *count == 0 {
             table.by_inode.remove(&self.1);

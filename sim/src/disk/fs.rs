@@ -8,6 +8,7 @@ use bytes::Bytes;
 use klamm::fs::{Entry, File, Fs, Open, Space};
 use std::io::{Error, ErrorKind, Result};
 use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::Semaphore;
 
 /// What a disk without a bound says of its size.
 const UNBOUNDED_BYTES: u64 = 1 << 50;
@@ -20,6 +21,8 @@ pub struct Disk {
     /// The life in which this handle of the disk was taken; after a crash it is dead.
     life: u64,
     descriptors: Descriptors,
+    /// The threads for `together`. `None` on one of them.
+    threads: Option<Arc<Semaphore>>,
 }
 
 /// An open file.
@@ -56,7 +59,7 @@ impl Disk {
     /// The empty disk of that number of a node.
     pub fn new(chance: Chance, node: u32, disk: u32, pace: Arc<dyn Pace>) -> Self {
         let (loss, torn) = (chance.about(Matter::Loss { node, disk }), chance.about(Matter::Torn { node, disk }));
-        Self { state: Arc::new(Mutex::new(State::new(loss, torn))), pace, life: 0, descriptors: Descriptors::default() }
+        Self { state: Arc::new(Mutex::new(State::new(loss, torn))), pace, life: 0, descriptors: Descriptors::default(), threads: threads() }
     }
 
     pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
@@ -68,7 +71,7 @@ impl Disk {
     pub fn crash(&self, power: bool) -> Self {
         let mut state = self.lock_state();
         state.crash(!power);
-        Self { life: state.life, descriptors: Descriptors::default(), ..self.clone() }
+        Self { life: state.life, descriptors: Descriptors::default(), threads: threads(), ..self.clone() }
     }
 
     /// Switches faults on or off.
@@ -86,14 +89,14 @@ impl Disk {
         self.lock_state().used
     }
 
-    /// Bytes of files that have no name any more, and that the process keeps open.
-    pub(crate) fn deleted_but_open(&self) -> u64 {
-        let (open, state) = (self.descriptors.inodes(), self.lock_state());
-        open.iter().filter_map(|ino| state.inodes.get(ino)).filter(|inode| !inode.has_name).map(Inode::size).sum()
+    /// The former paths of the files that have no name any more, and that the process keeps open.
+    pub(crate) fn deleted_but_open(&self) -> Vec<String> {
+        let (open, state) = (self.descriptors.files(), self.lock_state());
+        open.into_iter().filter(|(ino, _)| state.inodes.get(ino).is_some_and(|inode| !inode.has_name)).map(|(_, path)| path).collect()
     }
 
-    /// The most files that the process has had open at once.
-    pub(crate) fn peak_descriptors(&self) -> usize {
+    /// The most files that the process has had open at once, and the last of them.
+    pub(crate) fn peak_descriptors(&self) -> (usize, String) {
         self.descriptors.peak()
     }
 
@@ -216,8 +219,8 @@ impl Disk {
         if state.faults.broken { Err(io_error()) } else { Ok(state) }
     }
 
-    fn handle(&self, ino: u64) -> Handle {
-        Handle { disk: self.clone(), ino, _descriptor: Arc::new(self.descriptors.open(ino)), _lock: None }
+    fn handle(&self, ino: u64, path: &str) -> Handle {
+        Handle { disk: self.clone(), ino, _descriptor: Arc::new(self.descriptors.open(ino, path)), _lock: None }
     }
 }
 
@@ -265,12 +268,29 @@ impl State {
     }
 }
 
+/// As many as a real node has.
+fn threads() -> Option<Arc<Semaphore>> {
+    Some(Arc::new(Semaphore::new(24)))
+}
+
 fn io_error() -> Error {
     Error::other("an injected I/O error")
 }
 
 impl Fs for Disk {
     type File = Handle;
+
+    async fn together<T, W>(&self, work: impl FnOnce(Self) -> W + Send + 'static) -> Result<T>
+    where
+        T: Send + 'static,
+        W: Future<Output = Result<T>> + Send,
+    {
+        let _thread = match &self.threads {
+            Some(threads) => threads.acquire().await.ok(),
+            None => None,
+        };
+        work(Self { threads: None, ..self.clone() }).await
+    }
 
     async fn open(&self, path: &str, how: Open) -> Result<Handle> {
         self.pace.pass(Cost::Meta).await;
@@ -285,7 +305,7 @@ impl Fs for Disk {
         if how == Open::Empty {
             state.change_file(ino, |inode| inode.set_len(0)).expect("a name has its inode");
         }
-        Ok(self.handle(ino))
+        Ok(self.handle(ino, path))
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<()> {
@@ -380,7 +400,7 @@ impl Fs for Disk {
             return Err(ErrorKind::WouldBlock.into());
         }
         let lock = Lock { disk: self.clone(), path: path.to_owned() };
-        Ok(Handle { _lock: Some(Arc::new(lock)), ..self.handle(ino) })
+        Ok(Handle { _lock: Some(Arc::new(lock)), ..self.handle(ino, path) })
     }
 }
 
