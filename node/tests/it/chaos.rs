@@ -1,4 +1,5 @@
 //! `klamm dev --chaos`: each fault has its effect on a client, bad requests are refused, and other commands have no such controls.
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 use crate::clients::{address, produce};
 use crate::lag::http_ask;

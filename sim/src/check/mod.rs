@@ -615,7 +615,7 @@ impl Oracle {
     fn see_image(&mut self, node: u32, applied: Offset, image: &Image) -> Verdict {
         // A large cluster compares a sample of its images.
         let stride = (image.brokers().len() * image.counts().0 / IMAGES_COMPARED_UP_TO + 1) as i64;
-        if stride == 1 || (applied.0 % stride == 0 && node % 16 == 0) {
+        if stride == 1 || (applied.0 % stride == 0 && node.is_multiple_of(16)) {
             let mut hasher = crate::trace::Trace::default();
             image.hash(&mut hasher);
             self.images

@@ -451,17 +451,17 @@ fn only_a_topic_that_is_there_has_settings() {
     let (resource_type, resource_name) = (ResourceKind::Topic.wire(), "t".to_owned());
     let setting =
         Record::Config(ConfigRecord { resource_type, resource_name, name: "retention.ms".to_owned(), value: Some("1".to_owned()) });
-    oracle().see_image(Offset(2), &image(&[topic(), setting.clone()])).unwrap();
-    says("has configuration overrides, but does not exist", oracle().see_image(Offset(2), &image(&[setting])));
+    oracle().see_image(1, Offset(2), &image(&[topic(), setting.clone()])).unwrap();
+    says("has configuration overrides, but does not exist", oracle().see_image(1, Offset(2), &image(&[setting])));
 }
 
 #[test]
 fn a_new_partition_has_as_many_replicas_as_the_others() {
     let grown = |replicas| {
         let (mut oracle, mut image) = (oracle(), image(&[registered(1, 0, false), topic(), placed(0, 2)]));
-        oracle.see_image(Offset(3), &image).unwrap();
+        oracle.see_image(1, Offset(3), &image).unwrap();
         image.replay(&placed(1, replicas)).unwrap();
-        oracle.see_image(Offset(4), &image)
+        oracle.see_image(1, Offset(4), &image)
     };
     grown(2).unwrap();
     says("t-1: the partition was created with fewer replicas", grown(1));
@@ -470,7 +470,7 @@ fn a_new_partition_has_as_many_replicas_as_the_others() {
 #[test]
 fn metadata_is_the_same_everywhere_and_no_broker_epoch_goes_back() {
     let mut oracle = oracle();
-    let mut see = |applied, epoch| oracle.see_image(Offset(applied), &image(&[registered(1, epoch, false)]));
+    let mut see = |applied, epoch| oracle.see_image(1, Offset(applied), &image(&[registered(1, epoch, false)]));
     see(1, 7).unwrap();
     see(1, 7).unwrap();
     says("differs between nodes", see(1, 8));
