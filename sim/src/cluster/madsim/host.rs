@@ -120,6 +120,12 @@ impl Host {
         Some(resources)
     }
 
+    /// The run is over.
+    pub(super) fn release(&self) {
+        self.disks.lock().expect("nothing panics holding it").clear();
+        self.viewer.lock().expect("nothing panics holding it").take();
+    }
+
     pub(super) fn bites(&self) -> Bites {
         self.disks().iter().map(Disk::bites).fold(Bites::default(), Bites::and)
     }

@@ -83,7 +83,10 @@ pub fn record(plan: Plan, recorder: &Recorder) -> Outcome {
     let outcome = runtime.block_on(async move {
         let mut runner = Runner::new(plan, &notes, recorder).await;
         Box::pin(runner.run_phases()).await;
-        runner.judge(&notes)
+        let release = runner.release();
+        let outcome = runner.judge(&notes);
+        release.await;
+        outcome
     });
     observe::stop();
     weather::stop_tearing();
@@ -537,6 +540,17 @@ impl Runner {
     }
 
     // --- the end --------------------------------------------------------------------------------------------------------------------------
+
+    /// Frees the memory of all machines, when it is awaited. madsim leaks the tasks that are alive when its runtime ends.
+    fn release(&self) -> impl Future<Output = ()> + use<> {
+        let machines: Vec<NodeId> = self.stations.values().map(|it| it.machine).chain(self.clients.values().map(|it| it.machine)).collect();
+        let hosts: Vec<Arc<Host>> = self.stations.values().map(|station| station.host.clone()).collect();
+        async move {
+            machines.into_iter().for_each(|machine| Handle::current().kill(machine));
+            tokio::time::sleep(Duration::from_nanos(GONE)).await;
+            hosts.iter().for_each(|host| host.release());
+        }
+    }
 
     fn judge(self, notes: &notes::Notes) -> Outcome {
         let virtual_ns = self.now();
