@@ -2,6 +2,7 @@
 //!
 //! Only the store's caller polls them, one at a time. The locks exist only to make the store `Send`.
 
+use klamm_core::mutant;
 use std::future::{Future, poll_fn};
 use std::mem::{replace, take};
 use std::pin::Pin;
@@ -172,6 +173,7 @@ impl Signal {
 
 /// Runs all of `work`, at most `limit` at a time, and gives the results in the order of the work.
 pub(crate) async fn at_most<T, W: Future<Output = T>>(limit: usize, work: impl IntoIterator<Item = W>) -> Vec<T> {
+    let limit = if mutant!(DescriptorsUnbounded) { usize::MAX } else { limit };
     let mut coming = work.into_iter().enumerate();
     let mut running: Vec<(usize, Pin<Box<W>>)> = Vec::new();
     let mut results: Vec<Option<T>> = Vec::new();

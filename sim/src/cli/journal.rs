@@ -25,12 +25,15 @@ pub(super) struct Results<S = Summary> {
     of: String,
     pub(super) origin: Origin,
     pub(super) shard: Shard,
+    /// The sweep has ended by itself, and was not interrupted.
+    pub(super) is_finished: bool,
     pub(super) summary: S,
 }
 
 impl Results {
     pub(super) fn read(path: &Path) -> Result<Self, Error> {
-        Ok(serde_json::from_slice(&std::fs::read(path)?)?)
+        serde_json::from_slice(&std::fs::read(path)?)
+            .map_err(|_| Error::other("it is not a result file of this version's `sweep --resume`"))
     }
 }
 
@@ -55,7 +58,7 @@ impl Journal {
             .read()
             .map_err(|why| format!("cannot resume from {}: {why}; delete it or pass a different file to --resume", path.display()))?;
         // A path that cannot be written is reported before hours are spent.
-        journal.keep(&summary)?;
+        journal.keep(&summary, false)?;
         Ok((journal, summary))
     }
 
@@ -75,8 +78,8 @@ impl Journal {
     }
 
     /// Replaces the file as a whole: a sweep may be ended at any moment.
-    pub(super) fn keep(&self, summary: &Summary) -> Result<(), String> {
-        let results = Results { of: self.describe(), origin: self.origin.clone(), shard: self.shard, summary };
+    pub(super) fn keep(&self, summary: &Summary, is_finished: bool) -> Result<(), String> {
+        let results = Results { of: self.describe(), origin: self.origin.clone(), shard: self.shard, is_finished, summary };
         let bytes = serde_json::to_vec(&results).expect("a summary has only string keys");
         let next = self.path.with_added_extension("next");
         let written = std::fs::write(&next, bytes).and_then(|()| std::fs::rename(&next, &self.path));

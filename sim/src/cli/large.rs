@@ -23,7 +23,7 @@ pub(super) struct Large {
 pub(super) fn large(&Large { seed, brokers, topics }: &Large) -> ExitCode {
     let started = Instant::now();
     let mut on_phase = |phase: &str, at: u64| {
-        let memory = peak_memory().map(|kib| format!(", peak memory {:.1} GiB", kib / f64::from(1 << 20))).unwrap_or_default();
+        let memory = peak_memory().map(|kib| format!(", peak memory {:.2} GiB", kib / f64::from(1 << 20))).unwrap_or_default();
         println!("{:7.1}s {phase} (wall {:.0}s{memory})", at as f64 / 1e9, started.elapsed().as_secs_f64());
     };
     let (outcome, wall) = timed(|| caught(None, || run_large(seed, Size { brokers, topics }, &mut on_phase)));

@@ -27,7 +27,7 @@ pub(super) struct Sweep {
     /// Continue after a violation and report all failing seeds.
     #[arg(long)]
     all: bool,
-    /// Save the results to this file, for `merge`, and resume from it. The file is only valid for the same build and options.
+    /// Save the results to this file, for `merge`, and resume from it. The file is only valid for the same build and options, except --seeds, --minutes and --jobs.
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
     /// Run only every Nth seed, starting with the Ith. I counts from 0.
@@ -82,7 +82,7 @@ impl Sweep {
         let seeds = self.seeds.clone().unwrap_or(if minutes.is_some() { 0..u64::MAX } else { 0..1_000 });
         let (journal, summary) = self.resume.as_ref().map(|path| Journal::open(path, how, shard)).transpose()?.unzip();
         let mut summary: Summary = summary.unwrap_or_default();
-        let keep = |summary: &Summary| journal.as_ref().map_or(Ok(()), |journal| journal.keep(summary));
+        let keep = |summary: &Summary, is_finished| journal.as_ref().map_or(Ok(()), |journal| journal.keep(summary, is_finished));
         let (done, virtual_before) = (summary.seeds.clone(), summary.virtual_ns);
         let left = (shard.count_below(seeds.end) - shard.count_below(seeds.start)).saturating_sub(done.range(seeds.clone()).count() as u64);
         let bar = ProgressBar::with_draw_target(Some(left), ProgressDrawTarget::stderr());
@@ -101,7 +101,7 @@ impl Sweep {
                 bar.suspend(|| eprintln!("seed {} failed: {rule}", how.seed(number)));
             }
             if summary.seeds.len().is_multiple_of(KEPT_EVERY) && kept.is_ok() {
-                kept = keep(&summary);
+                kept = keep(&summary, false);
             }
             bar.inc(1);
             let hours = (summary.virtual_ns - virtual_before) as f64 / 3.6e12;
@@ -109,6 +109,9 @@ impl Sweep {
             kept.is_ok() && (all || broken.is_none())
         });
         bar.finish_and_clear();
-        kept.and_then(|()| keep(&summary)).map(|()| summary)
+        if summary.seeds.is_empty() {
+            eprintln!("warning: no seed was run");
+        }
+        kept.and_then(|()| keep(&summary, true)).map(|()| summary)
     }
 }

@@ -76,6 +76,10 @@ pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep)
         Ok(job) => Job { mutant: job.mutant.filter(|_| !clean), ..job },
         Err(why) => return failed(&why),
     };
+    let late = job.tape.plan.faults.iter().filter(|(at, _)| *at > job.tape.plan.load).count();
+    if late > 0 {
+        eprintln!("warning: {late} of the faults come after the end of `load`, and are not injected");
+    }
     let ended = run_and_tell(&job, keep);
     match job.chance.missing() {
         1 => println!("1 decision was missing from the tape and was drawn from the seed"),

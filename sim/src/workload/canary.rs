@@ -77,6 +77,8 @@ struct State {
     consumer: Option<ConsumerMember>,
     transactor: Option<Transactor>,
     count: i64,
+    /// The coordinator has handled the last heartbeat, which failed only because the member has to join again.
+    has_coordinator: bool,
 }
 
 impl Canary {
@@ -98,7 +100,9 @@ impl Canary {
                     }
                     Err(why) => update(&|operation| operation.failure = operation.failure.take().or(Some(why.clone()))),
                 };
-                (is_retry, self.source) = (true, self.source + 1);
+                // In an outage, asking the victim for metadata again would take longer than a short session lasts.
+                let keeps_source = std::mem::take(&mut self.state.has_coordinator) && first == AT_THE_END;
+                (is_retry, self.source) = (true, self.source + usize::from(!keeps_source));
                 self.script.sleep(BACKOFF).await;
             }
             self.script.sleep(if is_over() { Duration::ZERO } else { pause }).await;
@@ -170,6 +174,7 @@ impl Canary {
         let before = (member.request.member_epoch, member.assigned.len());
         let code = member.heartbeat(&self.script, node).await?;
         let after = (member.request.member_epoch, member.assigned.len());
+        self.state.has_coordinator = !code.is_retriable() && (!code.is_none() || after != (before.0, PARTITIONS as usize));
         self.state.consumer.take_if(|_| !code.is_none() && !code.is_retriable());
         require_ok("ConsumerGroupHeartbeat", code)?;
         require("the member's epoch and partition count", after, (before.0, PARTITIONS as usize))

@@ -83,13 +83,14 @@ fn shards_merge_into_the_report_of_the_whole_sweep() {
     let counts = |(output, _): (String, bool)| output.split_once(" in seeds of full size").expect("a summary").0.to_owned();
     sweep(&["--shard", "0/2", "--resume", one]);
     sweep(&["--shard", "1/2", "--resume", other]);
-    assert_eq!(counts(sim(&binary, &["merge", one, other])), counts(sweep(&[])));
-    for (words, message) in [(&["merge", one][..], "no results of shard 1/2"), (&["merge", one, one], "seed 2 is also in an earlier file")]
-    {
+    assert!(counts(sim(&binary, &["merge", one, other])).ends_with(&counts(sweep(&[]))));
+    for (words, message) in [(&["merge", one][..], "were interrupted: 1/2"), (&["merge", one, one], "seed 2 is also in an earlier file")] {
         let (output, is_complete) = sim(&binary, words);
         assert!(!is_complete && output.contains(message), "{output}");
     }
-    assert!(sweep(&["--minutes", "0"]).0.contains("swept 0 seeds"));
+    std::fs::remove_file(other).expect("it was written");
+    assert!(sweep(&["--shard", "1/2", "--resume", other, "--minutes", "0"]).0.contains("swept 0 seeds"));
+    assert!(!sim(&binary, &["merge", one, other]).1, "an empty shard is not complete");
     files.iter().for_each(|file| std::fs::remove_file(file).expect("it was written"));
 }
 

@@ -54,7 +54,7 @@ impl Client {
         let mut slow = Vec::new();
         for _ in 0..4 {
             let (incoming, mut writer) = self.connect().await?;
-            send(&mut writer, &produce(0, 1, 200_000)[..1_000]).await?;
+            send(&mut writer, &produce(0, 1, 200_000)[..5_000]).await?;
             slow.push((incoming, writer));
         }
         sleep(self.slack).await;

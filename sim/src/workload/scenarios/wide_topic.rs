@@ -1,10 +1,12 @@
-//! One produce request for more partitions than the store may have files open, and the deletion of their topic. `at-rest` checks the descriptors.
+//! A write and a lookup for more partitions than the store may have files open, and the deletion of their topic. `at-rest` checks the descriptors.
 
 use super::{Cluster, assignment, topic};
 use crate::workload::script::{Outcome, batch, produce_request, require, require_ok};
-use klamm_core::id::PartitionIndex;
+use klamm_core::id::{BrokerId, Offset, PartitionIndex};
+use klamm_core::time::Timestamp;
 use klamm_core::wire::api::create_topics::CreatableTopic;
 use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::api::produce::PartitionProduceData;
 use klamm_core::wire::record::Identity;
 
@@ -21,6 +23,11 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         (0..PARTITIONS).map(|index| PartitionProduceData { index: PartitionIndex(index), ..first.clone() }).collect();
     let results = cluster.call(leader, request).await?.responses.into_iter().flat_map(|topic| topic.partition_responses);
     require("the partitions that were written", results.filter(|it| it.error_code.is_none()).count(), PARTITIONS as usize)?;
+    let by_time = |index| ListOffsetsPartition { partition_index: PartitionIndex(index), timestamp: Timestamp(0), ..Default::default() };
+    let topics = vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions: (0..PARTITIONS).map(by_time).collect() }];
+    let listed = cluster.call(leader, ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() }).await?.topics;
+    let found = listed.iter().flat_map(|topic| &topic.partitions).filter(|it| it.error_code.is_none() && it.offset == Offset::ZERO);
+    require("the partitions whose record was found by its time", found.count(), PARTITIONS as usize)?;
     let request = DeleteTopicsRequest { topic_names: vec![TOPIC.to_owned()], timeout_ms: 10_000, ..Default::default() };
     cluster.call(cluster.entry, request).await?.responses.iter().try_for_each(|it| require_ok("DeleteTopics", it.error_code))
 }
