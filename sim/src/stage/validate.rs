@@ -25,7 +25,7 @@ impl Plan {
         within("`replication`", self.replication, 1..=brokers)?;
         within("`min_isr`", self.min_isr, 1..=NODES_MAX)?;
         within("`disks`", self.disks as usize, 1..=LOG_DIRS.len())?;
-        within("`keys`", self.keys, 1..=6)?;
+        within("`keys`", self.keys, 1..=100)?;
         within("the number of `topics`", self.topics.len(), self.keys.div_ceil(PARTITIONS) as usize..=100)?;
         self.topics.iter().try_for_each(|topic| within("`topics.replication`", topic.replication, 1..=brokers))?;
         within("the number of `producers`", self.producers.len(), 1..=100)?;
@@ -39,8 +39,8 @@ impl Plan {
             .try_for_each(|it| within("`producers.request_timeout` in ns", it.request_timeout.as_nanos(), 1_000_000..=DAY_NS.into()))?;
         self.topics.iter().try_for_each(|topic| within("`topics.min_isr`", topic.min_isr, 1..=i16::MAX))?;
         within("`readers`", self.readers, 0..=10)?;
-        within("`delay[1]`", self.delay.1, 1..=DAY_NS)?;
-        within("`delay[0]`", self.delay.0, 0..=self.delay.1 - 1)?;
+        within("`delay[1]`", self.delay.1, 0..=DAY_NS)?;
+        within("`delay[0]`", self.delay.0, 0..=self.delay.1)?;
         within("`load`", self.load, 0..=DAY_NS)?;
         within("`relay`", self.relay, 0..=100)?;
         within("`recall`", self.recall, 0..=100)?;
