@@ -27,6 +27,8 @@ Yaml = dict[str, Any]
 
 # The oldest version that labels pods with their index, and the newest that the validator has.
 KUBERNETES_VERSIONS = ("1.28", "1.37")
+# The sweep Job needs `backoffLimitPerIndex`, which is enabled by default since 1.29.
+SWEEP_JOB_VERSIONS = ("1.29", "1.37")
 NAMESPACE = "streaming"
 ADDRESS = re.compile(r"([a-z0-9.-]*):(\d{4,5})\b")
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
@@ -206,8 +208,8 @@ def pod(stateful_set: Yaml, services: Sequence[Yaml], index: int) -> Container:
     return Container(name, f"{name}.{spec['serviceName']}.{NAMESPACE}.svc", environment, volumes)
 
 
-def check_schema(resource: Yaml) -> None:
-    for version in KUBERNETES_VERSIONS:
+def check_schema(resource: Yaml, versions: Sequence[str] = KUBERNETES_VERSIONS) -> None:
+    for version in versions:
         try:
             kubernetes_validate.validate(resource, version, strict=True)
         except kubernetes_validate.ValidationError as error:
@@ -239,7 +241,7 @@ def check_kubernetes(klamm: Path, folder: Path, port: int, stack: contextlib.Exi
     (stateful_set,) = (resource for resource in resources if resource["kind"] == "StatefulSet")
     check_manifest(resources, stateful_set["spec"], services)
     for resource in yaml.safe_load_all((DEPLOY.parent.parent / "sim/deploy/sweep-job.yaml").read_text()):
-        check_schema(resource)
+        check_schema(resource, SWEEP_JOB_VERSIONS)
     (spec,) = stateful_set["spec"]["template"]["spec"]["containers"]
     ports = {port["name"]: port["containerPort"] for port in spec["ports"]}
     hook = spec["lifecycle"]["preStop"]["exec"]["command"]

@@ -66,7 +66,7 @@ impl<T: Tier> Finale<'_, T> {
     /// Returns `None` at the first violation.
     async fn run(&mut self) -> Option<()> {
         self.tier.remove_clients();
-        self.book.borrow().operations.borrow_mut().clear();
+        self.book.borrow().operations.lock().clear();
         self.tier.set_wall_offset(0);
         self.wait(SECOND).await?;
         self.tier.oracle(|oracle| oracle.health().on_idle());

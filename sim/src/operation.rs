@@ -1,8 +1,7 @@
 //! What canaries report about their operations, for the `progress` check.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// What an operation needs besides the leaders of its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,4 +29,15 @@ pub(crate) struct Operation {
 }
 
 /// By the canary's name, the operations that the check has not finished with. Only the last one can be in progress.
-pub(crate) type Operations = Rc<RefCell<BTreeMap<&'static str, Vec<Operation>>>>;
+///
+/// A run has one thread. The mutex keeps the public types that hold this `Send` and `Sync`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Operations(Arc<Mutex<ByCanary>>);
+
+type ByCanary = BTreeMap<&'static str, Vec<Operation>>;
+
+impl Operations {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ByCanary> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -86,11 +86,11 @@ impl Canary {
         let (name, needs, partitions, requests) = KINDS[number];
         let book = self.script.book().clone();
         let (operations, is_over) = (book.borrow().operations.clone(), || first == DURING_LOAD && book.borrow().draining);
-        let update = |change: &dyn Fn(&mut Operation)| operations.borrow_mut().get_mut(name).and_then(|all| all.last_mut()).map(change);
+        let update = |change: &dyn Fn(&mut Operation)| operations.lock().get_mut(name).and_then(|all| all.last_mut()).map(change);
         while !is_over() {
             let started = self.script.now().0;
             let operation = Operation { needs, partitions: partitions.to_vec(), requests, started, failure: None, finished: None };
-            operations.borrow_mut().entry(name).or_default().push(operation);
+            operations.lock().entry(name).or_default().push(operation);
             let mut is_retry = self.leaders.len() < partitions.len();
             while !is_over() {
                 match self.attempt(number, is_retry).await {
@@ -107,7 +107,7 @@ impl Canary {
             }
             self.script.sleep(if is_over() { Duration::ZERO } else { pause }).await;
         }
-        operations.borrow_mut().remove(name);
+        operations.lock().remove(name);
     }
 
     /// Returns the node that has served the operation.

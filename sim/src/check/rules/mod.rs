@@ -18,6 +18,7 @@ use klamm_core::id::{ConnId, CorrelationId};
 use klamm_core::invariant::Verdict;
 use klamm_core::wire::{Request, RequestHeader, Response};
 use std::collections::{BTreeMap, VecDeque};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 
 /// The time between two calls of [`Rule::on_tick`], in ns.
 const TICK: u64 = 100_000_000;
@@ -33,7 +34,8 @@ fn all() -> Vec<(&'static str, Box<dyn Rule>)> {
     ]
 }
 
-trait Rule: std::fmt::Debug {
+/// The bounds are those of the public `Oracle`, which holds the rules.
+trait Rule: std::fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     /// A node responds to a request. Fetches of replicas are left out.
     fn on_response(&mut self, _: Facts<'_>, _: &Exchange, _: &Response) -> Verdict {
         Ok(())

@@ -47,7 +47,7 @@ struct Settling {
 
 impl Rule for Progress {
     fn on_tick(&mut self, facts: Facts<'_>) -> Verdict {
-        let mut all = facts.operations.borrow_mut();
+        let mut all = facts.operations.lock();
         self.canaries.retain(|name, _| all.contains_key(name));
         for (name, operations) in all.iter_mut() {
             for operation in operations.iter() {
@@ -62,7 +62,7 @@ impl Rule for Progress {
     fn is_pending(&self, facts: Facts<'_>) -> bool {
         let is_done = |name| self.canaries.get(name).is_some_and(|canary| canary.steady >= SUCCESSES);
         let is_hopeless = |operations: &[Operation]| operations.last().is_some_and(|operation| !is_possible(facts, operation));
-        facts.operations.borrow().iter().any(|(name, operations)| !is_done(name) && !is_hopeless(operations))
+        facts.operations.lock().iter().any(|(name, operations)| !is_done(name) && !is_hopeless(operations))
     }
 }
 
