@@ -397,6 +397,12 @@ mutants! {
     IsrShrinkLate = "isr-shrink-late",
     /// A node without the broker role never closes the metadata segments that it has deleted.
     ControllerKeepsDeletedFiles = "controller-keeps-deleted-files",
+    /// A write that waits for its replicas times out after four times the timeout of its request.
+    ProduceTimeoutLate = "produce-timeout-late",
+    /// A Metadata response has the replicas in the place of the ISR, and the ISR in theirs.
+    ReplicasAndIsrSwapped = "replicas-and-isr-swapped",
+    /// A broker counts its producers only once, so those of deleted topics use up `producer.id.max.per.broker` forever.
+    ProducersCountedOnce = "producers-counted-once",
 }
 
 #[cfg(feature = "sim")]

@@ -78,6 +78,9 @@ impl<T: Tier> Finale<'_, T> {
         self.play(&[(0, scenarios::SETUP)]).await?;
         let chosen: Vec<_> = (1..).zip(scenarios::AT_REST).filter(|(_, (_, one_in))| self.rng.random_ratio(1, *one_in)).collect();
         self.play(&chosen.into_iter().map(|(number, (scenario, _))| (number, scenario)).collect::<Vec<_>>()).await?;
+        if self.plan.has_small_limits() {
+            self.play(&[(19, scenarios::LIMITS)]).await?;
+        }
         if self.rng.random_ratio(1, 3) {
             self.tier.misuse_sockets(self.entry).await;
         }

@@ -8,6 +8,7 @@ mod describe;
 mod fault;
 mod fetchers;
 mod group;
+pub(crate) mod limits;
 mod names;
 mod plain;
 mod profile;

@@ -153,6 +153,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::SnapshotForgetsOpenTxn | M::MarkerRemovedEarly | M::CleanPastLso => 1,
         M::FrameChargedAtOnce | M::ConnectionLeaks | M::WindowLeaks | M::IdleNeverClosed => 1,
         M::DeletedFilesStayOpen | M::DescriptorsUnbounded | M::FetchWaitHalved | M::ProducerExpiryEarly => 1,
+        M::ProducersCountedOnce => 1,
         _ => 3,
     }
 }

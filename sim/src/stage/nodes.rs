@@ -1,7 +1,7 @@
 //! How the nodes of a plan are configured and formatted.
 
 use super::NODE;
-use crate::plan::{CLUSTER, GROUP_BYTES_MAX, Plan, controller_endpoint};
+use crate::plan::{CLUSTER, GROUP_BYTES_MAX, Plan, controller_endpoint, limits};
 use bytes::Bytes;
 use klamm::store::{Identity, MetaProperties, Options as StoreOptions};
 use klamm_core::config::{Durability, quorum};
@@ -85,6 +85,9 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("transactional.id.expiration.ms", knobs.id_expiration_ms.to_string()));
     }
     all.extend(plan.security().into_iter().flat_map(|knobs| knobs.properties()));
+    if plan.has_small_limits() {
+        all.extend(limits::PROPERTIES.map(|(key, limit)| (key, limit.to_string())));
+    }
     if plan.idles {
         all.push(("offsets.retention.minutes", "1".to_owned()));
     }

@@ -13,11 +13,11 @@ use crate::controller::{Image, name};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, ConnId, PartitionIndex, Uuid};
 use crate::partition::PartitionId;
-use crate::probe;
 use crate::security::Identity;
 use crate::wire::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
+use crate::{mutant, probe};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -187,13 +187,14 @@ fn describe_topic(cluster: &ClusterView<'_>, version: i16, topic: &Topic) -> Met
             Err(ErrorCode::LISTENER_NOT_FOUND) if version < 6 => ErrorCode::LEADER_NOT_AVAILABLE,
             Err(code) => code,
         };
+        let (replicas, isr) = if mutant!(ReplicasAndIsrSwapped) { (&state.isr, &state.replicas) } else { (&state.replicas, &state.isr) };
         MetadataResponsePartition {
             error_code,
             partition_index: *index,
             leader_id: leader.unwrap_or(BrokerId(-1)),
             leader_epoch: state.leader_epoch,
-            replica_nodes: state.replicas.clone(),
-            isr_nodes: state.isr.clone(),
+            replica_nodes: replicas.clone(),
+            isr_nodes: isr.clone(),
             offline_replicas: cluster.offline_replicas(id, state),
         }
     };

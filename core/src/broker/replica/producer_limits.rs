@@ -6,6 +6,7 @@ use crate::config::Properties;
 use crate::config::limits::Limits;
 use crate::error::ErrorCode;
 use crate::log::Log;
+use crate::mutant;
 use crate::partition::{Partition, PartitionId};
 use crate::time::{Instant, Throttle};
 use crate::wire::batch::BatchHeader;
@@ -102,7 +103,7 @@ impl ProducerLimits {
         if self.recount_at <= cx.now() {
             let logs = || table.values().filter_map(Partition::open_log);
             (self.producers, self.aborts) = (logs().map(|log| log.producers().len()).sum(), logs().map(aborts).sum());
-            self.recount_at = cx.now().after(RECOUNT);
+            self.recount_at = if mutant!(ProducersCountedOnce) { Instant(u64::MAX) } else { cx.now().after(RECOUNT) };
         }
     }
 }

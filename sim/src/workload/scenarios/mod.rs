@@ -6,6 +6,9 @@ mod ageing;
 mod classic_group;
 mod consumer_group;
 mod fetch;
+mod fetch_sizes;
+mod limits;
+mod offsets;
 mod produce;
 mod silent_follower;
 mod stale_peers;
@@ -21,6 +24,7 @@ use klamm_core::controller::Image;
 use klamm_core::id::BrokerId;
 use klamm_core::time::Instant;
 use klamm_core::wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_core::wire::api::elect_leaders::ElectLeadersRequest;
 use std::ops::Deref;
 use std::pin::Pin;
@@ -44,7 +48,7 @@ macro_rules! scenario {
 }
 
 /// The scenarios that run side by side, each in one of so many runs.
-pub(crate) const AT_REST: [(Scenario, u32); 7] = [
+pub(crate) const AT_REST: [(Scenario, u32); 9] = [
     (scenario!(classic_group), 3),
     (scenario!(consumer_group), 3),
     (scenario!(fetch), 3),
@@ -52,11 +56,15 @@ pub(crate) const AT_REST: [(Scenario, u32); 7] = [
     (scenario!(stale_peers), 3),
     (scenario!(transaction), 3),
     (scenario!(wide_topic), 12),
+    (scenario!(fetch_sizes), 3),
+    (scenario!(offsets), 3),
 ];
 /// Runs first.
 pub(crate) const SETUP: Scenario = Scenario("setup", |cluster| Box::pin(set_up(cluster)));
 /// Runs alone, because it moves all clocks.
 pub(crate) const AGEING: Scenario = scenario!(ageing);
+/// Runs alone, because it fills a broker.
+pub(crate) const LIMITS: Scenario = scenario!(limits);
 /// Runs just after a broker has become unreachable for the others.
 pub(crate) const SILENT_FOLLOWER: Scenario = scenario!(silent_follower);
 
@@ -120,6 +128,11 @@ impl Cluster {
     async fn create(&self, topic: CreatableTopic) -> Outcome {
         let response = self.call(self.entry, CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false }).await?;
         response.topics.iter().try_for_each(|topic| require_ok("CreateTopics", topic.error_code))
+    }
+
+    async fn delete_topic(&self, name: &str) -> Outcome {
+        let request = DeleteTopicsRequest { topic_names: vec![name.to_owned()], timeout_ms: 10_000, ..Default::default() };
+        self.call(self.entry, request).await?.responses.iter().try_for_each(|it| require_ok("DeleteTopics", it.error_code))
     }
 
     async fn await_leader(&self, partition: (&str, i32)) -> Outcome<u32> {

@@ -1,11 +1,10 @@
 //! A write and a lookup for more partitions than the store may have files open, and the deletion of their topic. `at-rest` checks the descriptors.
 
 use super::{Cluster, assignment, topic};
-use crate::workload::script::{Outcome, batch, produce_request, require, require_ok};
+use crate::workload::script::{Outcome, batch, produce_request, require};
 use klamm_core::id::{BrokerId, Offset, PartitionIndex};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::create_topics::CreatableTopic;
-use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::api::produce::PartitionProduceData;
 use klamm_core::wire::record::Identity;
@@ -28,6 +27,5 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let listed = cluster.call(leader, ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() }).await?.topics;
     let found = listed.iter().flat_map(|topic| &topic.partitions).filter(|it| it.error_code.is_none() && it.offset == Offset::ZERO);
     require("the partitions whose record was found by its time", found.count(), PARTITIONS as usize)?;
-    let request = DeleteTopicsRequest { topic_names: vec![TOPIC.to_owned()], timeout_ms: 10_000, ..Default::default() };
-    cluster.call(cluster.entry, request).await?.responses.iter().try_for_each(|it| require_ok("DeleteTopics", it.error_code))
+    cluster.delete_topic(TOPIC).await
 }

@@ -22,12 +22,12 @@ use crate::id::{ConnId, Offset, PartitionIndex, Uuid};
 use crate::partition::isr::Isr;
 use crate::partition::leader::ProduceWait;
 use crate::partition::{Owner, Partition, PartitionId, Role};
-use crate::probe;
 use crate::security::acl::Operation;
 use crate::time::Timestamp;
 use crate::wire::Request;
 use crate::wire::api::produce::{PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse};
 use crate::wire::batch::{Batch, Compression};
+use crate::{mutant, probe};
 use record_check::{Progress, Submitted};
 use std::collections::BTreeSet;
 use validate::{Faults, Refused, Rules, refused};
@@ -100,7 +100,8 @@ impl ProduceHandler {
         if pending.waiting == 0 {
             cx.reply(token, pending.into_response());
         } else {
-            self.delayed.insert(token, cx.now().after(ms(body.timeout_ms.into())), pending);
+            let timeout = ms(body.timeout_ms.into()) * if mutant!(ProduceTimeoutLate) { 4 } else { 1 };
+            self.delayed.insert(token, cx.now().after(timeout), pending);
         }
     }
 

@@ -1,0 +1,22 @@
+//! The runs in which the limits on what clients can create are small enough for the `limits` scenario to reach. The workloads stay below them.
+
+use super::Plan;
+use klamm_core::rng;
+use rand::Rng as _;
+
+pub(crate) const PRODUCERS_PER_PARTITION: usize = 150;
+pub(crate) const PRODUCERS_PER_BROKER: usize = 600;
+pub(crate) const GROUPS_PER_BROKER: usize = 30;
+
+pub(crate) const PROPERTIES: [(&str, usize); 3] = [
+    ("producer.id.max.per.partition", PRODUCERS_PER_PARTITION),
+    ("producer.id.max.per.broker", PRODUCERS_PER_BROKER),
+    ("group.coordinator.max.groups", GROUPS_PER_BROKER),
+];
+
+impl Plan {
+    /// One plan in nine. A plan cannot get new fields, so this follows from its seed. Plans without an operator, such as `large`, keep the defaults.
+    pub(crate) fn has_small_limits(&self) -> bool {
+        self.operator.is_some() && rng::stream(self.seed, "limits").random_ratio(1, 6)
+    }
+}

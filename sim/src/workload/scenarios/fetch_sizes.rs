@@ -1,0 +1,41 @@
+//! The size limits of a fetch for two partitions, at their exact values (KIP-74).
+
+use super::{Cluster, assignment, topic};
+use crate::workload::script::{Outcome, Script, batch, require};
+use klamm_core::id::{Offset, PartitionIndex};
+use klamm_core::wire::api::create_topics::CreatableTopic;
+use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest};
+use klamm_core::wire::record::Identity;
+
+const TOPIC: &str = "scenario-sizes";
+
+pub(super) async fn run(cluster: &Cluster) -> Outcome {
+    let assignments = (0..2).map(|index| assignment(index, &[cluster.entry])).collect();
+    cluster.create(CreatableTopic { assignments, ..topic(TOPIC, &[("min.insync.replicas", "1")]) }).await?;
+    let record = batch(cluster.wall(), 100).finish(Identity::NONE);
+    let size = record.header().bytes.cast_signed();
+    for index in [0, 0, 1, 1] {
+        cluster.produce(cluster.await_leader((TOPIC, index)).await?, (TOPIC, index), -1, &record).await?;
+    }
+    // The offset of the first partition, the limits of the response and of each partition, and the batches that each returns.
+    for (offset, max_bytes, partition_max_bytes, expected) in [
+        (0, 4 * size, 2 * size, [2, 2]),
+        (0, 4 * size - 1, 2 * size, [2, 1]),
+        (0, 2 * size, 2 * size, [2, 0]),
+        (0, 2 * size, size, [1, 1]),
+        (0, 2 * size - 1, size, [1, 0]),
+        // Only the first batch of a response may exceed a limit.
+        (0, 4 * size, size - 1, [1, 0]),
+        (2, 4 * size, size - 1, [0, 1]),
+        (2, 1, 1, [0, 1]),
+    ] {
+        let mut request = FetchRequest { max_bytes, ..Script::fetch_request((TOPIC, 0), Offset(offset)) };
+        let partitions = &mut request.topics[0].partitions;
+        partitions[0].partition_max_bytes = partition_max_bytes;
+        partitions.push(FetchPartition { partition: PartitionIndex(1), fetch_offset: Offset::ZERO, ..partitions[0].clone() });
+        let read = cluster.call(cluster.entry, request).await?.responses.into_iter().flat_map(|topic| topic.partitions);
+        let batches = read.map(|it| it.records.map_or(0, |records| records.len()) / size as usize).collect();
+        require(&format!("batches of {size} bytes within {max_bytes} and {partition_max_bytes}"), batches, expected.to_vec())?;
+    }
+    Ok(())
+}
