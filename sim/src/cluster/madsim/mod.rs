@@ -482,6 +482,8 @@ impl Runner {
             }
         }
         assert!(station.alive.is_none(), "a node that is up is not started");
+        // A second directory that has no space to replay its journal stays offline until the operator restarts the node.
+        station.ledger.wants_restart |= station.ledger.is_filled && station.host.disks().len() > 1;
         let (life, machine) = (station.host.next_life(), station.machine);
         station.alive = Some(life);
         self.note(node, "start", life);
