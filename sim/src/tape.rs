@@ -1,7 +1,7 @@
 //! The tape of a run on the mesh: its plan, and what chance decided. It is a file that can be read and edited, and is replayed after the code has changed:
 //! what it does not say is drawn from the seed, and counted.
 
-use crate::chance::{Chance, Decisions};
+use crate::chance::{Chance, Decisions, kind_of};
 use crate::plan::Plan;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -77,11 +77,6 @@ impl Tape {
     pub fn decode(text: &str) -> Result<Self, String> {
         serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| format!("invalid tape: {error}"))
     }
-}
-
-/// The first word of a matter's name.
-fn kind_of(name: &str) -> &str {
-    name.split_once(' ').map_or(name, |(kind, _)| kind)
 }
 
 fn write_value(text: &mut String, value: &Value, depth: usize) {

@@ -7,6 +7,9 @@ use klamm_sim::tape::Tape;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+/// How many unused entries of a tape `replay` names.
+const UNUSED_NAMED: usize = 5;
+
 /// What is to be made smaller.
 #[derive(clap::Args)]
 pub(super) struct What {
@@ -84,6 +87,12 @@ pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep)
     match job.chance.missing() {
         1 => println!("1 decision was missing from the tape and was drawn from the seed"),
         missing => println!("{missing} decisions were missing from the tape and were drawn from the seed"),
+    }
+    let unused = job.chance.unused();
+    if !unused.is_empty() {
+        let named: Vec<String> = unused.iter().take(UNUSED_NAMED).map(|name| format!("{name:?}")).collect();
+        let more = if unused.len() > UNUSED_NAMED { format!(" and {} more", unused.len() - UNUSED_NAMED) } else { String::new() };
+        println!("entries of the tape that this run did not use: {}{more}", named.join(", "));
     }
     ended
 }
