@@ -168,6 +168,7 @@ async fn invalid_triggers_and_web_pages_are_refused() {
     assert!(cluster.chaos("restart --broker 2").unwrap_err().contains("broker 2 does not exist"));
     assert!(!cluster.dev.output().contains("restart"), "{}", cluster.dev.output());
     assert!(cluster.chaos("leader-change").unwrap_err().contains("found no partition"));
+    assert!(cluster.chaos("leader-change --topic absent").unwrap_err().contains("topic \"absent\" does not exist"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

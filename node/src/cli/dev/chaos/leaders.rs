@@ -30,6 +30,10 @@ impl Leaders {
         Self((1..=brokers).map(|node| Admin::new(vec![address(node)])).collect())
     }
 
+    pub(super) async fn has_topic(&mut self, name: &str) -> Result<bool, String> {
+        Ok(partitions(&self.0[0].metadata(None).await?).any(|(topic, _)| topic == name))
+    }
+
     /// Gives each partition of the selected topics to its next in-sync replica. Returns how many partitions moved.
     pub(super) async fn rotate(&mut self, is_selected: impl Fn(&str) -> bool) -> Result<usize, String> {
         let mut moves = Moves::new();

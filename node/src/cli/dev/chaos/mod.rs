@@ -141,7 +141,12 @@ impl Chaos {
         };
         match *fault {
             Fault::LeaderChange { topic: None } => self.move_leaders("the application's topics", |topic| !is_internal(topic)).await,
-            Fault::LeaderChange { topic: Some(ref name) } => self.move_leaders(&format!("topic {name:?}"), |topic| topic == name).await,
+            Fault::LeaderChange { topic: Some(ref name) } => {
+                if !self.leaders().has_topic(name).await.map_err(Problem::Failed)? {
+                    return Err(Problem::Skipped(format!("topic {name:?} does not exist")));
+                }
+                self.move_leaders(&format!("topic {name:?}"), |topic| topic == name).await
+            }
             Fault::CoordinatorMove {} => self.move_leaders("the coordinators' topics", is_internal).await,
             Fault::Restart { broker, duration_ms } => self.restart(broker, nodes, hold(duration_ms)).await,
             Fault::LostResponses { broker, duration_ms } => {
