@@ -9,6 +9,11 @@ mod real;
 #[cfg(madsim)]
 mod simulated;
 mod vectored;
+// Tests are built without madsim, which this part of the simulated network does not need.
+#[cfg(all(test, not(madsim)))]
+#[expect(dead_code, unreachable_pub, reason = "only its tests use it here")]
+#[path = "simulated/window.rs"]
+mod window;
 
 #[cfg(not(madsim))]
 use real as system;

@@ -54,6 +54,7 @@ pub(super) struct Door(SocketAddr);
 impl Door {
     pub(super) fn open(at: SocketAddr) -> Self {
         weather::open(at);
+        window::clear_backlog(at);
         Self(at)
     }
 }

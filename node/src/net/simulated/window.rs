@@ -1,16 +1,19 @@
 //! Backpressure: a writer waits while its peer has a window's worth of bytes unread, as with full socket buffers.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
+/// The clients' windows of connections that have not been accepted yet, oldest first.
+type Backlog = VecDeque<(Window, Window)>;
+
 thread_local! {
     static BYTES: Cell<usize> = const { Cell::new(usize::MAX) };
-    /// The windows of connections of which only one end exists so far, by that end's own and its peer's address.
-    static UNPAIRED: RefCell<BTreeMap<(SocketAddr, SocketAddr), (Window, Window)>> = const { RefCell::new(BTreeMap::new()) };
+    /// By the client's and the listener's address. A client may reuse its port while an earlier connection is still waiting, so there is a queue.
+    static BACKLOGS: RefCell<BTreeMap<(SocketAddr, SocketAddr), Backlog>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Sets the size of all windows on this thread. By default there is no limit.
@@ -29,12 +32,21 @@ struct State {
     writer: Option<Waker>,
 }
 
-/// The incoming and the outgoing window of one end of a connection.
+/// The incoming and the outgoing window of one end of a connection. The client's end comes first.
 pub(super) fn windows(local: SocketAddr, peer: SocketAddr) -> (Window, Window) {
-    UNPAIRED.with_borrow_mut(|unpaired| match unpaired.remove(&(peer, local)) {
-        Some((outgoing, incoming)) => (incoming, outgoing),
-        None => unpaired.entry((local, peer)).insert_entry(Default::default()).get().clone(),
+    BACKLOGS.with_borrow_mut(|backlogs| {
+        if let Some((outgoing, incoming)) = backlogs.get_mut(&(peer, local)).and_then(Backlog::pop_front) {
+            return (incoming, outgoing);
+        }
+        let windows = <(Window, Window)>::default();
+        backlogs.entry((local, peer)).or_default().push_back(windows.clone());
+        windows
     })
+}
+
+/// A new listener does not get the connections that its predecessor had not accepted.
+pub(super) fn clear_backlog(listener: SocketAddr) {
+    BACKLOGS.with_borrow_mut(|backlogs| backlogs.retain(|(_, to), _| *to != listener));
 }
 
 impl Window {
@@ -79,5 +91,25 @@ impl Window {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("nothing panics while holding it")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_ends_share_their_windows_when_a_port_is_reused() {
+        set_window(100);
+        let (client, listener) = (SocketAddr::from(([10, 0, 0, 1], 2)), SocketAddr::from(([10, 0, 0, 2], 9093)));
+        let _never_accepted = windows(client, listener);
+        clear_backlog(listener);
+        let connected = [windows(client, listener), windows(client, listener)];
+        for (incoming, _) in connected {
+            let (_, outgoing) = windows(listener, client);
+            outgoing.on_written(100);
+            incoming.on_read(30);
+            assert_eq!(outgoing.room(), 30);
+        }
     }
 }
