@@ -147,7 +147,7 @@ impl Transactor {
         Ok(if response.error_code.is_none() { Ok(started) } else { Err(response.error_code) })
     }
 
-    /// Repeats the request while the previous transaction completes, as clients do.
+    /// Repeats the request while the previous transaction completes, as clients do. A coordinator that is cut off never completes it.
     pub(crate) async fn add(&self, script: &Script, node: u32, topic: &str) -> Outcome<ErrorCode> {
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.id.to_owned(),
@@ -156,10 +156,11 @@ impl Transactor {
             v3_and_below_topics: vec![AddPartitionsToTxnTopic { name: topic.to_owned(), partitions: vec![PartitionIndex(0)] }],
             ..Default::default()
         };
+        let deadline = script.now().after(script.timeout);
         loop {
             let topics = script.call(node, request.clone()).await?.results_by_topic_v3_and_below;
             match topics.iter().flat_map(|topic| &topic.results_by_partition).next().map(|result| result.partition_error_code) {
-                Some(ErrorCode::CONCURRENT_TRANSACTIONS) => script.sleep(Duration::from_millis(20)).await,
+                Some(ErrorCode::CONCURRENT_TRANSACTIONS) if script.now() < deadline => script.sleep(Duration::from_millis(20)).await,
                 code => return code.ok_or_else(|| "the AddPartitionsToTxn response is empty".to_owned()),
             }
         }
