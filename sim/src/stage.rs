@@ -109,12 +109,23 @@ pub(crate) fn drain(books: [&Book; 2]) {
     }
 }
 
+/// The client ids of a group's members, without its rival.
+fn members(plan: &Plan, group: usize) -> std::ops::Range<u32> {
+    let first = 500 + 20 * group as u32;
+    first..first + plan.groups[group].members
+}
+
+/// The numbers of the groups that are checked. Shrinking can leave a group without members, which would never consume anything.
+fn groups_with_members(plan: &Plan) -> Vec<usize> {
+    (0..plan.groups.len()).filter(|group| members(plan, *group).any(|id| !plan.absent.contains(&id))).collect()
+}
+
 /// Who waits for all groups when all is healed; nobody if there is none.
 pub(crate) fn watch(plan: &Plan, round: u32, at: &[Address], book: &Book) -> Option<(ClientId, Player)> {
-    if plan.groups.is_empty() {
+    let groups: Vec<_> = groups_with_members(plan).into_iter().map(group_name).collect();
+    if groups.is_empty() {
         return None;
     }
-    let groups = (0..plan.groups.len()).map(group_name).collect();
     let keys = (0..plan.keys.next_multiple_of(PARTITIONS)).map(Key).collect();
     book.borrow_mut().groups_settled = false;
     Some((ClientId(450 + round), Box::new(Watch::new(at.to_vec(), groups, keys, book.clone()))))
@@ -247,7 +258,7 @@ pub(crate) fn apart_in_ring(plan: &Plan, first: u32) -> impl Iterator<Item = (u3
 pub(crate) fn some_client(plan: &Plan, rng: &mut Rng) -> ClientId {
     let producers = (0..plan.producers.len() as u32).map(|at| FIRST_PRODUCER + at);
     let readers = (0..plan.readers).map(|at| 300 + at);
-    let members = plan.groups.iter().enumerate().flat_map(|(group, knobs)| (0..knobs.members).map(move |at| 500 + 20 * group as u32 + at));
+    let members = (0..plan.groups.len()).flat_map(|group| members(plan, group));
     let near = (0..plan.keys).filter(|_| plan.racks > 0).map(|at| 340 + at);
     let all: Vec<u32> = producers.chain(readers).chain(members).chain(near).collect();
     ClientId(all[rng.random_range(0..all.len())])

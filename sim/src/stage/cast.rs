@@ -96,8 +96,8 @@ pub(crate) fn cast(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance
     if plan.nodes > 1 {
         cast.extend(questioners(plan, &at, book));
     }
-    for (number, knobs) in plan.groups.iter().enumerate() {
-        let first = 500 + 20 * number as u32;
+    for number in super::groups_with_members(plan) {
+        let (knobs, first) = (&plan.groups[number], super::members(plan, number).start);
         let members = (0..knobs.members + u32::from(knobs.rival)).map(|member| (first + member, member));
         for (id, member) in members {
             let options = member_options(plan, knobs, number, member, at.clone());
@@ -285,8 +285,8 @@ fn soloists(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Player)>
         (ClientId(600), solo(at, Times::new(keys(plan), think, book.clone(), plan.seed))),
         (ClientId(604), solo(at, Sequences::new(think, book.clone(), plan.seed))),
     ];
-    if !plan.groups.is_empty() {
-        let groups = (0..plan.groups.len()).map(group_name).collect();
+    let groups: Vec<_> = super::groups_with_members(plan).into_iter().map(group_name).collect();
+    if !groups.is_empty() {
         cast.push((ClientId(609), solo(at, Onlooker::new(groups, keys(plan), think, book.clone(), plan.seed))));
     }
     if let Some(every) = plan.trim.and_then(|trim| trim.every) {
