@@ -399,7 +399,7 @@ mutants! {
     ControllerKeepsDeletedFiles = "controller-keeps-deleted-files",
     /// A write that waits for its replicas times out after four times the timeout of its request.
     ProduceTimeoutLate = "produce-timeout-late",
-    /// A Metadata response has the replicas in the place of the ISR, and the ISR in theirs.
+    /// A Metadata response swaps the replica list and the ISR.
     ReplicasAndIsrSwapped = "replicas-and-isr-swapped",
     /// A broker counts its producers only once, so those of deleted topics use up `producer.id.max.per.broker` forever.
     ProducersCountedOnce = "producers-counted-once",

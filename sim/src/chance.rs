@@ -163,13 +163,20 @@ impl fmt::Display for Matter {
     }
 }
 
-/// Decisions by the names of their matters, in order. `None`: to be drawn.
-pub type Decisions = BTreeMap<String, Vec<Option<u64>>>;
+/// The first words of the names above.
+#[rustfmt::skip]
+pub(crate) const KINDS: [&str; 16] = [
+    "delay", "slow", "pace", "loss", "torn", "victim", "strike", "door", "last-words", "relay", "recall", "swap", "moment", "cleaning", "reader",
+    "fail-over",
+];
 
 /// The first word of a matter's name.
 pub(crate) fn kind_of(name: &str) -> &str {
     name.split_once(' ').map_or(name, |(kind, _)| kind)
 }
+
+/// Decisions by the names of their matters, in order. `None`: to be drawn.
+pub type Decisions = BTreeMap<String, Vec<Option<u64>>>;
 
 struct Track {
     rng: Rng,
@@ -245,14 +252,6 @@ impl Chance {
         self.state().tracks.iter().map(|(matter, track)| (matter.to_string(), track.made.clone())).collect()
     }
 
-    /// The names on the tape that no decision of the run has had: first those under `usual`, then those under `decisions`.
-    #[must_use]
-    pub fn unused(&self) -> Vec<String> {
-        let state = self.state();
-        let usual = state.usual.keys().filter(|kind| !state.tracks.keys().any(|matter| kind_of(&matter.to_string()) == *kind));
-        usual.chain(state.given.iter().flat_map(Decisions::keys)).cloned().collect()
-    }
-
     /// How many decisions the tape did not have.
     #[must_use]
     pub fn missing(&self) -> u64 {
@@ -266,6 +265,7 @@ impl State {
         let track = self.tracks.entry(matter).or_insert_with(|| {
             let name = matter.to_string();
             let given = given.as_mut().and_then(|given| given.remove(&name)).unwrap_or_default();
+            assert!(KINDS.contains(&kind_of(&name)), "KINDS lacks the kind of `{name}`");
             let usual = usual.get(kind_of(&name)).copied();
             Box::new(Track { rng: rng::stream(seed, &name), usual, count: 0, given, made: Vec::new() })
         });
@@ -326,14 +326,6 @@ mod tests {
         let written = Decisions::from([("door node-1".to_owned(), vec![None, Some(5)])]);
         let chance = Chance::of_tape(7, written, BTreeMap::from([("door".to_owned(), 9)]));
         assert_eq!((draws(&chance, ONE, 3), draws(&chance, OTHER, 1), chance.missing()), (vec![9, 5, 9], vec![9], 0));
-    }
-
-    #[test]
-    fn misspelled_names_are_unused() {
-        let written = ["door node-1", "door node1"].map(|name| (name.to_owned(), vec![Some(5)]));
-        let chance = Chance::of_tape(7, written.into(), ["door", "doors"].map(|kind| (kind.to_owned(), 9)).into());
-        draws(&chance, ONE, 1);
-        assert_eq!(chance.unused(), ["doors", "door node1"]);
     }
 
     #[test]

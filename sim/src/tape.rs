@@ -1,7 +1,7 @@
 //! The tape of a run on the mesh: its plan, and what chance decided. It is a file that can be read and edited, and is replayed after the code has changed:
 //! what it does not say is drawn from the seed, and counted.
 
-use crate::chance::{Chance, Decisions, kind_of};
+use crate::chance::{Chance, Decisions, KINDS, kind_of};
 use crate::plan::Plan;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -59,6 +59,13 @@ impl Tape {
         self.decisions.retain(|name, _| kind_of(name) != kind);
         self.usual.insert(kind.to_owned(), value);
         self
+    }
+
+    /// The entries of `usual` and `decisions` that name no kind of decision, and therefore have no effect.
+    #[must_use]
+    pub fn unknown_entries(&self) -> Vec<&str> {
+        let usual = self.usual.keys().filter(|kind| !KINDS.contains(&kind.as_str()));
+        usual.chain(self.decisions.keys().filter(|name| !KINDS.contains(&kind_of(name)))).map(String::as_str).collect()
     }
 
     /// The file's text: JSON, a fault a line, the decisions of a matter in one.
@@ -133,6 +140,21 @@ mod tests {
         let tape = Tape::of(Plan::general(1), None).with_usual("door", 0).with(decisions);
         assert_eq!(tape.decisions.keys().collect::<Vec<_>>(), ["door node-2"]);
         assert_eq!(tape.with_usual("door", 0).decisions, Decisions::new());
+    }
+
+    #[test]
+    fn misspelled_kinds_are_unknown() {
+        let mut tape = Tape::of(Plan::general(1), None).with_usual("door", 0).with_usual("dealy", 1);
+        tape.decisions.extend(["victim 5", "victm 5"].map(|name| (name.to_owned(), vec![Some(1)])));
+        assert_eq!(tape.unknown_entries(), ["dealy", "victm 5"]);
+    }
+
+    #[test]
+    fn a_group_whose_members_are_all_absent_is_not_awaited() {
+        let groups = (0..).map(|seed| Plan::general(seed).groups).find(|groups| !groups.is_empty()).expect("some seed has a group");
+        let absent = (500..560).chain([crate::stage::FINALE]).collect();
+        let plan = Plan { load: 1_000_000_000, groups, absent, ..Plan::plain(0, 1) };
+        assert_eq!(run::run(plan.with_one_sender(1)).violations, Vec::<String>::new());
     }
 
     #[test]

@@ -7,9 +7,6 @@ use klamm_sim::tape::Tape;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// How many unused entries of a tape `replay` names.
-const UNUSED_NAMED: usize = 5;
-
 /// What is to be made smaller.
 #[derive(clap::Args)]
 pub(super) struct What {
@@ -41,9 +38,17 @@ fn read(file: &Path) -> Result<Tape, String> {
     let bytes = std::fs::read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let decode = || {
         let tape = Tape::decode(&text_of(bytes).ok_or("invalid tape: the file is not UTF-8 or UTF-16 text")?)?;
+        warn_of_unknown_entries(&tape);
         tape.plan.validate().map_err(|why| format!("invalid plan: {why}")).map(|()| tape)
     };
     decode().map_err(|why: String| format!("{}: {}", file.display(), why.escape_debug().to_string().replace("\\\"", "\"")))
+}
+
+fn warn_of_unknown_entries(tape: &Tape) {
+    if let [first, others @ ..] = &tape.unknown_entries()[..] {
+        let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+        eprintln!("warning: ignoring an unknown kind of decision in the tape: {:?}{more}", &first[..first.floor_char_boundary(80)]);
+    }
 }
 
 /// Editors on Windows may save UTF-16, with a byte order mark.
@@ -85,14 +90,9 @@ pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep)
     }
     let ended = run_and_tell(&job, keep);
     match job.chance.missing() {
+        _ if matches!(tier, Tier::Madsim) => println!("the madsim tier uses only the tape's plan, not its decisions"),
         1 => println!("1 decision was missing from the tape and was drawn from the seed"),
         missing => println!("{missing} decisions were missing from the tape and were drawn from the seed"),
-    }
-    let unused = job.chance.unused();
-    if !unused.is_empty() {
-        let named: Vec<String> = unused.iter().take(UNUSED_NAMED).map(|name| format!("{name:?}")).collect();
-        let more = if unused.len() > UNUSED_NAMED { format!(" and {} more", unused.len() - UNUSED_NAMED) } else { String::new() };
-        println!("entries of the tape that this run did not use: {}{more}", named.join(", "));
     }
     ended
 }

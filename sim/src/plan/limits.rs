@@ -15,7 +15,7 @@ pub(crate) const PROPERTIES: [(&str, usize); 3] = [
 ];
 
 impl Plan {
-    /// One plan in nine. A plan cannot get new fields, so this follows from its seed. Plans without an operator, such as `large`, keep the defaults.
+    /// One in six of the plans with an operator; `large` and applications have none. A plan cannot get new fields, so this follows from its seed.
     pub(crate) fn has_small_limits(&self) -> bool {
         self.operator.is_some() && rng::stream(self.seed, "limits").random_ratio(1, 6)
     }

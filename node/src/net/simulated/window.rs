@@ -32,7 +32,7 @@ struct State {
     writer: Option<Waker>,
 }
 
-/// The incoming and the outgoing window of one end of a connection. The client's end comes first.
+/// The incoming and the outgoing window of one end of a connection. The client calls this before the server.
 pub(super) fn windows(local: SocketAddr, peer: SocketAddr) -> (Window, Window) {
     BACKLOGS.with_borrow_mut(|backlogs| {
         if let Some((outgoing, incoming)) = backlogs.get_mut(&(peer, local)).and_then(Backlog::pop_front) {

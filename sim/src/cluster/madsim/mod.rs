@@ -76,7 +76,7 @@ pub fn record(plan: Plan, recorder: &Recorder) -> Outcome {
     config.net.send_latency = Duration::from_nanos(plan.delay.0)..Duration::from_nanos(plan.delay.1);
     config.net.packet_loss_rate = PACKET_LOSS;
     let runtime = Runtime::with_seed_and_config(plan.seed, config);
-    // A small window over a long distance would be slower than any bound allows.
+    // With high latency, a small window would limit the bandwidth so that followers fall behind.
     weather::set_window(if plan.delay.1 > 1_000_000 { 256 << 10 } else { 4 << 10 });
     let notes = notes::Notes::default();
     let _guard = tracing::subscriber::set_default(notes.clone());
