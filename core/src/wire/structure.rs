@@ -123,6 +123,17 @@ mod tests {
     }
 
     #[test]
+    fn a_snappy_version_that_only_our_decoder_accepts_is_rejected() {
+        let batch = built(Compression::Snappy, 3, 10);
+        let mut bytes = batch.records().to_vec();
+        // The version follows the 8 bytes of the magic. This makes it negative.
+        bytes[8] ^= 0x80;
+        let damaged = with_records(&batch, &bytes);
+        assert_eq!(Records::of(&damaged, 1 << 20).into_iter().flatten().flatten().count(), 3);
+        assert_eq!(checked(damaged).map(drop), Err(BadBatch::Records));
+    }
+
+    #[test]
     fn a_count_that_the_records_do_not_have_is_noticed() {
         for codec in CODECS {
             let batch = built(codec, 3, 10);
@@ -195,7 +206,8 @@ mod tests {
             let readable = Records::of(&damaged, 1 << 20).is_ok_and(|records| {
                 (0..40).zip(records).all(|(at, record)| record.is_ok_and(|record| record.offset.0 == at))
             });
-            prop_assert_eq!(checked(damaged).is_ok(), readable);
+            let java_can_read = compress::unsupported_by_kafka(CODECS[which], &bytes).is_none();
+            prop_assert_eq!(checked(damaged).is_ok(), readable && java_can_read);
         }
 
         #[test]
