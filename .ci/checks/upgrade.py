@@ -1,4 +1,4 @@
-"""Upgrades three nodes one by one under load, and checks that nothing acknowledged is lost.
+"""Upgrades three nodes from the first release one by one under load, and checks that nothing acknowledged is lost.
 
 Two idempotent librdkafka producers write with acks=all while one group of each protocol consumes and commits. After each restart the ISR
 must fill and preferred leaders are elected, so that old nodes follow new ones and new nodes follow old ones.
@@ -123,12 +123,12 @@ def current_binary() -> Path:
 
 def main() -> None:
     parser = harness.arguments(__doc__)
-    parser.add_argument("--old", type=harness.binary, help="the binary to upgrade from (default: the release, built once and cached)")
+    parser.add_argument("--old", type=harness.binary, help="the binary to upgrade from (default: release 945bcb1, built once and cached)")
     parser.add_argument("new", type=harness.binary, nargs="?", help="the binary to upgrade to (default: a debug build of this tree)")
     parser.add_argument("--seconds", type=float, default=5, help="of load between two restarts (default: %(default)s)")
     parser.add_argument("--kill", action="store_true", help="stop the old nodes with SIGKILL instead of SIGTERM")
     args = parser.parse_args()
-    old = args.old or Path(build(".ci/baseline", "binary"))
+    old = args.old or Path(build(".ci/baseline", "binary", "945bcb1"))
     new = args.new or current_binary()
 
     with harness.workspace() as folder, Cluster(old, folder, args.port, {"offsets.topic.num.partitions": 3}) as cluster:
