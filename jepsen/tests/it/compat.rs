@@ -1,4 +1,4 @@
-//! The flags and histories of release 0.1.0 still work. See `docs/COMPATIBILITY.md`.
+//! The flags and histories of all releases still work. See `docs/COMPATIBILITY.md`.
 
 #[path = "../../../.ci/compat/flags.rs"]
 mod flags;
@@ -19,6 +19,7 @@ fn recorded(name: &str) -> String {
 #[test]
 fn released_flags_are_accepted() {
     flags::assert_accepted(BINARY, &recorded("flags-klamm-jepsen.txt"));
+    flags::assert_accepted(BINARY, &recorded("../ad398ea/flags-klamm-jepsen.txt"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The flags and tapes of release 0.1.0 still work. See `docs/COMPATIBILITY.md`.
+//! The flags and tapes of all releases still work. See `docs/COMPATIBILITY.md`.
 
 #[path = "../../../.ci/compat/flags.rs"]
 mod flags;
@@ -7,12 +7,16 @@ mod json;
 
 use klamm_sim::tape::Tape;
 
-const TAPES: [&str; 2] =
-    [include_str!("../../../.ci/compat/0.1.0/tapes/torn-tail-kept.json"), include_str!("../../../.ci/compat/0.1.0/tapes/trunc-to-hw.json")];
+const TAPES: [&str; 3] = [
+    include_str!("../../../.ci/compat/0.1.0/tapes/torn-tail-kept.json"),
+    include_str!("../../../.ci/compat/0.1.0/tapes/trunc-to-hw.json"),
+    include_str!("../../../.ci/compat/ad398ea/tape.json"),
+];
 
 #[test]
 fn released_flags_are_accepted() {
     flags::assert_accepted(env!("CARGO_BIN_EXE_klamm-sim"), include_str!("../../../.ci/compat/0.1.0/flags-klamm-sim.txt"));
+    flags::assert_accepted(env!("CARGO_BIN_EXE_klamm-sim"), include_str!("../../../.ci/compat/ad398ea/flags-klamm-sim.txt"));
 }
 
 #[test]

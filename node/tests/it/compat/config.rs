@@ -1,6 +1,6 @@
 //! Configuration keys of the node and of the lag monitor.
 
-use super::recorded;
+use super::{of_all_releases, recorded};
 use klamm::lag::ConfigFile;
 use klamm_core::config::{Class, class, group, topic};
 
@@ -14,7 +14,7 @@ fn released_keys_are_known() {
         ("group", key) => group::keys().iter().any(|known| known.name == key),
         (kind, _) => panic!("unknown kind of key: {kind}"),
     };
-    let keys = recorded("0.1.0/config-keys.txt");
+    let keys = of_all_releases("config-keys.txt");
     let lost: Vec<&str> = keys.lines().filter(|line| !is_kept(line)).collect();
     assert!(lost.is_empty(), "released keys are no longer supported: {lost:?}");
 }
@@ -26,6 +26,8 @@ fn released_lag_keys_are_known() {
     let has_unknown_key = |file: &ConfigFile| file.warnings().iter().any(|warning| warning.contains("unknown"));
     assert!(!has_unknown_key(&file), "{:?}", file.warnings());
     assert!(has_unknown_key(&ConfigFile::parse(&format!("{text}no-such-key = 1\n")).expect("only a warning")));
+    let secured = ConfigFile::parse(&recorded("ad398ea/lag.toml")).expect("a valid file");
+    assert!(!has_unknown_key(&secured), "{:?}", secured.warnings());
 
     let config = file.config();
     let (cluster, settings) = (&config.clusters["local"], &config.settings);

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::{eventually, recorded};
 use crate::clients::produce;
 use crate::lag::http_ask;
-use crate::process::{KLAMM, Site};
+use crate::process::{KLAMM, Process, Site};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -19,11 +19,7 @@ async fn released_routes_and_metrics_are_served() {
     // The monitor ignores commits that are older than a week, such as the fixture's.
     let commit = format!("group -b {} reset billing plain --to 25", cluster.broker(1));
     eventually(async || site.run(Command::new(KLAMM).args(commit.split(' ')))).await;
-    // With a window of one commit, the first commit completes it.
-    let config = "httpserver.default.address = '127.0.0.1:0'\nstorage.default.intervals = 1\ncluster.local.offset-refresh = 1";
-    site.write("lag.toml", format!("{config}\ncluster.local.servers = ['{}']\n", cluster.broker(1)));
-    let mut process = site.spawn(Command::new(KLAMM).args(["lag", "serve", "--config", "lag.toml"]));
-    let monitor = process.line_after("klamm lag is ready: http://");
+    let (_process, monitor) = start_monitor(&site, &cluster.broker(1).to_string());
 
     // Some metrics appear only with traffic, an error response or an under-replicated partition.
     cluster.stop_last();
@@ -31,20 +27,33 @@ async fn released_routes_and_metrics_are_served() {
     cluster.admin(1).metadata(Some(&["deleted".to_owned()])).await.expect("a response");
     assert_metrics(&[cluster.http(1), cluster.http(2)], "0.1.0/metrics-node.txt").await;
     assert_metrics(std::slice::from_ref(&monitor), "0.1.0/metrics-lag.txt").await;
+    assert_routes(&cluster.http(1), &monitor, "0.1.0/routes.txt").await;
+}
 
-    // Each line is `node` or `both`, a method, a path, and the fields of the JSON response.
-    for line in recorded("0.1.0/routes.txt").lines() {
+/// A lag monitor and its address.
+pub(super) fn start_monitor(site: &Site, broker: &str) -> (Process, String) {
+    // With a window of one commit, the first commit completes it.
+    let config = "httpserver.default.address = '127.0.0.1:0'\nstorage.default.intervals = 1\ncluster.local.offset-refresh = 1";
+    site.write("lag.toml", format!("{config}\ncluster.local.servers = ['{broker}']\n"));
+    let mut process = site.spawn(Command::new(KLAMM).args(["lag", "serve", "--config", "lag.toml"]));
+    let address = process.line_after("klamm lag is ready: http://");
+    (process, address)
+}
+
+/// Each line of `file` is `node` or `both`, a method, a path, and the fields of the JSON response.
+pub(super) async fn assert_routes(node: &str, monitor: &str, file: &str) {
+    for line in recorded(file).lines() {
         let words: Vec<&str> = line.split(' ').collect();
         let [servers, method, path, fields @ ..] = &words[..] else { panic!("malformed route: {line}") };
-        assert_route(&cluster.http(1), method, path, &[]).await;
+        assert_route(node, method, path, &[]).await;
         if *servers == "both" {
-            assert_route(&monitor, method, path, fields).await;
+            assert_route(monitor, method, path, fields).await;
         }
     }
 }
 
 /// Each line of `file` is a name, a type and the label names. At least one of the servers must export it.
-async fn assert_metrics(servers: &[String], file: &str) {
+pub(super) async fn assert_metrics(servers: &[String], file: &str) {
     let mut missing: BTreeSet<String> = recorded(file).lines().map(str::to_owned).collect();
     eventually(async || {
         for server in servers {
@@ -90,7 +99,7 @@ async fn post_log_level(server: &str, path: &str) -> (u16, String) {
 }
 
 /// The path of every value, such as `.groups[].lag`, and for scalars also the path with the type, such as `.groups[].lag:number`.
-fn json_fields(value: &Value, path: &str) -> BTreeSet<String> {
+pub(super) fn json_fields(value: &Value, path: &str) -> BTreeSet<String> {
     let mut fields = BTreeSet::from([path.to_owned()]);
     match value {
         Value::Object(members) => fields.extend(members.iter().flat_map(|(name, value)| json_fields(value, &format!("{path}.{name}")))),

@@ -1,6 +1,7 @@
-//! The interfaces and data folders of release 0.1.0 still work. See `docs/COMPATIBILITY.md`.
+//! The interfaces and data folders of all releases still work. See `docs/COMPATIBILITY.md`.
 
 mod cluster;
+mod commands;
 mod config;
 mod data;
 #[path = "../../../../.ci/compat/flags.rs"]
@@ -21,6 +22,11 @@ fn recorded(name: &str) -> String {
     text
 }
 
+/// A release's list has only the lines that it added.
+fn of_all_releases(name: &str) -> String {
+    ["0.1.0", "ad398ea"].map(|release| recorded(&format!("{release}/{name}"))).concat()
+}
+
 /// Retries for up to two minutes, then fails with the last error.
 async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
     let mut last = "the first attempt did not finish".to_owned();
@@ -39,5 +45,5 @@ async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T
 
 #[test]
 fn released_flags_are_accepted() {
-    flags::assert_accepted(crate::process::KLAMM, &recorded("0.1.0/flags-klamm.txt"));
+    flags::assert_accepted(crate::process::KLAMM, &of_all_releases("flags-klamm.txt"));
 }
