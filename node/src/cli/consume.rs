@@ -226,19 +226,27 @@ impl Consume {
             return Err(format!("`{topic}` has no partition {partition}; run `klamm topic describe {topic}` to see its partitions"));
         }
         client.tell(Command::Assign { parts: parts.clone() });
-        if let Some(back) = self.from.as_ref().and_then(|from| from.parse::<i64>().ok()).filter(|offset| *offset < 0) {
-            let (starts, ends) = offsets::bounds(admin, &Vec::from_iter(parts)).await?;
-            for ((part, end), start) in ends.into_iter().zip(starts.into_values()) {
-                client.tell(Command::Seek { part, to: Target::Offset(Offset(end.0.saturating_add(back)).max(start)) });
-            }
-        } else if let Some(from) = &self.from {
-            let to = match (from.parse::<i64>(), time::parse(from)) {
-                (Ok(offset), _) => Target::Offset(Offset(offset)),
-                (_, Some(time)) => Target::At(time),
-                (_, None) => return Err(format!("`--from {from}`: expected an offset, or a time such as 2026-11-23T08:00:00Z")),
-            };
-            parts.into_iter().for_each(|part| client.tell(Command::Seek { part, to }));
-        }
+        let Some(from) = &self.from else { return Ok(()) };
+        let parts = Vec::from_iter(parts);
+        let to = match (from.parse::<i64>(), time::parse(from)) {
+            (Ok(offset), _) => match offsets::bounds(admin, &parts).await {
+                Ok(bounds) => {
+                    for (part, offset) in offsets::read_positions(admin, &bounds, "--from", from).await? {
+                        client.tell(Command::Seek { part, to: Target::Offset(offset) });
+                    }
+                    return Ok(());
+                }
+                // The consumer can wait for a partition that has no leader.
+                Err(why) if offset >= 0 => {
+                    eprintln!("klamm: warning: cannot check that offset {offset} is in the log: {why}");
+                    Target::Offset(Offset(offset))
+                }
+                Err(why) => return Err(why),
+            },
+            (_, Some(time)) => Target::At(time),
+            (_, None) => return Err(format!("`--from {from}`: expected an offset, or a time such as 2026-11-23T08:00:00Z")),
+        };
+        parts.into_iter().for_each(|part| client.tell(Command::Seek { part, to }));
         Ok(())
     }
 

@@ -69,7 +69,7 @@ enum Action {
         /// Topic, or a single partition as TOPIC:PARTITION
         #[arg(value_name = "TOPIC")]
         place: String,
-        /// New position: earliest, latest, an offset, or a time such as 2026-11-23T08:00:00Z
+        /// New position: earliest, latest, an offset, -N for N offsets before the end, or a time such as 2026-11-23T08:00:00Z
         #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
         to: String,
         /// Show the new offsets without committing them
@@ -212,14 +212,15 @@ async fn reset(admin: &mut Admin, name: &str, place: &str, to: &str, dry_run: bo
     let at = admin.coordinator(name).await?;
     let parts = offsets::partitions(admin, place).await?;
     let bounds = offsets::bounds(admin, &parts).await?;
-    let mut wanted = offsets::resolve(admin, &bounds, "--to", to).await?;
-    // Within the log, as Kafka's own tool does.
-    wanted.iter_mut().for_each(|(part, offset)| *offset = (*offset).min(bounds.1[part]).max(bounds.0[part]));
+    let wanted = offsets::read_positions(admin, &bounds, "--to", to).await?;
+    let old = committed(admin, &at, name).await?;
     if !dry_run {
         commit(admin, &at, name, &wanted).await?;
     }
-    let rows = wanted.iter().map(|(part, offset)| [json!(&*part.topic), json!(part.partition.0), json!(offset.0)]);
-    Table::new(["TOPIC", "PARTITION", if dry_run { "NEW OFFSET (DRY RUN)" } else { "NEW OFFSET" }], rows).print();
+    let rows = wanted
+        .iter()
+        .map(|(part, offset)| [json!(&*part.topic), json!(part.partition.0), json!(offset.0), json!(old.get(part).map(|old| old.0))]);
+    Table::new(["TOPIC", "PARTITION", if dry_run { "NEW OFFSET (DRY RUN)" } else { "NEW OFFSET" }, "OLD OFFSET"], rows).print();
     Ok(())
 }
 

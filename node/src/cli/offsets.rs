@@ -3,6 +3,7 @@
 use super::ask::{accept, leader};
 use super::time;
 use klamm::client::admin::{Admin, unexpected};
+use klamm::clock::Clock;
 use klamm_core::client::TopicPartition;
 use klamm_core::id::Offset;
 use klamm_core::time::Timestamp;
@@ -11,6 +12,9 @@ use klamm_core::wire::{Request, Response};
 use std::collections::BTreeMap;
 
 pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
+
+/// The start of 2011 in milliseconds. No smaller number is taken for a time.
+const PLAUSIBLE_TIME_MIN: i64 = 1_293_840_000_000;
 
 /// The offset of each partition at `time`, which may be one of Kafka's special ones. Asks each partition's leader.
 async fn offsets_at(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp) -> Result<Offsets, String> {
@@ -87,4 +91,35 @@ pub(super) async fn resolve(
         }
         (.., None) => Err(format!("`{option} {position}`: expected earliest, latest, an offset, or a time such as 2026-11-23T08:00:00Z")),
     }
+}
+
+/// Like [`resolve`], for a position to read from. `-N` counts back from the end. A position outside a log moves to its nearer end, with a warning.
+pub(super) async fn read_positions(
+    admin: &mut Admin,
+    bounds: &(Offsets, Offsets),
+    option: &str,
+    position: &str,
+) -> Result<Offsets, String> {
+    let (starts, ends) = bounds;
+    let is_time =
+        |number: &i64| (PLAUSIBLE_TIME_MIN..=Clock::new().now().wall.0).contains(number) && ends.values().all(|end| end.0 < *number);
+    let as_time = position.parse().ok().filter(is_time).map(|millis| time::format(Timestamp(millis)));
+    if let Some(time) = &as_time {
+        eprintln!("klamm: warning: no partition has offset {position}; reading it as a time in milliseconds, {time}");
+    }
+    let position = as_time.as_deref().unwrap_or(position);
+    let is_by_time = position.parse::<i64>().is_err() && time::parse(position).is_some();
+    let mut offsets = resolve(admin, bounds, option, position).await?;
+    for (part, offset) in &mut offsets {
+        let (start, end) = (starts[part], ends[part]);
+        let wanted = if offset.0 < 0 { Offset(end.0.saturating_add(offset.0)) } else { *offset };
+        *offset = wanted.min(end).max(start);
+        if wanted != *offset {
+            let side = if wanted < start { "before the start" } else { "beyond the end" };
+            eprintln!("klamm: warning: {part}: `{option} {position}` is {side} of the log; using offset {offset}");
+        } else if is_by_time && wanted == end {
+            eprintln!("klamm: warning: {part}: no record at or after {position}; using the end offset {end}");
+        }
+    }
+    Ok(offsets)
 }

@@ -79,6 +79,36 @@ fn groups_records_and_broker_configs_are_managed() {
 }
 
 #[test]
+fn a_position_outside_the_log_is_understood_or_reported() {
+    let (site, _node, address) = start("positions");
+    let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), &"x\n".repeat(100)).unwrap();
+    run("produce t");
+    run("topic trim t --before 20");
+    let an_hour_ago = (klamm::clock::Clock::new().now().wall.0 - 3_600_000).to_string();
+    for (position, offset, warning) in [
+        (an_hour_ago.as_str(), "20", Some("as a time in milliseconds")),
+        ("-10", "90", None),
+        ("100", "100", None),
+        ("-90", "20", Some("before the start")),
+        ("5", "20", Some("before the start")),
+        ("101", "100", Some("beyond the end")),
+        ("9223372036854775807", "100", Some("beyond the end")),
+        ("-9223372036854775808", "20", Some("before the start")),
+        ("2999-01-01", "100", Some("no record at or after")),
+    ] {
+        run("group reset g t --to 60");
+        let output = run(&format!("group reset g t --to {position}"));
+        assert!(output.lines().any(|line| line.split_whitespace().eq(["t", "0", offset, "60"])), "{position}: {output}");
+        assert_eq!(output.contains(warning.unwrap_or("warning")), warning.is_some(), "{position}: {output}");
+        assert_eq!(parse(Ok(run("group describe g --json")))["partitions"][0]["committed"].to_string(), offset);
+    }
+    for position in ["5", &an_hour_ago] {
+        let output = run(&format!("consume t --from {position} -e -n 1 -f %o"));
+        assert!(output.starts_with("20\n") && output.contains("warning"), "{position}: {output}");
+    }
+}
+
+#[test]
 fn what_is_missing_is_named() {
     let (site, node, address) = start("missing");
     let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "a\n").unwrap_err();
