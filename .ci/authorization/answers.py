@@ -80,7 +80,7 @@ def collection(items: list[Any], key: str) -> object:
 
 
 def differences(kafka: Any, here: Any, path: str) -> Iterator[tuple[str, object, object]]:
-    """Yields the path and both values of each difference. Of an error message, only its presence is compared."""
+    """Yields the path and both values of each difference. Of an error message, only whether it is null, empty or a text is compared."""
     if (kafka, here) != ([], []) and all(isinstance(value, dict) or value == [] for value in (kafka, here)):
         kafka, here = kafka or {}, here or {}
         for key in sorted(kafka.keys() | here.keys()):
@@ -88,5 +88,5 @@ def differences(kafka: Any, here: Any, path: str) -> Iterator[tuple[str, object,
     elif isinstance(kafka, list) and isinstance(here, list) and len(kafka) == len(here):
         for index, pair in enumerate(zip(kafka, here, strict=True)):
             yield from differences(pair[0], pair[1], f"{path}/{index}")
-    elif bool(kafka) != bool(here) if path.endswith("/errorMessage") else kafka != here:
+    elif kafka != here and not (path.endswith("/errorMessage") and kafka and here):
         yield path, kafka, here

@@ -403,6 +403,20 @@ mutants! {
     ReplicasAndIsrSwapped = "replicas-and-isr-swapped",
     /// A broker counts its producers only once, so those of deleted topics use up `producer.id.max.per.broker` forever.
     ProducersCountedOnce = "producers-counted-once",
+    /// A broker that was shut down cleanly gets no replicas of new partitions (apache/kafka#10494).
+    StoppedBrokerUnusable = "stopped-broker-unusable",
+    /// A request's timeout also ends its wait for the broker's own disk.
+    LocalDiskTimesOut = "local-disk-times-out",
+    /// A leader that is alone in its ISR acknowledges a write with acks=1 before it can be read.
+    AckBeforeReadable = "ack-before-readable",
+    /// Requests do not wait for a log that is being opened, or for the sync of their connection's writes with acks=0.
+    LogNotAwaited = "log-not-awaited",
+    /// ListOffsets finds no largest timestamp once the record that had it is deleted.
+    MaxTimestampDeleted = "max-timestamp-deleted",
+    /// A fetch returns records although its client is over its quota (KIP-219).
+    ThrottledFetchHasRecords = "throttled-fetch-has-records",
+    /// A client evades its throttle time by opening another connection.
+    ReconnectEndsThrottle = "reconnect-ends-throttle",
 }
 
 #[cfg(feature = "sim")]

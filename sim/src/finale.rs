@@ -78,6 +78,9 @@ impl<T: Tier> Finale<'_, T> {
         self.play(&[(0, scenarios::SETUP)]).await?;
         let chosen: Vec<_> = (1..).zip(scenarios::AT_REST).filter(|(_, (_, one_in))| self.rng.random_ratio(1, *one_in)).collect();
         self.play(&chosen.into_iter().map(|(number, (scenario, _))| (number, scenario)).collect::<Vec<_>>()).await?;
+        if rng::stream(self.plan.seed, "single replica and quotas").random_ratio(1, 3) {
+            self.play(&[(17, scenarios::SINGLE_REPLICA), (18, scenarios::QUOTAS)]).await?;
+        }
         if self.plan.has_small_limits() {
             self.play(&[(19, scenarios::LIMITS)]).await?;
         }
@@ -108,8 +111,9 @@ impl<T: Tier> Finale<'_, T> {
 
     fn start(&mut self, (number, scenario): (u32, Scenario)) {
         let (image, controller) = self.tier.oracle(|oracle| (oracle.image().clone(), oracle.quorum().map_or(1, |(node, _)| node)));
-        let actor = scenario.client(self.plan, self.book, Start { image, controller, entry: self.entry, silent: self.silent });
-        self.tier.add_client(ClientId(SCENARIOS + number), actor);
+        let id = ClientId(SCENARIOS + number);
+        let actor = scenario.client(id, self.plan, self.book, Start { image, controller, entry: self.entry, silent: self.silent });
+        self.tier.add_client(id, actor);
     }
 
     /// Runs scenarios side by side, until all have ended. Each of their requests has a timeout.

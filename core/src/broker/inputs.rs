@@ -39,8 +39,9 @@ impl Broker {
         has_run |= self.drain(|broker| broker.metadata.step_quorum(&mut broker.cx, &mut broker.replicas));
         self.metadata.fetch_if_idle(&mut self.cx, &self.replicas);
         has_run |= self.drain(Self::run_local_call);
-        has_run |= self.drain(|broker| broker.api.fetch.resume_next(&mut broker.cx, &broker.metadata, &mut broker.replicas));
-        self.api.produce.gate.release_opened(&self.cx, self.metadata.image(), &self.replicas, &mut self.api.connections);
+        has_run |=
+            self.drain(|Self { cx, metadata, replicas, api, .. }| api.fetch.resume_next(cx, metadata, replicas, &api.admission.throttling));
+        self.api.log_gate.release(&self.cx, self.metadata.image(), &self.replicas, &mut self.api.connections);
         has_run |= self.drain(Self::handle_next_request);
         has_run |= self.api.verifier.send_ready(&mut self.cx, self.metadata.image(), &mut self.api.connections);
         has_run |= self.markers.send_ready(&mut self.cx, self.metadata.image());
@@ -87,7 +88,7 @@ impl Broker {
         let Some((owner, _)) = self.next_timer().filter(|(_, (at, _))| *at <= self.cx.now()) else { return false };
         let Self { cx, replicas, metadata, .. } = self;
         match owner {
-            TimerOwner::Api => self.api.on_timer(cx, metadata),
+            TimerOwner::Api => self.api.on_timer(cx, metadata, replicas),
             TimerOwner::Maintenance => self.maintenance.on_timer(cx, metadata.image(), replicas, |partition| {
                 self.groups.is_loading(partition) || self.transactions.is_loading(partition)
             }),
@@ -169,7 +170,7 @@ impl Broker {
         if replicas.awaits(ticket) {
             replicas.on_stored(cx, metadata.image(), ticket, outcome);
         } else if api.fetch.awaits(ticket) {
-            api.fetch.on_stored(cx, metadata, replicas, ticket, outcome);
+            api.fetch.on_stored(cx, metadata, replicas, &api.admission.throttling, ticket, outcome);
         } else if api.list_offsets.awaits(ticket) {
             api.list_offsets.on_stored(cx, metadata.image(), replicas, ticket, outcome);
         } else if metadata.awaits(ticket) {

@@ -70,7 +70,7 @@ impl Broker {
             // Records and offsets.
             Request::Produce(body) => api.produce.handle(cx, metadata.image(), replicas, &mut api.verifier, origin, (&body, batches)),
             Request::Fetch(body) => {
-                api.fetch.handle(cx, metadata, replicas, (origin, restricted), body);
+                api.fetch.handle(cx, metadata, replicas, &api.admission.throttling, (origin, restricted), body);
                 api.delete_records.wake();
             }
             Request::ListOffsets(body) => api.list_offsets.handle(cx, metadata.image(), replicas, origin, &body),
@@ -128,7 +128,7 @@ impl Broker {
             | Request::OffsetDelete(_)
             | Request::ConsumerGroupHeartbeat(_)
             | Request::ConsumerGroupDescribe(_) => {
-                self.groups.handle(cx, metadata.image(), replicas, (token, api.connections.peer_ip(token.conn)), header, body)
+                self.groups.handle(cx, metadata.image(), replicas, (token, api.connections.peer_ip(token.conn), restricted), header, body)
             }
 
             // The active controller.

@@ -224,7 +224,7 @@ fn accepted(version: i16, request: &UpdateFeaturesRequest) -> UpdateFeaturesResp
     let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
         feature: update.feature.clone(),
         error_code: ErrorCode::NONE,
-        error_message: None,
+        error_message: Some(ErrorCode::NONE.name().to_owned()),
     };
     let results = if version <= 1 { request.feature_updates.iter().map(result).collect() } else { Vec::new() };
     UpdateFeaturesResponse { error_message: None, results, ..Default::default() }

@@ -11,6 +11,7 @@ use super::image::Image;
 use super::plan::Refusal;
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
+use crate::mutant;
 use crate::rng::Rng;
 use rand::Rng as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +25,8 @@ type Candidate<'a> = (BrokerId, Option<&'a str>);
 /// Why so many replicas cannot be had, in Kafka's words.
 pub fn place(image: &Image, partitions: usize, factor: i16, rng: &mut Rng) -> Result<Vec<Vec<BrokerId>>, String> {
     let active = in_turn(image, |b| b.is_active());
-    // A fenced broker may come back; one that stops will not wait for a new replica.
-    let fenced = in_turn(image, |b| b.is_fenced && !b.is_stopping);
+    // A broker that is fenced or shutting down is expected back. Its replicas start outside the ISR.
+    let fenced = in_turn(image, |b| !(b.is_active() || (b.is_stopping && mutant!(StoppedBrokerUnusable))));
     if active.is_empty() {
         return Err("All brokers are currently fenced or have all their log directories cordoned.".to_owned());
     }

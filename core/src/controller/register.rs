@@ -97,16 +97,13 @@ impl Planner<'_> {
         draft.count_as(id, Registration { is_fenced: true, ..registration.clone() });
         draft.lose(id);
         draft.push(Record::UnregisterBroker(UnregisterBrokerRecord { broker_id: id, broker_epoch: registration.epoch }));
-        Plan { records: draft.finish(), response: UnregisterBrokerResponse { error_message: None, ..Default::default() } }
+        Plan { records: draft.finish(), response: UnregisterBrokerResponse::default() }
     }
 
     /// Plans a controller's registration: what it can work with, and where it is found.
     pub fn register_controller(&mut self, request: &ControllerRegistrationRequest) -> Plan<ControllerRegistrationResponse> {
         let record = controller_registration(request);
-        Plan {
-            records: vec![Record::RegisterController(record)],
-            response: ControllerRegistrationResponse { error_message: None, ..Default::default() },
-        }
+        Plan { records: vec![Record::RegisterController(record)], response: ControllerRegistrationResponse::default() }
     }
 }
 

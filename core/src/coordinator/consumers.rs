@@ -162,7 +162,13 @@ impl Coordinator {
         let kept = shard.groups.get_mut(id).expect("the caller found it");
         let AnyGroup::Consumer(group) = &mut kept.group else { unreachable!("the caller found a consumer group") };
         let session = session(pace_of(&self.config, id, topics));
-        let turn = consumer::Turn { now, config: &self.config, session, topics, topics_version: self.topics_version };
+        let turn = consumer::Turn {
+            now,
+            config: &self.config,
+            session,
+            topics,
+            topics_version: self.topics_version ^ topics.permissions_version(),
+        };
         let result = call(group, turn);
         group.check();
         self.schedule(at, id);
@@ -194,7 +200,7 @@ impl Coordinator {
 
     pub(super) fn turn_of<'a>(&'a self, now: Now, group: &str, topics: &'a dyn Topics) -> consumer::Turn<'a> {
         let session = session(pace_of(&self.config, group, topics));
-        consumer::Turn { now, config: &self.config, session, topics, topics_version: self.topics_version }
+        consumer::Turn { now, config: &self.config, session, topics, topics_version: self.topics_version ^ topics.permissions_version() }
     }
 
     /// `ConsumerGroupDescribe`

@@ -82,8 +82,12 @@ pub trait Topics {
         static NONE: Properties = Properties::new();
         &NONE
     }
-    /// The names of all.
+    /// The names that a regular expression can match.
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_>;
+    /// A number that changes with the permissions that limit `names`.
+    fn permissions_version(&self) -> u64 {
+        0
+    }
 }
 
 /// Something to be done for the coordinator.

@@ -39,6 +39,8 @@ pub struct Leader {
     pub log: Log,
     /// Produce requests that wait for the local write (acks=1).
     pub until_written: Waits<ProduceWait>,
+    /// Produce requests that wait for the local sync, which makes their records readable (acks=1 with no other replica in sync).
+    pub(crate) until_durable: Waits<ProduceWait>,
     /// Produce requests that wait for the high watermark (acks=all).
     pub until_high: Waits<ProduceWait>,
     /// Delayed consumer fetches, rechecked when the high watermark advances.
@@ -68,6 +70,7 @@ impl Leader {
             epoch,
             epoch_start: log.end(),
             until_written: Waits::default(),
+            until_durable: Waits::default(),
             until_high: Waits::default(),
             fetches: BTreeSet::new(),
             replica_fetches: BTreeSet::new(),
@@ -116,6 +119,11 @@ impl Leader {
     pub fn acknowledged(&self) -> Offset {
         let by_min = if mutant!(AckMinIsrOnly) { self.isr().and_then(|isr| isr.reached_by_min(self.log.durable())) } else { None };
         by_min.unwrap_or_default().max(self.high)
+    }
+
+    /// Whether the high watermark needs only this broker's disk to reach `offset`.
+    pub(crate) fn commits_alone(&self, offset: Offset) -> bool {
+        self.isr().is_some_and(|isr| isr.committed(offset) == Some(offset))
     }
 
     /// Advances the high watermark as far as the ISR allows.

@@ -77,7 +77,7 @@ impl Quorum {
         PartitionResult {
             partition_index: PartitionIndex(0),
             error_code: ErrorCode::NONE,
-            error_message: None,
+            error_message: Some(String::new()),
             leader_id: self.config.me,
             leader_epoch: self.election.epoch,
             high_watermark: leader.high.unwrap_or(Offset::UNKNOWN),
@@ -98,7 +98,7 @@ fn failed(partition_index: PartitionIndex, error_code: ErrorCode) -> PartitionRe
 
 fn with_partition(partition: PartitionResult) -> DescribeQuorumResponse {
     let topic = TopicResult { topic_name: TOPIC.into(), partitions: vec![partition] };
-    DescribeQuorumResponse { error_code: ErrorCode::NONE, error_message: None, topics: vec![topic], nodes: Vec::new() }
+    DescribeQuorumResponse { error_code: ErrorCode::NONE, error_message: Some(String::new()), topics: vec![topic], nodes: Vec::new() }
 }
 
 /// Of another topic nothing is known, partition by partition.
@@ -108,5 +108,5 @@ fn refused_each(body: &DescribeQuorumRequest) -> DescribeQuorumResponse {
         topic_name: topic.topic_name.clone(),
         partitions: topic.partitions.iter().map(|partition| failed(partition.partition_index, unknown)).collect(),
     });
-    DescribeQuorumResponse { error_code: ErrorCode::NONE, error_message: None, topics: topics.collect(), nodes: Vec::new() }
+    DescribeQuorumResponse { error_code: ErrorCode::NONE, error_message: Some(String::new()), topics: topics.collect(), nodes: Vec::new() }
 }

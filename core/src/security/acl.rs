@@ -154,12 +154,22 @@ type ByName = BTreeMap<Vec<u8>, Entries>;
 pub struct Acls {
     by_id: BTreeMap<Uuid, Arc<Acl>>,
     by_pattern: BTreeMap<(ResourceType, PatternType), ByName>,
+    fingerprint: u64,
 }
 
 impl Acls {
     /// Every ACL, by id.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (Uuid, &Acl)> {
         self.by_id.iter().map(|(id, acl)| (*id, &**acl))
+    }
+
+    /// A number that changes with the set of ACLs. Their ids are random.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
+    fn toggle_fingerprint(&mut self, id: Uuid) {
+        id.0.as_chunks().0.iter().for_each(|half| self.fingerprint ^= u64::from_be_bytes(*half));
     }
 
     pub(crate) fn has_id(&self, id: Uuid) -> bool {
@@ -173,6 +183,7 @@ impl Acls {
 
     /// The id must be unused.
     pub(super) fn insert(&mut self, id: Uuid, acl: Acl) {
+        self.toggle_fingerprint(id);
         let entries = self.by_pattern.entry((acl.resource, acl.pattern)).or_default().entry(acl.name.clone().into()).or_default();
         let entry = (Arc::new(acl), id);
         self.by_id.insert(id, Arc::clone(&entry.0));
@@ -181,6 +192,7 @@ impl Acls {
 
     pub(super) fn remove(&mut self, id: Uuid) -> Option<Arc<Acl>> {
         let entry = (self.by_id.remove(&id)?, id);
+        self.toggle_fingerprint(id);
         let (kind, name) = ((entry.0.resource, entry.0.pattern), entry.0.name.as_bytes());
         let names = self.by_pattern.get_mut(&kind).expect("every ACL is indexed");
         let entries = names.get_mut(name).expect("every ACL is indexed");

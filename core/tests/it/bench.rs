@@ -8,11 +8,13 @@ use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid};
 use klamm_core::log::producers::Producers;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
-use klamm_core::store::{Cleaned, StoreFault, StoreOp, Stored};
+use klamm_core::store::{Cleaned, FoundTime, StoreFault, StoreOp, Stored};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use klamm_core::wire::batch::{BadBatch, Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_core::wire::scan::find_time;
+use klamm_core::wire::work::Work;
 use klamm_core::wire::{Request, RequestHeader, Response};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -343,7 +345,10 @@ impl Bench {
                 Stored::Cleaned(Box::new(Cleaned { dirty, until: Offset::ZERO, segments: Vec::new(), has_gaps: false, bytes: 0, fault }))
             }
             StoreOp::Locate { .. } => Stored::Located(None),
-            StoreOp::FindTime { .. } => Stored::Found(None),
+            StoreOp::FindTime { log, time, from, until } => Stored::Found(self.logs[&log].batches.iter().find_map(|batch| {
+                let (offset, time) = find_time(batch, time, from, &mut Work::unlimited()).ok()?.ok()??;
+                (offset < until).then_some(FoundTime { offset, time, epoch: batch.header().leader_epoch })
+            })),
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
             StoreOp::Truncate { log, .. } | StoreOp::Reopen { log } => Stored::Reopened(Box::new(self.logs[&log].recovered(None))),
         }
@@ -425,19 +430,27 @@ impl Bench {
     /// Sends one record to a topic's first partition with acks=all, and leaves the store alone.
     pub(crate) fn begin_produce(&mut self, topic: &str) -> CorrelationId {
         let (request, batches) = self.records(Identity::NONE, &[(topic, 0, 1)]);
-        self.carry(9, request, batches)
+        self.carry(CLIENT, 9, request, batches)
     }
 
-    fn carry(&mut self, version: i16, request: ProduceRequest, batches: Vec<Result<Batch, BadBatch>>) -> CorrelationId {
+    /// Sends a batch with these timestamps to `t-0`, and leaves the store alone.
+    pub(crate) fn send_records(&mut self, conn: ConnId, acks: i16, timeout_ms: i32, times: &[i64]) -> CorrelationId {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        times.iter().for_each(|time| builder.push(Timestamp(*time), &Payload::default()));
+        let request = ProduceRequest { acks, timeout_ms, ..self.records(Identity::NONE, &[("t", 0, 1)]).0 };
+        self.carry(conn, 9, request, vec![Ok(builder.finish(Identity::NONE))])
+    }
+
+    fn carry(&mut self, conn: ConnId, version: i16, request: ProduceRequest, batches: Vec<Result<Batch, BadBatch>>) -> CorrelationId {
         self.next += 1;
         let (correlation, body) = (CorrelationId(self.next), Request::from(request));
         let header = RequestHeader { api: body.api(), version, correlation, client_id: None };
-        self.input(Input::Request { conn: CLIENT, header, body, batches });
+        self.input(Input::Request { conn, header, body, batches });
         correlation
     }
 
     fn carried(&mut self, version: i16, request: ProduceRequest, batches: Vec<Result<Batch, BadBatch>>) -> ProduceResponse {
-        let correlation = self.carry(version, request, batches);
+        let correlation = self.carry(CLIENT, version, request, batches);
         self.settle();
         match self.answer(correlation) {
             Some(Response::Produce(body)) => body,

@@ -11,6 +11,7 @@ mod log;
 mod news;
 mod produce_gate;
 mod replication;
+mod responses;
 mod security;
 mod snapshots;
 #[expect(clippy::unwrap_used, reason = "a panic in a helper fails its test")]

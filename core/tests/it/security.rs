@@ -11,9 +11,12 @@ use klamm_core::security::{AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS, quota};
 use klamm_core::wire::Response;
 use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use klamm_core::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
+use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
+use klamm_core::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::extension::ExtensionRequest;
 use klamm_core::wire::value::Float64;
 use std::time::Duration;
@@ -97,6 +100,87 @@ fn a_client_that_ignores_throttle_times_gets_its_byte_rate() {
         }
     }
     assert!((30_000..=31_500).contains(&bytes), "{bytes} bytes in 30 s, after a burst of one second");
+}
+
+/// Opens another connection of ann.
+fn reconnect(bench: &mut Bench, number: u64) -> ConnId {
+    let conn = ConnId(100 + number);
+    bench.open(conn);
+    bench.broker.set_certificate_name(conn, "ann");
+    conn
+}
+
+#[test]
+fn new_and_waiting_connections_share_the_consumer_quota() {
+    let mut bench = secured();
+    assert_eq!(add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), E::NONE);
+    set_quota(&mut bench, quota::CONSUMER_BYTE_RATE, 100.0);
+    let mut sent = Vec::new();
+    for number in 0..6 {
+        if number == 3 {
+            assert_eq!(bench.produce("t", 0, 50), E::NONE);
+        }
+        let conn = reconnect(&mut bench, number);
+        sent.push(bench.send(conn, 12, fetch(60_000)));
+    }
+    let responses = sent.into_iter().map(|sent| answer!(Fetch, bench.answer(sent).expect("a response")));
+    let outcomes: Vec<_> = responses.map(|it| (it.throttle_time_ms > 0, fetched(it.into()).1 > 0)).collect();
+    assert_eq!((outcomes[0], &outcomes[1..]), ((false, true), &[(true, false); 5][..]), "(is throttled, has records)");
+    bench.later(Duration::from_secs(5));
+    assert!(fetched(bench.ask_by(ANN, 12, fetch(0))).1 > 0, "withheld records are not charged");
+}
+
+#[test]
+fn a_new_connection_waits_for_the_throttle_time_of_its_client() {
+    for key in [quota::PRODUCER_BYTE_RATE, quota::REQUEST_PERCENTAGE] {
+        let mut bench = secured();
+        assert_eq!(add(&mut bench, acl("t", Operation::WRITE, Permission::ALLOW)), E::NONE);
+        set_quota(&mut bench, key, 20.0);
+        bench.send_records(ANN, 1, 1000, &[1]);
+        bench.broker.charge_request_time(ANN, Duration::from_millis(700));
+        let conn = reconnect(&mut bench, 0);
+        let sent = bench.send_records(conn, 1, 1000, &[1]);
+        bench.settle();
+        bench.pass(Duration::from_secs(2));
+        assert!(bench.answer(sent).is_none(), "{key}");
+        bench.pass(Duration::from_secs(1));
+        assert_eq!(answer!(Produce, bench.answer(sent).expect(key)).responses[0].partition_responses[0].error_code, E::NONE);
+    }
+}
+
+#[test]
+fn a_regular_expression_matches_only_the_topics_that_the_member_may_describe() {
+    let mut bench = secured();
+    assert_eq!(create_topic(&mut bench, CLIENT, "t-secret", 1), E::NONE);
+    bench.ask(3, FindCoordinatorRequest { key: "g".to_owned(), ..Default::default() });
+    add(&mut bench, AclCreation { resource_type: ResourceType::GROUP.0, ..acl("g", Operation::READ, Permission::ALLOW) });
+    let heartbeat = |bench: &mut Bench, member: &str, member_epoch| {
+        let request = ConsumerGroupHeartbeatRequest {
+            group_id: "g".to_owned(),
+            member_id: member.to_owned(),
+            member_epoch,
+            rebalance_timeout_ms: 1000,
+            subscribed_topic_regex: Some("t.*".to_owned()),
+            topic_partitions: Some(Vec::new()),
+            ..Default::default()
+        };
+        answer!(ConsumerGroupHeartbeat, bench.ask_by(ANN, 1, request)).member_epoch
+    };
+    let mut epoch = 0;
+    for (topic, permission, assigned) in [("t", Permission::ALLOW, 1), ("t-secret", Permission::ALLOW, 2), ("t", Permission::DENY, 1)] {
+        assert_eq!(add(&mut bench, acl(topic, Operation::DESCRIBE, permission)), E::NONE);
+        epoch = (0..2).fold(epoch, |epoch, _| heartbeat(&mut bench, "m", epoch));
+        let describe = ConsumerGroupDescribeRequest { group_ids: vec!["g".to_owned()], ..Default::default() };
+        let group = answer!(ConsumerGroupDescribe, bench.ask_by(ANN, 0, describe)).groups.remove(0);
+        assert_eq!(group.error_code, E::NONE);
+        assert_eq!(group.members[0].assignment.topic_partitions.len(), assigned);
+        // A timer removes this member, without any principal. The next change of the ACLs must still be noticed.
+        heartbeat(&mut bench, "silent", 0);
+        for _ in 0..2 {
+            bench.pass(Duration::from_secs(30));
+            epoch = heartbeat(&mut bench, "m", epoch);
+        }
+    }
 }
 
 #[test]

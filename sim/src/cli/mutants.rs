@@ -121,7 +121,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::StaleEpochCommit | M::RevokedUnheard | M::UnreleasedReplaced | M::HoldingUnwritten => Profile::Consumers,
         M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => Profile::Consumers,
         M::EpochBumpKeepsSeq | M::AlterpartNoEpoch | M::LedForgotten => Profile::Network,
-        M::StartForgotten | M::FormerLifeLeads => Profile::Restarts,
+        M::StartForgotten | M::FormerLifeLeads | M::StoppedBrokerUnusable => Profile::Restarts,
         M::MoveEndsEarly => Profile::Moves,
         M::SpoiltProducersNone | M::SpoiltEpochsNone => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
@@ -154,6 +154,8 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::FrameChargedAtOnce | M::ConnectionLeaks | M::WindowLeaks | M::IdleNeverClosed => 1,
         M::DeletedFilesStayOpen | M::DescriptorsUnbounded | M::FetchWaitHalved | M::ProducerExpiryEarly => 1,
         M::ProducersCountedOnce => 1,
+        M::LocalDiskTimesOut | M::AckBeforeReadable | M::LogNotAwaited | M::MaxTimestampDeleted => 1,
+        M::ThrottledFetchHasRecords | M::ReconnectEndsThrottle => 1,
         _ => 3,
     }
 }

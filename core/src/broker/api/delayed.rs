@@ -2,10 +2,18 @@
 
 use crate::broker::context::{Context, Deadline};
 use crate::id::ConnId;
+use crate::mutant;
 use crate::request::Token;
 use crate::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{RangeBounds, RangeInclusive};
+use std::time::Duration;
+
+/// Until when a request that is handled now may wait for this broker's own disk, however short its timeout is. Kafka does that I/O before the
+/// timeout starts, so clients use a timeout of 0 and expect success.
+pub(super) fn local_deadline(cx: &Context) -> Instant {
+    cx.now().after(Duration::from_secs(if mutant!(LocalDiskTimesOut) { 0 } else { 10 }))
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Delayed<T> {

@@ -1,7 +1,7 @@
 //! `DeleteRecords` (KIP-107): advances the log start offset, and responds when every live replica has checkpointed it. The smallest checkpointed start
 //! is the response's low watermark (Kafka's `DelayedDeleteRecords`). Followers learn the new start, and report their own, in fetches.
 
-use super::delayed::Delayed;
+use super::delayed::{Delayed, local_deadline};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::ReplicaManager;
@@ -9,8 +9,10 @@ use crate::controller::{Image, name};
 use crate::error::ErrorCode;
 use crate::id::{ConnId, Offset, PartitionIndex};
 use crate::partition::PartitionId;
+use crate::partition::leader::Leader;
 use crate::probe;
 use crate::request::Token;
+use crate::time::Instant;
 use crate::wire::api::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
@@ -29,6 +31,7 @@ struct PendingDelete {
     /// A partition that still waits has the result that applies on a timeout.
     response: DeleteRecordsResponse,
     waits: Vec<Wait>,
+    local_deadline: Instant,
 }
 
 impl PendingDelete {
@@ -62,7 +65,7 @@ impl DeleteRecordsHandler {
         token: Token,
         body: &DeleteRecordsRequest,
     ) {
-        let mut pending = PendingDelete::default();
+        let mut pending = PendingDelete { local_deadline: local_deadline(cx), ..Default::default() };
         for topic in &body.topics {
             let mut partitions = Vec::new();
             for request in &topic.partitions {
@@ -103,9 +106,15 @@ impl DeleteRecordsHandler {
         self.delayed.deadline("DeleteRecords timeout")
     }
 
-    pub(super) fn on_timer(&mut self, cx: &mut Context) {
-        while let Some((token, pending)) = self.delayed.pop_expired(cx) {
-            cx.reply(token, pending.response);
+    pub(super) fn on_timer(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
+        while let Some((token, mut pending)) = self.delayed.pop_expired(cx) {
+            let is_local = |wait: &Wait| replicas.leader(wait.id).is_some_and(|leader| lowest_start(image, leader, wait.to) == wait.to);
+            pending.waits.retain(is_local);
+            if pending.waits.is_empty() || cx.now() >= pending.local_deadline {
+                cx.reply(token, pending.response);
+            } else {
+                self.delayed.insert(token, pending.local_deadline, pending);
+            }
         }
     }
 
@@ -147,6 +156,10 @@ fn advance_start(
 /// The smallest checkpointed log start offset of all live replicas.
 fn low_watermark(image: &Image, replicas: &ReplicaManager, id: PartitionId) -> Result<Offset, ErrorCode> {
     let (partition, leader) = replicas.hosted_leader(image, Some(id))?;
-    let own = replicas.storage().durable_start(partition.dir, &leader.log);
-    Ok(leader.isr().map_or(own, |isr| isr.low(own, |id| image.brokers().get(&id).is_some_and(|broker| !broker.is_fenced))))
+    Ok(lowest_start(image, leader, replicas.storage().durable_start(partition.dir, &leader.log)))
+}
+
+/// The smallest of `own` and the log start offsets of the live followers.
+fn lowest_start(image: &Image, leader: &Leader, own: Offset) -> Offset {
+    leader.isr().map_or(own, |isr| isr.low(own, |id| image.brokers().get(&id).is_some_and(|broker| !broker.is_fenced)))
 }

@@ -74,14 +74,13 @@ impl Configs<'_> {
             None => Err(invalid(format!("Unexpected resource type {} for resource {}", requested.resource_type, requested.resource_name))),
         };
         let mut result = DescribeConfigsResult {
-            error_message: None,
             resource_type: requested.resource_type,
             resource_name: requested.resource_name.clone(),
             ..Default::default()
         };
         match described {
             Ok(configs) => result.configs = configs.into_iter().filter(|c| is_requested(&c.name)).map(|c| trim(c, body)).collect(),
-            Err(refusal) => (result.error_code, result.error_message) = (refusal.code, refusal.message),
+            Err(refusal) => (result.error_code, result.error_message) = (refusal.code, Some(refusal.message.unwrap_or_default())),
         }
         result
     }

@@ -2,6 +2,7 @@
 
 use super::Origin;
 use super::delayed::tokens_of;
+use super::max_timestamp::MaxTimestamp;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::replica::{ReplicaManager, check_leader_epoch};
 use crate::controller::Image;
@@ -35,6 +36,25 @@ enum Listed {
 
 const NO_OFFSET: Listed = Listed::Offset(LeaderEpoch(-1), Offset::UNKNOWN);
 
+/// A search by time for one partition of a request.
+#[derive(Clone, Copy, Debug)]
+struct Search {
+    token: Token,
+    /// The partition's position in the response.
+    at: usize,
+    id: PartitionId,
+    epoch: LeaderEpoch,
+    until: Offset,
+    max: Option<MaxTimestamp>,
+}
+
+impl Search {
+    fn operation(&self, leader: &Leader, time: Timestamp) -> StoreOp {
+        let best = self.max.and_then(|max| max.best()).map_or(Offset::ZERO, |best| best.offset);
+        StoreOp::FindTime { log: leader.log.id(), from: leader.log.start().max(best), time, until: self.until }
+    }
+}
+
 /// A response under construction.
 #[derive(Clone, Debug, Default)]
 struct PendingList {
@@ -56,8 +76,7 @@ impl PendingList {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListOffsetsHandler {
     pending: BTreeMap<Token, PendingList>,
-    /// Each search with its request, its position in the response, and its partition.
-    searches: Operations<(Token, usize, PartitionId)>,
+    searches: Operations<Search>,
 }
 
 impl ListOffsetsHandler {
@@ -88,8 +107,10 @@ impl ListOffsetsHandler {
                         (response.leader_epoch, response.timestamp, response.offset) = (epoch, Timestamp::NONE, offset)
                     }
                     Ok((id, leader, Listed::Search(time, otherwise))) => {
-                        let search = StoreOp::FindTime { log: leader.log.id(), from: leader.log.start(), time, until: end(leader) };
-                        self.searches.submit(cx, search, (origin.token, pending.partitions.len(), id));
+                        let may_bisect = request.timestamp.0 == MAX_TIMESTAMP && otherwise.is_none() && !mutant!(MaxTimestampDeleted);
+                        let (at, max) = (pending.partitions.len(), may_bisect.then(|| MaxTimestamp::new(time)));
+                        let search = Search { token: origin.token, at, id, epoch: leader.epoch, until: end(leader), max };
+                        self.searches.submit(cx, search.operation(leader, time), search);
                         pending.searches_in_flight += 1;
                         response.error_code = otherwise;
                     }
@@ -118,20 +139,26 @@ impl ListOffsetsHandler {
         ticket: Ticket,
         outcome: StoreOutcome,
     ) {
-        let Some((token, at, id)) = self.searches.take(ticket) else { return };
+        let Some(mut search @ Search { token, at, id, .. }) = self.searches.take(ticket) else { return };
         if let Err(fault) = &outcome {
             replicas.on_read_fault(cx, image, id, fault);
         }
         let Some(pending) = self.pending.get_mut(&token) else { return };
         let response = &mut pending.partitions[at];
-        match outcome {
-            Ok(Stored::Found(Some(found))) => {
-                (response.error_code, response.leader_epoch, response.timestamp, response.offset) =
-                    (ErrorCode::NONE, found.epoch, found.time, found.offset)
+        let mut found = if let Ok(Stored::Found(found)) = outcome { found } else { None };
+        if outcome.is_err() {
+            response.error_code = ErrorCode::KAFKA_STORAGE_ERROR;
+        } else if let Some(max) = &mut search.max {
+            match (max.advance(found), replicas.leader(id).filter(|leader| leader.epoch == search.epoch)) {
+                (None, _) => found = max.best(),
+                (Some(time), Some(leader)) => return self.searches.submit(cx, search.operation(leader, time), search),
+                (Some(_), None) => (found, response.error_code) = (None, ErrorCode::NOT_LEADER_OR_FOLLOWER),
             }
-            Ok(_) => (response.leader_epoch, response.timestamp, response.offset) = (LeaderEpoch(-1), Timestamp::NONE, Offset::UNKNOWN),
-            Err(_) => response.error_code = ErrorCode::KAFKA_STORAGE_ERROR,
         }
+        (response.error_code, response.leader_epoch, response.timestamp, response.offset) = match found {
+            Some(found) => (ErrorCode::NONE, found.epoch, found.time, found.offset),
+            None => (response.error_code, LeaderEpoch(-1), Timestamp::NONE, Offset::UNKNOWN),
+        };
         pending.searches_in_flight -= 1;
         if pending.searches_in_flight == 0 {
             cx.reply(token, self.pending.remove(&token).expect("found above").into_response());
@@ -192,7 +219,7 @@ fn list_for_client(leader: &Leader, end: Offset, version: i16, time: Timestamp) 
         LATEST_TIERED if version >= 9 => Ok(NO_OFFSET),
         EARLIEST_PENDING_UPLOAD if version >= 11 => Ok(NO_OFFSET),
         MAX_TIMESTAMP if version >= 7 => match leader.log.segments().youngest(leader.log.start()) {
-            Some((time, offset)) if (leader.log.start()..end).contains(&offset) => Ok(Listed::Search(time, if_not_found)),
+            Some((time, offset)) if leader.log.start().max(offset) < end => Ok(Listed::Search(time, if_not_found)),
             // The log is empty, or the record with the largest timestamp is not committed.
             Some(_) | None if leader.knows_its_end() => Ok(NO_OFFSET),
             Some(_) | None => Err(if_not_found),

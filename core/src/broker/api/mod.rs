@@ -21,7 +21,9 @@ pub(crate) mod forward;
 pub(crate) mod leader_hints;
 pub(crate) mod list_offsets;
 pub(crate) mod log_dirs;
+mod log_gate;
 pub(crate) mod log_level;
+mod max_timestamp;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
 pub(crate) mod security;
@@ -65,6 +67,7 @@ pub(crate) struct Api {
     pub(crate) authentication: authentication::Authentication,
     pub(crate) admission: admission::Admission,
     pub(crate) forwarder: forward::Forwarder,
+    pub(crate) log_gate: log_gate::LogGate,
     pub(crate) produce: produce::ProduceHandler,
     pub(crate) fetch: fetch::FetchHandler,
     pub(crate) list_offsets: list_offsets::ListOffsetsHandler,
@@ -86,6 +89,7 @@ impl Api {
             authentication: authentication::Authentication::default(),
             admission: admission::Admission::default(),
             forwarder: forward::Forwarder::default(),
+            log_gate: log_gate::LogGate::default(),
             produce: produce::ProduceHandler::default(),
             fetch: fetch::FetchHandler::new(cx),
             list_offsets: list_offsets::ListOffsetsHandler::default(),
@@ -104,8 +108,8 @@ impl Api {
         self.authentication.on_opened(cx, conn, listener, peer.ip());
     }
 
-    /// Takes the next request whose turn has come on its connection. Writes wait here for their logs, for the check of their records, and for the
-    /// transaction coordinator. None of that is started for a sender whom admission will reject.
+    /// Takes the next request whose turn has come on its connection. Requests wait here for their quotas and logs, and writes for the check of their
+    /// records and for the transaction coordinator. None of that is started for a sender whom admission will reject.
     pub(crate) fn next_request(
         &mut self,
         cx: &mut Context,
@@ -113,13 +117,21 @@ impl Api {
         replicas: &ReplicaManager,
         groups: &GroupRuntime,
     ) -> Option<(Token, QueuedRequest)> {
-        let image = metadata.image();
-        self.connections.next_request(cx, |cx, conn, request| {
+        let (image, mut throttled) = (metadata.image(), Vec::new());
+        let next = self.connections.next_request(cx, |cx, conn, request| {
+            let sender = self.authentication.sender(cx, conn);
+            let Sender::Client(identity) = &sender else { return true };
+            if let Some(until) = self.admission.throttling.inherited_throttle(cx, image, (conn, identity), request) {
+                throttled.push((conn, until));
+                return false;
+            }
+            if !self.log_gate.admits(cx, image, replicas, (conn, sender.restricted(cx)), request) {
+                return false;
+            }
             let commit = request.extension().filter(|extension| extension.key() == ExtensionKey::TxnOffsetCommit);
             if commit.is_none() && request.header.api != ApiKey::Produce {
                 return true;
             }
-            let sender @ Sender::Client(_) = self.authentication.sender(cx, conn) else { return true };
             let mut access = sender.restricted(cx).map(|identity| Access::new(cx, metadata, identity, "Produce"));
             if let Some(extension) = commit
                 && let Some(ExtensionRequest::TxnOffsetCommit(body)) = request.extension_body()
@@ -135,7 +147,9 @@ impl Api {
             self.produce.gate.admits(cx, image, replicas, conn, request)
                 && produce::transactional_writes(image, replicas, request)
                     .is_none_or(|(writer, partitions)| self.verifier.admits(cx, image, replicas, conn, writer, partitions.into_iter()))
-        })
+        });
+        throttled.into_iter().for_each(|(conn, until)| self.connections.throttle(cx, conn, until));
+        next
     }
 
     /// Drops the delayed requests of a closed connection. Its appends stay in the logs.
@@ -144,6 +158,7 @@ impl Api {
         self.authentication.on_closed(conn);
         self.admission.on_closed(conn);
         self.forwarder.on_closed(conn);
+        self.log_gate.on_closed(conn);
         self.produce.on_closed(conn);
         self.fetch.on_closed(replicas, conn);
         self.list_offsets.on_closed(conn);
@@ -156,6 +171,7 @@ impl Api {
     pub(crate) fn deadline(&self) -> Deadline {
         earliest([
             self.produce.deadline(),
+            self.log_gate.deadline(),
             self.fetch.deadline(),
             self.delete_records.deadline(),
             self.topic_metadata.deadline(),
@@ -168,10 +184,11 @@ impl Api {
     }
 
     /// Fires the expired timers of all handlers.
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, metadata: &MetadataManager) {
-        self.produce.on_timer(cx, &mut self.connections);
+    pub(crate) fn on_timer(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &ReplicaManager) {
+        self.produce.on_timer(cx, replicas);
+        self.log_gate.release(cx, metadata.image(), replicas, &mut self.connections);
         self.fetch.on_timer(cx);
-        self.delete_records.on_timer(cx);
+        self.delete_records.on_timer(cx, metadata.image(), replicas);
         self.topic_metadata.on_timer(cx);
         self.forwarder.on_timer(cx, metadata.is_active());
         self.producer_ids.on_timer(cx);

@@ -13,6 +13,8 @@ use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset, PartitionIndex, Uuid};
 use crate::partition::{OFFSETS_TOPIC, PartitionId};
 use crate::request::Token;
+use crate::security::acl::{Operation, ResourceType};
+use crate::security::{Authorizer, Identity};
 use crate::time::Now;
 use crate::wire::api::consumer_group_describe::{ConsumerGroupDescribeResponse, DescribedGroup};
 use crate::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
@@ -28,21 +30,22 @@ impl GroupRuntime {
         Self::new(Coordinator::new(GroupConfig::of(cx.config()), seed).with_limits(&cx.config().fixed))
     }
 
-    /// Handles a request of any group API. `peer` is the client's address.
+    /// Handles a request of any group API. `peer` is the client's address, and `restricted` its identity if ACLs apply to it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the router sends only group requests here")]
     pub(crate) fn handle(
         &mut self,
         cx: &mut Context,
         image: &Image,
         replicas: &mut ReplicaManager,
-        (token, peer): (Token, Option<IpAddr>),
+        (token, peer, restricted): (Token, Option<IpAddr>, Option<&Identity>),
         header: RequestHeader,
         body: Request,
     ) {
         let client = Client { id: header.client_id.unwrap_or_default(), host: peer.map_or_else(String::new, |ip| format!("/{ip}")) };
         let (caller, groups, now) = (Caller { token, version: header.version, client }, &mut self.coordinator, cx.clock());
+        let topics = &DescribableTopics { image, authorizer: cx.authorizer(), restricted };
         match body {
-            Request::JoinGroup(body) => groups.join(now, caller, body, image),
+            Request::JoinGroup(body) => groups.join(now, caller, body, topics),
             Request::SyncGroup(body) => groups.sync(now, caller, body, image),
             Request::Heartbeat(body) => groups.heartbeat(now, &caller, &body, image),
             Request::LeaveGroup(body) => groups.leave(now, &caller, body, image),
@@ -52,7 +55,7 @@ impl GroupRuntime {
             Request::OffsetCommit(body) => groups.commit(now, &caller, &body, image),
             Request::OffsetFetch(body) => groups.fetch(now, &caller, body, image),
             Request::OffsetDelete(body) => groups.delete_offsets(now, &caller, &body, image),
-            Request::ConsumerGroupHeartbeat(body) if image.has_consumer_groups() => groups.consumer_heartbeat(now, caller, body, image),
+            Request::ConsumerGroupHeartbeat(body) if image.has_consumer_groups() => groups.consumer_heartbeat(now, caller, body, topics),
             Request::ConsumerGroupDescribe(body) if image.has_consumer_groups() => groups.describe_consumers(now, &caller, body, image),
             Request::ConsumerGroupHeartbeat(_) => {
                 cx.reply(token, ConsumerGroupHeartbeatResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() })
@@ -183,5 +186,40 @@ impl Topics for Image {
 
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
         Box::new(self.topics().map(|topic| &*topic.name))
+    }
+
+    fn permissions_version(&self) -> u64 {
+        self.security().acls().fingerprint()
+    }
+}
+
+/// The topics for a request that may compute an assignment. As in Kafka, regular expressions match only those that its sender may describe.
+struct DescribableTopics<'a> {
+    image: &'a Image,
+    authorizer: &'a Authorizer,
+    restricted: Option<&'a Identity>,
+}
+
+impl Topics for DescribableTopics<'_> {
+    fn by_name(&self, name: &str) -> Option<(Uuid, i32)> {
+        self.image.by_name(name)
+    }
+
+    fn set_for(&self, group: &str) -> &Properties {
+        self.image.set_for(group)
+    }
+
+    fn by_id(&self, id: Uuid) -> Option<(&str, i32)> {
+        self.image.by_id(id)
+    }
+
+    fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
+        let (names, acls) = (self.image.names(), self.image.security().acls());
+        let Some(identity) = self.restricted else { return names };
+        Box::new(names.filter(move |name| self.authorizer.allows(acls, identity, Operation::DESCRIBE, ResourceType::TOPIC, name)))
+    }
+
+    fn permissions_version(&self) -> u64 {
+        self.image.permissions_version()
     }
 }

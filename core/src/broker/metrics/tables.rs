@@ -22,6 +22,7 @@ impl<'a> View<'a> {
             ("sessions", api.authentication.connections().collect()),
             ("admission", api.admission.connections().collect()),
             ("forwarded requests", api.forwarder.connections().collect()),
+            ("waits for logs", api.log_gate.connections().collect()),
             ("produce requests", api.produce.connections().collect()),
             ("fetch requests", api.fetch.connections().collect()),
             ("fetch watchers", of_leaders.chain(of_followers).map(|token| token.conn).collect()),

@@ -81,6 +81,9 @@ impl ReplicaManager {
         let leader = self.table.leader_mut(id).expect("the leader has just appended");
         let (reached, waits) = if is_acks_all && !mutant!(AckBeforeHw) {
             (leader.acknowledged(), &mut leader.until_high)
+        } else if leader.commits_alone(next) && !mutant!(AckBeforeReadable) && !mutant!(AckBeforeHw) {
+            // As in Kafka, the records are then readable as soon as they are acknowledged.
+            (leader.log.durable(), &mut leader.until_durable)
         } else {
             (leader.log.written(), &mut leader.until_written)
         };
@@ -191,6 +194,9 @@ impl ReplicaManager {
     pub(super) fn advance_high_watermark(&mut self, cx: &Context, id: PartitionId) {
         let Some(leader) = self.table.leader_mut(id) else { return };
         let advanced = leader.advance();
+        if !leader.until_durable.is_empty() {
+            self.events.extend(leader.until_durable.release(leader.log.durable()).into_iter().map(acknowledged));
+        }
         self.events.extend(leader.until_high.release(leader.acknowledged()).into_iter().map(acknowledged));
         let Some(advanced) = advanced else { return };
         // KAFKA-9731: followers that serve clients learn the new high watermark at once.

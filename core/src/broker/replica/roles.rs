@@ -111,8 +111,8 @@ impl ReplicaManager {
         partition.high = partition.high();
         match std::mem::replace(&mut partition.role, next) {
             Role::Leader(leader) => {
-                let Leader { mut until_written, mut until_high, fetches, replica_fetches, log, .. } = *leader;
-                let waits: Vec<ProduceWait> = until_written.fail().into_iter().chain(until_high.fail()).collect();
+                let Leader { mut until_written, mut until_durable, mut until_high, fetches, replica_fetches, log, .. } = *leader;
+                let waits: Vec<ProduceWait> = [until_written.fail(), until_durable.fail(), until_high.fail()].concat();
                 if !waits.is_empty() {
                     probe!("a leader steps down while produce requests wait");
                 }

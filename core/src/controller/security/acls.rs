@@ -77,7 +77,7 @@ impl Planner<'_> {
                 removed.insert(*id);
                 matching_acls.push(matching(acl));
             }
-            filter_results.push(DeleteAclsFilterResult { error_code, error_message: error_message.or(Some(String::new())), matching_acls });
+            filter_results.push(DeleteAclsFilterResult { error_code, error_message, matching_acls });
         }
         let records = removed.into_iter().map(|id| SecurityRecord::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id }));
         within_limits(self.image, records.collect(), DeleteAclsResponse { filter_results, throttle_time_ms: 0 })
@@ -152,6 +152,7 @@ fn matching(acl: &Acl) -> DeleteAclsMatchingAcl {
         host: acl.host.clone(),
         operation: acl.operation.0,
         permission_type: acl.permission.0,
-        ..Default::default()
+        error_code: ErrorCode::NONE,
+        error_message: None,
     }
 }

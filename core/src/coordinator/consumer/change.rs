@@ -63,7 +63,11 @@ impl Group {
 
     fn apply(&mut self, change: &Change) {
         match change {
-            Change::Epoch(epoch) => self.epoch = epoch.unwrap_or_default(),
+            Change::Epoch(epoch) => {
+                let before = std::mem::replace(&mut self.epoch, epoch.unwrap_or_default());
+                // After a removal, the hash may cover topics that the remaining members may not describe.
+                self.topics_seen.take_if(|_| before.metadata_hash != self.epoch.metadata_hash);
+            }
             Change::Topics(topics) => self.has_topics_record = topics.is_some(),
             Change::Member(id, Some(subscription)) => self.set_subscription(id, subscription),
             Change::Member(id, None) => self.remove(id),

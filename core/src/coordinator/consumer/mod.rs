@@ -57,7 +57,7 @@ pub struct Turn<'a> {
     pub session: Duration,
     /// What topics there are.
     pub topics: &'a dyn Topics,
-    /// Grows whenever topics change.
+    /// Changes whenever topics or the permissions on them do.
     pub topics_version: u64,
 }
 

@@ -5,6 +5,7 @@
 mod causes;
 mod clean_restart;
 mod facts;
+mod placement;
 mod progress;
 mod response_shape;
 mod response_time;
@@ -27,6 +28,7 @@ fn all() -> Vec<(&'static str, Box<dyn Rule>)> {
     vec![
         ("causes", Box::new(causes::Causes)),
         ("clean-restart", Box::<clean_restart::CleanRestart>::default()),
+        ("placement", Box::<placement::Placement>::default()),
         ("progress", Box::<progress::Progress>::default()),
         ("response-shape", Box::new(response_shape::ResponseShape)),
         ("response-time", Box::new(response_time::ResponseTime)),

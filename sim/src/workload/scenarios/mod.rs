@@ -10,14 +10,16 @@ mod fetch_sizes;
 mod limits;
 mod offsets;
 mod produce;
+mod quotas;
 mod silent_follower;
+mod single_replica;
 mod stale_peers;
 mod transaction;
 mod wide_topic;
 
 use super::script::{Outcome, Script, ScriptActor, require_ok};
 use super::{Book, canary};
-use crate::actor::Actor;
+use crate::actor::{Actor, ClientId};
 use crate::plan::Plan;
 use crate::plan::bounds::Bounds;
 use klamm_core::controller::Image;
@@ -59,6 +61,9 @@ pub(crate) const AT_REST: [(Scenario, u32); 9] = [
     (scenario!(fetch_sizes), 3),
     (scenario!(offsets), 3),
 ];
+/// These run side by side after those of `AT_REST`, in one run of three.
+pub(crate) const SINGLE_REPLICA: Scenario = scenario!(single_replica);
+pub(crate) const QUOTAS: Scenario = scenario!(quotas);
 /// Runs first.
 pub(crate) const SETUP: Scenario = Scenario("setup", |cluster| Box::pin(set_up(cluster)));
 /// Runs alone, because it moves all clocks.
@@ -71,6 +76,7 @@ pub(crate) const SILENT_FOLLOWER: Scenario = scenario!(silent_follower);
 /// What a scenario knows of its run.
 pub(crate) struct Cluster {
     script: Script,
+    client: ClientId,
     plan: Plan,
     bounds: Bounds,
     /// The metadata when the scenario started.
@@ -93,11 +99,17 @@ pub(crate) struct Start {
 }
 
 impl Scenario {
-    pub(crate) fn client(self, plan: &Plan, book: &Book, Start { image, controller, entry, silent }: Start) -> Box<dyn Actor> {
+    pub(crate) fn client(
+        self,
+        client: ClientId,
+        plan: &Plan,
+        book: &Book,
+        Start { image, controller, entry, silent }: Start,
+    ) -> Box<dyn Actor> {
         let (plan, Self(name, run)) = (plan.clone(), self);
         book.borrow_mut().scenarios += 1;
         Box::new(ScriptActor::new(book, TIMEOUT, move |script| async move {
-            let cluster = Cluster { script, bounds: plan.bounds(), plan, image, controller, entry, silent };
+            let cluster = Cluster { script, client, bounds: plan.bounds(), plan, image, controller, entry, silent };
             let outcome = run(&cluster).await;
             let book = &mut *cluster.book().borrow_mut();
             book.violations.extend(outcome.err().map(|what| format!("{}: {what}", name.replace('_', "-"))));

@@ -90,6 +90,7 @@ apis! {
 extensions! {
     AddOffsetsToTxn v 3: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
     AddPartitionsToTxn v 3: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+    AlterClientQuotas v 1: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
     DescribeProducers v 0: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
     DescribeTransactions v 0: describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
     EndTxn v 3: end_txn::{EndTxnRequest, EndTxnResponse};

@@ -42,7 +42,7 @@ impl Redaction {
                 group.authorized_operations = access.operations(group.authorized_operations, ResourceType::GROUP, &group.group_id);
             }),
             Response::ConsumerGroupDescribe(body) => body.groups.iter_mut().for_each(|group| consumer_group(access, group)),
-            // A regular expression matches all topics, but a member is given only those that it may see.
+            // A regular expression may have been resolved for another principal. A member is given only the topics that it may see.
             Response::ConsumerGroupHeartbeat(body) => body.assignment.iter_mut().for_each(|assignment| {
                 assignment.topic_partitions.retain(|topic| access.topic_name(topic.topic_id).is_none_or(|name| access.may_see_topic(name)));
             }),

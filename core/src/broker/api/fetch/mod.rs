@@ -15,6 +15,7 @@ mod session;
 use super::Origin;
 use super::authorization::Access;
 use super::delayed::Delayed;
+use super::throttling::Throttling;
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::metadata::MetadataManager;
@@ -82,6 +83,7 @@ impl FetchHandler {
         cx: &mut Context,
         metadata: &mut MetadataManager,
         replicas: &mut ReplicaManager,
+        throttling: &Throttling,
         (origin, restricted): (Origin, Option<&Identity>),
         body: FetchRequest,
     ) {
@@ -94,7 +96,7 @@ impl FetchHandler {
         fetch.authorize(cx, metadata);
         fetch.record_replica_progress(cx, metadata, replicas);
         if max_wait.is_zero() || self.is_satisfied(&Logs { cx, metadata, replicas }, &fetch) {
-            return self.read(cx, metadata, replicas, origin.token, fetch);
+            return self.read(cx, metadata, replicas, throttling, origin.token, fetch);
         }
         fetch.watch(replicas, origin.token, true);
         self.delayed.insert(origin.token, cx.now().after(max_wait), fetch);
@@ -164,7 +166,13 @@ impl FetchHandler {
     }
 
     /// Looks at one woken or expired fetch, and returns whether there was one.
-    pub(crate) fn resume_next(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) -> bool {
+    pub(crate) fn resume_next(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+        throttling: &Throttling,
+    ) -> bool {
         let (token, mut fetch) = if let Some(expired) = self.expired.pop_front() {
             expired
         } else {
@@ -180,7 +188,7 @@ impl FetchHandler {
         fetch.watch(replicas, token, false);
         // An ACL may have been revoked during the wait.
         fetch.authorize(cx, metadata);
-        self.read(cx, metadata, replicas, token, fetch);
+        self.read(cx, metadata, replicas, throttling, token, fetch);
         true
     }
 

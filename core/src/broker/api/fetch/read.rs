@@ -4,6 +4,7 @@ use super::lookup::{Logs, Lookup};
 use super::session::PartitionRequest;
 use super::{Fetch, FetchHandler};
 use crate::broker::api::delayed::tokens_of;
+use crate::broker::api::throttling::Throttling;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, ReplicaManager};
@@ -70,6 +71,7 @@ impl FetchHandler {
         cx: &mut Context,
         metadata: &MetadataManager,
         replicas: &mut ReplicaManager,
+        throttling: &Throttling,
         token: Token,
         mut fetch: Fetch,
     ) {
@@ -104,7 +106,7 @@ impl FetchHandler {
             partitions.push(data);
         }
         if locates.is_empty() {
-            return self.respond(cx, metadata, replicas, token, fetch, partitions);
+            return self.respond(cx, metadata, replicas, throttling, (token, fetch), partitions);
         }
         self.reads.pending.insert(token, PendingRead { fetch, partitions, locates_in_flight: locates.len(), oversized: None });
         locates.into_iter().for_each(|(op, locate)| self.reads.locates.submit(cx, op, locate));
@@ -119,6 +121,7 @@ impl FetchHandler {
         cx: &mut Context,
         metadata: &MetadataManager,
         replicas: &mut ReplicaManager,
+        throttling: &Throttling,
         ticket: Ticket,
         outcome: StoreOutcome,
     ) {
@@ -138,7 +141,7 @@ impl FetchHandler {
         if let Some((at, region)) = oversized.filter(|_| !partitions.iter().any(has_records)) {
             partitions[at].records = Some(Records(vec![Chunk::Region(region)]));
         }
-        self.respond(cx, metadata, replicas, locate.token, fetch, partitions);
+        self.respond(cx, metadata, replicas, throttling, (locate.token, fetch), partitions);
     }
 
     fn respond(
@@ -146,10 +149,15 @@ impl FetchHandler {
         cx: &mut Context,
         metadata: &MetadataManager,
         replicas: &mut ReplicaManager,
-        token: Token,
-        fetch: Fetch,
+        throttling: &Throttling,
+        (token, fetch): (Token, Fetch),
         mut partitions: Vec<PartitionData>,
     ) {
+        // This is decided last, because other fetches of the client may have used up its quota during the wait or the read.
+        if throttling.withholds_records(cx, token) {
+            probe!("a throttled fetch returns no records");
+            partitions.iter_mut().for_each(|data| data.records = Some(Records::default()));
+        }
         for (request, data) in fetch.partitions.iter().zip(&mut partitions) {
             // The mutant takes the offsets later than the records.
             if mutant!(FetchMixedState)

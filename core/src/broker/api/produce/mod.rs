@@ -9,11 +9,11 @@ pub(super) use transactional::transactional_writes;
 
 use super::Origin;
 use super::authorization::Access;
-use super::connections::{Connections, QueuedRequest};
-use super::delayed::Delayed;
+use super::connections::QueuedRequest;
+use super::delayed::{Delayed, local_deadline};
 use super::transactions::verify::Verifier;
 use crate::broker::config::ms;
-use crate::broker::context::{Context, Deadline, earliest};
+use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::{Appended, METADATA, ReplicaManager};
 use crate::config::TopicConfig;
 use crate::controller::Image;
@@ -23,7 +23,7 @@ use crate::partition::isr::Isr;
 use crate::partition::leader::ProduceWait;
 use crate::partition::{Owner, Partition, PartitionId, Role};
 use crate::security::acl::Operation;
-use crate::time::Timestamp;
+use crate::time::{Instant, Timestamp};
 use crate::wire::Request;
 use crate::wire::api::produce::{PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData, TopicProduceResponse};
 use crate::wire::batch::{Batch, Compression};
@@ -39,9 +39,11 @@ struct PendingProduce {
     topics: Vec<(String, Uuid, usize)>,
     /// The partitions of all topics, in the same order.
     partitions: Vec<PartitionProduceResponse>,
-    /// For each partition, whether its acks are still outstanding.
-    is_waiting: Vec<bool>,
+    /// For each partition, the end of its append while its acks are outstanding.
+    waits: Vec<Option<(PartitionId, Offset)>>,
     waiting: usize,
+    is_acks_all: bool,
+    local_deadline: Instant,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -92,10 +94,11 @@ impl ProduceHandler {
             probe!("an error under acks=0 closes the connection");
             return cx.close(token.conn, "a produce request with acks=0 failed");
         }
-        pending.is_waiting = vec![false; pending.partitions.len()];
+        pending.waits = vec![None; pending.partitions.len()];
+        (pending.is_acks_all, pending.local_deadline) = (body.acks == -1, local_deadline(cx));
         for (at, id, next) in appended {
-            pending.is_waiting[at] = replicas.await_acks(id, next, body.acks == -1, ProduceWait { token, at });
-            pending.waiting += usize::from(pending.is_waiting[at]);
+            pending.waits[at] = replicas.await_acks(id, next, pending.is_acks_all, ProduceWait { token, at }).then_some((id, next));
+            pending.waiting += usize::from(pending.waits[at].is_some());
         }
         if pending.waiting == 0 {
             cx.reply(token, pending.into_response());
@@ -115,17 +118,20 @@ impl ProduceHandler {
     }
 
     pub(super) fn deadline(&self) -> Deadline {
-        earliest([self.delayed.deadline("produce request timeout"), self.gate.deadline()])
+        self.delayed.deadline("produce request timeout")
     }
 
     /// The records of a request that times out may still be committed.
-    pub(super) fn on_timer(&mut self, cx: &mut Context, connections: &mut Connections) {
+    pub(super) fn on_timer(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
         while let Some((token, mut pending)) = self.delayed.pop_expired(cx) {
-            probe!("a produce request times out");
-            (0..pending.partitions.len()).for_each(|at| pending.complete(at, ErrorCode::REQUEST_TIMED_OUT));
-            cx.reply(token, pending.into_response());
+            pending.time_out(cx, replicas);
+            if pending.waiting == 0 {
+                probe!("a produce request times out");
+                cx.reply(token, pending.into_response());
+            } else {
+                self.delayed.insert(token, pending.local_deadline, pending);
+            }
         }
-        self.gate.on_timer(cx, connections);
     }
 
     pub(super) fn on_closed(&mut self, conn: ConnId) {
@@ -140,8 +146,18 @@ impl ProduceHandler {
 }
 
 impl PendingProduce {
+    /// Fails the partitions that wait for followers, and after the local deadline all others too.
+    fn time_out(&mut self, cx: &Context, replicas: &ReplicaManager) {
+        for at in 0..self.waits.len() {
+            let is_local = |(id, next)| !self.is_acks_all || replicas.leader(id).is_some_and(|leader| leader.commits_alone(next));
+            if cx.now() >= self.local_deadline || !self.waits[at].is_some_and(is_local) {
+                self.complete(at, ErrorCode::REQUEST_TIMED_OUT);
+            }
+        }
+    }
+
     fn complete(&mut self, at: usize, code: ErrorCode) {
-        if !std::mem::take(&mut self.is_waiting[at]) {
+        if self.waits[at].take().is_none() {
             return;
         }
         self.waiting -= 1;

@@ -1,5 +1,6 @@
 use crate::broker::api::Origin;
 use crate::broker::api::fetch::FetchHandler;
+use crate::broker::api::throttling::Throttling;
 use crate::broker::fixture::{Fixture, ME, T0, TOPIC, at_ms, batch, token};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaEvent;
@@ -23,7 +24,7 @@ impl Test {
         let topics = vec![FetchTopic { topic_id: TOPIC, partitions, ..Default::default() }];
         let request = FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() };
         let origin = Origin { token: token(0), version: 13, listener: Some(ListenerId(0)) };
-        handler.handle(&mut f.cx, &mut metadata, &mut f.replicas, (origin, None), request);
+        handler.handle(&mut f.cx, &mut metadata, &mut f.replicas, &Throttling::default(), (origin, None), request);
         Self { f, metadata, handler }
     }
 
@@ -43,7 +44,7 @@ impl Test {
                 self.handler.wake(token);
             }
         }
-        while self.handler.resume_next(&mut self.f.cx, &self.metadata, &mut self.f.replicas) {}
+        while self.handler.resume_next(&mut self.f.cx, &self.metadata, &mut self.f.replicas, &Throttling::default()) {}
         let (_, Response::Fetch(mut response)) = self.f.responses().pop()? else { panic!("not a fetch response") };
         response.responses[0].partitions.pop()
     }

@@ -1,5 +1,6 @@
 //! Enforces client quotas. A client that is over its quota gets its response at once, with a throttle time, and its connection is not served
-//! until that has passed (KIP-219).
+//! until that has passed (KIP-219). A throttled fetch has no records, and a new connection first waits for the throttle time that its client
+//! already has.
 
 mod buckets;
 mod field;
@@ -12,21 +13,27 @@ use super::errors::Rejected;
 use super::produce;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
+use crate::controller::Image;
 use crate::id::ConnId;
+use crate::mutant;
 use crate::request::Token;
 use crate::security::Identity;
 use crate::security::quota::{CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE};
 use crate::time::Instant;
 use crate::wire::extension::{Extension, ExtensionKey};
-use crate::wire::{Request, Response};
+use crate::wire::{ApiKey, Request, RequestHeader, Response};
 use buckets::{Buckets, Meter};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How much of its allowance a client may use in advance.
 const BURST: Duration = Duration::from_secs(1);
 /// The same for controller mutations, which come in batches (Kafka's `controller.quota.window.num` windows).
 const MUTATION_BURST: Duration = Duration::from_secs(11);
+/// The longest wait of a new connection. Its client has not been told a throttle time, so this is well below the default `request.timeout.ms`.
+const INHERITED_MAX: Duration = Duration::from_secs(10);
+/// The quotas that only pause connections. The others withhold records or reject requests.
+const PAUSING: [&str; 2] = [REQUEST_PERCENTAGE, PRODUCER_BYTE_RATE];
 
 /// The quotas that apply to a request in progress.
 #[derive(Clone, Debug)]
@@ -45,9 +52,37 @@ pub(crate) struct Throttling {
     requests: BTreeMap<Token, Metered>,
     /// The request time quota of each connection's last request.
     time: BTreeMap<ConnId, Meter>,
+    /// The `PAUSING` quotas under which each connection has sent a request.
+    known: BTreeSet<(ConnId, &'static str)>,
 }
 
 impl Throttling {
+    /// Until when a connection has to wait before its first request under a quota. It waits only once, so older connections cannot starve it.
+    pub(super) fn inherited_throttle(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        (conn, identity): (ConnId, &Identity),
+        request: &QueuedRequest,
+    ) -> Option<Instant> {
+        let api = request.header.api;
+        if !image.security().quotas().limits_clients() || is_exempt(request) || api == ApiKey::ApiVersions || mutant!(ReconnectEndsThrottle)
+        {
+            return None;
+        }
+        let new =
+            PAUSING.into_iter().filter(|key| (*key != PRODUCER_BYTE_RATE || api == ApiKey::Produce) && self.known.insert((conn, key)));
+        let meters = new.filter_map(|key| meter_of(image, identity, &request.header, key));
+        let delay = meters.map(|meter| self.buckets.delay(cx.now(), &meter)).max().filter(|delay| !delay.is_zero())?;
+        Some(cx.now().after(delay.min(INHERITED_MAX)))
+    }
+
+    /// Whether the client of a fetch in progress is over its byte rate.
+    pub(super) fn withholds_records(&self, cx: &Context, token: Token) -> bool {
+        let meter = self.requests.get(&token).and_then(|metered| metered.amount.as_ref());
+        meter.is_some_and(|meter| !self.buckets.delay(cx.now(), meter).is_zero() && !mutant!(ThrottledFetchHasRecords))
+    }
+
     /// Charges produced bytes and mutations. Limits a fetch to one burst, and rejects mutations that exceed their quota.
     pub(super) fn on_request(
         &mut self,
@@ -63,24 +98,15 @@ impl Throttling {
         if !quotas.limits_clients() || (is_authorized && is_exempt(request)) {
             return;
         }
-        let client_id = request.header.client_id.as_deref().unwrap_or_default();
-        let meter = |key, unit: f64, burst| {
-            let applied = quotas.applied(key, identity.name(), client_id)?;
-            Some(Meter::new(
-                (key, applied.is_per_user.then(|| identity.name()), applied.is_per_client_id.then_some(client_id)),
-                applied.limit * unit,
-                burst,
-            ))
-        };
+        let meter = |key| meter_of(metadata.image(), identity, &request.header, key);
         let may_mute = request.forwarded_for.is_none() && !origin.is_controller_listener(cx);
-        let time = meter(REQUEST_PERCENTAGE, 0.01, BURST).filter(|_| may_mute);
+        let time = meter(REQUEST_PERCENTAGE).filter(|_| may_mute);
         let amount = if let Request::Produce(_) = request.body {
-            meter(PRODUCER_BYTE_RATE, 1.0, BURST)
-                .inspect(|meter| self.buckets.charge(cx.now(), meter, produce::batch_bytes(request) as f64))
+            meter(PRODUCER_BYTE_RATE).inspect(|meter| self.buckets.charge(cx.now(), meter, produce::batch_bytes(request) as f64))
         } else if let Request::Fetch(body) = &mut request.body {
-            meter(CONSUMER_BYTE_RATE, 1.0, BURST).inspect(|meter| body.max_bytes = body.max_bytes.min(meter.burst_amount() as i32))
+            meter(CONSUMER_BYTE_RATE).inspect(|meter| body.max_bytes = body.max_bytes.min(meter.burst_amount() as i32))
         } else if metadata.is_active() && mutations::is_mutation(&request.body) {
-            let meter = meter(CONTROLLER_MUTATION_RATE, 1.0, MUTATION_BURST);
+            let meter = meter(CONTROLLER_MUTATION_RATE);
             meter.inspect(|meter| {
                 mutations::charge(cx, metadata.planned(), (&mut self.buckets, meter), (origin.version, &mut request.body), rejected)
             })
@@ -107,11 +133,12 @@ impl Throttling {
     /// Charges fetched bytes, and sets the response's throttle time. Returns until when the connection has to wait.
     pub(super) fn on_completed(&mut self, cx: &mut Context, token: Token, response: Option<&mut Response>) -> Option<Instant> {
         let metered = self.requests.remove(&token)?;
+        // The records of a fetch count against the next one.
+        let delay = self.delay(cx, &metered);
         if let (Some(meter), Some(Response::Fetch(body))) = (&metered.amount, response.as_deref()) {
             let records = body.responses.iter().flat_map(|topic| &topic.partitions).filter_map(|partition| partition.records.as_ref());
             self.buckets.charge(cx.now(), meter, records.map(|records| records.len() as f64).sum());
         }
-        let delay = self.delay(cx, &metered);
         // The controller may have set a longer one.
         let delay = response.map_or(delay, |response| field::raise(response, metered.extension, delay));
         cx.security_counts_mut().throttled += u64::from(!delay.is_zero());
@@ -125,7 +152,19 @@ impl Throttling {
     pub(super) fn on_closed(&mut self, conn: ConnId) {
         self.requests.extract_if(tokens_of(conn), |_, _| true).for_each(drop);
         self.time.remove(&conn);
+        for key in PAUSING {
+            self.known.remove(&(conn, key));
+        }
     }
+}
+
+/// The meter of the quota `key`, if one applies to the sender of a request.
+fn meter_of(image: &Image, identity: &Identity, header: &RequestHeader, key: &'static str) -> Option<Meter> {
+    let client_id = header.client_id.as_deref().unwrap_or_default();
+    let applied = image.security().quotas().applied(key, identity.name(), client_id)?;
+    let owner = (key, applied.is_per_user.then(|| identity.name()), applied.is_per_client_id.then_some(client_id));
+    let per_second = applied.limit * if key == REQUEST_PERCENTAGE { 0.01 } else { 1.0 };
+    Some(Meter::new(owner, per_second, if key == CONTROLLER_MUTATION_RATE { MUTATION_BURST } else { BURST }))
 }
 
 /// Logins, and the requests of other brokers.
