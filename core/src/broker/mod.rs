@@ -134,6 +134,12 @@ impl Broker {
         self.api.authentication.configure(config);
     }
 
+    /// Declares that the driver handles [`SecurityEvent::ValidateConfigs`], and applies this node's dynamic TLS configs. Without it, requests to change
+    /// them are refused.
+    pub fn enable_security_configs(&mut self) {
+        self.api.admission.security_configs.enable();
+    }
+
     /// Names the user of a connection after its client certificate. Call it between `Input::Opened` and the first request.
     pub fn set_certificate_name(&mut self, conn: ConnId, name: &str) {
         self.api.authentication.set_certificate_name(conn, name);
@@ -180,6 +186,16 @@ impl Broker {
     pub fn handle_token(&mut self, now: Now, conn: ConnId, outcome: Result<Verified, String>) {
         self.cx.set_clock(now);
         self.api.authentication.on_verified(&mut self.cx, conn, outcome);
+        self.handle(now, Input::Tick);
+    }
+
+    /// Takes the outcome of [`SecurityEvent::ValidateConfigs`]. An error is sent to the client.
+    pub fn handle_validated(&mut self, now: Now, conn: ConnId, outcome: Result<(), String>) {
+        self.cx.set_clock(now);
+        let validated = self.api.admission.security_configs.on_validated(conn, outcome);
+        if let Some((token, request)) = validated.filter(|_| self.cx.phase() != Phase::Stopping) {
+            self.handle_request(token, request);
+        }
         self.handle(now, Input::Tick);
     }
 

@@ -52,6 +52,7 @@ impl Broker {
                 None => self.dispatch(origin, sender.restricted(&self.cx), request),
             },
             Ruling::Forward => api.forwarder.forward(cx, token, sender, request),
+            Ruling::Validate(configs) => api.admission.security_configs.validate(cx, token, request, &configs),
             Ruling::Reject(response) => {
                 // A verification that ran before the rejection must not count for the next request.
                 api.verifier.on_handled(token.conn);

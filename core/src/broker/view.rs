@@ -80,6 +80,12 @@ impl<'a> View<'a> {
         self.broker.metadata.applied()
     }
 
+    /// Whether `image` has everything that was committed before this process started.
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        self.broker.metadata.is_caught_up(&self.broker.cx)
+    }
+
     /// The value of a key in the node's configuration file.
     #[must_use]
     pub fn static_setting(&self, key: &str) -> Option<&'a str> {

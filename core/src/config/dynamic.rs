@@ -4,7 +4,7 @@
 
 use super::known::{self, Class};
 use super::topic::keys;
-use super::{Key, Kind, Properties, Valid, broker, connections};
+use super::{Key, Kind, Properties, Valid, broker, connections, security};
 
 /// What else than the defaults of topics is read anew each time. The throttles are no properties of a file in Kafka; here they may be.
 const OTHERS: &[&str] = &[
@@ -69,7 +69,10 @@ pub fn is_dynamic(name: &str) -> bool {
     let is_topic_default = keys().iter().any(|k| k.server.first().is_some_and(|(first, _)| *first == name));
     let is_used = (is_topic_default || OTHERS.contains(&name)) && broker::key(name).is_some();
     let is_of_listener = known::without_listener(name) != name;
-    is_used || ((WITHOUT_EFFECT.contains(&name) || is_of_listener) && known::class(name) == Some(Class::Ignored))
+    is_used
+        || security::is_tls_setting(name)
+        || security::is_unused_tuning(name)
+        || ((WITHOUT_EFFECT.contains(&name) || is_of_listener) && known::class(name) == Some(Class::Ignored))
 }
 
 /// Validates the dynamic properties that a broker, or all brokers, would have. As in Kafka, unknown names are accepted.
@@ -77,12 +80,10 @@ pub fn is_dynamic(name: &str) -> bool {
 /// # Errors
 /// What is wrong, in Kafka's words; answered as INVALID_REQUEST, as Kafka does (KAFKA-13609).
 pub fn validate(properties: &Properties) -> Result<(), String> {
-    let names = || properties.keys().map(String::as_str);
-    let unused = || names().filter(|name| broker::key(name).is_none());
-    if unused().count() > UNUSED_MAX || unused().any(|name| name.len() > NAME_BYTES_MAX) {
-        return Err(format!("At most {UNUSED_MAX} configs that klamm does not use are stored, with names of up to {NAME_BYTES_MAX} bytes"));
-    }
-    let fixed: Vec<&str> = names().filter(|name| known::class(name).is_some() && !is_dynamic(name)).collect();
+    check_size(properties)?;
+    let names = properties.keys().map(String::as_str);
+    let fixed: Vec<&str> =
+        names.filter(|name| known::class(name).is_some() && !is_dynamic(name) && !security::is_left_to_node(name)).collect();
     if !fixed.is_empty() {
         return Err(format!("Cannot update these configs dynamically: [{}]", fixed.join(", ")));
     }
@@ -91,6 +92,22 @@ pub fn validate(properties: &Properties) -> Result<(), String> {
             Some(key) => drop(key.parse(text)?),
             None => check_type(name, text)?,
         }
+    }
+    Ok(())
+}
+
+/// Validates a change of the properties of one broker, or of all. A security config that it keeps, such as one from Kafka, does not block it.
+pub(crate) fn validate_change(before: &Properties, after: &Properties, is_per_broker: bool) -> Result<(), String> {
+    check_size(after)?;
+    let mut checked = after.clone();
+    checked.retain(|name, value| !(security::affects_access(name) || security::is_unused_tuning(name)) || before.get(name) != Some(value));
+    validate(&checked).and_then(|()| security::check_scope(checked.keys(), is_per_broker))
+}
+
+fn check_size(properties: &Properties) -> Result<(), String> {
+    let unused = || properties.keys().filter(|name| broker::key(name).is_none());
+    if unused().count() > UNUSED_MAX || unused().any(|name| name.len() > NAME_BYTES_MAX) {
+        return Err(format!("At most {UNUSED_MAX} configs that klamm does not use are stored, with names of up to {NAME_BYTES_MAX} bytes"));
     }
     Ok(())
 }

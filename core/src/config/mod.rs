@@ -14,6 +14,7 @@ pub mod known;
 pub mod layers;
 pub(crate) mod limits;
 pub mod quorum;
+pub mod security;
 pub mod topic;
 mod topic_keys;
 

@@ -2,12 +2,12 @@
 //!
 //! Source: Kafka's `ConfigAdminManager` and `ConfigurationControlManager`; messages confirmed on 4.3.1.
 
-use super::features::MIN_ISR;
+use super::features::{KRAFT_FEATURE, MIN_ISR, SECURITY_CONFIGS, SECURITY_RECORDS};
 use super::image::{Resource, ResourceKind};
 use super::name;
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
-use crate::config::{Durability, Key, Kind, Properties, broker, connections, dynamic, group, topic};
+use crate::config::{Durability, Key, Kind, Properties, broker, connections, dynamic, group, security, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::mutant;
@@ -40,10 +40,9 @@ impl Planner<'_> {
         let mut records = Vec::new();
         let mut responses = Vec::new();
         for (asked, is_twice) in request.resources.iter().zip(repeated(&named)) {
-            let planned = self.judge_resource(asked.resource_type, &asked.resource_name, is_twice).and_then(|resource| {
-                let ops = read_ops(&asked.configs)?;
-                self.change(&resource, &ops)
-            });
+            let planned = self
+                .judge_resource(asked.resource_type, &asked.resource_name, is_twice)
+                .and_then(|resource| self.settle(&resource, &altered(&resource, self.image.properties(&resource), &asked.configs)?));
             let (error_code, error_message) = keep(planned, &mut records);
             let (resource_type, resource_name) = (asked.resource_type, asked.resource_name.clone());
             responses.push(incremental::AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });
@@ -60,10 +59,9 @@ impl Planner<'_> {
         let mut records = Vec::new();
         let mut responses = Vec::new();
         for (asked, is_twice) in request.resources.iter().zip(repeated(&named)) {
-            let planned = self.judge_resource(asked.resource_type, &asked.resource_name, is_twice).and_then(|resource| {
-                let settings: Vec<(&str, Option<&str>)> = asked.configs.iter().map(|c| (c.name.as_str(), c.value.as_deref())).collect();
-                self.replace(&resource, &settings)
-            });
+            let planned = self
+                .judge_resource(asked.resource_type, &asked.resource_name, is_twice)
+                .and_then(|resource| self.settle(&resource, &replaced(&asked.configs)?));
             let (error_code, error_message) = keep(planned, &mut records);
             let (resource_type, resource_name) = (asked.resource_type, asked.resource_name.clone());
             responses.push(whole::AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });
@@ -104,32 +102,6 @@ impl Planner<'_> {
             }
             Ok(_) => Ok(()),
         }
-    }
-
-    fn change(&self, resource: &Resource, ops: &Ops) -> Result<Vec<Record>, Refusal> {
-        let before = self.image.properties(resource);
-        let mut after = before.clone();
-        for (name, op) in ops {
-            let value = match op {
-                Op::Set(value) => Some(value.clone()),
-                Op::Delete => None,
-                Op::Append(items) => Some(append(&list_now(resource, name, before, "APPEND")?, items)),
-                Op::Subtract(items) => Some(subtract(&list_now(resource, name, before, "SUBTRACT")?, items)),
-            };
-            match value {
-                Some(value) => drop(after.insert(name.clone(), value)),
-                None => drop(after.remove(name)),
-            }
-        }
-        self.settle(resource, &after)
-    }
-
-    fn replace(&self, resource: &Resource, settings: &[(&str, Option<&str>)]) -> Result<Vec<Record>, Refusal> {
-        judge_names(settings.iter().map(|(name, _)| *name))?;
-        judge_values(settings.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| *name))?;
-        let own = settings.iter().filter_map(|(name, value)| Some(((*name).to_owned(), (*value)?.to_owned())));
-        let after: Properties = own.collect();
-        self.settle(resource, &after)
     }
 
     /// The records that make `after` the settings of `resource`.
@@ -217,8 +189,11 @@ impl Planner<'_> {
     }
 
     fn judge_broker_settings(&self, resource: &Resource, after: &Properties) -> Result<(), Refusal> {
-        dynamic::validate(after).map_err(invalid)?;
         let before = self.image.properties(resource);
+        dynamic::validate_change(before, after, !resource.name.is_empty()).map_err(invalid)?;
+        if after.iter().any(|(name, value)| security::affects_access(name) && before.get(name) != Some(value)) {
+            self.check_security_support()?;
+        }
         self.judge_flushes(before, after).map_err(invalid)?;
         if before.get(RETENTION) != after.get(RETENTION) {
             topic::judge_retention(after.get(RETENTION).map(String::as_str)).map_err(invalid)?;
@@ -238,6 +213,42 @@ impl Planner<'_> {
         }
         topic::validate(&Properties::new(), layers).map_err(invalid)
     }
+
+    /// A node of an earlier release would forward a security config without validating it, and then ignore it.
+    fn check_security_support(&self) -> Result<(), Refusal> {
+        let brokers = self.image.brokers().iter().map(|(id, broker)| (id, &broker.features));
+        let mut nodes = brokers.chain(self.image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
+        let is_kafka = |features: &BTreeMap<String, _>| features.contains_key(KRAFT_FEATURE) && !features.contains_key(SECURITY_RECORDS.0);
+        match nodes.find(|(_, features)| !features.contains_key(SECURITY_CONFIGS.0) && !is_kafka(features)) {
+            Some((id, _)) => Err(invalid(format!("Node {id} runs a version of klamm without dynamic security configs. Upgrade it first."))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The configs of a resource after the changes of an `IncrementalAlterConfigs` request.
+pub(crate) fn altered(resource: &Resource, before: &Properties, changes: &[incremental::AlterableConfig]) -> Result<Properties, Refusal> {
+    let mut after = before.clone();
+    for (name, op) in read_ops(changes)? {
+        let value = match op {
+            Op::Set(value) => Some(value),
+            Op::Delete => None,
+            Op::Append(items) => Some(append(&list_now(resource, &name, before, "APPEND")?, &items)),
+            Op::Subtract(items) => Some(subtract(&list_now(resource, &name, before, "SUBTRACT")?, &items)),
+        };
+        match value {
+            Some(value) => drop(after.insert(name, value)),
+            None => drop(after.remove(&name)),
+        }
+    }
+    Ok(after)
+}
+
+/// The configs of a resource after an `AlterConfigs` request.
+pub(crate) fn replaced(configs: &[whole::AlterableConfig]) -> Result<Properties, Refusal> {
+    judge_names(configs.iter().map(|c| c.name.as_str()))?;
+    judge_values(configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()))?;
+    Ok(configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect())
 }
 
 fn invalid(words: impl Into<String>) -> Refusal {

@@ -32,7 +32,7 @@ pub const PRESERVED: &[(&str, i16, i16)] = &[("share.version", 0, 1), ("streams.
 
 /// The features that brokers and controllers announce when they register.
 pub(crate) fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i16)> {
-    SUPPORTED.iter().chain(PRESERVED).chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS])
+    SUPPORTED.iter().chain(PRESERVED).chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS])
 }
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing while the ELR is not empty, and
@@ -42,6 +42,9 @@ pub(crate) const ISR_CONFIRMATION: (&str, i16, i16) = ("klamm.isr.confirmation",
 /// Announced in the registrations of brokers and controllers, and never finalized: the node can read the records of ACLs, SCRAM credentials
 /// and quotas.
 pub(crate) const SECURITY_RECORDS: (&str, i16, i16) = ("klamm.security.records", 0, 1);
+
+/// Announced like `SECURITY_RECORDS`: the node validates and applies dynamic TLS configs.
+pub(crate) const SECURITY_CONFIGS: (&str, i16, i16) = ("klamm.security.configs", 0, 1);
 
 /// What is done to a feature (Kafka's `FeatureUpdate.UpgradeType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use klamm_core::security::acl::{Operation, Permission, ResourceType};
 use klamm_core::security::{AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS, quota};
 use klamm_core::wire::Response;
 use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
+use klamm_core::wire::api::alter_configs::{AlterConfigsRequest, AlterConfigsResource, AlterableConfig};
 use klamm_core::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
 use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
 use klamm_core::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
@@ -234,4 +235,31 @@ fn no_acl_is_written_while_a_node_could_not_read_it() {
     };
     assert_eq!(answer!(BrokerRegistration, bench.ask_by(NODE, 4, older)).error_code, E::NONE);
     assert_eq!(add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), E::UNSUPPORTED_VERSION);
+    assert_eq!(set_trust_store(&mut bench, CLIENT, "1", Ok(())), (true, E::INVALID_REQUEST), "nor a TLS config");
+}
+
+/// Returns whether the driver was asked for its `verdict`, and the error code.
+fn set_trust_store(bench: &mut Bench, conn: ConnId, broker: &str, verdict: Result<(), String>) -> (bool, E) {
+    let configs = vec![AlterableConfig { name: "listener.name.l.ssl.truststore.location".to_owned(), value: Some("ca.pem".to_owned()) }];
+    let resources = vec![AlterConfigsResource { resource_type: 4, resource_name: broker.to_owned(), configs }];
+    bench.broker.enable_security_configs();
+    let (sent, now) = (bench.send(conn, 2, AlterConfigsRequest { resources, validate_only: false }), bench.now());
+    let was_asked = std::iter::from_fn(|| bench.broker.poll_security()).any(|event| matches!(event, SecurityEvent::ValidateConfigs { .. }));
+    bench.broker.handle_validated(now, conn, verdict);
+    bench.later(Duration::ZERO);
+    (was_asked, answer!(AlterConfigs, bench.answer(sent).expect("a response")).responses[0].error_code)
+}
+
+#[test]
+fn a_tls_config_is_stored_only_after_its_node_has_validated_it() {
+    let mut bench = secured();
+    let before = bench.broker.view().applied();
+    assert_eq!(set_trust_store(&mut bench, ANN, "1", Ok(())), (false, E::CLUSTER_AUTHORIZATION_FAILED));
+    for other in ["2", "01"] {
+        assert_eq!(set_trust_store(&mut bench, CLIENT, other, Ok(())), (false, E::INVALID_REQUEST));
+    }
+    assert_eq!(set_trust_store(&mut bench, NODE, "1", Err("unreadable".to_owned())), (true, E::INVALID_REQUEST));
+    assert_eq!(bench.broker.view().applied(), before);
+    assert_eq!(set_trust_store(&mut bench, CLIENT, "1", Ok(())), (true, E::NONE));
+    assert!(bench.broker.view().applied() > before);
 }

@@ -1,7 +1,7 @@
 //! The one check that every request passes before its handler: those of clients and other nodes, those in an envelope, and this node's own.
 //!
-//! In order: the listener, authentication, forwarding, authorization, quotas, and the size of metadata changes. What it takes out of a request, it
-//! adds to the response.
+//! In order: the listener, authentication, security configs, forwarding, authorization, quotas, and the size of metadata changes. What it takes
+//! out of a request, it adds to the response.
 
 use super::Origin;
 use super::authentication::Sender;
@@ -11,10 +11,12 @@ use super::delayed::tokens_of;
 use super::errors::{Rejected, error_response, not_controller_response, standard_message};
 use super::forward::is_forwarded;
 use super::log_level;
+use super::security_configs::SecurityConfigs;
 use super::throttling::Throttling;
 use super::versions::{is_extension_served, is_served_on_listener};
 use crate::broker::context::{Context, LOCAL};
 use crate::broker::metadata::MetadataManager;
+use crate::config::Properties;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::ConnId;
@@ -41,6 +43,8 @@ pub(crate) enum Ruling {
     Handle,
     /// Only the active controller can handle it.
     Forward,
+    /// The driver must first validate the configs that it would give this node.
+    Validate(Properties),
     Reject(Box<Response>),
     Disconnect(&'static str),
     /// The connection is in a SASL exchange, or its session has expired.
@@ -57,6 +61,7 @@ struct Amendment {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Admission {
     pub(crate) throttling: Throttling,
+    pub(crate) security_configs: SecurityConfigs,
     amendments: BTreeMap<Token, Amendment>,
     warnings: Throttle,
 }
@@ -77,7 +82,14 @@ impl Admission {
         if matches!(sender, Sender::Suspended) && !request.extension().is_some_and(Extension::is_sasl) {
             return Ruling::NoSession;
         }
-        let (mut rejected, mut redaction) = (Rejected::new(api, version), None);
+        // A request that was to be forwarded comes here again if this node becomes the active controller.
+        let earlier = self.amendments.remove(&origin.token);
+        let (mut rejected, mut redaction) = (earlier.map_or_else(|| Rejected::new(api, version), |earlier| earlier.rejected), None);
+        if let (Sender::Client(identity), None) = (sender, &request.forwarded_for)
+            && let Some(configs) = self.security_configs.screen(cx, metadata, identity, request, &mut rejected)
+        {
+            return Ruling::Validate(configs);
+        }
         let is_local = matches!(&request.body, Request::IncrementalAlterConfigs(body) if log_level::is_requested(body));
         // The controller authorizes what is forwarded.
         let must_forward = !metadata.is_active() && is_forwarded(api, version) && !is_local;
@@ -161,6 +173,7 @@ impl Admission {
     pub(super) fn on_closed(&mut self, conn: ConnId) {
         self.amendments.extract_if(tokens_of(conn), |_, _| true).for_each(drop);
         self.throttling.on_closed(conn);
+        self.security_configs.on_closed(conn);
     }
 
     /// The response to a request that asks the controller for too many changes, or for more configs than fit.
@@ -181,7 +194,7 @@ impl Admission {
 
     /// The connection of each request that it holds.
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
-        self.amendments.keys().map(|token| token.conn)
+        self.amendments.keys().map(|token| token.conn).chain(self.security_configs.connections())
     }
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct QueuedRequest {
     pub(crate) arrived: Instant,
     /// Until when it may wait in the `LogGate`, once it has begun to.
     pub(crate) log_deadline: Option<Instant>,
+    /// The driver's verdict on the security configs that it changes.
+    pub(crate) validation: Option<Result<(), String>>,
     /// The client of a request that another node has forwarded.
     pub(crate) forwarded_for: Option<Identity>,
 }
@@ -44,7 +46,7 @@ impl QueuedRequest {
         if let Request::Produce(body) = &mut body {
             remove_duplicate_partitions(body, &mut batches);
         }
-        Self { header, body, batches, arrived: cx.now(), log_deadline: None, forwarded_for: None }
+        Self { header, body, batches, arrived: cx.now(), log_deadline: None, validation: None, forwarded_for: None }
     }
 
     /// The extension API of a request that is in an envelope for that reason.

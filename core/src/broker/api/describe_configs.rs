@@ -6,7 +6,7 @@ use super::log_level::LogLevel;
 use crate::config::known::{self, Class};
 use crate::config::layers::Layers;
 use crate::config::topic::{self, TopicKey};
-use crate::config::{BrokerConfig, Key, Kind, Source, Synonym, broker, dynamic, group};
+use crate::config::{BrokerConfig, Key, Kind, Source, Synonym, broker, dynamic, group, security};
 use crate::controller::image::{Resource, ResourceKind};
 use crate::controller::{Image, Refusal, name};
 use crate::error::ErrorCode;
@@ -170,9 +170,12 @@ fn describe_unused(name: &str, value: &str, source: Source) -> DescribeConfigsRe
     // The TLS and SASL settings of a listener are used, but are not in the table under their full names.
     if let Some(key) = broker::key(known::without_listener(name)).filter(|_| known::is_tls_or_sasl(name)) {
         let own = Synonym { name: name.to_owned(), value: Some(value.to_owned()), source };
-        return DescribeConfigsResourceResult { name: name.to_owned(), ..describe_key(key, own.value.clone(), true, vec![own]) };
+        return DescribeConfigsResourceResult {
+            name: name.to_owned(),
+            ..describe_key(key, own.value.clone(), !dynamic::is_dynamic(name), vec![own])
+        };
     }
-    let is_sensitive = known::class(name) != Some(Class::Ignored);
+    let is_sensitive = known::class(name) != Some(Class::Ignored) && !security::is_unused_tuning(name);
     DescribeConfigsResourceResult {
         name: name.to_owned(),
         value: (!is_sensitive).then(|| value.to_owned()),

@@ -27,6 +27,7 @@ mod max_timestamp;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
 pub(crate) mod security;
+mod security_configs;
 mod throttling;
 pub(crate) mod topic_metadata;
 pub(crate) mod transactions;

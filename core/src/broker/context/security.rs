@@ -5,7 +5,7 @@ use crate::id::{ConnId, ListenerId};
 use crate::security::acl::{Operation, ResourceType};
 use crate::security::{Authorizer, Identity, Secret};
 use crate::time::Instant;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -62,6 +62,14 @@ pub enum SecurityEvent {
     Suppressed {
         /// The number of events.
         count: u64,
+    },
+    /// Validate a change of this node's dynamic configs, and pass the outcome to
+    /// [`Broker::handle_validated`](crate::broker::Broker::handle_validated).
+    ValidateConfigs {
+        /// The connection, which waits for the outcome.
+        conn: ConnId,
+        /// All of its configs that would then [affect access](crate::config::security::affects_access).
+        configs: BTreeMap<String, Secret>,
     },
 }
 
