@@ -10,7 +10,7 @@ use crate::logging;
 use crate::observer::{self, Step};
 use crate::peer::{News, Peers};
 use crate::quota::{Charge, Quota};
-use crate::security::Security;
+use crate::security::{DynamicSecurity, Security};
 use bytes::Bytes;
 use klamm_core::broker::io::{Effect, Halt, Input, Level};
 use klamm_core::broker::{Broker, ProduceBatches, ProduceEvent, RecordCheck, SecurityEvent, View};
@@ -50,6 +50,8 @@ pub(crate) enum Event {
     Checked { conn: ConnId, check: Box<RecordCheck> },
     /// A connection's OAuth token has been verified.
     Token { conn: ConnId, outcome: Result<Verified, String> },
+    /// The security configs that a connection asks for have been validated.
+    Validated { conn: ConnId, outcome: Result<(), String> },
     /// Something for the core.
     Input(Input),
     /// Somebody wants to see the core.
@@ -119,7 +121,8 @@ pub(crate) struct Driver {
     appending: BTreeMap<Ticket, Arc<Vec<Charge>>>,
     unsent_records: Quota,
     security: Security,
-    /// For the outcomes of token verifications. It also keeps the queue open when no connection and no listener is left.
+    dynamic: DynamicSecurity,
+    /// For the outcomes of verifications and validations. It also keeps the queue open when no connection and no listener is left.
     events: mpsc::Sender<Event>,
     /// When the core was last given an input.
     last_input: Instant,
@@ -141,11 +144,11 @@ impl Driver {
         peers: Peers,
         store: mpsc::UnboundedSender<(Ticket, StoreOp)>,
         unsent_records: Quota,
-        security: Security,
+        (security, dynamic): (Security, DynamicSecurity),
         events: mpsc::Sender<Event>,
     ) -> Self {
         let (conns, appending) = (BTreeMap::new(), BTreeMap::new());
-        Self { broker, clock, conns, peers, store, appending, unsent_records, security, events, last_input: Instant(0) }
+        Self { broker, clock, conns, peers, store, appending, unsent_records, security, dynamic, events, last_input: Instant(0) }
     }
 
     /// Runs until the core says halt; says why.
@@ -229,6 +232,10 @@ impl Driver {
                 self.step(|broker, now| broker.handle_token(now, conn, outcome));
                 self.settle()
             }
+            Event::Validated { conn, outcome } => {
+                self.step(|broker, now| broker.handle_validated(now, conn, outcome));
+                self.settle()
+            }
             Event::Checked { conn, check } => {
                 self.step(|broker, now| broker.handle_checked(now, conn, *check));
                 self.settle()
@@ -297,6 +304,7 @@ impl Driver {
     }
 
     fn drain_security(&mut self) {
+        self.dynamic.refresh(self.broker.view());
         while let Some(event) = self.broker.poll_security() {
             if let SecurityEvent::Authenticated { conn } = event {
                 self.tell(conn, Out::Authenticated);
@@ -305,6 +313,9 @@ impl Driver {
                 let validator = sasl.and_then(|sasl| sasl.validator.clone()).expect("the listener has OAUTHBEARER enabled");
                 let events = self.events.clone();
                 tokio::spawn(async move { drop(events.send(Event::Token { conn, outcome: validator.verify(token).await }).await) });
+            } else if let SecurityEvent::ValidateConfigs { conn, configs } = event {
+                let (events, outcome) = (self.events.clone(), self.dynamic.validate(configs));
+                tokio::spawn(async move { drop(events.send(Event::Validated { conn, outcome: outcome.await }).await) });
             } else {
                 audit::log(&event);
             }

@@ -14,7 +14,7 @@ use crate::net::{self, Listener, Sendable};
 use crate::peer::{Peers, SetupTimeout};
 use crate::pool::Pool;
 use crate::random;
-use crate::security::Security;
+use crate::security::{DynamicSecurity, Security};
 use crate::store::{self, OpenError, SpacePolicy, Store};
 use bytes::Bytes;
 use klamm_core::broker::io::Halt;
@@ -177,6 +177,8 @@ impl Node {
         let mut broker = Broker::new(told, world.seed, recovered);
         broker.set_write_times(write_times);
         broker.set_sasl(security.sasl());
+        broker.enable_security_configs();
+        let dynamic = DynamicSecurity::start(config, &security);
 
         let (events, from_conns) = mpsc::channel(EVENTS_MAX);
         let (to_store, ops) = mpsc::unbounded_channel();
@@ -196,11 +198,12 @@ impl Node {
         let (leave, all_left) = mpsc::channel(1);
         let (pool, cold) = (Pool::default(), Arc::new(Semaphore::new(COLD_READS_MAX)));
         let meter = Arc::<Meter>::default();
-        let shared = |held_bytes_max| {
+        let shared = |held_bytes_max, is_for_quorum| {
             Arc::new(Shared {
                 events: events.clone(),
                 files: files.clone(),
                 budget: Budget::new(held_bytes_max),
+                gate: dynamic.gate(is_for_quorum),
                 slow_lane: SlowLane::new(),
                 pool: pool.clone(),
                 offload: offload.clone(),
@@ -214,7 +217,7 @@ impl Node {
             })
         };
         // The quorum has its own memory and limiter, so that clients cannot starve it.
-        let (of_clients, of_quorum) = (shared(config.held_bytes_max), shared(QUORUM_HELD_BYTES));
+        let (of_clients, of_quorum) = (shared(config.held_bytes_max, false), shared(QUORUM_HELD_BYTES, true));
         let quorum_limiter = Arc::new(limiter.unbounded());
         let limits = [(of_clients.budget.clone(), Arc::clone(&limiter)), (of_quorum.budget.clone(), Arc::clone(&quorum_limiter))];
         let viewer = Viewer { events: events.clone(), meter, security: security.clone(), limits };
@@ -237,7 +240,7 @@ impl Node {
         drop((of_clients, of_quorum, leave));
         let peers = Peers::new(config.node, SetupTimeout::of(&config.given), news);
         let peers = peers.secured(security.to_brokers().clone(), security.to_controllers().clone());
-        let mut driver = Driver::new(broker, world.clock, peers, to_store, unsent_records, security, events);
+        let mut driver = Driver::new(broker, world.clock, peers, to_store, unsent_records, (security, dynamic), events);
         let (end, ended) = oneshot::channel();
         let durability = config.durability;
         tokio::spawn(async move {

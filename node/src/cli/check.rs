@@ -9,7 +9,7 @@ use klamm::preflight::Inspection;
 use klamm::security::Security;
 use klamm::store::MetaProperties;
 use klamm_core::config::known::{self, Class};
-use klamm_core::config::{broker, ineffective, topic};
+use klamm_core::config::{broker, ineffective, security, topic};
 use klamm_core::controller::features::PRESERVED;
 use klamm_core::controller::image::{Resource, ResourceKind};
 use serde_json::json;
@@ -64,12 +64,13 @@ impl Report {
     fn of(Loaded { config, warnings }: Loaded) -> Self {
         let inspection = Inspection::of(&config.log_dirs);
         let mut report = Self { served: Vec::new(), ignored: warnings, refused: inspection.refusals() };
-        report.refused.extend(Security::load(&config).err());
+        report.refused.extend(Security::load_with_metadata(&config, &inspection).err());
         if report.refused.is_empty() {
             report.refused.extend(config.log_dirs.iter().filter_map(|dir| check_owner(&config, dir).err()));
         }
         if report.refused.is_empty() {
             report.add_served(&config, &inspection);
+            report.ignored.extend(Security::ignored_configs(&config, inspection.image()));
         }
         report.add_ignored(&inspection);
         report
@@ -124,10 +125,9 @@ fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
         ResourceKind::Topic => {
             topic::key(key).is_none_or(|known| known.key.parse(value).is_err()) || ineffective::reason(key, value).is_some()
         }
-        // TLS and SASL settings are read only from the file.
-        ResourceKind::Broker => {
-            known::class(key) != Some(Class::Used) || known::is_tls_or_sasl(key) || ineffective::reason(key, value).is_some()
-        }
+        // These depend on the file of their node, and are reported with it.
+        ResourceKind::Broker if security::affects_access(key) => false,
+        ResourceKind::Broker => known::class(key) != Some(Class::Used) || ineffective::reason(key, value).is_some(),
         ResourceKind::Group => !key.starts_with("consumer."),
         ResourceKind::BrokerLogger | ResourceKind::ClientMetrics => true,
     }

@@ -92,7 +92,7 @@ impl Serve {
         self.logging.start()?;
         loaded.warnings.iter().for_each(|line| warn!("{line}"));
         let config = loaded.config;
-        let from_kafka = Some(preflight::check(&config.log_dirs).map_err(|e| vec![e])?).filter(Inspection::is_kafkas);
+        let inspection = preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
         descriptors::raise();
         take_guard_away();
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -102,12 +102,13 @@ impl Serve {
             .enable_all()
             .build()
             .map_err(|e| vec![format!("cannot start threads: {e}")])?;
-        runtime.block_on(self.serve(&config, from_kafka)).map_err(|e| vec![e])
+        runtime.block_on(self.serve(&config, inspection)).map_err(|e| vec![e])
     }
 
-    async fn serve(&self, config: &Config, from_kafka: Option<Inspection>) -> Result<(), String> {
+    async fn serve(&self, config: &Config, inspection: Inspection) -> Result<(), String> {
         let mut signals = StopSignals::listen()?;
-        let security = Security::load(config)?;
+        let security = Security::load_with_metadata(config, &inspection)?;
+        let from_kafka = Some(inspection).filter(Inspection::is_kafkas);
         let to_controllers = security.to_controllers().clone();
         let disks = disks_to_serve(config)?;
         let cluster = self.identity(config, &to_controllers, &disks).await?.cluster;

@@ -2,6 +2,7 @@
 
 use super::secrets::{self, HIDDEN};
 use super::{encoding, properties};
+use klamm_core::security::Secret;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -41,6 +42,8 @@ pub struct Given {
     entries: BTreeMap<String, (String, Origin)>,
     /// For each value that came from a config provider, the text with the variables.
     written: BTreeMap<String, String>,
+    /// The dynamic broker configs among the entries, as they were set.
+    dynamic: BTreeMap<String, Secret>,
 }
 
 /// As in Kafka's container image, `_` stands for `.`, `__` for `_`, and `___` for `-`.
@@ -125,6 +128,22 @@ impl Given {
         }
     }
 
+    /// Puts a dynamic broker config over what is there, however the case of its listener's name is written.
+    pub(crate) fn set_dynamic(&mut self, key: &str, value: &Secret) {
+        self.entries.retain(|other, _| !other.eq_ignore_ascii_case(key));
+        self.put(key.to_owned(), String::from_utf8_lossy(value.expose()).trim().to_owned(), Origin::Option);
+        self.dynamic.insert(key.to_owned(), value.clone());
+    }
+
+    pub(crate) fn dynamic(&self) -> &BTreeMap<String, Secret> {
+        &self.dynamic
+    }
+
+    /// The value of `key` before config providers replaced its variables.
+    pub(crate) fn as_written(&self, key: &str) -> Option<&str> {
+        self.written.get(key).map(String::as_str).or_else(|| self.get(key))
+    }
+
     /// The value of `key`, if one was given.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
@@ -136,6 +155,7 @@ impl Given {
     pub fn cite(&self, key: &str) -> String {
         match self.entries.get(key) {
             Some((value, origin)) => {
+                let origin: &dyn fmt::Display = if self.dynamic.contains_key(key) { &"dynamic config" } else { origin };
                 let value = self.written.get(key).unwrap_or(value);
                 format!("`{key}={}` ({origin})", if secrets::is_secret(key, value) { HIDDEN } else { value })
             }

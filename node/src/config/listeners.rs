@@ -129,7 +129,7 @@ fn misfit(given: &Given, clients: &[Endpoint], controllers: &[Endpoint], control
 }
 
 /// The names of the listeners that a node has or connects to, and their protocols.
-pub(super) fn in_use(given: &Given) -> Vec<(String, Protocol)> {
+pub(crate) fn in_use(given: &Given) -> Vec<(String, Protocol)> {
     let own = endpoints(given, "listeners", &mut Vec::new()).into_iter().flatten().map(|endpoint| endpoint.name);
     let inter_broker = given.get("inter.broker.listener.name").map(str::to_ascii_uppercase);
     own.chain(controller_names(given)).chain(inter_broker).map(|name| (name.clone(), Protocol::of_listener(given, &name))).collect()

@@ -19,7 +19,7 @@ use crate::meter::Meter;
 use crate::net::{Reader, Sendable, Writer};
 use crate::offload::{INLINE_WORK, Lane, Offload, SHORT_WORK};
 use crate::pool::Pool;
-use crate::security::Listener;
+use crate::security::{Gate, Listener};
 use crate::store::Files;
 pub(crate) use budget::Budget;
 use budget::{Announced, ORDINARY_BYTES_MAX};
@@ -62,6 +62,7 @@ pub(crate) struct Shared<F: Fs> {
     pub(crate) files: Files<F>,
     pub(crate) budget: Budget,
     pub(crate) slow_lane: SlowLane,
+    pub(crate) gate: Gate,
     pub(crate) pool: Pool,
     pub(crate) offload: Offload,
     /// Provides the threads for `offload`.
@@ -108,6 +109,9 @@ impl From<std::io::Error> for End {
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name, security: &Listener, reader: Reader, writer: Writer) {
+    let Some(revoked) = shared.gate.enter(security).await else {
+        return debug!(peer = %name.peer, "rejected a connection: the listener's dynamic TLS configs are not applied yet");
+    };
     let Some((reader, writer, user)) = security.accept(reader, writer, name.peer.ip()).await else { return };
     let login_bytes_max = security.sasl.as_ref().map(|sasl| sasl.frame_bytes_max.min(shared.frame_bytes_max));
     let (out, answers) = mpsc::unbounded_channel();
@@ -123,6 +127,7 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
     // Both halves in one task: neither outlives the other, and a wake-up serves both.
     let end = tokio::select! {
         biased;
+        () = revoked => End::quiet("it was admitted with TLS settings that a dynamic config had replaced"),
         end = respond(shared, &flow, Sender::new(writer, shared.files.clone(), Arc::clone(&shared.cold)), answers) => end,
         end = ask(shared, &flow, conn, Frames::new(reader, flow.moves(), shared.pool.clone()), &aside, login_bytes_max) => end,
         end = run_checks(shared, &flow, conn, to_check) => end,

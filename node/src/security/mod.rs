@@ -1,7 +1,9 @@
 //! Loads the TLS and SASL settings of a node: for each of its listeners, and for its connections to other nodes.
 
+mod dynamic;
 mod listener;
 
+pub(crate) use dynamic::{DynamicSecurity, Gate};
 pub(crate) use listener::Listener;
 
 use crate::config::protocol::{Protocol, Usage};
@@ -31,6 +33,8 @@ struct Loaded {
     failure_delay: Duration,
     to_brokers: Connector,
     to_controllers: Connector,
+    /// The dynamic configs that it was loaded with.
+    dynamic: dynamic::Configs,
 }
 
 impl Security {
@@ -59,7 +63,13 @@ impl Security {
         let controller_name = listeners::controller_names(given).into_iter().next().unwrap_or_default();
         let to_controllers = connector(&controller_name, Some(CONTROLLER_MECHANISM))?;
         let failure_delay = Duration::from_millis(Scope::global(given).number("connection.failed.authentication.delay.ms")?);
-        Ok(Self(Arc::new(AssertUnwindSafe(Loaded { listeners, failure_delay, to_brokers, to_controllers }))))
+        Ok(Self(Arc::new(AssertUnwindSafe(Loaded {
+            listeners,
+            failure_delay,
+            to_brokers,
+            to_controllers,
+            dynamic: given.dynamic().clone(),
+        }))))
     }
 
     /// How the node connects to brokers.

@@ -17,14 +17,14 @@ use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-const SEGMENT: &str = "__cluster_metadata-0/00000000000000000000.log";
+pub(crate) const SEGMENT: &str = "__cluster_metadata-0/00000000000000000000.log";
 const SNAPSHOT_AT_2: &str = "__cluster_metadata-0/00000000000000000002-0000000001.checkpoint";
 /// The frame of a record type that Kafka does not have yet.
 const UNKNOWN: Bytes = Bytes::from_static(&[1, 99, 0]);
 
 type Files = Vec<(&'static str, Vec<u8>)>;
 
-fn feature(name: &str, feature_level: i16) -> Bytes {
+pub(crate) fn feature(name: &str, feature_level: i16) -> Bytes {
     Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level }).encode(0)
 }
 
@@ -39,7 +39,7 @@ fn batch(value: Bytes) -> Batch {
 }
 
 /// A segment from offset 0, with one batch for each record.
-fn segment(records: &[Bytes]) -> Vec<u8> {
+pub(crate) fn segment(records: &[Bytes]) -> Vec<u8> {
     let batches = (0..).zip(records).map(|(offset, value)| batch(value.clone()).stamp(Offset(offset), LeaderEpoch(1)));
     batches.flat_map(|batch| batch.pieces().flat_map(|piece| piece.to_vec()).collect::<Vec<_>>()).collect()
 }
@@ -48,7 +48,7 @@ fn snapshot(records: &[Bytes]) -> Vec<u8> {
     checkpoint(&QuorumOf::default(), LeaderEpoch(1), Timestamp(1), records.iter().cloned().map(batch)).to_vec()
 }
 
-fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path());
     let read = |path: PathBuf| if path.is_dir() { contents(&path) } else { [(path.clone(), std::fs::read(path).expect("a file"))].into() };
     paths.flat_map(read).collect()

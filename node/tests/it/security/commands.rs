@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 /// A port that is free, as is the one for its controller.
-fn free_port() -> u16 {
+pub(super) fn free_port() -> u16 {
     let ports = (0..100).map(|_| TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port").port());
     ports.into_iter().find(|port| *port <= 65_000 && TcpListener::bind(("127.0.0.1", port + 100)).is_ok()).expect("a free pair of ports")
 }
