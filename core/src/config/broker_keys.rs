@@ -973,6 +973,13 @@ pub(super) const KEYS: &[Key] = &[
         doc: "The scope with which this node requests its own OAuth token.",
     },
     Key {
+        name: "sasl.oauthbearer.scope.claim.name",
+        kind: Kind::String,
+        default: Some("scope"),
+        valid: Valid::Any,
+        doc: "The claim of an OAuth token that lists its scopes. A token with an empty or repeated scope is rejected.",
+    },
+    Key {
         name: "sasl.oauthbearer.sub.claim.name",
         kind: Kind::String,
         default: Some("sub"),

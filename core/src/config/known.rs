@@ -369,7 +369,7 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("sasl.oauthbearer.jwt.retriever.class", Class::Refused, Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever")),
     ("sasl.oauthbearer.jwt.validator.class", Class::Refused, Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator")),
     ("sasl.oauthbearer.scope", Class::Used, None),
-    ("sasl.oauthbearer.scope.claim.name", Class::Refused, Some("scope")),
+    ("sasl.oauthbearer.scope.claim.name", Class::Used, Some("scope")),
     ("sasl.oauthbearer.sub.claim.name", Class::Used, Some("sub")),
     ("sasl.oauthbearer.token.endpoint.url", Class::Used, None),
     ("sasl.server.callback.handler.class", Class::Used, None),
