@@ -14,6 +14,13 @@ use super::scram::Scram;
 /// The longest user name, in bytes. It is copied into forwarded requests and the audit log.
 pub const NAME_BYTES_MAX: usize = 4096;
 
+/// Whether the first message of OAUTHBEARER can carry this key and value (RFC 7628, section 3.1).
+#[must_use]
+pub fn is_bearer_pair(key: &str, value: &str) -> bool {
+    let is_key = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphabetic());
+    is_key && !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic() || b" \t\r\n".contains(&byte))
+}
+
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]

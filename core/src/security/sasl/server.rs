@@ -1,6 +1,6 @@
 //! The server's side of a SASL exchange. It never hashes a password, so each step takes microseconds. Error texts are Kafka's.
 
-use super::{Mechanism, NAME_BYTES_MAX, attribute};
+use super::{Mechanism, NAME_BYTES_MAX, attribute, is_bearer_pair};
 use crate::mutant;
 use crate::security::scram::Scram;
 use crate::security::{Secret, Security};
@@ -176,8 +176,9 @@ fn plain(text: &str, listener: &Listener) -> Step {
 
 /// Splits off the GS2 header. Returns it, its authorization id, and the rest. There is no channel binding.
 fn gs2(text: &str) -> Option<(&str, String, &str)> {
-    let (authorization, rest) = text.strip_prefix("n,").or(text.strip_prefix("y,"))?.split_once(',')?;
-    let id = if authorization.is_empty() { String::new() } else { unescape(authorization.strip_prefix("a=")?)? };
+    let (authorization, rest) = text.strip_prefix("n,")?.split_once(',')?;
+    let id =
+        if authorization.is_empty() { String::new() } else { unescape(authorization.strip_prefix("a=").filter(|id| !id.is_empty())?)? };
     Some((&text[..text.len() - rest.len()], id, rest))
 }
 
@@ -186,10 +187,16 @@ fn unescape(name: &str) -> Option<String> {
     (is_valid && name.len() <= NAME_BYTES_MAX).then(|| name.replace("=2C", ",").replace("=3D", "="))
 }
 
+/// RFC 7628, section 3.1. Extensions must be well-formed, and have no effect.
 fn bearer(text: &str) -> Option<Step> {
-    let (_, authorization_id, pairs) = gs2(text)?;
-    let (scheme, token) = pairs.split('\x01').find_map(|pair| pair.strip_prefix("auth="))?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| Step::Verify { token: Secret::new(token.trim()), authorization_id })
+    let (_, authorization_id, pairs) = gs2(text).filter(|_| text.is_ascii())?;
+    let mut auth = None;
+    for pair in pairs.strip_prefix('\x01')?.strip_suffix("\x01\x01")?.split('\x01') {
+        let (key, value) = pair.split_once('=').filter(|(key, value)| is_bearer_pair(key, value))?;
+        auth = (key == "auth").then_some(value).or(auth);
+    }
+    let (scheme, token) = auth?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| Step::Verify { token: Secret::new(token.trim_start_matches(' ')), authorization_id })
 }
 
 fn scram_first(scram: Scram, text: &str, security: &Security, random: fn(&mut [u8])) -> Option<Step> {
