@@ -3,11 +3,12 @@
 use super::api::unknown;
 use super::file::cluster_named;
 use super::watch::Monitor;
-use crate::http::{self, Answer, Request, Site};
+use crate::http::{self, Answer, Request, Site, StatusCode};
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::Uri;
+use axum::http::header::ORIGIN;
+use axum::http::request::Parts;
 use axum::routing::{MethodFilter, on};
 use serde::Deserialize;
 use std::sync::Arc;
@@ -80,8 +81,11 @@ impl Site for Monitor {
     fn router(self: Arc<Self>) -> Router {
         let mut router = Router::new();
         for &(method, path, handler) in ROUTES {
-            let handle = move |State(monitor): State<Arc<Self>>, Path(mut call): Path<Call>, uri: Uri, body: Bytes| async move {
-                (call.path, call.body) = (uri.path().to_owned(), body);
+            let handle = move |State(monitor): State<Arc<Self>>, Path(mut call): Path<Call>, head: Parts, body: Bytes| async move {
+                if is_change_from_web_page(&head, monitor.allowed_origin()) {
+                    return Answer::text(StatusCode::FORBIDDEN, "changes from web pages are refused; send no Origin header\n");
+                }
+                (call.path, call.body) = (head.uri.path().to_owned(), body);
                 if let Some(name) = cluster_named(&monitor.config.clusters, &call.cluster) {
                     call.cluster = name.to_owned();
                 }
@@ -94,4 +98,10 @@ impl Site for Monitor {
         }
         router.fallback(|| async { unknown() }).method_not_allowed_fallback(|| async { unknown() }).with_state(self)
     }
+}
+
+/// Browsers send `Origin` with every POST and DELETE, even if the page has rebound its DNS name to this address. Only an origin that is
+/// allowed by name may make changes.
+fn is_change_from_web_page(head: &Parts, allowed: Option<&str>) -> bool {
+    !head.method.is_safe() && head.headers.get(ORIGIN).is_some_and(|origin| allowed.is_none_or(|allowed| origin != allowed))
 }
