@@ -1,6 +1,11 @@
 //! The signals that ask a node or a command to stop cleanly.
 
+use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::Instant;
+
+/// Signals within this time of the first count as one. `timeout` and some supervisors signal a process and then its group.
+const BURST: Duration = Duration::from_secs(1);
 
 /// SIGTERM, SIGINT and SIGHUP.
 pub(super) struct StopSignals {
@@ -8,6 +13,7 @@ pub(super) struct StopSignals {
     interrupt: Signal,
     /// `None` under `nohup`, and after the first signal: a closing terminal sends SIGHUP more than once.
     hangup: Option<Signal>,
+    first_at: Option<Instant>,
 }
 
 impl StopSignals {
@@ -17,11 +23,22 @@ impl StopSignals {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
             hangup: if is_hangup_ignored() { None } else { Some(listen(SignalKind::hangup())?) },
+            first_at: None,
         })
     }
 
     /// Waits for the next signal and returns its name. Cancel-safe.
     pub(super) async fn next(&mut self) -> &'static str {
+        loop {
+            let name = self.receive().await;
+            if self.first_at.is_none_or(|at| at.elapsed() >= BURST) {
+                self.first_at.get_or_insert_with(Instant::now);
+                return name;
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> &'static str {
         let hangup = async { self.hangup.as_mut()?.recv().await };
         let name = tokio::select! {
             biased;
