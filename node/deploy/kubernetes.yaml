@@ -119,6 +119,7 @@ spec:
             - name: KAFKA_HTTP_LISTEN
               value: 0.0.0.0:9644
           # /healthz also responds during log recovery, so no probe limits how long that takes.
+          # With http.ssl.enable=true, each httpGet needs `scheme: HTTPS`.
           startupProbe:
             httpGet: { path: /healthz, port: http }
             periodSeconds: 2

@@ -4,7 +4,7 @@ use super::Failure;
 use clap::Args;
 use klamm::clock::Clock;
 use klamm::config::given::Given;
-use klamm::config::{self, Config, Loaded, judge};
+use klamm::config::{self, Config, Loaded, environment};
 use klamm::founding::{self, Founders};
 use klamm::identity::{self, Plan};
 use klamm::preflight;
@@ -144,38 +144,10 @@ pub(super) fn load(
     if let Some(file) = file {
         given.file(file).map_err(|e| vec![e])?;
     }
-    let unknown = given.environment(variables(&["KLAMM_"])?, judge::is_known);
+    environment::read(&mut given).map_err(|e| vec![e])?;
     for option in options {
         given.option(option).map_err(|e| vec![e])?;
     }
     fallbacks(&mut given);
-    finish(given, &unknown, is_strict)
-}
-
-/// Validates the properties. `unknown` are the environment variables that match no key.
-pub(super) fn finish(given: Given, unknown: &[String], is_strict: bool) -> Result<Loaded, Failure> {
-    let mut loaded = if is_strict { config::read_strictly(given) } else { config::read(given) }?;
-    if !unknown.is_empty() {
-        loaded
-            .warnings
-            .push(format!("ignoring environment variables that match no configuration key: {}", unknown.join(", ").escape_debug()));
-    }
-    Ok(loaded)
-}
-
-/// The environment. A value that is not UTF-8 is an error only where it would set a property.
-pub(super) fn variables(prefixes: &[&str]) -> Result<Vec<(String, String)>, Failure> {
-    let mut variables = Vec::new();
-    for (name, value) in std::env::vars_os() {
-        let name = name.to_string_lossy().into_owned();
-        let sets_property = prefixes
-            .iter()
-            .filter_map(|prefix| name.strip_prefix(prefix))
-            .any(|key| judge::is_known(&key.to_ascii_lowercase().replace('_', ".")));
-        if sets_property && value.to_str().is_none() {
-            return Err(vec![format!("the value of the environment variable {name} is not valid UTF-8")]);
-        }
-        variables.push((name, value.to_string_lossy().into_owned()));
-    }
-    Ok(variables)
+    if is_strict { config::read_strictly(given) } else { config::read(given) }
 }

@@ -148,8 +148,11 @@ impl Admin {
     /// The connection to a broker, which is opened if necessary.
     async fn line(&mut self, address: &Address) -> Result<&Line, String> {
         if !self.lines.contains_key(address) {
-            let opened =
-                tokio::time::timeout(self.patience, Line::open(address, &self.connector, self.connect_timeout, self.patience)).await;
+            let open = || tokio::time::timeout(self.patience, Line::open(address, &self.connector, self.connect_timeout, self.patience));
+            let mut opened = open().await;
+            if matches!(opened, Ok(Err(_))) && self.connector.has_alternative_login() {
+                opened = open().await;
+            }
             let line = opened.unwrap_or_else(|_| Err(no_answer(self.patience))).map_err(|why| format!("{address}: {why}"))?;
             self.lines.insert(address.clone(), line);
         }

@@ -1,13 +1,14 @@
 //! Collects raw properties from the file, the environment and the command line, in increasing order of precedence.
 
+use super::jvm::SystemProperties;
 use super::secrets::{self, HIDDEN};
 use super::{encoding, properties};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// These configure the client commands, which may share an environment with a node.
-const CLIENT_VARIABLES: [&str; 2] = ["KLAMM_BOOTSTRAP", "KLAMM_COMMAND_CONFIG"];
+pub(super) const CLIENT_VARIABLES: [&str; 2] = ["KLAMM_BOOTSTRAP", "KLAMM_COMMAND_CONFIG"];
 
 /// Where a value comes from, for messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,19 +42,22 @@ pub struct Given {
     entries: BTreeMap<String, (String, Origin)>,
     /// For each value that came from a config provider, the text with the variables.
     written: BTreeMap<String, String>,
+    /// The keys whose value is a fallback.
+    fallbacks: BTreeSet<String>,
+    /// The unknown keys that directly follow a secret in a file. They may be its rest.
+    after_secret: BTreeSet<String>,
+    system: SystemProperties,
 }
 
 /// As in Kafka's container image, `_` stands for `.`, `__` for `_`, and `___` for `-`.
-fn key_of_variable(name: &str) -> String {
+pub(super) fn key_of_variable(name: &str) -> String {
     name.to_ascii_lowercase().replace('_', ".").replace("...", "-").replace("..", "_")
 }
 
 /// Shows no secrets.
 impl fmt::Debug for Given {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list()
-            .entries(self.iter().filter(|(key, value)| secrets::is_property_name(key, value)).map(|(key, _)| self.cite(key)))
-            .finish()
+        f.debug_list().entries(self.iter().filter(|(key, _)| super::judge::is_known(key)).map(|(key, _)| self.cite(key))).finish()
     }
 }
 
@@ -63,19 +67,35 @@ impl Given {
     /// # Errors
     /// One line: the file cannot be read, or where its syntax is wrong.
     pub fn file(&mut self, path: &Path) -> Result<(), String> {
-        self.read(path, "; without a FILE `klamm serve` starts a node with its data in ./klamm-data")
+        let remedy = "without a FILE `klamm serve` starts a node with its data in ./klamm-data";
+        self.parse(path, &encoding::read(path).map_err(|e| format!("cannot read {}: {e}; {remedy}", path.display()))?)
     }
 
-    /// Like `file`. `remedy` ends the message about a file that cannot be read.
-    pub(super) fn read(&mut self, path: &Path, remedy: &str) -> Result<(), String> {
-        let text = encoding::read(path).map_err(|e| format!("cannot read {}: {e}{remedy}", path.display()))?;
-        let entries = properties::parse(&text).map_err(|line| {
-            format!("{}:{line}: `\\u` must be followed by four hexadecimal digits; write `\\\\u` for a literal backslash", path.display())
-        })?;
-        for entry in entries {
+    /// Like `file`, with its text.
+    pub(super) fn parse(&mut self, path: &Path, text: &str) -> Result<(), String> {
+        let mut follows_secret = false;
+        for entry in properties::parse(text).map_err(|line| format!("{}:{line}: {}", path.display(), properties::MALFORMED_ESCAPE))? {
+            if super::judge::is_known(&entry.key) {
+                follows_secret = secrets::is_secret(&entry.key, &entry.value);
+            } else if follows_secret {
+                self.after_secret.insert(entry.key.clone());
+            } else {
+                follows_secret = secrets::has_secret_word(&entry.key);
+            }
             self.put(entry.key, entry.value, Origin::File { path: path.to_owned(), line: entry.line });
         }
         Ok(())
+    }
+
+    /// Properties that are part of a secret, such as the options of a JAAS entry. No message shows their values.
+    #[cfg(feature = "http")]
+    pub(crate) fn of_secrets<'a>(properties: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        let mut given = Self::default();
+        for (key, value) in properties {
+            given.fallback(key, value.to_owned());
+            given.written.insert(key.to_owned(), HIDDEN.to_owned());
+        }
+        given
     }
 
     /// Puts `KLAMM_…` variables over what is there: `KLAMM_LOG_DIRS` is `log.dirs`. Returns those that name no key, of which `known` decides.
@@ -111,7 +131,7 @@ impl Given {
     pub fn option(&mut self, text: &str) -> Result<(), String> {
         let Some((key, value)) = text.split_once('=') else {
             // Whatever follows the key may be a secret.
-            let key = text.split([':', ' ']).next().filter(|key| secrets::is_property_name(key, "")).unwrap_or("KEY");
+            let key = text.split([':', ' ']).next().filter(|key| super::judge::is_known(key)).unwrap_or("KEY");
             return Err(format!("option -o has no `=`; expected `-o {key}=VALUE`"));
         };
         self.put(key.trim().to_owned(), value.trim().to_owned(), Origin::Option);
@@ -122,6 +142,7 @@ impl Given {
     pub fn fallback(&mut self, key: &str, value: String) {
         if !self.entries.contains_key(key) {
             self.put(key.to_owned(), value, Origin::Option);
+            self.fallbacks.insert(key.to_owned());
         }
     }
 
@@ -160,6 +181,27 @@ impl Given {
         self.written.contains_key(key) || secrets::is_secret(key, value)
     }
 
+    pub(super) fn is_provided(&self, key: &str) -> bool {
+        self.written.contains_key(key)
+    }
+
+    /// Whether the operator gave the key a value that is not empty.
+    pub(super) fn is_set(&self, key: &str) -> bool {
+        self.get(key).is_some_and(|value| !value.is_empty()) && !self.fallbacks.contains(key)
+    }
+
+    pub(super) fn follows_secret(&self, key: &str) -> bool {
+        self.after_secret.contains(key)
+    }
+
+    pub(super) fn system(&self) -> &SystemProperties {
+        &self.system
+    }
+
+    pub(super) fn set_system(&mut self, system: SystemProperties) {
+        self.system = system;
+    }
+
     pub(super) fn origin(&self, key: &str) -> Option<&Origin> {
         self.entries.get(key).map(|(_, origin)| origin)
     }
@@ -183,8 +225,9 @@ impl Given {
         self.entries.iter().map(|(key, (value, _))| (key.as_str(), value.as_str()))
     }
 
-    fn put(&mut self, key: String, value: String, origin: Origin) {
+    pub(super) fn put(&mut self, key: String, value: String, origin: Origin) {
         self.written.remove(&key);
+        self.fallbacks.remove(&key);
         self.entries.insert(key, (value, origin));
     }
 }

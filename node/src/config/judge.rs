@@ -3,7 +3,7 @@
 //!
 //! Which keys there are is core's table. TLS and SASL settings are validated when `crate::security` loads them.
 
-use super::given::Given;
+use super::given::{Given, Origin};
 use super::providers::PROVIDERS;
 use super::{listeners, secrets};
 use klamm_core::config::ineffective;
@@ -39,6 +39,19 @@ const CRITICAL: &[&str] = &[
     "transaction.state.log.replication.factor",
     "unclean.leader.election.enable",
 ];
+
+/// A typo in one of these is critical if no key of its group is set. The data would go to another directory, or the node would open a
+/// plaintext port or form a cluster of its own.
+const ESSENTIAL: [&[&str]; 4] =
+    [&["log.dir", "log.dirs"], &["listeners"], &["process.roles"], &["controller.quorum.voters", "controller.quorum.bootstrap.servers"]];
+
+/// Bitnami's image has Kafka's keys in `KAFKA_CFG_*`.
+const BITNAMI_PREFIX: &str = "cfg.";
+/// The variables with which that image sets up logins.
+const BITNAMI_LOGINS: [&str; 6] =
+    ["client.users", "client.passwords", "inter.broker.user", "inter.broker.password", "controller.user", "controller.password"];
+
+const CLIENT_AUTH: &str = "ssl.client.auth";
 
 /// The number of edits within which an unknown key counts as a misspelling of a critical one.
 const NEAR_MISS: usize = 2;
@@ -91,6 +104,8 @@ pub(super) struct Findings {
     pub(super) unknown: Vec<String>,
     /// Known keys that have no effect.
     pub(super) warnings: Vec<String>,
+    /// Unknown environment variables, which share one line of `unknown`.
+    variables: Vec<String>,
 }
 
 pub(super) fn check(given: &Given) -> Findings {
@@ -112,6 +127,9 @@ pub(super) fn check(given: &Given) -> Findings {
             }
         }
     }
+    if !findings.variables.is_empty() {
+        findings.unknown.push(format!("ignoring environment variables that match no configuration key: {}", findings.variables.join(", ")));
+    }
     if !unused.is_empty() {
         findings.warnings.push(format!("ignoring Kafka configuration keys that klamm does not use: {}", unused.join(", ")));
     }
@@ -126,29 +144,30 @@ pub(super) fn check(given: &Given) -> Findings {
 
 impl Findings {
     fn unknown_key(&mut self, given: &Given, key: &str, value: &str) {
-        let nearest = nearest(key);
-        let origin = given.origin(key).map(ToString::to_string).unwrap_or_default();
-        let mut line = if nearest.is_some() || secrets::is_property_name(key, value) {
+        let (nearest, origin) = (nearest(key), given.origin(key).expect("it was given"));
+        let is_shown = matches!(origin, Origin::Environment(_))
+            || nearest.is_some_and(|(_, edits)| edits <= NEAR_MISS)
+            || (secrets::is_property_name(key, value) && (nearest.is_some() || !given.follows_secret(key)));
+        let mut line = if is_shown {
             format!("unknown configuration key `{key}` ({origin})")
         } else {
             format!("unknown configuration key {} ({origin}); is a `\\` missing at the end of the previous line?", secrets::HIDDEN)
         };
-        let mut is_error = false;
+        if let Some(why) = why_fatal(given, key, value, nearest) {
+            return self.errors.push(format!("{line}; {why}"));
+        }
+        if key.ends_with(CLIENT_AUTH) && !value.eq_ignore_ascii_case("none") {
+            self.check_prefix(given, key);
+        }
+        if let Origin::Environment(name) = origin {
+            return self.variables.push(name.clone());
+        }
         if key.starts_with("zookeeper.") {
             line.push_str("; klamm does not use ZooKeeper");
-            // Each broker of such a cluster would silently become a cluster of its own.
-            if key == "zookeeper.connect" && given.get("process.roles").is_none() {
-                line.push_str(": set `process.roles` and the controller quorum, as for Kafka 4");
-                is_error = true;
-            }
-        } else if let Some((name, edits)) = nearest {
+        } else if let Some((name, _)) = nearest {
             line.push_str(&format!("; did you mean `{name}`?"));
-            if edits <= NEAR_MISS && is_critical(given, name) {
-                line.push_str(" Correct or remove it: that key affects durability or security");
-                is_error = true;
-            }
         }
-        if is_error { self.errors.push(line) } else { self.unknown.push(line) }
+        self.unknown.push(line);
     }
 
     /// A misspelt listener name would silently leave that listener with the defaults. Nodes with different roles may share a file, though.
@@ -158,8 +177,16 @@ impl Findings {
             given.get(super::protocol::MAP).unwrap_or_default().split(',').filter_map(|entry| Some(entry.split_once(':')?.0.trim()));
         let mut names = listeners::in_use(given).into_iter().map(|(name, _)| name).chain(mapped.chain(["http"]).map(str::to_owned));
         if !names.any(|name| rest.to_ascii_lowercase().starts_with(&format!("{}.", name.to_ascii_lowercase()))) {
-            let notes = if key.ends_with(".ssl.client.auth") { &mut self.errors } else { &mut self.unknown };
-            notes.push(format!("{}: no listener has this name; correct or remove the key", given.cite(key)));
+            let notes = if key.ends_with(CLIENT_AUTH) { &mut self.errors } else { &mut self.unknown };
+            let is_variable = matches!(given.origin(key), Some(Origin::Environment(_)));
+            let hint = if is_variable { ", and write `__` for a `_` in the name" } else { "" };
+            notes.push(format!("{}: no listener has this name; correct or remove the key{hint}", given.cite(key)));
+        } else if rest.contains(|c: char| c.is_ascii_uppercase()) {
+            let is_required = |key| given.get(key).is_some_and(|value| value.eq_ignore_ascii_case("required"));
+            let admits_more = key.ends_with(CLIENT_AUTH) && is_required(CLIENT_AUTH) && !is_required(key);
+            let notes = if admits_more { &mut self.errors } else { &mut self.warnings };
+            notes
+                .push(format!("{}: Kafka ignores this key because of its capitals; write it in lower case, or remove it", given.cite(key)));
         }
     }
 
@@ -194,16 +221,46 @@ impl Findings {
     }
 }
 
-fn is_critical(given: &Given, name: &str) -> bool {
-    // Without either key the data would go to /tmp.
-    let directories = ["log.dir", "log.dirs"];
-    let is_missing_directory = directories.contains(&name) && directories.iter().all(|key| given.get(key).is_none());
-    is_missing_directory || CRITICAL.contains(&name) || known::is_tls_or_sasl(name) || known::class(name) == Some(Class::Refused)
+/// Why a node must not start with this unknown key.
+fn why_fatal(given: &Given, key: &str, value: &str, nearest: Option<(&str, usize)>) -> Option<String> {
+    let has_roles = given.is_set("process.roles");
+    // Each broker of such a cluster would silently become a cluster of its own.
+    if !has_roles && strsim::osa_distance(&normalized(key), "zookeeper.connect") <= NEAR_MISS {
+        return Some("klamm does not use ZooKeeper: set `process.roles` and the controller quorum, as for Kafka 4".to_owned());
+    }
+    if BITNAMI_LOGINS.contains(&key) && !value.is_empty() && !has_listener_for(given, "sasl.jaas.config") {
+        return Some("klamm does not read the logins of Bitnami's image, and no listener uses SASL; see docs/CONTAINERS.md".to_owned());
+    }
+    if let [first, second, rest] = key.splitn(3, '.').collect::<Vec<_>>()[..]
+        && (1..=NEAR_MISS).contains(&strsim::osa_distance(&format!("{first}.{second}"), "listener.name"))
+        && known::is_tls_or_sasl(&format!("listener.name.{rest}"))
+    {
+        return Some("did you mean the prefix `listener.name.`? Correct or remove it: the key affects security".to_owned());
+    }
+    let (name, _) = nearest.filter(|(_, edits)| *edits <= NEAR_MISS)?;
+    match key.strip_prefix(BITNAMI_PREFIX) {
+        Some(meant) if given.get(meant) == Some(value) => None,
+        Some(_) => (!has_roles || name == "listeners" || is_critical(given, name))
+            .then(|| "klamm does not read the KAFKA_CFG_* variables of Bitnami's image; remove `CFG_` from the name".to_owned()),
+        None => is_critical(given, name)
+            .then(|| format!("did you mean `{name}`? Correct or remove it: that key affects durability or security")),
+    }
 }
 
-/// The known key that `key` most resembles, and the edits between them. Case and the kind of separator do not count.
+fn is_critical(given: &Given, name: &str) -> bool {
+    let is_missing = ESSENTIAL.iter().any(|group| group.contains(&name) && !group.iter().any(|key| given.is_set(key)));
+    is_missing || CRITICAL.contains(&name) || known::is_tls_or_sasl(name) || known::class(name) == Some(Class::Refused)
+}
+
+/// Case, the kind of separator, and the prefixes of a listener and of Bitnami's image do not count.
+fn normalized(key: &str) -> String {
+    let key = key.strip_prefix(BITNAMI_PREFIX).unwrap_or(key).to_ascii_lowercase();
+    known::without_listener(&key).replace(['_', '-'], ".")
+}
+
+/// The known key that `key` most resembles, and the edits between them.
 fn nearest(key: &str) -> Option<(&'static str, usize)> {
-    let key = known::without_listener(key).to_ascii_lowercase().replace(['_', '-'], ".");
+    let key = normalized(key);
     let candidates = known::names().filter(|name| name.len().abs_diff(key.len()) <= name.len() / 2);
     let (name, edits) = candidates.map(|name| (name, strsim::osa_distance(&key, name))).min_by_key(|(_, edits)| *edits)?;
     (edits <= key.len().div_ceil(3)).then_some((name, edits))

@@ -3,10 +3,13 @@
 //! `-o` overrides the environment, which overrides the file. An unknown or unused key causes a warning; a key that asks for protection that
 //! klamm cannot provide is an error. Topic and group settings are interpreted by the core.
 
+pub(crate) mod client;
 pub(crate) mod encoding;
+pub mod environment;
 pub mod given;
 pub(crate) mod jaas;
 pub mod judge;
+mod jvm;
 pub mod listeners;
 pub mod properties;
 pub(crate) mod protocol;
@@ -170,7 +173,7 @@ fn check_and_take(mut given: Given, is_strict: bool) -> Result<Loaded, Vec<Strin
     respell(&mut given);
     let findings = judge::check(&given);
     problems.extend(findings.errors);
-    warnings.extend(findings.unknown);
+    warnings.extend(findings.unknown.into_iter().chain(given.system().warnings()));
     if is_strict {
         problems.append(&mut warnings);
     }
@@ -180,15 +183,6 @@ fn check_and_take(mut given: Given, is_strict: bool) -> Result<Loaded, Vec<Strin
     let Some(config) = config else { return Err(printable(&[problems, warnings].concat())) };
     let warnings = printable(&[warnings, findings.warnings].concat());
     Ok(Loaded { config: Config { given, ..config }, warnings })
-}
-
-/// Reads a client's properties file and resolves its config providers.
-pub(crate) fn read_client(path: &Path) -> Result<Given, String> {
-    let (mut given, mut problems) = (Given::default(), Vec::new());
-    given.read(path, "")?;
-    let unresolved = providers::resolve_keys(&mut given, |_, key| known::is_tls_or_sasl(key), &mut problems);
-    problems.into_iter().chain(unresolved).next().map_or(Ok(()), |problem| Err(secrets::one_line(&problem)))?;
-    Ok(given)
 }
 
 /// Rewrites the other spellings that Kafka accepts to those of core's table.
@@ -261,7 +255,25 @@ fn http(t: &mut Taker<'_>) -> Option<String> {
     if !has_port {
         t.wrong("http.listen", "expected HOST:PORT, such as 127.0.0.1:9644 (0.0.0.0:9644 listens on all interfaces)");
     }
+    if let Err(why) = http_logins(t.given) {
+        t.problems.push(why);
+    }
     Some(address)
+}
+
+/// Each login of the HTTP port, as `name:password`. A config provider that supplies none must not leave the port open.
+pub(crate) fn http_logins(given: &Given) -> Result<Vec<&str>, String> {
+    const USERS: &str = "http.basic.auth.users";
+    let scope = scope::Scope::global(given);
+    let logins = scope.list(USERS);
+    let is_login = |login: &&str| login.split_once(':').is_some_and(|(name, password)| !name.is_empty() && !password.is_empty());
+    if scope.get(USERS).is_none() && given.is_provided(USERS) {
+        return Err(scope.error(USERS, "the config provider's value is empty, which would leave the HTTP port open"));
+    }
+    if !logins.iter().all(is_login) || (logins.is_empty() && scope.get(USERS).is_some()) {
+        return Err(scope.error(USERS, "expected name:password,... with no comma in a password"));
+    }
+    Ok(logins)
 }
 
 /// `-1` leaves a buffer to the system, which fits it to each connection.

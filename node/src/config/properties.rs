@@ -2,6 +2,9 @@
 //!
 //! Source: `java.util.Properties.load`. Unlike in Java, values lose trailing blanks (Kafka trims them anyway), and a byte order mark is skipped.
 
+/// Why [`parse`] fails.
+pub(super) const MALFORMED_ESCAPE: &str = r"`\u` must be followed by four hexadecimal digits; write `\\u` for a literal backslash";
+
 /// One `key = value` of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {

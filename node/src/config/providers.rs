@@ -19,25 +19,36 @@ const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
 /// the returned warnings name those.
 pub(super) fn resolve(given: &mut Given, problems: &mut Vec<String>) -> Vec<String> {
     // The listeners decide which TLS and SASL settings are needed.
-    let mut warnings = resolve_keys(given, |_, key| judge::is_needed(key) && !known::is_tls_or_sasl(key), problems);
+    let mut warnings = resolve_keys(given, |_, key| judge::is_needed(key) && !known::is_tls_or_sasl(key), false, problems);
     let is_active = |given: &Given, key: &str| judge::is_needed(key) && known::is_tls_or_sasl(key) && judge::has_listener_for(given, key);
-    warnings.extend(resolve_keys(given, is_active, problems));
+    warnings.extend(resolve_keys(given, is_active, false, problems));
     warnings
 }
 
-/// Like `resolve`, for the keys that `is_needed` selects.
-pub(super) fn resolve_keys(given: &mut Given, is_needed: impl Fn(&Given, &str) -> bool, problems: &mut Vec<String>) -> Vec<String> {
-    let with_variables = given.iter().filter(|(key, value)| value.contains("${") && is_needed(given, key) && *key != PROVIDERS);
-    let with_variables: Vec<(String, String)> = with_variables.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+/// Like `resolve`, for the keys that `is_needed` selects. With `needs_all`, every variable without a value is a problem.
+pub(super) fn resolve_keys(
+    given: &mut Given,
+    is_needed: impl Fn(&Given, &str) -> bool,
+    needs_all: bool,
+    problems: &mut Vec<String>,
+) -> Vec<String> {
+    let unread = given.iter().filter(|(key, value)| value.contains("${") && !given.is_provided(key) && *key != PROVIDERS);
+    let unread: Vec<_> = unread.filter(|(key, _)| is_needed(given, key)).map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let mut warnings = Vec::new();
-    for (key, written) in with_variables {
+    for (key, written) in unread {
         let mut unresolved = Vec::new();
         let resolved = substitute(given, &written, &mut unresolved);
         let cited = given.cite(&key);
-        // A literal `${...}` as a directory name would put the data in an unintended directory. As a password, it could be guessed.
-        let notes =
-            if key.ends_with(".dir") || key.ends_with(".dirs") || secrets::is_secret(&key, "") { &mut *problems } else { &mut warnings };
-        notes.extend(unresolved.iter().map(|why| format!("{cited}: unresolved variable: {why}")));
+        for Unresolved { why, may_be_text } in unresolved {
+            // `${name}` is a group there.
+            if may_be_text && key.ends_with("ssl.principal.mapping.rules") {
+                continue;
+            }
+            // A literal `${...}` as a directory name would put the data in an unintended directory. As a password, it could be guessed.
+            let is_never_text = [".dir", ".dirs", ".auth.users"].iter().any(|end| key.ends_with(end));
+            let is_problem = is_never_text || (!may_be_text && (needs_all || secrets::is_secret(&key, "")));
+            if is_problem { &mut *problems } else { &mut warnings }.push(format!("{cited}: unresolved variable: {why}"));
+        }
         match resolved {
             Ok(value) if value == written => {}
             Ok(value) => given.provide(&key, value.trim().to_owned()),
@@ -47,20 +58,35 @@ pub(super) fn resolve_keys(given: &mut Given, is_needed: impl Fn(&Given, &str) -
     warnings
 }
 
-fn substitute(given: &Given, written: &str, unresolved: &mut Vec<String>) -> Result<String, String> {
+/// A `${...}` that stays as written.
+struct Unresolved {
+    why: String,
+    /// It may be ordinary text, such as a part of a password.
+    may_be_text: bool,
+}
+
+fn substitute(given: &Given, written: &str, unresolved: &mut Vec<Unresolved>) -> Result<String, String> {
     let (mut value, mut rest) = (String::new(), written);
     while let Some((before, after)) = rest.split_once("${")
         && let Some((variable, after)) = after.split_once('}')
     {
         value.push_str(before);
-        match look_up(given, variable)? {
-            Lookup::Found(text) => value.push_str(&text),
-            Lookup::Missing(why) => {
-                value.push_str(&format!("${{{variable}}}"));
-                unresolved.push(why);
-            }
-        }
         rest = after;
+        unresolved.push(match look_up(given, variable)? {
+            Lookup::Found(text) => {
+                value.push_str(&text);
+                continue;
+            }
+            Lookup::Missing(why) => Unresolved { why, may_be_text: false },
+            // The message quotes nothing of it.
+            Lookup::NoProvider => {
+                let is_edge = |c: Option<char>| c.is_none_or(|c| "\"'=; ".contains(c));
+                let is_whole_value = is_edge(before.chars().last()) && is_edge(after.chars().next());
+                let why = format!("`${{...}}` names no provider in {PROVIDERS}; a variable is ${{provider:key}} or ${{provider:path:key}}");
+                Unresolved { why, may_be_text: !is_whole_value || !variable.contains(':') }
+            }
+        });
+        value.extend(["${", variable, "}"]);
     }
     Ok(value + rest)
 }
@@ -70,17 +96,18 @@ enum Lookup {
     Found(String),
     /// With the reason.
     Missing(String),
+    NoProvider,
 }
 
 fn look_up(given: &Given, variable: &str) -> Result<Lookup, String> {
-    let Some((name, rest)) = variable.split_once(':') else {
-        return Ok(Lookup::Missing("a variable has the form ${provider:key} or ${provider:path:key}".to_owned()));
-    };
+    let Some((name, rest)) = variable.split_once(':').filter(|(name, _)| !name.is_empty()) else { return Ok(Lookup::NoProvider) };
     let (path, key) = rest.split_once(':').unwrap_or(("", rest));
     let setting = |suffix: &str| given.get(&format!("{PROVIDERS}.{name}.{suffix}"));
     let is_listed = given.get(PROVIDERS).is_some_and(|names| names.split(',').any(|listed| listed.trim() == name));
-    let Some(class) = setting("class").filter(|_| is_listed) else {
-        return Ok(Lookup::Missing(format!("list {name} in {PROVIDERS} and set {PROVIDERS}.{name}.class")));
+    let class = match (is_listed, setting("class")) {
+        (true, Some(class)) => class,
+        (false, None) => return Ok(Lookup::NoProvider),
+        _ => return Ok(Lookup::Missing(format!("list {name} in {PROVIDERS} and set {PROVIDERS}.{name}.class"))),
     };
     match class.strip_prefix(PACKAGE) {
         Some("EnvVarConfigProvider") if path.is_empty() => environment(key, setting("param.allowlist.pattern")),

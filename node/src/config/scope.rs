@@ -1,6 +1,7 @@
 //! Looks up the TLS and SASL settings of one listener. `listener.name.NAME.MECHANISM.KEY` overrides `listener.name.NAME.KEY`, which overrides `KEY`.
 
 use super::given::Given;
+use super::jvm::SystemProperties;
 use klamm_core::config::broker;
 #[cfg(feature = "http")]
 use klamm_core::security::Secret;
@@ -46,9 +47,24 @@ impl<'a> Scope<'a> {
         scope
     }
 
-    /// The full name and the value of the setting that applies.
+    /// In lower case; `None` for a client.
+    pub(crate) fn listener_name(&self) -> Option<&str> {
+        self.prefixes.iter().rev().find_map(|prefix| prefix.strip_prefix("listener.name.")?.strip_suffix('.'))
+    }
+
+    pub(crate) fn system(&self) -> &'a SystemProperties {
+        self.given.system()
+    }
+
+    /// Whether the key is set with the most specific prefix, in lower case as Kafka requires.
+    pub(super) fn is_most_specific(&self, key: &str) -> bool {
+        self.given.get(&format!("{}{key}", self.prefixes[0])).is_some()
+    }
+
+    /// The full name and the value of the setting that applies. Of several spellings, Kafka's is in lower case, which sorts last.
     fn find(&self, key: &str) -> Option<(&'a str, &'a str)> {
-        self.prefixes.iter().find_map(|prefix| self.given.iter().find(|(name, _)| name.eq_ignore_ascii_case(&format!("{prefix}{key}"))))
+        let mut wanted = self.prefixes.iter().map(|prefix| format!("{prefix}{key}"));
+        wanted.find_map(|wanted| self.given.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&wanted)).last())
     }
 
     /// The value, even if it is empty.
@@ -85,9 +101,13 @@ impl<'a> Scope<'a> {
         self.find(key).map_or_else(|| format!("{}{key}", self.prefixes[0]), |(name, _)| name.to_owned())
     }
 
+    pub(super) fn cite(&self, key: &str) -> String {
+        super::secrets::one_line(&self.given.cite(&self.name(key)))
+    }
+
     /// A message about a setting, with its name and origin. `why` must not quote a secret.
     pub(crate) fn error(&self, key: &str, why: impl Display) -> String {
-        super::secrets::one_line(&format!("{}: {why}", self.given.cite(&self.name(key))))
+        super::secrets::one_line(&format!("{}: {why}", self.cite(key)))
     }
 
     /// Fails if one of the keys names a Java class that is not built into klamm.

@@ -6,13 +6,16 @@ use crate::oauth::TokenSource;
 use klamm_core::security::Secret;
 use klamm_core::security::sasl::{Login, Mechanism, NAME_BYTES_MAX};
 use klamm_core::security::scram::Scram;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 
 #[derive(Debug)]
 pub(crate) struct Credentials {
     source: Source,
     /// The last salt and iteration count, and the password hashed with them. All brokers have the same ones.
     salted: Mutex<Option<(Vec<u8>, i32, Secret)>>,
+    /// From the second reading of an ambiguous client file, and whether the next login uses them.
+    alternative: OnceLock<(Arc<Self>, AtomicBool)>,
 }
 
 // It holds only caches, and `Admin`, which contains it, is unwind safe in the released API.
@@ -26,7 +29,30 @@ enum Source {
 
 impl Credentials {
     pub(crate) fn password(login: Login) -> Self {
-        Self { source: Source::Password(login), salted: Mutex::default() }
+        Self::new(Source::Password(login))
+    }
+
+    fn new(source: Source) -> Self {
+        Self { source, salted: Mutex::default(), alternative: OnceLock::new() }
+    }
+
+    pub(super) fn add_alternative(&self, other: &Arc<Self>) {
+        self.alternative.get_or_init(|| (Arc::clone(other), false.into()));
+    }
+
+    pub(super) fn has_alternative(&self) -> bool {
+        self.alternative.get().is_some()
+    }
+
+    /// What the next login uses.
+    pub(super) fn current<'a>(self: &'a Arc<Self>) -> &'a Arc<Self> {
+        self.alternative.get().filter(|(_, is_used)| is_used.load(Ordering::Relaxed)).map_or(self, |(other, _)| other)
+    }
+
+    pub(super) fn on_rejected(&self, rejected: &Arc<Self>) {
+        if let Some((other, is_used)) = self.alternative.get() {
+            is_used.store(!Arc::ptr_eq(other, rejected), Ordering::Relaxed);
+        }
     }
 
     /// Reads the keys of Kafka's Java client, or librdkafka's where those are absent.
@@ -47,19 +73,19 @@ impl Credentials {
     pub(crate) fn read(scope: &Scope<'_>, mechanism: Mechanism) -> Result<Self, String> {
         scope.refuse_classes(&["sasl.client.callback.handler.class", "sasl.login.callback.handler.class", "sasl.login.class"])?;
         if mechanism == Mechanism::OAuthBearer {
-            return Ok(Self { source: Source::Token(Box::new(TokenSource::new(scope)?)), salted: Mutex::default() });
+            return Ok(Self::new(Source::Token(Box::new(TokenSource::new(scope)?))));
         }
         let options = Options::read(scope)?;
         if options.get("tokenauth").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-            return Err(scope.error(jaas::KEY, "delegation tokens are not supported"));
+            return Err(options.error("delegation tokens are not supported"));
         }
         let get = |name: &str| options.get(name).or(scope.get(&format!("sasl.{name}")));
         let Some((user, password)) = get("username").zip(get("password")).filter(|(user, _)| user.len() <= NAME_BYTES_MAX) else {
             let example = format!(r#"{} required username="NAME" password="PASSWORD";"#, jaas::module(mechanism));
-            return Err(scope.error(
-                jaas::KEY,
-                format!("expected a login for {}, as in {example} (for kcat: `sasl.username` and `sasl.password`)", mechanism.name()),
-            ));
+            return Err(options.error(&format!(
+                "expected a login for {}, as in {example} (for kcat: `sasl.username` and `sasl.password`)",
+                mechanism.name()
+            )));
         };
         Ok(Self::password(Login { mechanism, user: user.to_owned(), secret: Secret::new(password) }))
     }

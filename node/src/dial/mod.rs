@@ -36,7 +36,13 @@ impl Connector {
     /// # Errors
     /// One line, with the setting and the cause.
     pub fn from_file(path: &Path) -> Result<Self, String> {
-        Self::from_properties(&config::read_client(path)?)
+        let connectors: Vec<_> = config::client::readings(path)?.into_iter().map(|given| Self::from_properties(&given?)).collect();
+        if let [Ok(first), Ok(second)] = &connectors[..]
+            && let (Some(first), Some(second)) = (&first.0.credentials, &second.0.credentials)
+        {
+            first.add_alternative(second);
+        }
+        connectors.into_iter().min_by_key(Result::is_err).expect("there is a reading")
     }
 
     /// Like [`from_file`](Self::from_file), for properties from elsewhere.
@@ -98,5 +104,10 @@ impl Connector {
     /// The SASL session of a new connection.
     pub(crate) fn session(&self) -> Session {
         Session::new(self.0.credentials.clone())
+    }
+
+    /// Whether the connection after a rejected login tries another one.
+    pub(crate) fn has_alternative_login(&self) -> bool {
+        self.0.credentials.as_ref().is_some_and(|credentials| credentials.has_alternative())
     }
 }

@@ -44,8 +44,13 @@ impl Session {
             return Ok(());
         };
         let began = Instant::now();
+        let current = credentials.current();
         // Boxed, so that the future of every request does not have room for a login.
-        let lifetime = Box::pin(log_in(credentials, transport)).await?;
+        let lifetime = Box::pin(log_in(current, transport)).await.inspect_err(|error| {
+            if error.kind() == io::ErrorKind::PermissionDenied {
+                credentials.on_rejected(current);
+            }
+        })?;
         self.renew_at = lifetime.and_then(|lifetime| began.checked_add(lifetime.mul_f64(RENEW_AFTER)));
         self.credentials.take_if(|_| self.renew_at.is_none());
         Ok(())

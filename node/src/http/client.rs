@@ -43,7 +43,7 @@ pub async fn fetch(question: Question<'_>, wait: Duration) -> Result<(StatusCode
     Client::new(Trust::new(None, false)?)?.fetch(question, wait).await
 }
 
-/// Sends requests, each on a new connection. Redirects are not followed: most would turn a POST into a GET without a body.
+/// Sends requests, each on a new connection.
 #[derive(Debug)]
 pub(crate) struct Client {
     /// Obeys `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
@@ -52,14 +52,20 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Redirects are not followed: most would turn a POST into a GET without a body.
     pub(crate) fn new(trust: Trust) -> Result<Self, String> {
-        Self::with_tls(&Arc::new(trust).client_config())
+        Self::with_tls(&Arc::new(trust).client_config(), 0)
     }
 
-    pub(crate) fn with_tls(tls: &rustls::ClientConfig) -> Result<Self, String> {
+    /// As in Java, a redirect to another scheme is never followed, so TLS cannot be dropped.
+    pub(crate) fn with_tls(tls: &rustls::ClientConfig, redirects_max: usize) -> Result<Self, String> {
         let builder = || {
-            let builder = reqwest::Client::builder().tls_backend_preconfigured(tls.clone());
-            builder.user_agent(concat!("klamm/", env!("CARGO_PKG_VERSION"))).redirect(Policy::none()).pool_max_idle_per_host(0)
+            let redirects = Policy::custom(move |attempt| {
+                let keeps_scheme = attempt.previous().iter().all(|url| url.scheme() == attempt.url().scheme());
+                if keeps_scheme && attempt.previous().len() <= redirects_max { attempt.follow() } else { attempt.stop() }
+            });
+            let builder = reqwest::Client::builder().tls_backend_preconfigured(tls.clone()).referer(false);
+            builder.user_agent(concat!("klamm/", env!("CARGO_PKG_VERSION"))).redirect(redirects).pool_max_idle_per_host(0)
         };
         let failed = |e| format!("cannot create an HTTP client: {}", cause(e));
         Ok(Self { remote: builder().build().map_err(failed)?, loopback: builder().no_proxy().build().map_err(failed)? })

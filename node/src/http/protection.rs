@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-const USERS: &str = "http.basic.auth.users";
 /// The name of the HTTP port in settings, logs and metrics.
 pub(crate) const LISTENER: &str = "HTTP";
 /// The health checks. Load balancers have no credentials. `/safe-to-stop` is not among them: it visits every replica, and names one.
@@ -49,11 +48,7 @@ impl Protection {
         let usage = Usage { name: LISTENER.to_owned(), ..Usage::default() };
         // As on a SASL_SSL listener, only the port's own `ssl.client.auth` applies.
         let tls = global.text("http.ssl.enable").eq_ignore_ascii_case("true").then(|| Tls::of_listener(&scope, Protocol::SaslSsl, usage));
-        let logins = global.list(USERS);
-        let is_login = |login: &&str| login.split_once(':').is_some_and(|(name, password)| !name.is_empty() && !password.is_empty());
-        if !logins.iter().all(is_login) || (logins.is_empty() && global.get(USERS).is_some()) {
-            return Err(global.error(USERS, "expected name:password,... with no comma in a password"));
-        }
+        let logins = crate::config::http_logins(&config.given)?;
         Ok(Self::new(tls.transpose().map_err(|why| format!("`http.ssl.enable`: {why}"))?, &logins))
     }
 

@@ -35,8 +35,11 @@ impl std::fmt::Debug for Remote {
 
 impl Endpoint {
     /// Reads the URL in `key`. As in Kafka, the `ssl.*` options of the JAAS entry apply to it.
-    pub(super) fn new(scope: &Scope<'_>, key: &str) -> Result<Self, String> {
+    pub(super) fn new(scope: &Scope<'_>, key: &str, jaas: Option<&Options>, redirects_max: usize) -> Result<Self, String> {
         let text = scope.get(key).ok_or_else(|| format!("OAUTHBEARER needs `{key}`; unsigned tokens are not supported"))?;
+        if scope.listener_name().is_some() {
+            scope.system().check_url(text).map_err(|why| scope.error(key, why))?;
+        }
         let url = Url::parse(text).map_err(|why| scope.error(key, format!("invalid URL: {why}")))?;
         match url.scheme() {
             "file" => {
@@ -46,9 +49,9 @@ impl Endpoint {
                 if client::is_exposed(text) {
                     warn!("`{}` does not use TLS, so anyone on the network path can impersonate users", scope.name(key));
                 }
-                let mut options = Given::default();
-                Options::read(scope)?.iter().for_each(|(name, value)| options.fallback(name, value.to_owned()));
-                let client = Client::with_tls(&Tls::of_client(&Scope::global(&options))?.client_config())?;
+                let options = Given::of_secrets(jaas.into_iter().flat_map(Options::iter));
+                let tls = Tls::of_client(&Scope::global(&options)).map_err(|why| jaas.map(|jaas| jaas.error(&why)).unwrap_or(why))?;
+                let client = Client::with_tls(&tls.client_config(), redirects_max)?;
                 Ok(Self::Http(Remote { url: text.to_owned(), client }))
             }
             _ => Err(scope.error(key, "expected an https:, http: or file: URL")),
@@ -73,6 +76,7 @@ impl Remote {
     }
 }
 
+/// The error does not show the path, which may come from a config provider.
 pub(super) fn read(path: &std::path::Path) -> Result<String, String> {
-    encoding::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    encoding::read(path).map_err(|error| format!("cannot read the file: {error}"))
 }

@@ -1,55 +1,82 @@
-//! Lets `jsonwebtoken` verify signatures with ring, which TLS uses anyway. Its own backends would add a second cryptography library.
+//! The signature algorithms of tokens (RFC 7518, section 3, and RFC 8037), verified by OpenSSL.
 
-use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::signature::{Error, Verifier};
-use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
-use ring::signature::{self as algorithms, RsaPublicKeyComponents, UnparsedPublicKey};
+use openssl::bn::BigNum;
+use openssl::ecdsa::EcdsaSig;
+use openssl::error::ErrorStack;
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::pkey::{PKey, Public};
+use openssl::rsa::Padding;
+use openssl::sign::{RsaPssSaltlen, Verifier};
 
-static PROVIDER: CryptoProvider = CryptoProvider {
-    signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
-    verifier_factory: |algorithm, key| Ok(Box::new(PublicKey(*algorithm, key.clone()))),
-    key_utils: KeyUtils::new_unimplemented(),
-};
+/// RFC 7518, section 3.3.
+const RSA_BITS_MIN: u32 = 2048;
 
-/// A program that embeds klamm may have installed another provider, which serves as well.
-pub(super) fn install() {
-    let _ = PROVIDER.install_default();
+#[derive(Clone, Copy)]
+pub(super) enum Algorithm {
+    Rsa(MessageDigest),
+    RsaPss(MessageDigest),
+    Ecdsa(MessageDigest, Nid),
+    EdDsa,
 }
 
-struct PublicKey(Algorithm, DecodingKey);
-
-impl Verifier<Vec<u8>> for PublicKey {
-    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), Error> {
-        let rsa = [
-            (Algorithm::RS256, &algorithms::RSA_PKCS1_2048_8192_SHA256),
-            (Algorithm::RS384, &algorithms::RSA_PKCS1_2048_8192_SHA384),
-            (Algorithm::RS512, &algorithms::RSA_PKCS1_2048_8192_SHA512),
-            (Algorithm::PS256, &algorithms::RSA_PSS_2048_8192_SHA256),
-            (Algorithm::PS384, &algorithms::RSA_PSS_2048_8192_SHA384),
-            (Algorithm::PS512, &algorithms::RSA_PSS_2048_8192_SHA512),
-        ];
-        let curves: [(_, &dyn algorithms::VerificationAlgorithm); 3] = [
-            (Algorithm::ES256, &algorithms::ECDSA_P256_SHA256_FIXED),
-            (Algorithm::ES384, &algorithms::ECDSA_P384_SHA384_FIXED),
-            (Algorithm::EdDSA, &algorithms::ED25519),
-        ];
-        let is_valid = match self.1.kind() {
-            DecodingKeyKind::RsaModulusExponent { n, e } => {
-                // Some providers publish the modulus with a leading zero.
-                let key = RsaPublicKeyComponents { n: n.strip_prefix(&[0]).unwrap_or(n), e: &e[..] };
-                rsa.iter().any(|(name, parameters)| *name == self.0 && key.verify(parameters, message, signature).is_ok())
-            }
-            DecodingKeyKind::SecretOrDer(key) => {
-                curves.iter().any(|(name, curve)| *name == self.0 && UnparsedPublicKey::new(*curve, key).verify(message, signature).is_ok())
-            }
+impl Algorithm {
+    /// There is no HMAC: whoever can read its key can issue tokens.
+    pub(super) fn named(name: &str) -> Option<Self> {
+        let (family, bits) = name.split_at_checked(2)?;
+        let (digest, curve) = match bits {
+            "256" => (MessageDigest::sha256(), Nid::X9_62_PRIME256V1),
+            "384" => (MessageDigest::sha384(), Nid::SECP384R1),
+            "512" => (MessageDigest::sha512(), Nid::SECP521R1),
+            _ => return (name == "EdDSA").then_some(Self::EdDsa),
         };
-        if is_valid { Ok(()) } else { Err(Error::new()) }
+        match family {
+            "RS" => Some(Self::Rsa(digest)),
+            "PS" => Some(Self::RsaPss(digest)),
+            "ES" => Some(Self::Ecdsa(digest, curve)),
+            _ => None,
+        }
     }
-}
 
-impl JwtVerifier for PublicKey {
-    fn algorithm(&self) -> Algorithm {
-        self.0
+    /// The `kty` of its keys.
+    pub(super) fn key_type(self) -> &'static str {
+        match self {
+            Self::Rsa(_) | Self::RsaPss(_) => "RSA",
+            Self::Ecdsa(..) => "EC",
+            Self::EdDsa => "OKP",
+        }
+    }
+
+    pub(super) fn fits_curve(self, key: &PKey<Public>) -> bool {
+        let Self::Ecdsa(_, curve) = self else { return true };
+        key.ec_key().is_ok_and(|key| key.group().curve_name() == Some(curve))
+    }
+
+    pub(super) fn verify(self, key: &PKey<Public>, message: &[u8], signature: &[u8]) -> Result<(), &'static str> {
+        if self.key_type() == "RSA" && key.bits() < RSA_BITS_MIN {
+            return Err("the provider's RSA key has fewer than 2048 bits");
+        }
+        let is_valid = self.fits_curve(key) && self.is_valid(key, message, signature).unwrap_or(false);
+        if is_valid { Ok(()) } else { Err("invalid token: InvalidSignature") }
+    }
+
+    fn is_valid(self, key: &PKey<Public>, message: &[u8], signature: &[u8]) -> Result<bool, ErrorStack> {
+        let width = key.bits().div_ceil(8) as usize;
+        match self {
+            Self::Rsa(digest) => Verifier::new(digest, key)?.verify_oneshot(signature, message),
+            Self::RsaPss(digest) if signature.len() == width => {
+                let mut verifier = Verifier::new(digest, key)?;
+                verifier.set_rsa_padding(Padding::PKCS1_PSS)?;
+                verifier.set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH)?;
+                verifier.verify_oneshot(signature, message)
+            }
+            Self::Ecdsa(digest, _) if signature.len() == 2 * width => {
+                let (r, s) = signature.split_at(width);
+                let der = EcdsaSig::from_private_components(BigNum::from_slice(r)?, BigNum::from_slice(s)?)?.to_der()?;
+                Verifier::new(digest, key)?.verify_oneshot(&der, message)
+            }
+            Self::RsaPss(_) | Self::Ecdsa(..) => Ok(false),
+            Self::EdDsa => Verifier::new_without_digest(key)?.verify_oneshot(signature, message),
+        }
     }
 }

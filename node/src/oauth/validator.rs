@@ -1,25 +1,26 @@
 //! Verifies the tokens of clients against the identity provider's signing keys (JWKS), and keeps those keys current.
 
+use super::claims::Expected;
 use super::endpoint::{self, Endpoint};
+use super::key_set::KeySet;
+use super::signatures::Algorithm;
+use super::token::Token;
 use crate::background;
+use crate::clock::Clock;
+use crate::config::jaas::Options;
 use crate::config::scope::Scope;
-use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation};
 use klamm_core::security::Secret;
 use klamm_core::security::sasl::Verified;
-use klamm_core::time::Timestamp;
-use serde_json::Value;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
 const JWKS: &str = "sasl.oauthbearer.jwks.endpoint.url";
-/// The keys are fetched no more often, although any client can ask for an unknown one. A file is read at this interval.
+const NO_KEY: &str = "the provider has no key with the token's id and algorithm";
+/// A URL is fetched no more often, although any client can ask for an unknown key.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(5);
-
-/// Each key with its id.
-type Keys = Arc<[(Option<String>, DecodingKey)]>;
+const REDIRECTS_MAX: usize = 19;
 
 /// Clones share the keys.
 #[derive(Clone, Debug)]
@@ -28,9 +29,9 @@ pub(crate) struct Validator(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     endpoint: Endpoint,
-    validation: Validation,
-    subject_claim: String,
-    keys: Mutex<Keys>,
+    expected: Expected,
+    /// With the text that they were parsed from.
+    keys: Mutex<Option<(String, Arc<KeySet>)>>,
     /// When the keys were last fetched, and whether that failed. Held during a fetch.
     last_fetch: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
@@ -38,16 +39,17 @@ struct Shared {
 impl Validator {
     /// A file must be valid now. A URL is fetched in the background, so that a node restarts while the provider is down.
     pub(crate) fn new(scope: &Scope<'_>) -> Result<Self, String> {
-        super::signatures::install();
         scope.refuse_classes(&["sasl.oauthbearer.jwt.validator.class"])?;
-        let endpoint = Endpoint::new(scope, JWKS)?;
-        let (keys, interval) = match &endpoint {
-            Endpoint::File(path) => (endpoint::read(path).and_then(|text| parse(&text)).map_err(|why| scope.error(JWKS, why))?, 0),
-            Endpoint::Http(_) => (Keys::default(), scope.number("sasl.oauthbearer.jwks.endpoint.refresh.ms")?),
-        };
-        let (validation, subject_claim) = (validation(scope)?, scope.text("sasl.oauthbearer.sub.claim.name").to_owned());
-        let shared = Arc::new(Shared { endpoint, validation, subject_claim, keys: Mutex::new(keys), last_fetch: None.into() });
-        background::spawn(keep_current(Arc::downgrade(&shared), Duration::from_millis(interval)));
+        let (endpoint, expected) = (Endpoint::new(scope, JWKS, Some(&Options::read(scope)?), REDIRECTS_MAX)?, Expected::read(scope)?);
+        let shared = Arc::new(Shared { endpoint, expected, keys: None.into(), last_fetch: None.into() });
+        if let Endpoint::File(path) = &shared.endpoint {
+            if endpoint::read(path).and_then(|text| shared.update(text)).map_err(|why| scope.error(JWKS, why))?.is_empty() {
+                return Err(scope.error(JWKS, "the key set has no RSA, EC or EdDSA key for signatures"));
+            }
+        } else {
+            let interval = Duration::from_millis(scope.number("sasl.oauthbearer.jwks.endpoint.refresh.ms")?);
+            background::spawn(keep_current(Arc::downgrade(&shared), interval));
+        }
         Ok(Self(shared))
     }
 
@@ -59,35 +61,32 @@ impl Validator {
 
 impl Shared {
     async fn verify(&self, token: &[u8]) -> Result<Verified, String> {
-        let header = jsonwebtoken::decode_header(token).map_err(|_| "the token is not a signed JWT")?;
-        let is_candidate = |(id, key): &&(Option<String>, DecodingKey)| {
-            (header.kid.is_none() || *id == header.kid) && key.family().algorithms().contains(&header.alg)
-        };
-        if !self.keys().iter().any(|key| is_candidate(&key)) {
-            self.refresh().await;
+        let Token { header, claims, signed, signature } = Token::parse(token)?;
+        let algorithm = Algorithm::named(&header.alg).ok_or(NO_KEY)?;
+        let mut keys = self.keys();
+        if let Endpoint::File(path) = &self.endpoint {
+            // As in Kafka, a key that was removed from the file verifies no further token.
+            keys = endpoint::read(path).and_then(|text| self.update(text)).map_err(|why| format!("`{JWKS}`: {why}"))?;
+        } else if keys.select(&header, algorithm).is_none() && self.refresh().await {
+            keys = self.keys();
         }
-        let mut validation = self.validation.clone();
-        validation.algorithms = vec![header.alg];
-        let mut reason = "the provider has no key with the token's id and algorithm".to_owned();
-        for (_, key) in self.keys().iter().filter(is_candidate) {
-            match jsonwebtoken::decode::<Value>(token, key, &validation) {
-                Ok(decoded) => return self.verified(&decoded.claims),
-                Err(error) if matches!(error.kind(), jsonwebtoken::errors::ErrorKind::Json(_)) => reason = "malformed claims".to_owned(),
-                Err(error) => reason = format!("invalid token: {error}"),
-            }
-        }
-        Err(reason)
+        algorithm.verify(keys.select(&header, algorithm).ok_or(NO_KEY)?, signed.as_bytes(), &signature)?;
+        self.expected.check(&claims, Clock::new().now().wall)
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
-    fn verified(&self, claims: &Value) -> Result<Verified, String> {
-        let subject = claims[&self.subject_claim].as_str().ok_or_else(|| format!("the token has no claim `{}`", self.subject_claim))?;
-        let expires = claims["exp"].as_f64().ok_or("the token has no expiry")?;
-        Ok(Verified { subject: subject.trim().to_owned(), expires: Timestamp((expires * 1000.0) as i64) })
+    fn keys(&self) -> Arc<KeySet> {
+        self.keys.lock().expect("nobody panics while holding it").as_ref().map(|(_, keys)| Arc::clone(keys)).unwrap_or_default()
     }
 
-    fn keys(&self) -> Keys {
-        Arc::clone(&self.keys.lock().expect("nobody panics while holding it"))
+    /// An empty set replaces the keys too: the provider has withdrawn them.
+    fn update(&self, text: String) -> Result<Arc<KeySet>, String> {
+        let mut current = self.keys.lock().expect("nobody panics while holding it");
+        if let Some((_, keys)) = current.as_ref().filter(|(known, _)| *known == text) {
+            return Ok(Arc::clone(keys));
+        }
+        let keys = Arc::new(KeySet::parse(&text)?);
+        *current = Some((text, Arc::clone(&keys)));
+        Ok(keys)
     }
 
     /// Keeps the old keys if that fails. Returns whether the last fetch succeeded.
@@ -96,12 +95,12 @@ impl Shared {
         if let Some((_, has_failed)) = last.filter(|(at, _)| at.elapsed() < REFRESH_INTERVAL_MIN) {
             return !has_failed;
         }
-        let fetched = self.endpoint.get().await.and_then(|text| parse(&text));
+        let fetched = self.endpoint.get().await.and_then(|text| self.update(text));
         let had_failed = last.replace((Instant::now(), fetched.is_err())).is_some_and(|(_, has_failed)| has_failed);
         if let (Err(why), false) = (&fetched, had_failed) {
             warn!("cannot get the signing keys of OAuth tokens (`{JWKS}`): {why}; retrying");
         }
-        fetched.map(|keys| *self.keys.lock().expect("nobody panics while holding it") = keys).is_ok()
+        fetched.is_ok()
     }
 }
 
@@ -111,29 +110,4 @@ async fn keep_current(shared: Weak<Shared>, interval: Duration) {
         drop(shared);
         tokio::time::sleep(pause).await;
     }
-}
-
-fn validation(scope: &Scope<'_>) -> Result<Validation, String> {
-    let mut validation = Validation::new(Algorithm::RS256);
-    (validation.leeway, validation.validate_nbf) = (scope.number("sasl.oauthbearer.clock.skew.seconds")?, true);
-    if let Some(issuer) = scope.get("sasl.oauthbearer.expected.issuer") {
-        validation.set_issuer(&[issuer]);
-        validation.required_spec_claims.insert("iss".to_owned());
-    }
-    if let audience @ [_, ..] = &scope.list("sasl.oauthbearer.expected.audience")[..] {
-        validation.set_audience(audience);
-        validation.required_spec_claims.insert("aud".to_owned());
-    }
-    Ok(validation)
-}
-
-/// The public keys for signatures. Keys of other kinds are skipped.
-fn parse(text: &str) -> Result<Keys, String> {
-    let set: Value = serde_json::from_str(text).map_err(|error| format!("the key set is not JSON (line {})", error.line()))?;
-    let jwks =
-        set["keys"].as_array().ok_or("the key set has no `keys`")?.iter().filter_map(|key| serde_json::from_value::<Jwk>(key.clone()).ok());
-    let signing = jwks.filter(|jwk| jwk.common.public_key_use != Some(PublicKeyUse::Encryption));
-    let keys = signing.filter_map(|jwk| Some((jwk.common.key_id.clone(), DecodingKey::from_jwk(&jwk).ok()?)));
-    let keys: Keys = keys.filter(|(_, key)| key.family() != AlgorithmFamily::Hmac).collect();
-    if keys.is_empty() { Err("the key set has no RSA, EC or Ed25519 key for signatures".to_owned()) } else { Ok(keys) }
 }

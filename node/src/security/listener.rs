@@ -66,14 +66,12 @@ impl Sasl {
             if mechanism == Mechanism::OAuthBearer {
                 validator = Some(Validator::new(&scope)?);
             } else if mechanism == Mechanism::Plain {
-                if scope.get(jaas::KEY).is_none() {
+                if options.is_missing() {
                     let example = format!(r#"{} required user_NAME="PASSWORD";"#, jaas::module(mechanism));
-                    return Err(
-                        scope.error(jaas::KEY, format!("JAAS files are not read; list the users of PLAIN in this key, as in {example}"))
-                    );
+                    let places = "in this key, or in the section KafkaServer of a JAAS file that KAFKA_OPTS names";
+                    return Err(options.error(&format!("list the users of PLAIN {places}, as in {example}")));
                 }
-                let users = options.iter().filter_map(|(name, password)| Some((name.strip_prefix("user_")?, password)));
-                users.for_each(|(user, password)| core.add_plain_user(user, &Secret::new(password)));
+                options.plain_users().into_iter().for_each(|(user, password)| core.add_plain_user(user, &Secret::new(password)));
             }
         }
         let frame_bytes_max = usize::try_from(scope.number("sasl.server.max.receive.size")?).unwrap_or(usize::MAX);

@@ -1,7 +1,11 @@
 //! Names the user of a client certificate: its subject as Java prints it (RFC 2253), mapped by `ssl.principal.mapping.rules` (KIP-371).
 
-use klamm_core::security::sasl::NAME_BYTES_MAX;
-use regex::{Captures, Regex};
+mod pattern;
+mod rules;
+mod scanner;
+
+pub(super) use rules::Rules;
+
 use x509_parser::asn1_rs::{Tag, ToDer as _};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
@@ -30,7 +34,8 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let text = match value.tag() {
         Tag::BmpString => String::from_utf16(&value.data.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect::<Vec<_>>()).ok(),
         Tag::TeletexString => Some(value.data.iter().copied().map(char::from).collect()),
-        _ => attribute.as_str().ok().map(str::to_owned),
+        Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::GeneralString => String::from_utf8(value.data.to_vec()).ok(),
+        _ => None,
     };
     if let Some((keyword, text)) = keyword.zip(text) {
         return format!("{keyword}={}", escape(&text));
@@ -50,68 +55,6 @@ fn escape(text: &str) -> String {
     text.char_indices().map(escaped).collect()
 }
 
-#[derive(Debug)]
-pub(super) struct Rules(Vec<Rule>);
-
-#[derive(Debug)]
-enum Rule {
-    Default,
-    Replace { whole: Regex, pattern: Regex, replacement: String, case: Option<char> },
-}
-
-impl Rules {
-    /// Parses `RULE:pattern/replacement/[LU]` and `DEFAULT`, separated by commas.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let syntax = Regex::new(r"^\s*(?:DEFAULT|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU])?)\s*(?:,|$)").expect("it is valid");
-        let (mut rules, mut rest) = (Vec::new(), text);
-        while !rest.trim().is_empty() {
-            let number = rules.len() + 1;
-            let parts =
-                syntax.captures(rest).ok_or_else(|| format!("rule {number} is neither DEFAULT nor RULE:pattern/replacement/[LU]"))?;
-            rest = &rest[parts[0].len()..];
-            let Some(pattern) = parts.get(1).map(|pattern| pattern.as_str()) else {
-                rules.push(Rule::Default);
-                continue;
-            };
-            let compile = |pattern: &str| {
-                Regex::new(pattern).map_err(|_| format!("the pattern of rule {number} is invalid, or uses lookaround or backreferences"))
-            };
-            let (replacement, case) = (parts[2].to_owned(), parts.get(3).and_then(|case| case.as_str().chars().next()));
-            rules.push(Rule::Replace { pattern: compile(pattern)?, whole: compile(&format!("^(?:{pattern})$"))?, replacement, case });
-        }
-        Ok(Self(rules))
-    }
-
-    /// The user name from the first rule that matches.
-    pub(super) fn apply(&self, subject: &str) -> Option<String> {
-        let name = self.0.iter().find_map(|rule| match rule {
-            Rule::Default => Some(subject.to_owned()),
-            Rule::Replace { whole, pattern, replacement, case } => whole.is_match(subject).then(|| {
-                let name = pattern.replace_all(subject, |groups: &Captures<'_>| expand(replacement, groups));
-                case.map_or_else(|| name.to_string(), |case| if case == 'L' { name.to_lowercase() } else { name.to_uppercase() })
-            }),
-        });
-        name.filter(|name| name.len() <= NAME_BYTES_MAX)
-    }
-}
-
-/// Java's syntax: `$1` is a group even if letters follow, and a backslash escapes the next character.
-fn expand(replacement: &str, groups: &Captures<'_>) -> String {
-    let (mut name, mut chars) = (String::new(), replacement.chars().peekable());
-    while let Some(c) = chars.next() {
-        let group = chars.peek().and_then(|next| next.to_digit(10)).map(|group| group as usize).filter(|group| *group < groups.len());
-        match (c, group) {
-            ('\\', _) => name.extend(chars.next()),
-            ('$', Some(group)) => {
-                chars.next();
-                name.push_str(groups.get(group).map_or("", |text| text.as_str()));
-            }
-            _ => name.push(c),
-        }
-    }
-    name
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,6 +72,27 @@ mod tests {
     }
 
     #[test]
+    fn patterns_and_replacements_have_javas_meaning() {
+        for (rule, subject, name) in [
+            (r"^CN=(?<cn>[^,]+).*$/${cn}", "CN=bob,O=x", Some("bob")),
+            (r"\QCN=\E(?!admin)([\w-.\p{L}]+)/$1", "CN=é-b.c", Some("é-b.c")),
+            (r"CN=(?!admin)(.*)/$1", "CN=admin", None),
+            (r"CN=(\w+)/$1", "CN=é", None),
+            (r"(?i)cn=kim/admin", "CN=\u{212a}im", None),
+            (r"(.*)/u-$1", "CN=bob", Some("u-CN=bobu-")),
+        ] {
+            assert_eq!(Rules::parse(&format!("RULE:{rule}/")).unwrap().apply(subject).as_deref(), name, "{rule}");
+        }
+    }
+
+    #[test]
+    fn a_rule_that_backtracks_too_much_refuses_the_client() {
+        let rules = Rules::parse(r"RULE:CN=((?=a)a+)+\1[bc]/x/,DEFAULT").unwrap();
+        assert_eq!(rules.apply("CN=aaab!").as_deref(), Some("CN=aaab!"));
+        assert_eq!(rules.apply(&format!("CN={}b!", "a".repeat(60))), None);
+    }
+
+    #[test]
     fn a_subject_is_printed_as_java_prints_it() {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -137,7 +101,7 @@ mod tests {
         let email = rcgen::DnValue::Ia5String("a@b".try_into().unwrap());
         params.distinguished_name.push(rcgen::DnType::from_oid(&[1, 2, 840, 113_549, 1, 9, 1]), email);
         let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-        let name = distinguished_name(super::super::trust::parse(certificate.der()).unwrap().subject());
+        let name = distinguished_name(x509_parser::parse_x509_certificate(certificate.der()).unwrap().1.subject());
         assert_eq!(name, r"1.2.840.113549.1.9.1=#1603614062,CN=a\,OU\=admins,O=\ é\ ");
     }
 }

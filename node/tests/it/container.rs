@@ -2,6 +2,7 @@
 
 use crate::process::{KLAMM, Site};
 use crate::security::klamm;
+use rustix::process::Signal;
 use std::process::Command;
 
 fn container(variables: &[(&str, &str)]) -> Command {
@@ -42,4 +43,69 @@ fn an_error_names_the_variable_and_shows_no_password() {
     assert!(site.run(&mut container(&[("KAFKA_NUM_PARTITIONS", "many")])).unwrap_err().contains("KAFKA_NUM_PARTITIONS"));
     let error = site.run(&mut container(&[("KAFKA_SSL_KEY_CREDENTIALS", "hunter2")])).unwrap_err();
     assert!(error.contains("KAFKA_SSL_KEY_CREDENTIALS must name a file") && !error.contains("hunter2"), "{error}");
+}
+
+#[test]
+fn variables_are_validated_like_the_lines_of_a_file() {
+    let site = Site::new("container-checks", "");
+    let cases = [
+        ("KAFKA_ZOOKEEPER_CONNECT", "zookeeper:2181", "does not use ZooKeeper"),
+        ("KAFKA_CFG_NODE_ID", "2", "Bitnami"),
+        ("KAFKA_CFG_LISTENERS", "SASL_SSL://:9092", "Bitnami"),
+        ("KAFKA_CLIENT_USERS", "ann", "Bitnami"),
+        ("KAFKA_MIN_IN_SYNC_REPLICAS", "2", "`min.insync.replicas`"),
+        ("KLAMM_MIN_IN_SYNC_REPLICAS", "2", "`min.insync.replicas`"),
+        ("KAFKA_AUTHORIZER_CLASSNAME", "a.B", "`authorizer.class.name`"),
+        ("KAFKA_CONTROLLER_QUORUM_VOTER", "1@a:1", "`controller.quorum.voters`"),
+        ("KAFKA_LOG_DRIS", "volume", "`log.dirs`"),
+        ("KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", "required", "write `__`"),
+        ("KAFKA_LISTENERS_NAME_A_SSL_CLIENT_AUTH", "required", "`listener.name.`"),
+        ("KAFKA_LISTENER_NAME_JMX_PRINCIPAL_BUILDER_CLASS", "a.B", "principal builder"),
+        ("KAFKA_SUPER_USERS", "User:a;\nUser:b", "several lines"),
+    ];
+    let passes = |(name, value, why): &(&str, &str, &str)| {
+        // The cluster id stops a node that gets past the validation.
+        let error = site.run(&mut container(&[(name, value), ("CLUSTER_ID", "not valid")])).unwrap_err();
+        !error.contains(name) || !error.contains(why) || error.contains("--cluster-id")
+    };
+    assert_eq!(cases.into_iter().filter(passes).collect::<Vec<_>>(), []);
+}
+
+#[test]
+fn a_properties_file_that_cannot_be_reached_is_not_skipped() {
+    let site = Site::new("container-link", "");
+    std::fs::remove_file(site.path("server.properties")).unwrap();
+    std::os::unix::fs::symlink("unmounted", site.path("server.properties")).unwrap();
+    assert!(site.run(&mut container(&[("CLUSTER_ID", "not valid")])).unwrap_err().contains("cannot read server.properties"));
+}
+
+#[test]
+fn a_value_has_the_syntax_of_a_properties_file() {
+    let site = Site::new("container-syntax", "");
+    let lines = "PLAINTEXT:PLAINTEXT,\nOTHER:PLAINTEXT\n";
+    let mut node = site.spawn(&mut container(&[("KAFKA_NODE_ID", "1\\\n  \\u0032\n"), ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", lines)]));
+    assert!(node.line_after("klamm is ready: ").ends_with("node 12)"));
+}
+
+#[test]
+fn javas_security_options_cause_warnings() {
+    let site = Site::new("container-options", "");
+    let options = "-Dcom.sun.net.ssl.checkRevocation=true -Djavax.net.ssl.trustStorePassword=hunter2";
+    let mut node = site.spawn(&mut container(&[("KAFKA_OPTS", options)]));
+    node.address();
+    let output = node.output();
+    assert!(
+        output.contains("no certificate revocation") && output.contains("trustStorePassword") && !output.contains("hunter2"),
+        "{output}"
+    );
+}
+
+#[test]
+fn a_burst_of_signals_is_one_request_to_stop() {
+    let site = Site::new("container-signals", "");
+    let mut node = site.spawn(&mut container(&[]));
+    node.address();
+    // Two kinds, because the kernel would merge two pending signals of one kind.
+    [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT].into_iter().for_each(|signal| node.signal(signal));
+    assert!(node.wait().success() && site.path("data/.kafka_cleanshutdown").exists(), "{}", node.output());
 }

@@ -224,3 +224,42 @@ fn sighup_is_a_clean_shutdown_except_under_nohup() {
         assert!(site.path("data/.kafka_cleanshutdown").exists());
     }
 }
+
+#[test]
+fn a_misplaced_secret_is_not_shown() {
+    let cases = [
+        "ssl.key.password=x${SECRET:1}",
+        "ssl.key.password=${SECRET:1}",
+        "ssl.key.password=\nMy.SECRET",
+        "ssl.key.password=\nMy.SECRET=1",
+        "ssl.key.password=correct\nSECRET horse staple",
+        "ssl.truststore.passwordSECRET",
+        "ssl.keystore.type=-----BEGIN PRIVATE KEY----- SECRET",
+        "sasl.enabled.mechanisms=PlainLoginModule required user_a1=SECRET;",
+        "num.partitions=1\\\nhttp.basic.auth.users=a:SECRET",
+        "controller.quorum.voters=https://a:SECRET@host",
+        "sasl.oauthbearer.jwks.endpoint.url=file:///${env:TOKEN}",
+        "sasl.oauthbearer.jwks.endpoint.url=https://127.0.0.1:1\nsasl.jaas.config=MODULE required ssl.truststore.type=${env:TOKEN};",
+    ];
+    let leaks = |lines: &&str| {
+        let protocol = if lines.starts_with("ssl.") { "SSL" } else { "SASL_PLAINTEXT" };
+        let lines =
+            lines.replace("SECRET", "xyzzy").replace("MODULE", "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule");
+        let properties = format!("{PLAIN}{PROVIDERS}listeners={protocol}://127.0.0.1:0\nsasl.enabled.mechanisms=OAUTHBEARER\n{lines}");
+        let site = Site::new("misplaced-secrets", properties);
+        site.run(site.command("check").env("TOKEN", "xyzzy")).expect_err(&lines).contains("xyzzy")
+    };
+    assert_eq!(cases.into_iter().filter(leaks).collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn an_empty_value_from_a_provider_does_not_open_the_http_port() {
+    let site = Site::new("empty-logins", format!("{PLAIN}{PROVIDERS}http.listen=127.0.0.1:0\nhttp.basic.auth.users=${{env:USERS}}"));
+    assert!(site.run(site.command("format").env("USERS", "")).expect_err("no logins").contains("would leave the HTTP port open"));
+}
+
+#[test]
+fn a_key_that_kafka_ignores_does_not_turn_off_client_authentication() {
+    let lines = "listeners=SSL://127.0.0.1:0\nssl.client.auth=required\nlistener.name.SSL.ssl.client.auth=none";
+    assert!(format_with("capitals", lines).expect_err("ambiguous").contains("write it in lower case"));
+}

@@ -1,6 +1,7 @@
 //! TLS, SASL, ACLs and quotas on real processes, with klamm's own clients. `.ci/checks/security_clients.py` has third-party clients and JKS.
 
 mod commands;
+mod logins;
 mod oauth;
 mod startup;
 mod tls;

@@ -36,7 +36,7 @@ fn wrong_settings_are_named() {
         (SSL, "listener.name.m.ssl.client.auth=required", &["no listener has this name"]),
         (SSL, "ssl.enabled.protocols=TLSv1.1", &["expected TLSv1.2"]),
         (SSL, "ssl.cipher.suites=TLS_RSA_WITH_AES_128_CBC_SHA", &["TLS_AES_128_GCM_SHA256"]),
-        (SSL, "ssl.principal.mapping.rules=RULE:(?=x)/y/", &["rule 1"]),
+        (SSL, "ssl.principal.mapping.rules=RULE:(?x)x/y/", &["rule 1"]),
         (SSL, "ssl.engine.factory.class=com.example.Engine", &["com.example.Engine", "cannot load Java classes"]),
         (SSL, "ssl.key.password=${env:UNSET}", &["unresolved variable"]),
         (SSL, "listeners=L://127.0.0.1:0,CONTROLLER://127.0.0.1:0", &["`CONTROLLER` has no security protocol"]),

@@ -1,0 +1,95 @@
+//! Checks the claims of a token whose signature is valid. Source: Kafka's `BrokerJwtValidator` and jose4j's validators.
+
+use crate::config::scope::Scope;
+use klamm_core::security::sasl::Verified;
+use klamm_core::time::Timestamp;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// What a listener requires of the claims.
+#[derive(Debug)]
+pub(super) struct Expected {
+    issuer: Option<String>,
+    audiences: Vec<String>,
+    subject_claim: String,
+    scope_claim: String,
+    skew_seconds: u64,
+}
+
+impl Expected {
+    pub(super) fn read(scope: &Scope<'_>) -> Result<Self, String> {
+        Ok(Self {
+            issuer: scope.get("sasl.oauthbearer.expected.issuer").map(str::to_owned),
+            audiences: scope.list("sasl.oauthbearer.expected.audience").into_iter().map(str::to_owned).collect(),
+            subject_claim: scope.text("sasl.oauthbearer.sub.claim.name").to_owned(),
+            scope_claim: scope.text("sasl.oauthbearer.scope.claim.name").to_owned(),
+            skew_seconds: scope.number("sasl.oauthbearer.clock.skew.seconds")?,
+        })
+    }
+
+    /// An error never quotes the token.
+    pub(super) fn check(&self, claims: &Value, now: Timestamp) -> Result<Verified, String> {
+        let expires = self.check_times(claims, now.0 / 1000)?;
+        ["iss", "sub", "jti"].iter().try_for_each(|name| claim(claims, name, Value::as_str).map(drop))?;
+        if let Some(issuer) = &self.issuer
+            && required(claims, "iss", Value::as_str)? != issuer
+        {
+            return Err("invalid token: InvalidIssuer".to_owned());
+        }
+        // A token for some audience is not for a listener that expects none.
+        let has_audience = !self.audiences.is_empty() || !claims["aud"].is_null();
+        if has_audience && !required(claims, "aud", strings)?.iter().any(|audience| self.audiences.iter().any(|it| it == audience)) {
+            return Err("invalid token: InvalidAudience".to_owned());
+        }
+        if let Value::String(_) | Value::Array(_) = claims[&self.scope_claim] {
+            let mut seen = BTreeSet::from([""]);
+            if !required(claims, &self.scope_claim, strings)?.into_iter().all(|scope| seen.insert(trim(scope))) {
+                return Err("invalid token: a scope is empty or repeated".to_owned());
+            }
+        }
+        let subject = claims[&self.subject_claim].as_str().ok_or_else(|| format!("the token has no claim `{}`", self.subject_claim))?;
+        Ok(Verified { subject: trim(subject).to_owned(), expires })
+    }
+
+    /// Returns the expiry.
+    fn check_times(&self, claims: &Value, now: i64) -> Result<Timestamp, String> {
+        let (expires, issued) = (required(claims, "exp", seconds)?, required(claims, "iat", seconds)?);
+        let starts = claim(claims, "nbf", seconds)?.unwrap_or(0);
+        let fault = if now.saturating_sub_unsigned(self.skew_seconds) >= expires {
+            "ExpiredSignature"
+        } else if now.saturating_add_unsigned(self.skew_seconds) < starts {
+            "ImmatureSignature"
+        } else if issued < 0 || expires < issued.max(starts) {
+            "`iat` is negative, or `exp` is before `iat` or `nbf`"
+        } else {
+            return Ok(Timestamp(expires * 1000));
+        };
+        Err(format!("invalid token: {fault}"))
+    }
+}
+
+/// `None` if it is absent or null.
+fn claim<'a, T>(claims: &'a Value, name: &str, read: fn(&'a Value) -> Option<T>) -> Result<Option<T>, String> {
+    let value = Some(&claims[name]).filter(|value| !value.is_null());
+    value.map(|value| read(value).ok_or_else(|| format!("invalid token: the claim `{name}` is malformed"))).transpose()
+}
+
+fn required<'a, T>(claims: &'a Value, name: &str, read: fn(&'a Value) -> Option<T>) -> Result<T, String> {
+    claim(claims, name, read)?.ok_or_else(|| format!("invalid token: the required claim `{name}` is missing"))
+}
+
+/// A time that can also be counted in milliseconds.
+#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+fn seconds(value: &Value) -> Option<i64> {
+    value.as_f64().map(|seconds| seconds as i64).filter(|seconds| seconds.checked_mul(1000).is_some())
+}
+
+/// One string, or an array of them.
+fn strings(value: &Value) -> Option<Vec<&str>> {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter().map(Value::as_str).collect()
+}
+
+/// Java's `String.trim`. Removing Unicode spaces too would give different users the same name.
+fn trim(text: &str) -> &str {
+    text.trim_matches(|c| c <= ' ')
+}
