@@ -2,6 +2,7 @@
 
 mod commands;
 mod dynamic;
+mod logins;
 mod oauth;
 mod startup;
 mod tls;
