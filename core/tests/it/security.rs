@@ -132,6 +132,24 @@ fn new_and_waiting_connections_share_the_consumer_quota() {
 }
 
 #[test]
+fn no_consumer_is_starved_by_others_with_the_same_quota() {
+    let mut bench = secured();
+    assert_eq!((add(&mut bench, acl("t", Operation::READ, Permission::ALLOW)), bench.produce("t", 0, 10)), (E::NONE, E::NONE));
+    set_quota(&mut bench, quota::CONSUMER_BYTE_RATE, 500.0);
+    let mut consumers = [0, 1, 2].map(|number| reconnect(&mut bench, number)).map(|conn| (conn, bench.send(conn, 12, fetch(0)), 0));
+    for _ in 0..300 {
+        bench.pass(Duration::from_millis(100));
+        for (conn, sent, served) in &mut consumers {
+            while let Some(response) = bench.answer(*sent) {
+                *served += usize::from(fetched(response).1 > 0);
+                *sent = bench.send(*conn, 12, fetch(0));
+            }
+        }
+    }
+    assert!(consumers.iter().all(|(.., served)| *served >= 15), "{consumers:?}");
+}
+
+#[test]
 fn a_new_connection_waits_for_the_throttle_time_of_its_client() {
     for key in [quota::PRODUCER_BYTE_RATE, quota::REQUEST_PERCENTAGE] {
         let mut bench = secured();

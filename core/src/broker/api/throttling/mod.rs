@@ -24,6 +24,7 @@ use crate::wire::extension::{Extension, ExtensionKey};
 use crate::wire::{ApiKey, Request, RequestHeader, Response};
 use buckets::{Buckets, Meter};
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 /// How much of its allowance a client may use in advance.
@@ -32,6 +33,8 @@ const BURST: Duration = Duration::from_secs(1);
 const MUTATION_BURST: Duration = Duration::from_secs(11);
 /// The longest wait of a new connection. Its client has not been told a throttle time, so this is well below the default `request.timeout.ms`.
 const INHERITED_MAX: Duration = Duration::from_secs(10);
+/// The most that is added to the throttle time of a fetch. It is well within `BURST`, so the client loses no allowance.
+const JITTER_MS: u64 = 100;
 /// The quotas that only pause connections. The others withhold records or reject requests.
 const PAUSING: [&str; 2] = [REQUEST_PERCENTAGE, PRODUCER_BYTE_RATE];
 
@@ -134,10 +137,13 @@ impl Throttling {
     pub(super) fn on_completed(&mut self, cx: &mut Context, token: Token, response: Option<&mut Response>) -> Option<Instant> {
         let metered = self.requests.remove(&token)?;
         // The records of a fetch count against the next one.
-        let delay = self.delay(cx, &metered);
+        let mut delay = self.delay(cx, &metered);
         if let (Some(meter), Some(Response::Fetch(body))) = (&metered.amount, response.as_deref()) {
             let records = body.responses.iter().flat_map(|topic| &topic.partitions).filter_map(|partition| partition.records.as_ref());
             self.buckets.charge(cx.now(), meter, records.map(|records| records.len() as f64).sum());
+            if !delay.is_zero() {
+                delay += jitter(token);
+            }
         }
         // The controller may have set a longer one.
         let delay = response.map_or(delay, |response| field::raise(response, metered.extension, delay));
@@ -156,6 +162,11 @@ impl Throttling {
             self.known.remove(&(conn, key));
         }
     }
+}
+
+/// The first fetch after a throttle time takes the allowance. Without this, the same connection of a client would always be first.
+fn jitter(token: Token) -> Duration {
+    Duration::from_millis(1 + BuildHasherDefault::<DefaultHasher>::new().hash_one((token.conn.0, token.seq)) % JITTER_MS)
 }
 
 /// The meter of the quota `key`, if one applies to the sender of a request.
