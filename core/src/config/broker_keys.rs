@@ -1050,6 +1050,20 @@ pub(super) const KEYS: &[Key] = &[
         doc: "The socket send buffer size; -1 uses the operating system's default.",
     },
     Key {
+        name: "ssl.allow.dn.changes",
+        kind: Kind::Boolean,
+        default: Some("false"),
+        valid: Valid::Any,
+        doc: "Whether a running node accepts a new certificate with another subject.",
+    },
+    Key {
+        name: "ssl.allow.san.changes",
+        kind: Kind::Boolean,
+        default: Some("false"),
+        valid: Valid::Any,
+        doc: "Whether a running node accepts a new certificate that lacks some of the current alternative names.",
+    },
+    Key {
         name: "ssl.cipher.suites",
         kind: Kind::List,
         default: Some(""),
@@ -1111,7 +1125,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::String,
         default: Some("JKS"),
         valid: Valid::Any,
-        doc: "`JKS`, `PKCS12` or `PEM`. klamm recognizes the format from the file's contents.",
+        doc: "`JKS`, `JCEKS`, `PKCS12` or `PEM`. klamm recognizes the format from the file's contents.",
     },
     Key {
         name: "ssl.principal.mapping.rules",
@@ -1146,7 +1160,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::String,
         default: Some("JKS"),
         valid: Valid::Any,
-        doc: "`JKS`, `PKCS12` or `PEM`. klamm recognizes the format from the file's contents.",
+        doc: "`JKS`, `JCEKS`, `PKCS12` or `PEM`. klamm recognizes the format from the file's contents.",
     },
     Key {
         name: "super.users",
