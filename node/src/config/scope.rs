@@ -99,4 +99,10 @@ impl<'a> Scope<'a> {
             None => Ok(()),
         }
     }
+
+    /// Whether messages must not show the value.
+    #[cfg(feature = "http")]
+    pub(crate) fn is_hidden(&self, key: &str) -> bool {
+        self.find(key).is_some_and(|(name, value)| self.given.is_hidden(name, value))
+    }
 }
