@@ -52,7 +52,7 @@ impl Connector {
             }
             None => Protocol::Plaintext,
         };
-        let tls = protocol.has_tls().then(|| Tls::of_client(&scope)).transpose()?;
+        let tls = protocol.has_tls().then(|| Tls::of_client_file(&scope)).transpose()?;
         let credentials = protocol.has_sasl().then(|| Credentials::of_client(&scope)).transpose()?.map(Arc::new);
         let bootstrap = scope.get("bootstrap.servers").map(str::to_owned);
         Ok(Self(Arc::new(AssertUnwindSafe(Layers { tls, credentials, bootstrap }))))
@@ -80,11 +80,15 @@ impl Connector {
         self.0.tls.is_some()
     }
 
+    pub(crate) fn tls(&self) -> Option<&Tls> {
+        self.0.tls.as_ref()
+    }
+
     /// Does the TLS handshake on a new connection to `host`, if there is one to do.
     pub(crate) async fn secure(&self, host: &str, (reader, writer): (Reader, Writer)) -> io::Result<(Reader, Writer)> {
-        let Some(tls) = &self.0.tls else { return Ok((reader, writer)) };
+        let Some(tls) = self.tls() else { return Ok((reader, writer)) };
         tls.connect(host, reader, writer).await.map_err(|error| {
-            let hint = if error.kind() != io::ErrorKind::InvalidData {
+            let hint = if error.kind() != io::ErrorKind::InvalidData || Tls::is_plaintext_peer(&error) {
                 "; does this listener use TLS?"
             } else if Tls::is_unknown_issuer(&error) {
                 "; the trust store (`ssl.truststore.location` or `ssl.ca.location`) lacks the authority of the server's certificate"

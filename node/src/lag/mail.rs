@@ -5,13 +5,15 @@ use super::template::Rendered;
 use crate::tls::Trust;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hmac::{Hmac, Mac as _};
 use lettre::Message;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
 use lettre::transport::smtp::client::{SmtpConnection, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
-use md5::Md5;
+use openssl::error::ErrorStack;
+use openssl::hash::MessageDigest;
+use openssl::pkey::PKey;
+use openssl::sign::Signer;
 use std::error::Error;
 use std::time::Duration;
 
@@ -74,7 +76,7 @@ impl Relay {
             Some(AuthType::CramMd5) => {
                 let challenge = connection.command("AUTH CRAM-MD5\r\n")?;
                 let challenge = BASE64.decode(challenge.first_word().unwrap_or_default())?;
-                connection.command(format!("{}\r\n", BASE64.encode(cram_md5(username, password, &challenge))))?;
+                connection.command(format!("{}\r\n", BASE64.encode(cram_md5(username, password, &challenge)?)))?;
                 return Ok(());
             }
         };
@@ -84,9 +86,10 @@ impl Relay {
 }
 
 /// The response to a CRAM-MD5 challenge (RFC 2195), which lettre does not implement.
-fn cram_md5(username: &str, password: &str, challenge: &[u8]) -> String {
-    let hmac = Hmac::<Md5>::new_from_slice(password.as_bytes()).expect("HMAC takes keys of any length");
-    format!("{username} {:x}", hmac.chain_update(challenge).finalize().into_bytes())
+fn cram_md5(username: &str, password: &str, challenge: &[u8]) -> Result<String, ErrorStack> {
+    let key = PKey::hmac(password.as_bytes())?;
+    let hmac = Signer::new(MessageDigest::md5(), &key)?.sign_oneshot_to_vec(challenge)?;
+    Ok(format!("{username} {}", hmac.iter().map(|byte| format!("{byte:02x}")).collect::<String>()))
 }
 
 /// Builds the message. As in Burrow, the first line is `Subject: …`, and a `Content-Type: …` line sets the type of the body. Only the template's
@@ -115,7 +118,7 @@ mod tests {
 
     #[test]
     fn cram_md5_matches_the_example_of_rfc_2195() {
-        let response = cram_md5("tim", "tanstaaftanstaaf", b"<1896.697170952@postoffice.reston.mci.net>");
+        let response = cram_md5("tim", "tanstaaftanstaaf", b"<1896.697170952@postoffice.reston.mci.net>").unwrap();
         assert_eq!(response, "tim b913a602c7eda7a495b4e6e7334d3890");
     }
 }

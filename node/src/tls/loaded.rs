@@ -1,28 +1,13 @@
-//! Builds the rustls configurations from one version of the stores.
+//! One version of the settings and stores, opened and ready for connections.
 
-use super::identity;
-use super::principal::distinguished_name;
-use super::settings::{ClientAuth, Settings, Verify};
+use super::certificate::Certificate;
+use super::handshake::Context;
+use super::identity::Identity;
+use super::settings::{Settings, Verify};
 use super::store::Store;
-use super::trust::{Trust, names_host, parse};
+use super::trust::Trust;
 use klamm_core::security::Secret;
-use rustls::client::Resumption;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::NoServerSessionStorage;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ServerConfig};
 use std::sync::Arc;
-
-/// The bytes of the key store's sources and of the trust store's.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Files([Vec<Secret>; 2]);
-
-impl Files {
-    pub(super) fn read(settings: &Settings) -> Result<Self, String> {
-        let read = |store: &Option<Store>| store.as_ref().map_or(Ok(Vec::new()), Store::read);
-        Ok(Self([read(&settings.key_store)?, read(&settings.trust_store)?]))
-    }
-}
 
 /// When a certificate expires.
 #[derive(Clone, Debug)]
@@ -34,102 +19,133 @@ pub(crate) struct Expiry {
     pub(crate) at: i64,
 }
 
+/// An opened key store, and what it was opened from.
 #[derive(Debug)]
-pub(super) struct Loaded {
-    pub(super) files: Files,
-    /// `None` without a key store.
-    pub(super) server: Option<Arc<ServerConfig>>,
-    pub(super) client: Arc<ClientConfig>,
-    pub(super) expiries: Vec<Expiry>,
-    /// The checks that the certificate fails, each with a message.
-    defects: Vec<(Check, String)>,
+pub(super) struct Keys {
+    store: Option<Store>,
+    bytes: Vec<Secret>,
+    identity: Option<Identity>,
 }
 
-/// What peers check of a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Check {
-    Validity,
-    Issuer,
-    Host,
+impl Keys {
+    /// Returns `current` itself if nothing has changed.
+    pub(super) fn open(settings: &Settings, current: Option<&Arc<Self>>) -> Result<Arc<Self>, String> {
+        let bytes = read(settings.key_store.as_ref())?;
+        if let Some(current) = current.filter(|current| current.is_from(settings) && current.bytes == bytes) {
+            return Ok(Arc::clone(current));
+        }
+        let identity = settings.key_store.as_ref().map(|store| store.identity(&bytes)).transpose()?;
+        Ok(Arc::new(Self { store: settings.key_store.clone(), bytes, identity }))
+    }
+
+    pub(super) fn is_from(&self, settings: &Settings) -> bool {
+        self.store == settings.key_store
+    }
+}
+
+/// An opened trust store with its revocation lists, and what they were opened from.
+#[derive(Debug)]
+pub(super) struct Anchors {
+    /// `None` if the store could not be opened.
+    origin: Option<(Option<Store>, Verify)>,
+    bytes: [Vec<Secret>; 2],
+    trust: Arc<Trust>,
+}
+
+impl Anchors {
+    /// Returns `current` itself if nothing has changed.
+    pub(super) fn open(settings: &Settings, current: Option<&Arc<Self>>) -> Result<Arc<Self>, String> {
+        let (store, lists) = (settings.trust_store.as_ref(), settings.revocation_lists.as_ref());
+        let bytes = [read(store)?, read(lists)?];
+        if let Some(current) = current.filter(|current| current.is_from(settings) && current.bytes == bytes) {
+            return Ok(Arc::clone(current));
+        }
+        let listed = store.map(|store| store.trusted(&bytes[0])).transpose()?;
+        let lists = lists.map_or(Ok(Vec::new()), |store| store.revocation_lists(&bytes[1]))?;
+        let trust = Arc::new(Trust::of(listed, lists, settings.verify));
+        Ok(Arc::new(Self { origin: Some((store.cloned(), settings.verify)), bytes, trust }))
+    }
+
+    /// Trusts nobody.
+    pub(super) fn none() -> Arc<Self> {
+        let trust = Arc::new(Trust::of(Some(Vec::new()), Vec::new(), Verify::ChainAndHost));
+        Arc::new(Self { origin: None, bytes: Default::default(), trust })
+    }
+
+    pub(super) fn is_from(&self, settings: &Settings) -> bool {
+        self.origin.as_ref().is_some_and(|(store, verify)| *store == settings.trust_store && *verify == settings.verify)
+    }
+}
+
+fn read(store: Option<&Store>) -> Result<Vec<Secret>, String> {
+    store.map_or(Ok(Vec::new()), Store::read)
+}
+
+#[derive(Debug)]
+pub(super) struct Loaded {
+    settings: Arc<Settings>,
+    keys: Arc<Keys>,
+    anchors: Arc<Anchors>,
+    context: Context,
 }
 
 impl Loaded {
-    /// Sessions are never resumed, so that each connection is verified against the current stores.
-    pub(super) fn new(settings: &Settings, files: Files) -> Result<Self, String> {
-        let Settings { key_store, trust_store, provider, versions, .. } = settings;
-        let trusted = trust_store.as_ref().map(|store| store.open(&files.0[1])).transpose()?.map(|contents| contents.certificates);
-        let mut expiries: Vec<Expiry> = trusted.iter().flatten().filter_map(|der| expiry("truststore", der)).collect();
-        let trust = Arc::new(Trust::of(trusted, settings.verify));
-        if let Some(store) = trust_store.as_ref().filter(|_| trust.is_empty()) {
-            return Err(format!("{}: found no certificate", store.name()));
-        }
-        let client =
-            ClientConfig::builder_with_provider(Arc::clone(provider)).with_protocol_versions(versions).map_err(|e| e.to_string())?;
-        let client = client.dangerous().with_custom_certificate_verifier(trust.clone());
-        let (mut client, server, defects) = if let Some(store) = key_store {
-            let own = identity::find(store.open(&files.0[0])?, provider).map_err(|why| format!("{}: {why}", store.name()))?;
-            expiries.extend(own.cert.iter().filter_map(|der| expiry("keystore", der)));
-            let defects =
-                defects(&own, &trust, settings).into_iter().map(|(check, why)| (check, format!("{}: {why}", store.name()))).collect();
-            let own = Arc::new(SingleCertAndKey::from(own));
-            (client.with_client_cert_resolver(own.clone()), Some(server(settings, trust, own)?), defects)
-        } else {
-            (client.with_no_client_auth(), None, Vec::new())
-        };
-        client.resumption = Resumption::disabled();
-        Ok(Self { files, server, client: Arc::new(client), expiries, defects })
+    /// Reads both stores, as at startup.
+    pub(super) fn open(settings: Settings) -> Result<Arc<Self>, String> {
+        let (keys, anchors) = (Keys::open(&settings, None)?, Anchors::open(&settings, None)?);
+        let loaded = Self::new(&Arc::new(settings), &keys, &anchors)?;
+        loaded.why_empty().filter(|_| loaded.settings.needs_trust()).map_or(Ok(loaded), Err)
     }
 
-    /// The defects to report at startup. Only other nodes are known to use this node's trust store.
-    pub(super) fn warnings(&self, settings: &Settings) -> impl Iterator<Item = &String> {
-        let is_between_nodes = is_between_nodes(settings);
-        self.defects.iter().filter(move |(check, _)| *check != Check::Issuer || is_between_nodes).map(|(_, why)| why)
+    fn new(settings: &Arc<Settings>, keys: &Arc<Keys>, anchors: &Arc<Anchors>) -> Result<Arc<Self>, String> {
+        let context = Context::new(settings, keys.identity.as_ref(), Arc::clone(&anchors.trust));
+        let context = context.map_err(|error| format!("OpenSSL does not accept the key store or the TLS settings: {error}"))?;
+        Ok(Arc::new(Self { settings: Arc::clone(settings), keys: Arc::clone(keys), anchors: Arc::clone(anchors), context }))
     }
 
-    /// A check that these stores fail and the `current` ones pass; expired ones pass none.
-    ///
-    /// A listener for clients may stop trusting the issuer of its own certificate.
-    pub(super) fn regression(&self, current: &Self, settings: &Settings) -> Option<String> {
-        let needs_issuer = is_between_nodes(settings) || self.files.0[0] != current.files.0[0];
-        let is_new = |check| current.defects.iter().all(|(old, _)| ![check, Check::Validity].contains(old));
-        self.defects.iter().find(|(check, _)| is_new(*check) && (*check != Check::Issuer || needs_issuer)).map(|(_, why)| why.clone())
+    /// Returns this version itself if it already has these parts.
+    pub(super) fn with(self: &Arc<Self>, settings: &Arc<Settings>, keys: &Arc<Keys>, anchors: &Arc<Anchors>) -> Result<Arc<Self>, String> {
+        let is_same = Arc::ptr_eq(&self.settings, settings) && Arc::ptr_eq(&self.keys, keys) && Arc::ptr_eq(&self.anchors, anchors);
+        if is_same { Ok(Arc::clone(self)) } else { Self::new(settings, keys, anchors) }
     }
-}
 
-fn is_between_nodes(settings: &Settings) -> bool {
-    settings.usage.as_ref().is_some_and(|usage| usage.is_between_nodes)
-}
-
-fn server(settings: &Settings, trust: Arc<Trust>, own: Arc<SingleCertAndKey>) -> Result<Arc<ServerConfig>, String> {
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&settings.provider));
-    let builder = builder.with_protocol_versions(&settings.versions).map_err(|e| e.to_string())?;
-    let builder = match settings.client_auth {
-        ClientAuth::None => builder.with_no_client_auth(),
-        ClientAuth::Requested => builder.with_client_cert_verifier(trust.client_verifier(false)),
-        ClientAuth::Required => builder.with_client_cert_verifier(trust.client_verifier(true)),
-    };
-    let mut config = builder.with_cert_resolver(own);
-    (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-    Ok(Arc::new(config))
-}
-
-fn expiry(store: &'static str, der: &CertificateDer<'_>) -> Option<Expiry> {
-    parse(der).map(|it| Expiry { store, subject: distinguished_name(it.subject()), at: it.validity().not_after.timestamp() })
-}
-
-fn defects(own: &CertifiedKey, trust: &Trust, settings: &Settings) -> Vec<(Check, String)> {
-    let Some((certificate, intermediates)) = own.cert.split_first() else { return Vec::new() };
-    if let Some(validity) = parse(certificate).map(|it| it.validity().clone()).filter(|validity| !validity.is_valid()) {
-        let why =
-            format!("the certificate is expired or not yet valid: it is valid only from {} to {}", validity.not_before, validity.not_after);
-        return vec![(Check::Validity, why)];
+    pub(super) fn settings(&self) -> &Arc<Settings> {
+        &self.settings
     }
-    let Some(usage) = &settings.usage else { return Vec::new() };
-    let issuer = trust.verify_issuer(certificate, intermediates, UnixTime::now()).err();
-    let host = usage.host.as_deref().filter(|_| settings.verify == Verify::ChainAndHost).filter(|host| !names_host(certificate, host));
-    let issuer = issuer.map(|why| (Check::Issuer, format!("this node's trust store does not accept the certificate: {why}")));
-    issuer
-        .into_iter()
-        .chain(host.map(|host| (Check::Host, format!("the certificate does not name the advertised host {host:?}"))))
-        .collect()
+
+    pub(super) fn keys(&self) -> &Arc<Keys> {
+        &self.keys
+    }
+
+    pub(super) fn anchors(&self) -> &Arc<Anchors> {
+        &self.anchors
+    }
+
+    pub(super) fn identity(&self) -> Option<&Identity> {
+        self.keys.identity.as_ref()
+    }
+
+    pub(super) fn trust(&self) -> &Trust {
+        &self.anchors.trust
+    }
+
+    pub(super) fn context(&self) -> &Context {
+        &self.context
+    }
+
+    /// A message about the key store.
+    pub(super) fn about_keys(&self, why: &str) -> String {
+        format!("{}: {why}", self.keys.store.as_ref().map(Store::name).unwrap_or_default())
+    }
+
+    /// A message if there is a trust store, and it trusts nobody.
+    pub(super) fn why_empty(&self) -> Option<String> {
+        self.settings.trust_store.as_ref().filter(|_| self.trust().listed().is_empty()).map(Store::why_empty)
+    }
+
+    pub(super) fn expiries(&self) -> Vec<Expiry> {
+        let expiry = |store, it: &Certificate| Expiry { store, subject: it.subject(), at: it.fields().validity().not_after.timestamp() };
+        let own = self.identity().into_iter().flat_map(Identity::chain).map(|it| expiry("keystore", it));
+        self.trust().listed().iter().map(|it| expiry("truststore", it)).chain(own).collect()
+    }
 }

@@ -137,7 +137,7 @@ mod tests {
         let email = rcgen::DnValue::Ia5String("a@b".try_into().unwrap());
         params.distinguished_name.push(rcgen::DnType::from_oid(&[1, 2, 840, 113_549, 1, 9, 1]), email);
         let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-        let name = distinguished_name(super::super::trust::parse(certificate.der()).unwrap().subject());
+        let name = distinguished_name(x509_parser::parse_x509_certificate(certificate.der()).unwrap().1.subject());
         assert_eq!(name, r"1.2.840.113549.1.9.1=#1603614062,CN=a\,OU\=admins,O=\ é\ ");
     }
 }

@@ -1,254 +1,262 @@
-//! Decides which certificates are accepted, from servers and from clients.
-//!
-//! webpki verifies chains. Java accepts three more kinds of certificate, which are common in Kafka clusters: one that is itself in the trust
-//! store, one of X.509 version 1 that a trusted authority signed directly, and one that names its host only as its common name.
+//! Decides which certificates are accepted, for every kind of connection. OpenSSL builds and validates the path (ADR 0016).
 
+use super::certificate::Certificate;
+use super::profile::{self, Role};
 use super::settings::Verify;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use super::store::{Source, Store};
+use super::{ffi, host};
+use openssl::error::ErrorStack;
+use openssl::stack::Stack;
+use openssl::x509::store::{X509Store, X509StoreBuilder};
+use openssl::x509::verify::{X509VerifyFlags, X509VerifyParam};
+use openssl::x509::{X509Crl, X509PurposeId, X509StoreContext, X509StoreContextRef, X509VerifyResult};
+use openssl_sys as sys;
+use std::ffi::c_int;
+use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
-use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
-use x509_parser::x509::X509Version;
+use std::sync::LazyLock;
+
+/// Java's limits on the certificates that a peer sends, and on the paths that it builds.
+const PRESENTED_MAX: usize = 10;
+const PRESENTED_BYTES_MAX: usize = 32_700;
+const INTERMEDIATES_MAX: c_int = 5;
+/// 112 bits of security, which excludes signatures with SHA-1 and MD5.
+const SECURITY_LEVEL: c_int = 2;
+const UNKNOWN_ISSUER: c_int = sys::X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY;
+
+static SYSTEM: LazyLock<Vec<Certificate>> =
+    LazyLock::new(|| rustls_native_certs::load_native_certs().certs.iter().filter_map(|der| Certificate::from_der(der).ok()).collect());
 
 /// The trusted certificates.
-#[derive(Debug)]
 pub(crate) struct Trust {
-    roots: Arc<RootCertStore>,
-    /// Those that the operator listed, as opposed to the system's.
-    listed: Vec<CertificateDer<'static>>,
+    listed: Vec<Certificate>,
+    includes_system: bool,
+    /// If there are any, one of them must cover the peer's own certificate.
+    revocation_lists: Vec<X509Crl>,
     verify: Verify,
-    provider: Arc<CryptoProvider>,
 }
 
 impl Trust {
-    /// Trusts the certificates in the PEM file `extra_ca` besides the system's; with `accepts_any`, every certificate.
+    /// Trusts the certificates in the file `extra_ca` besides the system's; with `accepts_any`, every certificate.
     pub(crate) fn new(extra_ca: Option<&Path>, accepts_any: bool) -> Result<Self, String> {
-        let mut trust = Self::of(None, if accepts_any { Verify::Nothing } else { Verify::ChainAndHost });
+        let mut trust = Self::of(None, Vec::new(), if accepts_any { Verify::Nothing } else { Verify::ChainAndHost });
         if let Some(path) = extra_ca.filter(|_| !accepts_any) {
-            let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            trust.listed = read.map_err(|e| format!("cannot read {}: {e}", path.display()))?;
-            if Arc::make_mut(&mut trust.roots).add_parsable_certificates(trust.listed.iter().cloned()).0 == 0 {
-                return Err(format!("{} contains no PEM certificate", path.display()));
+            let store = Store::new(vec![("extra-ca".to_owned(), Source::File(path.to_owned()))]);
+            trust.listed = store.trusted(&store.read()?)?;
+            if trust.listed.is_empty() {
+                return Err(store.why_empty());
             }
         }
         Ok(trust)
     }
 
-    /// Trusts exactly these certificates, or else those of the system, which may have none.
-    pub(super) fn of(listed: Option<Vec<CertificateDer<'static>>>, verify: Verify) -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(listed.clone().unwrap_or_else(|| rustls_native_certs::load_native_certs().certs));
-        Self { roots: Arc::new(roots), listed: listed.unwrap_or_default(), verify, provider: Arc::new(super::provider()) }
+    /// Trusts exactly these certificates, or else those of the system.
+    pub(super) fn of(listed: Option<Vec<Certificate>>, revocation_lists: Vec<X509Crl>, verify: Verify) -> Self {
+        Self { includes_system: listed.is_none(), listed: listed.unwrap_or_default(), revocation_lists, verify }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.roots.is_empty()
+    pub(super) fn listed(&self) -> &[Certificate] {
+        &self.listed
     }
 
-    pub(crate) fn client_config(self: Arc<Self>) -> ClientConfig {
-        let builder = ClientConfig::builder_with_provider(self.provider.clone()).with_safe_default_protocol_versions();
-        builder.expect("ring supports the default versions").dangerous().with_custom_certificate_verifier(self).with_no_client_auth()
-    }
-
-    /// Verifies client certificates. There must be a trusted certificate.
-    pub(super) fn client_verifier(self: Arc<Self>, is_required: bool) -> Arc<dyn ClientCertVerifier> {
-        let chains = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::clone(&self.provider)).build();
-        Arc::new(Clients { chains: chains.expect("there are roots, and no revocation lists"), trust: self, is_required })
-    }
-
-    /// Verifies the chain, the server's own certificate first, that `host` presented in a completed handshake.
+    /// Like `verify_server`, for certificates in DER.
     pub(crate) fn verify_chain(&self, host: &str, chain: Vec<Vec<u8>>) -> Result<(), String> {
-        let name = ServerName::try_from(host).map_err(|e| e.to_string())?;
-        let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
-        let (own, intermediates) = chain.split_first().ok_or("the server presented no certificate")?;
-        self.verify_server_cert(own, intermediates, &name, &[], UnixTime::now()).map(drop).map_err(|e| e.to_string())
+        let chain = chain.iter().map(|der| Certificate::from_der(der)).collect::<Result<Vec<_>, _>>()?;
+        self.verify_server(host, &chain).map_err(|refusal| refusal.message)
     }
 
-    /// Verifies a server's certificate, whatever its host is.
-    pub(super) fn verify_issuer(&self, own: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
-        self.verify_directly(own, now).unwrap_or_else(|| {
-            let algorithms = self.provider.signature_verification_algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(own)?, &self.roots, intermediates, now, algorithms)
-        })
-    }
-
-    /// The verdict on a certificate that is listed or of version 1. `None` leaves it to webpki.
-    fn verify_directly(&self, der: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
-        let (own, is_listed) = (parse(der)?, self.listed.contains(der));
-        if !is_listed && own.version() != X509Version::V1 {
-            return None;
-        }
-        // webpki is not there to apply an authority's constraints.
-        let is_issuer = |issuer: X509Certificate<'_>| {
-            let is_authority = (issuer.is_ca() || issuer.subject() == issuer.issuer()) && matches!(issuer.name_constraints(), Ok(None));
-            is_authority && issuer.subject() == own.issuer() && own.verify_signature(Some(issuer.public_key())).is_ok()
-        };
-        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let refusal = if !is_listed && !self.listed.iter().filter_map(|der| parse(der)).any(is_issuer) {
-            CertificateError::UnknownIssuer
-        } else if now < own.validity().not_before.timestamp() {
-            CertificateError::NotValidYet
-        } else if now > own.validity().not_after.timestamp() {
-            CertificateError::Expired
-        } else {
-            return Some(Ok(()));
-        };
-        Some(Err(refusal.into()))
-    }
-
-    fn verify_tls12(
-        &self,
-        message: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        let Some(key) = key_of_version_1(der) else { return verify_tls12_signature(message, der, signed, algorithms) };
-        let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-        let mut of_scheme =
-            algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, algorithms)| *algorithms);
-        let is_valid = of_scheme.any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
-        if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
-    }
-
-    fn verify_tls13(
-        &self,
-        message: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        match key_of_version_1(der) {
-            Some(key) => verify_tls13_signature_with_raw_key(message, &key, signed, algorithms),
-            None => verify_tls13_signature(message, der, signed, algorithms),
-        }
-    }
-}
-
-pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
-}
-
-fn key_of_version_1<'a>(der: &'a CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'a>> {
-    parse(der).filter(|certificate| certificate.version() == X509Version::V1).map(|it| it.tbs_certificate.subject_pki.raw.into())
-}
-
-pub(super) fn names_host(der: &CertificateDer<'_>, host: &str) -> bool {
-    ServerName::try_from(host).is_ok_and(|name| verify_host(der, &name, true).is_ok())
-}
-
-fn verify_host(der: &CertificateDer<'_>, name: &ServerName<'_>, allows_common_name: bool) -> Result<(), Error> {
-    let own = parse(der).ok_or(CertificateError::BadEncoding)?;
-    let alternatives = own.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
-    let has_dns_name = alternatives.is_some_and(|names| names.value.general_names.iter().any(|it| matches!(it, GeneralName::DNSName(_))));
-    let common_name =
-        own.subject().iter_common_name().last().and_then(|it| it.as_str().ok()).filter(|_| allows_common_name && !has_dns_name);
-    if let (ServerName::DnsName(host), Some(common_name)) = (name, common_name) {
-        let wildcard = host.as_ref().split_once('.').map(|(_, domain)| format!("*.{domain}"));
-        if common_name.eq_ignore_ascii_case(host.as_ref()) || wildcard.is_some_and(|it| common_name.eq_ignore_ascii_case(&it)) {
+    /// Verifies as much of a server's certificates as the settings ask for.
+    pub(super) fn verify_server(&self, host: &str, presented: &[Certificate]) -> Result<(), Refusal> {
+        if self.verify == Verify::Nothing {
             return Ok(());
         }
-    }
-    verify_server_name(&ParsedCertificate::try_from(der).map_err(|_| CertificateError::NotValidForName)?, name)
-}
-
-impl ServerCertVerifier for Trust {
-    fn verify_server_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        if self.verify != Verify::Nothing {
-            self.verify_issuer(own, intermediates, now)?;
+        let is_public = self.verify_path(presented, Role::Server)? == Origin::System;
+        if self.verify == Verify::ChainAndHost && !host::is_named(host, &presented[0], is_public) {
+            return Err(Refusal::of(&presented[0], format!("the certificate is not valid for name {host:?}")));
         }
-        if self.verify == Verify::ChainAndHost {
-            // Public authorities do not vouch for common names.
-            verify_host(own, name, self.listed.len() >= self.roots.len())?;
+        Ok(())
+    }
+
+    /// Verifies the certificates that a peer sent, its own first.
+    pub(super) fn verify_path(&self, presented: &[Certificate], role: Role) -> Result<Origin, Refusal> {
+        let own = presented.first().ok_or("the peer sent no certificate")?;
+        if presented.len() > PRESENTED_MAX || presented.iter().map(|it| it.der().len()).sum::<usize>() > PRESENTED_BYTES_MAX {
+            return Err(Refusal::of(own, format!("the chain has more than {PRESENTED_MAX} certificates or {PRESENTED_BYTES_MAX} bytes")));
         }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        text: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_tls12(text, der, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        text: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verify_tls13(text, der, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-#[derive(Debug)]
-struct Clients {
-    trust: Arc<Trust>,
-    chains: Arc<dyn ClientCertVerifier>,
-    is_required: bool,
-}
-
-impl ClientCertVerifier for Clients {
-    fn client_auth_mandatory(&self) -> bool {
-        self.is_required
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chains.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        match self.trust.verify_directly(own, now) {
-            Some(verdict) => verdict.map(|()| ClientCertVerified::assertion()),
-            None => self.chains.verify_client_cert(own, intermediates, now),
+        own.check_key().map_err(|why| Refusal::of(own, why))?;
+        own.check_dates().map_err(|why| Refusal { code: sys::X509_V_ERR_CERT_HAS_EXPIRED, ..Refusal::of(own, why) })?;
+        if self.listed.contains(own) && self.revocation_lists.is_empty() {
+            return profile::check_signature_algorithm(own, true).map(|()| Origin::Listed).map_err(|why| Refusal::of(own, why));
         }
+        let presented = self.up_to_anchor(presented);
+        let system = if self.includes_system { SYSTEM.as_slice() } else { &[] };
+        let anchors = self.listed.iter().map(|it| (it, Origin::Listed)).chain(system.iter().map(|it| (it, Origin::System)));
+        let mut refusal = Refusal::unknown_issuer(own);
+        // OpenSSL does not backtrack, and two authorities may have the same name during a rotation.
+        for (anchor, origin) in anchors.filter(|(anchor, _)| presented.iter().any(|it| it.names_issuer(anchor))) {
+            match self.validate(presented, anchor, origin).and_then(|path| check_profile(&path, role)) {
+                Ok(()) => return Ok(origin),
+                Err(other) if refusal.is_unknown_issuer() => refusal = other,
+                Err(_) => {}
+            }
+        }
+        Err(refusal)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        text: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.trust.verify_tls12(text, der, signed)
+    /// Like Java, ignores what follows a trusted certificate in a chain that is in order.
+    fn up_to_anchor<'a>(&self, presented: &'a [Certificate]) -> &'a [Certificate] {
+        let mut ordered = presented.windows(2).take_while(|pair| pair[0].names_issuer(&pair[1]));
+        ordered.position(|pair| self.listed.contains(&pair[1])).map_or(presented, |last| &presented[..=last])
     }
 
-    fn verify_tls13_signature(
-        &self,
-        text: &[u8],
-        der: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.trust.verify_tls13(text, der, signed)
+    /// RFC 5280, section 6. Returns the path from the peer's certificate to the anchor.
+    fn validate(&self, presented: &[Certificate], anchor: &Certificate, origin: Origin) -> Result<Vec<Certificate>, Refusal> {
+        let (store, mut untrusted) = (self.store(anchor, origin)?, Stack::new()?);
+        leading_to(anchor, &presented[1..]).iter().try_for_each(|it| untrusted.push(it.x509().clone()))?;
+        X509StoreContext::new()?.init(&store, presented[0].x509(), &untrusted, |context| {
+            let is_valid = context.verify_cert()?;
+            Ok(match context.chain().filter(|_| is_valid) {
+                Some(path) => path.iter().map(|it| Ok(Certificate::new(it)?)).collect(),
+                None if origin == Origin::Listed && self.is_issued_under_same_name(context, &presented[0], anchor) => {
+                    Ok(vec![presented[0].clone(), anchor.clone()])
+                }
+                None => Err(Refusal::of_context(context, &presented[0])),
+            })
+        })?
     }
 
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+    /// Without key identifiers, OpenSSL takes a certificate with its issuer's subject for self-signed, and never tries the issuer's key.
+    /// Tutorials produce such pairs. This verifies one if there are no constraints or revocation lists to process.
+    fn is_issued_under_same_name(&self, failed: &X509StoreContextRef, own: &Certificate, anchor: &Certificate) -> bool {
+        failed.error().as_raw() == sys::X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT
+            && self.revocation_lists.is_empty()
+            && matches!((anchor.fields().name_constraints(), own.fields().policy_constraints()), (Ok(None), Ok(None)))
+            && anchor.x509().issued(own.x509()) == X509VerifyResult::OK
+            && anchor.x509().public_key().and_then(|key| own.x509().verify(&key)).unwrap_or(false)
+    }
+
+    fn store(&self, anchor: &Certificate, origin: Origin) -> Result<X509Store, ErrorStack> {
+        let (mut store, mut parameters) = (X509StoreBuilder::new()?, X509VerifyParam::new()?);
+        store.add_cert(anchor.x509().clone())?;
+        parameters.set_flags(X509VerifyFlags::PARTIAL_CHAIN | X509VerifyFlags::TRUSTED_FIRST | X509VerifyFlags::POLICY_CHECK)?;
+        parameters.set_auth_level(SECURITY_LEVEL);
+        parameters.set_depth(INTERMEDIATES_MAX);
+        ffi::accept_any_policy(&mut parameters)?;
+        match origin {
+            Origin::Listed => ffi::exempt_anchor(&mut store),
+            // Public authorities restrict their intermediates by extended key usage.
+            Origin::System => parameters.set_purpose(X509PurposeId::SSL_SERVER)?,
+        }
+        for list in &self.revocation_lists {
+            ffi::add_revocation_list(&mut store, list)?;
+            parameters.set_flags(X509VerifyFlags::CRL_CHECK)?;
+        }
+        store.set_param(&parameters)?;
+        Ok(store.build())
     }
 }
+
+impl fmt::Debug for Trust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.listed.iter().map(Certificate::subject)).finish()
+    }
+}
+
+/// The intermediates whose names lead to the anchor. OpenSSL would follow a cross-signed one to another authority, and give up there.
+fn leading_to<'a>(anchor: &'a Certificate, intermediates: &'a [Certificate]) -> Vec<&'a Certificate> {
+    let mut found = vec![anchor];
+    while let Some(next) = intermediates.iter().find(|it| !found.contains(it) && found.iter().any(|issuer| it.names_issuer(issuer))) {
+        found.push(next);
+    }
+    found.split_off(1)
+}
+
+fn check_profile(path: &[Certificate], role: Role) -> Result<(), Refusal> {
+    let (anchor, issued) = path.split_last().ok_or("the certification path is empty")?;
+    profile::check_anchor(anchor).and_then(|()| anchor.check_key()).map_err(|why| Refusal::of(anchor, why))?;
+    for (index, certificate) in issued.iter().enumerate() {
+        let issuers = &issued[index + 1..];
+        let results = [
+            certificate.check_key(),
+            profile::check_signature_algorithm(certificate, false),
+            profile::check_extensions(certificate),
+            profile::check_common_name(certificate, issuers, role),
+            profile::check_exclusions(certificate, issuers),
+        ];
+        results.into_iter().collect::<Result<(), _>>().map_err(|why| Refusal::of(certificate, why))?;
+    }
+    profile::check_usage(&path[0], role).map_err(|why| Refusal::of(&path[0], why))
+}
+
+/// Where a trust anchor comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Listed,
+    System,
+}
+
+/// Why a peer's certificates are not accepted.
+#[derive(Clone, Debug)]
+pub(super) struct Refusal {
+    /// An `X509_V_ERR_*` code.
+    code: c_int,
+    message: String,
+}
+
+impl Refusal {
+    fn of(certificate: &Certificate, why: impl fmt::Display) -> Self {
+        format!("{why} (certificate {:?})", format!("{:.128}", certificate.subject())).as_str().into()
+    }
+
+    fn unknown_issuer(certificate: &Certificate) -> Self {
+        Self { code: UNKNOWN_ISSUER, ..Self::of(certificate, "the issuer is not trusted") }
+    }
+
+    fn of_context(context: &X509StoreContextRef, own: &Certificate) -> Self {
+        // `openssl-sys` has no names for these.
+        const CA_KEY_TOO_SMALL: c_int = 67;
+        const CA_MD_TOO_WEAK: c_int = 68;
+        let current = context.current_cert().and_then(|it| Certificate::new(it).ok());
+        let certificate = current.as_ref().unwrap_or(own);
+        let why = match context.error().as_raw() {
+            UNKNOWN_ISSUER
+            | sys::X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT
+            | sys::X509_V_ERR_CERT_SIGNATURE_FAILURE
+            | sys::X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT
+            | sys::X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN => return Self::unknown_issuer(certificate),
+            sys::X509_V_ERR_INVALID_CA => "the issuer is not a certificate authority: it needs CA:TRUE, and keyCertSign in any keyUsage",
+            CA_KEY_TOO_SMALL => "the key of an issuer is too weak; RSA needs at least 2048 bits",
+            CA_MD_TOO_WEAK => "the signature uses a weak hash, such as SHA-1 or MD5; sign with SHA-256",
+            _ => context.error().error_string(),
+        };
+        Self::of(certificate, why)
+    }
+
+    pub(super) fn code(&self) -> c_int {
+        self.code
+    }
+
+    pub(super) fn is_unknown_issuer(&self) -> bool {
+        self.code == UNKNOWN_ISSUER
+    }
+}
+
+impl From<&str> for Refusal {
+    fn from(message: &str) -> Self {
+        Self { code: sys::X509_V_ERR_CERT_REJECTED, message: message.to_owned() }
+    }
+}
+
+impl From<ErrorStack> for Refusal {
+    fn from(error: ErrorStack) -> Self {
+        format!("cannot verify the certificate: {error}").as_str().into()
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Refusal {}

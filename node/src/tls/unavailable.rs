@@ -19,6 +19,18 @@ impl Tls {
         Err(UNAVAILABLE.to_owned())
     }
 
+    pub(crate) fn of_client_file(_: &Scope<'_>) -> Result<Self, String> {
+        Err(UNAVAILABLE.to_owned())
+    }
+
+    pub(crate) fn validate(&self, _: &Scope<'_>) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(crate) fn apply(&self, _: &Scope<'_>) -> Result<(), String> {
+        match *self {}
+    }
+
     pub(crate) async fn accept(&self, _: Reader, _: Writer) -> io::Result<(Reader, Writer, Option<String>)> {
         match *self {}
     }

@@ -1,7 +1,11 @@
 //! The halves of a TLS connection. `crate::tls` does the handshake.
 
+mod stream;
+
+pub(crate) use stream::{NOT_TLS, Stream};
+
 use super::{Reading, Writing};
-use bytes::{Buf as _, BufMut, BytesMut};
+use bytes::BufMut;
 use rustix::buffer::spare_capacity;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -9,73 +13,25 @@ use std::os::fd::BorrowedFd;
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 
-/// How much is read from a socket or a file at once. rustls holds as much unsent data at most.
+/// How much is read from a socket or a file, or encrypted, at once.
 const PIECE_BYTES: usize = 64 << 10;
 
-pub(crate) type Stream = tokio_rustls::TlsStream<Socket>;
-
-/// A socket under TLS. rustls reads 4 KiB at a time, so this reads ahead. It has no buffer while nothing arrives.
+/// A connection before its handshake.
 #[derive(Debug)]
-pub(crate) struct Socket {
-    stream: TcpStream,
-    ahead: BytesMut,
-}
+pub(crate) struct Socket(TcpStream);
 
 impl Socket {
     pub(crate) fn new(stream: TcpStream) -> Self {
-        Self { stream, ahead: BytesMut::new() }
+        Self(stream)
     }
 
     /// Joins the halves of a new connection.
     pub(crate) fn of(reader: super::Reader, writer: super::Writer) -> Self {
         let (Reading::Plain(reader), Writing::Plain(writer)) = (reader.0, writer.0) else { unreachable!("TLS is started once") };
         Self::new(reader.reunite(writer).expect("they are the halves of one connection"))
-    }
-}
-
-impl AsyncRead for Socket {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, ahead } = self.get_mut();
-        if ahead.is_empty() {
-            let read = stream.poll_read_ready(cx)?.is_ready().then(|| {
-                ahead.reserve(PIECE_BYTES);
-                pin!(stream.read_buf(ahead)).poll(cx)
-            });
-            let Some(Poll::Ready(read)) = read else {
-                *ahead = BytesMut::new();
-                return Poll::Pending;
-            };
-            read?;
-        }
-        let len = ahead.len().min(into.remaining());
-        into.put_slice(&ahead[..len]);
-        ahead.advance(len);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Socket {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, pieces: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 

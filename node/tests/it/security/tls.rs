@@ -51,9 +51,9 @@ fn a_client_certificate_names_the_principal_in_every_format() {
     let refused = |address: &str, properties| create_topic(&site, address, "x", properties).unwrap_err();
     assert_contains(&refused(&address, "ssl.keystore.location=outsider.pem"), &["TOPIC_AUTHORIZATION_FAILED"]);
     node.line_after(r#"principal="User:CN=Ann,O=Other""#);
-    assert_contains(&refused(&address, "ssl.keystore.location=untrusted.pem"), &["UnknownCA"]);
-    assert_contains(&refused(&address, ""), &["CertificateRequired"]);
-    assert_contains(&refused(&address, "ssl.keystore.location=ann.pem\nssl.truststore.location=stranger.crt"), &["UnknownIssuer"]);
+    assert_contains(&refused(&address, "ssl.keystore.location=untrusted.pem"), &["alert unknown ca"]);
+    assert_contains(&refused(&address, ""), &["alert certificate required"]);
+    assert_contains(&refused(&address, "ssl.keystore.location=ann.pem\nssl.truststore.location=stranger.crt"), &["issuer is not trusted"]);
     let by_address = address.replace("localhost", "127.0.0.1");
     assert_contains(&refused(&by_address, "ssl.keystore.location=ann.pem"), &["not valid for name"]);
     create_topic(&site, &by_address, "y", "ssl.keystore.location=ann.pem\nssl.endpoint.identification.algorithm=").unwrap();
@@ -82,14 +82,14 @@ fn certificates_of_version_1_work_if_a_trusted_authority_signed_them() {
     for version in ["TLSv1.2", "TLSv1.3"] {
         let create =
             |name| create_topic(&site, &address, version, &format!("ssl.keystore.location={name}.pem\nssl.enabled.protocols={version}"));
-        assert_contains(&create("impostor").unwrap_err(), &["UnknownCA"]);
+        assert_contains(&create("impostor").unwrap_err(), &["alert unknown ca"]);
         create("node").unwrap();
     }
 }
 
 #[test]
 fn changed_stores_are_reloaded_unless_they_are_bad() {
-    let http = "http.listen=127.0.0.1:0\nhttp.ssl.enable=true\nhttp.basic.auth.users=prometheus:hunter2\n";
+    let http = "http.listen=127.0.0.1:0\nhttp.ssl.enable=true\nhttp.basic.auth.users=prometheus:hunter2\nssl.allow.dn.changes=true\n";
     let site = site_with_certificates("reload", &format!("{MUTUAL}{http}listener.name.http.ssl.keystore.location=client.pem\n"));
     authority(&site, "stranger");
     certificate(&site, "client", "/CN=client", "ca", "-extfile localhost.ext");
@@ -123,6 +123,104 @@ fn changed_stores_are_reloaded_unless_they_are_bad() {
     node.line_after("reloaded `ssl.keystore.location`");
     assert_contains(&served().replace(" = ", "="), &["subject=CN=renewed"]);
     create_topic(&site, &address, "t", "ssl.keystore.location=client.pem").unwrap();
+}
+
+#[test]
+fn a_key_store_that_other_nodes_would_refuse_does_not_hold_back_the_trust_store() {
+    let site = site_with_certificates("reload-each", &format!("{MUTUAL}ssl.truststore.location=trusted.crt\n"));
+    authority(&site, "removed");
+    certificate(&site, "client", "/CN=client", "removed", "-extfile localhost.ext");
+    certificate(&site, "renamed", "/CN=renamed", "ca", "-extfile localhost.ext");
+    certificate(&site, "expired", "/CN=node", "ca", "-extfile localhost.ext -days 0");
+    site.write("server.ext", "subjectAltName=DNS:localhost\nextendedKeyUsage=serverAuth");
+    certificate(&site, "server", "/CN=node", "ca", "-extfile server.ext");
+    site.write("trusted.crt", read(&site, "ca.crt") + &read(&site, "removed.crt"));
+    let (mut node, address) = start(&site);
+    create_topic(&site, &address, "before", "ssl.keystore.location=client.pem").unwrap();
+    for (file, cause) in [("server.pem", "lacks clientAuth"), ("renamed.pem", "ssl.allow.dn.changes"), ("expired.pem", "is expired")] {
+        site.write("node.pem", read(&site, file));
+        node.line_after(cause);
+    }
+    site.write("trusted.crt", read(&site, "ca.crt"));
+    node.line_after("reloaded `ssl.truststore.location`");
+    assert_contains(&create_topic(&site, &address, "after", "ssl.keystore.location=client.pem").unwrap_err(), &["alert unknown ca"]);
+    assert!(!node.output().contains("reloaded `ssl.keystore.location`"), "{}", node.output());
+}
+
+#[test]
+fn the_audit_log_says_why_a_certificate_is_refused() {
+    let site = site_with_certificates("refusals", &format!("{MUTUAL}ssl.truststore.location=trusted.crt\n"));
+    certificate(&site, "alice", "/CN=alice", "ca", "-extfile localhost.ext");
+    site.write("trusted.crt", read(&site, "ca.crt") + &read(&site, "alice.crt"));
+    site.write("encrypts.ext", "keyUsage=critical,keyEncipherment");
+    let (mut node, address) = start(&site);
+    for (issuer, options, cause) in [
+        ("alice", "-extfile localhost.ext", "the issuer is not a certificate authority"),
+        ("ca", "-extfile encrypts.ext", "keyUsage lacks digitalSignature"),
+        ("ca", "-extfile localhost.ext -sha1", "weak hash"),
+    ] {
+        certificate(&site, "admin", "/CN=admin", issuer, options);
+        create_topic(&site, &address, "t", "ssl.keystore.location=admin.pem").unwrap_err();
+        node.line_after(cause);
+    }
+    let mut plaintext = std::net::TcpStream::connect(&address).unwrap();
+    std::io::Write::write_all(&mut plaintext, b"\0\0\0\x0a\0\x12\0\0\0\0\0\x01\0\0").unwrap();
+    node.line_after("the client does not use TLS");
+}
+
+#[test]
+fn librdkafkas_tls_settings_apply_to_client_files() {
+    let site = site_with_certificates("librdkafka-tls", MUTUAL);
+    std::fs::create_dir(site.path("authorities")).unwrap();
+    site.write("authorities/ca.pem", read(&site, "ca.crt"));
+    site.write(
+        "ca.cnf",
+        "[ca]\ndefault_ca=ca\ndatabase=index\ncertificate=ca.crt\nprivate_key=ca.key\ndefault_md=sha256\ndefault_crl_days=1",
+    );
+    site.write("index", "");
+    openssl(
+        &site,
+        "rehash authorities
+         ec -in node.key -aes256 -passout pass:secret -out traditional.key
+         ca -config ca.cnf -gencrl -out empty.crl
+         ca -config ca.cnf -revoke node.crt
+         ca -config ca.cnf -gencrl -out revoked.crl",
+    );
+    let (_node, address) = start(&site);
+    let base = "security.protocol=ssl\nssl.ca.location=ca.crt\nssl.certificate.location=node.crt\nssl.key.location=node.key";
+    let cases = [
+        ("ssl.crl.location=empty.crl", None),
+        ("ssl.crl.location=revoked.crl", Some("certificate revoked")),
+        ("ssl.crl.location=ca.crt", Some("found no revocation list")),
+        ("ssl.ca.location=authorities", None),
+        ("ssl.ca.location=.", Some("openssl rehash")),
+        ("ssl.ca.location=probe", Some("issuer is not trusted")),
+        ("ssl.ca.location=\nenable.ssl.certificate.verification=false", None),
+        ("ssl.key.location=traditional.key\nssl.key.password=secret", None),
+        ("ssl.key.location=traditional.key", Some("`ssl.key.password` is wrong or missing")),
+    ];
+    let wrong = cases.iter().filter_map(|(properties, cause)| {
+        site.write("kcat.conf", format!("{base}\n{properties}"));
+        let error = klamm(&site, &format!("topic list -b {address} -F kcat.conf"), "").err();
+        let is_expected = error.as_ref().map_or(cause.is_none(), |error| cause.is_some_and(|cause| error.contains(cause)));
+        (!is_expected).then_some((properties, error))
+    });
+    assert_eq!(wrong.collect::<Vec<_>>(), []);
+}
+
+#[test]
+fn a_secret_in_place_of_a_file_name_is_not_shown() {
+    let site = site_with_certificates("secret-location", MUTUAL);
+    site.format().unwrap();
+    let (base, key) = (read(&site, "server.properties"), read(&site, "node.key"));
+    let line = key.lines().nth(1).unwrap();
+    site.write("secrets", "value=hunter2");
+    let provider = "config.providers=file\nconfig.providers.file.class=org.apache.kafka.common.config.provider.FileConfigProvider";
+    for value in [&key.replace('\n', " "), line, "${file:secrets:value}"] {
+        site.write("server.properties", format!("{base}{provider}\nssl.keystore.location={value}"));
+        let output = klamm(&site, "check server.properties", "").unwrap_err();
+        assert!(output.contains("cannot read the file") && !output.contains(line) && !output.contains("hunter2"), "{output}");
+    }
 }
 
 #[test]
