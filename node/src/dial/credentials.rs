@@ -45,7 +45,7 @@ impl Credentials {
     }
 
     /// What the next login uses.
-    pub(super) fn current<'a>(self: &'a Arc<Self>) -> &'a Arc<Self> {
+    pub(super) fn current(self: &Arc<Self>) -> &Arc<Self> {
         self.alternative.get().filter(|(_, is_used)| is_used.load(Ordering::Relaxed)).map_or(self, |(other, _)| other)
     }
 
