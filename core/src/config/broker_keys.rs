@@ -1057,6 +1057,20 @@ pub(super) const KEYS: &[Key] = &[
         doc: "The socket send buffer size; -1 uses the operating system's default.",
     },
     Key {
+        name: "ssl.allow.dn.changes",
+        kind: Kind::Boolean,
+        default: Some("false"),
+        valid: Valid::Any,
+        doc: "Whether a running node accepts a new certificate with another subject.",
+    },
+    Key {
+        name: "ssl.allow.san.changes",
+        kind: Kind::Boolean,
+        default: Some("false"),
+        valid: Valid::Any,
+        doc: "Whether a running node accepts a new certificate that lacks some of the current alternative names.",
+    },
+    Key {
         name: "ssl.cipher.suites",
         kind: Kind::List,
         default: Some(""),
@@ -1118,7 +1132,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::String,
         default: Some("JKS"),
         valid: Valid::Any,
-        doc: "`JKS`, `PKCS12` or `PEM`. klamm recognizes the format from the file's contents.",
+        doc: "`JKS`, `JCEKS`, `PKCS12` or `PEM`. klamm recognizes the format from the file's contents.",
     },
     Key {
         name: "ssl.principal.mapping.rules",
@@ -1153,7 +1167,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::String,
         default: Some("JKS"),
         valid: Valid::Any,
-        doc: "`JKS`, `PKCS12` or `PEM`. klamm recognizes the format from the file's contents.",
+        doc: "`JKS`, `JCEKS`, `PKCS12` or `PEM`. klamm recognizes the format from the file's contents.",
     },
     Key {
         name: "super.users",
