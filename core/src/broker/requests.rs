@@ -52,6 +52,7 @@ impl Broker {
                 None => self.dispatch(origin, sender.restricted(&self.cx), request),
             },
             Ruling::Forward => api.forwarder.forward(cx, token, sender, request),
+            Ruling::Validate(configs) => api.admission.security_configs.validate(cx, token, request, &configs),
             Ruling::Reject(response) => {
                 // A verification that ran before the rejection must not count for the next request.
                 api.verifier.on_handled(token.conn);
@@ -70,7 +71,7 @@ impl Broker {
             // Records and offsets.
             Request::Produce(body) => api.produce.handle(cx, metadata.image(), replicas, &mut api.verifier, origin, (&body, batches)),
             Request::Fetch(body) => {
-                api.fetch.handle(cx, metadata, replicas, (origin, restricted), body);
+                api.fetch.handle(cx, metadata, replicas, &api.admission.throttling, (origin, restricted), body);
                 api.delete_records.wake();
             }
             Request::ListOffsets(body) => api.list_offsets.handle(cx, metadata.image(), replicas, origin, &body),
@@ -128,7 +129,7 @@ impl Broker {
             | Request::OffsetDelete(_)
             | Request::ConsumerGroupHeartbeat(_)
             | Request::ConsumerGroupDescribe(_) => {
-                self.groups.handle(cx, metadata.image(), replicas, (token, api.connections.peer_ip(token.conn)), header, body)
+                self.groups.handle(cx, metadata.image(), replicas, (token, api.connections.peer_ip(token.conn), restricted), header, body)
             }
 
             // The active controller.
