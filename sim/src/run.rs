@@ -797,7 +797,7 @@ fn format(node: u32, directory: Uuid, disk: &Disk, pace: &DiskPace) {
 }
 
 /// Has a disk do something, in no time.
-fn wait_for(pace: &DiskPace, work: impl Future<Output = std::io::Result<()>>) {
+pub(crate) fn wait_for(pace: &DiskPace, work: impl Future<Output = std::io::Result<()>>) {
     let mut work = Box::pin(work);
     let mut cx = Context::from_waker(Waker::noop());
     let done = loop {

@@ -1,6 +1,7 @@
 //! The command line of the simulator.
 
 mod coverage;
+mod damage;
 mod explore;
 mod journal;
 mod large;
@@ -93,6 +94,8 @@ enum Command {
     },
     /// Run a large cluster through a rack failure and a controller failover, on the mesh tier. Exits with 1 on a violation.
     Large(large::Large),
+    /// Flip a bit in every kind of file and every batch field of one replica. Exits with 1 if a record is lost or an aborted one is served.
+    Damage(damage::Damage),
     /// Run a range of seeds and count how many hit each probe in core and node. Exits with 1 if neither a seed nor a test hits a probe.
     Coverage {
         /// Seed range as START..END; END is excluded.
@@ -387,6 +390,7 @@ pub(super) fn main() -> ExitCode {
         Command::Sweep(options) => sweep::sweep(&options),
         Command::Merge { files } => merge::merge(&files),
         Command::Large(options) => large::large(&options),
+        Command::Damage(options) => damage::damage(&options),
         Command::Coverage { seeds, how, jobs } => coverage::coverage(seeds, how, jobs),
         Command::Explore(how) => explore::explore(&how),
         Command::Mutants(search) => mutants::mutants(&search),

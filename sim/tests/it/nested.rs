@@ -75,6 +75,12 @@ fn whole_nodes_are_clean_and_the_same_in_another_process() {
 }
 
 #[test]
+fn a_flipped_bit_in_any_file_or_batch_field_loses_no_record_and_exposes_no_aborted_one() {
+    let (output, is_clean) = sim(&build(), &["damage"]);
+    assert!(is_clean, "{output}");
+}
+
+#[test]
 fn shards_merge_into_the_report_of_the_whole_sweep() {
     let binary = build();
     let files = [0, 1].map(|shard| std::env::temp_dir().join(format!("klamm-shard-{}-{shard}.json", std::process::id())));

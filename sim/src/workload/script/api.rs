@@ -55,6 +55,7 @@ macro_rules! extensions {
 apis! {
     AllocateProducerIds v 0: allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
     AlterPartition v 3: alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
+    AlterReplicaLogDirs v 2: alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
     BeginQuorumEpoch v 0: begin_quorum_epoch::{BeginQuorumEpochRequest, BeginQuorumEpochResponse};
     BrokerHeartbeat v 1: broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
     ConsumerGroupDescribe v 0: consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};

@@ -4,12 +4,12 @@ mod api;
 mod members;
 mod steps;
 
+pub(crate) use api::Api;
 pub(crate) use members::{ClassicMember, ConsumerMember, Transactor};
 pub(crate) use steps::{batch, produce_request, require, require_ok};
 
 use super::Book;
 use crate::actor::{Actor, FromClient, ToClient};
-use api::Api;
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::{Instant, Now, Timestamp};
