@@ -403,6 +403,12 @@ mutants! {
     ReplicasAndIsrSwapped = "replicas-and-isr-swapped",
     /// A broker counts its producers only once, so those of deleted topics use up `producer.id.max.per.broker` forever.
     ProducersCountedOnce = "producers-counted-once",
+    /// A checkpoint file is used although it does not match its checksum.
+    FileChecksumIgnored = "file-checksum-ignored",
+    /// As in Kafka, any forward jump of base offsets in a compacted log is taken for a gap.
+    GapUnverified = "gap-unverified",
+    /// A segment's largest timestamp is taken from its time index without a look at the batches.
+    TimeIndexTrusted = "time-index-trusted",
 }
 
 #[cfg(feature = "sim")]
