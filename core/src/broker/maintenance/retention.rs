@@ -2,6 +2,7 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
+use crate::config::TopicConfig;
 use crate::controller::Image;
 use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
@@ -28,10 +29,16 @@ fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
             log.roll(ops);
         }
         let limit = if mutant!(RetentionPastHw) { log.end() } else { high };
-        Some(log.segments().retained_from(log.start(), limit, &config, wall)).filter(|from| *from > log.start())
+        let start = Some(log.segments().retained_from(log.start(), limit, &config, wall)).filter(|from| *from > log.start())?;
+        let by_time = log.segments().retained_from(log.start(), limit, &TopicConfig { retention_bytes: None, ..(*config).clone() }, wall);
+        let time = config.retention_ms.filter(|_| by_time > log.start()).map(|ms| format!("retention.ms ({ms})"));
+        let size = config.retention_bytes.filter(|_| by_time < start).map(|bytes| format!("retention.bytes ({bytes})"));
+        let limits = time.into_iter().chain(size).collect::<Vec<_>>().join(" and ");
+        Some((start, format!("{}: deleting the segments from offset {} to {start}: {limits} exceeded", log.name(), log.start())))
     });
-    if let Some(start) = new_start.flatten() {
+    if let Some((start, reason)) = new_start.flatten() {
         probe!("retention moves a log's start");
+        cx.info(reason);
         replicas.advance_log_start(cx, id, start);
     }
 }

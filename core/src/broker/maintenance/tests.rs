@@ -156,6 +156,8 @@ fn retention_advances_the_log_start_offset_on_the_leader_only() {
         test.f.replicas.follow_high_watermark(T0, Offset(40));
         test.fire(Timer::Retention, |_| false);
         assert_eq!(test.log().start(), Offset(start), "leader {isr}");
+        let reason = "t-0: deleting the segments from offset 0 to 20: retention.bytes (200) exceeded";
+        assert_eq!(test.f.notes().iter().any(|note| note.contains(reason)), isr == ME);
     }
 }
 

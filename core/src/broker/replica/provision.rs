@@ -390,6 +390,8 @@ impl ReplicaManager {
         self.end_role(id, Role::Opening, code);
         let Some(partition) = self.remove_replica(id) else { return };
         self.tails.forget(partition.log);
+        let reason = if code == ErrorCode::NOT_LEADER_OR_FOLLOWER { "the replica was reassigned" } else { "the topic was deleted" };
+        cx.info(format!("{}: deleting all segments: {reason}", partition.folder()));
         let logs = self.provisioning.duplicates.remove(&id).unwrap_or_else(|| vec![partition.log]);
         logs.into_iter().for_each(|log| self.storage.delete_log(cx, partition.folder(), log));
         self.events.push_back(ReplicaEvent::CreationFinished(id));

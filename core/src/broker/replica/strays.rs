@@ -21,6 +21,7 @@ impl ReplicaManager {
             self.delete_log_of_deleted_topic(cx, found);
         } else if was_reassigned(cx, image, &found) {
             probe!("the log of a reassigned replica is found at the start");
+            cx.info(format!("{}: deleting all segments: the replica was reassigned", found.name));
             self.storage.delete_log(cx, found.name, found.log);
         } else if (has_snapshot || is_corrupt) && image.topic_by_id(found.topic).is_none() {
             probe!("the log of a topic that was deleted below a snapshot is found at the start");
@@ -34,6 +35,7 @@ impl ReplicaManager {
 
     pub(super) fn delete_log_of_deleted_topic(&mut self, cx: &mut Context, found: FoundLog) {
         probe!("the log of a deleted topic is found at the start");
+        cx.info(format!("{}: deleting all segments: the topic was deleted", found.name));
         self.storage.delete_log(cx, found.name, found.log);
     }
 }

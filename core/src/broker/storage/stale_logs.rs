@@ -214,6 +214,10 @@ impl LogManager {
     /// `StorageEvent::StaleLogDeleted` follows. The folder name stays held until an `AfterSave::ReleaseFolder`.
     pub(crate) fn delete_stale_log(&mut self, cx: &mut Context, log: StaleLog, handle: LogId) {
         *self.stale.deleting.entry(log.clone()).or_default() += 1;
+        cx.info(format!(
+            "{}: deleting all segments of the copy in directory {}: the replica is in another log directory",
+            log.folder, log.dir
+        ));
         self.hold_folder(&log.folder);
         self.operations.submit(cx, StoreOp::Delete { log: handle, aside: false }, Operation::DeleteStale(log));
     }
