@@ -9,6 +9,7 @@ use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::log::Log;
 use crate::partition::PartitionId;
+use crate::partition::follower::Follower;
 use crate::time::Instant;
 use crate::wire::Response;
 use crate::wire::api::fetch::{FetchResponse, PartitionData};
@@ -167,6 +168,9 @@ impl ReplicaFetchers {
             probe!("a follower waits for the end of a move to another directory");
             return self.delay_partition(cx, leader, id);
         }
+        if !is_in_order(follower, batches) {
+            return self.on_partition_error(cx, replicas, leader, id, ErrorCode::CORRUPT_MESSAGE);
+        }
         let batches = self.usable_batches(cx, replicas, leader, id, batches);
         if let Some(first) = batches.first().filter(|first| replicas.log(id).is_some_and(|log| log.begins_within(first))) {
             return replicas.restart_with(cx, id, first);
@@ -182,7 +186,7 @@ impl ReplicaFetchers {
         }
     }
 
-    /// The leading batches that can be appended. The partition is delayed if that is not all of them.
+    /// The batches, if there is disk space for them. Otherwise the partition is delayed.
     fn usable_batches<'a>(
         &mut self,
         cx: &mut Context,
@@ -191,21 +195,12 @@ impl ReplicaFetchers {
         id: PartitionId,
         batches: &'a [Batch],
     ) -> &'a [Batch] {
-        let Some((partition, follower)) = replicas.get(id).and_then(|partition| Some((partition, partition.follower()?))) else {
-            return &[];
-        };
-        if !batches.is_empty() && is_out_of_space(replicas, partition) {
+        if !batches.is_empty() && replicas.get(id).is_some_and(|partition| is_out_of_space(replicas, partition)) {
             probe!("a follower drops fetched records to keep its disk reserve");
             self.delay_partition(cx, leader, id);
             return &[];
         }
-        let valid = if mutant!(FetchedEpochTaken) { batches.len() } else { follower.log.epochs().followed_by(batches, follower.epoch) };
-        if valid < batches.len() {
-            probe!("a fetched batch has an impossible leader epoch");
-            self.on_partition_error(cx, replicas, leader, id, ErrorCode::CORRUPT_MESSAGE);
-        }
-        // The batches before a corrupt one are valid, and may have no other copy.
-        &batches[..valid]
+        batches
     }
 }
 
@@ -240,15 +235,24 @@ impl Fetcher {
     }
 }
 
-/// No checksum covers a base offset, so a corrupt one looks like a gap left by compaction. The leader has verified a gap before the first batch. Later
-/// gaps are accepted only in a log that already has some.
+/// Whether the base offsets and leader epochs of a response, which no checksum covers, can continue the log. If two batches contradict each
+/// other, either may be the corrupt one, so none is appended.
+fn is_in_order(follower: &Follower, batches: &[Batch]) -> bool {
+    if follower.log.epochs().followed_by(batches, follower.epoch) < batches.len() && !mutant!(FetchedEpochTaken) {
+        probe!("a fetched batch has an impossible leader epoch");
+        return false;
+    }
+    batches.first().is_none_or(|first| first.header().next_offset() > follower.log.end())
+        && batches.windows(2).all(|pair| pair[0].header().next_offset() <= pair[1].header().base_offset)
+}
+
+/// A leader of an older release verifies only a gap before the first batch, so later gaps are accepted only in a log that already has some.
 fn append_batches(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, batches: &[Batch]) {
     for (at, batch) in batches.iter().enumerate() {
-        // An offset that goes backwards is corrupt. If that batch were skipped, its place would look like a gap.
-        if at > 0 && batch.header().base_offset < batches[at - 1].header().next_offset() {
+        let may_leave_gap = at == 0 || replicas.log(id).is_some_and(Log::has_gaps);
+        // If a batch were skipped, its place would look like a gap.
+        if !replicas.append_as_follower(cx, id, batch, may_leave_gap) {
             break;
         }
-        let may_leave_gap = at == 0 || replicas.log(id).is_some_and(Log::has_gaps);
-        replicas.append_as_follower(cx, id, batch, may_leave_gap);
     }
 }

@@ -225,23 +225,25 @@ fn a_leader_that_grants_no_session_is_still_followed() {
 
 #[test]
 fn a_gap_is_accepted_before_the_first_batch_or_after_another_gap() {
-    for (bases, end) in [([5, 6, 9], 10), ([0, 5, 6], 1), ([3, 9, 9], 10)] {
+    for (bases, end) in [([5, 6, 9], 10), ([0, 5, 6], 1), ([3, 9, 11], 12)] {
         assert_eq!(fetched(bases.map(|base| (base, 1))).log_end(), end, "{bases:?}");
     }
 }
 
 #[test]
 fn a_corrupt_base_offset_leaves_no_gap_in_a_compacted_log() {
-    assert_eq!(fetched([2, 4, 1, 6].map(|base| (base, 1))).log_end(), 5);
+    for bases in [[2, 4, 1, 6], [2, 4099, 4, 5], [4098, 3, 4, 5], [2, 3, 9, 9]] {
+        assert_eq!(fetched(bases.map(|base| (base, 1))).log_end(), 0, "{bases:?}");
+    }
 }
 
 /// No checksum covers the leader epoch.
 #[test]
 fn a_batch_from_a_future_or_finished_leader_epoch_is_rejected() {
     passes!("a fetched batch has an impossible leader epoch");
-    for (epochs, appended) in [([0, 4096, 0], 1), ([1, 0, 1], 1), ([0, 1, 0], 2), ([2, 2, 2], 0)] {
+    for epochs in [[0, 4096, 0], [1, 0, 1], [0, 1, 0], [2, 2, 2]] {
         let follower = fetched((0..).zip(epochs));
-        assert_eq!(follower.log_end(), appended, "{epochs:?}");
+        assert_eq!(follower.log_end(), 0, "{epochs:?}");
         assert!(follower.fetchers.fetchers[&PEER].delayed.contains(&T0), "it is fetched again");
     }
     assert_eq!(fetched([(0, 0), (1, 1), (2, 1)]).log_end(), 3);
