@@ -7,6 +7,7 @@
 //! Each arrow is a directory sync. If recovery finds AT.anew, it completes the remaining steps.
 
 use super::bound::Bound;
+use super::deletions::log_deletion;
 use super::dir::Dir;
 use super::files::Kind;
 use super::inventory::Inventory;
@@ -39,6 +40,8 @@ pub(crate) async fn begin<F: Fs>(dir: &Dir<F>, folder: &str, at: Offset) -> Resu
         inventory.anew = Some(at);
     }
     let bases: Vec<Offset> = inventory.logs.keys().copied().collect();
+    let deleted = inventory.logs.iter().filter(|(_, bytes)| !keeps_segments && **bytes > 0).map(|(base, _)| *base);
+    log_deletion(folder, deleted, format_args!("the log is re-replicated from offset {at}"));
     let first = inventory.anew.map(mark).or_else(|| Some(Kind::Log.path(folder, *bases.first()?)));
     if let Some(first) = first.filter(|first| *first != mark(at)) {
         fs.rename(&first, &mark(at)).await.map_err(|error| dir.fault("emptying", folder, &error))?;

@@ -7,15 +7,17 @@
 mod aborted;
 
 use super::bound::CleanedSize;
+use super::cursor::Cursor;
 use super::decode::Decoder;
 use super::files::Kind;
 use super::index::Tail;
+use super::layout::{Entries, Layout};
 use super::log::{Body, Job, Log, enqueue};
 use super::meta::{remove_if_there, sync_file};
 use super::retired::RETIRED_FILES;
 use super::swap::{self, Compacted, cleaned_path};
 use super::tasks::lock;
-use super::window::{Unreadable, Window};
+use super::window::Unreadable;
 use super::{Outcome, Shared, Slip, space};
 use crate::fs::{File, Fs, Open, is_full};
 use bytes::Bytes;
@@ -167,7 +169,7 @@ impl<F: Fs> Cleaner<'_, F> {
         let (mut reached, mut has_outcomes) = (self.order.dirty, false);
         for (segment, end) in segments {
             let mut source = self.source(segment, *end).await?;
-            while let Some(batch) = source.next(self).await? {
+            while let Some(batch) = self.next(&mut source).await? {
                 let next = batch.header().next_offset();
                 if next <= self.order.dirty {
                     newest.pass_batch(&batch);
@@ -203,8 +205,8 @@ impl<F: Fs> Cleaner<'_, F> {
         let mut outcomes = Outcomes::new(until);
         for (segment, end) in segments {
             let mut source = self.source(&segment, end).await?;
-            while source.position < source.bytes
-                && let Some(batch) = source.next(self).await?
+            while source.position() < segment.bytes
+                && let Some(batch) = self.next(&mut source).await?
             {
                 outcomes.read(&batch);
                 if outcomes.is_complete() {
@@ -237,11 +239,12 @@ impl<F: Fs> Cleaner<'_, F> {
     async fn copy(&mut self, group: &Group, newest: &Arc<Newest>) -> Result<Option<Segment>, StoreFault> {
         let base = group.base();
         let mut output = Output::begin(self, base).await?;
-        let mut is_same = group.segments.len() == 1;
+        let (mut is_same, mut has_layout) = (group.segments.len() == 1, false);
         let ends = group.segments.iter().skip(1).map(|segment| segment.base).chain([group.end]);
         for (segment, end) in group.segments.iter().zip(ends) {
             let mut source = self.source(segment, end).await?;
-            while let Some(batch) = source.next(self).await? {
+            has_layout = source.has_layout();
+            while let Some(batch) = self.next(&mut source).await? {
                 match self.decoder.left_of(&batch, newest, &self.order.terms).await? {
                     Left::Whole => output.push(self, batch).await?,
                     Left::Nothing => is_same = false,
@@ -252,7 +255,9 @@ impl<F: Fs> Cleaner<'_, F> {
                 }
             }
         }
-        if is_same {
+        output.layout.note_end(&output.segment, &output.tail, output.end, group.end);
+        // A segment that Kafka or an older release compacted is replaced once, to record its gaps.
+        if is_same && (has_layout || (output.layout.is_empty() && output.layout_file.is_none())) {
             return Ok(None);
         }
         output.finish(self).await.map(Some)
@@ -302,10 +307,28 @@ impl<F: Fs> Cleaner<'_, F> {
         note_compacted(self.log, Compacted { gaps_below: end, ..before.unwrap_or_default() }).await
     }
 
-    async fn source(&self, segment: &Segment, end: Offset) -> Result<Source<F>, StoreFault> {
-        let file = self.open(segment.base).await?;
-        let window = Window::new(file, segment.bytes, CHUNK_BYTES);
-        Ok(Source { window, position: 0, bytes: segment.bytes, least: segment.base, end, compacted: self.compacted() })
+    async fn source(&self, segment: &Segment, end: Offset) -> Result<Cursor<F::File>, StoreFault> {
+        let (base, folder) = (segment.base, &self.log.folder);
+        let layout = Layout::open(&*self.log.dir.fs, folder, base).await;
+        let layout = layout.map_err(|error| self.failed("opening", &Kind::Layout.path(folder, base), &error))?;
+        let span = lock(&self.log.state).body.as_ref().ok_or(StoreFault::Gone)?.span(segment, end);
+        Ok(Cursor::new(self.open(base).await?, layout, span, CHUNK_BYTES))
+    }
+
+    /// The next batch of a segment, verified: nothing corrupt is copied.
+    async fn next(&mut self, source: &mut Cursor<F::File>) -> Result<Option<Batch>, StoreFault> {
+        if is_over(self.log) {
+            probe!("a cleaning is ended early");
+            return Err(StoreFault::Gone);
+        }
+        let at = source.offset();
+        let damaged = |why: Unreadable| StoreFault::Damaged { at, why: why.to_string() };
+        let batch = source.next_batch().await.map_err(damaged)?;
+        match &batch {
+            Some(batch) => self.bytes += u64::from(batch.header().bytes),
+            None => source.finish().await.map_err(damaged)?,
+        }
+        Ok(batch)
     }
 
     async fn open(&self, base: Offset) -> Result<F::File, StoreFault> {
@@ -361,47 +384,16 @@ fn groups(segments: impl IntoIterator<Item = (Segment, Offset)>, segment_bytes: 
     groups
 }
 
-/// The batches of one segment.
-struct Source<F: Fs> {
-    window: Window<F::File>,
-    position: u64,
-    bytes: u64,
-    least: Offset,
-    end: Offset,
-    compacted: Option<Compacted>,
-}
-
-impl<F: Fs> Source<F> {
-    /// The next batch. Looks at its checksum, and at its offsets, which that does not cover: what is bad is not copied.
-    async fn next(&mut self, cleaner: &mut Cleaner<'_, F>) -> Result<Option<Batch>, StoreFault> {
-        let damaged = |at: Offset, why: Unreadable| StoreFault::Damaged { at, why: why.to_string() };
-        if self.position >= self.bytes {
-            let is_complete = self.least == self.end || Compacted::allows_gap_before(self.compacted, self.end);
-            return if is_complete { Ok(None) } else { Err(damaged(self.least, Unreadable::Missing { until: self.end })) };
-        }
-        if is_over(cleaner.log) {
-            probe!("a cleaning is ended early");
-            return Err(StoreFault::Gone);
-        }
-        let batch = self.window.batch(self.position).await.map_err(|why| damaged(self.least, why))?;
-        let header = batch.header();
-        let begins = header.base_offset == self.least || (header.base_offset > self.least && self.compacted.is_some());
-        if !begins || header.next_offset() > self.end {
-            return Err(damaged(self.least, Unreadable::Astray { base: header.base_offset, least: self.least, end: self.end }));
-        }
-        cleaner.bytes += u64::from(header.bytes);
-        self.position += u64::from(header.bytes);
-        self.least = header.next_offset();
-        Ok(Some(batch))
-    }
-}
-
 /// A segment that is being made.
 struct Output<F: Fs> {
     base: Offset,
     file: F::File,
     segment: Segment,
     tail: Tail,
+    /// The offset after its last batch.
+    end: Offset,
+    layout: Entries,
+    layout_file: Option<F::File>,
     written: u64,
     pieces: Vec<Bytes>,
 }
@@ -410,11 +402,23 @@ impl<F: Fs> Output<F> {
     async fn begin(cleaner: &Cleaner<'_, F>, base: Offset) -> Result<Self, StoreFault> {
         let path = cleaned_path(Kind::Log, &cleaner.log.folder, base);
         let file = cleaner.log.dir.fs.open(&path, Open::Empty).await.map_err(|error| cleaner.failed("creating", &path, &error))?;
-        Ok(Self { base, file, segment: Segment::empty(base), tail: Tail::new(base), written: 0, pieces: Vec::new() })
+        Ok(Self {
+            base,
+            file,
+            segment: Segment::empty(base),
+            tail: Tail::new(base),
+            end: base,
+            layout: Entries::default(),
+            layout_file: None,
+            written: 0,
+            pieces: Vec::new(),
+        })
     }
 
     async fn push(&mut self, cleaner: &mut Cleaner<'_, F>, batch: Batch) -> Result<(), StoreFault> {
         let position = self.segment.bytes;
+        self.layout.note_batch(self.base, position, self.end, batch.header().base_offset);
+        self.end = batch.header().next_offset();
         self.tail.note(&mut self.segment, batch.header(), position, cleaner.shared.options.index_interval_bytes);
         cleaner.bytes += u64::from(batch.header().bytes);
         self.pieces.extend(batch.pieces().cloned());
@@ -431,7 +435,16 @@ impl<F: Fs> Output<F> {
             written.map_err(|error| cleaner.failed("writing", &cleaned_path(Kind::Log, &cleaner.log.folder, self.base), &error))?;
             self.written = self.segment.bytes;
         }
-        Ok(())
+        if self.layout.is_empty() {
+            return Ok(());
+        }
+        let path = cleaned_path(Kind::Layout, &cleaner.log.folder, self.base);
+        let failed = |error| cleaner.failed("writing", &path, &error);
+        let file = match self.layout_file.take() {
+            Some(file) => file,
+            None => cleaner.log.dir.fs.open(&path, Open::Empty).await.map_err(failed)?,
+        };
+        self.layout.append_to(self.layout_file.insert(file)).await.map_err(failed)
     }
 
     /// Makes it durable, and its indexes.
@@ -439,6 +452,7 @@ impl<F: Fs> Output<F> {
         self.flush(cleaner).await?;
         self.tail.note_time(&self.segment);
         let mut files = vec![(Kind::Log, self.file.clone())];
+        files.extend(self.layout_file.take().map(|file| (Kind::Layout, file)));
         for (kind, bytes) in [(Kind::Times, self.tail.unwritten_times().1), (Kind::Offsets, self.tail.unwritten_offsets().1)] {
             let path = cleaned_path(kind, &cleaner.log.folder, self.base);
             let made = async {

@@ -24,11 +24,13 @@ pub(crate) enum Kind {
     Offsets,
     /// The time index.
     Times,
+    /// The layout file, which most segments do not have.
+    Layout,
 }
 
 impl Kind {
-    /// Of every segment.
-    pub(crate) const ALL: [Self; 3] = [Self::Log, Self::Offsets, Self::Times];
+    /// All files that a segment can have.
+    pub(crate) const ALL: [Self; 4] = [Self::Log, Self::Offsets, Self::Times, Self::Layout];
 
     /// What the file's name ends with.
     pub(crate) fn suffix(self) -> &'static str {
@@ -36,6 +38,8 @@ impl Kind {
             Self::Log => "log",
             Self::Offsets => "index",
             Self::Times => "timeindex",
+            // Releases that do not maintain it delete it at startup.
+            Self::Layout => "layout.tmp",
         }
     }
 

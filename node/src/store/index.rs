@@ -15,6 +15,8 @@ use std::io;
 pub(crate) const OFFSET_ENTRY: usize = 8;
 /// Bytes of a time entry.
 pub(crate) const TIME_ENTRY: usize = 12;
+/// How many offset entries a lookup tries before it starts at the beginning of the segment.
+pub(crate) const FLOORS: usize = 3;
 /// A search reads single entries until so few are left, and then those at once.
 const BLOCK_ENTRIES: u64 = 512;
 
@@ -40,6 +42,11 @@ impl OffsetEntry {
     /// Reads one.
     pub(crate) fn decode(mut bytes: &[u8]) -> Self {
         Self { relative: bytes.get_u32(), position: bytes.get_u32() }
+    }
+
+    /// Whether its batch, in the segment at `base`, holds only offsets below `offset`.
+    pub(crate) fn is_below(self, base: Offset, offset: Offset) -> bool {
+        base.plus(self.relative.into()) < offset
     }
 }
 
@@ -156,32 +163,20 @@ impl Tail {
         ((self.offsets_written * OFFSET_ENTRY) as u64, bytes.freeze())
     }
 
-    /// Where to begin to look for the batch that holds `offset`.
-    pub(crate) fn floor(&self, offset: Offset) -> u64 {
-        let next = self.offsets.partition_point(|entry| self.base.plus(entry.relative.into()) <= offset);
-        next.checked_sub(1).map_or(0, |at| self.offsets[at].position.into())
+    /// The last few entries whose batches end at or below `offset`, nearest first.
+    pub(crate) fn floors(&self, offset: Offset) -> Vec<OffsetEntry> {
+        let next = self.offsets.partition_point(|entry| entry.is_below(self.base, offset));
+        self.offsets[..next].iter().rev().take(FLOORS).copied().collect()
     }
 
-    /// Where the last batch with an entry begins, of those that begin before `limit` and end below `until`.
-    pub(crate) fn ceiling(&self, limit: u64, until: Offset) -> u64 {
-        let next = self.offsets.partition_point(|entry| fits(self.base, *entry, limit, until));
-        next.checked_sub(1).map_or(0, |at| self.offsets[at].position.into())
+    /// The last entry that is older than `time`.
+    pub(crate) fn floor_time(&self, time: Timestamp) -> Option<TimeEntry> {
+        self.times[..self.times.partition_point(|entry| entry.time < time)].last().copied()
     }
-
-    /// An offset up to which every record is older than `time`, or whose batch is the first that is not.
-    pub(crate) fn floor_time(&self, time: Timestamp) -> Offset {
-        let next = self.times.partition_point(|entry| entry.time <= time);
-        next.checked_sub(1).map_or(self.base, |at| self.base.plus(self.times[at].relative.into()))
-    }
-}
-
-/// Whether the batch of `entry` begins before `limit` and ends below `until`.
-pub(crate) fn fits(base: Offset, entry: OffsetEntry, limit: u64, until: Offset) -> bool {
-    u64::from(entry.position) < limit && base.plus(entry.relative.into()) < until
 }
 
 /// Takes a batch at `position` into its segment's times.
-pub(crate) fn note_times(segment: &mut Segment, header: &BatchHeader, position: u64) {
+fn note_times(segment: &mut Segment, header: &BatchHeader, position: u64) {
     if position == 0 {
         segment.first_timestamp = header.max_timestamp;
     }

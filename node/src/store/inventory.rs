@@ -1,6 +1,7 @@
 //! Lists and classifies the files in a log's directory.
 
 use super::anew::ANEW;
+use super::checksum::{self, Checksums};
 use super::files::Kind;
 use super::recover::EPOCHS_FILE;
 use super::swap::{COMPACTED_FILE, SWAP};
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct Inventory {
     /// Segments and their sizes in bytes.
     pub(crate) logs: BTreeMap<Offset, u64>,
-    /// Index files.
+    /// Index and layout files.
     pub(crate) indexes: BTreeSet<(Offset, Kind)>,
     /// Cleaned segments that are to take the place of those from their base up to an end (`clean.rs`).
     pub(crate) swaps: BTreeMap<Offset, Offset>,
@@ -27,6 +28,8 @@ pub(crate) struct Inventory {
     pub(crate) has_compacted_file: bool,
     /// Whether the leader epoch checkpoint is there.
     pub(crate) has_epochs_file: bool,
+    /// The checksums of its small files.
+    pub(crate) checksums: Checksums,
     /// Left by operations that were interrupted.
     pub(crate) junk: Vec<String>,
 }
@@ -39,11 +42,11 @@ pub(crate) fn offset_of(stem: &str) -> Option<Offset> {
 impl Inventory {
     /// Sorts the names of a folder.
     pub(crate) fn of(entries: Vec<Entry>) -> Self {
-        let mut inventory = Self::default();
+        let mut inventory = Self { checksums: Checksums::among(&entries), ..Self::default() };
         for Entry { name, is_dir, len } in entries {
             inventory.has_compacted_file |= name == COMPACTED_FILE;
             inventory.has_epochs_file |= name == EPOCHS_FILE;
-            if is_dir {
+            if is_dir || checksum::subject(&name).is_some() {
                 continue;
             }
             let Some((stem, suffix)) = name.split_once('.') else { continue };
@@ -52,6 +55,7 @@ impl Inventory {
                 (Some(base), "log") => drop(inventory.logs.insert(base, len)),
                 (Some(base), "index") => drop(inventory.indexes.insert((base, Kind::Offsets))),
                 (Some(base), "timeindex") => drop(inventory.indexes.insert((base, Kind::Times))),
+                (Some(base), "layout.tmp") => drop(inventory.indexes.insert((base, Kind::Layout))),
                 (Some(base), swap) if swap.ends_with(SWAP) => {
                     let end = swap.strip_suffix(SWAP).and_then(|end| end.parse().ok());
                     inventory.swaps.extend(end.map(|end| (base, Offset(end))));
@@ -64,5 +68,10 @@ impl Inventory {
             }
         }
         inventory
+    }
+
+    /// The base offset of the segment after the one at `base`.
+    pub(crate) fn base_after(&self, base: Offset) -> Option<Offset> {
+        self.logs.range(base..).map(|(next, _)| *next).find(|next| *next > base)
     }
 }

@@ -3,6 +3,7 @@
 //! Three watermarks: accepted (the end of the queue) ≥ written (`Body::end`, readable) ≥ synced.
 
 use super::bound::CleanedSize;
+use super::cursor::Span;
 use super::dir::Dir;
 use super::files::Kind;
 use super::index::Tail;
@@ -14,6 +15,7 @@ use super::tasks::{Signal, lock};
 use super::{Shared, Slip, clean, shape, write};
 use crate::fs::Fs;
 use klamm_core::id::{LeaderEpoch, LogId, Offset, Uuid};
+use klamm_core::log::epochs::Epochs;
 use klamm_core::log::segments::Segment;
 use klamm_core::store::StoreFault;
 use klamm_core::wire::batch::Batch;
@@ -84,6 +86,8 @@ pub(crate) struct Body {
     pub(crate) end: Offset,
     /// The leader epoch of the last batch; -1 if there is none.
     pub(crate) epoch: LeaderEpoch,
+    /// The leader epochs of its batches, to verify those that are read back.
+    pub(crate) epochs: Arc<Epochs>,
     /// The end that the last sync, or recovery, has reported as durable.
     pub(crate) synced: Offset,
     /// Where producer snapshots may lie.
@@ -97,6 +101,26 @@ pub(crate) struct Body {
 }
 
 impl Body {
+    /// What a cursor needs to know about one of its segments, which ends at `end`.
+    pub(crate) fn span(&self, segment: &Segment, end: Offset) -> Span {
+        let (has_gaps, may_end_early) = (self.compacted.is_some(), Compacted::allows_gap_before(self.compacted, end));
+        Span { base: segment.base, bytes: segment.bytes, end, has_gaps, may_end_early, synced: None, epochs: Arc::clone(&self.epochs) }
+    }
+
+    /// Notes the leader epoch of a batch that was appended at `offset`.
+    pub(crate) fn note_epoch(&mut self, epoch: LeaderEpoch, offset: Offset) {
+        self.epoch = epoch;
+        if self.epochs.latest() > Some(epoch) {
+            // A log whose records are all deleted can continue in an older epoch, after an unclean election.
+            self.epochs = Arc::default();
+        }
+        if self.epochs.latest() != Some(epoch) {
+            let epochs = Arc::make_mut(&mut self.epochs);
+            epochs.cut_start(*self.sealed.keys().next().unwrap_or(&self.active.base));
+            epochs.assign(epoch, offset);
+        }
+    }
+
     pub(crate) fn cleaned_size(&self) -> CleanedSize {
         let Some((compacted, from)) = self.compacted.zip(self.sealed.keys().next().copied()) else { return CleanedSize::default() };
         let until = compacted.gaps_below.min(self.active.base);

@@ -1,5 +1,6 @@
 //! The small text files of a log directory, in Kafka's formats, and their atomic replacement.
 
+use super::checksum::{self, Checksums};
 use crate::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::id::{BrokerId, Uuid};
@@ -108,7 +109,7 @@ pub(crate) async fn sync_file<F: File>(file: &F) -> io::Result<()> {
     }
 }
 
-/// Replaces a small file, atomically and durably. What a failure leaves behind is a `.tmp`, which the next recovery removes.
+/// Replaces a small file, and its checksum if it has one, atomically and durably. What a failure leaves behind is a `.tmp`, which the next recovery removes.
 pub(crate) async fn replace<F: Fs>(fs: &F, path: &str, bytes: Bytes) -> io::Result<()> {
     let path = path.to_owned();
     fs.together(|fs| async move { put(&fs, &path, bytes).await }).await
@@ -116,18 +117,31 @@ pub(crate) async fn replace<F: Fs>(fs: &F, path: &str, bytes: Bytes) -> io::Resu
 
 async fn put<F: Fs>(fs: &F, path: &str, bytes: Bytes) -> io::Result<()> {
     let temporary = format!("{path}.tmp");
-    let file = fs.open(&temporary, Open::Empty).await?;
-    if let Err(error) = file.write_at(0, &[bytes]).await {
-        probe!("a small file did not fit");
-        // The room it took is wanted back; if it cannot be removed, the next recovery will.
-        let _ = fs.remove_file(&temporary).await;
-        return Err(error);
-    }
+    let checksums = if checksum::covers(path) { Some(Checksums::add(fs, path, &bytes).await?) } else { None };
+    let write = async {
+        let file = fs.open(&temporary, Open::Empty).await?;
+        file.write_at(0, std::slice::from_ref(&bytes)).await.map(|()| file)
+    };
+    let file = match write.await {
+        Ok(file) => file,
+        Err(error) => {
+            probe!("a small file did not fit");
+            // The room it took is wanted back; if it cannot be removed, the next recovery will.
+            let _ = fs.remove_file(&temporary).await;
+            if let Some(checksums) = checksums {
+                let _ = checksums.withdraw(fs, path, &bytes).await;
+            }
+            return Err(error);
+        }
+    };
     if !mutant!(RenameNoSync) {
         sync_file(&file).await?;
     }
     drop(file);
     fs.rename(&temporary, path).await?;
+    if let Some(checksums) = checksums {
+        checksums.commit(fs, path, &bytes).await?;
+    }
     sync_dir(fs, parent(path)).await
 }
 

@@ -15,6 +15,7 @@
 //! | `write` `shape` `side` `read` | appends and rolls · create, truncate, delete · small files and unlinking · locate, load, find by time |
 //! | `clean` `swap` | compaction: copying the retained records · swapping the copy in |
 //! | `index` `window` `files` | offset and time index · walking batches · the cache of open files |
+//! | `cursor` `layout` `checksum` | verifying batch headers · the recorded gaps of a segment · checksums of small files |
 //! | `permits` `retired` `space` | bounds on operations that hold files · deleted segments that are still open · free-space checks |
 //! | `open` `recover` `inventory` `walk` `replay` | startup: directories · recovering one log · listing its files · scanning its batches · epochs and producers |
 //! | `decode` | reading records for the cleaner and for searches by time, mostly on other threads |
@@ -22,20 +23,25 @@
 //! | `bound` `bounds` `reconcile` | the synced range of a log · the file that records it · checking a start against it |
 //! | `repair` `salvage` | offline repair of a corrupt log · finding its intact batches |
 //! | `takeover` | preparing directories that Apache Kafka wrote |
+//! | `deletions` | the log line for deleted segments |
 //! | `meta` | small text files, and how one is replaced |
 
 mod anew;
 mod bound;
 mod bounds;
+mod checksum;
 mod clean;
 #[doc(hidden)]
 pub mod contract;
+mod cursor;
 mod decode;
+mod deletions;
 mod dir;
 mod files;
 mod index;
 mod inventory;
 mod journal;
+mod layout;
 mod log;
 mod meta;
 mod open;

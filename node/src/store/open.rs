@@ -2,6 +2,7 @@
 
 use super::bound::Bound;
 use super::bounds::{BOUNDS_FILE, Bounds};
+use super::checksum::{self, Checksums, Verdict};
 use super::dir::Dir;
 use super::log::Log;
 use super::meta::{
@@ -212,6 +213,8 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
     let held = lock_dir(&fs).await?;
     let properties = properties(&fs).await?.ok_or(OpenError::Unformatted)?;
     check(&properties, identity)?;
+    let checksums = Checksums::among(&fs.list("").await.map_err(disk)?);
+    is_usable(&fs, &checksums, MetaProperties::FILE, properties.encode().as_bytes()).await.map_err(disk)?;
     let clean = take_mark(&fs).await.map_err(disk)?;
     journal::replay(&fs).await.map_err(|error| disk(format!("replaying the journal: {error}")))?;
     let mut ready_logs = Vec::new();
@@ -222,20 +225,26 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
             remove_folder(&fs, &entry.name).await.map_err(disk)?;
         } else if entry.is_dir && is_log_folder(&entry.name) {
             ready_logs.push(entry.name);
-        } else if entry.name == BOUNDS_FILE {
-            // Read below.
+        } else if entry.name == BOUNDS_FILE || checksum::subject(&entry.name).is_some() {
+            // Not temporary, despite the name.
         } else if !entry.is_dir && entry.name.ends_with(".tmp") {
             remove_if_there(&fs, &entry.name).await.map_err(disk)?;
-        } else if !entry.is_dir && ![LOCK_FILE, MetaProperties::FILE, dir::POINTS_FILE].contains(&&*entry.name) {
-            save_other(&fs, entry.name, SMALL_BYTES, &mut saved).await.map_err(disk)?;
+        } else if !entry.is_dir && ![LOCK_FILE, MetaProperties::FILE].contains(&&*entry.name) {
+            save_other(&fs, &checksums, entry.name, SMALL_BYTES, &mut saved).await.map_err(disk)?;
         }
     }
     let folders = ready_logs.clone();
     saved.extend(fs.together(|fs| other_files(fs, folders)).await.map_err(disk)?);
-    let points = read_offsets(&fs, dir::POINTS_FILE).await.map_err(disk)?;
-    let starts = read_offsets(&fs, STARTS_FILE).await.map_err(disk)?;
     let fs = Arc::new(fs);
     let bounds = Bounds::read(Arc::clone(&fs)).await.map_err(disk)?;
+    if !saved.contains_key(STARTS_FILE) && !checksums.of(STARTS_FILE).is_empty() {
+        let rebuilt = reconcile::starts_file(bounds.all());
+        match replace(&*fs, STARTS_FILE, rebuilt.clone()).await {
+            Err(error) if !is_full(&error) => return Err(disk(error)),
+            Ok(()) | Err(_) => saved.insert(STARTS_FILE.to_owned(), rebuilt),
+        };
+    }
+    let (points, starts) = (decode_offsets(saved.remove(dir::POINTS_FILE).as_ref()), decode_offsets(saved.get(STARTS_FILE)));
     let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO);
     saved.extend(synced.map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
     let dir = Arc::new(Dir::new(id, fs, Some(held), points, bounds));
@@ -272,35 +281,48 @@ async fn save_others<F: Fs>(fs: &F, folder: &str, saved: &mut BTreeMap<String, B
     // Kafka's `.part` is a snapshot that was not fetched to its end.
     const OWN: [&str; 9] = [".log", ".index", ".timeindex", ".snapshot", ".tmp", ".deleted", ".part", EPOCHS_FILE, "partition.metadata"];
     const RESHAPING: [&str; 5] = [super::anew::ANEW, SWAP, CLEANED, COMPACTED_FILE, CORRUPT];
-    for entry in fs.list(folder).await? {
+    let entries = fs.list(folder).await?;
+    let checksums = Checksums::among(&entries);
+    for entry in entries {
         if entry.is_dir || OWN.iter().chain(&RESHAPING).any(|own| entry.name.ends_with(own)) {
             continue;
         }
         let path = format!("{folder}/{}", entry.name);
         let most = if path.ends_with(CHECKPOINT) { LARGE_BYTES } else { SMALL_BYTES };
-        save_other(fs, path, most, saved).await?;
+        save_other(fs, &checksums, path, most, saved).await?;
     }
     Ok(())
 }
 
 /// Reads a file that the core may have saved. What cannot be one of its own may be anything: a log of the node's output, a backup, a core dump.
-async fn save_other<F: Fs>(fs: &F, path: String, most: u64, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
-    let is_foreign = !path.starts_with(METADATA_FOLDER) && !klamm_core::broker::FILES.contains(&&*path);
+async fn save_other<F: Fs>(fs: &F, checksums: &Checksums, path: String, most: u64, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
+    let is_foreign = !path.starts_with(METADATA_FOLDER) && !klamm_core::broker::FILES.contains(&&*path) && !checksum::covers(&path);
     match read_at_most(fs, &path, most).await {
         Err(error) if is_foreign && [io::ErrorKind::InvalidData, io::ErrorKind::PermissionDenied].contains(&error.kind()) => {
             probe!("a file that is none of the node's is passed over");
         }
-        outcome => saved.extend(outcome?.map(|bytes| (path, bytes))),
+        outcome => {
+            if let Some(bytes) = outcome?
+                && (!checksum::covers(&path) || is_usable(fs, checksums, &path, &bytes).await?)
+            {
+                saved.insert(path, bytes);
+            }
+        }
     }
     Ok(())
 }
 
-async fn read_offsets<F: Fs>(fs: &F, name: &str) -> io::Result<BTreeMap<String, Offset>> {
-    let Some(text) = read_text(fs, name).await? else { return Ok(BTreeMap::new()) };
-    Ok(checkpoint::decode(&text).unwrap_or_else(|| {
-        probe!("a checkpoint file was no good");
-        BTreeMap::new()
-    }))
+/// Whether a small file matches its checksum. One that has none gets it now.
+async fn is_usable<F: Fs>(fs: &F, checksums: &Checksums, path: &str, content: &[u8]) -> io::Result<bool> {
+    let verdict = checksums.verify(fs, path, content).await?;
+    if verdict == Verdict::Unchecked {
+        checksum::adopt(fs, path, content).await?;
+    }
+    Ok(verdict != Verdict::Corrupt)
+}
+
+fn decode_offsets(file: Option<&Bytes>) -> BTreeMap<String, Offset> {
+    file.and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default()
 }
 
 async fn recover_log<F: Fs>(ready: &Ready<F>, id: LogId, folder: String, options: &Options) -> (Arc<Log<F>>, FoundLog) {
@@ -408,7 +430,7 @@ async fn close_dir<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, mark: Byte
 
 async fn close_log<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>) -> Result<(), StoreFault> {
     log.alone().await;
-    write::seal(&shared, &log).await.map_err(|fault| if fault == StoreFault::Gone { lock(&log.state).refusal() } else { fault })?;
+    write::seal(&shared, &log, None).await.map_err(|fault| if fault == StoreFault::Gone { lock(&log.state).refusal() } else { fault })?;
     let Some(round) = lock(&log.state).begin_sync() else { return Err(StoreFault::Gone) };
     sync::make_durable(&shared, &log, &round).await?;
     log.dir.set_point(&log.folder, round.end);

@@ -1,30 +1,31 @@
 //! Reads. They overtake writes and locate batches by index and header; only a search by timestamp decodes records.
 //!
-//! A read that overlaps a truncation is retried.
+//! Every header of a result is verified, and a result ends before the first one that is corrupt. A read that overlaps a truncation is retried.
 
+use super::cursor::{Cursor, Span};
 use super::decode::Decoder;
 use super::files::Kind;
-use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, TimeEntry, fits, search};
+use super::index::{TIME_ENTRY, TimeEntry, search};
+use super::layout::{Layout, if_found};
 use super::log::{Body, Log};
 use super::permits::Activity;
-use super::swap::Compacted;
 use super::tasks::lock;
-use super::window::{Unreadable, Window};
+use super::window::Unreadable;
 use super::{Outcome, Shared};
 use crate::fs::{File, Fs};
-use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
 use klamm_core::probe;
 use klamm_core::store::{FoundTime, Located, Region, StoreFault, Stored};
 use klamm_core::time::Timestamp;
-use klamm_core::wire::batch::{Batch, BatchHeader};
+use klamm_core::wire::batch::{Batch, BatchHeader, HEADER_BYTES};
 use klamm_core::wire::record::BadRecords;
-use std::io;
 use std::sync::Arc;
 
 /// A walk over headers reads so much at a time: an index interval and a bit.
 const WALK_BYTES: usize = 8 << 10;
+/// The headers of a region of small batches are read in chunks of this size.
+const REGION_BYTES: usize = 64 << 10;
 
 /// A read that did not succeed.
 enum Failed {
@@ -41,18 +42,12 @@ impl From<StoreFault> for Failed {
 }
 
 /// One segment as a read sees it: what is written behind `bytes` later does not concern it.
-#[derive(Clone, Copy)]
 struct View {
     segment: Segment,
     /// Which version of its files.
     version: u32,
-    /// The offset behind its last one.
-    end: Offset,
+    span: Span,
     active: bool,
-    /// Compaction may have taken batches away.
-    has_gaps: bool,
-    /// Also its last ones.
-    may_end_early: bool,
 }
 
 /// What is asked for.
@@ -123,7 +118,7 @@ async fn find_time<F: Fs>(
     until: Offset,
 ) -> Result<Option<FoundTime>, Failed> {
     for view in views(shared, log)? {
-        if view.end <= from || view.segment.base >= until || view.segment.max_timestamp < time {
+        if view.span.end <= from || view.segment.base >= until || view.segment.max_timestamp < time {
             continue;
         }
         if let Some(found) = find_time_in(shared, log, &view, time, from, until).await? {
@@ -150,8 +145,7 @@ fn view_of<F: Fs>(shared: &Shared<F>, log: &Log<F>, body: &Body, offset: Offset)
         (*segment, end, false)
     };
     let version = shared.files.version(log.id, segment.base);
-    let may_end_early = Compacted::allows_gap_before(body.compacted, end);
-    Some(View { segment, version, end, active, has_gaps: body.compacted.is_some(), may_end_early })
+    Some(View { segment, version, span: body.span(&segment, end), active })
 }
 
 async fn locate<F: Fs>(
@@ -174,131 +168,102 @@ async fn locate<F: Fs>(
             }
             view_of(shared, log, body, want).ok_or(StoreFault::Gone)?
         };
-        let start = floor(shared, log, &view, want).await?;
-        let mut window = open(shared, log, &view).await?;
-        let Some((position, header)) = first(&mut window, &view, start, want).await? else {
+        let failed = |why| Failed::Unreadable { at: want, why };
+        let mut cursor = open(shared, log, &view, want).await.map_err(failed)?;
+        let Some(header) = cursor.find(want).await.map_err(failed)? else {
+            cursor.finish().await.map_err(failed)?;
             if view.active {
                 return Ok(None);
             }
-            if !view.may_end_early {
-                return Err(Failed::Unreadable { at: want, why: Unreadable::Missing { until: view.end } });
-            }
-            want = view.end;
+            want = view.span.end;
             continue;
         };
         if header.next_offset() > until {
             return Ok(None);
         }
-        let (end, next) = extend(shared, log, &view, &mut window, (position, &header), until, max_bytes).await?;
-        let len = u32::try_from(end - position).expect("bounded by u32, or by one batch");
+        let position = cursor.position();
+        let next = extend(&mut cursor, &view, header, until, max_bytes).await.map_err(failed)?;
+        let len = u32::try_from(cursor.position() - position).expect("bounded by u32, or by one batch");
         let region = Region { log: log.id, segment: view.segment.base, version: view.version, position, len };
         return Ok(Some(Located { region, first: header.base_offset, next }));
     }
 }
 
-async fn open<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View) -> Result<Window<F::File>, Failed> {
-    let at = view.segment.base;
-    let file = shared.files.get(log.id, at, Kind::Log).await.map_err(|error| Failed::Unreadable { at, why: Unreadable::Io(error) })?;
-    Ok(Window::new(file, view.segment.bytes, WALK_BYTES))
-}
-
-/// Where the first batch begins that ends behind `offset`, and its base offset; `None` if none does. For the writer, which nobody cuts under.
-pub(crate) async fn position_of<F: Fs>(
-    shared: &Arc<Shared<F>>,
-    log: &Arc<Log<F>>,
-    segment: &Segment,
-    offset: Offset,
-) -> Result<Option<(u64, Offset)>, StoreFault> {
-    let view = View { segment: *segment, version: 0, end: Offset(i64::MAX), active: false, has_gaps: true, may_end_early: true };
-    let find = async {
-        let start = floor(shared, log, &view, offset).await?;
-        let mut window = open(shared, log, &view).await?;
-        first(&mut window, &view, start, offset).await
-    };
-    match find.await {
-        Ok(found) => Ok(found.map(|(position, header)| (position, header.base_offset))),
-        Err(Failed::Fault(fault)) => Err(fault),
-        Err(Failed::Unreadable { at, why }) => Err(StoreFault::Damaged { at, why: why.to_string() }),
-    }
-}
-
-/// The first batch at or behind `position` that ends behind `offset`, and where it is. One that says to end behind its segment would else count as yet
-/// to be committed, for ever, and one that says to begin earlier would be passed over; one that says to begin later is right only where there are gaps.
-async fn first<F: File>(
-    window: &mut Window<F>,
-    view: &View,
-    mut position: u64,
-    offset: Offset,
-) -> Result<Option<(u64, BatchHeader)>, Failed> {
-    let mut least = view.segment.base;
-    while position < view.segment.bytes {
-        let header = window.header(position).await.map_err(|why| Failed::Unreadable { at: offset, why })?;
-        if header.base_offset < least || header.next_offset() > view.end {
-            let why = Unreadable::Astray { base: header.base_offset, least, end: view.end };
-            return Err(Failed::Unreadable { at: offset, why });
-        }
-        if header.next_offset() > offset {
-            if header.base_offset > offset.max(view.segment.base) && !view.has_gaps {
-                let why = Unreadable::Astray { base: header.base_offset, least, end: view.end };
-                return Err(Failed::Unreadable { at: offset, why });
+/// A cursor shortly before the batch that holds `offset`.
+async fn open<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, offset: Offset) -> Result<Cursor<F::File>, Unreadable> {
+    let base = view.segment.base;
+    let file = shared.files.get(log.id, base, Kind::Log).await.map_err(Unreadable::Io)?;
+    let layout = if view.span.has_gaps { open_index(shared, log, view, Kind::Layout).await? } else { None };
+    let mut cursor = Cursor::new(file, Layout::new(base, layout), view.span.clone(), WALK_BYTES);
+    if let Some(entries) = in_tail(log, view, |body| body.tail.floors(offset)) {
+        for entry in entries {
+            if cursor.jump(entry).await?.is_some() {
+                break;
             }
-            return Ok(Some((position, header)));
         }
-        least = header.next_offset();
-        position += u64::from(header.bytes);
+    } else if offset > base
+        && let Some(index) = open_index(shared, log, view, Kind::Offsets).await?
+    {
+        cursor.seek(&index, |entry| entry.is_below(base, offset)).await?;
     }
-    Ok(None)
+    Ok(cursor)
 }
 
-/// How far a region that begins with the batch `header` at `position` goes: its last byte's successor, and the next offset.
-async fn extend<F: Fs>(
-    shared: &Arc<Shared<F>>,
-    log: &Arc<Log<F>>,
+/// An index is missing if it did not fit a full disk.
+async fn open_index<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, kind: Kind) -> Result<Option<F::File>, Unreadable> {
+    if_found(shared.files.get(log.id, view.segment.base, kind).await).map_err(Unreadable::Io)
+}
+
+/// The byte position and the offset at which the segment that holds `offset` ends after a truncation there. Only the writer may call it.
+pub(crate) async fn boundary_below<F: Fs>(shared: &Shared<F>, log: &Log<F>, offset: Offset) -> Result<(u64, Offset), StoreFault> {
+    let view = lock(&log.state).body.as_ref().and_then(|body| view_of(shared, log, body, offset)).ok_or(StoreFault::Gone)?;
+    let find = async {
+        let mut cursor = open(shared, log, &view, offset).await?;
+        match cursor.find(offset).await {
+            // The corrupt batch is the first to be removed.
+            Err(_) if cursor.offset() == offset => {}
+            Err(why) => return Err(why),
+            // Only its offset delta says that it has to go.
+            Ok(Some(header)) if header.base_offset < offset => {
+                let position = cursor.position();
+                cursor.window().checked(position).await?;
+            }
+            Ok(Some(_)) => {}
+            Ok(None) => cursor.finish().await?,
+        }
+        cursor.check_previous().await?;
+        Ok((cursor.position(), cursor.offset()))
+    };
+    find.await.map_err(|why| StoreFault::Damaged { at: offset, why: why.to_string() })
+}
+
+/// Moves the cursor past `header` and the batches that fit into the same region. Returns the offset at which the next read continues.
+async fn extend<F: File>(
+    cursor: &mut Cursor<F>,
     view: &View,
-    window: &mut Window<F::File>,
-    (position, header): (u64, &BatchHeader),
+    mut header: BatchHeader,
     until: Offset,
     max_bytes: u32,
-) -> Result<(u64, Offset), Failed> {
-    let mut end = position + u64::from(header.bytes);
-    let mut next = header.next_offset();
-    let limit = end.max(position + u64::from(max_bytes)).min(view.segment.bytes);
-    if limit == view.segment.bytes && until >= view.end {
-        return Ok((limit, view.end));
+) -> Result<Offset, Unreadable> {
+    let start = cursor.position();
+    let limit = (start + u64::from(max_bytes)).min(view.segment.bytes);
+    let (file, len) = (cursor.window().file(), usize::try_from(limit - start).expect("at most max_bytes"));
+    // One read from the disk, instead of one for each header.
+    if len > WALK_BYTES && !file.is_warm(start, len) {
+        file.warm(start, len).await.map_err(Unreadable::Io)?;
     }
-    let jump = ceiling(shared, log, view, limit, until).await?;
-    if jump > end {
-        end = jump;
+    loop {
+        cursor.skip(&header);
+        cursor.window().set_chunk(if header.bytes as usize >= WALK_BYTES { HEADER_BYTES } else { REGION_BYTES.min(len) });
+        header = match cursor.peek().await {
+            Ok(Some(next)) if cursor.position() + u64::from(next.bytes) <= limit && next.next_offset() <= until => next,
+            Ok(Some(next)) => return Ok(next.base_offset),
+            Ok(None) if view.span.end <= until && cursor.finish().await.is_ok() => return Ok(view.span.end),
+            Ok(None) => return Ok(cursor.offset()),
+            // The batches so far may have no other copy, so the next read reports the corruption. It may also be the length of the last one.
+            Err(_) => return cursor.check_previous().await.map(|()| cursor.offset()),
+        };
     }
-    while end < limit {
-        let header = window.header(end).await.map_err(|why| Failed::Unreadable { at: next, why })?;
-        // Behind a jump the batches before are known to end at or below this one.
-        next = next.max(header.base_offset);
-        if end + u64::from(header.bytes) > limit || header.next_offset() > until {
-            break;
-        }
-        end += u64::from(header.bytes);
-        next = header.next_offset();
-    }
-    Ok((end, next))
-}
-
-/// Where to begin to look for the batch that holds `offset`.
-async fn floor<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, view: &View, offset: Offset) -> Result<u64, Failed> {
-    let base = view.segment.base;
-    if let Some(position) = in_tail(log, view, |body| body.tail.floor(offset)) {
-        return Ok(position);
-    }
-    last_entry(shared, log, view, |entry| base.plus(entry.relative.into()) <= offset).await
-}
-
-/// Where the last batch with an index entry begins, of those that begin before `limit` and end below `until`.
-async fn ceiling<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, view: &View, limit: u64, until: Offset) -> Result<u64, Failed> {
-    let base = view.segment.base;
-    if let Some(position) = in_tail(log, view, |body| body.tail.ceiling(limit, until)) {
-        return Ok(position);
-    }
-    last_entry(shared, log, view, |entry| fits(base, entry, limit, until)).await
 }
 
 /// Asks the indexes in memory, if the segment is still the active one.
@@ -306,31 +271,6 @@ fn in_tail<F: Fs, T>(log: &Log<F>, view: &View, ask: impl FnOnce(&Body) -> T) ->
     let state = lock(&log.state);
     let body = state.body.as_ref()?;
     (body.active.base == view.segment.base).then(|| ask(body))
-}
-
-async fn last_entry<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, holds: impl Fn(OffsetEntry) -> bool) -> Result<u64, Failed> {
-    let last = search_index(shared, log, view, Kind::Offsets, OFFSET_ENTRY, |entry| holds(OffsetEntry::decode(entry))).await?;
-    Ok(last.map_or(0, |entry| OffsetEntry::decode(&entry).position.into()))
-}
-
-/// The last entry of a sealed segment's index that `holds`. A missing index, left out on a full disk, has none.
-async fn search_index<F: Fs>(
-    shared: &Shared<F>,
-    log: &Log<F>,
-    view: &View,
-    kind: Kind,
-    size: usize,
-    holds: impl Fn(&[u8]) -> bool,
-) -> Result<Option<Bytes>, Failed> {
-    let searched = async {
-        let file = shared.files.get(log.id, view.segment.base, kind).await?;
-        search(&file, size, holds).await
-    };
-    match searched.await {
-        Ok((_, last)) => Ok(last),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Failed::Unreadable { at: view.segment.base, why: Unreadable::Io(error) }),
-    }
 }
 
 async fn load_region<F: Fs>(shared: &Shared<F>, located: &Located) -> Result<Vec<Batch>, Failed> {
@@ -357,50 +297,46 @@ async fn find_time_in<F: Fs>(
     from: Offset,
     until: Offset,
 ) -> Result<Option<FoundTime>, Failed> {
-    let older = floor_time(shared, log, view, time).await?;
-    let offset = older.max(from);
+    let failed = |why| Failed::Unreadable { at: view.segment.base.max(from), why };
+    let offset = floor_time(shared, log, view, time).await.map_err(failed)?.max(from);
+    let failed = |why| Failed::Unreadable { at: offset, why };
     let mut decoder = Decoder::for_search(shared, log);
-    let mut position = floor(shared, log, view, offset).await?;
-    let mut window = open(shared, log, view).await?;
-    while position < view.segment.bytes {
-        let header = window.header(position).await.map_err(|why| Failed::Unreadable { at: offset, why })?;
+    let mut cursor = open(shared, log, view, offset).await.map_err(failed)?;
+    while let Some(header) = cursor.find(offset).await.map_err(failed)? {
         if header.base_offset >= until {
             return Ok(None);
         }
-        if header.max_timestamp >= time && header.next_offset() > from {
-            let region = Region { log: log.id, segment: view.segment.base, version: view.version, position, len: header.bytes };
-            let _memory = shared.decoding.admit_search(header.bytes).await;
-            let batches = load_region(shared, &Located { region, first: header.base_offset, next: header.next_offset() }).await?;
-            let found = decoder.find_time(batches.first().ok_or(StoreFault::Gone)?, time, from).await?;
-            if let Some((at, time)) = found.map_err(|why| unreadable(&header, why))? {
-                let found = FoundTime { offset: at, time, epoch: header.leader_epoch };
-                check_place(&mut window, view, position, &header).await.map_err(|why| Failed::Unreadable { at: offset, why })?;
-                return Ok((found.offset < until).then_some(found));
-            }
+        let _memory = shared.decoding.admit_search(header.bytes).await;
+        // A batch is skipped for its timestamp only if its checksum matches.
+        let batch = cursor.next_batch().await.map_err(failed)?.ok_or(StoreFault::Gone)?;
+        if header.max_timestamp >= time
+            && let Some((offset, time)) = decoder.find_time(&batch, time, from).await?.map_err(|why| unreadable(&header, why))?
+        {
+            return Ok((offset < until).then_some(FoundTime { offset, time, epoch: header.leader_epoch }));
         }
-        position += u64::from(header.bytes);
+        cursor.window().release();
     }
-    Ok(None)
+    cursor.finish().await.map(|()| None).map_err(failed)
 }
 
-/// No checksum covers where the batch at `position` says to stand; but in a log without gaps it ends where the next one begins.
-async fn check_place<F: File>(window: &mut Window<F>, view: &View, position: u64, header: &BatchHeader) -> Result<(), Unreadable> {
-    let behind = position + u64::from(header.bytes);
-    let end = if behind < view.segment.bytes { window.header(behind).await?.base_offset } else { view.end };
-    if view.has_gaps || header.next_offset() == end {
-        return Ok(());
-    }
-    Err(Unreadable::Astray { base: header.base_offset, least: view.segment.base, end })
-}
-
-/// An offset below which no record is as young as `time`.
-async fn floor_time<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, time: Timestamp) -> Result<Offset, Failed> {
-    if let Some(offset) = in_tail(log, view, |body| body.tail.floor_time(time)) {
-        return Ok(offset);
-    }
+/// An offset below which every record of the segment is older than `time`. It comes from the time index if the batch there and the
+/// next entry confirm it.
+async fn floor_time<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, time: Timestamp) -> Result<Offset, Unreadable> {
     let base = view.segment.base;
-    let last = search_index(shared, log, view, Kind::Times, TIME_ENTRY, |entry| TimeEntry::decode(entry).time <= time).await?;
-    Ok(last.map_or(base, |entry| base.plus(TimeEntry::decode(&entry).relative.into())))
+    let entry = match in_tail(log, view, |body| body.tail.floor_time(time)) {
+        Some(entry) => entry,
+        None => {
+            let Some(index) = open_index(shared, log, view, Kind::Times).await? else { return Ok(base) };
+            let (count, last) = search(&index, TIME_ENTRY, |entry| TimeEntry::decode(entry).time < time).await.map_err(Unreadable::Io)?;
+            let next = index.read_at(count * TIME_ENTRY as u64, TIME_ENTRY).await.map_err(Unreadable::Io)?;
+            last.map(|last| TimeEntry::decode(&last))
+                .filter(|last| next.len() < TIME_ENTRY || last.relative < TimeEntry::decode(&next).relative)
+        }
+    };
+    let Some(entry) = entry else { return Ok(base) };
+    let offset = base.plus(entry.relative.into());
+    let named = open(shared, log, view, offset).await?.find(offset).await?;
+    Ok(named.filter(|header| header.max_timestamp == entry.time).map_or(base, |header| header.base_offset))
 }
 
 fn unreadable(header: &BatchHeader, why: BadRecords) -> Failed {

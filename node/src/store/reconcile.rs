@@ -8,8 +8,9 @@ use super::meta::{decode_topic, encode_topic, read_text, remove_if_there, replac
 use super::recover::{self, EPOCHS_FILE, How, Loaded};
 use super::tasks::lock;
 use crate::fs::Fs;
+use bytes::Bytes;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
-use klamm_core::log::{FoundLog, Recovered};
+use klamm_core::log::{FoundLog, Recovered, checkpoint};
 use klamm_core::store::StoreFault;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -49,11 +50,17 @@ pub(crate) fn start<F: Fs>(dir: &Dir<F>, folder: &str, checkpointed: Offset) -> 
     bound.start
 }
 
+/// The content for a log start checkpoint that is corrupt or lost. Each of its offsets was recorded in the bounds before it was written.
+pub(crate) fn starts_file(bounds: BTreeMap<String, Bound>) -> Bytes {
+    let starts = bounds.into_iter().map(|(folder, bound)| (folder, bound.start));
+    checkpoint::encode(&starts.filter(|(_, start)| (1..i64::MAX).contains(&start.0)).collect()).into()
+}
+
 /// Recovers a log. If the result contradicts the bound in a way that a corrupt index or epoch checkpoint explains, derives those from the batches.
 pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
     let loaded = recover::load(dir, folder, how, start, options).await;
     let Some(bound) = dir.bounds.get(folder) else { return loaded };
-    let (How::Trust { point } | How::Scan { point }) = how;
+    let point = how.point();
     let is_trusted = matches!(how, How::Trust { .. });
     match &loaded {
         Ok(it) if has_wrong_epoch(&it.recovered, &bound) => {
@@ -80,9 +87,8 @@ pub(crate) fn bounds_after<F: Fs>(dir: &Dir<F>, logs: &[FoundLog], opened: &[Arc
             // Nothing is known about its start until it is emptied.
             return before.unwrap_or(Bound::up_to(found.topic, Offset::ZERO));
         };
-        let start = before.map_or(log.start, |before| before.start.min(log.end).max(log.start));
         let cleaned = lock(&opened.state).body.as_ref().map(Body::cleaned_size).unwrap_or_default();
-        Bound { topic: found.topic, start, end: log.end, epoch: log.epochs.latest().unwrap_or(LeaderEpoch(-1)), cleaned }
+        Bound { topic: found.topic, start: log.start, end: log.end, epoch: log.epochs.latest().unwrap_or(LeaderEpoch(-1)), cleaned }
     };
     logs.iter().zip(opened).map(|(found, opened)| (found.name.clone(), bound_of(found, opened))).collect()
 }

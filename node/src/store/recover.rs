@@ -5,22 +5,24 @@
 //! the log is reported as `Damaged`.
 
 mod aborted;
+mod checkpoints;
+mod segments;
 
 use super::Options;
 use super::bound::Bound;
+use super::deletions::log_deletion;
 use super::dir::Dir;
 use super::files::Kind;
-use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, Tail, TimeEntry, note_times, search};
+use super::index::{TIME_ENTRY, TimeEntry};
 use super::inventory::Inventory;
 use super::log::Body;
-use super::meta::{LARGE_BYTES, read_at_most, read_small, read_text, remove_if_there, replace, sync_dir, sync_file};
+use super::meta::{LARGE_BYTES, read_at_most, remove_if_there, replace, sync_dir, sync_file};
 use super::replay::Replay;
 use super::side::unlink;
-use super::swap::{self, COMPACTED_FILE, Compacted};
+use super::swap::{self, Compacted};
 use super::walk::{Rules, Walk, walk};
-use super::window::Window;
+use super::window::Unreadable;
 use crate::fs::{File, Fs, Open};
-use bytes::Bytes;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::Recovered;
@@ -28,12 +30,12 @@ use klamm_core::log::epochs::Epochs;
 use klamm_core::log::producers::Producers;
 use klamm_core::log::segments::Segment;
 use klamm_core::store::StoreFault;
-use klamm_core::wire::batch::HEADER_BYTES;
 use klamm_core::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
-use tracing::warn;
+use std::sync::Arc;
+use tracing::{info, warn};
 
 /// The leader epochs' file within a log's folder.
 pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
@@ -47,7 +49,7 @@ const UNSYNCED_FILES_MAX: usize = 8;
 /// How far the files are believed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum How {
-    /// They were closed cleanly, with at least `point` in them, or just cut by us.
+    /// They were closed cleanly, with at least `point` in them, or were just emptied.
     Trust {
         /// The log does not end below.
         point: Offset,
@@ -57,6 +59,18 @@ pub(crate) enum How {
         /// The recovery point.
         point: Offset,
     },
+    /// The log was open and has just been truncated, so nothing in it is torn.
+    Truncated,
+}
+
+impl How {
+    /// The log does not end below this offset.
+    pub(crate) fn point(self) -> Offset {
+        match self {
+            Self::Trust { point } | Self::Scan { point } => point,
+            Self::Truncated => Offset::ZERO,
+        }
+    }
 }
 
 /// A log as it was found.
@@ -74,7 +88,7 @@ pub(crate) struct Loaded {
 pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
     let how = match how {
         How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
-        how @ (How::Scan { .. } | How::Trust { .. }) => how,
+        how @ (How::Scan { .. } | How::Trust { .. } | How::Truncated) => how,
     };
     let (interval, index_run) = (options.index_interval_bytes, options.index_run);
     let mut loader =
@@ -102,11 +116,10 @@ impl<F: Fs> Loader<'_, F> {
     async fn run(&mut self, start: Offset) -> Result<Loaded, StoreFault> {
         let mut inventory = self.inventory().await?;
         if inventory.has_compacted_file {
-            self.compacted = self.read_compacted(start).await?;
+            self.compacted = Some(self.read_compacted(&inventory).await?);
         }
         if inventory.has_epochs_file {
-            let path = format!("{}/{EPOCHS_FILE}", self.folder);
-            self.saved_epochs = read_text(&*self.dir.fs, &path).await.map_err(|error| self.offline("reading", &path, &error))?;
+            self.saved_epochs = Some(self.read_epochs(&inventory, start).await?);
         }
         let first = inventory.logs.keys().next().copied();
         if let Some((first, bound)) = first.zip(self.bound()).filter(|(first, bound)| *first > bound.start) {
@@ -123,7 +136,7 @@ impl<F: Fs> Loader<'_, F> {
             self.begin(&mut inventory, start).await?;
         }
         let (mut walks, mut replay) = match self.how {
-            How::Trust { .. } => (self.trust(&inventory).await?, None),
+            How::Trust { .. } | How::Truncated => (self.trust(&inventory).await?, None),
             How::Scan { point } => {
                 let (walks, replay) = self.scan(&mut inventory, point).await?;
                 // The crash may have come before the last changes of names were durable.
@@ -160,7 +173,7 @@ impl<F: Fs> Loader<'_, F> {
 
     /// Up to where the log is known to have been synced.
     fn synced(&self) -> Offset {
-        let (How::Trust { point } | How::Scan { point }) = self.how;
+        let point = self.how.point();
         self.bound().map_or(point, |bound| bound.end.max(point))
     }
 
@@ -172,6 +185,7 @@ impl<F: Fs> Loader<'_, F> {
         }
         if let Some(at) = inventory.anew {
             probe!("recovery finished emptying a log");
+            info!("{}: completing an interrupted restart of the log at offset {at}", self.folder);
             super::anew::begin(self.dir, self.folder, at).await?;
             (inventory, self.how) = (self.list().await?, How::Trust { point: Offset::ZERO });
         }
@@ -190,16 +204,6 @@ impl<F: Fs> Loader<'_, F> {
         Ok(Inventory::of(entries.map_err(|error| self.offline("listing", self.folder, &error))?))
     }
 
-    async fn read_compacted(&self, start: Offset) -> Result<Option<Compacted>, StoreFault> {
-        swap::read_compacted(&*self.dir.fs, self.folder).await.map_err(|error| {
-            if error.kind() == io::ErrorKind::InvalidData {
-                // Without it nobody can tell a gap from what a crash has taken.
-                return damaged(start, format!("its {COMPACTED_FILE} cannot be read"));
-            }
-            self.offline("reading", COMPACTED_FILE, &error)
-        })
-    }
-
     /// Cleaned segments take the place that was decided for them before a crash.
     async fn finish_swaps(&mut self, inventory: &Inventory) -> Result<(), StoreFault> {
         for (base, end) in &inventory.swaps {
@@ -216,7 +220,7 @@ impl<F: Fs> Loader<'_, F> {
 
     /// How a walk goes.
     fn rules(&self, check: bool) -> Rules {
-        Rules { interval: self.interval, check, gaps: self.compacted.is_some() }
+        Rules { interval: self.interval, check }
     }
 
     /// An empty segment at `base`.
@@ -233,20 +237,22 @@ impl<F: Fs> Loader<'_, F> {
     async fn restart(&mut self, inventory: &mut Inventory, start: Offset) -> Result<Vec<Walk>, StoreFault> {
         self.dir.relax_bound(self.folder, |bound| *bound = Bound { end: Offset::ZERO, ..Bound::empty(bound.topic, start) }).await?;
         let bases: Vec<Offset> = inventory.logs.keys().rev().copied().collect();
+        log_deletion(self.folder, bases.iter().copied(), format_args!("the log start offset is {start}"));
         for base in bases {
             self.unlink(inventory, base).await?;
         }
         self.begin(inventory, start).await?;
-        Ok(vec![Walk { segment: Segment::empty(start), tail: Tail::new(start), next: start, stopped: None }])
+        Ok(vec![Walk::empty(start)])
     }
 
     /// Believes the files: sealed segments by their indexes, the active one by a walk from its last index entry.
     async fn trust(&mut self, inventory: &Inventory) -> Result<Vec<Walk>, StoreFault> {
         let (active, bytes) = inventory.logs.last_key_value().expect("a log has a segment");
         let mut walks = self.sealed(inventory, ..*active).await?;
-        let mut walk = self.open_active(*active, *bytes).await?;
+        let mut walk = self.open_active(inventory, *active, *bytes).await?;
         if let Some(stop) = &walk.stopped {
-            if walk.next < self.synced() || stop.unreadable {
+            // If the first batch does not fit, the file's name may be wrong, and with it `walk.next`.
+            if walk.next < self.synced() || stop.unreadable || walk.segment.bytes == 0 || matches!(self.how, How::Truncated) {
                 return Err(damaged(walk.next, &stop.why));
             }
             if mutant!(TornTailKept) {
@@ -256,6 +262,7 @@ impl<F: Fs> Loader<'_, F> {
                 self.cut(&walk).await?;
             }
         }
+        self.trim_layout(inventory, &walk.segment).await?;
         walks.push(walk);
         Ok(walks)
     }
@@ -263,7 +270,7 @@ impl<F: Fs> Loader<'_, F> {
     async fn sealed(&mut self, inventory: &Inventory, range: impl std::ops::RangeBounds<Offset>) -> Result<Vec<Walk>, StoreFault> {
         let mut walks = Vec::new();
         for (base, bytes) in inventory.logs.range(range) {
-            walks.push(self.open_sealed(*base, *bytes).await?);
+            walks.push(self.open_sealed(inventory, *base, *bytes).await?);
         }
         Ok(walks)
     }
@@ -277,10 +284,10 @@ impl<F: Fs> Loader<'_, F> {
         let (mut next, synced) = (from, self.synced());
         let scanned: Vec<(Offset, u64)> = inventory.logs.range(from..).map(|(base, bytes)| (*base, *bytes)).collect();
         for (at, (base, bytes)) in scanned.iter().copied().enumerate() {
-            let file = self.open(Kind::Log, base).await?;
-            let window = Window::new(file.clone(), bytes, SCAN_BYTES);
-            let mut walk = walk(Segment::empty(base), Tail::new(base), next, window, bytes, self.rules(true), Some(&mut replay)).await;
-            self.unsynced.push(file);
+            let mut cursor = self.cursor(inventory, base, bytes, SCAN_BYTES).await?;
+            let mut walk = walk(Walk::empty(base), &mut cursor, self.rules(true), Some(&mut replay)).await;
+            self.unsynced.push(cursor.window().file().clone());
+            drop(cursor);
             next = walk.next;
             if let Some(stop) = &walk.stopped {
                 if next < synced || stop.unreadable {
@@ -306,6 +313,7 @@ impl<F: Fs> Loader<'_, F> {
             if at + 1 < scanned.len() || has_files || walk.tail.unwritten() >= self.index_run {
                 self.write_indexes(&mut walk).await?;
             }
+            self.save_layout(inventory, &mut walk, inventory.base_after(base).filter(|_| !broken)).await?;
             walks.push(walk);
             if broken {
                 self.drop_above(inventory, base).await?;
@@ -390,109 +398,12 @@ impl<F: Fs> Loader<'_, F> {
         }
     }
 
-    /// A sealed segment by its first header and its indexes' last entries, or by a walk where those are no good.
-    async fn open_sealed(&mut self, base: Offset, bytes: u64) -> Result<Walk, StoreFault> {
-        let mut walk = Walk { segment: Segment::empty(base), tail: Tail::new(base), next: base, stopped: None };
-        if bytes == 0 {
-            return Ok(walk);
-        }
-        let file = self.open(Kind::Log, base).await?;
-        let header = Window::new(file.clone(), bytes, HEADER_BYTES).header(0).await.map_err(|why| damaged(base, why))?;
-        if let Some(last) = self.last_time(base, bytes).await? {
-            walk.segment = Segment {
-                base,
-                bytes,
-                first_timestamp: header.max_timestamp,
-                max_timestamp: last.time,
-                max_timestamp_offset: base.plus(last.relative.into()),
-            };
-            return Ok(walk);
-        }
-        probe!("the indexes of a sealed segment were rebuilt");
-        walk = super::walk::walk(walk.segment, walk.tail, base, Window::new(file, bytes, WALK_BYTES), bytes, self.rules(false), None).await;
-        if let Some(stop) = &walk.stopped {
-            return Err(damaged(walk.next, &stop.why));
-        }
-        self.write_indexes(&mut walk).await?;
-        Ok(walk)
-    }
-
-    /// The last time entry of a sealed segment; `None` where one of its indexes is no good.
-    async fn last_time(&mut self, base: Offset, bytes: u64) -> Result<Option<TimeEntry>, StoreFault> {
-        let Some(entry) = self.last_entry(Kind::Offsets, base, OFFSET_ENTRY).await? else { return Ok(None) };
-        if !entry.is_empty() && u64::from(OffsetEntry::decode(&entry).position) >= bytes {
-            return Ok(None);
-        }
-        let entry = self.last_entry(Kind::Times, base, TIME_ENTRY).await?;
-        Ok(entry.filter(|entry| !entry.is_empty()).map(|entry| TimeEntry::decode(&entry)))
-    }
-
-    /// The last entry of an index file, empty where it has none; `None` where the file is missing or has half an entry.
-    async fn last_entry(&mut self, kind: Kind, base: Offset, size: usize) -> Result<Option<Bytes>, StoreFault> {
-        let path = kind.path(self.folder, base);
-        let read = async {
-            let file = self.dir.fs.open(&path, Open::Existing).await?;
-            let len = file.size().await?;
-            if len % size as u64 != 0 {
-                return Ok(None);
-            }
-            io::Result::Ok(Some(if len == 0 { Bytes::new() } else { file.read_at(len - size as u64, size).await? }))
-        };
-        match read.await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            outcome => outcome.map_err(|error| self.offline("reading", &path, &error)),
-        }
-    }
-
-    /// The active segment by its index files, and a walk from their last entry.
-    async fn open_active(&mut self, base: Offset, bytes: u64) -> Result<Walk, StoreFault> {
-        let file = self.open(Kind::Log, base).await?;
-        let mut segment = Segment::empty(base);
-        let mut tail = self.read_tail(base, bytes).await?.unwrap_or_else(|| {
-            probe!("the indexes of the active segment were rebuilt");
-            Tail::new(base)
-        });
-        let mut window = Window::new(file, bytes, WALK_BYTES);
-        let mut next = base;
-        if let Some(entry) = tail.offsets.last().copied() {
-            let position = u64::from(entry.position);
-            let first = window.header(0).await.map_err(|why| damaged(base, why))?;
-            let header = window.header(position).await.map_err(|why| damaged(base.plus(entry.relative.into()), why))?;
-            tail.resume(&header);
-            note_times(&mut segment, &first, 0);
-            if let Some(time) = tail.times.last() {
-                (segment.max_timestamp, segment.max_timestamp_offset) = (time.time, base.plus(time.relative.into()));
-            }
-            note_times(&mut segment, &header, position);
-            segment.bytes = position + u64::from(header.bytes);
-            next = header.next_offset();
-        }
-        Ok(walk(segment, tail, next, window, bytes, self.rules(false), None).await)
-    }
-
-    async fn read_tail(&mut self, base: Offset, bytes: u64) -> Result<Option<Tail>, StoreFault> {
-        let mut read = Vec::new();
-        for kind in [Kind::Offsets, Kind::Times] {
-            let path = kind.path(self.folder, base);
-            let index = read_small(&*self.dir.fs, &path).await.map_err(|error| self.offline("reading", &path, &error))?;
-            read.push(index.unwrap_or_default());
-        }
-        let times = read.pop().expect("two files");
-        let tail = Tail::decode(base, read.pop().expect("two files"), times, bytes);
-        if tail.is_none() {
-            for kind in [Kind::Offsets, Kind::Times] {
-                self.remove(&kind.path(self.folder, base)).await?;
-            }
-        }
-        Ok(tail)
-    }
-
     /// The replay up to where a scan begins.
     async fn replay_below(&mut self, inventory: &mut Inventory, from: Offset) -> Result<Replay, StoreFault> {
         let first = *inventory.logs.keys().next().expect("a log has a segment");
         let (mut replay, begin) = self.prepare(inventory, from, first).await?;
         let segments: Vec<(Offset, u64)> = inventory.logs.range(..from).map(|(base, bytes)| (*base, *bytes)).collect();
-        self.replay_headers(&mut replay, &segments, begin, from).await?;
+        self.replay_headers(inventory, &mut replay, &segments, begin, from).await?;
         Ok(replay)
     }
 
@@ -501,7 +412,7 @@ impl<F: Fs> Loader<'_, F> {
         let first = walks[0].segment.base;
         let (mut replay, begin) = self.prepare(inventory, end, first).await?;
         let segments: Vec<(Offset, u64)> = walks.iter().map(|walk| (walk.segment.base, walk.segment.bytes)).collect();
-        self.replay_headers(&mut replay, &segments, begin, end).await?;
+        self.replay_headers(inventory, &mut replay, &segments, begin, end).await?;
         replay.reach(end);
         Ok(replay)
     }
@@ -560,6 +471,7 @@ impl<F: Fs> Loader<'_, F> {
     /// Takes the headers of `begin..until` into the replay.
     async fn replay_headers(
         &mut self,
+        inventory: &Inventory,
         replay: &mut Replay,
         segments: &[(Offset, u64)],
         begin: Offset,
@@ -567,34 +479,32 @@ impl<F: Fs> Loader<'_, F> {
     ) -> Result<(), StoreFault> {
         let skip = segments.partition_point(|(base, _)| *base <= begin).saturating_sub(1);
         for (base, bytes) in segments[skip..].iter().copied().filter(|(base, _)| *base < until && begin < until) {
-            let mut position = if base < begin { self.floor(base, begin).await? } else { 0 };
-            let mut window = Window::new(self.open(Kind::Log, base).await?, bytes, WALK_BYTES);
-            while position < bytes {
-                let header = match window.header(position).await {
-                    Err(_) if mutant!(TornTailKept) => return Ok(()),
-                    header => header.map_err(|why| damaged(base, why))?,
-                };
-                if header.base_offset >= begin && header.base_offset < until {
-                    replay.visit(&mut window, position, &header).await.map_err(|why| damaged(header.base_offset, why))?;
+            let mut cursor = self.cursor(inventory, base, bytes, WALK_BYTES).await?;
+            let index = if base < begin { self.open_index(Kind::Offsets, base).await? } else { None };
+            let replayed = async {
+                if let Some(index) = index {
+                    cursor.seek(&index, |entry| entry.is_below(base, begin)).await?;
                 }
-                position += u64::from(header.bytes);
+                while let Some(header) = cursor.peek().await? {
+                    let (position, is_replayed) = (cursor.position(), (begin..until).contains(&header.base_offset));
+                    // These headers decide which records count as duplicates or as aborted.
+                    if is_replayed && (header.is_idempotent() || header.is_transactional()) {
+                        cursor.skip_checked().await?;
+                    } else {
+                        cursor.skip(&header);
+                    }
+                    if is_replayed {
+                        replay.visit(cursor.window(), position, &header).await?;
+                    }
+                }
+                Ok::<_, Unreadable>(())
+            };
+            match replayed.await {
+                Err(_) if mutant!(TornTailKept) => return Ok(()),
+                replayed => replayed.map_err(|why| damaged(cursor.offset(), why))?,
             }
         }
         Ok(())
-    }
-
-    /// Where in a segment to begin to look for `offset`.
-    async fn floor(&mut self, base: Offset, offset: Offset) -> Result<u64, StoreFault> {
-        let path = Kind::Offsets.path(self.folder, base);
-        let search = async {
-            let file = self.dir.fs.open(&path, Open::Existing).await?;
-            search(&file, OFFSET_ENTRY, |entry| base.plus(OffsetEntry::decode(entry).relative.into()) <= offset).await
-        };
-        match search.await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-            Err(error) => Err(self.offline("reading", &path, &error)),
-            Ok((_, last)) => Ok(last.map_or(0, |entry| OffsetEntry::decode(&entry).position.into())),
-        }
     }
 
     /// Corrects what goes beyond the log's end, syncs everything, and reports.
@@ -637,6 +547,7 @@ impl<F: Fs> Loader<'_, F> {
             tail,
             end,
             epoch: epochs.latest().unwrap_or(LeaderEpoch(-1)),
+            epochs: Arc::new(epochs.clone()),
             synced: end,
             snapshots: inventory.snapshots.clone(),
             dirty: BTreeSet::new(),

@@ -313,7 +313,7 @@ pub(crate) async fn set_aside<F: Fs>(fs: &F, folder: &str, base: Offset) -> io::
     let taken: BTreeSet<String> = fs.list(folder).await?.into_iter().map(|entry| format!("{folder}/{}", entry.name)).collect();
     let segment = Kind::Log.path(folder, base);
     let aside = (1_u32..).map(|n| format!("{segment}.{n}{CORRUPT}")).find(|path| !taken.contains(path)).expect("some number is free");
-    for kind in [Kind::Offsets, Kind::Times] {
+    for kind in [Kind::Offsets, Kind::Times, Kind::Layout] {
         remove_if_there(fs, &kind.path(folder, base)).await?;
     }
     fs.rename(&segment, &aside).await?;

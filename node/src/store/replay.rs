@@ -26,7 +26,7 @@ pub(crate) struct Replay {
     pub(crate) taken: Option<Offset>,
     /// The epoch of the last batch.
     pub(crate) last: Option<LeaderEpoch>,
-    /// The first batch that is of an older epoch than the one before it. No checksum covers epochs: one of the two has rotted.
+    /// The first batch whose epoch contradicts the previous batch, the durable bound or the checkpoint.
     pub(crate) falls_back: Option<Offset>,
     /// The synced end of the log and the epoch of the batch that ends there, which no later batch may exist to check.
     pub(crate) synced: Option<(Offset, LeaderEpoch)>,
@@ -44,7 +44,7 @@ impl Replay {
     fn visit_header(&mut self, header: &BatchHeader) {
         self.reach(header.base_offset);
         let is_too_new = self.synced.is_some_and(|(end, epoch)| header.next_offset() == end && header.leader_epoch > epoch);
-        if self.last.replace(header.leader_epoch) > Some(header.leader_epoch) || is_too_new {
+        if self.last.replace(header.leader_epoch) > Some(header.leader_epoch) || is_too_new || self.contradicts_checkpoint(header) {
             self.falls_back.get_or_insert(header.base_offset);
         }
         if self.epochs.latest() < Some(header.leader_epoch) {
@@ -54,6 +54,14 @@ impl Replay {
         if !mutant!(SnapshotLostNoReplay) {
             self.producers.replay(header);
         }
+    }
+
+    /// An epoch has one past, so a checkpoint that has the epoch of the last synced batch is true of all synced batches.
+    fn contradicts_checkpoint(&self, header: &BatchHeader) -> bool {
+        let Some((end, epoch)) = self.synced.filter(|(end, _)| header.base_offset < *end && !self.noted.explain(header)) else {
+            return false;
+        };
+        self.noted.at(end.plus(-1)) <= Some(epoch) && self.noted.entries().iter().any(|(noted, _)| *noted == epoch)
     }
 
     /// Takes in the epoch of the first batch that is left of it. Behind a gap it may have begun anywhere in that, and others before it. A checkpoint that

@@ -3,6 +3,7 @@
 use super::anew;
 use super::bound::Bound;
 use super::clean::note_compacted;
+use super::deletions::log_deletion;
 use super::dir::Dir;
 use super::files::Kind;
 use super::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, Tail, TimeEntry, search};
@@ -77,6 +78,7 @@ pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
             tail: Tail::new(Offset::ZERO),
             end: Offset::ZERO,
             epoch: LeaderEpoch(-1),
+            epochs: Arc::default(),
             synced: Offset::ZERO,
             snapshots: BTreeSet::new(),
             dirty: BTreeSet::new(),
@@ -207,6 +209,7 @@ pub(crate) async fn discard<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, s
     if bases.is_empty() {
         return shared.finish(slip, &log.dir, Ok(Stored::Done));
     }
+    log_deletion(&log.folder, bases.iter().copied(), format_args!("the log start offset is {start}"));
     side::enqueue_for_log(shared, log, Chore::Unlink { slip, folder: log.folder.clone(), bases, first });
 }
 
@@ -237,7 +240,7 @@ pub(crate) async fn truncate<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, 
     journal::release(shared, log).await;
     let outcome = reshape(shared, log, async {
         cut(shared, log, to).await?;
-        recovered(shared, log, How::Trust { point: Offset::ZERO }).await
+        recovered(shared, log, How::Truncated).await
     })
     .await;
     shared.finish(slip, &log.dir, outcome);
@@ -334,14 +337,15 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
     let failed = |doing: &str, error: &io::Error| log.dir.take_offline(format!("{doing} {}: {error}", log.folder));
     let mut kept = segments[0].base;
     if to < end {
+        let keep = segments.iter().rev().find(|segment| segment.base <= to);
+        let (position, new_end) = if keep.is_some() { super::read::boundary_below(shared, log, to).await? } else { (0, Offset::ZERO) };
         lower_point(log, to).await?;
         lower_compacted(log, to).await?;
-        let keep = segments.iter().rev().find(|segment| segment.base <= to);
-        let first_removed = match keep {
-            Some(segment) => super::read::position_of(shared, log, segment, to).await?,
-            None => None,
-        };
-        lower_bound(log, keep, first_removed.map(|(_, base)| base), to).await?;
+        if !mutant!(BoundOutlivesTruncation) {
+            log.dir.relax_bound(&log.folder, |bound| bound.end = bound.end.min(new_end)).await?;
+        }
+        let removed = segments.iter().map(|segment| segment.base).filter(|base| *base > to);
+        log_deletion(&log.folder, removed, format_args!("the log is truncated to offset {to}"));
         for segment in segments.iter().rev().take_while(|segment| segment.base > to) {
             probe!("a truncation removed a segment");
             side::unlink(fs, &log.folder, &[segment.base]).await.map_err(|error| failed("deleting segments of", &error))?;
@@ -349,7 +353,7 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
         match keep {
             Some(segment) => {
                 kept = segment.base;
-                cut_segment(shared, log, segment, first_removed.map_or(segment.bytes, |(position, _)| position), to).await?;
+                cut_segment(shared, log, segment, position, to).await?;
             }
             None => {
                 probe!("a truncation removed the whole log");
@@ -383,16 +387,6 @@ async fn lower_point<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFa
     Ok(())
 }
 
-/// Lowers the durable bound to where the log will end once `last` is truncated at `first_removed`, or further where that is not known.
-async fn lower_bound<F: Fs>(log: &Log<F>, last: Option<&Segment>, first_removed: Option<Offset>, to: Offset) -> Result<(), StoreFault> {
-    if mutant!(BoundOutlivesTruncation) {
-        return Ok(());
-    }
-    let has_gaps = lock(&log.state).body.as_ref().is_some_and(|body| body.compacted.is_some());
-    let end = first_removed.filter(|_| !has_gaps).or(last.map(|last| last.base)).unwrap_or_default().min(to);
-    log.dir.relax_bound(&log.folder, |bound| bound.end = bound.end.min(end)).await
-}
-
 /// What compaction is said to have done goes back before the log does: what is appended then it has not seen.
 async fn lower_compacted<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFault> {
     let (base, before) = {
@@ -423,7 +417,7 @@ async fn cut_segment<F: Fs>(
         };
         let (entries, _) = search(&file, size, |entry| match kind {
             Kind::Times => segment.base.plus(TimeEntry::decode(entry).relative.into()) < to,
-            Kind::Offsets | Kind::Log => u64::from(OffsetEntry::decode(entry).position) < position,
+            Kind::Offsets | Kind::Log | Kind::Layout => u64::from(OffsetEntry::decode(entry).position) < position,
         })
         .await
         .map_err(failed)?;

@@ -13,8 +13,10 @@
 //! a crash or corruption. It also holds the offset up to which the log is compacted (Kafka's `cleaner-offset-checkpoint`), which is lowered
 //! before a truncation.
 
+use super::checksum::{Checksums, Verdict};
+use super::deletions::log_deletion;
 use super::files::Kind;
-use super::meta::{read_text, remove_if_there, replace, sync_dir};
+use super::meta::{read_small, remove_if_there, replace, sync_dir};
 use crate::fs::Fs;
 use klamm_core::id::Offset;
 use klamm_core::mutant;
@@ -48,6 +50,7 @@ pub(crate) async fn decide<F: Fs>(fs: &F, folder: &str, base: Offset, end: Offse
 
 /// Carries out what was decided, or what is left of it. `sources` are the segments from `base` up to `end`, as far as they are there.
 pub(crate) async fn carry_out<F: Fs>(fs: &F, folder: &str, base: Offset, end: Offset, sources: &[Offset]) -> io::Result<()> {
+    log_deletion(folder, sources.iter().copied(), format_args!("compaction has copied the retained records to a new segment {base}"));
     for source in sources.iter().rev() {
         for kind in Kind::ALL {
             // Until the new one has its name, the swap stands for it.
@@ -57,9 +60,9 @@ pub(crate) async fn carry_out<F: Fs>(fs: &F, folder: &str, base: Offset, end: Of
         }
     }
     sync_dir(fs, folder).await?;
-    for kind in [Kind::Offsets, Kind::Times] {
+    for kind in [Kind::Offsets, Kind::Times, Kind::Layout] {
         match fs.rename(&cleaned_path(kind, folder, base), &kind.path(folder, base)).await {
-            // Recovery has removed it, and makes it anew.
+            // The segment needs no such file, or recovery has removed it and rebuilds it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             outcome => outcome?,
         }
@@ -74,8 +77,10 @@ pub(crate) async fn carry_out<F: Fs>(fs: &F, folder: &str, base: Offset, end: Of
 /// # Errors
 /// As the disk says; `InvalidData` where the file is no good.
 pub(crate) async fn read_compacted<F: Fs>(fs: &F, folder: &str) -> io::Result<Option<Compacted>> {
-    let text = read_text(fs, &format!("{folder}/{COMPACTED_FILE}")).await?;
-    text.map(|text| Compacted::decode(&text).ok_or_else(|| io::ErrorKind::InvalidData.into())).transpose()
+    let path = format!("{folder}/{COMPACTED_FILE}");
+    let Some(bytes) = read_small(fs, &path).await? else { return Ok(None) };
+    let verdict = Checksums::find(fs, &path, Some(&bytes)).await?.compare(&path, &bytes);
+    Compacted::decode(&bytes, verdict).map(Some).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 /// Says that durably.
@@ -107,8 +112,14 @@ impl Compacted {
         format!("0\n{} {}\n", self.gaps_below, self.clean_below)
     }
 
-    fn decode(text: &str) -> Option<Self> {
-        let (gaps, clean) = text.strip_prefix("0\n")?.strip_suffix('\n')?.split_once(' ')?;
-        Some(Self { gaps_below: Offset(gaps.parse().ok()?), clean_below: Offset(clean.parse().ok()?) })
+    /// The cleaned offset decides which aborted transactions are forgotten, so it counts only with a valid checksum.
+    pub(crate) fn decode(bytes: &[u8], verdict: Verdict) -> Option<Self> {
+        let (gaps, clean) = str::from_utf8(bytes).ok()?.strip_prefix("0\n")?.strip_suffix('\n')?.split_once(' ')?;
+        let (gaps_below, clean_below) = (Offset(gaps.parse().ok()?), Offset(clean.parse().ok()?));
+        match verdict {
+            Verdict::Valid => Some(Self { gaps_below, clean_below }),
+            Verdict::Unchecked => Some(Self { gaps_below, clean_below: Offset::ZERO }),
+            Verdict::Corrupt => None,
+        }
     }
 }

@@ -4,7 +4,9 @@
 //! after any step.
 
 use super::bounds::BOUNDS_FILE;
+use super::checksum;
 use super::dir::POINTS_FILE;
+use super::files::Kind;
 use super::inventory::Inventory;
 use super::journal::JOURNAL_FILES;
 use super::meta::{LARGE_BYTES, is_log_folder, read_at_most, read_small, read_text, remove_if_there, replace, sync_dir};
@@ -64,7 +66,10 @@ pub async fn take_over<F: Fs>(
 /// For a directory with partitions, returns the broker epoch with which Kafka shut it down cleanly, if it did.
 async fn prepare_dir<F: Fs>(fs: &F, is_compacted: &(dyn Fn(&str) -> bool + Sync)) -> io::Result<Option<Option<i64>>> {
     let folders = fs.list("").await?.into_iter().filter(|entry| entry.is_dir && is_log_folder(&entry.name));
-    let partitions: Vec<String> = folders.map(|entry| entry.name).filter(|name| name != METADATA_FOLDER).collect();
+    let (metadata, partitions): (Vec<String>, Vec<String>) = folders.map(|entry| entry.name).partition(|name| name == METADATA_FOLDER);
+    for folder in metadata.into_iter().chain([String::new()]) {
+        remove_checksums(fs, &folder).await?;
+    }
     let shutdown = read_small(fs, CLEAN_FILE).await?;
     let epoch = shutdown.as_deref().and_then(kafka_shutdown_epoch);
     // Kafka does not maintain these where there is only a metadata log, so they may be left from an earlier run of klamm.
@@ -83,12 +88,21 @@ async fn prepare_dir<F: Fs>(fs: &F, is_compacted: &(dyn Fn(&str) -> bool + Sync)
     Ok((epoch.is_some() || !partitions.is_empty()).then_some(epoch))
 }
 
+/// Removes the checksums and layout files of an earlier run of klamm, which Kafka has not kept up to date.
+async fn remove_checksums<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
+    let names = fs.list(folder).await?.into_iter().map(|entry| entry.name);
+    let outdated = names.filter(|name| checksum::subject(name).is_some() || name.ends_with(Kind::Layout.suffix()));
+    let paths: Vec<String> = outdated.map(|name| if folder.is_empty() { name } else { format!("{folder}/{name}") }).collect();
+    remove_durably(fs, folder, paths).await
+}
+
 async fn read_offsets<F: Fs>(fs: &F, name: &str) -> io::Result<BTreeMap<String, Offset>> {
     Ok(read_text(fs, name).await?.and_then(|text| checkpoint::decode(&text)).unwrap_or_default())
 }
 
 /// Kafka has synced the log and its indexes below `flushed`.
 async fn prepare_log<F: Fs>(fs: &F, folder: &str, flushed: Offset, has_gaps: bool) -> io::Result<()> {
+    remove_checksums(fs, folder).await?;
     let inventory = Inventory::of(fs.list(folder).await?);
     let (Some(first), Some(active)) = (inventory.logs.keys().next(), inventory.logs.keys().next_back()) else { return Ok(()) };
     if has_gaps || !matches!(read_compacted(fs, folder).await, Ok(None)) {

@@ -1,8 +1,10 @@
 //! Scans one segment file batch by batch, to find its valid length and rebuild its indexes.
 
+use super::cursor::Cursor;
 use super::index::Tail;
+use super::layout::Entries;
 use super::replay::Replay;
-use super::window::{Unreadable, Window};
+use super::window::Unreadable;
 use crate::fs::File;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
@@ -14,10 +16,19 @@ pub(crate) struct Walk {
     pub(crate) segment: Segment,
     /// The indexes of that.
     pub(crate) tail: Tail,
+    /// The gaps that it has passed.
+    pub(crate) layout: Entries,
     /// The offset behind the last batch.
     pub(crate) next: Offset,
     /// Why the walk ended before the file did.
     pub(crate) stopped: Option<Stop>,
+}
+
+impl Walk {
+    /// At the start of the segment at `base`.
+    pub(crate) fn empty(base: Offset) -> Self {
+        Self { segment: Segment::empty(base), tail: Tail::new(base), layout: Entries::default(), next: base, stopped: None }
+    }
 }
 
 /// Why a walk ended early.
@@ -28,12 +39,6 @@ pub(crate) struct Stop {
     pub(crate) why: String,
 }
 
-impl From<Unreadable> for Stop {
-    fn from(why: Unreadable) -> Self {
-        Self { unreadable: matches!(why, Unreadable::Io(_)), why: why.to_string() }
-    }
-}
-
 /// What a walk does, and what it takes for whole.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
@@ -41,52 +46,36 @@ pub(crate) struct Rules {
     pub(crate) interval: u64,
     /// Whether checksums are compared.
     pub(crate) check: bool,
-    /// Whether compaction may have taken batches away.
-    pub(crate) gaps: bool,
 }
 
-/// Walks a segment from its noted end on, taking each batch into its indexes.
-pub(crate) async fn walk<F: File>(
-    segment: Segment,
-    tail: Tail,
-    next: Offset,
-    mut window: Window<F>,
-    bytes: u64,
-    rules: Rules,
-    mut replay: Option<&mut Replay>,
-) -> Walk {
-    let mut walk = Walk { segment, tail, next, stopped: None };
-    while walk.segment.bytes < bytes {
-        let position = walk.segment.bytes;
-        let header = if rules.check { window.checked(position).await } else { window.header(position).await };
-        let checked =
-            header.map_err(Stop::from).and_then(|header| sane(&walk, header, rules.gaps).map_err(|why| Stop { unreadable: false, why }));
-        let replayed = match (checked, &mut replay) {
-            (Ok(header), Some(replay)) => replay.visit(&mut window, position, &header).await.map(|()| header).map_err(Stop::from),
-            (checked, _) => checked,
-        };
-        match replayed {
-            Ok(header) => {
+/// Continues a walk to the end of the segment, taking each batch into its indexes. The cursor is where the walk has got to.
+pub(crate) async fn walk<F: File>(mut walk: Walk, cursor: &mut Cursor<F>, rules: Rules, mut replay: Option<&mut Replay>) -> Walk {
+    loop {
+        let (base, position) = (walk.segment.base, walk.segment.bytes);
+        match step(cursor, rules, replay.as_deref_mut()).await {
+            Ok(Some(header)) => {
+                walk.layout.note_batch(base, position, walk.next, header.base_offset);
                 walk.tail.note(&mut walk.segment, &header, position, rules.interval);
                 walk.next = header.next_offset();
             }
-            Err(stop) => {
-                walk.stopped = Some(Stop { why: format!("byte {position} of segment {}: {}", walk.segment.base, stop.why), ..stop });
-                break;
+            Ok(None) => return walk,
+            Err(why) => {
+                let stop = Stop { unreadable: matches!(why, Unreadable::Io(_)), why: format!("byte {position} of segment {base}: {why}") };
+                return Walk { stopped: Some(stop), ..walk };
             }
         }
     }
-    walk
 }
 
-/// The header, if its batch can stand where the walk is.
-fn sane(walk: &Walk, header: BatchHeader, gaps: bool) -> Result<BatchHeader, String> {
-    // No checksum covers the base offset.
-    if header.base_offset < walk.next || (header.base_offset > walk.next && !gaps) {
-        return Err(format!("a batch has base offset {}, expected {}", header.base_offset, walk.next));
+async fn step<F: File>(cursor: &mut Cursor<F>, rules: Rules, replay: Option<&mut Replay>) -> Result<Option<BatchHeader>, Unreadable> {
+    let (position, Some(header)) = (cursor.position(), cursor.peek().await?) else { return Ok(None) };
+    if rules.check {
+        cursor.skip_checked().await?;
+    } else {
+        cursor.skip(&header);
     }
-    if header.last_offset().since(walk.segment.base) > i64::from(i32::MAX) || walk.segment.bytes > u64::from(u32::MAX) {
-        return Err(format!("offset {} is out of range for the segment", header.last_offset()));
+    if let Some(replay) = replay {
+        replay.visit(cursor.window(), position, &header).await?;
     }
-    Ok(header)
+    Ok(Some(header))
 }

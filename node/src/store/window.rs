@@ -2,7 +2,7 @@
 
 use crate::fs::File;
 use bytes::Bytes;
-use klamm_core::id::Offset;
+use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader, CRC_FROM, HEADER_BYTES};
 use std::fmt;
 use std::io;
@@ -21,8 +21,10 @@ pub(crate) enum Unreadable {
     Cut,
     /// The segment ends although the next one starts later: it was shortened, or a segment is missing.
     Missing { until: Offset },
-    /// A batch cannot stand where it is by the offsets that it names, which no checksum covers, or its last one: its own first, and those that may be.
-    Astray { base: Offset, least: Offset, end: Offset },
+    /// The offsets of a batch do not fit its position. The previous batch ends at `after`.
+    Astray { base: Offset, after: Offset },
+    /// The log's leader epochs contradict that of a batch.
+    Epoch(LeaderEpoch),
 }
 
 impl fmt::Display for Unreadable {
@@ -32,9 +34,10 @@ impl fmt::Display for Unreadable {
             Self::Bad(bad) => write!(f, "invalid batch: {bad}"),
             Self::Cut => write!(f, "the file ends in the middle of a batch"),
             Self::Missing { until } => write!(f, "the batches up to offset {until} are missing"),
-            Self::Astray { base, least, end } => {
-                write!(f, "a batch has base offset {base}, which does not fit its position between offsets {least} and {end}")
+            Self::Astray { base, after } => {
+                write!(f, "a batch has base offset {base}, which does not fit its position after offset {after}")
             }
+            Self::Epoch(epoch) => write!(f, "the batch there has the wrong leader epoch, {epoch}"),
         }
     }
 }
@@ -52,6 +55,22 @@ impl<F: File> Window<F> {
     /// Over the first `limit` bytes, reading `chunk` bytes at a time.
     pub(crate) fn new(file: F, limit: u64, chunk: usize) -> Self {
         Self { file, chunk, limit, at: 0, bytes: Bytes::new() }
+    }
+
+    pub(crate) fn file(&self) -> &F {
+        &self.file
+    }
+
+    /// Frees the buffer if a large batch has made it larger than a chunk.
+    pub(crate) fn release(&mut self) {
+        if self.bytes.len() > self.chunk {
+            self.bytes = Bytes::new();
+        }
+    }
+
+    /// Changes how many bytes are read at a time.
+    pub(crate) fn set_chunk(&mut self, chunk: usize) {
+        self.chunk = chunk;
     }
 
     /// The header of the batch at `position`, which ends within the limit. Its checksum is not looked at.

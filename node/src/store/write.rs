@@ -4,6 +4,7 @@ use super::clean::note_compacted;
 use super::files::Kind;
 use super::index::Tail;
 use super::journal;
+use super::layout::Entries;
 use super::log::{Append, Log};
 use super::swap::Compacted;
 use super::sync::{keep_point_up, make_durable, request_sealed, request_sync};
@@ -84,7 +85,14 @@ async fn write_run<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, run: &[App
     let path = || Kind::Log.path(&log.folder, base);
     let file = shared.files.get(log.id, base, Kind::Log).await.map_err(|error| log.dir.fault("opening", &path(), &error))?;
     let pieces: Vec<Bytes> = run.iter().flat_map(|append| &append.batches).flat_map(|batch| batch.pieces().cloned()).collect();
-    if let Err(error) = file.write_at(position, &pieces).await {
+    let mut gaps = gaps(base, position, run);
+    let written = async {
+        if !gaps.is_empty() {
+            Box::pin(extend_layout(shared, log, base, &mut gaps)).await?;
+        }
+        file.write_at(position, &pieces).await
+    };
+    if let Err(error) = written.await {
         let fault = log.dir.fault("writing", &path(), &error);
         if fault == StoreFault::Full {
             probe!("a half written append was cut back");
@@ -120,6 +128,24 @@ fn ends(mut end: Offset, run: &[Append]) -> Result<(Vec<Offset>, bool), StoreFau
     Ok((ends, has_gap))
 }
 
+/// The gaps of a run that is written at `position` of the segment at `base`.
+fn gaps(base: Offset, mut position: u64, run: &[Append]) -> Entries {
+    let (mut entries, mut end) = (Entries::default(), run[0].at);
+    for header in run.iter().flat_map(|append| &append.batches).map(|batch| batch.header()) {
+        entries.note_batch(base, position, end, header.base_offset);
+        (position, end) = (position + u64::from(header.bytes), header.next_offset());
+    }
+    entries
+}
+
+/// Adds entries to the active segment's layout file. The next sync covers them; the journal does not record them.
+async fn extend_layout<F: Fs>(shared: &Shared<F>, log: &Log<F>, base: Offset, entries: &mut Entries) -> io::Result<()> {
+    entries.append_to(&open_index(shared, log, base, Kind::Layout).await?).await?;
+    mark_dirty(log, base, Kind::Layout);
+    lock(&log.state).staging.bypass();
+    Ok(())
+}
+
 /// Takes what was written into segment and indexes: from now on it is readable.
 fn note<F: Fs>(shared: &Shared<F>, log: &Log<F>, run: &[Append], end: Offset) {
     let mut state = lock(&log.state);
@@ -127,7 +153,7 @@ fn note<F: Fs>(shared: &Shared<F>, log: &Log<F>, run: &[Append], end: Offset) {
     for batch in run.iter().flat_map(|append| &append.batches) {
         let position = body.active.bytes;
         body.tail.note(&mut body.active, batch.header(), position, shared.options.index_interval_bytes);
-        body.epoch = batch.header().leader_epoch;
+        body.note_epoch(batch.header().leader_epoch, batch.header().base_offset);
     }
     body.end = end;
 }
@@ -166,7 +192,7 @@ pub(crate) async fn roll<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip
 /// Notes that what stood below `at` may be gone. First all that is there must be durable: else a crash could take some of it, and nobody would miss it.
 async fn note_gap<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Offset) -> Result<(), StoreFault> {
     log.alone().await;
-    seal(shared, log).await?;
+    seal(shared, log, Some(at)).await?;
     let Some(round) = lock(&log.state).begin_sync() else { return Err(StoreFault::Gone) };
     let outcome = make_durable(shared, log, &round).await;
     lock(&log.state).in_round = false;
@@ -195,7 +221,7 @@ async fn begin_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Of
         note_gap(shared, log, at).await?;
     }
     keep_point_up(shared, log).await?;
-    seal(shared, log).await?;
+    seal(shared, log, Some(at)).await?;
     let path = Kind::Log.path(&log.folder, at);
     shared.files.create(log.id, at, Kind::Log).await.map_err(|error| log.dir.fault("creating", &path, &error))?;
     {
@@ -216,16 +242,22 @@ async fn begin_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Of
     Ok(())
 }
 
-/// Completes the active segment's index files, and has all its files covered by the next sync.
-pub(crate) async fn seal<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> Result<(), StoreFault> {
+/// Completes the active segment's index files, and has all its files covered by the next sync. The next segment begins at `next_base`.
+pub(crate) async fn seal<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, next_base: Option<Offset>) -> Result<(), StoreFault> {
+    let mut last = Entries::default();
     let base = {
         let mut state = lock(&log.state);
         let body = state.body.as_mut().ok_or(StoreFault::Gone)?;
         body.tail.note_time(&body.active);
+        last.note_end(&body.active, &body.tail, body.end, next_base.unwrap_or(body.end));
         body.active.base
     };
     write_indexes(shared, log).await?;
-    for kind in Kind::ALL {
+    if !last.is_empty() {
+        let written = extend_layout(shared, log, base, &mut last).await;
+        written.map_err(|error| log.dir.fault("writing", &Kind::Layout.path(&log.folder, base), &error))?;
+    }
+    for kind in [Kind::Log, Kind::Offsets, Kind::Times] {
         open_index(shared, log, base, kind).await.map_err(|error| log.dir.fault("opening", &kind.path(&log.folder, base), &error))?;
         mark_dirty(log, base, kind);
     }

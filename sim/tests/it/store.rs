@@ -4,6 +4,7 @@ mod clean;
 mod corruption;
 mod crash;
 mod full;
+mod integrity;
 mod journal;
 mod names;
 mod opening;

@@ -192,12 +192,15 @@ pub(super) async fn gaps_are_damage_unless_they_were_noted<F: Fs + Clone>(fs: &F
     let note = fs.open("t-0/compaction-checkpoint", Open::Existing).await.expect("it was made");
     note.write_at(0, &[Bytes::from_static(b"x")]).await.expect("written");
     drop(note);
+    let (s, found) = Subject::again(fs).await;
+    assert_eq!(found.logs[0].state.as_ref(), Ok(state), "a corrupt checkpoint is rebuilt");
+    drop(s);
+    fs.remove_file("t-0/compaction-checkpoint").await.expect("it was made");
     let (mut s, found) = Subject::again(fs).await;
     assert!(matches!(&found.logs[0].state, Err(StoreFault::Damaged { .. })), "{found:?}");
     let log = found.logs[0].log;
     assert_eq!(s.reopened(StoreOp::Restart { log, at: Offset(3) }).await.end, Offset(3));
     drop(s);
-    fs.remove_file("t-0/compaction-checkpoint").await.expect("it was made");
     let (mut s, found) = Subject::again(fs).await;
     let state = found.logs[0].state.as_ref().expect("it has none");
     assert!(!state.has_gaps);

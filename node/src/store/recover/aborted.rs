@@ -35,7 +35,7 @@ impl<F: Fs> Loader<'_, F> {
             info!("{}: rebuilding the index of aborted transactions: a .txnindex file is missing or outdated", self.folder);
             let segments: Vec<(Offset, u64)> = walks.iter().map(|walk| (walk.segment.base, walk.segment.bytes)).collect();
             let mut replay = Replay { next: first, ..Replay::default() };
-            self.replay_headers(&mut replay, &segments, first, end).await?;
+            self.replay_headers(inventory, &mut replay, &segments, first, end).await?;
             *aborted = std::mem::take(replay.producers.aborted_mut());
         }
         aborted.forget_below(floor);

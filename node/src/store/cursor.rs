@@ -1,0 +1,202 @@
+//! Iterates over the batches of a segment, and verifies the header fields that no checksum covers. Reads, truncation, compaction and recovery
+//! all find their batches here (docs/INTEGRITY.md).
+//!
+//! A batch begins where the previous one ends, or where the layout file says. A gap that is not recorded there, as in a segment that Kafka
+//! compacted, is accepted only if the batch also fits before its successor.
+
+use super::index::{FLOORS, OFFSET_ENTRY, OffsetEntry, search};
+use super::layout::{Boundary, Layout};
+use super::window::{Unreadable, Window};
+use crate::fs::File;
+use klamm_core::id::Offset;
+use klamm_core::log::epochs::Epochs;
+use klamm_core::wire::batch::{Batch, BatchHeader};
+use klamm_core::{mutant, probe};
+use std::sync::Arc;
+
+/// What is known about a segment without reading it.
+#[derive(Clone, Debug)]
+pub(crate) struct Span {
+    pub(crate) base: Offset,
+    pub(crate) bytes: u64,
+    /// No batch ends above this offset.
+    pub(crate) end: Offset,
+    /// Compaction may have removed batches.
+    pub(crate) has_gaps: bool,
+    /// It may also have removed the last ones.
+    pub(crate) may_end_early: bool,
+    /// An offset at which a batch ended when the log was synced. It takes the place of `end` while that is unknown.
+    pub(crate) synced: Option<Offset>,
+    /// Empty while they are unknown.
+    pub(crate) epochs: Arc<Epochs>,
+}
+
+/// A position between two batches.
+pub(crate) struct Cursor<F> {
+    window: Window<F>,
+    layout: Layout<F>,
+    span: Span,
+    position: u64,
+    offset: Offset,
+    /// The position of the previous batch, unless its checksum was compared.
+    unchecked: Option<u64>,
+}
+
+impl<F: File> Cursor<F> {
+    /// At the start of the segment. It reads `chunk` bytes at a time.
+    pub(crate) fn new(file: F, layout: Layout<F>, span: Span, chunk: usize) -> Self {
+        Self { window: Window::new(file, span.bytes, chunk), layout, position: 0, offset: span.base, span, unchecked: None }
+    }
+
+    pub(crate) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// The offset after the previous batch.
+    pub(crate) fn offset(&self) -> Offset {
+        self.offset
+    }
+
+    pub(crate) fn window(&mut self) -> &mut Window<F> {
+        &mut self.window
+    }
+
+    pub(crate) fn has_layout(&self) -> bool {
+        self.layout.exists()
+    }
+
+    pub(crate) fn rewind(&mut self) {
+        (self.position, self.offset, self.unchecked) = (0, self.span.base, None);
+    }
+
+    /// Moves past the batch that an index entry names, and returns its header. Stays in place if the batches contradict the entry.
+    pub(crate) async fn jump(&mut self, entry: OffsetEntry) -> Result<Option<BatchHeader>, Unreadable> {
+        let (mut position, last) = (u64::from(entry.position), self.span.base.plus(entry.relative.into()));
+        // Kafka may index the last offset of several batches with the position of the first.
+        while let Some(header) = self.header_if_valid(position).await?.filter(|header| header.last_offset() <= last) {
+            if header.last_offset() == last {
+                self.position = position;
+                self.skip(&header);
+                return Ok(Some(header));
+            }
+            position += u64::from(header.bytes);
+        }
+        probe!("an offset index entry does not match the segment");
+        Ok(None)
+    }
+
+    /// Jumps to the last usable entry of an offset index that `holds`.
+    pub(crate) async fn seek(&mut self, index: &F, holds: impl Fn(OffsetEntry) -> bool) -> Result<Option<BatchHeader>, Unreadable> {
+        let mut below = u32::MAX;
+        for _ in 0..FLOORS {
+            let is_candidate = |entry: &[u8]| Some(OffsetEntry::decode(entry)).is_some_and(|it| it.relative < below && holds(it));
+            let (_, Some(entry)) = search(index, OFFSET_ENTRY, is_candidate).await.map_err(Unreadable::Io)? else { break };
+            let entry = OffsetEntry::decode(&entry);
+            if let Some(header) = self.jump(entry).await? {
+                return Ok(Some(header));
+            }
+            below = entry.relative;
+        }
+        Ok(None)
+    }
+
+    /// Moves up to the first batch that ends above `offset`, and returns its header.
+    pub(crate) async fn find(&mut self, offset: Offset) -> Result<Option<BatchHeader>, Unreadable> {
+        while let Some(header) = self.peek().await? {
+            if header.next_offset() > offset {
+                return Ok(Some(header));
+            }
+            self.skip(&header);
+        }
+        Ok(None)
+    }
+
+    /// The header of the next batch, with its base offset and leader epoch verified; `None` at the end of the segment.
+    pub(crate) async fn peek(&mut self) -> Result<Option<BatchHeader>, Unreadable> {
+        if self.position >= self.span.bytes {
+            return Ok(None);
+        }
+        let header = self.window.header(self.position).await?;
+        let end = self.span.end.min(Offset(self.span.base.0.saturating_add(1 << 31)));
+        let is_gap_trusted = self.span.has_gaps && mutant!(GapUnverified);
+        let is_in_place = header.base_offset >= self.offset
+            && header.next_offset() <= end
+            && self.position + u64::from(header.bytes) <= u64::from(u32::MAX)
+            && match self.recorded(self.position).await? {
+                _ if is_gap_trusted => true,
+                Some(gap) => self.span.has_gaps && (gap.before, gap.offset) == (self.offset, header.base_offset),
+                None => header.base_offset == self.offset || (self.span.has_gaps && self.fits_after_gap(&header).await?),
+            };
+        if !is_in_place {
+            return Err(Unreadable::Astray { base: header.base_offset, after: self.offset });
+        }
+        if !self.span.epochs.explain(&header) {
+            return Err(Unreadable::Epoch(header.leader_epoch));
+        }
+        Ok(Some(header))
+    }
+
+    /// Moves past the batch that `peek` has returned.
+    pub(crate) fn skip(&mut self, header: &BatchHeader) {
+        (self.unchecked, self.offset) = (Some(self.position), header.next_offset());
+        self.position += u64::from(header.bytes);
+    }
+
+    /// The same, if its checksum matches.
+    pub(crate) async fn skip_checked(&mut self) -> Result<(), Unreadable> {
+        let header = self.window.checked(self.position).await?;
+        self.skip(&header);
+        self.unchecked = None;
+        Ok(())
+    }
+
+    /// Reads the next batch, and compares its checksum.
+    pub(crate) async fn next_batch(&mut self) -> Result<Option<Batch>, Unreadable> {
+        let Some(header) = self.peek().await? else { return Ok(None) };
+        let batch = self.window.batch(self.position).await?;
+        if *batch.header() != header {
+            return Err(Unreadable::Astray { base: batch.header().base_offset, after: self.offset });
+        }
+        self.skip(&header);
+        self.unchecked = None;
+        Ok(Some(batch))
+    }
+
+    /// At the end of the segment, verifies that no batch is missing before the next one.
+    pub(crate) async fn finish(&mut self) -> Result<(), Unreadable> {
+        match self.offset == self.span.end {
+            true => Ok(()),
+            false if self.span.may_end_early => self.check_previous().await,
+            false => Err(Unreadable::Missing { until: self.span.end }),
+        }
+    }
+
+    /// The layout file's entry for a position.
+    pub(crate) async fn recorded(&mut self, position: u64) -> Result<Option<Boundary>, Unreadable> {
+        self.layout.at(position).await.map_err(Unreadable::Io)
+    }
+
+    async fn fits_after_gap(&mut self, header: &BatchHeader) -> Result<bool, Unreadable> {
+        self.check_previous().await?;
+        let (position, end) = (self.position + u64::from(header.bytes), header.next_offset());
+        Ok(self.span.synced.is_none_or(|synced| synced <= self.offset || end <= synced)
+            && self.recorded(position).await?.is_none_or(|gap| gap.before == end)
+            && self.header_if_valid(position).await?.is_none_or(|next| end <= next.base_offset))
+    }
+
+    /// Compares the checksum of the previous batch. If its length or offset delta is corrupt, it can seem to be followed by a gap.
+    pub(crate) async fn check_previous(&mut self) -> Result<(), Unreadable> {
+        if let Some(position) = self.unchecked {
+            self.window.checked(position).await?;
+        }
+        self.unchecked = None;
+        Ok(())
+    }
+
+    async fn header_if_valid(&mut self, position: u64) -> Result<Option<BatchHeader>, Unreadable> {
+        match self.window.header(position).await {
+            Err(why @ Unreadable::Io(_)) => Err(why),
+            header => Ok(header.ok()),
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! Damage to bytes that Kafka's formats leave without a checksum is harmless or reported. It never changes what the store returns.
+
+use super::pace::Slow;
+use klamm::store::{Identity, MetaProperties, OpenError, Options, Store, contract, format, open};
+use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_core::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
+use klamm_core::log::clean::Terms;
+use klamm_core::log::producers::Producers;
+use klamm_core::log::{FoundDir, Recovered};
+use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::time::Timestamp;
+use klamm_core::wire::batch::{Batch, Compression};
+use klamm_core::wire::record::{self, BatchBuilder, Payload};
+use klamm_sim::chance::Chance;
+use klamm_sim::disk::Disk;
+use std::collections::BTreeSet;
+
+const DIR: DirId = DirId(0);
+const LOG: LogId = LogId(0);
+const OPTIONS: Options = Options { index_interval_bytes: 100, index_run: 1, open_files: 16, recoveries: 1 };
+const EPOCHS: &str = "t-0/leader-epoch-checkpoint";
+const COMPACTION: &str = "t-0/compaction-checkpoint";
+/// The offsets of two segments of five batches with one record each.
+type Offsets = [i64; 10];
+const DENSE: Offsets = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
+const SPARSE: Offsets = [0, 4, 5, 9, 12, 16, 21, 24, 26, 27];
+const BATCH_EPOCHS: [i32; 10] = [2, 2, 3, 3, 4, 4, 4, 5, 5, 5];
+const TIMES: [i64; 10] = [1000, 1010, 1020, 1050, 1005, 1060, 1070, 1080, 1090, 1101];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Stop {
+    Never,
+    Clean,
+    Kill,
+}
+
+struct Node {
+    slow: Slow,
+    disk: Disk,
+    store: Option<Store<Disk>>,
+}
+
+fn identity() -> Identity {
+    Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
+}
+
+fn path(base: i64, suffix: &str) -> String {
+    format!("t-0/{base:020}.{suffix}")
+}
+
+fn batches(offsets: Offsets) -> Vec<Batch> {
+    let batch = |n: usize| {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.push(Timestamp(TIMES[n]), &Payload { key: Some(n.to_string().into()), value: Some("v".into()), headers: Vec::new() });
+        let stamped = builder.finish(record::Identity::NONE).stamp(Offset(offsets[n]), klamm_core::id::LeaderEpoch(BATCH_EPOCHS[n]));
+        Batch::first(&stamped.pieces().flatten().copied().collect()).expect("a valid batch")
+    };
+    (0..10).map(batch).collect()
+}
+
+impl Node {
+    fn empty() -> Self {
+        let slow = Slow::new(1);
+        let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.pace());
+        slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) })).expect("a fresh disk");
+        let mut node = Self { slow, disk, store: None };
+        node.open().expect("it is formatted");
+        node.run(StoreOp::Create { log: LOG, dir: DIR, name: "t-0".to_owned(), topic: Uuid([2; 16]) });
+        node
+    }
+
+    fn filled(offsets: Offsets, stop: Stop) -> Self {
+        let (mut node, batches) = (Self::empty(), batches(offsets));
+        node.save(EPOCHS, &format!("0\n4\n2 0\n3 {}\n4 {}\n5 {}\n", offsets[2], offsets[4], offsets[7]));
+        node.run(StoreOp::Append { log: LOG, at: Offset(0), batches: batches[..5].to_vec() });
+        node.run(StoreOp::Roll { log: LOG, at: Offset(offsets[5]) });
+        node.run(StoreOp::Save { dir: DIR, name: path(offsets[5], "snapshot"), bytes: Producers::default().encode() });
+        node.run(StoreOp::Append { log: LOG, at: Offset(offsets[5]), batches: batches[5..].to_vec() });
+        node.run(StoreOp::Sync { log: LOG });
+        node.stop(stop);
+        node
+    }
+
+    fn try_run(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
+        let store = self.store.as_mut().expect("it runs");
+        store.submit(Ticket(1), op);
+        self.slow.block_on(store.done()).1
+    }
+
+    fn run(&mut self, op: StoreOp) -> Stored {
+        self.try_run(op).expect("the operation succeeds")
+    }
+
+    fn save(&mut self, name: &str, text: &str) {
+        self.run(StoreOp::Save { dir: DIR, name: name.to_owned(), bytes: text.to_owned().into() });
+    }
+
+    fn stop(&mut self, stop: Stop) {
+        match stop {
+            Stop::Never => return,
+            Stop::Clean => drop(self.slow.block_on(self.store.take().expect("it runs").close("clean".into()))),
+            Stop::Kill => self.store = None,
+        }
+        self.disk = self.disk.crash(false);
+    }
+
+    fn open(&mut self) -> Result<FoundDir, OpenError> {
+        let mut opened = self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), OPTIONS));
+        self.store = Some(opened.store);
+        opened.dirs.remove(0).1
+    }
+
+    fn start(&mut self) -> Result<Recovered, StoreFault> {
+        self.open().expect("the directory opens").logs.remove(0).state
+    }
+
+    fn flip(&self, path: &str, at: usize, mask: u8) {
+        self.disk.edit(path, |bytes| bytes[at] ^= mask);
+    }
+
+    /// Leaves the files that an older release has.
+    fn remove_checksums(&self) {
+        let is_new = |path: &str| path.ends_with(".crc.tmp") || path.ends_with(".layout.tmp");
+        self.disk.files().iter().filter(|(path, _)| is_new(path)).for_each(|(path, _)| self.disk.take_away(path));
+    }
+
+    fn compact(&mut self, until: i64) -> Option<StoreFault> {
+        let (wall, producers) = (Timestamp(2000), BTreeSet::new());
+        let terms = Terms { wall, delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 1 << 20, key_bytes: 1 << 20 };
+        let op = StoreOp::Clean { log: LOG, dirty: Offset(0), until: Offset(until), terms: Box::new(terms) };
+        let Stored::Cleaned(cleaned) = self.run(op) else { panic!("not the result of a compaction") };
+        cleaned.fault
+    }
+
+    /// Looks up each batch by offset and by time. Asserts that no result is wrong, and returns whether corruption was reported.
+    fn finds_corruption(&mut self, offsets: Offsets, what: &str) -> bool {
+        let (all, until, mut is_found) = (batches(offsets), Offset(offsets[9] + 1), false);
+        for n in 0..10 {
+            let loads = [1, 1 << 20].map(|max_bytes| StoreOp::Load { log: LOG, from: Offset(offsets[n]), until, max_bytes });
+            let first = all.iter().map(Batch::header).find(|it| it.max_timestamp.0 >= TIMES[n]).expect("batch n");
+            for op in loads.into_iter().chain([StoreOp::FindTime { log: LOG, time: Timestamp(TIMES[n]), from: Offset(0), until }]) {
+                match self.try_run(op) {
+                    Ok(Stored::Loaded(read)) => assert!(!read.is_empty() && all[n..].starts_with(&read), "{what}: a read of batch {n}"),
+                    Ok(Stored::Found(Some(it))) => assert_eq!((it.offset, it.epoch), (first.base_offset, first.leader_epoch), "{what}"),
+                    Err(StoreFault::Damaged { .. }) => is_found = true,
+                    other => panic!("{what}: batch {n}: {other:?}"),
+                }
+            }
+        }
+        is_found
+    }
+}
+
+/// What retention, truncation and replication depend on.
+fn summary(log: &Recovered) -> impl PartialEq + std::fmt::Debug + use<> {
+    (log.start, log.end, log.epochs.clone(), log.segments.iter().map(|it| (it.base, it.bytes, it.max_timestamp)).collect::<Vec<_>>())
+}
+
+fn assert_header_flips_are_reported(offsets: Offsets, flips: &[(usize, u8)]) {
+    let size = batches(offsets)[0].header().bytes as usize;
+    let intact = Node::filled(offsets, Stop::Clean).start().expect("intact");
+    for stop in [Stop::Never, Stop::Clean, Stop::Kill] {
+        for (n, (at, mask)) in (0..10).flat_map(|n| flips.iter().map(move |flip| (n, *flip))) {
+            let what = format!("{stop:?}, batch {n}, byte {at} ^ {mask}");
+            let (mut node, segment) = (Node::filled(offsets, stop), path(offsets[n / 5 * 5], "log"));
+            node.flip(&segment, n % 5 * size + at, mask);
+            if stop != Stop::Never {
+                node.start().iter().for_each(|log| assert_eq!(summary(log), summary(&intact), "{what}"));
+            }
+            assert!(node.finds_corruption(offsets, &what), "{what}");
+            assert_eq!(node.disk.content(&segment).map(|bytes| bytes.len()), Some(5 * size), "{what}");
+        }
+    }
+}
+
+#[test]
+fn a_flipped_base_offset_is_reported() {
+    assert_header_flips_are_reported(DENSE, &[(7, 1), (0, 0x80)]);
+    assert_header_flips_are_reported(SPARSE, &[(7, 1), (7, 2), (6, 0x10)]);
+}
+
+#[test]
+fn a_flipped_leader_epoch_is_reported() {
+    assert_header_flips_are_reported(DENSE, &[(15, 1)]);
+}
+
+#[test]
+fn a_flipped_length_magic_or_timestamp_is_reported() {
+    assert_header_flips_are_reported(SPARSE, &[(11, 1), (16, 1), (41, 4)]);
+}
+
+#[test]
+fn without_checksums_a_batch_that_overlaps_its_successor_or_the_synced_end_is_reported() {
+    let size = batches(SPARSE)[0].header().bytes as usize;
+    for (n, stop) in (0..10).flat_map(|n| [(n, Stop::Clean), (n, Stop::Kill)]) {
+        let mut node = Node::filled(SPARSE, stop);
+        node.remove_checksums();
+        node.flip(&path(SPARSE[n / 5 * 5], "log"), n % 5 * size + 7, 0x20);
+        node.start().iter().for_each(|log| assert_eq!(log.end, Offset(28), "batch {n}"));
+        assert!(node.finds_corruption(SPARSE, &format!("{stop:?}, batch {n}")));
+    }
+}
+
+#[test]
+fn compaction_records_its_gaps_and_does_not_copy_a_moved_batch() {
+    let mut node = Node::filled(SPARSE, Stop::Clean);
+    node.remove_checksums();
+    node.start().expect("intact");
+    assert_eq!(node.compact(16), None);
+    node.flip(&path(0, "log"), 3 * batches(SPARSE)[0].header().bytes as usize + 7, 1);
+    assert!(matches!(node.compact(16), Some(StoreFault::Damaged { .. })));
+}
+
+#[test]
+fn a_truncation_removes_no_more_than_it_was_asked_to() {
+    let size = batches(SPARSE)[0].header().bytes as usize;
+    for (n, at) in (0..4).flat_map(|n| [(n, 6), (n, 16)]) {
+        let mut node = Node::filled(SPARSE, Stop::Never);
+        node.flip(&path(16, "log"), n * size + at, 1);
+        let _ = node.try_run(StoreOp::Truncate { log: LOG, to: Offset(27) });
+        assert!(node.disk.content(&path(16, "log")).expect("it is kept").len() >= 4 * size, "batch {n}, byte {at}");
+    }
+}
+
+#[test]
+fn truncated_gaps_do_not_apply_to_new_batches() {
+    let mut node = Node::filled(SPARSE, Stop::Never);
+    node.run(StoreOp::Truncate { log: LOG, to: Offset(1) });
+    node.run(StoreOp::Append { log: LOG, at: Offset(1), batches: batches(DENSE)[1..].to_vec() });
+    assert!(!node.finds_corruption(DENSE, "after the truncation"));
+}
+
+fn assert_flips_are_harmless(offsets: Offsets, is_old: bool, suffixes: &[&str]) {
+    let prepared = || {
+        let mut node = Node::filled(offsets, Stop::Never);
+        node.save(STARTS_FILE, "0\n1\nt 0 0\n");
+        node.stop(Stop::Clean);
+        if is_old {
+            node.remove_checksums();
+        }
+        node
+    };
+    let intact = prepared().start().expect("intact");
+    for (path, len) in prepared().disk.files().into_iter().filter(|(path, _)| suffixes.iter().any(|it| path.ends_with(it))) {
+        for at in 0..len as usize {
+            let (mut node, what) = (prepared(), format!("{path}, byte {at}"));
+            node.flip(&path, at, 1);
+            let log = node.start().unwrap_or_else(|fault| panic!("{what}: {fault}"));
+            assert_eq!((summary(&log), log.cleaned), (summary(&intact), intact.cleaned), "{what}");
+            assert!(!node.finds_corruption(offsets, &what), "{what}");
+        }
+    }
+}
+
+#[test]
+fn a_flipped_time_index_is_harmless() {
+    assert_flips_are_harmless(DENSE, true, &[".timeindex"]);
+}
+
+#[test]
+fn a_flipped_offset_index_or_layout_is_harmless() {
+    assert_flips_are_harmless(SPARSE, false, &[".index", "16.layout.tmp"]);
+}
+
+#[test]
+fn a_flipped_checkpoint_is_harmless() {
+    assert_flips_are_harmless(DENSE, false, &["-checkpoint"]);
+}
+
+#[test]
+fn a_flipped_epoch_checkpoint_of_an_older_release_is_harmless() {
+    assert_flips_are_harmless(DENSE, true, &[EPOCHS]);
+}
+
+#[test]
+fn a_flipped_compaction_checkpoint_does_not_raise_the_cleaned_offset() {
+    assert_flips_are_harmless(SPARSE, false, &[COMPACTION]);
+    let mut node = Node::filled(SPARSE, Stop::Clean);
+    node.remove_checksums();
+    node.disk.edit(COMPACTION, |bytes| *bytes = b"0\n16 8\n".to_vec());
+    assert_eq!(node.start().expect("intact").cleaned, Offset(0));
+}
+
+#[test]
+fn a_shortened_time_index_does_not_age_a_segment() {
+    for value_bytes in [200, 600_000] {
+        let mut node = Node::empty();
+        let times = [20, 10, 10, 10, 9000, 10, 10, 10];
+        let batches = (0..).zip(times).map(|(base, time)| contract::batch(base, 1, 1, time, value_bytes)).collect();
+        node.run(StoreOp::Append { log: LOG, at: Offset(0), batches });
+        node.run(StoreOp::Roll { log: LOG, at: Offset(8) });
+        node.stop(Stop::Clean);
+        node.disk.edit(&path(0, "timeindex"), |bytes| bytes.truncate(12));
+        assert_eq!(node.start().expect("intact").segments[0].max_timestamp, Timestamp(9000));
+    }
+}
+
+#[test]
+fn a_lowered_log_start_checkpoint_exposes_no_deleted_records() {
+    let mut node = Node::filled(DENSE, Stop::Never);
+    node.save(STARTS_FILE, "0\n1\nt 0 3\n");
+    node.stop(Stop::Kill);
+    node.flip(STARTS_FILE, 8, 2);
+    for _ in 0..2 {
+        assert_eq!(node.start().expect("intact").start, Offset(3));
+        node.stop(Stop::Kill);
+    }
+}
+
+#[test]
+fn a_flipped_state_file_never_reaches_the_broker() {
+    let optional = [HIGHS_FILE, "broker-epoch", "directory-ids"].map(|name| (name, true));
+    for (name, opens) in optional.into_iter().chain(["void-logs", "t-0/quorum-state", "t-0/recovery-floor"].map(|name| (name, false))) {
+        let mut node = Node::empty();
+        ["4", "5"].into_iter().for_each(|text| node.save(name, text));
+        node.stop(Stop::Kill);
+        node.flip(name, 0, 1);
+        assert_eq!(node.open().ok().map(|dir| dir.saved.contains_key(name)), opens.then_some(false), "{name}");
+    }
+}
+
+#[test]
+fn a_flipped_directory_id_is_refused() {
+    let mut node = Node::filled(DENSE, Stop::Clean);
+    node.flip(MetaProperties::FILE, node.disk.content(MetaProperties::FILE).expect("formatted").len() - 23, 2);
+    assert!(node.open().is_err());
+}
+
+#[test]
+fn a_misnamed_segment_is_kept() {
+    use klamm::fs::Fs as _;
+    let mut node = Node::filled(DENSE, Stop::Clean);
+    let bytes = node.disk.content(&path(5, "log"));
+    node.slow.block_on(node.disk.rename(&path(5, "log"), &path(15, "log"))).expect("it is there");
+    assert!(matches!(node.start(), Err(StoreFault::Damaged { .. })));
+    assert_eq!(node.disk.content(&path(15, "log")), bytes);
+}
