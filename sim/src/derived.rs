@@ -69,8 +69,9 @@ fn wrong_index(disk: &Disk, path: &str, batches: &[Batch]) -> Option<String> {
         }
         position += i64::from(header.bytes);
     }
-    let offsets = disk.content(&format!("{stem}.index")).unwrap_or_default();
-    let dates = disk.content(&format!("{stem}.timeindex")).unwrap_or_default();
+    // A node skips a flipped entry when it meets it, and need not rewrite the file.
+    let content = |path: String| disk.content(&path).filter(|_| !disk.is_spoilt(&path)).unwrap_or_default();
+    let (offsets, dates) = (content(format!("{stem}.index")), content(format!("{stem}.timeindex")));
     let offset = entries(&offsets, OFFSET_ENTRY, |entry| (entry.get_u32().into(), entry.get_u32().into()));
     let time = entries(&dates, TIME_ENTRY, |entry| {
         let time = entry.get_i64();

@@ -149,7 +149,26 @@ impl Disk {
 
     /// One bit of the file flips, durably.
     pub fn rot(&self, path: &str, at: u64) {
-        self.spoil(path, |inode| inode.rot(at));
+        self.rot_bit(path, at, 4);
+    }
+
+    /// The same for one of the byte's eight bits.
+    pub(crate) fn rot_bit(&self, path: &str, at: u64, bit: u64) {
+        self.spoil(path, |inode| inode.rot(at, 1 << bit));
+    }
+
+    /// Flips a bit while no process runs. Like an edit, this does not count as rot.
+    pub(crate) fn spoil_bit(&self, path: &str, at: usize, bit: u64) {
+        self.edit(path, |bytes| bytes[at] ^= 1 << bit);
+        let mut state = self.lock_state();
+        let ino = state.file(path).expect("it was just edited");
+        state.change_file(ino, |inode| inode.is_spoilt = true);
+    }
+
+    /// Whether `spoil_bit` has changed the file.
+    pub(crate) fn is_spoilt(&self, path: &str) -> bool {
+        let state = self.lock_state();
+        state.file(path).is_ok_and(|ino| state.inodes[&ino].is_spoilt)
     }
 
     /// Somebody changes a file while no process runs, durably. That does not count as rot, which excuses something.

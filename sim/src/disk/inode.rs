@@ -24,8 +24,10 @@ pub(super) struct Inode {
     /// Numbered in the order in which they were made.
     unsynced: Vec<(u64, Change)>,
     changes: u64,
-    /// Where bits flipped.
-    rotten: Vec<u64>,
+    /// The position and mask of each flipped bit.
+    rotten: Vec<(u64, u8)>,
+    /// A bit was flipped while no process ran.
+    pub(super) is_spoilt: bool,
     /// So many more reads go astray, if any ever was to.
     pub(super) misreads: Option<u32>,
 }
@@ -73,13 +75,13 @@ impl Inode {
     }
 
     pub(super) fn write(&mut self, at: u64, bytes: Vec<u8>) {
-        let overwritten: Vec<u64> = self.rotten.extract_if(.., |flipped| (at..at + bytes.len() as u64).contains(flipped)).collect();
-        overwritten.into_iter().for_each(|flipped| self.flip(flipped));
+        let overwritten: Vec<_> = self.rotten.extract_if(.., |(flipped, _)| (at..at + bytes.len() as u64).contains(flipped)).collect();
+        overwritten.into_iter().for_each(|(at, mask)| self.flip(at, mask));
         self.change(Change::Write { at, bytes });
     }
 
     pub(super) fn set_len(&mut self, len: u64) {
-        self.rotten.retain(|at| *at < len);
+        self.rotten.retain(|(at, _)| *at < len);
         self.change(Change::SetLen(len));
     }
 
@@ -148,7 +150,7 @@ impl Inode {
     }
 
     pub(super) fn has_flipped(&self) -> bool {
-        self.rotten.iter().any(|at| *at < self.size())
+        self.rotten.iter().any(|(at, _)| *at < self.size())
     }
 
     /// Somebody else changes it, and syncs it.
@@ -159,24 +161,24 @@ impl Inode {
     }
 
     /// One bit of the durable bytes flips.
-    pub(super) fn rot(&mut self, at: u64) {
-        if !self.rotten.contains(&at) {
-            self.rotten.push(at);
-            self.flip(at);
+    pub(super) fn rot(&mut self, at: u64, mask: u8) {
+        if !self.rotten.contains(&(at, mask)) {
+            self.rotten.push((at, mask));
+            self.flip(at, mask);
         }
     }
 
     /// All bits are as they were written; says whether any was not.
     pub(super) fn restore(&mut self) -> bool {
         let was_rotten = self.misreads.take().is_some() || self.is_rotten();
-        std::mem::take(&mut self.rotten).into_iter().for_each(|at| self.flip(at));
+        std::mem::take(&mut self.rotten).into_iter().for_each(|(at, mask)| self.flip(at, mask));
         was_rotten
     }
 
-    fn flip(&mut self, at: u64) {
+    fn flip(&mut self, at: u64, mask: u8) {
         for bytes in [&mut self.durable, &mut self.seen] {
             if let Some(byte) = bytes.get_mut(at as usize) {
-                *byte ^= 0x10;
+                *byte ^= mask;
             }
         }
     }

@@ -1,17 +1,16 @@
 //! Where a disk rots.
 
 use crate::disk::Disk;
-use crate::plan::transactions::KEYED;
-use crate::workload::compacted;
 use bytes::Bytes;
 use klamm::store::repair::CORRUPT;
 use klamm::store::{BOUNDS_FILE, synced_ends};
 use klamm_core::id::Offset;
-use klamm_core::partition::TRANSACTIONS_TOPIC;
 use klamm_core::wire::batch::Batch;
 
 /// Where the checksum stands in a batch.
 const CRC_AT: u64 = 17;
+/// The least significant bytes of the base offset and the leader epoch.
+const LOW_BYTES: [u64; 2] = [7, 15];
 
 /// Flips a bit of a synced batch, or misdirects so many reads of its segment; returns whether there was one. `below` tells up to which offset the log in
 /// a folder has a good copy elsewhere.
@@ -26,17 +25,13 @@ pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str)
         return true;
     }
     let at = (pick >> 16) % len;
-    let at = match batch_around(&disk.content(path).unwrap_or_default(), at) {
-        // No checksum covers where a batch stands and in which epoch. Beside the gaps of a compacted log nobody can tell that it is wrong, in Kafka
-        // neither: there rots what follows.
-        Some(begins) if [compacted::TOPIC, KEYED, TRANSACTIONS_TOPIC].iter().any(|topic| path.starts_with(topic)) => {
-            at.max(begins + CRC_AT)
-        }
-        // Elsewhere those few bytes are the hardest to find out, and chance alone would seldom hit them.
-        Some(begins) if pick >> 63 == 1 => begins + at % CRC_AT,
-        Some(_) | None => at,
+    let (at, bit) = match batch_around(&disk.content(path).unwrap_or_default(), at) {
+        // Chance alone would seldom hit the bytes that no checksum covers, or their low bits, which leave plausible values.
+        Some(begins) if pick >> 63 == 1 && pick >> 61 & 1 == 1 => (begins + LOW_BYTES[(at % 2) as usize], (pick >> 56) % 2),
+        Some(begins) if pick >> 63 == 1 => (begins + at % CRC_AT, (pick >> 56) % 8),
+        Some(_) | None => (at, (pick >> 56) % 8),
     };
-    disk.rot(path, at);
+    disk.rot_bit(path, at, bit);
     true
 }
 

@@ -21,13 +21,25 @@ fn ending(what: Spoilt) -> &'static str {
     }
 }
 
-/// Spoils one file of that kind on these disks, or each one, so that it can be told; or takes it away. Says whether there was one.
+/// Related files in which bits flip too.
+fn related(what: Spoilt) -> &'static [&'static str] {
+    match what {
+        Spoilt::Index => &[".layout.tmp"],
+        Spoilt::Epochs => &["compaction-checkpoint"],
+        Spoilt::Points => &[STARTS_FILE],
+        Spoilt::Producers | Spoilt::Highs | Spoilt::Metadata => &[],
+    }
+}
+
+/// Flips a bit in one file of that kind on these disks, or in each one; or makes it malformed, or removes it. Returns whether there was one.
 pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64) -> bool {
-    let of_disk = |disk: &Disk| disk.files().into_iter().filter(|(path, len)| path.ends_with(ending(what)) && *len > 0);
+    let is_flipped = pick & 4 == 4 && what != Spoilt::Metadata;
+    let is_hit = move |path: &str| path.ends_with(ending(what)) || (is_flipped && related(what).iter().any(|end| path.ends_with(end)));
+    let of_disk = |disk: &Disk| disk.files().into_iter().filter(move |(path, len)| is_hit(path) && *len > 0);
     let mut files: Vec<(&Disk, String)> = disks.iter().flat_map(|disk| of_disk(disk).map(move |(path, _)| (disk, path))).collect();
     let (is_each, is_taken, at) = (pick & 1 == 1, pick & 2 == 2, (pick >> 32) as usize);
     if what == Spoilt::Metadata {
-        let needed = needed_snapshot(&disks[0]);
+        let needed = needed_snapshot(&disks[0]).filter(|_| !disks[0].is_spoilt(STARTS_FILE));
         files.retain(|(_, path)| SnapshotId::of_file(path).zip(needed).is_some_and(|(id, needed)| id.end > needed));
     }
     if !is_each && !files.is_empty() {
@@ -35,8 +47,12 @@ pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64) -> bool {
     }
     for (disk, path) in &files {
         match what {
+            _ if is_flipped => {
+                // Half of the time in the last entry, which decides most. The low bits keep a digit a digit.
+                let len = disk.content(path).map_or(0, |bytes| bytes.len());
+                disk.spoil_bit(path, len - 1 - at % if pick & 8 == 8 { len.min(12) } else { len }, (pick >> 4) % 3);
+            }
             Spoilt::Index | Spoilt::Producers | Spoilt::Epochs | Spoilt::Points | Spoilt::Highs if is_taken => disk.take_away(path),
-            // These have no checksum: only their form can be wrong.
             Spoilt::Index => disk.edit(path, |bytes| bytes.truncate(bytes.len().saturating_sub(1))),
             Spoilt::Epochs | Spoilt::Points | Spoilt::Highs => {
                 disk.edit(path, |bytes| bytes.iter_mut().take(1).for_each(|byte| *byte = b'?'))
