@@ -45,6 +45,7 @@ pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
 pub use context::{SecurityCounts, SecurityEvent};
 pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
+pub use maintenance::ScrubGauges;
 pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges};
 pub use replica::{PENDING_MOVES_FILE, Traffic};
 pub use view::View;
@@ -73,7 +74,7 @@ use replica::ReplicaManager;
 use std::time::Duration;
 use storage::{DIR_IDS_FILE, LogManager, STALE_LOGS_FILE, restore_dir_ids};
 
-/// The small files that a broker keeps in its log directories, besides those of the metadata log and [`PENDING_MOVES_FILE`]. It never touches any others.
+/// The small files that a broker keeps in its log directories, besides those of the metadata log, the scrubber's position and [`PENDING_MOVES_FILE`].
 pub const FILES: [&str; 5] = [DIR_IDS_FILE, STALE_LOGS_FILE, EPOCH_FILE, HIGHS_FILE, STARTS_FILE];
 
 /// One node of a cluster: a broker, a controller, or both.
@@ -109,7 +110,7 @@ impl Broker {
             metadata: MetadataManager::new(&mut cx, &mut replicas, &files),
             fetchers: ReplicaFetchers::default(),
             alter_partition: AlterPartitionManager::default(),
-            maintenance: LogMaintenance::default(),
+            maintenance: LogMaintenance::new(&files),
             controller: QuorumController::default(),
             groups: GroupRuntime::for_groups(&cx, seed),
             transactions: TransactionRuntime::for_transactions(&cx),

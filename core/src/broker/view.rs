@@ -2,6 +2,7 @@
 
 use super::Broker;
 use super::context::{Phase, SecurityCounts};
+use super::maintenance::ScrubGauges;
 use super::replica::METADATA;
 use crate::controller::Image;
 use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
@@ -102,6 +103,12 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn is_on_its_way_down(&self) -> bool {
         self.broker.cx.phase() == Phase::Stopping || self.broker.lifecycle.is_in_controlled_shutdown()
+    }
+
+    /// The progress of the scrubber.
+    #[must_use]
+    pub fn scrub_gauges(&self) -> ScrubGauges {
+        self.broker.maintenance.scrub_gauges(&self.broker.cx, &self.broker.replicas)
     }
 
     /// The incarnation id of this process.

@@ -4,6 +4,7 @@
 
 mod metrics;
 mod process;
+mod scrubber;
 mod security;
 
 use crate::clock::Clock;
@@ -123,13 +124,20 @@ impl Status {
         }
         self.protection.tls().into_iter().for_each(|tls| security::add_stores(&mut page, http::protection::LISTENER, tls));
         let all = |view: View<'_>| {
-            (view.gauges(), view.transaction_gauges(), view.security_counts(), view.internal_partitions_lacking_replicas())
+            (
+                view.gauges(),
+                view.transaction_gauges(),
+                view.security_counts(),
+                view.internal_partitions_lacking_replicas(),
+                view.scrub_gauges(),
+            )
         };
-        if let Ok((gauges, transactions, counts, lacking)) = self.look(all).await {
+        if let Ok((gauges, transactions, counts, lacking, scrub)) = self.look(all).await {
             metrics::add_internal_topics(&mut page, &lacking);
             security::add_counts(&mut page, counts);
             metrics::add(&mut page, &gauges);
             metrics::add_transactions(&mut page, &transactions);
+            scrubber::add(&mut page, scrub);
         }
         let answer = page.answer();
         *last = Some((Instant::now(), answer.body.clone()));

@@ -37,6 +37,7 @@ async fn a_node_shows_whether_it_serves_and_what_goes_through_it() {
     ] {
         assert!(has(line), "no `{line}` in {metrics}");
     }
+    assert!(metrics.contains("\nklamm_log_scrub_remaining_bytes "));
     // A request is timed when its answer has left, and its client may be quicker than that.
     let timed = async {
         while !http_ask(&at, "GET", "/metrics").await.1.contains("klamm_request_seconds_count{request=\"Produce\"}") {

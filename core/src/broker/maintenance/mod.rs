@@ -4,7 +4,9 @@ mod cleaner;
 mod retention;
 mod scrubber;
 
-use super::config::period;
+pub use scrubber::ScrubGauges;
+
+use super::config::{SmallFiles, period};
 use super::context::{Context, Deadline, StoreOutcome, TimerKind, Timers};
 use super::replica::ReplicaManager;
 use crate::controller::Image;
@@ -41,6 +43,10 @@ pub(crate) struct LogMaintenance {
 }
 
 impl LogMaintenance {
+    pub(crate) fn new(files: &SmallFiles) -> Self {
+        Self { scrubber: scrubber::Scrubber::resume(files.get(scrubber::POSITION_FILE).map(|file| &file[..])), ..Self::default() }
+    }
+
     /// Starts all tasks, when the broker begins to serve.
     pub(crate) fn start(&mut self, cx: &Context, image: &Image) {
         [Timer::Retention, Timer::Clean, Timer::ExpireProducers].into_iter().for_each(|timer| self.schedule(cx, image, timer));
@@ -109,6 +115,10 @@ impl LogMaintenance {
         } else if let Some(pause) = self.cleaner.on_cleaned(cx, image, replicas, outcome) {
             self.timers.set(cx, pause, Timer::ResumeCleaner);
         }
+    }
+
+    pub(crate) fn scrub_gauges(&self, cx: &Context, replicas: &ReplicaManager) -> ScrubGauges {
+        self.scrubber.gauges(cx, replicas)
     }
 
     pub(crate) fn check_timers(&self) {

@@ -1,16 +1,19 @@
 //! Slowly reads all logs to find corruption. Cold segments are read so rarely that otherwise the other replicas could be corrupt too by the time it is
 //! noticed.
 //!
-//! It reads at most `log.scrub.max.bytes.per.second`, one log after the other, and verifies each batch's checksum, base offset and leader epoch.
+//! It reads at most `log.scrub.max.bytes.per.second`, one log after the other, and verifies each batch's checksum, base offset and leader epoch. A
+//! log's turn ends at the offset where the log ended when the turn began. What is appended meanwhile waits for the next pass.
 
+use crate::broker::config::ms;
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
-use crate::id::{Offset, Ticket};
-use crate::partition::{Partition, PartitionId};
+use crate::id::{Offset, PartitionIndex, Ticket, Uuid};
+use crate::log::Log;
+use crate::partition::{Partition, PartitionId, Role};
 use crate::probe;
 use crate::store::{StoreFault, StoreOp, Stored};
-use crate::time::Instant;
+use crate::time::{Instant, Timestamp};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -19,44 +22,153 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between the starts of two passes, so that a little data is not read over and over.
 const PASS_MIN: Duration = Duration::from_secs(10);
 const READ_BYTES_MAX: u64 = 1 << 20;
+/// For so many intervals in a row, a log that cannot be read keeps its turn. It may be in the middle of a truncation or a move.
+const RETRIES_MAX: u32 = 10;
+/// In the directory of the metadata log, during a pass that takes more than one interval. A wrong position only shortens or repeats part of one pass.
+pub(super) const POSITION_FILE: &str = "scrub-position";
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The progress of the scrubber, which reads all logs of a node to find corruption.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScrubGauges {
+    /// The bytes that this process has verified.
+    pub bytes: u64,
+    /// The passes over all logs that this process has completed.
+    pub passes: u64,
+    /// An estimate of the bytes that the current pass has yet to read.
+    pub remaining_bytes: u64,
+    /// The time since the current pass began, even before a restart. Zero between passes.
+    pub pass_age: Duration,
+}
+
+/// Where a pass continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Position {
+    id: PartitionId,
+    next: Offset,
+    /// Where this log's turn ends. `None` before its first read.
+    end: Option<Offset>,
+    pass_began: Timestamp,
+}
+
+impl Position {
+    /// The start of the first log from `from` on that is not known to be empty or offline.
+    fn first(replicas: &ReplicaManager, from: Bound<PartitionId>, pass_began: Timestamp) -> Option<Self> {
+        let may_have_records =
+            |partition: &Partition| partition.open_log().map_or(is_opening(partition), |log| log.start() < log.durable());
+        let (id, _) = replicas.table().range((from, Bound::Unbounded)).find(|(_, partition)| may_have_records(partition))?;
+        Some(Self { id: *id, next: Offset::ZERO, end: None, pass_began })
+    }
+
+    fn encode(self) -> String {
+        format!("{} {} {} {} {}\n", self.id.topic, self.id.index, self.next.0, self.end.map_or(-1, |end| end.0), self.pass_began.0)
+    }
+
+    fn decode(file: &[u8]) -> Option<Self> {
+        let mut words = str::from_utf8(file).ok()?.split_whitespace();
+        let id = PartitionId { topic: Uuid::parse(words.next()?)?, index: PartitionIndex(words.next()?.parse().ok()?) };
+        let mut number = || words.next()?.parse().ok();
+        Some(Self { id, next: Offset(number()?), end: Some(Offset(number()?)).filter(|end| end.0 >= 0), pass_began: Timestamp(number()?) })
+    }
+
+    /// Assumes that all records of a log have the same size.
+    fn remaining_bytes(self, id: PartitionId, log: &Log) -> u64 {
+        let bytes: u64 = log.segments().all().iter().map(|segment| segment.bytes).sum();
+        if id != self.id {
+            return bytes;
+        }
+        let [next, end] = [self.next, self.end.unwrap_or(log.end())].map(|offset| offset.max(log.start()).min(log.end()));
+        let share = i128::from(bytes) * i128::from(end.0 - next.0) / i128::from(log.end().since(log.start()).max(1));
+        u64::try_from(share).unwrap_or(0)
+    }
+}
+
+fn is_opening(partition: &Partition) -> bool {
+    matches!(partition.role, Role::Opening)
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scrubber {
-    /// Where the current pass continues.
-    position: Option<(PartitionId, Offset)>,
+    /// `None` between passes.
+    position: Option<Position>,
     /// The read in flight, with the `Partition::life` of its log.
     read: Option<(Ticket, u32)>,
     /// Bytes left in this interval.
     budget: u64,
+    /// The intervals that have been spent waiting since the last successful read.
+    retries: u32,
     next_pass: Instant,
+    has_file: bool,
+    next_save: Instant,
+    bytes: u64,
+    passes: u64,
 }
 
 impl Scrubber {
+    /// Continues the pass of the previous process, if that has left a [`POSITION_FILE`].
+    pub(super) fn resume(file: Option<&[u8]>) -> Self {
+        Self { position: file.and_then(Position::decode), has_file: file.is_some(), ..Self::default() }
+    }
+
     pub(super) fn begin_interval(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
         self.budget = u64::try_from(cx.config().scrub_bytes_per_second).unwrap_or(0);
+        if self.budget == 0 || cx.phase() == Phase::Stopping {
+            return self.position = None;
+        }
+        self.save_position(cx);
         if self.read.is_some() {
             return;
         }
         if self.position.is_none() && self.next_pass <= cx.now() {
-            (self.position, self.next_pass) = (next_log(replicas, Bound::Unbounded), cx.now().after(PASS_MIN));
+            (self.position, self.next_pass) = (Position::first(replicas, Bound::Unbounded, cx.wall()), cx.now().after(PASS_MIN));
         }
         self.read_next(cx, replicas);
     }
 
+    /// Nothing waits for the write. If it fails, a later one takes its place.
+    fn save_position(&mut self, cx: &mut Context) {
+        let (dir, name) = (cx.quorum_config().dir, POSITION_FILE.to_owned());
+        let op = match self.position {
+            Some(position) if self.next_save <= cx.now() => StoreOp::Save { dir, name, bytes: position.encode().into() },
+            None if self.has_file => StoreOp::Remove { dir, name },
+            Some(_) | None => return,
+        };
+        cx.store(op);
+        (self.has_file, self.next_save) = (self.position.is_some(), cx.now().after(SAVE_INTERVAL));
+    }
+
+    /// Ends the turns that are complete, and starts a read if the budget allows.
     fn read_next(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
-        if self.budget == 0 || cx.phase() == Phase::Stopping {
-            return;
-        }
-        while let Some((id, from)) = self.position {
-            if let Some(log) = replicas.log(id).filter(|log| from.max(log.start()) < log.durable()) {
-                let (from, max_bytes) =
-                    (from.max(log.start()), u32::try_from(self.budget.min(READ_BYTES_MAX)).expect("at most READ_BYTES_MAX"));
-                let ticket = cx.store(StoreOp::Load { log: log.id(), from, until: log.durable(), max_bytes });
-                (self.position, self.read) = (Some((id, from)), Some((ticket, replicas.table()[&id].life)));
+        while let Some(position) = &mut self.position {
+            let id = position.id;
+            if let Some(log) = replicas.log(id) {
+                let (from, end) = (position.next.max(log.start()), *position.end.get_or_insert(log.durable()));
+                position.next = from;
+                if from < end.min(log.durable()) {
+                    if self.budget > 0 && cx.phase() != Phase::Stopping {
+                        let max_bytes = u32::try_from(self.budget.min(READ_BYTES_MAX)).expect("at most READ_BYTES_MAX");
+                        let ticket = cx.store(StoreOp::Load { log: log.id(), from, until: log.durable(), max_bytes });
+                        self.read = Some((ticket, replicas.table()[&id].life));
+                    }
+                    return;
+                }
+            } else if replicas.get(id).is_some_and(is_opening) && self.waits() {
                 return;
             }
-            self.position = next_log(replicas, Bound::Excluded(id));
+            self.end_turn(replicas);
         }
+    }
+
+    /// Whether a log that cannot be read now keeps its turn until the next interval.
+    fn waits(&mut self) -> bool {
+        self.retries = self.retries.saturating_add(1);
+        self.retries <= RETRIES_MAX
+    }
+
+    fn end_turn(&mut self, replicas: &ReplicaManager) {
+        self.position = self.position.and_then(|position| Position::first(replicas, Bound::Excluded(position.id), position.pass_began));
+        self.passes += u64::from(self.position.is_none());
     }
 
     pub(super) fn awaits(&self, completed: Ticket) -> bool {
@@ -64,30 +176,46 @@ impl Scrubber {
     }
 
     pub(super) fn on_read(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, outcome: StoreOutcome) {
-        let (Some((_, life)), Some((id, from))) = (self.read.take(), self.position) else { return };
+        let (Some((_, life)), Some(position @ Position { id, next: from, .. })) = (self.read.take(), self.position) else { return };
         let (is_current, mut next) = (replicas.is_current(id, life), None);
         match outcome {
-            Ok(Stored::Loaded(batches)) => {
-                self.budget = self.budget.saturating_sub(batches.iter().map(|batch| u64::from(batch.header().bytes)).sum());
-                if let Some(fault) = replicas.find_corrupt_header(id, from, &batches).filter(|_| is_current) {
+            Ok(Stored::Loaded(batches)) if is_current => {
+                let bytes = batches.iter().map(|batch| u64::from(batch.header().bytes)).sum();
+                (self.budget, self.bytes, self.retries) = (self.budget.saturating_sub(bytes), self.bytes + bytes, 0);
+                if let Some(fault) = replicas.find_corrupt_header(id, from, &batches) {
                     probe!("a scrub finds a batch with a wrong offset or epoch");
                     replicas.on_read_fault(cx, image, id, &fault);
                 }
-                next = batches.last().map(|batch| (id, batch.header().next_offset()));
+                // A corrupt base offset must not lead back to the same batch.
+                next = batches.last().map(|batch| batch.header().next_offset()).filter(|next| *next > from);
             }
             Err(fault @ StoreFault::Damaged { .. }) if is_current => {
                 probe!("a scrub finds corruption");
                 replicas.on_read_fault(cx, image, id, &fault);
             }
-            Ok(_) | Err(_) => {}
+            Ok(_) | Err(_) => {
+                if self.waits() {
+                    return;
+                }
+            }
         }
-        // A log that cannot be read, or was truncated meanwhile, waits for the next pass.
-        self.position = next.or_else(|| next_log(replicas, Bound::Excluded(id)));
+        match next {
+            Some(next) => self.position = Some(Position { next, ..position }),
+            None => self.end_turn(replicas),
+        }
         self.read_next(cx, replicas);
+    }
+
+    pub(super) fn gauges(&self, cx: &Context, replicas: &ReplicaManager) -> ScrubGauges {
+        let mut gauges = ScrubGauges { bytes: self.bytes, passes: self.passes, ..ScrubGauges::default() };
+        if let Some(position) = self.position {
+            let ahead = replicas.table().range((Bound::Included(position.id), Bound::Unbounded));
+            gauges.remaining_bytes = ahead.filter_map(|(id, partition)| Some(position.remaining_bytes(*id, partition.open_log()?))).sum();
+            gauges.pass_age = ms(cx.wall().0.saturating_sub(position.pass_began.0));
+        }
+        gauges
     }
 }
 
-fn next_log(replicas: &ReplicaManager, from: Bound<PartitionId>) -> Option<(PartitionId, Offset)> {
-    let has_records = |partition: &Partition| partition.open_log().is_some_and(|log| log.start() < log.durable());
-    replicas.table().range((from, Bound::Unbounded)).find(|(_, partition)| has_records(partition)).map(|(id, _)| (*id, Offset::ZERO))
-}
+#[cfg(test)]
+mod tests;
