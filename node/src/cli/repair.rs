@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  klamm repair server.properties                      report corrupt logs
+  klamm repair server.properties                      report corrupt logs, and change nothing
   klamm repair server.properties --apply orders-0     drop the corrupt batches of one partition
   klamm repair --data klamm-data --apply orders-0     the same for a node without a properties file
 
@@ -75,7 +75,9 @@ impl Repair {
                 checked += 1;
                 match self.repair_log(path, dir, folder).await {
                     Ok(true) => {}
-                    Ok(false) => problems.push(format!("{folder} is corrupt; if no other replica has a good copy, add `--apply {folder}`")),
+                    Ok(false) => problems.push(format!(
+                        "{folder} is corrupt; if its disk is mounted and no other replica has a good copy, add `--apply {folder}`"
+                    )),
                     Err(error) => problems.push(format!("{}: {error}", path.join(folder).display())),
                 }
             }

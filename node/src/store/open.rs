@@ -115,6 +115,7 @@ struct Ready<F: Fs> {
     saved: BTreeMap<String, Bytes>,
     logs: Vec<String>,
     starts: BTreeMap<String, Offset>,
+    leftovers: journal::Leftovers,
 }
 
 /// Opens the directories and recovers all of their logs.
@@ -216,7 +217,7 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
     let checksums = Checksums::among(&fs.list("").await.map_err(disk)?);
     is_usable(&fs, &checksums, MetaProperties::FILE, properties.encode().as_bytes()).await.map_err(disk)?;
     let clean = take_mark(&fs).await.map_err(disk)?;
-    journal::replay(&fs).await.map_err(|error| disk(format!("replaying the journal: {error}")))?;
+    let leftovers = journal::replay(&fs).await.map_err(|error| disk(format!("replaying the journal: {error}")))?;
     let mut ready_logs = Vec::new();
     let mut saved = BTreeMap::new();
     for entry in fs.list("").await.map_err(disk)? {
@@ -225,7 +226,7 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
             remove_folder(&fs, &entry.name).await.map_err(disk)?;
         } else if entry.is_dir && is_log_folder(&entry.name) {
             ready_logs.push(entry.name);
-        } else if entry.name == BOUNDS_FILE || checksum::subject(&entry.name).is_some() {
+        } else if entry.name == BOUNDS_FILE || journal::is_journal_file(&entry.name) || checksum::subject(&entry.name).is_some() {
             // Not temporary, despite the name.
         } else if !entry.is_dir && entry.name.ends_with(".tmp") {
             remove_if_there(&fs, &entry.name).await.map_err(disk)?;
@@ -248,7 +249,7 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
     let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO);
     saved.extend(synced.map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
     let dir = Arc::new(Dir::new(id, fs, Some(held), points, bounds));
-    Ok(Ready { dir, properties, clean, saved, logs: ready_logs, starts })
+    Ok(Ready { dir, properties, clean, saved, logs: ready_logs, starts, leftovers })
 }
 
 fn check(properties: &MetaProperties, identity: &Identity) -> Result<(), OpenError> {
@@ -350,6 +351,7 @@ async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>, opened: &[Arc<Log<F
         }
     }
     if dir.offline().is_none() {
+        dir.journal.set_pending(ready.leftovers.settle(&*dir.fs, &logs).await.map_err(disk)?);
         dir.bounds.reset(reconcile::bounds_after(&dir, &logs, opened)).await.map_err(|error| disk(why(dir.bounds_failed(&error))))?;
     }
     match dir.save_points().await {

@@ -4,14 +4,18 @@ mod interrupted;
 
 use super::bound::{Bound, CleanedSize};
 use super::bounds::Bounds;
+use super::checksum::{Checksums, Verdict};
 use super::dir::POINTS_FILE;
 use super::files::Kind;
 use super::inventory::Inventory;
+use super::journal::{self, Leftovers, Overlay};
+use super::layout::Layout;
 use super::meta::{is_log_folder, read_at_most, read_text, remove_if_there, replace, sync_dir, sync_file};
 use super::open::{CLEAN_FILE, LOCK_FILE};
 use super::recover::EPOCHS_FILE;
-use super::salvage::salvage;
+use super::salvage::{Salvaged, Skipped, salvage};
 use super::swap::{Compacted, read_compacted, save_compacted};
+use super::tasks::lock;
 use crate::fs::{File as _, Fs, Open};
 use bytes::Bytes;
 use interrupted::Interrupted;
@@ -28,7 +32,7 @@ use klamm_core::wire::reduce::reduce;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The suffix of a segment that was set aside. The node never reads or removes such a file.
 pub const CORRUPT: &str = ".corrupt";
@@ -39,7 +43,10 @@ const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
 pub struct Directory<F: Fs> {
     fs: Arc<F>,
     bounds: Bounds<F>,
-    _lock: F::File,
+    /// Empty once the journal has been replayed.
+    journal: Mutex<Overlay>,
+    /// `None` if there is no lock file, and nothing has been written yet.
+    lock: Mutex<Option<F::File>>,
 }
 
 /// What is wrong with one log.
@@ -71,14 +78,27 @@ impl Damage {
 }
 
 impl<F: Fs> Directory<F> {
-    /// Locks the directory. If a crash has left a journal, it is replayed first, as at a start.
+    /// Locks the directory. It writes nothing: a journal that a crash has left is replayed only before a repair, and until then in memory.
     ///
     /// # Errors
     /// `WouldBlock` if a node is running on it; otherwise as the disk reports.
     pub async fn lock(fs: F) -> io::Result<Self> {
-        let (lock, fs) = (fs.lock(LOCK_FILE).await?, Arc::new(fs));
-        super::journal::replay(&*fs).await?;
-        Ok(Self { bounds: Bounds::read(Arc::clone(&fs)).await?, fs, _lock: lock })
+        // A node creates the file, so without it none is running.
+        let has_lock_file = fs.list("").await?.iter().any(|entry| entry.name == LOCK_FILE);
+        let lock = Mutex::new(if has_lock_file { Some(fs.lock(LOCK_FILE).await?) } else { None });
+        let (journal, fs) = (Mutex::new(Overlay::read(&fs).await?), Arc::new(fs));
+        Ok(Self { bounds: Bounds::read(Arc::clone(&fs)).await?, fs, journal, lock })
+    }
+
+    /// Must precede every change.
+    async fn prepare_to_write(&self) -> io::Result<Leftovers> {
+        if lock(&self.lock).is_none() {
+            let held = self.fs.lock(LOCK_FILE).await?;
+            *lock(&self.lock) = Some(held);
+        }
+        let leftovers = journal::replay(&*self.fs).await?;
+        *lock(&self.journal) = Overlay::default();
+        Ok(leftovers)
     }
 
     /// The folders of the logs that are in the directory, or should be.
@@ -110,24 +130,30 @@ impl<F: Fs> Directory<F> {
         let (lost, interrupted, segments) = Default::default();
         let mut damage = Damage { folder: folder.to_owned(), lost, interrupted, segments, offsets: start..start, epoch: bound.epoch };
         let mut intact_segments = Vec::new();
-        damage.skip_to(first.unwrap_or(start));
+        damage.skip_to(first.unwrap_or(start), Skipped::Unknown);
         let mut epoch = LeaderEpoch(0);
-        for (base, size) in &inventory.logs {
+        for base in inventory.logs.keys() {
             let following = inventory.logs.range(base.plus(1)..).next().map(|(base, _)| *base);
             let offsets = *base..following.unwrap_or(bound.end);
-            let batches = self.intact(folder, offsets.clone(), epoch).await?;
-            let is_whole = batches.iter().map(|batch| u64::from(batch.header().bytes)).sum::<u64>() == *size;
+            let Salvaged { batches, tail } = self.salvage(folder, offsets.clone(), epoch).await?;
+            let is_whole = tail == Skipped::Nothing && batches.iter().all(|(skipped, _)| *skipped == Skipped::Nothing);
             let (found, before) = (damage.lost.len(), epoch);
-            for header in batches.iter().map(Batch::header).take_while(|it| it.base_offset < offsets.end || following.is_none()) {
-                if !(has_gaps && is_whole) && damage.offsets.end < bound.end.max(point) {
-                    damage.skip_to(header.base_offset);
+            for (skipped, batch) in batches.iter().take_while(|(_, it)| it.header().base_offset < offsets.end || following.is_none()) {
+                let header = batch.header();
+                // In a compacted log, a gap is a loss only where bytes were skipped.
+                if !(has_gaps && *skipped == Skipped::Nothing) && damage.offsets.end < bound.end.max(point) {
+                    damage.skip_to(header.base_offset, *skipped);
                 }
                 damage.interrupted.on_batch(header);
                 (damage.offsets.end, epoch) = (header.next_offset(), header.leader_epoch);
             }
             let is_cleaned = |next| compacted.as_ref().map_or(true, |compacted| Compacted::allows_gap_before(*compacted, next));
-            if !(is_whole && is_cleaned_part_whole && following.is_some_and(is_cleaned)) {
-                damage.skip_to(offsets.end.min(bound.end.max(point)));
+            let may_end_early = is_cleaned_part_whole && following.is_some_and(is_cleaned);
+            if !(may_end_early && tail == Skipped::Nothing) {
+                // Unless its size is known to be right, the file may have lost more after the skipped bytes.
+                let has_its_size =
+                    may_end_early && (bound.cleaned.from..bound.cleaned.until).contains(base) && first == Some(bound.cleaned.from);
+                damage.skip_to(offsets.end.min(bound.end.max(point)), if has_its_size { tail } else { Skipped::Unknown });
             }
             damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
             if !is_whole && damage.lost.len() > found {
@@ -136,7 +162,7 @@ impl<F: Fs> Directory<F> {
                 intact_segments.push((offsets, before));
             }
         }
-        damage.skip_to(bound.end);
+        damage.skip_to(bound.end, Skipped::Unknown);
         let dropped: BTreeSet<Offset> = damage.interrupted.batches().collect();
         let has_dropped = |offsets: &Range<Offset>| dropped.range(offsets.start..).next().is_some_and(|base| *base < offsets.end);
         // These come first, so that a repair that is cut short still finds the loss.
@@ -151,12 +177,15 @@ impl<F: Fs> Directory<F> {
     /// As the disk reports.
     pub async fn repair(&self, damage: &Damage) -> io::Result<Vec<String>> {
         let (fs, folder) = (&*self.fs, &*damage.folder);
+        // Entries that are still pending would not match the repaired log.
+        let mut kept = self.prepare_to_write().await?.take(folder).set_aside(fs).await?;
         match fs.create_dir(folder).await {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             outcome => outcome?,
         }
         self.reset_derived_files(folder).await?;
-        if folder == METADATA_FOLDER { self.restart_metadata(damage).await } else { self.close_gaps(damage).await }
+        kept.extend(if folder == METADATA_FOLDER { self.restart_metadata(damage).await? } else { self.close_gaps(damage).await? });
+        Ok(kept)
     }
 
     /// Makes the next start rebuild the log's indexes and leader epochs, which have no checksums, from its batches.
@@ -164,6 +193,7 @@ impl<F: Fs> Directory<F> {
     /// # Errors
     /// As the disk reports.
     pub async fn reset_derived_files(&self, folder: &str) -> io::Result<()> {
+        self.prepare_to_write().await?;
         let fs = &*self.fs;
         remove_if_there(fs, CLEAN_FILE).await?;
         let mut points = self.offsets(POINTS_FILE).await?;
@@ -177,6 +207,7 @@ impl<F: Fs> Directory<F> {
     /// # Errors
     /// As the disk reports.
     pub async fn forget_broker_epoch(&self) -> io::Result<()> {
+        self.prepare_to_write().await?;
         remove_if_there(&*self.fs, EPOCH_FILE).await?;
         sync_dir(&*self.fs, "").await
     }
@@ -265,8 +296,14 @@ impl<F: Fs> Directory<F> {
     }
 
     async fn intact(&self, folder: &str, offsets: Range<Offset>, epoch: LeaderEpoch) -> io::Result<Vec<Batch>> {
-        let bytes = read_at_most(&*self.fs, &Kind::Log.path(folder, offsets.start), SEGMENT_BYTES_MAX).await?;
-        Ok(salvage(&bytes.unwrap_or_default(), offsets, epoch))
+        Ok(self.salvage(folder, offsets, epoch).await?.batches.into_iter().map(|(_, batch)| batch).collect())
+    }
+
+    async fn salvage(&self, folder: &str, offsets: Range<Offset>, epoch: LeaderEpoch) -> io::Result<Salvaged> {
+        let (fs, base) = (&*self.fs, offsets.start);
+        let stored = read_at_most(fs, &Kind::Log.path(folder, base), SEGMENT_BYTES_MAX).await?.unwrap_or_default();
+        let bytes = lock(&self.journal).apply(folder, base, stored);
+        salvage(&bytes, offsets, epoch, Layout::open(fs, folder, base).await?).await
     }
 
     /// Writes batches to a durable temporary file and returns its path.
@@ -286,16 +323,20 @@ impl<F: Fs> Directory<F> {
     }
 
     async fn offsets(&self, name: &str) -> io::Result<BTreeMap<String, Offset>> {
-        Ok(read_text(&*self.fs, name).await?.and_then(|text| checkpoint::decode(&text)).unwrap_or_default())
+        let Some(text) = read_text(&*self.fs, name).await? else { return Ok(BTreeMap::new()) };
+        let verdict = Checksums::find(&*self.fs, name, Some(text.as_bytes())).await?.compare(name, text.as_bytes());
+        Ok(checkpoint::decode(&text).filter(|_| verdict != Verdict::Corrupt).unwrap_or_default())
     }
 }
 
 impl Damage {
     /// Records that nothing readable lies between the end reached so far and `offset`.
-    fn skip_to(&mut self, offset: Offset) {
+    fn skip_to(&mut self, offset: Offset, skipped: Skipped) {
         if offset > self.offsets.end {
             self.lost.push(self.offsets.end..offset);
-            self.interrupted.on_loss();
+            if skipped != Skipped::DataBatch {
+                self.interrupted.on_loss();
+            }
             self.offsets.end = offset;
         }
     }

@@ -8,7 +8,7 @@ use super::checksum;
 use super::dir::POINTS_FILE;
 use super::files::Kind;
 use super::inventory::Inventory;
-use super::journal::JOURNAL_FILES;
+use super::journal::journal_files;
 use super::meta::{LARGE_BYTES, is_log_folder, read_at_most, read_small, read_text, remove_if_there, replace, sync_dir};
 use super::open::{CLEAN_FILE, LOCK_FILE};
 use super::recover::snapshot_path;
@@ -72,9 +72,10 @@ async fn prepare_dir<F: Fs>(fs: &F, is_compacted: &(dyn Fn(&str) -> bool + Sync)
     }
     let shutdown = read_small(fs, CLEAN_FILE).await?;
     let epoch = shutdown.as_deref().and_then(kafka_shutdown_epoch);
+    let journal = journal_files(fs).await?;
     // Kafka does not maintain these where there is only a metadata log, so they may be left from an earlier run of klamm.
     let outdated = if partitions.is_empty() && epoch.is_none() { &[CLEAN_FILE, POINTS_FILE][..] } else { &[] };
-    remove_durably(fs, "", outdated.iter().chain(&[BOUNDS_FILE]).chain(&JOURNAL_FILES).map(|name| (*name).to_owned())).await?;
+    remove_durably(fs, "", outdated.iter().chain(&[BOUNDS_FILE]).map(|name| (*name).to_owned()).chain(journal)).await?;
 
     let (points, cleaned) = (read_offsets(fs, POINTS_FILE).await?, read_offsets(fs, CLEANER_FILE).await?);
     let prepare = partitions.iter().map(|folder| {

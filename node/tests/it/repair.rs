@@ -4,7 +4,9 @@ use crate::process::{KLAMM, PLAIN, Site};
 use rustix::process::Signal;
 use std::fs::{File, read};
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::SystemTime;
 
 const SEGMENT: &str = "data/orders-0/00000000000000000000.log";
 
@@ -103,4 +105,35 @@ fn a_lost_marker_neither_exposes_aborted_records_nor_hides_later_ones() {
     assert!(report.contains("drops its 1 batch(es) between offsets 0 and 0"), "{report}");
     let mut node = site.serve();
     assert_eq!(committed(&node.address()).unwrap(), "committed\n");
+}
+
+/// Everything below a folder, with its modification time and content.
+fn tree(path: &Path) -> Vec<(PathBuf, SystemTime, Option<Vec<u8>>)> {
+    let modified = path.metadata().and_then(|it| it.modified()).expect("it exists");
+    let below = path.read_dir().into_iter().flatten().flatten().flat_map(|entry| tree(&entry.path()));
+    below.chain([(path.to_owned(), modified, read(path).ok())]).collect()
+}
+
+#[test]
+fn checks_write_nothing_and_a_start_on_an_empty_mount_point_loses_nothing() {
+    let (site, client) = (Site::new("repair-mount", PLAIN), Site::new("repair-mount-client", ""));
+    crash_and_flip_a_byte(&site, &client);
+    std::fs::rename(site.path("data/orders-0"), site.path("unmounted")).unwrap();
+    std::fs::create_dir(site.path("mounted")).unwrap();
+    std::os::unix::fs::symlink(site.path("mounted"), site.path("data/orders-0")).unwrap();
+    std::fs::remove_file(site.path("data/.lock")).unwrap();
+
+    let before = tree(&site.path("data"));
+    site.run(&mut site.command("check")).unwrap();
+    assert!(site.run(&mut site.command("repair")).unwrap_err().contains("orders-0: offsets 0 to 2 are corrupt or missing"));
+    assert!(site.run(site.command("repair").args(["--apply", "other-0"])).unwrap_err().contains("no partition"));
+    assert!(tree(&site.path("data")) == before);
+
+    site.serve().line_after("orders-0 is offline");
+    std::fs::remove_dir_all(site.path("mounted")).unwrap();
+    std::fs::rename(site.path("unmounted"), site.path("mounted")).unwrap();
+    site.run(&mut site.command("repair")).unwrap();
+    let mut node = site.serve();
+    let consumed = client.run(Command::new(KLAMM).args(["consume", "-b", &node.address(), "--from-beginning", "-e", "orders"]));
+    assert_eq!(consumed.unwrap(), "first\nsecond\nthird\n");
 }

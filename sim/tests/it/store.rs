@@ -10,6 +10,7 @@ mod names;
 mod opening;
 mod pace;
 mod rare;
+mod repair;
 mod restart;
 mod sealing;
 mod takeover;

@@ -6,10 +6,15 @@
 //! Invariant: every valid entry on disk matches its segment, so that replaying it is harmless. [`release`] upholds this for truncation and deletion.
 
 mod frame;
+mod leftovers;
+mod overlay;
+mod reader;
 mod replay;
 mod staging;
 
 pub use frame::JOURNAL_FILES;
+pub(crate) use leftovers::{Leftovers, is_journal_file, journal_files};
+pub(crate) use overlay::Overlay;
 pub(crate) use replay::replay;
 pub(crate) use staging::Staging;
 
@@ -72,6 +77,8 @@ struct State<F: Fs> {
     /// The logs for the next commit.
     waiting: Vec<Arc<Log<F>>>,
     is_committing: bool,
+    /// The entries from before the start that wait for logs which have not opened.
+    pending: Leftovers,
 }
 
 impl<F: Fs> Journal<F> {
@@ -90,6 +97,7 @@ impl<F: Fs> Journal<F> {
             age_seconds: 0,
             waiting: Vec::new(),
             is_committing: false,
+            pending: Leftovers::default(),
         };
         Self { state: Mutex::new(state), memory: Quota::new(STAGED_BYTES_MAX), checkpointed: Signal::default() }
     }
@@ -98,6 +106,10 @@ impl<F: Fs> Journal<F> {
         let state = &mut *lock(&self.state);
         assert!(state.files[0].is_none(), "the journal is configured before its first use");
         (state.file_bytes, state.salt) = (bytes / 2, salt);
+    }
+
+    pub(crate) fn set_pending(&self, pending: Leftovers) {
+        lock(&self.state).pending = pending;
     }
 
     /// Drops its references to logs, which refer to the directory in turn.
@@ -312,6 +324,10 @@ pub(crate) async fn release<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
     let newest = lock(&log.state).staging.newest();
     if let Some(newest) = newest.filter(|_| !mutant!(JournalOutlivesTruncation)) {
         checkpoint(shared, &log.dir, newest).await;
+    }
+    let pending = lock(&log.dir.journal.state).pending.take(&log.folder);
+    if let Err(error) = pending.remove(&*log.dir.fs).await {
+        log.dir.take_offline(format!("removing the pending journal entries of {}: {error}", log.folder));
     }
     lock(&log.state).staging.bypass();
 }

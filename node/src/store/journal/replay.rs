@@ -1,54 +1,147 @@
 //! After a crash, writes the journal's entries back into their segments, syncs those, and removes the journal. It runs before anything reads a log.
 
+use super::super::bounds::Bounds;
 use super::super::files::Kind;
 use super::super::inventory::Inventory;
-use super::super::meta::{remove_if_there, sync_dir, sync_file};
+use super::super::meta::{remove_if_there, replace, sync_dir, sync_file};
 use super::super::swap::read_compacted;
 use super::super::tasks::at_most;
 use super::frame::{self, Entry, JOURNAL_FILES};
-use crate::fs::{File, Fs, Open, is_full};
+use super::leftovers::{Leftovers, PENDING, UNREAD, journal_files, set_aside, unused_name};
+use super::reader::{Reader, Rest, SegmentName, read_all};
+use crate::fs::{File, Fs, is_full};
 use bytes::Bytes;
-use klamm_core::id::Offset;
 use klamm_core::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use tracing::{info, warn};
 
-/// The journal is read and applied in parts of this size, or of one larger frame.
-const PART_BYTES: usize = 8 << 20;
 const SEGMENTS_AT_ONCE: usize = 16;
 
-type SegmentName = (String, Offset);
+/// What the replay has found of a segment.
+#[derive(Clone, Copy)]
+enum Found {
+    Compacted,
+    Missing,
+    /// With its size before the replay, and the position of its first entry.
+    Present {
+        size: u64,
+        first: u64,
+    },
+}
 
 /// Does nothing if there is no journal. If it fails or is interrupted, the journal is still there for the next attempt.
-pub(crate) async fn replay<F: Fs>(fs: &F) -> io::Result<()> {
-    let (mut touched, mut is_found) = (BTreeSet::new(), false);
-    for name in JOURNAL_FILES {
-        let file = match fs.open(name, Open::Existing).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            file => file?,
-        };
-        is_found = true;
-        let mut reader = Reader { size: file.size().await?, file, position: 0, generation: None };
-        while let Some(part) = reader.next_part().await?.filter(|_| !mutant!(JournalNotReplayed)) {
-            touched.extend(part.keys().cloned());
-            let restoring = part.into_iter().map(|(segment, entries)| {
-                fs.together(|fs| async move { restore(fs, &segment, entries).await.map_err(|error| explain(&segment, &error)) })
-            });
-            at_most(SEGMENTS_AT_ONCE, restoring).await.into_iter().collect::<io::Result<()>>()?;
+pub(crate) async fn replay<F: Fs>(fs: &F) -> io::Result<Leftovers> {
+    let (mut leftovers, mut touched, mut replayed) = (Leftovers::default(), BTreeMap::new(), BTreeMap::new());
+    for name in journal_files(fs).await? {
+        if name.ends_with(UNREAD) {
+            leftovers.add(name, None);
+        } else if name.ends_with(PENDING) {
+            let mut of_log = BTreeMap::new();
+            replay_file(fs, &name, &mut of_log).await?;
+            sync_segments(fs, &of_log).await?;
+            leftovers.add(name, of_log.into_keys().next().map(|(folder, _)| folder));
+        } else {
+            replayed.insert(name.clone(), replay_file(fs, &name, &mut touched).await?);
         }
-        info!("replayed the valid part of {name}: {} of {} bytes", reader.position, reader.size);
     }
-    if !is_found {
-        return Ok(());
+    if replayed.is_empty() {
+        return Ok(leftovers);
     }
+    sync_segments(fs, &touched).await?;
+    if let Some(generation) = replayed.values().find_map(|(_, generation)| *generation) {
+        save_pending(fs, &incomplete_logs(fs, touched).await?, generation, &mut leftovers).await?;
+    }
+    for (name, (rest, _)) in replayed {
+        match rest {
+            Rest::Zeros => {}
+            Rest::Unknown => {
+                let unread = unused_name(fs, UNREAD).await?;
+                fs.rename(&name, &unread).await?;
+                leftovers.add(unread, None);
+            }
+            Rest::Corrupt => {
+                warn!("{name} has a corrupt frame; the frames before and after it were replayed");
+                set_aside(fs, &name).await?;
+            }
+        }
+    }
+    remove(fs).await.map(|()| leftovers)
+}
+
+/// Also returns the file's generation id.
+async fn replay_file<F: Fs>(fs: &F, name: &str, touched: &mut BTreeMap<SegmentName, Found>) -> io::Result<(Rest, Option<u64>)> {
+    let Some(mut reader) = Reader::open(fs, name).await? else { return Ok((Rest::Zeros, None)) };
+    let mut count = 0;
+    while let Some(part) = reader.next_part().await?.filter(|_| !mutant!(JournalNotReplayed)) {
+        count += part.values().map(Vec::len).sum::<usize>();
+        let restoring = part.into_iter().map(|(segment, entries)| {
+            fs.together(|fs| async move {
+                let found = restore(fs, &segment, entries).await.map_err(|error| explain(&segment, &error))?;
+                Ok((segment, found))
+            })
+        });
+        for restored in at_most(SEGMENTS_AT_ONCE, restoring).await {
+            let (segment, found) = restored?;
+            // Either of the two files may be the older one.
+            if let (Found::Present { first, .. }, Found::Present { first: other, .. }) = (touched.entry(segment).or_insert(found), found) {
+                *first = other.min(*first);
+            }
+        }
+    }
+    info!("replayed the valid part of {name}: {count} entries");
+    Ok((reader.rest(), reader.generation()))
+}
+
+async fn sync_segments<F: Fs>(fs: &F, touched: &BTreeMap<SegmentName, Found>) -> io::Result<()> {
     let names: BTreeSet<String> = fs.list("").await?.into_iter().map(|entry| entry.name).collect();
-    touched.retain(|(folder, _)| names.contains(folder));
-    let syncing = touched
+    let segments: Vec<SegmentName> = touched.keys().filter(|(folder, _)| names.contains(folder)).cloned().collect();
+    let syncing = segments
         .into_iter()
         .map(|segment| fs.together(|fs| async move { sync_segment(fs, &segment).await.map_err(|error| explain(&segment, &error)) }));
-    at_most(SEGMENTS_AT_ONCE, syncing).await.into_iter().collect::<io::Result<()>>()?;
-    remove(fs).await
+    at_most(SEGMENTS_AT_ONCE, syncing).await.into_iter().collect()
+}
+
+/// The logs whose folders lack something that was durable before their entries were written. Their real files may be on a disk that is not mounted.
+async fn incomplete_logs<F: Fs>(fs: &F, mut touched: BTreeMap<SegmentName, Found>) -> io::Result<BTreeSet<String>> {
+    touched.retain(|_, found| match found {
+        Found::Compacted => false,
+        Found::Missing => true,
+        Found::Present { size, first } => size < first,
+    });
+    let mut folders = BTreeSet::new();
+    if touched.is_empty() {
+        return Ok(folders);
+    }
+    let bounds = Bounds::read(Arc::new(fs.clone())).await?;
+    for (folder, base) in touched.into_keys() {
+        let oldest = match fs.list(&folder).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            entries => Inventory::of(entries?).logs.into_keys().next(),
+        };
+        let is_deleted = oldest.is_some_and(|oldest| base < oldest && bounds.get(&folder).is_none_or(|bound| oldest <= bound.start));
+        folders.extend((!is_deleted).then_some(folder));
+    }
+    Ok(folders)
+}
+
+/// Copies the entries of each of these logs to a file of its own.
+async fn save_pending<F: Fs>(fs: &F, folders: &BTreeSet<String>, generation: u64, leftovers: &mut Leftovers) -> io::Result<()> {
+    if folders.is_empty() {
+        return Ok(());
+    }
+    let mut by_log: BTreeMap<String, Vec<Entry>> = BTreeMap::new();
+    for ((folder, _), entries) in read_all(fs, &JOURNAL_FILES.map(str::to_owned), |(folder, _)| folders.contains(folder)).await? {
+        by_log.entry(folder).or_default().extend(entries);
+    }
+    for (folder, entries) in by_log {
+        let (name, segment) = (unused_name(fs, PENDING).await?, (folder, entries[0].segment));
+        let frames: Vec<Bytes> = entries.into_iter().flat_map(|entry| frame::encode(generation, vec![entry])).collect();
+        replace(fs, &name, frames.concat().into()).await.map_err(|error| explain(&segment, &error))?;
+        leftovers.add(name, Some(segment.0));
+    }
+    Ok(())
 }
 
 fn explain((folder, base): &SegmentName, error: &io::Error) -> io::Error {
@@ -64,34 +157,6 @@ pub(super) async fn remove<F: Fs>(fs: &F) -> io::Result<()> {
     sync_dir(fs, "").await
 }
 
-struct Reader<F> {
-    file: F,
-    size: u64,
-    position: u64,
-    /// The id in the first frame. Frames with another are left from an earlier use of the file.
-    generation: Option<u64>,
-}
-
-impl<F: File> Reader<F> {
-    /// The entries of the next frames. The journal ends at the first frame that is not valid.
-    async fn next_part(&mut self) -> io::Result<Option<BTreeMap<SegmentName, Vec<Entry>>>> {
-        let first = self.file.read_at(self.position, frame::HEADER_BYTES).await?;
-        let Some((_, len)) = frame::peek(&first) else { return Ok(None) };
-        let rest = usize::try_from(self.size.saturating_sub(self.position)).unwrap_or(usize::MAX);
-        let mut bytes = self.file.read_at(self.position, len.max(PART_BYTES).min(rest)).await?;
-        let mut part: BTreeMap<SegmentName, Vec<Entry>> = BTreeMap::new();
-        while let Some((generation, len)) = frame::peek(&bytes)
-            && *self.generation.get_or_insert(generation) == generation
-            && len <= bytes.len()
-            && let Some(entries) = frame::decode(bytes.split_to(len))
-        {
-            self.position += len as u64;
-            entries.into_iter().for_each(|entry| part.entry((entry.folder.clone(), entry.segment)).or_default().push(entry));
-        }
-        Ok(Some(part).filter(|part| !part.is_empty()))
-    }
-}
-
 /// `None` if the segment is gone. Retention may have deleted it; if it was lost instead, the log's durable bound shows that.
 async fn open<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<Option<F::File>> {
     match fs.open_to_restore(&Kind::Log.path(folder, *base)).await {
@@ -101,7 +166,7 @@ async fn open<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<Option<
 }
 
 /// Compaction replaces only synced segments, never the newest one, and records their range first.
-async fn may_be_compacted<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<bool> {
+pub(super) async fn may_be_compacted<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<bool> {
     match read_compacted(fs, folder).await {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             Ok(Inventory::of(fs.list(folder).await?).logs.keys().any(|other| other > base))
@@ -110,15 +175,13 @@ async fn may_be_compacted<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Re
     }
 }
 
-async fn restore<F: Fs>(fs: F, segment: &SegmentName, entries: Vec<Entry>) -> io::Result<()> {
+async fn restore<F: Fs>(fs: F, segment: &SegmentName, entries: Vec<Entry>) -> io::Result<Found> {
     if may_be_compacted(&fs, segment).await? && !mutant!(JournalReplaysCompacted) {
         probe!("the journal has entries of a compacted segment");
-        return Ok(());
+        return Ok(Found::Compacted);
     }
-    let Some(file) = open(&fs, segment).await? else {
-        warn!("{}: skipping {} journal entries: segment {} was deleted or is missing", segment.0, entries.len(), segment.1);
-        return Ok(());
-    };
+    let Some(file) = open(&fs, segment).await? else { return Ok(Found::Missing) };
+    let found = Found::Present { size: file.size().await?, first: entries[0].position };
     for run in entries.chunk_by(|a, b| a.position + a.data.len() as u64 == b.position) {
         let (position, data) = (run[0].position, Bytes::from(run.iter().map(|entry| &entry.data[..]).collect::<Vec<_>>().concat()));
         // Bytes that are there are written too: after a failed sync, the page cache has what the disk does not.
@@ -128,7 +191,7 @@ async fn restore<F: Fs>(fs: F, segment: &SegmentName, entries: Vec<Entry>) -> io
             outcome => outcome?,
         }
     }
-    Ok(())
+    Ok(found)
 }
 
 async fn sync_segment<F: Fs>(fs: F, segment: &SegmentName) -> io::Result<()> {

@@ -29,7 +29,7 @@ impl Interrupted {
         }
     }
 
-    /// Offsets are lost before the next batch.
+    /// Offsets that may have held markers are lost before the next batch.
     pub(super) fn on_loss(&mut self) {
         self.transactions.extend(std::mem::take(&mut self.open));
     }

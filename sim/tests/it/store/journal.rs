@@ -1,6 +1,8 @@
 //! The journal: what a commit costs, and what happens when the journal is corrupt, stale or does not fit the disk. `crash` covers random crashes.
 
 use super::pace::Slow;
+use bytes::Bytes;
+use klamm::fs::{Fs as _, Open};
 use klamm::store::repair::Directory;
 use klamm::store::takeover::take_over;
 use klamm::store::{Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store, contract, format, open};
@@ -207,4 +209,132 @@ fn a_journal_is_not_replayed_over_what_kafka_has_written_since() {
     node.disk.edit(&segment(0), |bytes| bytes.clone_from(&kafkas));
     node.slow.block_on(take_over(&[node.disk.clone()], DIR, &|_| false)).expect("the takeover succeeds");
     assert_eq!((node.start(), node.disk.content(&segment(0))), (Ok(vec![Ok(5)]), Some(kafkas.into())));
+}
+
+impl Node {
+    /// The first log has one synced record, and two that only the journal has. Then its files disappear, and are returned.
+    fn unmounted() -> (Self, Vec<(String, Bytes)>) {
+        let mut node = Self::new(1, 2);
+        node.commit(JOURNAL_BYTES as usize / 4);
+        let synced = node.disk.content(&segment(0)).expect("it is there").len();
+        (0..2).for_each(|_| node.commit(10));
+        node.crash(false);
+        node.disk.edit(&segment(0), |bytes| bytes.truncate(synced));
+        let files = node.mount(&[]);
+        (node, files)
+    }
+
+    /// Replaces the files of the first log, and returns those that it had.
+    fn mount(&self, files: &[(String, Bytes)]) -> Vec<(String, Bytes)> {
+        let before = self.disk.contents("t-0");
+        before.iter().for_each(|(path, _)| self.disk.take_away(path));
+        for (path, content) in files {
+            self.slow.block_on(self.disk.open(path, Open::New)).expect("the folder is empty");
+            self.disk.edit(path, |bytes| *bytes = content.to_vec());
+        }
+        self.slow.block_on(self.disk.sync_dir("t-0")).expect("a healthy disk");
+        before
+    }
+
+    fn files(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Bytes> {
+        self.disk.files().iter().filter(|(path, _)| is_wanted(path)).filter_map(|(path, _)| self.disk.content(path)).collect()
+    }
+}
+
+#[test]
+fn a_check_changes_no_file() {
+    let (mut node, files) = Node::unmounted();
+    let before = node.files(|_| true);
+    let damage = node.slow.block_on(async { Directory::lock(node.disk.clone()).await?.check("t-0").await });
+    assert!(damage.expect("the log is readable").is_some());
+    assert!(node.files(|_| true) == before);
+    node.mount(&files);
+    node.assert_recovers();
+}
+
+#[test]
+fn the_entries_of_a_log_whose_files_are_missing_wait_for_them_while_other_logs_are_served() {
+    // An earlier start on the bare mount point can have left an empty segment.
+    for left in [vec![], vec![(segment(0), Bytes::new())]] {
+        let (mut node, files) = Node::unmounted();
+        node.mount(&left);
+        for _ in 0..3 {
+            let ends = node.start().expect("the directory opens");
+            assert!(matches!(ends[..], [Err(StoreFault::Damaged { .. }), Ok(3)]), "{ends:?}");
+            node.crash(true);
+        }
+        node.mount(&files);
+        node.assert_recovers();
+        assert_eq!(node.files(|path| path.starts_with("journal-")).len(), 0);
+    }
+}
+
+#[test]
+fn waiting_entries_are_not_replayed_into_a_log_that_has_been_replaced() {
+    let replacements: [fn(&mut Node); 3] = [
+        |node| node.run([StoreOp::Restart { log: LogId(0), at: Offset(0) }]),
+        |node| node.run([StoreOp::Delete { log: LogId(0), aside: false }]),
+        |node| {
+            node.crash(false);
+            node.slow.block_on(take_over(std::slice::from_ref(&node.disk), DIR, &|_| false)).expect("the takeover succeeds");
+        },
+    ];
+    for replace in replacements {
+        let (mut node, _) = Node::unmounted();
+        node.start().expect("the directory opens");
+        assert_eq!(node.files(|path| path.starts_with("journal-")).len(), 1);
+        replace(&mut node);
+        node.crash(true);
+        assert_eq!(node.files(|path| path.starts_with("journal-")).len(), 0);
+    }
+}
+
+#[test]
+fn a_repair_sets_waiting_entries_aside() {
+    let (mut node, _) = Node::unmounted();
+    let kept = node.slow.block_on(async {
+        let dir = Directory::lock(node.disk.clone()).await?;
+        dir.repair(&dir.check("t-0").await?.expect("the records are missing")).await
+    });
+    assert_eq!(kept.expect("the repair succeeds"), ["journal-0.corrupt"]);
+    node.assert_recovers();
+}
+
+#[test]
+fn a_corrupt_journal_is_kept_whichever_byte_is_wrong() {
+    for at in (0..380).step_by(4) {
+        let mut node = Node::new(1, 1);
+        (0..3).for_each(|_| node.commit(20));
+        node.lose_segments();
+        node.disk.edit(JOURNAL_FILES[0], |bytes| bytes[at] ^= 1);
+        let corrupt = node.files(|path| path == JOURNAL_FILES[0]);
+        for _ in 0..2 {
+            node.start().expect("the directory opens");
+            node.crash(true);
+            assert!(node.files(|path| path.ends_with(".corrupt")) == corrupt, "byte {at}");
+        }
+    }
+}
+
+#[test]
+fn the_frames_after_a_corrupt_one_are_replayed() {
+    for frame in 0..2 {
+        let mut node = Node::new(1, 1);
+        (0..3).for_each(|_| node.commit(1000));
+        node.crash(false);
+        node.disk.edit(&segment(0), |bytes| bytes.truncate(bytes.len() / 3 * 2));
+        node.disk.edit(JOURNAL_FILES[0], |bytes| bytes[1100 * frame + 500] ^= 1);
+        node.assert_recovers();
+        assert_eq!(node.files(|path| path.ends_with(".corrupt")).len(), 1);
+    }
+}
+
+#[test]
+fn a_torn_journal_is_not_kept() {
+    let mut node = Node::new(1, 1);
+    (0..2).for_each(|_| node.commit(1000));
+    node.crash(false);
+    node.disk.edit(JOURNAL_FILES[0], |bytes| bytes.truncate(1536));
+    node.assert_recovers();
+    assert_eq!(node.files(|path| path.starts_with("journal-")).len(), 0);
 }
