@@ -59,8 +59,8 @@ pub(super) struct Cluster {
     pub(super) mesh: Mesh,
     seed: u64,
     clients: u32,
-    /// Whether the nodes that start from now on run their scrubbers.
-    pub(super) scrubs: bool,
+    /// For the nodes that start from now on, in bytes per second.
+    pub(super) scrub_rate: u32,
 }
 
 impl Cluster {
@@ -68,7 +68,7 @@ impl Cluster {
         let chance = Chance::of_seed(seed);
         let voters = NODES.map(|node| (BrokerId(node.cast_signed()), stage::directory(node)));
         let mesh = Mesh::new(chance.clone(), Weather::default(), Oracle::new(voters.into(), Durability::Fsync));
-        let mut cluster = Self { mesh, seed, clients: 0, scrubs: false };
+        let mut cluster = Self { mesh, seed, clients: 0, scrub_rate: 0 };
         for node in NODES {
             let pace = DiskPace::new(chance.clone(), node);
             let disks = [0, 1].map(|number| Disk::new(chance.clone(), node, number, Arc::new(pace.clone())));
@@ -90,7 +90,7 @@ impl Cluster {
     fn spec(&self, node: u32, disks: &[Disk]) -> Spec {
         let id = |disk: &Disk| Some(MetaProperties::decode(str::from_utf8(&disk.content(MetaProperties::FILE)?).ok()?).ok()?.directory);
         let dirs = LOG_DIRS.iter().zip(disks).map(|(path, disk)| LogDir { path: (*path).to_owned(), id: id(disk).unwrap_or(Uuid::ZERO) });
-        let scrubber = ("log.scrub.max.bytes.per.second", if self.scrubs { "1048576" } else { "0" });
+        let scrubber = ("log.scrub.max.bytes.per.second", &*self.scrub_rate.to_string());
         let fixed = PROPERTIES.iter().copied().chain([scrubber]).map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let endpoint = Endpoint { name: "PLAINTEXT".to_owned(), host: format!("node-{node}"), port: 9092, security: 0 };
         let mut broker = BrokerConfig::new(BrokerId(node.cast_signed()), stage::CLUSTER, vec![endpoint], dirs.collect(), fixed)

@@ -13,11 +13,12 @@ use clients::{Case, INTACT, TOPICS, Topic, VICTIM};
 use cluster::Cluster;
 use klamm_core::rng;
 use rand::Rng as _;
-use scenario::{Scenario, State};
+use scenario::{First, Scenario, State};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use targets::{Exists, Target};
 
 const STATES: [State; 3] = [State::Running, State::Stopped, State::Crashed];
+const FIRSTS: [First; 5] = [First::Follower, First::Consumer, First::Follower, First::Cleanup, First::Cleanup];
 const LEADERS: [u32; 2] = [VICTIM, INTACT];
 
 /// A partition's topic, its leader, and what is damaged in it.
@@ -29,6 +30,7 @@ pub struct Trial {
     seed: u64,
     name: String,
     state: State,
+    first: First,
     cells: Vec<Cell>,
     shared: Option<Target>,
 }
@@ -67,13 +69,13 @@ impl Trial {
             }
         }
         let name = format!("{state:?}-{}", if leader == VICTIM { "leader" } else { "follower" }).to_lowercase();
-        Self { seed, name, state, cells, shared: None }
+        Self { seed, name, first: FIRSTS[turn % FIRSTS.len()], state, cells, shared: None }
     }
 
     fn of_shared(seed: u64, turn: usize, target: Target) -> Self {
         let cells = (turn..).zip(TOPICS).map(|(turn, topic)| (topic, LEADERS[turn % LEADERS.len()], None)).collect();
         let name = format!("{} {}", target.kind, target.field).trim().replace(' ', "-");
-        Self { seed, name, state: STATES[turn % STATES.len()], cells, shared: Some(target) }
+        Self { seed, name, first: FIRSTS[turn % FIRSTS.len()], state: STATES[turn % STATES.len()], cells, shared: Some(target) }
     }
 
     /// Unique among the trials of a seed.
@@ -92,8 +94,15 @@ impl Trial {
             cases.push(Case { topic, name: (topic.name, index), preferred_leader, target, flip, ledger, leaders, failures });
         }
         let (mut rng, shared) = (rng::stream(self.seed, &self.name), self.shared.clone());
-        let mut scenario =
-            Scenario { cluster: Cluster::new(rng.random()), cases, state: self.state, shared, shared_flips: Vec::new(), rng };
+        let mut scenario = Scenario {
+            cluster: Cluster::new(rng.random()),
+            cases,
+            state: self.state,
+            first: self.first,
+            shared,
+            shared_flips: Vec::new(),
+            rng,
+        };
         let outcome = catch_unwind(AssertUnwindSafe(|| scenario.run())).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
             Err(format!("panic: {}", text.unwrap_or_default()))
@@ -128,7 +137,7 @@ fn samples(target: &Target, topic: Topic, is_topics_turn: bool) -> usize {
         (Exists::InCompactedLogs, _) => usize::from(topic.is_compacted) * if topic.is_transactional { 3 } else { 1 },
         (Exists::InTransactionalLogs, _) => usize::from(topic.is_transactional && is_topics_turn),
         // Beside a gap, what a wrong offset does depends on the batch and the bit.
-        (_, "base offset") if topic.is_compacted => 3,
+        (_, "base offset") if topic.is_compacted => 4,
         // One check finds all of these. The topics take turns, and one seed has enough clusters for each to get every field.
         _ if target.is_under_batch_checksum() => usize::from(is_topics_turn),
         _ => 1,

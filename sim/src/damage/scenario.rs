@@ -32,7 +32,16 @@ pub(super) enum State {
     Crashed,
 }
 
+/// What uses the damaged replica first. That may find the damage, and so hide it from the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum First {
+    Follower,
+    Cleanup,
+    Consumer,
+}
+
 pub(super) struct Scenario {
+    pub(super) first: First,
     pub(super) cluster: Cluster,
     pub(super) cases: Vec<Case>,
     pub(super) state: State,
@@ -59,6 +68,12 @@ impl Scenario {
             clients.fill_segment(&mut self.cluster, &mut self.cases, age_ms)?;
         }
         clients.write_round(&mut self.cluster, &mut self.cases)?;
+        let leader = self.cases[0].preferred_leader;
+        self.cluster.stop(leader)?;
+        self.cluster.start(leader);
+        self.await_serving(&NODES)?;
+        self.require("a new leader epoch", &NODES, is_in_sync);
+        self.elect_preferred_leaders()?;
         self.cluster.stop(LAGGING)?;
         (0..2).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
         configure_topics(&mut self.cluster, "retention.ms", 3 * HOUR_MS)?;
@@ -86,17 +101,17 @@ impl Scenario {
             State::Crashed => self.cluster.mesh.crash(VICTIM, true),
         }
         self.check_kinds()?;
-        let (disks, rng) = (self.cluster.mesh.node(VICTIM).disks(), &mut self.rng);
+        let (node, rng) = (self.cluster.mesh.node(VICTIM), &mut self.rng);
         for case in &mut self.cases {
             let Some(target) = &case.target else { continue };
             let folder = format!("{}-{}/", case.name.0, case.name.1);
             let first_fresh = format!("{folder}{:020}", FIRST_FRESH.0);
-            let flip = target.flip(disks, |path| path.starts_with(&folder) && *path > *first_fresh, rng);
+            let flip = target.flip(node, |path| path.starts_with(&folder) && *path > *first_fresh, rng);
             case.flip = Some(flip.ok_or(format!("{folder} has no {} file", target.kind))?);
         }
         if let Some(target) = &self.shared {
             let prefixes: &[&str] = if target.is_per_log() { &[METADATA_FOLDER, OFFSETS_TOPIC, TRANSACTIONS_TOPIC] } else { &[""] };
-            self.shared_flips = prefixes.iter().filter_map(|prefix| target.flip(disks, |path| path.starts_with(prefix), rng)).collect();
+            self.shared_flips = prefixes.iter().filter_map(|prefix| target.flip(node, |path| path.starts_with(prefix), rng)).collect();
             require("there is such a file", !self.shared_flips.is_empty(), true)?;
         }
         if self.state != State::Running {
@@ -121,6 +136,28 @@ impl Scenario {
                 let dirs = self.cases.iter().map(to_other_dir).collect();
                 self.cluster.call(VICTIM, AlterReplicaLogDirsRequest { dirs })?;
                 self.cluster.sleep(ATTEMPT / 10);
+            }
+            Exists::DuringScrub => {
+                self.cluster.stop(VICTIM)?;
+                self.cluster.scrub_rate = 1;
+                self.cluster.start(VICTIM);
+                self.cluster.scrub_rate = 0;
+                self.kill_when_present(target.kind);
+            }
+            Exists::DuringJournalReplay => {
+                // A torn journal, and a log without its segments.
+                self.cluster.mesh.crash(VICTIM, false);
+                for disk in self.cluster.mesh.node(VICTIM).disks() {
+                    for (path, _) in disk.files() {
+                        match kind_of(&path) {
+                            "journal" => disk.edit(&path, |bytes| bytes.extend([0xff; 32])),
+                            ".log" if path.starts_with("plain-0/") => disk.take_away(&path),
+                            _ => {}
+                        }
+                    }
+                }
+                self.cluster.start(VICTIM);
+                self.kill_when_present(target.kind);
             }
             Exists::DuringCompaction => {
                 configure_topics(&mut self.cluster, COMPACTION_LAG, 0)?;
@@ -151,9 +188,7 @@ impl Scenario {
         let has_refused = self.cluster.view(VICTIM).is_none_or(|view| !view.offline_directories().is_empty());
         if has_refused && self.shared.as_ref().is_some_and(|target| !target.is_per_log()) {
             self.cluster.mesh.crash(VICTIM, false);
-            for Flip { disk, path, original, .. } in &self.shared_flips {
-                self.cluster.mesh.node(VICTIM).disks()[*disk].edit(path, |bytes| *bytes = original.to_vec());
-            }
+            self.shared_flips.iter().for_each(|flip| flip.undo(self.cluster.mesh.node(VICTIM)));
             self.cluster.start(VICTIM);
         }
     }
@@ -163,11 +198,12 @@ impl Scenario {
         self.attempt(&[VICTIM], is_in_sync);
         // This fails if the node has to fetch its metadata log again, since there is no quorum then.
         let has_quorum = self.elect_preferred_leaders().is_ok();
-        // Whichever comes first may find the damage, and so hide it from the others.
-        let first = self.rng.random_range(0..4);
-        if first == 0 {
+        if self.cases.iter().all(|case| case.preferred_leader == VICTIM) {
+            self.require_damaged_leaders()?;
+        }
+        if self.first == First::Consumer {
             self.consume(VICTIM, "after the damage");
-        } else if first == 1 && has_quorum {
+        } else if self.first == First::Cleanup && has_quorum {
             self.clean_up()?;
         }
         self.cluster.start(LAGGING);
@@ -180,6 +216,7 @@ impl Scenario {
         self.cluster.stop(INTACT)?;
         self.cluster.sleep(ATTEMPT / 3);
         self.note_leaders();
+        self.require_damaged_leaders()?;
         self.cluster.start(INTACT);
         self.await_serving(&[INTACT])?;
         self.attempt(&[INTACT], is_in_sync);
@@ -203,7 +240,7 @@ impl Scenario {
         } else {
             self.cluster.stop(VICTIM)?;
         }
-        self.cluster.scrubs = true;
+        self.cluster.scrub_rate = 1 << 20;
         self.start_victim();
         self.await_serving(&NODES)?;
         self.cluster.sleep(ATTEMPT / 2);
@@ -251,6 +288,12 @@ impl Scenario {
         let response = self.cluster.call(INTACT, request)?;
         self.cluster.sleep(ATTEMPT / 10);
         require("ElectLeaders succeeds", response.error_code.is_none(), true)
+    }
+
+    /// A replica whose damage has been found does not lead, but much damage is not found so soon.
+    fn require_damaged_leaders(&self) -> Outcome {
+        let led = self.cases.iter().filter(|case| self.cluster.leader(case.name) == Some(VICTIM)).count();
+        require("the damaged node leads a third of the partitions", self.shared.is_some() || 3 * led >= self.cases.len(), true)
     }
 
     fn note_leaders(&mut self) {

@@ -1,7 +1,10 @@
 //! The kinds of files and their fields, and how a bit of each is chosen. Most flips leave a value that still looks right.
 
+use crate::cluster::node::Node;
 use crate::disk::Disk;
+use crate::run::wait_for;
 use bytes::Bytes;
+use klamm::fs::Fs as _;
 use klamm_core::rng::Rng;
 use klamm_core::wire::batch::{Batch, CRC_FROM};
 use rand::Rng as _;
@@ -20,6 +23,8 @@ pub(super) enum Exists {
     DuringMove,
     DuringCompaction,
     DuringMetadataRecovery,
+    DuringJournalReplay,
+    DuringScrub,
 }
 
 /// The name and size of each field.
@@ -31,6 +36,8 @@ enum Format {
     Entries(Fields),
     Text,
     Binary,
+    /// An empty file whose name has a checksum.
+    Name,
 }
 
 /// The last field stands for the rest of the batch.
@@ -61,6 +68,8 @@ const KINDS: &[(&str, Exists, Format)] = &[
     ("leader-epoch-checkpoint", Exists::InEveryLog, Format::Text),
     ("partition.metadata", Exists::InEveryLog, Format::Text),
     ("compaction-checkpoint", Exists::InCompactedLogs, Format::Text),
+    (".layout.tmp", Exists::InCompactedLogs, Format::Binary),
+    ("log-checksum", Exists::InEveryLog, Format::Name),
     (".txnindex", Exists::InTransactionalLogs, Format::Entries(ABORTED)),
     (".checkpoint", Exists::Always, Format::Binary),
     (".lock", Exists::Always, Format::Binary),
@@ -70,6 +79,7 @@ const KINDS: &[(&str, Exists, Format)] = &[
     ("durable-bounds.tmp", Exists::Always, Format::Binary),
     ("log-start-offset-checkpoint", Exists::Always, Format::Text),
     ("meta.properties", Exists::Always, Format::Text),
+    ("node-checksum", Exists::Always, Format::Name),
     ("quorum-state", Exists::Always, Format::Text),
     ("recovery-point-offset-checkpoint", Exists::Always, Format::Text),
     ("replication-offset-checkpoint", Exists::Always, Format::Text),
@@ -83,12 +93,20 @@ const KINDS: &[(&str, Exists, Format)] = &[
     (".anew", Exists::DuringMetadataRecovery, Format::Binary),
     (".corrupt", Exists::DuringMetadataRecovery, Format::Binary),
     ("recovery-floor", Exists::DuringMetadataRecovery, Format::Text),
+    (".pending.tmp", Exists::DuringJournalReplay, Format::Binary),
+    (".unread.tmp", Exists::DuringJournalReplay, Format::Binary),
+    ("scrub-position", Exists::DuringScrub, Format::Text),
 ];
 
 /// The extension of a file that is named after an offset or is about to replace another file. Otherwise its name.
 pub(super) fn kind_of(path: &str) -> &str {
     let name = path.rsplit('/').next().unwrap_or(path);
+    if let Some(kind) = [".layout.tmp", ".pending.tmp", ".unread.tmp"].into_iter().find(|kind| name.ends_with(kind)) {
+        return kind;
+    }
     match name.rfind('.') {
+        _ if name.ends_with(".crc.tmp") && name != path => "log-checksum",
+        _ if name.ends_with(".crc.tmp") || name.ends_with(".crc.deleted") => "node-checksum",
         _ if klamm::store::JOURNAL_FILES.contains(&name) => "journal",
         Some(dot) if &name[dot..] == ".tmp" && !is_known(kind_of(&name[..dot])) => name,
         Some(dot) if name.starts_with('0') || [".tmp", ".corrupt"].contains(&&name[dot..]) => &name[dot..],
@@ -114,10 +132,25 @@ pub(super) struct Target {
 /// A flipped bit.
 #[derive(Clone, Debug)]
 pub(super) struct Flip {
-    pub(super) disk: usize,
-    pub(super) path: String,
-    pub(super) original: Bytes,
+    disk: usize,
+    path: String,
+    original: Bytes,
+    /// The new path, if the bit is in the file's name.
+    renamed: Option<String>,
     pub(super) description: String,
+}
+
+impl Flip {
+    pub(super) fn undo(&self, node: &Node) {
+        match &self.renamed {
+            Some(renamed) => rename(node, self.disk, renamed, &self.path),
+            None => node.disks()[self.disk].edit(&self.path, |bytes| *bytes = self.original.to_vec()),
+        }
+    }
+}
+
+fn rename(node: &Node, disk: usize, from: &str, to: &str) {
+    wait_for(node.pace(), node.disks()[disk].rename(from, to));
 }
 
 impl Target {
@@ -127,7 +160,7 @@ impl Target {
             let fields = match format {
                 Format::Batches => BATCH,
                 Format::Entries(fields) => fields,
-                Format::Text | Format::Binary => &[("", 0)],
+                Format::Text | Format::Binary | Format::Name => &[("", 0)],
             };
             let mut at = 0;
             for &(field, size) in fields {
@@ -147,7 +180,8 @@ impl Target {
     }
 
     /// Flips one bit in one of the files whose paths `is_wanted` accepts. An empty file gets a byte. `None` if there is no such file.
-    pub(super) fn flip(&self, disks: &[Disk], is_wanted: impl Fn(&str) -> bool, rng: &mut Rng) -> Option<Flip> {
+    pub(super) fn flip(&self, node: &Node, is_wanted: impl Fn(&str) -> bool, rng: &mut Rng) -> Option<Flip> {
+        let disks = node.disks();
         let of_disk = |(at, disk): (usize, &Disk)| disk.files().into_iter().map(move |(path, _)| (at, path));
         let paths = disks.iter().enumerate().flat_map(of_disk).filter(|(_, path)| kind_of(path) == self.kind && is_wanted(path));
         let mut files: Vec<_> = paths.filter_map(|(disk, path)| Some((disk, disks[disk].content(&path)?, path))).collect();
@@ -155,6 +189,13 @@ impl Target {
         // Retention looks at the oldest segment first. Recovery and replication depend most on the newest.
         let likeliest = if self.field == "timestamp" { files.first() } else { files.last() };
         let (disk, original, path) = if rng.random_bool(0.4) { likeliest } else { files.choose(rng) }?.clone();
+        if self.format == Format::Name {
+            let mut renamed = path.clone().into_bytes();
+            renamed[path.rfind(".crc.")? - rng.random_range(1..=8)] ^= 1;
+            let renamed = String::from_utf8(renamed).ok()?;
+            rename(node, disk, &path, &renamed);
+            return Some(Flip { description: format!("{path} -> {renamed}"), disk, path, original, renamed: Some(renamed) });
+        }
         let places = self.places(&original);
         let place = if self.format != Format::Batches && rng.random_bool(0.5) { places.last() } else { places.choose(rng) }?.clone();
         let mut bytes = original.to_vec();
@@ -163,7 +204,7 @@ impl Target {
         bytes[place.start + byte] ^= 1 << bit;
         let description = format!("{path}, {} at byte {}: {before} -> {}", self.field, place.start, self.show(&bytes[place.clone()]));
         disks[disk].edit(&path, |content| *content = bytes);
-        Some(Flip { disk, path, original, description })
+        Some(Flip { disk, path, original, renamed: None, description })
     }
 
     /// The values in a file that can be damaged.
@@ -180,16 +221,21 @@ impl Target {
                 ranges(words.map(<[u8]>::len)).filter(|word| is_value(&content[word.clone()])).collect()
             }
             // Zeros are mostly padding.
-            Format::Binary => (0..content.len().max(1)).filter(|at| *at == 0 || content[*at] != 0).map(|at| at..at + 1).collect(),
+            Format::Binary | Format::Name => {
+                (0..content.len().max(1)).filter(|at| *at == 0 || content[*at] != 0).map(|at| at..at + 1).collect()
+            }
         }
     }
 
     /// A byte of `value`, and a bit of that byte.
     fn choose_bit(&self, value: &[u8], rng: &mut Rng) -> (usize, usize) {
+        let is_step_forward = rng.random_bool(0.7);
         let is_plausible = |&(byte, bit): &(usize, usize)| match self.format {
             Format::Text if value[byte].is_ascii_digit() => (value[byte] ^ (1 << bit)).is_ascii_digit(),
             Format::Text => (value[byte] ^ (1 << bit)).is_ascii_alphabetic(),
-            Format::Binary => true,
+            Format::Binary | Format::Name => true,
+            // Beside a gap, a small step forward is the hardest to notice.
+            Format::Batches if self.field == "base offset" && is_step_forward => byte == 7 && bit < 3 && value[byte] & (1 << bit) == 0,
             // Between hours and decades earlier.
             Format::Batches | Format::Entries(_) if self.field.ends_with("timestamp") => byte < 5 && value[byte] & (1 << bit) != 0,
             Format::Batches | Format::Entries(_) => byte == value.len() - 1 && bit < if self.field == "leader epoch" { 2 } else { 5 },
