@@ -68,10 +68,15 @@ impl<F: Fs> Loader<'_, F> {
         cursor.window().set_chunk(WALK_BYTES);
         let mut walk = walk(Walk::empty(base), &mut cursor, self.rules(true), None).await;
         if let Some(stop) = &walk.stopped {
-            // A batch is corrupt, not the index. The rest of the log stays readable, and a read reports the damage.
-            let indexed = indexed.ok_or_else(|| damaged(walk.next, &stop.why))?;
-            let walk = self::walk(walk, &mut cursor, self.rules(false), None).await;
-            let segment = if walk.segment.max_timestamp > indexed.max_timestamp { Segment { bytes, ..walk.segment } } else { indexed };
+            // A read will report the corrupt batch, and the rest stays readable. Only the index can tell that batch's timestamp.
+            let mut segment = indexed.ok_or_else(|| damaged(walk.next, &stop.why))?;
+            segment.max_timestamp = segment.max_timestamp.max(walk.segment.max_timestamp);
+            while let Ok(Some(header)) = cursor.peek().await {
+                match cursor.skip_checked().await {
+                    Ok(()) => segment.max_timestamp = segment.max_timestamp.max(header.max_timestamp),
+                    Err(_) => cursor.skip(&header),
+                }
+            }
             return Ok(Walk { segment, ..Walk::empty(base) });
         }
         drop(cursor);
