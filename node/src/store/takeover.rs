@@ -1,7 +1,9 @@
-//! Prepares log directories that Apache Kafka wrote last, so that they open like klamm's own (docs/adr/0013). No segment is read or changed.
+//! Prepares log directories that Apache Kafka wrote last, so that they open like klamm's own (docs/adr/0013). No segment is changed.
 //!
 //! Every step can be repeated, and Kafka's [`CLEANER_FILE`] is removed last, so a takeover that a crash interrupts runs again. Kafka can start
 //! after any step.
+
+mod aborted;
 
 use super::bounds::BOUNDS_FILE;
 use super::checksum;
@@ -115,13 +117,22 @@ async fn prepare_log<F: Fs>(fs: &F, folder: &str, flushed: Offset, has_gaps: boo
     }
     let scanned_from = *inventory.logs.range(..=flushed).next_back().map_or(first, |(base, _)| base);
     let mut unusable = Vec::new();
-    for at in inventory.snapshots.range(*first..) {
+    let mut is_confirmed = None;
+    // The newest usable snapshot has the entries of all others.
+    for at in inventory.snapshots.range(*first..).rev() {
         // Recovery replays the log in place of a snapshot that is removed.
         let is_flushed = flushed == Offset(i64::MAX) || *at <= scanned_from;
-        match Aborted::import(&indexes, *at).filter(|_| is_flushed) {
+        let imported = Aborted::import(&indexes, *at).filter(|_| is_flushed);
+        if let (Some(imported), None) = (&imported, is_confirmed) {
+            is_confirmed = Some(aborted::is_confirmed(fs, folder, &inventory, imported).await?);
+        }
+        match imported.filter(|imported| imported.is_empty() || is_confirmed == Some(true)) {
             Some(aborted) => add_to_snapshot(fs, &snapshot_path(folder, *at), aborted).await?,
             None => unusable.push(snapshot_path(folder, *at)),
         }
+    }
+    if is_confirmed == Some(false) {
+        tracing::warn!("{folder}: a .txnindex file does not match the batches; the aborted transactions will be rebuilt from the log");
     }
     remove_durably(fs, folder, unusable).await
 }

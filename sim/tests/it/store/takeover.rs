@@ -159,6 +159,18 @@ fn without_a_takeover_aborted_transactions_are_lost() {
     assert!(slow.block_on(kafka.verify(&disk)).is_err());
 }
 
+#[test]
+fn a_flipped_producer_or_marker_offset_in_kafkas_transaction_index_is_not_taken_over() {
+    for (base, index) in KafkaDir::new(3).indexes {
+        for at in (0..index.len()).filter(|at| [9, 25].contains(&(at % 34))) {
+            let (kafka, slow, disk) = prepared(3);
+            disk.edit(&index_path(FOLDER, Offset(base)), |bytes| bytes[at] ^= 1);
+            slow.block_on(take_over(std::slice::from_ref(&disk), DirId(0), &|_| false)).unwrap();
+            assert_eq!(slow.block_on(kafka.verify(&disk)), Ok(()), "byte {at} of index {base}");
+        }
+    }
+}
+
 /// What Kafka relies on: the index of each segment has an entry for each transaction with aborted records, and none without a marker.
 /// Returns the number of markers in sealed segments.
 fn assert_indexes_match_segments(disk: &Disk, context: &str) -> usize {
