@@ -84,7 +84,7 @@ class Damage:
         return sorted(path.resolve() for pattern in self.patterns for path in (data / self.log).glob(pattern) if path.stat().st_size)
 
 
-LOG, SEGMENTS, INDEXES = f"{TOPIC}-0", ("*.log",), ("*.index", "*.timeindex")
+LOG, SEGMENTS, INDEXES = f"{TOPIC}-0", ("*.log",), ("*.index", "*.timeindex", "*.layout.tmp")
 JOURNAL = "../journal-?.tmp"
 DAMAGES = [
     Damage(LOG, SEGMENTS, flip, newest_only=True),
@@ -102,7 +102,7 @@ DAMAGES = [
     Damage(METADATA_LOG, SEGMENTS, remove),
     Damage(METADATA_LOG, ("*.checkpoint",), any_damage, newest_only=True),
     Damage(f"{OFFSETS}-0", SEGMENTS, any_damage),
-    Damage(LOG, ("../broker-epoch", "../directory-ids"), any_damage),
+    Damage(LOG, ("../broker-epoch", "../directory-ids", "../scrub-position"), any_damage),
     Damage(LOG, SEGMENTS, flip),
     Damage(LOG, SEGMENTS, shorten),
     Damage(METADATA_LOG, SEGMENTS, shorten),
@@ -118,7 +118,7 @@ def choose(damage: Damage, data: Path, rng: random.Random) -> Path:
     covered = {path for each in DAMAGES for path in each.files(data)}
     for path in data.rglob("*"):
         # The crash may have interrupted the replacement of a file.
-        is_partial = path.name.endswith(("checkpoint.tmp", ".snapshot.tmp", ".part"))
+        is_partial = path.name.endswith(("checkpoint.tmp", ".snapshot.tmp", "position.tmp", ".part"))
         if path.is_file() and path.stat().st_size and path not in covered and not is_partial:
             raise CheckError(f"no kind of damage covers {path.relative_to(data)}; add it to DAMAGES")
     if not (files := damage.files(data)):
