@@ -54,6 +54,8 @@ fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
         slow.block_on(store.done()).1.expect("the operation succeeds");
     }
     drop(store);
+    // A start records the size of the segments with gaps, as a compaction does.
+    drop(slow.block_on(open(vec![(dir, disk.crash(false))], &owner, Options::default())));
     let disk = disk.crash(false);
     disk.edit(SEGMENT, damage);
     let lost = slow.block_on(async {
