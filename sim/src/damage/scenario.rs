@@ -75,13 +75,13 @@ impl Scenario {
         self.require("a new leader epoch", &NODES, is_in_sync);
         self.elect_preferred_leaders()?;
         self.cluster.stop(LAGGING)?;
-        // Compaction keeps the last five batches of a producer, so fewer rounds would leave no gap.
-        (0..3).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
+        // Compaction keeps the last five batches of a producer in the sealed segments, so fewer rounds would leave no gap.
+        (0..4).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
         configure_topics(&mut self.cluster, "retention.ms", 3 * HOUR_MS)?;
         configure_topics(&mut self.cluster, COMPACTION_LAG, 0)?;
         self.require("the first cleanup", &[VICTIM, INTACT], |cluster, node, case| is_cleaned_up(cluster, node, case, Offset(1)));
         configure_topics(&mut self.cluster, COMPACTION_LAG, 24 * HOUR_MS)?;
-        (0..2).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
+        (0..3).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
         // Checkpoint files are written once a second.
         self.cluster.sleep(Duration::from_secs(2));
         self.require("dirty segments and the planned role", &[VICTIM], |cluster, node, case| {
