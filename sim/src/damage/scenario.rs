@@ -207,8 +207,7 @@ impl Scenario {
         } else if self.first == First::Cleanup && has_quorum {
             self.clean_up()?;
         }
-        self.cluster.start(LAGGING);
-        self.await_serving(&[LAGGING])?;
+        self.start_lagging()?;
         self.attempt(&NODES, is_in_sync);
         self.consume(LAGGING, "after the catch-up");
         self.clean_up()?;
@@ -221,6 +220,20 @@ impl Scenario {
         self.cluster.start(INTACT);
         self.await_serving(&[INTACT])?;
         self.attempt(&[INTACT], is_in_sync);
+        Ok(())
+    }
+
+    /// An active controller sends a corrupt metadata batch until its scrubber finds it. The follower's log then tells the operator to stop it.
+    fn start_lagging(&mut self) -> Outcome {
+        self.cluster.start(LAGGING);
+        let started = self.await_serving(&[LAGGING]);
+        let advice = format!("stop node {VICTIM} so that another controller takes over");
+        if started.is_ok() || !self.cluster.mesh.notes().iter().any(|(.., text)| text.contains(&advice)) {
+            return started;
+        }
+        self.cluster.stop(VICTIM)?;
+        self.await_serving(&[LAGGING])?;
+        self.start_victim();
         Ok(())
     }
 
