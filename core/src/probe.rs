@@ -417,6 +417,12 @@ mutants! {
     ThrottledFetchHasRecords = "throttled-fetch-has-records",
     /// A client evades its throttle time by opening another connection.
     ReconnectEndsThrottle = "reconnect-ends-throttle",
+    /// A checkpoint file is used although it does not match its checksum.
+    FileChecksumIgnored = "file-checksum-ignored",
+    /// As in Kafka, any forward jump of base offsets in a compacted log is taken for a gap.
+    GapUnverified = "gap-unverified",
+    /// A segment's largest timestamp is taken from its time index without a look at the batches.
+    TimeIndexTrusted = "time-index-trusted",
 }
 
 #[cfg(feature = "sim")]

@@ -1,12 +1,16 @@
-//! Prepares log directories that Apache Kafka wrote last, so that they open like klamm's own (docs/adr/0013). No segment is read or changed.
+//! Prepares log directories that Apache Kafka wrote last, so that they open like klamm's own (docs/adr/0013). No segment is changed.
 //!
 //! Every step can be repeated, and Kafka's [`CLEANER_FILE`] is removed last, so a takeover that a crash interrupts runs again. Kafka can start
 //! after any step.
 
+mod aborted;
+
 use super::bounds::BOUNDS_FILE;
+use super::checksum;
 use super::dir::POINTS_FILE;
+use super::files::Kind;
 use super::inventory::Inventory;
-use super::journal::JOURNAL_FILES;
+use super::journal::journal_files;
 use super::meta::{LARGE_BYTES, is_log_folder, read_at_most, read_small, read_text, remove_if_there, replace, sync_dir};
 use super::open::{CLEAN_FILE, LOCK_FILE};
 use super::recover::snapshot_path;
@@ -64,12 +68,16 @@ pub async fn take_over<F: Fs>(
 /// For a directory with partitions, returns the broker epoch with which Kafka shut it down cleanly, if it did.
 async fn prepare_dir<F: Fs>(fs: &F, is_compacted: &(dyn Fn(&str) -> bool + Sync)) -> io::Result<Option<Option<i64>>> {
     let folders = fs.list("").await?.into_iter().filter(|entry| entry.is_dir && is_log_folder(&entry.name));
-    let partitions: Vec<String> = folders.map(|entry| entry.name).filter(|name| name != METADATA_FOLDER).collect();
+    let (metadata, partitions): (Vec<String>, Vec<String>) = folders.map(|entry| entry.name).partition(|name| name == METADATA_FOLDER);
+    for folder in metadata.into_iter().chain([String::new()]) {
+        remove_checksums(fs, &folder).await?;
+    }
     let shutdown = read_small(fs, CLEAN_FILE).await?;
     let epoch = shutdown.as_deref().and_then(kafka_shutdown_epoch);
+    let journal = journal_files(fs).await?;
     // Kafka does not maintain these where there is only a metadata log, so they may be left from an earlier run of klamm.
     let outdated = if partitions.is_empty() && epoch.is_none() { &[CLEAN_FILE, POINTS_FILE][..] } else { &[] };
-    remove_durably(fs, "", outdated.iter().chain(&[BOUNDS_FILE]).chain(&JOURNAL_FILES).map(|name| (*name).to_owned())).await?;
+    remove_durably(fs, "", outdated.iter().chain(&[BOUNDS_FILE]).map(|name| (*name).to_owned()).chain(journal)).await?;
 
     let (points, cleaned) = (read_offsets(fs, POINTS_FILE).await?, read_offsets(fs, CLEANER_FILE).await?);
     let prepare = partitions.iter().map(|folder| {
@@ -83,12 +91,21 @@ async fn prepare_dir<F: Fs>(fs: &F, is_compacted: &(dyn Fn(&str) -> bool + Sync)
     Ok((epoch.is_some() || !partitions.is_empty()).then_some(epoch))
 }
 
+/// Removes the checksums and layout files of an earlier run of klamm, which Kafka has not kept up to date.
+async fn remove_checksums<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
+    let names = fs.list(folder).await?.into_iter().map(|entry| entry.name);
+    let outdated = names.filter(|name| checksum::subject(name).is_some() || name.ends_with(Kind::Layout.suffix()));
+    let paths: Vec<String> = outdated.map(|name| if folder.is_empty() { name } else { format!("{folder}/{name}") }).collect();
+    remove_durably(fs, folder, paths).await
+}
+
 async fn read_offsets<F: Fs>(fs: &F, name: &str) -> io::Result<BTreeMap<String, Offset>> {
     Ok(read_text(fs, name).await?.and_then(|text| checkpoint::decode(&text)).unwrap_or_default())
 }
 
 /// Kafka has synced the log and its indexes below `flushed`.
 async fn prepare_log<F: Fs>(fs: &F, folder: &str, flushed: Offset, has_gaps: bool) -> io::Result<()> {
+    remove_checksums(fs, folder).await?;
     let inventory = Inventory::of(fs.list(folder).await?);
     let (Some(first), Some(active)) = (inventory.logs.keys().next(), inventory.logs.keys().next_back()) else { return Ok(()) };
     if has_gaps || !matches!(read_compacted(fs, folder).await, Ok(None)) {
@@ -101,13 +118,22 @@ async fn prepare_log<F: Fs>(fs: &F, folder: &str, flushed: Offset, has_gaps: boo
     }
     let scanned_from = *inventory.logs.range(..=flushed).next_back().map_or(first, |(base, _)| base);
     let mut unusable = Vec::new();
-    for at in inventory.snapshots.range(*first..) {
+    let mut is_confirmed = None;
+    // The newest usable snapshot has the entries of all others.
+    for at in inventory.snapshots.range(*first..).rev() {
         // Recovery replays the log in place of a snapshot that is removed.
         let is_flushed = flushed == Offset(i64::MAX) || *at <= scanned_from;
-        match Aborted::import(&indexes, *at).filter(|_| is_flushed) {
+        let imported = Aborted::import(&indexes, *at).filter(|_| is_flushed);
+        if let (Some(imported), None) = (&imported, is_confirmed) {
+            is_confirmed = Some(aborted::is_confirmed(fs, folder, &inventory, imported).await?);
+        }
+        match imported.filter(|imported| imported.is_empty() || is_confirmed == Some(true)) {
             Some(aborted) => add_to_snapshot(fs, &snapshot_path(folder, *at), aborted).await?,
             None => unusable.push(snapshot_path(folder, *at)),
         }
+    }
+    if is_confirmed == Some(false) {
+        tracing::warn!("{folder}: a .txnindex file does not match the batches; the aborted transactions will be rebuilt from the log");
     }
     remove_durably(fs, folder, unusable).await
 }
