@@ -147,8 +147,8 @@ impl Runner {
             }
             // It may strike the last copy: an operator puts back in the end what is still rotten then.
             Fault::Rot { pick, misreads, .. } => {
-                let highs =
-                    disk.content(HIGHS_FILE).and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
+                let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
+                let highs = file.and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
                 return stage::rot(&disk, pick, misreads, |folder| highs.get(folder).copied().unwrap_or_default());
             }
             Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } if station.host.disks().len() < 2 => return false,
