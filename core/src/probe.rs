@@ -341,6 +341,14 @@ mutants! {
     AbortIndexStopsEarly = "abort-index-stops-early",
     /// Recovery continues without the aborted transactions of a missing or corrupt `.txnindex` file.
     AbortIndexTrusted = "abort-index-trusted",
+    /// A move between log directories does not write the `.txnindex` files of the copy.
+    MoveForgetsAborts = "move-forgets-aborts",
+    /// The producer snapshots of a moved log, except the last, lack the producers of deleted segments.
+    MoveForgetsProducers = "move-forgets-producers",
+    /// A log is compacted while it is copied to another log directory.
+    MoveWhileCompacting = "move-while-compacting",
+    /// A follower continues its log although the leader may have removed tombstones and markers that it has not fetched.
+    CatchUpMissesTombstones = "catch-up-misses-tombstones",
     /// A producer snapshot omits the open transactions.
     SnapshotForgetsOpenTxn = "snapshot-forgets-open-txn",
     /// Compaction removes a marker while records of its transaction remain (KAFKA-8351).

@@ -220,6 +220,18 @@ impl Producers {
         transactions.retain(|id| by_id.contains_key(&id));
     }
 
+    /// The state from which to replay a log that starts at `offset`. It omits the producers whose retained batches are all at or above that offset:
+    /// they can no longer retry an earlier batch.
+    #[must_use]
+    pub fn before(&self, offset: Offset) -> Self {
+        let mut by_id = self.by_id.clone();
+        by_id.retain(|_, producer| producer.batches.front().is_none_or(|oldest| oldest.last_offset < offset));
+        by_id.values_mut().for_each(|producer| producer.batches.retain(|batch| batch.last_offset < offset));
+        let mut transactions = self.transactions.before(offset);
+        transactions.retain(|id| by_id.contains_key(&id));
+        Self { by_id, transactions }
+    }
+
     /// The snapshot file's bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {

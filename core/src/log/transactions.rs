@@ -113,6 +113,16 @@ impl Transactions {
         self.open.retain(|_, producer| is_known(*producer));
     }
 
+    /// Without what a replay from `offset` finds: the aborted transactions, and the open ones that begin there or later.
+    pub(super) fn before(&self, offset: Offset) -> Self {
+        let earlier = |entry: &Entry| Entry { open: entry.open.filter(|first| *first < offset), ..*entry };
+        Self {
+            producers: self.producers.iter().map(|(producer, entry)| (*producer, earlier(entry))).collect(),
+            open: self.open.range(..offset).map(|(first, producer)| (*first, *producer)).collect(),
+            aborted: Aborted::default(),
+        }
+    }
+
     /// Writes the end of a producer snapshot. That is nothing for a log without transactions.
     pub(super) fn encode(&self, out: &mut BytesMut) {
         if self.is_empty() {
