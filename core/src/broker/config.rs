@@ -7,6 +7,8 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The file with the broker epoch and durability mode of the last registration.
+pub const EPOCH_FILE: &str = "broker-epoch";
 /// Default for [`Config::tail_bytes_max`].
 pub const TAIL_BYTES_DEFAULT: u64 = 16 << 20;
 /// Default for [`Config::reserve_bytes`].

@@ -47,11 +47,16 @@ struct IndexFile {
     crc: u32,
 }
 
+/// Leads the list of files in a snapshot of format version 6. Earlier releases take it for the index of a deleted segment and drop it, so their own
+/// snapshots never have it.
+const VERSION_6: IndexFile = IndexFile { base: Offset(-1), end: Offset(-1), crc: 6 };
+
 /// The aborted transactions of a log, in the order of their markers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Aborted {
     entries: VecDeque<AbortedTxn>,
     files: Vec<IndexFile>,
+    is_legacy: bool,
 }
 
 impl Aborted {
@@ -140,9 +145,11 @@ impl Aborted {
         Some(aborted)
     }
 
-    /// Forgets the files, for a copy of the log that does not have them.
-    pub(super) fn unseal(&mut self) {
-        self.files.clear();
+    /// Whether it was decoded from a snapshot before format version 6, and is not loaded yet. If that log has moved between directories, entries may
+    /// be missing.
+    #[must_use]
+    pub fn is_legacy(&self) -> bool {
+        self.is_legacy
     }
 
     /// The base offsets of the files that a decoded snapshot refers to.
@@ -158,6 +165,7 @@ impl Aborted {
         }
         let sealed = contents.iter().flat_map(|bytes| bytes.chunks_exact(ENTRY_BYTES)).map(|mut entry| get_entry(&mut entry));
         self.entries = sealed.chain(self.entries.range(self.position(self.sealed_end())..).copied()).collect();
+        self.is_legacy = false;
         true
     }
 
@@ -169,8 +177,9 @@ impl Aborted {
 
     /// Writes its part of a producer snapshot.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_u64(self.files.len() as u64);
-        for file in &self.files {
+        let files = (!self.is_legacy).then_some(&VERSION_6).into_iter().chain(&self.files);
+        out.put_u64(files.clone().count() as u64);
+        for file in files {
             out.put_i64(file.base.0);
             out.put_i64(file.end.0);
             out.put_u32(file.crc);
@@ -183,8 +192,11 @@ impl Aborted {
         let count = usize::try_from(bytes.try_get_u64().ok()?).ok()?;
         let (files, entries) = bytes.split_at_checked(count.checked_mul(FILE_BYTES)?)?;
         let file = |mut bytes: &[u8]| IndexFile { base: Offset(bytes.get_i64()), end: Offset(bytes.get_i64()), crc: bytes.get_u32() };
+        let mut files = files.chunks_exact(FILE_BYTES).map(file).peekable();
+        let is_legacy = files.next_if_eq(&VERSION_6).is_none();
         entries.len().is_multiple_of(ENTRY_BYTES).then(|| Self {
-            files: files.chunks_exact(FILE_BYTES).map(file).collect(),
+            is_legacy,
+            files: files.collect(),
             entries: entries.chunks_exact(ENTRY_BYTES).map(|mut entry| get_entry(&mut entry)).collect(),
         })
     }
@@ -213,7 +225,7 @@ mod tests {
     fn aborted(count: i64) -> Aborted {
         let entry =
             |at| AbortedTxn { producer: ProducerId(at), first: Offset(2 * at), last: Offset(2 * at + 1), stable: Offset(2 * at + 2) };
-        Aborted { entries: (0..count).map(entry).collect(), files: Vec::new() }
+        Aborted { entries: (0..count).map(entry).collect(), ..Aborted::default() }
     }
 
     fn seal(aborted: &mut Aborted, segments: &[(i64, i64)]) -> Vec<Bytes> {

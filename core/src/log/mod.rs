@@ -8,6 +8,7 @@
 pub mod aborted;
 pub mod checkpoint;
 pub mod clean;
+mod copy;
 pub mod epochs;
 pub mod producers;
 pub mod segments;
@@ -391,11 +392,11 @@ impl Log {
         self.snapshots.remove(&at);
     }
 
-    /// Takes over what another copy of this log, of the same end, knows of the producers: it may have seen more.
+    /// Adopts the producers of another copy of this log with the same end offset. The aborted transactions stay, since they describe this copy's records.
     pub fn learn_producers(&mut self, producers: &Producers) {
+        let aborted = std::mem::take(self.producers.aborted_mut());
         self.producers = producers.clone();
-        self.producers.aborted_mut().unseal();
-        self.sealed_indexes.clear();
+        *self.producers.aborted_mut() = aborted;
     }
 
     /// Whether the snapshots that were given to the store have become durable is not known, and nobody will say so.

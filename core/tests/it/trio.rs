@@ -140,7 +140,7 @@ pub(crate) fn flip(records: &mut Records) {
 }
 
 /// Connections to the listener of the quorum begin here.
-const QUORUM: ConnId = ConnId(20_000);
+pub(crate) const QUORUM: ConnId = ConnId(20_000);
 
 impl Trio {
     /// Three brokers that serve.

@@ -2,6 +2,7 @@
 //!
 //! A fetch offset is the follower's durable end, so the next request leaves only when all records of the previous one are durable here.
 
+mod compacted;
 mod out_of_range;
 mod request;
 mod response;

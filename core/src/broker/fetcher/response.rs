@@ -168,6 +168,9 @@ impl ReplicaFetchers {
             return self.delay_partition(cx, leader, id);
         }
         let batches = self.usable_batches(cx, replicas, leader, id, batches);
+        if super::compacted::restart_if_overtaken(cx, image, replicas, id, data, batches) {
+            return;
+        }
         if let Some(first) = batches.first().filter(|first| replicas.log(id).is_some_and(|log| log.begins_within(first))) {
             return replicas.restart_with(cx, id, first);
         }

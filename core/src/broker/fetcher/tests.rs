@@ -1,3 +1,5 @@
+mod compacted;
+
 use super::ReplicaFetchers;
 use crate::broker::context::CallOutcome;
 use crate::broker::fixture::{

@@ -30,11 +30,12 @@ impl ReplicaFetchers {
         let (start, end) = (follower.log.start(), follower.log.end());
         let to = follower.log.epochs().end_of(data.diverging_epoch.epoch, end).1.min(data.diverging_epoch.end_offset);
         let is_electable = image.partition(id).is_some_and(|state| state.isr.contains(&cx.me()) || state.elr.contains(&cx.me()));
-        // In a compacted log, truncation could remove tombstones that the leader has already dropped, or records that replaced older ones here
-        // (docs/adr/0007). If neither is possible the log is kept, since a leader that has lost its tail would otherwise hold the only copy.
-        let may_resurrect_keys =
-            partition.config.cleanup.compact && to < follower.high() && (to < data.high_watermark || follower.log.has_gaps());
-        if may_resurrect_keys && !is_electable {
+        // In a compacted log, truncation could remove records that replaced older ones here, or tombstones that the leader has already dropped
+        // (docs/adr/0007). `compacted.rs` catches the second case if the high watermarks do not show it. Otherwise the log is kept, since a leader that
+        // has lost its tail would hold the only copy.
+        let is_compacted_here = follower.log.has_gaps() && to < follower.high().max(follower.log.cleaned());
+        let is_compacted_there = partition.config.cleanup.compact && to < follower.high().min(data.high_watermark);
+        if (is_compacted_here || is_compacted_there) && !is_electable {
             return replicas.restart_at(cx, id, data.log_start_offset);
         }
         if (start..end).contains(&to) {

@@ -11,8 +11,7 @@ use crate::{mutant, probe};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The file with the broker epoch and durability mode of the last registration.
-pub const EPOCH_FILE: &str = "broker-epoch";
+pub use crate::broker::config::EPOCH_FILE;
 
 #[derive(Clone, Debug)]
 pub(super) struct EpochFile {

@@ -65,7 +65,8 @@ impl Cleaner {
         let candidates = replicas
             .table()
             .values()
-            .filter(|p| p.config.cleanup.compact && !p.holds_damage() && !self.failed.contains(&p.id) && !is_replaying(p));
+            .filter(|p| p.config.cleanup.compact && !p.holds_damage() && !self.failed.contains(&p.id) && !is_replaying(p))
+            .filter(|p| replicas.may_compact(p.id));
         let due: Vec<(&Partition, &Log, Dirt)> = candidates.filter_map(|p| Some((p, p.open_log()?, dirt_if_due(cx, p)?))).collect();
         let logged = std::mem::take(&mut self.short_of_space);
         let feasible = due.into_iter().filter(|(p, log, dirt)| {
@@ -83,14 +84,13 @@ impl Cleaner {
         });
         let Some((partition, log, dirt)) = feasible.max_by_key(|(.., dirt)| dirt.ppm()) else { return };
         let (id, life) = (partition.id, partition.life);
-        let keeps_tombstones = image.partition(id).is_none_or(|state| state.isr.len() != state.replicas.len());
+        let keeps_tombstones = replicas.must_keep_tombstones(cx, image, id, dirt.until);
         let terms =
             Box::new(log.terms(&partition.config, cx.wall(), cx.property(image, "log.cleaner.dedupe.buffer.size"), keeps_tombstones));
         probe!("a log is cleaned");
         let ticket = cx.store(StoreOp::Clean { log: log.id(), dirty: dirt.from, until: dirt.until, terms });
         self.state = State::Running { ticket, id, life, dirty: dirt.from };
-        // Segments are replaced one at a time, and are read meanwhile.
-        replicas.update_log(cx, id, |log, _| log.expect_gaps());
+        replicas.begin_compaction(cx, id, dirt.until, keeps_tombstones);
     }
 
     pub(super) fn awaits(&self, completed: Ticket) -> bool {
@@ -106,6 +106,7 @@ impl Cleaner {
         outcome: StoreOutcome,
     ) -> Option<Duration> {
         let State::Running { id, life, dirty, .. } = std::mem::replace(&mut self.state, State::Paused) else { return None };
+        replicas.end_compaction(cx, image);
         if cx.phase() != Phase::Running {
             return None;
         }

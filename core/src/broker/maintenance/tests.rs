@@ -118,6 +118,39 @@ fn one_compaction_runs_at_a_time_and_its_result_replaces_segments_and_cached_bat
 }
 
 #[test]
+fn a_log_is_never_compacted_and_moved_at_the_same_time() {
+    use crate::{broker::fixture::config_with_dirs, id::DirId};
+    let mut f = Fixture::new(config_with_dirs(2, &[]), recovered(vec![found_log("t-0", Ok(four_segments()))], &[])).running();
+    f.apply([topic("t"), topic_config("t", "cleanup.policy", "compact"), partition(T0, &[ME], &[ME], 0)]);
+    let mut test = Test { f, maintenance: LogMaintenance::default() };
+    let move_to = |f: &mut Fixture, dir| f.replicas.move_replica(&mut f.cx, &f.image, "t", T0.index, DirId(dir)).unwrap();
+    move_to(&mut test.f, 1);
+    assert_eq!(test.compaction_after(Timer::Clean), None);
+    move_to(&mut test.f, 0);
+    test.f.flush();
+    let (ticket, ..) = test.compaction_after(Timer::Clean).expect("the move was cancelled");
+
+    move_to(&mut test.f, 1);
+    let is_read = |op: &StoreOp| matches!(op, StoreOp::Load { .. });
+    while test.f.flush_one() {
+        assert_eq!(test.f.op(is_read), None);
+    }
+    test.finish_compaction(ticket, 30, 0, None);
+    assert!(test.f.op(is_read).is_some());
+}
+
+#[test]
+fn a_leader_keeps_tombstones_for_a_follower_that_has_lost_its_log_but_is_still_in_the_isr() {
+    for (offset, keeps) in [(40, false), (5, true)] {
+        let mut test = Test::new("t", &[]);
+        test.f.apply([topic_config("t", "cleanup.policy", "compact"), partition(T0, &[ME, PEER], &[ME, PEER], 0)]);
+        [40, offset].into_iter().for_each(|offset| test.f.peer_fetches(offset));
+        test.fire(Timer::Clean, |_| false);
+        assert!(test.f.op(|op| matches!(op, StoreOp::Clean { terms, .. } if terms.keeps_tombstones == keeps)).is_some(), "{offset}");
+    }
+}
+
+#[test]
 fn no_batch_below_the_dirty_section_stays_cached() {
     let mut test = Test::follower("compact", 40);
     let log = test.log().id();

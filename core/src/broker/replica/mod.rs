@@ -9,10 +9,12 @@ mod append;
 mod assignments;
 mod catch_up;
 mod checkpoints;
+mod compaction;
 mod corruption;
 mod events;
 mod isr;
 mod log_state;
+mod lost_logs;
 mod moves;
 mod offset_query;
 mod pending_moves;
@@ -126,7 +128,9 @@ pub(crate) struct ReplicaManager {
     table: ReplicaTable,
     states: log_state::LogStates,
     provisioning: provision::Provisioning,
+    not_found: lost_logs::NotFound,
     assignments: assignments::Assignments,
+    compaction: compaction::Compaction,
     moves: moves::Moves,
     pending_moves: pending_moves::PendingMoves,
     /// The newest batches of each log.
@@ -147,7 +151,9 @@ impl ReplicaManager {
             table: ReplicaTable::default(),
             states: log_state::LogStates::default(),
             provisioning: provision::Provisioning::default(),
+            not_found: lost_logs::NotFound::default(),
             assignments: assignments::Assignments::default(),
+            compaction: compaction::Compaction::default(),
             moves: moves::Moves::default(),
             pending_moves: pending_moves::PendingMoves::default(),
             tails: Tails::new(tail_bytes_max),

@@ -6,8 +6,8 @@
 //!                                                                                      └─► RollingBack, if the target directory has failed
 //! ```
 //!
-//! The stale log file always says durably which of the two logs is current. The future log starts at the first segment and so misses older producers;
-//! it gets the producer state from the current log at the end. Source: Kafka's `ReplicaAlterLogDirsThread`.
+//! The stale log file always says durably which of the two logs is current. `log::copy` says what the future log takes from the current one,
+//! which is not compacted during a move (`compaction.rs`). Source: Kafka's `ReplicaAlterLogDirsThread`.
 
 use super::catch_up::CatchUp;
 use super::log_state::LogState;
@@ -20,9 +20,9 @@ use crate::error::ErrorCode;
 use crate::id::{DirId, LogId, Offset, PartitionIndex};
 use crate::log::{Log, Ops, Recovered, SmallFile};
 use crate::partition::{Loss, Owner, Partition, PartitionId, Role};
-use crate::probe;
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::wire::batch::Batch;
+use crate::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -60,7 +60,8 @@ pub(super) enum Step {
     Restart,
     Read,
     Write,
-    /// Saves the leader epochs, or the producer snapshot of a segment.
+    /// Saves the leader epochs, or the producer snapshot or transaction index of a segment. The store saves a log's files in order, so all are
+    /// durable before `SaveProducers` completes.
     SaveFile,
     Sync,
     SaveProducers,
@@ -95,6 +96,10 @@ pub(super) struct Moves {
 impl Moves {
     pub(super) fn take_preferred_dir(&mut self, topic: &str, index: PartitionIndex) -> Option<DirId> {
         self.preferred_dirs.remove(&(topic.to_owned(), index))
+    }
+
+    pub(super) fn contains(&self, id: PartitionId) -> bool {
+        self.active.contains_key(&id)
     }
 
     /// The directory that each replica is moving to.
@@ -229,12 +234,19 @@ impl ReplicaManager {
     }
 
     fn submit_future_log_ops(&mut self, cx: &mut Context, id: PartitionId, ops: Ops) {
-        let Move { number, to: dir, .. } = self.moves.active[&id];
+        let attempt = self.moves.active.get_mut(&id).expect("the replica is being moved");
+        let (number, dir, future) = (attempt.number, attempt.to, attempt.future.as_mut().expect("the future log is open"));
+        let mut indexes = future.take_sealed_indexes();
+        // A shutdown during the switch does not save this one.
+        indexes.extend((attempt.stage == Stage::SavingProducers).then(|| future.active_index()).flatten());
+        if mutant!(MoveForgetsAborts) {
+            indexes.clear();
+        }
         self.storage.count_appends(cx, dir, &ops.writes);
         for op in ops.writes {
             self.operations.submit(cx, op, Operation::Move { id, number, step: Step::Write });
         }
-        for SmallFile { name, bytes, .. } in ops.saves {
+        for (name, bytes) in indexes.into_iter().chain(ops.saves.into_iter().map(|SmallFile { name, bytes, .. }| (name, bytes))) {
             self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, Operation::Move { id, number, step: Step::SaveFile });
         }
     }
@@ -259,6 +271,7 @@ impl ReplicaManager {
             (Step::Read, Ok(Stored::Loaded(batches))) => return self.copy_batches(cx, image, id, &batches),
             // The offset is below the first segment by now.
             (Step::Read, Err(StoreFault::Gone)) => return self.copy_batches(cx, image, id, &[]),
+            (Step::Read, Err(fault)) => return self.on_move_read_failed(cx, image, id, number, &fault),
             (Step::Write, Ok(Stored::Appended { end })) => attempt.future.iter_mut().for_each(|log| log.wrote(end)),
             (Step::Sync, Ok(Stored::Synced { end })) => attempt.future.iter_mut().for_each(|log| log.synced_to(end)),
             (Step::SaveProducers, Ok(_)) => {
@@ -283,9 +296,13 @@ impl ReplicaManager {
         self.submit_step(cx, id, StoreOp::Restart { log: self.moves.active[&id].handle, at: base }, Step::Restart);
     }
 
-    fn open_future_log(&mut self, cx: &Context, id: PartitionId, found: Recovered) {
+    fn open_future_log(&mut self, cx: &mut Context, id: PartitionId, found: Recovered) {
         let (Some(partition), Some(attempt)) = (self.table.get(&id), self.moves.active.get_mut(&id)) else { return };
-        attempt.future = Some(Log::new(attempt.handle, partition.folder(), partition.owner.durability(cx.config().durability), found));
+        // If the current log is being truncated, the move restarts afterwards.
+        let Some(current) = partition.open_log() else { return };
+        let (durability, mut ops) = (partition.owner.durability(cx.config().durability), Ops::default());
+        attempt.future.insert(Log::new(attempt.handle, partition.folder(), durability, found)).begin_copy(current, &mut ops);
+        self.submit_future_log_ops(cx, id, ops);
     }
 
     /// Takes the next step of copying, unless the move has to wait.
@@ -294,7 +311,7 @@ impl ReplicaManager {
         let Some(attempt) = self.moves.active.get(&id).filter(|m| !m.is_busy && m.stage == Stage::Copying) else { return };
         // If the current log is being truncated, the move restarts afterwards.
         let (Some(future), Some(current)) = (&attempt.future, self.log(id)) else { return };
-        if cx.phase() == Phase::Stopping || future.written() < future.end() {
+        if cx.phase() == Phase::Stopping || future.written() < future.end() || (self.is_compacting(id) && !mutant!(MoveWhileCompacting)) {
             return;
         }
         if future.end() < attempt.catch_up.goal.min(current.written()) {
@@ -349,19 +366,21 @@ impl ReplicaManager {
     }
 
     fn copy_batches(&mut self, cx: &mut Context, image: &Image, id: PartitionId, batches: &[Batch]) {
-        let (Some(partition), Some(attempt)) = (self.table.get(&id), self.moves.active.get_mut(&id)) else { return };
         self.moves.reading.remove(&id);
-        let Some(future) = &mut attempt.future else { return };
-        let (current, number, before, mut ops) = (partition.open_log(), attempt.number, future.end(), Ops::default());
-        for batch in batches {
-            let (base, end) = (batch.header().base_offset, future.end());
-            let continues = base == end || (base > end && current.is_some_and(Log::has_gaps));
-            if continues && current.is_none_or(|current| current.epochs().explain(batch.header())) {
-                future.take_in(batch, &partition.config, cx.wall(), &mut ops);
-            }
+        let Some((number, before)) = self.moves.active.get(&id).and_then(|m| Some((m.number, m.future.as_ref()?.end()))) else { return };
+        if let Some(fault) = self.find_corrupt_header(id, before, batches) {
+            return self.on_move_read_failed(cx, image, id, number, &fault);
         }
+        let (Some(partition), Some(attempt)) = (self.table.get(&id), self.moves.active.get_mut(&id)) else { return };
+        // If the current log is being truncated, the move restarts afterwards.
+        let (Some(current), Some(future)) = (partition.open_log(), &mut attempt.future) else { return };
+        let mut ops = Ops::default();
+        for batch in batches.iter().take_while(|batch| batch.header().base_offset >= before) {
+            future.copy_batch(current, batch, &partition.config, cx.wall(), &mut ops);
+        }
+        future.on_committed(partition.high());
         if future.end() == before {
-            if current.is_some_and(|current| current.segments().all()[0].base > before) {
+            if current.segments().all()[0].base > before {
                 probe!("records were deleted before a move had copied them");
                 return self.restart_move(cx, image, id);
             }
@@ -372,13 +391,17 @@ impl ReplicaManager {
         self.advance_move(cx, image, id);
     }
 
+    fn on_move_read_failed(&mut self, cx: &mut Context, image: &Image, id: PartitionId, number: u64, fault: &StoreFault) {
+        self.fail_move(cx, image, id, number, fault);
+        self.on_read_fault(cx, image, id, fault);
+    }
+
     /// Both logs are equal. The replica has no role until the switch is durable.
     fn begin_switch(&mut self, cx: &mut Context, id: PartitionId) {
         let current = self.suspend(cx, id, LogState::Moving, ErrorCode::NOT_LEADER_OR_FOLLOWER).expect("the replica was online");
         let attempt = self.moves.active.get_mut(&id).expect("the replica is being moved");
         let (future, mut ops) = (attempt.future.as_mut().expect("the future log has caught up"), Ops::default());
-        future.advance_start(current.start(), &mut ops);
-        future.learn_producers(current.producers());
+        future.finish_copy(&current, &mut ops);
         let (dir, (name, bytes)) = (attempt.to, future.snapshot());
         (attempt.stage, attempt.replaced) = (Stage::SavingProducers, Some(current));
         self.submit_future_log_ops(cx, id, ops);
@@ -425,6 +448,7 @@ impl ReplicaManager {
         self.storage.delete_stale_log(cx, old, old_handle);
         self.write_checkpoint(cx, from, CheckpointFile::LogStarts);
         self.write_checkpoint(cx, to, CheckpointFile::LogStarts);
+        self.write_checkpoint(cx, to, CheckpointFile::HighWatermarks);
         if let Some(why) = self.storage.offline_reason(to) {
             probe!("a replica has moved to a directory that went offline meanwhile");
             self.take_offline(id, format!("its log directory is offline: {why}"), Loss::Directory);

@@ -50,7 +50,7 @@ pub(super) struct Provisioning {
     blocked: BTreeMap<String, PartitionId>,
     /// Folder names that a checkpoint file may still list for a deleted log.
     in_checkpoints: BTreeSet<String>,
-    /// Replicas whose folder holds the log of another topic, or that moved out of a directory and were not found.
+    /// Replicas whose folder holds the log of another topic, or whose log may have been lost with a directory.
     unresolved: BTreeMap<String, PartitionId>,
     /// Replicas with a log in more than one directory.
     duplicates: BTreeMap<PartitionId, Vec<LogId>>,
@@ -173,11 +173,12 @@ impl ReplicaManager {
         }
         // A partition that is created while this broker serves has no log anywhere yet.
         let is_starting = !cx.status().has_caught_up();
+        let may_be_lost = !is_found && is_starting && self.note_log_not_found(cx, image, id, &folder);
         if is_found || (!has_conflict && is_starting && self.add_in_offline_dir(cx, spec)) {
             return;
         }
         // With a stale log, only the current directory assignment tells whether the real log was lost.
-        if has_conflict || (is_starting && self.storage.has_stale_log(cx, &folder, id.topic)) {
+        if has_conflict || may_be_lost || (is_starting && self.storage.has_stale_log(cx, &folder, id.topic)) {
             self.provisioning.unresolved.insert(folder, id);
             return;
         }
@@ -244,6 +245,7 @@ impl ReplicaManager {
 
     /// With the metadata caught up, decides the unresolved replicas and disposes of the logs that no replica has claimed.
     pub(super) fn resolve_recovered_logs(&mut self, cx: &mut Context, image: &Image, has_snapshot: bool) {
+        self.record_lost_logs(cx, image);
         for (folder, id) in std::mem::take(&mut self.provisioning.unresolved) {
             let Some(spec) = ReplicaSpec::assigned(cx, image, id, None).filter(|_| !self.table.contains_key(&id)) else { continue };
             for (dir, found) in self.storage.claim(&folder) {
@@ -257,7 +259,7 @@ impl ReplicaManager {
                 continue;
             };
             probe!("a replica has moved to a directory that is lost before the controller knew");
-            let why = "it had moved to another log directory, which was replaced before the controller learned of the move. It will be re-replicated \
+            let why = "it was in another log directory, which was replaced before the controller learned of that. It will be re-replicated \
                        when another replica has all committed records. If none has, restore that directory and restart the node, or delete the topic";
             cx.error(format!("{folder} is offline: {why}"));
             self.add_offline(&spec, dir, why.to_owned(), Loss::Log);

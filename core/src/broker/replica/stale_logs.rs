@@ -19,6 +19,7 @@ impl ReplicaManager {
             AfterSave::CreateFutureLog { partition, number } => self.create_future_log(cx, partition, number),
             AfterSave::SwitchToFutureLog { partition, number } => self.switch_to_future_log(cx, image, partition, number),
             AfterSave::RollBackSwitch { partition, number } => self.on_switch_rolled_back(cx, image, partition, number),
+            AfterSave::ForgetLostDir => self.storage.forget_lost_dir(cx),
             AfterSave::ReleaseFolder(folder) => {
                 if self.storage.release_folder(&folder) {
                     self.create_blocked_replica(cx, image, &folder);

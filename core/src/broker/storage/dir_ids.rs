@@ -2,6 +2,7 @@
 //! file identify it by nothing else.
 
 use super::LogManager;
+use crate::broker::config::{EPOCH_FILE, SmallFiles};
 use crate::broker::context::Context;
 use crate::config::LogDir;
 use crate::id::Uuid;
@@ -10,6 +11,8 @@ use bytes::Bytes;
 
 /// In the directory of the metadata log. Each line has an id and a path.
 pub(crate) const DIR_IDS_FILE: &str = "directory-ids";
+/// The last line of the file, from the loss of a directory until the logs that were lost with it are recorded.
+const LOST_LINE: &str = "lost\n";
 
 /// Gives each directory without an id the one that the file has for its path, unless another directory has that id now.
 pub(crate) fn restore_dir_ids(dirs: &mut [LogDir], file: &[u8]) {
@@ -25,11 +28,30 @@ fn encode(dirs: &[LogDir]) -> Bytes {
     dirs.iter().filter(|dir| dir.id != Uuid::ZERO).map(|dir| format!("{} {}\n", dir.id, dir.path)).collect::<String>().into()
 }
 
+/// Whether an earlier process may have had a directory that is not among `dirs`.
+pub(super) fn has_lost_dir(dirs: &[LogDir], files: &SmallFiles) -> bool {
+    // Without both files, the directory of the metadata log is new itself.
+    let Some(file) = files.get(DIR_IDS_FILE) else { return dirs.len() > 1 && !files.contains_key(EPOCH_FILE) };
+    let is_present = |line: &str| dirs.iter().any(|dir| line.starts_with(&dir.id.to_string()));
+    !String::from_utf8_lossy(file).lines().all(is_present)
+}
+
 impl LogManager {
-    /// Writes the file if it was outdated at startup. A node with one directory needs none, since it cannot start without that directory.
+    pub(crate) fn has_lost_dir(&self) -> bool {
+        self.has_lost_dir
+    }
+
+    pub(crate) fn forget_lost_dir(&mut self, cx: &mut Context) {
+        if std::mem::take(&mut self.has_lost_dir) {
+            self.save_dir_ids(cx);
+        }
+    }
+
+    /// Writes the file if it was outdated at startup. A node that has only ever had one directory needs none, since it cannot start without it.
     pub(crate) fn save_dir_ids(&self, cx: &mut Context) {
-        let bytes = encode(&cx.config().dirs);
-        if self.dirs.len() > 1 && self.dir_ids_on_disk.as_ref() != Some(&bytes) {
+        let last_line = if self.has_lost_dir { LOST_LINE } else { "" };
+        let bytes = Bytes::from([&encode(&cx.config().dirs)[..], last_line.as_bytes()].concat());
+        if self.dir_ids_on_disk.as_ref().map_or(self.dirs.len() > 1, |on_disk| *on_disk != bytes) {
             cx.store(StoreOp::Save { dir: cx.quorum_config().dir, name: DIR_IDS_FILE.to_owned(), bytes });
         }
     }
@@ -51,6 +73,15 @@ mod tests {
         let mut dirs = dirs(found);
         restore_dir_ids(&mut dirs, file);
         dirs.iter().map(|dir| dir.id.0[0]).collect()
+    }
+
+    #[test]
+    fn a_directory_is_lost_if_it_is_replaced_or_removed_but_not_if_one_is_added() {
+        let is_lost = |now: &[LogDir], name: &str, file: Bytes| has_lost_dir(now, &[(name.to_owned(), file)].into());
+        let all = dirs([1, 2, 3]);
+        assert!(is_lost(&dirs([1, 9, 3]), DIR_IDS_FILE, encode(&all)) && is_lost(&all[..1], DIR_IDS_FILE, encode(&all)));
+        assert!(is_lost(&all, DIR_IDS_FILE, LOST_LINE.into()) && has_lost_dir(&all, &SmallFiles::new()));
+        assert!(!is_lost(&all, DIR_IDS_FILE, encode(&all[..2])) && !is_lost(&all, EPOCH_FILE, Bytes::new()));
     }
 
     #[test]

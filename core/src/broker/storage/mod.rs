@@ -75,6 +75,8 @@ pub(crate) struct LogManager {
     outdated_checkpoints: BTreeSet<(DirId, CheckpointFile)>,
     /// The contents of `DIR_IDS_FILE` at startup.
     dir_ids_on_disk: Option<Bytes>,
+    /// A directory was replaced or removed, and the logs that were lost with it are not recorded yet.
+    has_lost_dir: bool,
     next_log: u64,
     operations: Operations<Operation>,
     timers: Timers<disk_space::MeasureTimer>,
@@ -95,6 +97,7 @@ impl LogManager {
             stale: files.get(STALE_LOGS_FILE).map(|bytes| StaleLogs::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default(),
             outdated_checkpoints: BTreeSet::new(),
             dir_ids_on_disk: files.get(DIR_IDS_FILE).cloned(),
+            has_lost_dir: dir_ids::has_lost_dir(&cx.config().dirs, files),
             next_log: recovered.dirs.iter().flat_map(|dir| &dir.logs).map(|found| found.log.0 + 1).max().unwrap_or(0),
             operations: Operations::default(),
             timers: Timers::default(),

@@ -39,6 +39,7 @@ pub(crate) enum AfterSave {
     SwitchToFutureLog { partition: PartitionId, number: u64 },
     RollBackSwitch { partition: PartitionId, number: u64 },
     ReleaseFolder(String),
+    ForgetLostDir,
 }
 
 /// The entries, including changes that are not durable yet.

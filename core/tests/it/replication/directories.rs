@@ -1,6 +1,7 @@
 //! Where replicas lie (KIP-858): directories that fill up, fail, are missing or replaced, and moves between them.
 
 use super::*;
+use klamm_core::wire::api::assign_replicas_to_dirs as assign;
 use klamm_core::wire::api::create_topics::CreatableReplicaAssignment;
 
 /// The topic "t" on these nodes, of which the first is to lead.
@@ -211,6 +212,71 @@ fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_
     trio.pass(Duration::from_secs(20));
     assert_eq!(trio.leader("t"), leader);
     assert_filled(&trio, follower, 8);
+}
+
+/// `emptied` is down, with its log on its second disk, but the controller has it on the first. The second is replaced while `intact` is down too.
+fn assert_no_empty_log_is_elected(trio: &mut Trio, intact: i32, emptied: i32) {
+    passes!("a log was lost with a directory to which it was not assigned");
+    trio.kill(intact);
+    trio.pass(Duration::from_secs(20));
+    trio.replace_disk(emptied);
+    // The first process ends before it has registered, and the second one after that.
+    trio.lose(emptied, ApiKey::BrokerRegistration);
+    for _ in 0..2 {
+        trio.start(emptied);
+        trio.pass(Duration::from_secs(15));
+        trio.kill(emptied);
+        trio.lose_nothing();
+    }
+    for node in [emptied, intact] {
+        trio.start(node);
+        trio.pass(Duration::from_secs(20));
+    }
+    assert_eq!(trio.ends(intact, "t"), [0, 8, 8, 8]);
+    assert_filled(trio, emptied, 8);
+}
+
+#[test]
+fn a_late_directory_assignment_does_not_make_an_empty_log_complete() {
+    let mut trio = beside_the_controller(2, &[]);
+    let (leader, controller) = (trio.leader("t"), controller(&trio));
+    let follower = others(controller).into_iter().find(|node| *node != leader).expect("one of two");
+    move_to(&mut trio, follower, "/data-0");
+    let view = trio.broker(follower).view();
+    let topic = view.image().topic("t").expect("it exists");
+    let id = topic.partitions[&PartitionIndex(0)].directory(BrokerId(follower)).expect("it has a replica");
+    let topics = vec![assign::TopicData { topic_id: topic.id, partitions: vec![assign::PartitionData::default()] }];
+    let late = assign::AssignReplicasToDirsRequest {
+        broker_id: BrokerId(follower),
+        broker_epoch: view.broker_epoch().expect("it is registered"),
+        directories: vec![assign::DirectoryData { id, topics }],
+    };
+    move_to(&mut trio, follower, "/data-1");
+    trio.kill(follower);
+    trio.send_by(crate::trio::QUORUM.0, controller, 0, late, Vec::new());
+    trio.pass(Duration::from_secs(1));
+    assert_no_empty_log_is_elected(&mut trio, leader, follower);
+}
+
+#[test]
+fn a_directory_that_the_controller_guessed_does_not_make_an_empty_log_complete() {
+    let mut trio = beside_the_controller(2, &[]);
+    let (leader, controller) = (trio.leader("t"), controller(&trio));
+    let follower = others(controller).into_iter().find(|node| *node != leader).expect("one of two");
+    trio.kill(follower);
+    trio.start_without_topics(follower);
+    trio.pass(Duration::from_secs(20));
+    trio.kill(follower);
+    for replicas in [&[leader][..], &[leader, follower]] {
+        trio.ask(controller, 0, reassigned(replicas));
+        trio.pass(Duration::from_secs(5));
+    }
+    trio.lose(follower, ApiKey::AssignReplicasToDirs);
+    trio.start(follower);
+    trio.pass(Duration::from_secs(20));
+    assert!(trio.isr("t").contains(&follower));
+    trio.kill(follower);
+    assert_no_empty_log_is_elected(&mut trio, leader, follower);
 }
 
 /// Seed 406865: it was given up in favour of one that had lost its log and could not yet say so, and nobody led with records ever again.

@@ -90,9 +90,11 @@ impl<'a> Logs<'a> {
         }
         let until = source.readable_end(sender);
         // A follower whose disk is full asks for no bytes, but keeps fetching the offsets.
-        let is_withheld = sender
-            .replica
-            .is_some_and(|(replica, _)| request.max_bytes == 0 || self.replicas.should_leader_throttle(self.cx, partition, replica));
+        let is_withheld = sender.replica.is_some_and(|(replica, _)| {
+            request.max_bytes == 0
+                || self.replicas.should_leader_throttle(self.cx, partition, replica)
+                || self.replicas.is_removing_tombstones(partition.id, request.offset)
+        });
         if is_withheld || request.offset >= until {
             return Ok(Lookup::Empty);
         }

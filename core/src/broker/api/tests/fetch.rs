@@ -50,6 +50,23 @@ impl Test {
 }
 
 #[test]
+fn a_follower_waits_for_a_compaction_that_removes_tombstones_ahead_of_it() {
+    use crate::broker::fixture::PEER;
+    let mut f = Fixture::hosting(&[ME, PEER], &[ME]);
+    let mut t = Test { metadata: f.open_metadata(), handler: FetchHandler::new(&f.cx), f };
+    t.commit_record();
+    t.f.replicas.begin_compaction(&mut t.f.cx, T0, Offset(1), false);
+    let partitions = vec![FetchPartition { partition_max_bytes: 1000, ..Default::default() }];
+    let topics = vec![FetchTopic { topic_id: TOPIC, partitions, ..Default::default() }];
+    let request = FetchRequest { replica_id: PEER, max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() };
+    let origin = Origin { token: token(0), version: 13, listener: Some(ListenerId(0)) };
+    t.handler.handle(&mut t.f.cx, &mut t.metadata, &mut t.f.replicas, (origin, None), request);
+    assert_eq!(t.response(), None);
+    t.f.replicas.end_compaction(&mut t.f.cx, &t.f.image);
+    assert!(t.response().unwrap().records.is_some_and(|records| !records.is_empty()));
+}
+
+#[test]
 fn a_delayed_fetch_completes_empty_after_its_maximum_wait() {
     let mut t = Test::waiting();
     assert_eq!((t.response(), t.handler.deadline().map(|(at, _)| at)), (None, Some(at_ms(500))));

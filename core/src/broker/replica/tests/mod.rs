@@ -1,3 +1,4 @@
+mod copies;
 mod invariants;
 mod leader;
 mod log_state;

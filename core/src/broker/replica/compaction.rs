@@ -1,0 +1,72 @@
+//! Keeps compaction away from logs that are being copied (docs/adr/0007).
+//!
+//! A copy must not get a record from before a compaction and miss its tombstone or transaction marker afterwards. So a log is not compacted while it
+//! moves to another directory, and keeps its tombstones and markers while a follower catches up. A copy that begins during a compaction waits for it.
+
+use super::{ReplicaEvent, ReplicaManager};
+use crate::broker::context::Context;
+use crate::controller::Image;
+use crate::id::{LeaderEpoch, Offset};
+use crate::mutant;
+use crate::partition::leader::Leader;
+use crate::partition::{Partition, PartitionId};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Compaction {
+    /// The log that the store is compacting, and the offset below which it may remove tombstones and markers.
+    running: Option<(PartitionId, Offset)>,
+    /// The leader epoch in which each follower last began to fill an empty log.
+    filled_in: BTreeMap<PartitionId, LeaderEpoch>,
+}
+
+impl Compaction {
+    pub(super) fn remove_replica(&mut self, id: PartitionId) {
+        self.filled_in.remove(&id);
+    }
+}
+
+impl ReplicaManager {
+    pub(crate) fn may_compact(&self, id: PartitionId) -> bool {
+        !self.moves.contains(id) || mutant!(MoveWhileCompacting)
+    }
+
+    /// Whether a replica may still have to fetch offsets below `until`. A leader knows that before the metadata does.
+    pub(crate) fn must_keep_tombstones(&self, cx: &Context, image: &Image, id: PartitionId, until: Offset) -> bool {
+        let Some(state) = image.partition(id).filter(|state| state.isr.len() == state.replicas.len()) else { return true };
+        let mut followers = state.replicas.iter().filter(|replica| **replica != cx.me());
+        self.leader(id).and_then(Leader::isr).is_some_and(|isr| followers.any(|follower| isr.end_of(*follower) < Some(until)))
+    }
+
+    pub(crate) fn begin_compaction(&mut self, cx: &mut Context, id: PartitionId, until: Offset, keeps_tombstones: bool) {
+        self.compaction.running = Some((id, if keeps_tombstones { Offset::ZERO } else { until }));
+        // Segments are replaced one at a time, and are read meanwhile.
+        self.update_log(cx, id, |log, _| log.expect_gaps());
+    }
+
+    pub(crate) fn end_compaction(&mut self, cx: &mut Context, image: &Image) {
+        let Some((id, _)) = self.compaction.running.take() else { return };
+        let fetches = self.table.get(&id).and_then(Partition::leader).into_iter().flat_map(|leader| &leader.replica_fetches);
+        self.events.extend(fetches.copied().map(ReplicaEvent::FetchWoken));
+        self.advance_move(cx, image, id);
+    }
+
+    pub(super) fn is_compacting(&self, id: PartitionId) -> bool {
+        self.compaction.running.is_some_and(|(running, _)| running == id)
+    }
+
+    /// Whether a follower's fetch at `offset` has to wait for the running compaction.
+    pub(crate) fn is_removing_tombstones(&self, id: PartitionId, offset: Offset) -> bool {
+        self.compaction.running.is_some_and(|(running, until)| running == id && offset < until)
+    }
+
+    /// A follower with an empty log has received its first batches from the leader of `epoch`.
+    pub(crate) fn begin_filling(&mut self, id: PartitionId, epoch: LeaderEpoch) {
+        self.compaction.filled_in.insert(id, epoch);
+    }
+
+    /// Whether this process has fetched all records of a follower's log from the leader of `epoch`.
+    pub(crate) fn was_filled_in(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
+        self.compaction.filled_in.get(&id) == Some(&epoch)
+    }
+}

@@ -1,0 +1,48 @@
+//! Copies a log with its state. The source must not be compacted or truncated meanwhile.
+//!
+//! The copy derives its aborted transactions, their index files and its producer snapshots from its own batches, so they always describe its own
+//! segments. It takes from the source only what no batch says: the producers of deleted segments, and the leader epochs of removed batches.
+
+use super::{Log, Ops};
+use crate::config::TopicConfig;
+use crate::id::Offset;
+use crate::mutant;
+use crate::time::Timestamp;
+use crate::wire::batch::Batch;
+
+impl Log {
+    /// Prepares an empty log that starts at the first segment of `source`.
+    pub(crate) fn begin_copy(&mut self, source: &Self, ops: &mut Ops) {
+        if self.end > Offset::ZERO && !mutant!(MoveForgetsProducers) {
+            self.producers = source.producers.before(self.end);
+            self.save_producers(ops);
+        }
+    }
+
+    /// Appends the next batch of `source`.
+    pub(crate) fn copy_batch(&mut self, source: &Self, batch: &Batch, config: &TopicConfig, wall: Timestamp, ops: &mut Ops) {
+        self.copy_epochs(source, batch.header().base_offset, ops);
+        self.take_in(batch, config, wall, ops);
+    }
+
+    /// Completes a copy that has all batches of `source`.
+    pub(crate) fn finish_copy(&mut self, source: &Self, ops: &mut Ops) {
+        assert_eq!(self.end, source.end, "the copy of {} is incomplete", self.name);
+        self.advance_start(source.start, ops);
+        self.copy_epochs(source, self.end, ops);
+        self.learn_producers(&source.producers);
+    }
+
+    /// Adds the leader epochs of `source` that start at or below `offset`.
+    fn copy_epochs(&mut self, source: &Self, offset: Offset, ops: &mut Ops) {
+        let (all, latest) = (source.file_epochs.entries(), self.file_epochs.latest());
+        let newer = &all[all.partition_point(|(epoch, _)| Some(*epoch) <= latest)..];
+        for &(epoch, start) in newer.iter().take_while(|(_, start)| *start <= offset) {
+            self.epochs.assign(epoch, start.max(self.end));
+            self.file_epochs.assign(epoch, start.max(self.end));
+        }
+        if self.file_epochs.latest() != latest {
+            ops.saves.push(self.epoch_checkpoint());
+        }
+    }
+}
