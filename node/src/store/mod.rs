@@ -33,6 +33,7 @@ pub mod contract;
 mod decode;
 mod dir;
 mod files;
+mod first_snapshot;
 mod index;
 mod inventory;
 mod journal;

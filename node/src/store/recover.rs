@@ -5,6 +5,7 @@
 //! the log is reported as `Damaged`.
 
 mod aborted;
+mod snapshots;
 
 use super::Options;
 use super::bound::Bound;
@@ -150,6 +151,7 @@ impl<F: Fs> Loader<'_, F> {
         if let Some(at) = replay.falls_back.filter(|_| !mutant!(RottenEpochTaken)) {
             return Err(damaged(at, "the leader epoch of the batch there is inconsistent with the adjacent batches"));
         }
+        self.complete_producers(&mut inventory, &walks, &mut replay, end).await?;
         self.complete_aborted(&inventory, &walks, replay.producers.aborted_mut(), end).await?;
         self.finish(&inventory, walks, replay, start, end).await
     }

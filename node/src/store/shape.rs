@@ -334,6 +334,7 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
     let failed = |doing: &str, error: &io::Error| log.dir.take_offline(format!("{doing} {}: {error}", log.folder));
     let mut kept = segments[0].base;
     if to < end {
+        super::first_snapshot::ensure(&log.dir, &log.folder, segments[0].base, to).await?;
         lower_point(log, to).await?;
         lower_compacted(log, to).await?;
         let keep = segments.iter().rev().find(|segment| segment.base <= to);

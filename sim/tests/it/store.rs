@@ -8,6 +8,7 @@ mod journal;
 mod names;
 mod opening;
 mod pace;
+mod producers;
 mod rare;
 mod restart;
 mod sealing;

@@ -30,7 +30,7 @@ impl<F: Fs> Loader<'_, F> {
         for path in aborted.files().map(|base| index_path(self.folder, base)) {
             contents.extend(read_at_most(&*self.dir.fs, &path, LARGE_BYTES).await.map_err(|error| self.offline("reading", &path, &error))?);
         }
-        if !aborted.load(&contents) && !mutant!(AbortIndexTrusted) {
+        if (self.may_lack_aborts(aborted).await? || !aborted.load(&contents)) && !mutant!(AbortIndexTrusted) {
             probe!("the transaction index of a log is rebuilt");
             info!("{}: rebuilding the index of aborted transactions: a .txnindex file is missing or outdated", self.folder);
             let segments: Vec<(Offset, u64)> = walks.iter().map(|walk| (walk.segment.base, walk.segment.bytes)).collect();
