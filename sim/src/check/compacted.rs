@@ -79,6 +79,19 @@ impl Keys {
         gone.flat_map(|(_, batches)| batches).find(|base| offsets.contains(base) && found.contains_key(base)).copied()
     }
 
+    /// A value that is still there although the tombstone that deleted it is gone.
+    fn survivor(&self, found: &Content, offsets: Range<Offset>) -> Option<Offset> {
+        self.expired.first()?;
+        let batches = found.range(offsets.clone()).filter_map(|(_, held)| held.batch.as_ref()).filter(|batch| !batch.header().is_control());
+        let records: BTreeMap<Offset, Record> = batches.flat_map(records_of).map(|record| (record.offset, record)).collect();
+        let is_gone = |newest: &Offset| offsets.contains(newest) && self.expired.contains(newest) && !records.contains_key(newest);
+        let is_deleted = |record: &&Record| {
+            let newest = record.payload.key.as_ref().and_then(|key| self.newest.get(key));
+            record.payload.value.is_some() && newest.is_some_and(|newest| record.offset < *newest && is_gone(newest))
+        };
+        records.values().filter(is_deleted).map(|record| record.offset).find(|offset| !self.aborted.contains(offset))
+    }
+
     /// Whether a cleaner may have left `left` of a committed batch; `None`: nothing. `expired`: the tombstones that it was allowed to take.
     pub(super) fn allow(&self, whole: &Held, left: Option<&Held>, expired: &BTreeSet<Offset>) -> bool {
         let Some(batch) = &whole.batch else { return false };
@@ -273,20 +286,19 @@ impl Oracle {
         if let Some(base) = keys.orphan(found, all.clone()) {
             return Err(format!("the batch at offset {base} has outlived the marker of its transaction"));
         }
+        if let Some(offset) = keys.survivor(found, all.start..all.end.min(partition.high()).max(all.start)) {
+            return Err(format!("the record at offset {offset} has outlived the tombstone of its key"));
+        }
         match found.range(all).find(|(base, _)| !replica.content.contains_key(base)) {
             Some((base, stray)) => Err(format!("offset {base} holds a batch that was never appended [{stray}]")),
             None => Ok(gone_now),
         }
     }
 
-    /// What is left of `__consumer_offsets` must rebuild the groups that the whole log does. A replica that was filled from others after a tombstone had gone
-    /// there may have missed it: so nothing is asked of one that was given less than all, once any tombstone may have gone.
+    /// What is left of `__consumer_offsets` must rebuild the groups that the whole log does.
     fn compare_groups(&self, node: u32, partition: &Partition, found: &Content) -> Verdict {
-        let Some((log, replica, truth, keys)) = self.known_of(node, partition) else { return Ok(()) };
+        let Some((log, replica, truth, _)) = self.known_of(node, partition) else { return Ok(()) };
         let (high, end) = (truth.high.min(log.written()), log.written());
-        if !keys.expired.is_empty() && truth.content.range(..high).any(|(base, held)| !replica.holds(*base, held)) {
-            return Ok(());
-        }
         let whole = truth.content.range(..high).chain(replica.content.range(high..end));
         let whole = Rebuilt::of(whole.filter_map(|(_, held)| held.batch.as_ref()));
         let left = Rebuilt::of(found.range(..end).filter_map(|(_, held)| held.batch.as_ref()));
@@ -304,8 +316,11 @@ impl Oracle {
 fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
     let mut found = Content::default();
     let files = disk.contents(folder);
-    // Once a cleaned segment is a `.swap`, those that it stands for go one by one.
-    for (path, bytes) in [".log", ".swap"].into_iter().flat_map(|ending| files.iter().filter(move |(path, _)| path.ends_with(ending))) {
+    // Once a cleaned segment is `BASE.END.swap`, those that it stands for go one by one.
+    let swap = files.iter().find_map(|(path, _)| path.strip_suffix(".swap")?.rsplit('/').next()?.split_once('.'));
+    let is_replaced = |stem: &str| swap.zip(stem.rsplit('/').next()).is_some_and(|((base, end), name)| (base..end).contains(&name));
+    let counts = |path: &str| path.ends_with(".swap") || path.strip_suffix(".log").is_some_and(|stem| !is_replaced(stem));
+    for (path, bytes) in files.iter().filter(|(path, _)| counts(path)) {
         let batches = Batch::all(bytes).map_err(|bad| format!("{path}: corrupt batch [{bad}]"))?;
         found.extend(batches.into_iter().map(|batch| (batch.header().base_offset, Held::of(&batch))));
     }
@@ -335,6 +350,14 @@ mod tests {
         says("the latest record of a key, at offset 1, was removed", oracle.compare_log(1, &partition, &without(&whole, 1)));
         oracle.seen(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
         says("a batch that was never appended", oracle.compare_log(1, &partition, &whole.content));
+    }
+
+    #[test]
+    fn a_value_does_not_outlive_its_tombstone() {
+        let whole = keyed(&[("a", "1"), ("a", ""), ("b", "1")]);
+        let keys = Keys { newest: [("a".into(), Offset(1))].into(), expired: [Offset(1)].into(), ..Keys::default() };
+        let survivor = |gone, end| keys.survivor(&without(&whole, gone), Offset(0)..Offset(end));
+        assert_eq!([survivor(1, 3), survivor(1, 1), survivor(2, 3)], [Some(Offset(0)), None, None]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ pub(crate) mod at_rest;
 mod claims;
 mod clients;
 mod compacted;
+mod copies;
 mod epochs;
 mod following;
 mod producer_ids;
@@ -75,6 +76,7 @@ struct Seen {
     saving: BTreeMap<Ticket, Election>,
     /// Producer snapshots on their way there.
     snapshots: BTreeMap<Ticket, epochs::Snapshot>,
+    switches: BTreeMap<Ticket, copies::Switch>,
     /// Logs that are on their way to begin anew.
     restarting: BTreeMap<Ticket, PartitionId>,
     /// Logs that are being cleaned.
@@ -347,7 +349,10 @@ impl Oracle {
                     seen.saving.insert(ticket, election);
                 }
             }
-            StoreOp::Save { dir, name, .. } => seen.snapshots.extend(epochs::Snapshot::of(view, *dir, name).map(|it| (ticket, it))),
+            StoreOp::Save { dir, name, .. } => {
+                seen.snapshots.extend(epochs::Snapshot::of(view, *dir, name).map(|it| (ticket, it)));
+                seen.switches.extend(copies::Switch::of(view, *dir, name).map(|it| (ticket, it)));
+            }
             _ => {}
         }
     }
@@ -403,6 +408,7 @@ impl Oracle {
             seen.led.clear();
             seen.saving.clear();
             seen.snapshots.clear();
+            seen.switches.clear();
             seen.restarting.clear();
             seen.cleaning.clear();
             seen.applied = Offset(-1);

@@ -122,6 +122,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => Profile::Consumers,
         M::EpochBumpKeepsSeq | M::AlterpartNoEpoch | M::LedForgotten => Profile::Network,
         M::StartForgotten | M::FormerLifeLeads => Profile::Restarts,
+        M::MoveForgetsAborts | M::MoveForgetsProducers | M::MoveWhileCompacting | M::CatchUpMissesTombstones => Profile::Moves,
         M::MoveEndsEarly => Profile::Moves,
         M::SpoiltProducersNone | M::SpoiltEpochsNone => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,

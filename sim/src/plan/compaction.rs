@@ -34,13 +34,19 @@ pub struct CompactionKnobs {
     pub deadly: bool,
 }
 
-/// In a cluster tombstones outlive the run, unless a clock jumps. Replicas clean by themselves: whoever reads
-/// on where another one had cleaned before keeps what they delete. So it is in Kafka, whose operators keep them for a day.
-const OF_CLUSTERS_MS: i64 = 600_000;
+/// A third of the clusters remove tombstones and markers after this time, so that replicas catch up with logs that have lost some.
+const SHORT_RETENTION_MS: i64 = 500;
+/// In the others they outlive the run unless a clock jumps, so that a consumer must see them whichever replicas it reads from.
+const LONG_RETENTION_MS: i64 = 600_000;
 
 impl CompactionKnobs {
     pub(super) fn on_cluster(self, may_die: bool) -> Self {
-        Self { delete_retention_ms: OF_CLUSTERS_MS, deadly: self.deadly && may_die, ..self }
+        let delete_retention_ms = if self.has_short_retention() { self.delete_retention_ms } else { LONG_RETENTION_MS };
+        Self { delete_retention_ms, deadly: self.deadly && may_die, ..self }
+    }
+
+    pub(crate) fn has_short_retention(&self) -> bool {
+        self.delete_retention_ms <= SHORT_RETENTION_MS
     }
 }
 

@@ -236,7 +236,9 @@ fn gone(plan: &Plan) -> Gone {
 pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_)));
     let drifted = if drifts { 2 * drifted(plan) } else { 0 };
-    compacted::Kept::new(knobs, jumps(plan).map(i64::abs).sum::<i64>() + drifted)
+    let kept = compacted::Kept::new(knobs, jumps(plan).map(i64::abs).sum::<i64>() + drifted);
+    // As in Kafka, a consumer can read a value from one replica after another has removed its tombstone. `check::compacted` checks each replica.
+    if plan.brokers().count() > 1 && knobs.has_short_retention() { compacted::Kept { tombstones_ms: 0, ..kept } } else { kept }
 }
 
 /// Who writes to the compacted topic, and who reads it all the time.

@@ -3,7 +3,8 @@
 use super::line::Line;
 use super::sequence;
 use super::solo::Task;
-use super::{Book, PARTITIONS};
+use super::{Book, PARTITIONS, compacted};
+use crate::plan::transactions::KEYED;
 use crate::plan::{LOG_DIRS, Plan};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
@@ -13,12 +14,16 @@ use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterRep
 use klamm_core::wire::api::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
+use rand::seq::IndexedRandom as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Moves replicas of one broker.
 pub struct DirMoves {
     topics: Vec<String>,
+    /// The compacted topics. One of their partitions moves along with each other one.
+    compacted: Vec<&'static str>,
+    compacted_rng: Rng,
     every: Duration,
     book: Book,
     rng: Rng,
@@ -33,7 +38,10 @@ impl DirMoves {
         topics.extend([sequence::TOPIC.to_owned(), "__consumer_offsets".to_owned()]);
         topics.extend(plan.transaction_topics().map(str::to_owned));
         let rng = rng::stream(plan.seed, &format!("moves between disks of {node}"));
-        Self { topics, every, book, rng, next: Instant::default().after(every) }
+        let keyed = plan.transaction_topics().filter(|topic| *topic == KEYED);
+        let compacted = keyed.chain([compacted::TOPIC]).filter(|_| plan.compaction.is_some()).collect();
+        let compacted_rng = rng::stream(plan.seed, &format!("moves of compacted logs of {node}"));
+        Self { topics, compacted, compacted_rng, every, book, rng, next: Instant::default().after(every) }
     }
 
     fn violation(&self, what: String) {
@@ -70,7 +78,12 @@ impl Task for DirMoves {
         let name = self.topics[self.rng.random_range(0..self.topics.len())].clone();
         let partitions = vec![PartitionIndex(self.rng.random_range(0..PARTITIONS as i32))];
         let path = LOG_DIRS[self.rng.random_range(0..LOG_DIRS.len())].to_owned();
-        let dirs = vec![AlterReplicaLogDir { path, topics: vec![AlterReplicaLogDirTopic { name, partitions }] }];
+        let mut topics = vec![AlterReplicaLogDirTopic { name, partitions }];
+        if let Some(name) = self.compacted.choose(&mut self.compacted_rng).filter(|name| **name != topics[0].name) {
+            let partitions = vec![PartitionIndex(self.compacted_rng.random_range(0..PARTITIONS as i32))];
+            topics.push(AlterReplicaLogDirTopic { name: (*name).to_owned(), partitions });
+        }
+        let dirs = vec![AlterReplicaLogDir { path, topics }];
         line.ask(now, 2, Request::AlterReplicaLogDirs(AlterReplicaLogDirsRequest { dirs }));
     }
 

@@ -140,6 +140,7 @@ impl Mesh {
                 None => break,
                 Some(Done::Stored { ticket, is_ok }) => {
                     self.oracle.stored(id, ticket, is_ok);
+                    self.oracle.see_copy(id, ticket, is_ok, self.hosts[&id].node.disks());
                     self.oracle.see_epochs(id, ticket, is_ok, self.hosts[&id].node.disks());
                     self.counts.inputs += 1;
                     if let Some(log) = self.oracle.cleaned(id, ticket) {

@@ -1,0 +1,92 @@
+//! When a replica switches to its copy in another log directory, the files of the copy hold all that belongs to the log.
+
+use super::Oracle;
+use crate::disk::Disk;
+use bytes::Bytes;
+use klamm_core::broker::View;
+use klamm_core::id::{DirId, Offset, Ticket};
+use klamm_core::invariant::Verdict;
+use klamm_core::log::aborted::Aborted;
+use klamm_core::log::producers::Producers;
+use klamm_core::wire::batch::Batch;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// A copy whose last producer snapshot is being saved. Neither log changes until then.
+#[derive(Debug)]
+pub(super) struct Switch {
+    folder: String,
+    dirs: [DirId; 2],
+    offsets: Range<Offset>,
+}
+
+impl Switch {
+    /// The switch that saves `path` in `dir`, if any.
+    pub(super) fn of(view: View<'_>, dir: DirId, path: &str) -> Option<Self> {
+        let (folder, at) = path.strip_suffix(".snapshot")?.split_once('/')?;
+        let partition = view.partitions().find(|p| p.dir != dir && p.open_log().is_none() && p.folder() == folder)?;
+        let log = view.log(partition).filter(|log| at.parse() == Ok(log.end().0))?;
+        Some(Self { folder: folder.to_owned(), dirs: [partition.dir, dir], offsets: log.start()..log.end() })
+    }
+}
+
+impl Oracle {
+    /// A node's store has completed an operation, which may have been the last one of a copy.
+    pub(crate) fn see_copy(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
+        let Some(Switch { folder, dirs, offsets }) = self.seen(node).switches.remove(&ticket).filter(|_| is_ok) else { return };
+        let disks = dirs.map(|dir| &disks[usize::from(dir.0)]);
+        let [source, copy] = disks.map(|disk| Folder(disk.contents(&folder)));
+        // The replica may have been deleted meanwhile.
+        if !disks.iter().any(|disk| disk.is_rotten()) && !source.0.is_empty() && !copy.0.is_empty() {
+            let verdict = copy.has_batches_of(&source, &offsets).and(copy.has_indexes(offsets.end)).and(copy.has_old_producers());
+            self.judge(node, verdict.map_err(|what| format!("{folder}: the copy in another log directory {what}")));
+        }
+    }
+}
+
+/// The files of a log, with their paths.
+struct Folder(Vec<(String, Bytes)>);
+
+impl Folder {
+    fn files(&self, suffix: &str) -> BTreeMap<Offset, Bytes> {
+        let offset = |path: &str| path.strip_suffix(suffix)?.rsplit('/').next()?.parse().ok();
+        self.0.iter().filter_map(|(path, bytes)| Some((Offset(offset(path)?), bytes.clone()))).collect()
+    }
+
+    fn batches(&self) -> impl Iterator<Item = Batch> {
+        self.files(".log").into_values().flat_map(|bytes| Batch::all(&bytes).unwrap_or_default())
+    }
+
+    fn has_batches_of(&self, source: &Self, offsets: &Range<Offset>) -> Verdict {
+        let [ours, theirs] =
+            [self, source].map(|log| log.batches().map(|batch| *batch.header()).filter(|header| offsets.contains(&header.last_offset())));
+        if ours.eq(theirs) { Ok(()) } else { Err("does not have the same batches as its source".to_owned()) }
+    }
+
+    /// Reads the transaction indexes as Kafka would.
+    fn has_indexes(&self, end: Offset) -> Verdict {
+        let (segments, indexes) = (self.files(".log"), self.files(".txnindex"));
+        let spans = segments.keys().zip(segments.keys().skip(1).chain([&end]));
+        let files: Vec<_> = spans.filter_map(|(base, end)| Some((*base, *end, indexes.get(base)?.clone()))).collect();
+        let listed = Aborted::import(&files, end).ok_or("has a malformed transaction index")?;
+        let mut replayed = Producers::default();
+        self.batches().for_each(|batch| replayed.replay_batch(&batch));
+        let missing = replayed
+            .transactions()
+            .aborted()
+            .iter()
+            .find(|aborted| listed.iter().all(|entry| entry.last != aborted.last || entry.first > aborted.first));
+        missing.map_or(Ok(()), |aborted| Err(format!("has no index entry for the transaction aborted at offset {}", aborted.last)))
+    }
+
+    /// A truncation may go back to any snapshot.
+    fn has_old_producers(&self) -> Verdict {
+        let first = self.files(".log").into_keys().next().unwrap_or_default();
+        let snapshots: Vec<Producers> = self.files(".snapshot").into_values().filter_map(|bytes| Producers::decode(bytes).ok()).collect();
+        let newest = snapshots.last().ok_or("has no producer snapshot")?;
+        let mut old =
+            newest.ids().filter(|id| newest.get(*id).and_then(|it| it.batches.back()).is_some_and(|last| last.last_offset < first));
+        let missing = old.find(|id| snapshots.iter().any(|snapshot| snapshot.get(*id).is_none()));
+        missing.map_or(Ok(()), |id| Err(format!("has a snapshot without producer {}, whose batches are deleted", id.0)))
+    }
+}
