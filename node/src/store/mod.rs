@@ -38,6 +38,7 @@ mod decode;
 mod deletions;
 mod dir;
 mod files;
+mod first_snapshot;
 mod index;
 mod inventory;
 mod journal;

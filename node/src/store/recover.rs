@@ -7,6 +7,7 @@
 mod aborted;
 mod checkpoints;
 mod segments;
+mod snapshots;
 
 use super::Options;
 use super::bound::Bound;
@@ -163,6 +164,7 @@ impl<F: Fs> Loader<'_, F> {
         if let Some(at) = replay.falls_back.filter(|_| !mutant!(RottenEpochTaken)) {
             return Err(damaged(at, "the leader epoch of the batch there is inconsistent with the adjacent batches"));
         }
+        self.complete_producers(&mut inventory, &walks, &mut replay, end).await?;
         self.complete_aborted(&inventory, &walks, replay.producers.aborted_mut(), end).await?;
         self.finish(&inventory, walks, replay, start, end).await
     }

@@ -339,6 +339,7 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
     if to < end {
         let keep = segments.iter().rev().find(|segment| segment.base <= to);
         let (position, new_end) = if keep.is_some() { super::read::boundary_below(shared, log, to).await? } else { (0, Offset::ZERO) };
+        super::first_snapshot::ensure(&log.dir, &log.folder, segments[0].base, to).await?;
         lower_point(log, to).await?;
         lower_compacted(log, to).await?;
         if !mutant!(BoundOutlivesTruncation) {

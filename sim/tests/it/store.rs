@@ -9,6 +9,7 @@ mod journal;
 mod names;
 mod opening;
 mod pace;
+mod producers;
 mod rare;
 mod repair;
 mod restart;
