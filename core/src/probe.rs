@@ -403,6 +403,16 @@ mutants! {
     ReplicasAndIsrSwapped = "replicas-and-isr-swapped",
     /// A broker counts its producers only once, so those of deleted topics use up `producer.id.max.per.broker` forever.
     ProducersCountedOnce = "producers-counted-once",
+    /// A broker ignores dynamic changes of its limits.
+    LimitsReadOnce = "limits-read-once",
+    /// A transaction cannot end on a partition that it has not written to, if that has many producers.
+    MarkersLimited = "markers-limited",
+    /// The producers that markers add beyond the limit stay until they expire.
+    MarkersNeverEvicted = "markers-never-evicted",
+    /// Beyond the limit, producers are evicted although they may retry a batch.
+    WritersEvicted = "writers-evicted",
+    /// When there is room again, a new producer's second batch is appended before its rejected first one.
+    RejectedBatchOvertaken = "rejected-batch-overtaken",
 }
 
 #[cfg(feature = "sim")]

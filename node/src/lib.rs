@@ -28,6 +28,7 @@ pub mod identity;
 pub mod lag;
 mod listen;
 pub mod logging;
+mod memory;
 pub mod meter;
 pub mod net;
 mod node;

@@ -9,7 +9,9 @@ use super::io::Effect;
 use super::lifecycle::LifecycleEvent;
 use super::metadata::MetadataEvent;
 use super::replica::{Leadership, ReplicaEvent};
+use crate::config::limits::Limits;
 use crate::id::CallId;
+use crate::mutant;
 use crate::partition::TRANSACTIONS_TOPIC;
 use crate::transaction;
 use crate::wire::Response;
@@ -72,7 +74,19 @@ impl Broker {
         }
     }
 
+    /// Gives the components the limits of the current image. Commits change it, and so do snapshots.
+    fn refresh_limits(&mut self) {
+        let (cx, image) = (&mut self.cx, self.metadata.image());
+        let limits = Limits::new(image.layers(cx.config()));
+        if limits != self.replicas.limits() && !mutant!(LimitsReadOnce) {
+            self.replicas.set_limits(limits);
+            self.groups.run(cx, image, &mut self.replicas, |groups, _| groups.set_limits(limits));
+            self.transactions.run(cx, image, &mut self.replicas, |transactions, _| transactions.set_limits(limits));
+        }
+    }
+
     fn on_metadata_event(&mut self, event: MetadataEvent) {
+        self.refresh_limits();
         let Self { cx, replicas, metadata, api, .. } = self;
         match event {
             MetadataEvent::Loaded => {

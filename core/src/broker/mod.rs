@@ -45,7 +45,7 @@ pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
 pub use context::{SecurityCounts, SecurityEvent};
 pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
-pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges};
+pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges, UsageCounter};
 pub use replica::{PENDING_MOVES_FILE, Traffic};
 pub use view::View;
 

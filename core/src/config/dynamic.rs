@@ -67,7 +67,7 @@ pub(crate) const METRIC_REPORTERS: Key =
 #[must_use]
 pub fn is_dynamic(name: &str) -> bool {
     let is_topic_default = keys().iter().any(|k| k.server.first().is_some_and(|(first, _)| *first == name));
-    let is_used = (is_topic_default || OTHERS.contains(&name)) && broker::key(name).is_some();
+    let is_used = (is_topic_default || OTHERS.contains(&name) || super::limits::is_key(name)) && broker::key(name).is_some();
     let is_of_listener = known::without_listener(name) != name;
     is_used || ((WITHOUT_EFFECT.contains(&name) || is_of_listener) && known::class(name) == Some(Class::Ignored))
 }

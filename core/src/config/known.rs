@@ -256,6 +256,7 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("metrics.sample.window.ms", Class::Ignored, Some("30000")),
     ("min.insync.replicas", Class::Used, Some("1")),
     ("node.id", Class::Used, None),
+    ("node.memory.bytes", Class::Used, None),
     ("num.io.threads", Class::Ignored, Some("8")),
     ("num.network.threads", Class::Ignored, Some("3")),
     ("num.partitions", Class::Used, Some("1")),

@@ -7,7 +7,7 @@ use super::image::{Image, Resource};
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
 use super::{name, place};
-use crate::config::limits::Limits;
+use crate::config::limits::{Limit, Limits};
 use crate::config::topic::{self, TopicKey};
 use crate::config::{Properties, Source};
 use crate::error::ErrorCode;
@@ -30,7 +30,7 @@ pub(super) struct PartitionRoom {
 
 impl PartitionRoom {
     pub(super) fn of(planner: &Planner<'_>) -> Self {
-        let limit = Limits::of(&planner.config.fixed).partitions;
+        let limit = Limits::new(planner.image.layers(planner.config)).get(Limit::Partitions);
         Self { left: limit.saturating_sub(planner.image.topics().map(|topic| topic.partitions.len()).sum()), limit }
     }
 

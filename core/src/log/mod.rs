@@ -284,6 +284,11 @@ impl Log {
         self.producers.expire(before);
     }
 
+    /// Forgets the older half of the producers that have only a marker in their epoch.
+    pub(crate) fn evict_marker_only_producers(&mut self) {
+        self.producers.evict_marker_only();
+    }
+
     /// Takes `batch` in at the end, under `epoch`, rolling first where it must. What the store has to do is pushed to `ops`, in order.
     /// Returns the stamped batch.
     pub fn append(&mut self, batch: &Batch, epoch: LeaderEpoch, config: &TopicConfig, wall: Timestamp, ops: &mut Ops) -> Batch {

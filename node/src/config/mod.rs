@@ -113,6 +113,7 @@ impl Config {
         known()
             .map(|(key, value)| (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned()))
             .chain(hidden)
+            .chain(crate::memory::property())
             .chain(self.has_separate_metadata_dir().then(|| (broker::SEPARATE_METADATA_DIR.to_owned(), String::new())))
             .collect()
     }

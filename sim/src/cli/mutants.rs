@@ -153,7 +153,8 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::SnapshotForgetsOpenTxn | M::MarkerRemovedEarly | M::CleanPastLso => 1,
         M::FrameChargedAtOnce | M::ConnectionLeaks | M::WindowLeaks | M::IdleNeverClosed => 1,
         M::DeletedFilesStayOpen | M::DescriptorsUnbounded | M::FetchWaitHalved | M::ProducerExpiryEarly => 1,
-        M::ProducersCountedOnce => 1,
+        M::ProducersCountedOnce | M::LimitsReadOnce | M::MarkersLimited | M::MarkersNeverEvicted => 1,
+        M::WritersEvicted | M::RejectedBatchOvertaken => 1,
         _ => 3,
     }
 }

@@ -137,7 +137,8 @@ impl Configs<'_> {
         let used = broker::keys().iter().map(|key| self.describe_broker_key(key));
         // Keys that are set but unused by klamm are listed too, because the operator configured them.
         let mut unused = BTreeMap::new();
-        let is_internal = |name: &str| [broker::HIDDEN_PROPERTIES, broker::SEPARATE_METADATA_DIR].contains(&name);
+        let is_internal =
+            |name: &str| [broker::HIDDEN_PROPERTIES, broker::SEPARATE_METADATA_DIR, crate::config::limits::DETECTED_MEMORY].contains(&name);
         for (source, properties) in self.layers().each() {
             for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none() && !is_internal(name)) {
                 unused.entry(name).or_insert((value, source));

@@ -16,6 +16,7 @@ use crate::id::{BrokerId, CallId, LeaderEpoch, Offset};
 use crate::partition::{Owner, Partition, PartitionId};
 use crate::probe;
 use crate::time::Instant;
+use crate::wire::batch::Batch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -44,6 +45,8 @@ struct Fetcher {
     outdated: BTreeSet<PartitionId>,
     /// Whether a log directory was full at the last request.
     was_disk_full: bool,
+    /// Partitions whose next batches do not fit a full directory. Its other partitions are still fetched, for their transaction markers.
+    awaiting_space: BTreeSet<PartitionId>,
     /// Partitions that the next request removes from the session.
     forgotten: BTreeSet<PartitionId>,
     /// Partitions whose fetched records are not durable yet.
@@ -125,6 +128,7 @@ impl ReplicaFetchers {
         fetcher.outdated.remove(&id);
         fetcher.delayed.remove(&id);
         fetcher.flushing.remove(&id);
+        fetcher.awaiting_space.remove(&id);
         fetcher.out_of_range.remove(id);
         if fetcher.partitions.is_empty() {
             self.fetchers.remove(&leader);
@@ -239,6 +243,12 @@ fn timeout(cx: &Context) -> Duration {
 /// deletion on the leader frees space here.
 fn is_out_of_space(replicas: &ReplicaManager, partition: &Partition) -> bool {
     partition.owner == Owner::Clients && replicas.storage().is_full(partition.dir)
+}
+
+/// Whether a follower may append these batches. A full disk still takes markers, so that transactions can end.
+fn has_room_for(replicas: &ReplicaManager, partition: &Partition, batches: &[Batch]) -> bool {
+    let takes_markers = replicas.storage().has_room_for_markers(partition.dir);
+    !is_out_of_space(replicas, partition) || batches.iter().all(|batch| batch.header().is_control() && takes_markers)
 }
 
 #[cfg(test)]

@@ -107,6 +107,10 @@ impl Fetcher {
             let is_reported = sent.is_some_and(|sent| sent.log_start == log.start());
             let log_start = if is_reported { log.start() } else { replicas.storage().durable_start(partition.dir, log) };
             awaits_checkpoint |= log_start < log.start() && !is_full;
+            if !is_full {
+                self.awaiting_space.remove(id);
+            }
+            let is_full = self.awaiting_space.contains(id);
             let last_fetched_epoch = log.epochs().latest().unwrap_or(LeaderEpoch(-1));
             let position = Position { offset: log.end(), leader_epoch: follower.epoch, last_fetched_epoch, log_start, is_full };
             if self.delayed.contains(id) || self.out_of_range.contains(*id) {

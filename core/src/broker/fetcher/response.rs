@@ -1,6 +1,6 @@
 //! Applies a leader's fetch response to the local replicas, and tracks whether the leader is reachable.
 
-use super::{Fetcher, ReplicaFetchers, is_out_of_space};
+use super::{Fetcher, ReplicaFetchers, has_room_for};
 use crate::broker::context::{CallOutcome, Context};
 use crate::broker::io::{Fetched, Unreachable};
 use crate::broker::replica::ReplicaManager;
@@ -194,8 +194,9 @@ impl ReplicaFetchers {
         let Some((partition, follower)) = replicas.get(id).and_then(|partition| Some((partition, partition.follower()?))) else {
             return &[];
         };
-        if !batches.is_empty() && is_out_of_space(replicas, partition) {
+        if !has_room_for(replicas, partition, batches) {
             probe!("a follower drops fetched records to keep its disk reserve");
+            self.fetchers.get_mut(&leader).into_iter().for_each(|fetcher| fetcher.awaiting_space.extend([id]));
             self.delay_partition(cx, leader, id);
             return &[];
         }

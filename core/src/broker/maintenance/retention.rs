@@ -37,8 +37,8 @@ fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
 }
 
 /// Followers expire producers too. Otherwise the next leader would reject batches that the current one accepts.
-pub(super) fn expire_producers(cx: &Context, image: &Image, replicas: &mut ReplicaManager) {
+pub(super) fn expire_producers(cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
     let expiration_ms: i64 = cx.property(image, "producer.id.expiration.ms");
     let expiration_ms = if mutant!(ProducerExpiryEarly) { expiration_ms / 2 } else { expiration_ms };
-    replicas.expire_producers(Timestamp(cx.wall().0.saturating_sub(expiration_ms.max(0))));
+    replicas.expire_producers(cx, Timestamp(cx.wall().0.saturating_sub(expiration_ms.max(0))));
 }

@@ -208,6 +208,8 @@ impl Target {
         if let Some(log) = partition.open_log().filter(|_| batch.header().is_transactional()) {
             transactional::check(verifier, conn, self.version, id, log, batch.header())?;
         }
+        // All clients retry this error, and know that the batch was not written. librdkafka fails a delivery on `THROTTLING_QUOTA_EXCEEDED`.
+        replicas.admit(cx, id, batch.header()).map_err(|why| with_start(refused(ErrorCode::NOT_ENOUGH_REPLICAS, why)))?;
         Ok((id, replicas.append(cx, id, &batch).map_err(|code| with_start(code.into()))?, start))
     }
 
