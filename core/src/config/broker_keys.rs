@@ -285,14 +285,14 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Long,
         default: Some("134217728"),
         valid: Valid::AtLeast(1),
-        doc: "The limit on the estimated memory of all groups and committed offsets that this broker coordinates.",
+        doc: "The limit on the estimated memory of all groups and committed offsets that this broker coordinates. The default is for 1 GiB, and follows `node.memory.bytes`.",
     },
     Key {
         name: "group.coordinator.max.groups",
         kind: Kind::Int,
         default: Some("25000"),
         valid: Valid::AtLeast(1),
-        doc: "The maximum number of groups that this broker coordinates.",
+        doc: "The maximum number of groups that this broker coordinates. The default is for 1 GiB, and follows `node.memory.bytes`.",
     },
     Key {
         name: "group.initial.rebalance.delay.ms",
@@ -306,7 +306,7 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Long,
         default: Some("16777216"),
         valid: Valid::AtLeast(1),
-        doc: "The limit on the estimated memory of one group's members, and separately of its committed offsets.",
+        doc: "The limit on the estimated memory of one group's members, and separately of its committed offsets. The default is for 1 GiB, and follows `node.memory.bytes`.",
     },
     Key {
         name: "group.max.session.timeout.ms",
@@ -732,6 +732,13 @@ pub(super) const KEYS: &[Key] = &[
     },
     Key { name: "node.id", kind: Kind::Int, default: None, valid: Valid::AtLeast(0), doc: "The id of this node." },
     Key {
+        name: "node.memory.bytes",
+        kind: Kind::Long,
+        default: None,
+        valid: Valid::AtLeast(64 << 20),
+        doc: "The memory that the default limits on groups, producer ids and transactions are sized for; if unset, what is available to the process.",
+    },
+    Key {
         name: "num.partitions",
         kind: Kind::Int,
         default: Some("1"),
@@ -806,14 +813,14 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Int,
         default: Some("500000"),
         valid: Valid::AtLeast(1),
-        doc: "The maximum number of producer ids tracked by all replicas of this broker together.",
+        doc: "The maximum number of producer ids on this broker, each counted once per replica that it has written to. The default is for 1 GiB, and follows `node.memory.bytes`.",
     },
     Key {
         name: "producer.id.max.per.partition",
         kind: Kind::Int,
         default: Some("100000"),
         valid: Valid::AtLeast(1),
-        doc: "The maximum number of producer ids tracked by one partition.",
+        doc: "The maximum number of producer ids tracked by one partition. The default is for 1 GiB, and follows `node.memory.bytes`.",
     },
     Key {
         name: "queued.max.request.bytes",
@@ -1160,14 +1167,14 @@ pub(super) const KEYS: &[Key] = &[
         kind: Kind::Int,
         default: Some("2000000"),
         valid: Valid::AtLeast(1),
-        doc: "The maximum number of aborted transactions in this broker's logs, above which new transactions are rejected.",
+        doc: "The maximum number of aborted transactions in this broker's logs, above which new transactions are rejected. The default is for 1 GiB, and follows `node.memory.bytes`.",
     },
     Key {
         name: "transaction.coordinator.max.bytes",
         kind: Kind::Long,
         default: Some("134217728"),
         valid: Valid::AtLeast(1),
-        doc: "The maximum estimated memory of the transactional ids that this broker coordinates.",
+        doc: "The maximum estimated memory of the transactional ids that this broker coordinates. The default is for 1 GiB, and follows `node.memory.bytes`.",
     },
     Key {
         name: "transaction.max.timeout.ms",

@@ -2,8 +2,8 @@
 //!
 //! Source: KIP-226; Kafka's `KafkaConfigSchema` and `ConfigHelper`.
 
-use super::Properties;
 use super::key::Key;
+use super::{Properties, limits};
 
 /// Where a value comes from, as DescribeConfigs tells it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -73,7 +73,7 @@ impl<'a> Layers<'a> {
                 return (Some(value.to_string()), source);
             }
         }
-        (key.default_value().map(|value| value.to_string()), Source::Default)
+        (limits::default_of(key, *self).or_else(|| key.default_value().map(|value| value.to_string())), Source::Default)
     }
 
     /// What bears on the broker property `name`, as Kafka lists it: `family` are the names that mean the same in other units, the strongest first;
@@ -89,8 +89,8 @@ impl<'a> Layers<'a> {
             }
         }
         for key in family {
-            if let Some(value) = key.default {
-                found.push(synonym(key, Some(value.to_owned()), Source::Default));
+            if let Some(value) = limits::default_of(key, *self).or_else(|| key.default.map(str::to_owned)) {
+                found.push(synonym(key, Some(value), Source::Default));
             }
         }
         // Kafka drops what stands before the asked name, so that a broker that sets only hours shows no synonym of the milliseconds.

@@ -12,7 +12,7 @@ pub mod ineffective;
 pub mod key;
 pub mod known;
 pub mod layers;
-pub(crate) mod limits;
+pub mod limits;
 pub mod quorum;
 pub mod topic;
 mod topic_keys;

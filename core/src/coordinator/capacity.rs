@@ -6,7 +6,9 @@
 use super::consumer::Refused;
 use super::pending::pending_bytes;
 use super::records::Event;
+use super::shard::Shard;
 use super::{Coordinator, Decision, Slot};
+use crate::config::limits::{Limit, Limits, share_of_new};
 use crate::error::ErrorCode;
 use crate::id::PartitionIndex;
 use crate::time::Now;
@@ -74,21 +76,19 @@ impl Coordinator {
             Growth::Members(_) | Growth::Assignments(_) => kept.group.bytes(group),
             Growth::Offsets(_) => kept.offsets.bytes(group),
         });
-        if own + more > self.limits.group_bytes {
-            return Err(Full { key: "group.max.bytes", limit: self.limits.group_bytes });
-        }
+        self.check_limit(Limit::GroupBytes, own + more)?;
         let (groups, bytes) = self.usage();
-        if kept.is_none() && groups >= self.limits.groups {
-            return Err(Full { key: "group.coordinator.max.groups", limit: self.limits.groups });
+        if kept.is_none() {
+            self.check_limit(Limit::Groups, groups + 1)?;
         }
         // A flood of new groups leaves room for existing ones to grow, and members that were admitted still get their partitions.
-        let limit = self.limits.coordinator_bytes;
+        let limit = self.limits.get(Limit::GroupCoordinatorBytes);
         let usable = match growth {
-            _ if kept.is_none() => limit - limit / 4,
+            _ if kept.is_none() => share_of_new(limit),
             Growth::Members(_) | Growth::Offsets(_) => limit - limit / 8,
             Growth::Assignments(_) => limit,
         };
-        if bytes + more > usable { Err(Full { key: "group.coordinator.max.bytes", limit }) } else { Ok(()) }
+        if bytes + more > usable { Err(Full { key: Limit::GroupCoordinatorBytes.key(), limit }) } else { Ok(()) }
     }
 
     /// Whether these offsets may be held until their transaction ends.
@@ -97,12 +97,20 @@ impl Coordinator {
             Event::Offset { group, topic, value: Some(value), .. } => pending_bytes(group, topic) + value.metadata.len(),
             Event::Offset { .. } | Event::Group { .. } | Event::Consumer { .. } => 0,
         };
-        let limit = self.limits.coordinator_bytes;
-        if self.usage().1 + events.iter().map(bytes).sum::<usize>() > limit {
-            Err(Full { key: "group.coordinator.max.bytes", limit })
-        } else {
-            Ok(())
-        }
+        self.check_limit(Limit::GroupCoordinatorBytes, self.usage().1 + events.iter().map(bytes).sum::<usize>())
+    }
+
+    fn check_limit(&self, limit: Limit, needed: usize) -> Result<(), Full> {
+        if needed > self.limits.get(limit) { Err(Full { key: limit.key(), limit: self.limits.get(limit) }) } else { Ok(()) }
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
+    /// What each loaded shard uses of the limits.
+    pub(crate) fn used(&self) -> impl Iterator<Item = (Limit, usize)> {
+        self.slots.values().filter_map(|slot| if let Slot::Active(shard) = slot { Some(used_by(shard)) } else { None }).flatten()
     }
 
     /// As [`Self::room_for`], and logs a refusal.
@@ -131,4 +139,10 @@ impl Coordinator {
             Slot::Loading(_) => (groups, bytes),
         })
     }
+}
+
+/// What a shard uses of the limits. It reads the size of each group, but no members or offsets.
+pub(super) fn used_by(shard: &Shard) -> [(Limit, usize); 3] {
+    let largest = shard.groups.iter().map(|(id, kept)| kept.group.bytes(id).max(kept.offsets.bytes(id))).max().unwrap_or(0);
+    [(Limit::Groups, shard.groups.len()), (Limit::GroupCoordinatorBytes, shard.bytes()), (Limit::GroupBytes, largest)]
 }

@@ -6,6 +6,7 @@ use super::kept::{AnyGroup, Kept};
 use super::records::{self, Event};
 use super::shard::Shard;
 use super::{Coordinator, Decision, Due, Mark, Slot, Topics};
+use crate::config::limits::Limit;
 use crate::error::ErrorCode;
 use crate::id::{Offset, PartitionIndex, Uuid};
 use crate::probe;
@@ -54,6 +55,13 @@ impl Rebuilt {
 }
 
 impl Coordinator {
+    /// What a shard with these batches would use of the limits.
+    pub(crate) fn used_by_log(batches: impl Iterator<Item = Batch>) -> [(Limit, usize); 3] {
+        let mut loading = Loading::new(0, Offset::ZERO);
+        batches.for_each(|batch| loading.replay(&batch));
+        super::capacity::used_by(&loading.shard)
+    }
+
     /// This broker leads a partition of `__consumer_offsets` now: its log lies in `start..end`, and is safe up to `high`.
     pub fn elected(&mut self, now: Now, partition: PartitionIndex, start: Offset, end: Offset, high: Offset) {
         self.lost(partition);
@@ -205,7 +213,7 @@ impl Coordinator {
 
     /// Offsets that nobody can want go, and groups that have neither members nor offsets.
     fn expire(&mut self, now: Now, partition: PartitionIndex) {
-        let mut events = Vec::new();
+        let (mut events, mut pause) = (Vec::new(), self.config.retention_check.max(RETENTION_CHECK_MIN));
         self.shard_mut(partition).groups.values_mut().for_each(|kept| kept.looked_at(now.wall));
         let Shard { groups, pending, .. } = self.shard(partition);
         for (group, kept) in groups {
@@ -219,11 +227,16 @@ impl Coordinator {
                 probe!("a group that nobody needs was deleted");
                 events.extend(tombstones(group, kept));
             }
+            // Many groups may expire together. Requests are served between the steps.
+            if events.len() >= EVENTS_MAX {
+                pause = RETENTION_CHECK_MIN;
+                break;
+            }
         }
         for events in events.chunks(EVENTS_MAX) {
             self.write(now, partition, events);
         }
-        let next = now.at.after(self.config.retention_check.max(RETENTION_CHECK_MIN));
+        let next = now.at.after(pause);
         self.shard_mut(partition).next_expiry = next;
         self.timers.insert((next, Due::Expiry(partition)));
     }

@@ -13,7 +13,7 @@ use crate::wire::batch::{Batch, BatchHeader};
 use crate::wire::records::marker::Marker;
 use crate::{mutant, probe};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How many batches of a producer are remembered; a client has at most so many in flight.
 pub const BATCHES_REMEMBERED: usize = 5;
@@ -45,6 +45,17 @@ pub struct Producer {
     pub epoch: ProducerEpoch,
     /// Its newest batches, oldest first; at most `BATCHES_REMEMBERED`. Empty if only a transaction marker has this epoch.
     pub batches: VecDeque<Remembered>,
+}
+
+impl Producer {
+    fn remember(&mut self, batch: Remembered) {
+        if self.batches.len() == BATCHES_REMEMBERED {
+            self.batches.pop_front();
+        }
+        // Most producers of a flood send one batch, and doubling would reserve eight for the others.
+        self.batches.reserve_exact(1);
+        self.batches.push_back(batch);
+    }
 }
 
 /// All producers of one partition.
@@ -100,13 +111,7 @@ impl Producers {
         if header.is_transactional() {
             self.transactions.on_batch(header);
         }
-        let producer = self.in_epoch(header);
-        if producer.batches.len() == BATCHES_REMEMBERED {
-            producer.batches.pop_front();
-        }
-        // Most producers of a flood send one batch, and doubling would reserve eight for the others.
-        producer.batches.reserve_exact(1);
-        producer.batches.push_back(Remembered {
+        self.in_epoch(header).remember(Remembered {
             last_sequence: header.last_sequence(),
             last_offset: header.last_offset(),
             offset_delta: header.last_offset_delta,
@@ -207,17 +212,37 @@ impl Producers {
 
     /// The timestamp of a producer's last batch or marker.
     pub(crate) fn last_timestamp(&self, id: ProducerId) -> Timestamp {
-        last_timestamp(id, self.get(id), &self.transactions)
+        let batch = self.get(id).and_then(|producer| producer.batches.back());
+        batch.map_or(Timestamp::NONE, |batch| batch.timestamp).max(self.transactions.since(id))
     }
 
     /// Forgets producers whose last batch or marker is older than `before` (`producer.id.expiration.ms`), unless they have an open transaction.
     pub fn expire(&mut self, before: Timestamp) {
-        let Self { by_id, transactions } = self;
-        let is_open = |id| transactions.first_offset(id).is_some();
-        by_id.retain(|id, producer| {
-            is_open(*id) || (last_timestamp(*id, Some(producer), transactions) < before) == mutant!(ProducersForgotten)
+        self.retain(|id, producer, transactions| {
+            // Most producers are recent, and need no lookup.
+            let is_recent = producer.batches.back().is_some_and(|batch| batch.timestamp >= before) || transactions.since(id) >= before;
+            is_recent != mutant!(ProducersForgotten) || transactions.first_offset(id).is_some()
         });
-        transactions.retain(|id| by_id.contains_key(&id));
+    }
+
+    /// Forgets the older half of the producers that have only a marker in their epoch. They have no batch that a retry could duplicate.
+    pub(super) fn evict_marker_only(&mut self) {
+        let is_evictable = |id, producer: &Producer| {
+            (producer.batches.is_empty() || mutant!(WritersEvicted)) && self.transactions.first_offset(id).is_none()
+        };
+        let evictable = self.by_id.iter().filter(|(id, producer)| is_evictable(**id, producer));
+        let mut by_age: Vec<_> = evictable.map(|(id, _)| (self.transactions.since(*id), *id)).collect();
+        by_age.sort_unstable();
+        let evicted: BTreeSet<_> = by_age[..by_age.len() / 2].iter().map(|(_, id)| *id).collect();
+        self.retain(|id, _, _| !evicted.contains(&id));
+    }
+
+    fn retain(&mut self, keeps: impl Fn(ProducerId, &Producer, &Transactions) -> bool) {
+        let removed: Vec<_> =
+            self.by_id.extract_if(.., |id, producer| !keeps(*id, producer, &self.transactions)).map(|(id, _)| id).collect();
+        if !removed.is_empty() {
+            self.transactions.retain(|id| removed.binary_search(&id).is_err());
+        }
     }
 
     /// The snapshot file's bytes.
@@ -276,16 +301,10 @@ impl Producers {
             if producer.epoch != epoch {
                 return Err(BadSnapshot);
             }
-            producer.batches.extend((batch.last_offset != NO_BATCH.last_offset).then_some(batch));
-            if producer.batches.len() > BATCHES_REMEMBERED {
-                producer.batches.pop_front();
+            if batch.last_offset != NO_BATCH.last_offset {
+                producer.remember(batch);
             }
         }
         Ok(producers)
     }
-}
-
-fn last_timestamp(id: ProducerId, producer: Option<&Producer>, transactions: &Transactions) -> Timestamp {
-    let batch = producer.and_then(|producer| producer.batches.back());
-    batch.map_or(Timestamp::NONE, |batch| batch.timestamp).max(transactions.since(id))
 }

@@ -64,8 +64,7 @@ impl TransactionCoordinator {
             self.decisions.push_back(Decision::Warn(format!("skipping {unreadable} unreadable records in __transaction_state-{at}")));
         }
         shard.flights.loaded_up_to(end);
-        let open: Vec<_> =
-            shard.entries().filter(|(_, entry)| entry.txn.is_open()).map(|(id, entry)| (id.clone(), entry.txn.status)).collect();
+        let open: Vec<_> = shard.open().map(|(id, txn)| (id.clone(), txn.status)).collect();
         self.shards.insert(at, shard);
         for (id, status) in open {
             if status == Status::Ongoing {

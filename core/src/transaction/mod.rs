@@ -19,12 +19,13 @@ pub(crate) use state::{Partitions, Producer, Status, Transaction};
 
 use crate::config::Properties;
 use crate::config::broker::number;
+use crate::config::limits::{Limit, Limits};
 use crate::coordinator::{Decision, Mark};
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, ProducerId};
 use crate::request::Token;
 use crate::time::{Instant, Now, Throttle};
-use crate::wire::batch::Compression;
+use crate::wire::batch::{Batch, Compression};
 use crate::wire::record::{BatchBuilder, Identity};
 use crate::wire::records::transaction;
 use crate::{mutant, probe};
@@ -56,7 +57,7 @@ impl Config {
             timeout_max_ms: number(fixed, "transaction.max.timeout.ms"),
             expiration_ms: number(fixed, "transactional.id.expiration.ms"),
             expiration_check: Duration::from_millis(check_ms.unsigned_abs()).max(EXPIRATION_CHECK_MIN),
-            bytes_max: usize::try_from(number(fixed, "transaction.coordinator.max.bytes")).unwrap_or(usize::MAX),
+            bytes_max: Limits::of(fixed).get(Limit::TransactionCoordinatorBytes),
         }
     }
 }
@@ -155,6 +156,34 @@ impl TransactionCoordinator {
     /// The transactional ids of the loaded shards, committed or not.
     pub(crate) fn transactions(&self) -> impl Iterator<Item = (&str, &Transaction)> {
         self.shards.values().flat_map(Shard::entries).map(|(id, entry)| (&**id, &entry.txn))
+    }
+
+    /// The number of these ids.
+    pub(crate) fn id_count(&self) -> usize {
+        self.shards.values().map(|shard| shard.entries().len()).sum()
+    }
+
+    /// Their estimated memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.shards.values().map(Shard::bytes).sum()
+    }
+
+    /// The estimated memory of a shard with these batches.
+    pub(crate) fn bytes_of_log(batches: impl Iterator<Item = Batch>) -> usize {
+        let mut shard = Shard::default();
+        for batch in batches {
+            shard.replay(&batch);
+        }
+        shard.bytes()
+    }
+
+    /// The transactions that have begun and are not complete.
+    pub(crate) fn open_transactions(&self) -> impl Iterator<Item = &Transaction> {
+        self.shards.values().flat_map(Shard::open).map(|(_, txn)| txn)
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        self.config.bytes_max = limits.get(Limit::TransactionCoordinatorBytes);
     }
 
     pub(crate) fn is_loading_any(&self) -> bool {
@@ -261,13 +290,16 @@ impl TransactionCoordinator {
     fn expire(&mut self, now: Now, at: PartitionIndex) {
         let before = now.wall.0.saturating_sub(self.config.expiration_ms);
         let expired = self.shard(at).entries().filter(|(_, entry)| !entry.txn.is_open() && entry.txn.updated.0 <= before);
-        for ids in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>().chunks(TOMBSTONES_MAX) {
+        let ids: Vec<_> = expired.map(|(id, _)| id.clone()).take(TOMBSTONES_MAX).collect();
+        if !ids.is_empty() {
             probe!("a transactional id expires");
             let mut builder = BatchBuilder::new(Compression::None, None);
             ids.iter().for_each(|id| builder.push(now.wall, &transaction::encode(id, None)));
             let mark = self.append(at, builder);
             ids.iter().for_each(|id| self.shard(at).remove(id, mark));
         }
-        self.timers.insert((now.at.after(self.config.expiration_check), Timer::Expiration(at)));
+        // Many ids may expire together. Requests are served between the steps.
+        let pause = if ids.len() == TOMBSTONES_MAX { EXPIRATION_CHECK_MIN } else { self.config.expiration_check };
+        self.timers.insert((now.at.after(pause), Timer::Expiration(at)));
     }
 }

@@ -1,8 +1,9 @@
 //! Operations on their way to a response: blocked while the previous transaction completes, then held until the state that they report is committed.
 
 use super::rules::{Rules, Step};
-use super::shard::{AfterCommit, Shard};
+use super::shard::AfterCommit;
 use super::{Event, Operation, Part, Reply, Timer, Transaction, TransactionCoordinator};
+use crate::config::limits::share_of_new;
 use crate::coordinator::{Decision, Mark};
 use crate::error::ErrorCode;
 use crate::id::PartitionIndex;
@@ -87,8 +88,8 @@ impl TransactionCoordinator {
     /// New ids leave a quarter of `transaction.coordinator.max.bytes` to the transactions of the existing ones. Clients retry the error.
     fn check_room(&mut self, now: Now, id: &str, before: Option<usize>, next: &Transaction) -> Result<(), ErrorCode> {
         let (limit, growth) = (self.config.bytes_max, next.bytes(id).saturating_sub(before.unwrap_or(0)));
-        let usable = if before.is_some() { limit } else { limit - limit / 4 };
-        if growth == 0 || self.shards.values().map(Shard::bytes).sum::<usize>() + growth <= usable {
+        let usable = if before.is_some() { limit } else { share_of_new(limit) };
+        if growth == 0 || self.bytes() + growth <= usable {
             return Ok(());
         }
         if self.warnings.allows(now.at) {
@@ -98,7 +99,8 @@ impl TransactionCoordinator {
                  transactional.id.expiration.ms or raise the limit"
             )));
         }
-        Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED)
+        // librdkafka retries any error of InitProducerId, but fails the transaction if it cannot add a partition for lack of quota.
+        Err(if before.is_some() { ErrorCode::COORDINATOR_LOAD_IN_PROGRESS } else { ErrorCode::THROTTLING_QUOTA_EXCEEDED })
     }
 
     /// Repeats the operations that have waited for an id's transaction to complete, in the order of their arrival.

@@ -31,6 +31,8 @@ pub(super) enum AfterCommit {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shard {
     entries: BTreeMap<Arc<str>, Entry>,
+    /// The ids whose transaction has begun and is not complete.
+    open: BTreeSet<Arc<str>>,
     /// Estimated memory of the entries.
     bytes: usize,
     /// The last append that deleted an id.
@@ -48,6 +50,10 @@ impl Shard {
         self.entries.iter()
     }
 
+    pub(super) fn open(&self) -> impl Iterator<Item = (&Arc<str>, &Transaction)> {
+        self.open.iter().map(|id| (id, &self.entries[id].txn))
+    }
+
     pub(super) fn get(&self, id: &str) -> Option<&Entry> {
         self.entries.get(id)
     }
@@ -58,6 +64,11 @@ impl Shard {
     }
 
     pub(super) fn insert(&mut self, id: Arc<str>, entry: Entry) {
+        if entry.txn.is_open() {
+            self.open.insert(id.clone());
+        } else {
+            self.open.remove(&id);
+        }
         self.bytes += entry.txn.bytes(&id);
         self.bytes -= self.entries.insert(id.clone(), entry).map_or(0, |before| before.txn.bytes(&id));
     }
@@ -68,6 +79,7 @@ impl Shard {
 
     pub(super) fn remove(&mut self, id: &str, mark: Mark) {
         self.bytes -= self.entries.remove(id).map_or(0, |before| before.txn.bytes(id));
+        self.open.remove(id);
         self.deleted = mark;
     }
 

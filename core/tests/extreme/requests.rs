@@ -91,7 +91,7 @@ fn new_producer_ids_are_throttled_at_the_limits_until_idle_ones_expire() {
     let (mut bench, _) = ready(&[("producer.id.max.per.partition", "50"), ("producer.id.max.per.broker", "90")]);
     let accepted = [0, 1, 2].map(|partition| (0..60).filter(|id| produce(&mut bench, partition, *id, 0).is_none()).count());
     assert_eq!(accepted, [50, 40, 32], "the partition's limit, the broker's, and what each partition has in any case");
-    assert_eq!(produce(&mut bench, 0, 99, 0), E::THROTTLING_QUOTA_EXCEEDED);
+    assert_eq!(produce(&mut bench, 0, 99, 0), E::NOT_ENOUGH_REPLICAS);
     assert_eq!(produce(&mut bench, 0, 7, 1), E::NONE, "known producers go on");
     assert_eq!(bench.notes.iter().filter(|note| note.contains("rejecting new producer ids")).count(), 1);
     bench.later(Duration::from_secs(2 * 86_400));

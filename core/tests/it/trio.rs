@@ -71,6 +71,8 @@ struct Member {
     failed: BTreeSet<DirId>,
     /// Directories whose disk is full.
     full: BTreeSet<DirId>,
+    /// The free space of the others.
+    free_bytes: u64,
     /// Logs that must be opened anew before they are cut or take appends, since a full disk has refused something.
     closed: BTreeSet<LogId>,
     seed: u64,
@@ -152,6 +154,7 @@ impl Trio {
             saved: BTreeMap::new(),
             failed: BTreeSet::new(),
             full: BTreeSet::new(),
+            free_bytes: 1 << 40,
             closed: BTreeSet::new(),
             seed: u64::try_from(node).expect("positive"),
             owed: BTreeMap::new(),
@@ -651,6 +654,11 @@ impl Trio {
         member.saved.retain(|(dir, _), _| *dir != DIRS[1]);
     }
 
+    /// Sets the free space that a node's disks report. Writes still succeed.
+    pub(crate) fn set_free_bytes(&mut self, node: i32, bytes: u64) {
+        self.member(node).free_bytes = bytes;
+    }
+
     /// The disk of a node's topics fills up: the metadata has another one.
     pub(crate) fn fill_disk(&mut self, node: i32) {
         self.member(node).full.insert(DIRS[1]);
@@ -800,7 +808,7 @@ impl Member {
                 let (size, from) = (bytes.len(), usize::try_from(from).expect("small").min(bytes.len()));
                 Stored::Read { size: size as u64, bytes: bytes.slice(from..size.min(from + max_bytes as usize)) }
             }
-            StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: if is_full { 0 } else { 1 << 40 } },
+            StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: if is_full { 0 } else { self.free_bytes } },
         })
     }
 

@@ -4,18 +4,21 @@ use super::Failure;
 use super::format::load;
 use super::output::{Output, outln, printable};
 use clap::Args;
+use klamm::clock::Clock;
 use klamm::config::{Config, Loaded};
 use klamm::preflight::Inspection;
 use klamm::security::Security;
 use klamm::store::MetaProperties;
 use klamm_core::config::known::{self, Class};
-use klamm_core::config::{broker, ineffective, topic};
+use klamm_core::config::limits::{Limit, Limits, MEMORY, Usage};
+use klamm_core::config::{ineffective, topic};
 use klamm_core::controller::features::PRESERVED;
 use klamm_core::controller::image::{Resource, ResourceKind};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-const ABORTED_MAX: &str = "transaction.aborted.max.per.broker";
+/// The usage of a limit from which it is reported, as in the alert rules.
+const WARNING_PERCENT: usize = 80;
 
 /// Check a configuration and its data directories, such as Kafka's, without changing them
 #[derive(Debug, Args)]
@@ -40,6 +43,8 @@ struct Report {
     served: Vec<String>,
     ignored: Vec<String>,
     refused: Vec<String>,
+    /// The limits that are reached, or nearly.
+    warnings: Vec<String>,
 }
 
 impl Check {
@@ -49,12 +54,16 @@ impl Check {
             Err(refused) => Report { refused, ..Report::default() },
         };
         if self.output.json {
-            outln!("{}", json!({ "served": report.served, "ignored": report.ignored, "refused": report.refused }));
+            outln!(
+                "{}",
+                json!({ "served": report.served, "ignored": report.ignored, "refused": report.refused, "warnings": report.warnings })
+            );
         } else {
             for (heading, lines) in [("Served", &report.served), ("Ignored", &report.ignored), ("Refused", &report.refused)] {
                 outln!("{heading}:{}", if lines.is_empty() { " nothing" } else { "" });
                 lines.iter().for_each(|line| outln!("  {}", printable(line)));
             }
+            report.warnings.iter().for_each(|line| outln!("Warning: {line}"));
         }
         if report.refused.is_empty() { Ok(()) } else { Err(vec![format!("cannot serve {}", self.file.display())]) }
     }
@@ -63,7 +72,7 @@ impl Check {
 impl Report {
     fn of(Loaded { config, warnings }: Loaded) -> Self {
         let inspection = Inspection::of(&config.log_dirs);
-        let mut report = Self { served: Vec::new(), ignored: warnings, refused: inspection.refusals() };
+        let mut report = Self { ignored: warnings, refused: inspection.refusals(), ..Self::default() };
         report.refused.extend(Security::load(&config).err());
         if report.refused.is_empty() {
             report.refused.extend(config.log_dirs.iter().filter_map(|dir| check_owner(&config, dir).err()));
@@ -90,9 +99,26 @@ impl Report {
             ),
             format!("feature levels: {}", features.collect::<Vec<_>>().join(", ")),
         ];
-        let limit = config.given.get(ABORTED_MAX).or_else(|| broker::key(ABORTED_MAX)?.default).and_then(|limit| limit.parse().ok());
-        if limit.is_some_and(|limit: u64| partitions.aborted_transactions >= limit) {
-            self.ignored.push(format!("new transactions, until {ABORTED_MAX} is raised above {}", partitions.aborted_transactions));
+        self.add_limits(config, inspection);
+    }
+
+    fn add_limits(&mut self, config: &Config, inspection: &Inspection) {
+        let limits = match config.broker("", &[], &[]) {
+            Ok(broker) => Limits::new(inspection.image().layers(&broker)),
+            Err(why) => return self.refused.push(why),
+        };
+        self.served.push(format!("default limits: for {} MiB of memory ({MEMORY})", limits.memory() >> 20));
+        for Usage { limit, used, capacity, .. } in inspection.usage(&limits, Clock::new().now().wall) {
+            let (key, percent) = (limit.key(), used.saturating_mul(100) / capacity);
+            if percent >= WARNING_PERCENT {
+                let value = limits.get(limit);
+                self.warnings.push(format!(
+                    "{key} ({value}) is at {percent}%: the logs need {used}, and new state is rejected from {capacity}; raise it"
+                ));
+            }
+            if limit == Limit::AbortedTransactions && used >= capacity {
+                self.ignored.push(format!("new transactions, until {key} is raised above {used}"));
+            }
         }
     }
 

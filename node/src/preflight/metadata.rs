@@ -1,23 +1,18 @@
 //! Replays what a start would: the newest complete snapshot and the metadata log after it.
 
 use super::names;
-use bytes::Bytes;
+use super::segments::{BATCH_BYTES_MAX, batches, batches_from};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::features::{KRAFT_FEATURE, METADATA_FEATURE, PRESERVED, SUPPORTED};
 use klamm_core::controller::image::ResourceKind;
 use klamm_core::controller::{Entry, Image, Record};
 use klamm_core::id::{BrokerId, Offset};
 use klamm_core::log::snapshot::SnapshotId;
-use klamm_core::wire::batch::{Batch, BatchHeader, HEADER_BYTES};
+use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Records;
 use klamm_core::wire::records::control::ControlRecord;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{BufReader, Read, Seek as _, SeekFrom};
 use std::path::Path;
-
-/// A longer batch is taken for a corrupt length. Kafka writes at most 8 MiB.
-const BATCH_BYTES_MAX: usize = 64 << 20;
 
 /// 3.7-IV2. Below it, Kafka cannot keep the directory ids that klamm writes.
 const METADATA_VERSION_OF_DIRECTORIES: i16 = 17;
@@ -36,18 +31,9 @@ pub(super) struct Metadata {
 pub(super) fn replay(folder: &Path) -> Metadata {
     let files = names(folder);
     let mut metadata = files.iter().rev().find_map(|name| snapshot(folder, name)).unwrap_or_default();
-    let from = metadata.end;
-    let segments: Vec<(i64, &String)> = files.iter().filter_map(|name| Some((name.strip_suffix(".log")?.parse().ok()?, name))).collect();
-    let first = segments.iter().rposition(|(base, _)| *base <= from.0).unwrap_or(0);
-    for (base, name) in &segments[first..] {
-        let path = folder.join(name);
-        let indexed = indexed_position(&path.with_extension("index"), from.0.saturating_sub(*base));
-        // The index is only a hint: it counts if a valid batch that is early enough starts there.
-        let is_usable = batches(&path, indexed).next().is_some_and(|batch| batch.header().base_offset <= from);
-        for batch in batches(&path, if is_usable { indexed } else { 0 }).filter(|batch| batch.header().base_offset >= from) {
-            metadata.add(&batch, name);
-            metadata.end = batch.header().next_offset();
-        }
+    for (name, batch) in batches_from(folder, &files, metadata.end) {
+        metadata.add(&batch, name);
+        metadata.end = batch.header().next_offset();
     }
     metadata
 }
@@ -61,30 +47,6 @@ fn snapshot(folder: &Path, name: &str) -> Option<Metadata> {
         batches(&folder.join(name), 0).inspect(|batch| metadata.add(batch, name)).last().filter(|batch| batch.header().is_control())?;
     let is_complete = ControlRecord::all(&last).ok()?.iter().any(|record| matches!(record, ControlRecord::SnapshotFooter(_)));
     is_complete.then_some(metadata)
-}
-
-/// The position of the last index entry before `relative_offset`, or 0.
-fn indexed_position(index: &Path, relative_offset: i64) -> u64 {
-    let entries = if relative_offset > 0 { fs::read(index).unwrap_or_default() } else { Vec::new() };
-    let entries = entries.as_chunks::<8>().0.iter().map(|entry| u64::from_be_bytes(*entry));
-    let before = entries.filter(|entry| i64::try_from(entry >> 32).is_ok_and(|offset| offset < relative_offset));
-    before.max().map_or(0, |entry| entry & u64::from(u32::MAX))
-}
-
-/// The batches of a file from `position` up to the first one that is torn or corrupt.
-fn batches(path: &Path, position: u64) -> impl Iterator<Item = Batch> + use<> {
-    let open = File::open(path).and_then(|mut file| file.seek(SeekFrom::Start(position)).map(|_| BufReader::new(file)));
-    let mut file = open.ok();
-    std::iter::from_fn(move || next_batch(file.as_mut()?))
-}
-
-fn next_batch(file: &mut impl Read) -> Option<Batch> {
-    let mut bytes = vec![0; HEADER_BYTES];
-    file.read_exact(&mut bytes).ok()?;
-    let length = usize::try_from(BatchHeader::read(&bytes).ok()?.bytes).ok().filter(|length| *length <= BATCH_BYTES_MAX)?;
-    bytes.resize(length, 0);
-    file.read_exact(&mut bytes[HEADER_BYTES..]).ok()?;
-    Batch::first(&Bytes::from(bytes)).ok()
 }
 
 impl Metadata {

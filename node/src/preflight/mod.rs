@@ -5,6 +5,8 @@
 
 mod metadata;
 mod partitions;
+mod segments;
+mod usage;
 
 use crate::store::takeover::{CLEANER_FILE, kafka_shutdown_epoch};
 use crate::store::{BOUNDS_FILE, CLEAN_FILE, MetaProperties, synced_ends};

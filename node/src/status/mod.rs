@@ -2,6 +2,7 @@
 //!
 //! They have read-only access to the node, through [`Viewer`].
 
+mod limits;
 mod metrics;
 mod process;
 mod security;
@@ -123,9 +124,11 @@ impl Status {
         }
         self.protection.tls().into_iter().for_each(|tls| security::add_stores(&mut page, http::protection::LISTENER, tls));
         let all = |view: View<'_>| {
-            (view.gauges(), view.transaction_gauges(), view.security_counts(), view.internal_partitions_lacking_replicas())
+            let usage = (view.limits(), view.limit_usage());
+            (view.gauges(), view.transaction_gauges(), view.security_counts(), view.internal_partitions_lacking_replicas(), usage)
         };
-        if let Ok((gauges, transactions, counts, lacking)) = self.look(all).await {
+        if let Ok((gauges, transactions, counts, lacking, usage)) = self.look(all).await {
+            limits::add(&mut page, &usage);
             metrics::add_internal_topics(&mut page, &lacking);
             security::add_counts(&mut page, counts);
             metrics::add(&mut page, &gauges);

@@ -13,6 +13,7 @@ mod dynamic_config;
 mod heavy_clients;
 mod lag;
 mod lag_transactions;
+mod limits;
 mod node;
 mod notifiers;
 mod operations;

@@ -29,6 +29,9 @@ async fn a_node_shows_whether_it_serves_and_what_goes_through_it() {
     assert_eq!(code, 200);
     for line in [
         "klamm_ready 1",
+        "klamm_limit_used{limit=\"producer.id.max.per.broker\"} 1",
+        "klamm_limit_used{limit=\"group.coordinator.max.groups\"} 0",
+        "klamm_limit_capacity{limit=\"max.partitions\"} 100000",
         "kafka_controller_kafkacontroller_activecontrollercount 1",
         "kafka_server_replicamanager_underreplicatedpartitions 0",
         "kafka_server_brokertopicmetrics_messagesin_total{topic=\"words\"} 2",

@@ -77,6 +77,10 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
         Self { coordinator, reads: Operations::default(), timers: Timers::default() }
     }
 
+    pub(crate) fn coordinator(&self) -> &C {
+        &self.coordinator
+    }
+
     /// Lets `action` use the coordinator, and carries out the decisions that result.
     pub(crate) fn run(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, action: impl FnOnce(&mut C, Now)) {
         action(&mut self.coordinator, cx.clock());

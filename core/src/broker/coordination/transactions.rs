@@ -34,10 +34,6 @@ impl TransactionRuntime {
         Self::new(TransactionCoordinator::new(Config::of(&cx.config().fixed)))
     }
 
-    pub(crate) fn coordinator(&self) -> &TransactionCoordinator {
-        &self.coordinator
-    }
-
     /// Takes a producer id from `take`, unless the coordinator still has an unused one.
     pub(crate) fn supply_id(&mut self, take: impl FnOnce() -> Option<ProducerId>) {
         self.coordinator.supply_id(take);

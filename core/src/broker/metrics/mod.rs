@@ -1,6 +1,7 @@
 //! What a broker reports about itself: gauges, readiness, and a state dump. All are computed on demand, and no decision depends on them.
 
 mod gauges;
+mod limits;
 mod readiness;
 mod stopping;
 mod summary;
@@ -8,5 +9,6 @@ mod tables;
 mod transactions;
 
 pub use gauges::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges};
+pub use limits::UsageCounter;
 pub(super) use summary::summary;
 pub use transactions::TransactionGauges;

@@ -27,12 +27,12 @@ impl View<'_> {
     #[must_use]
     pub fn transaction_gauges(&self) -> TransactionGauges {
         let (coordinator, wall) = (self.broker().transactions.coordinator(), self.broker().cx.wall());
-        let started: Vec<Timestamp> = coordinator.transactions().filter(|(_, txn)| txn.is_open()).map(|(_, txn)| txn.started).collect();
+        let started: Vec<Timestamp> = coordinator.open_transactions().map(|txn| txn.started).collect();
         let age = |started: &Timestamp| Duration::from_millis(u64::try_from(wall.0.saturating_sub(started.0)).unwrap_or(0));
         let lags =
             self.partitions().filter_map(|p| p.leader().map(|leader| (p.topic.clone(), p.id.index, leader.high().since(leader.stable()))));
         TransactionGauges {
-            ids: coordinator.transactions().count(),
+            ids: coordinator.id_count(),
             open: started.len(),
             oldest_open: started.iter().map(age).max().unwrap_or_default(),
             aborted: self.partitions().filter_map(|p| p.open_log()).map(|log| log.producers().transactions().aborted().iter().len()).sum(),

@@ -7,7 +7,7 @@ use crate::broker::storage::CheckpointFile;
 use crate::config::topic::TimestampType;
 use crate::controller::Image;
 use crate::error::ErrorCode;
-use crate::id::{Offset, ProducerId};
+use crate::id::Offset;
 use crate::log::producers::Verdict;
 use crate::log::{Holds, Log, Ops, SmallFile};
 use crate::partition::leader::ProduceWait;
@@ -30,7 +30,6 @@ pub(crate) struct Appended {
 impl ReplicaManager {
     /// Appends a validated batch to a partition that this broker leads.
     pub(crate) fn append(&mut self, cx: &mut Context, id: PartitionId, batch: &Batch) -> Result<Appended, ErrorCode> {
-        self.producer_limits.admit(cx, &self.table, id, batch.header())?;
         let leader = self.leader(id).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let verdict = leader.log.producers().judge(batch.header());
         // After this error a producer renumbers its batches (KIP-360). Until the whole ISR has fetched from this leader, a member may still have the
@@ -47,17 +46,6 @@ impl ReplicaManager {
         self.append_unchecked(cx, id, batch)
     }
 
-    /// Whether there is room for a marker. One that ends an open transaction always fits. Others can be sent for any producer id.
-    pub(crate) fn admits_marker(&mut self, cx: &Context, id: PartitionId, producer: ProducerId) -> bool {
-        let Some((partition, leader)) = self.table.get(&id).and_then(|partition| Some((partition, partition.leader()?))) else {
-            return false;
-        };
-        let producers = leader.log.producers();
-        producers.transactions().first_offset(producer).is_some()
-            || (!self.storage().is_full(partition.dir)
-                && (producers.get(producer).is_some() || self.producer_limits.admits_marker(cx, &self.table, &leader.log)))
-    }
-
     /// Appends a batch that the broker itself has made, and that has no sequence numbers to check: a coordinator's records, or a marker.
     pub(crate) fn append_unchecked(&mut self, cx: &mut Context, id: PartitionId, batch: &Batch) -> Result<Appended, ErrorCode> {
         let Partition { config, role, .. } = self.table.get_mut(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
@@ -65,13 +53,17 @@ impl ReplicaManager {
         let append_time = if config.timestamp_type == TimestampType::Append { cx.wall() } else { Timestamp::NONE };
         let with_time = (config.timestamp_type == TimestampType::Append).then(|| batch.append_time(append_time));
         let mut ops = Ops::default();
+        let producers = leader.log.producers().len();
         let stamped = leader.log.append(with_time.as_ref().unwrap_or(batch), leader.epoch, config, cx.wall(), &mut ops);
-        let header = *stamped.header();
+        let (header, is_new_producer) = (*stamped.header(), leader.log.producers().len() > producers);
         self.tails.push(leader.log.id(), stamped);
         let traffic = self.counters.topic(id.topic);
         traffic.bytes_in += u64::from(header.bytes);
         traffic.records_in += u64::try_from(header.records).unwrap_or(0);
         self.submit(cx, id, ops);
+        if is_new_producer {
+            self.on_producer_added(cx, id);
+        }
         Ok(Appended { base: header.base_offset, next: header.next_offset(), append_time })
     }
 
@@ -99,12 +91,17 @@ impl ReplicaManager {
             return false;
         }
         let mut ops = Ops::default();
+        let producers = follower.log.producers().len();
         follower.log.take_in(batch, config, cx.wall(), &mut ops);
+        let is_new_producer = follower.log.producers().len() > producers;
         // A follower of the metadata log serves no reads.
         if id != METADATA {
             self.tails.push(follower.log.id(), batch.clone());
         }
         self.submit(cx, id, ops);
+        if is_new_producer {
+            self.on_producer_added(cx, id);
+        }
         true
     }
 
@@ -268,11 +265,6 @@ impl ReplicaManager {
         if outcome.is_ok() {
             self.delete_old_segments(cx, id);
         }
-    }
-
-    /// Removes the producers whose last append was before `before`, from all logs.
-    pub(crate) fn expire_producers(&mut self, before: Timestamp) {
-        self.table.values_mut().filter_map(Partition::open_log_mut).for_each(|log| log.expire_producers(before));
     }
 
     /// Adopts the segments that compaction has rewritten.

@@ -1,5 +1,5 @@
 //! Free space of the log directories. Below its reserve a directory takes no records from clients, so that there is room for the metadata log,
-//! committed offsets and deletions.
+//! committed offsets, transaction markers and deletions.
 //!
 //! Free space is measured once a second. Appends since the last measurement are subtracted from it, so that a fast producer cannot use up the reserve
 //! between two measurements.
@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// How often free space is measured. The store counts the age of deleted segments in these intervals.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Markers are tried even without free space: they may fit the last block of their segment, and a failed write takes the replica offline.
+const MARKER_BYTES_MIN: u64 = 16 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct MeasureTimer;
@@ -30,6 +32,8 @@ pub(super) struct DiskSpace {
     /// As last measured.
     free: Option<u64>,
     is_full: bool,
+    /// Bytes of markers appended since it became full.
+    marker_bytes: u64,
     /// Bytes appended since startup.
     appended: u64,
     /// The value of `appended` that `free` accounts for.
@@ -55,6 +59,12 @@ impl LogManager {
     /// Whether the directory is below its reserve.
     pub(crate) fn is_full(&self, dir: DirId) -> bool {
         self.dir(dir).space.is_full
+    }
+
+    /// Below the reserve, transaction markers may use half of the space that was left.
+    pub(crate) fn has_room_for_markers(&self, dir: DirId) -> bool {
+        let space = &self.dir(dir).space;
+        space.marker_bytes < space.estimate().unwrap_or(0).max(MARKER_BYTES_MIN)
     }
 
     /// Free bytes at the last measurement.
@@ -95,7 +105,7 @@ impl LogManager {
     /// Subtracts the appends among `writes` from the directory's free space.
     pub(crate) fn count_appends(&mut self, cx: &mut Context, dir: DirId, writes: &[StoreOp]) {
         let batches = writes.iter().filter_map(|op| if let StoreOp::Append { batches, .. } = op { Some(batches) } else { None });
-        let bytes: u64 = batches.flatten().map(|batch| u64::from(batch.header().bytes)).sum();
+        let bytes: u64 = batches.clone().flatten().map(|batch| u64::from(batch.header().bytes)).sum();
         if bytes == 0 {
             return;
         }
@@ -103,7 +113,12 @@ impl LogManager {
         if self.dir(dir).space.is_stale(cx.reserve_bytes(), self.dirs.len() as u64) {
             self.measure(cx, dir);
         }
-        self.dir_mut(dir).space.appended += bytes;
+        let space = &mut self.dir_mut(dir).space;
+        space.appended += bytes;
+        if space.is_full {
+            let markers = batches.flatten().map(|batch| batch.header()).filter(|header| header.is_control());
+            space.marker_bytes += markers.map(|header| u64::from(header.bytes)).sum::<u64>();
+        }
         self.update_full(cx, dir);
     }
 
@@ -129,6 +144,7 @@ impl LogManager {
         if std::mem::replace(&mut space.is_full, is_full) == is_full {
             return;
         }
+        space.marker_bytes = 0;
         let path = &cx.dir(dir).path;
         if is_full {
             cx.error(format!("log directory {path} has {free} bytes free, less than its reserve of {reserve}: rejecting produce requests"));

@@ -1,6 +1,7 @@
 //! Transactions through three brokers, in both protocol versions.
 
 mod cluster;
+mod limits;
 
 use crate::answer;
 use cluster::{Cluster, Producer, TIMEOUT};
@@ -209,29 +210,4 @@ fn listings_are_filtered_by_state_producer_age_and_pattern() {
     assert_eq!(list(ListTransactionsRequest { producer_id_filters: vec![idle.id], ..all() }).1, "idle");
     assert_eq!(list(matching("b.*")).1, "busy");
     assert_eq!(list(matching("(")).0, E::INVALID_REGULAR_EXPRESSION);
-}
-
-#[test]
-fn limits_reject_new_ids_and_new_transactions_but_let_open_ones_end() {
-    let mut cluster = Cluster::new(&[("transaction.coordinator.max.bytes", "2500"), ("transaction.aborted.max.per.broker", "1")]);
-    let [first, second, _] = ["1", "2", "3"].map(|name| cluster.init(name, true));
-    assert_eq!(cluster.try_init("4", true, TIMEOUT), Err(E::THROTTLING_QUOTA_EXCEEDED));
-    cluster.write(first, "a", 0, "aborted");
-    cluster.end(first, false).unwrap();
-    assert_eq!(cluster.produce(second, "a", 0, "rejected"), Err(E::THROTTLING_QUOTA_EXCEEDED));
-    cluster.end(second, false).unwrap();
-    for key in ["transaction.coordinator.max.bytes", "transaction.aborted.max.per.broker"] {
-        assert!(cluster.trio.notes.iter().any(|(_, note)| note.contains(key)), "{key}");
-    }
-}
-
-#[test]
-fn markers_of_unknown_producers_are_limited_but_open_transactions_still_end() {
-    let mut cluster = Cluster::new(&[("producer.id.max.per.partition", "2")]);
-    let open = cluster.init("open", true);
-    cluster.write(open, "a", 0, "committed");
-    let invented = (1000..1005).map(|id| cluster.write_marker(1, Marker { producer: ProducerId(id), ..abort_of(open) }, 0).unwrap());
-    assert_eq!(invented.collect::<Vec<_>>(), [E::NONE, E::NONE, E::NONE, E::NOT_ENOUGH_REPLICAS, E::NOT_ENOUGH_REPLICAS]);
-    cluster.end(open, true).unwrap();
-    assert_eq!(cluster.read("a"), ["committed"]);
 }

@@ -147,9 +147,7 @@ impl MarkerTargets<'_> {
         }
         let bumps_epoch = written.transaction_version >= 2;
         producers.check_marker(marker, bumps_epoch)?;
-        if !bumps_epoch {
-            self.verifier.on_marker(id, marker.producer);
-        }
+        self.verifier.on_marker(id, marker, bumps_epoch);
         let changes_nothing = producers.transactions().first_offset(marker.producer).is_none()
             && producers.transactions().coordinator_epoch(marker.producer) == marker.coordinator_epoch
             && producers.get(marker.producer).is_some_and(|producer| producer.epoch == marker.epoch);
@@ -157,7 +155,7 @@ impl MarkerTargets<'_> {
         if changes_nothing && leader.high() < leader.log.end() {
             return Ok((id, leader.log.end()));
         }
-        if !self.replicas.admits_marker(cx, id, marker.producer) {
+        if !self.replicas.admits_marker(cx, self.image, id, marker.producer) {
             // Coordinators retry after this error.
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
         }

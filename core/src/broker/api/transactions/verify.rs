@@ -11,13 +11,14 @@ use crate::broker::io::Lane;
 use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch, ProducerId};
+use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch};
 use crate::log::Log;
 use crate::partition::PartitionId;
 use crate::time::Instant;
 use crate::transaction::{COMMIT_TIMEOUT, Producer};
 use crate::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 use crate::wire::extension::{ExtensionKey, ExtensionResponse};
+use crate::wire::records::marker::Marker;
 use crate::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -151,9 +152,10 @@ impl Verifier {
         }
     }
 
-    /// A marker that leaves the producer's epoch unchanged is about to be appended.
-    pub(super) fn on_marker(&mut self, id: PartitionId, producer: ProducerId) {
-        for check in self.checks.values_mut().filter(|check| check.request.producer_id == producer) {
+    /// A marker is about to be appended. Its epoch alone would not fence a batch under verification, because its producer may be evicted first.
+    pub(super) fn on_marker(&mut self, id: PartitionId, marker: Marker, bumps_epoch: bool) {
+        let may_end = |producer: Producer| producer.id == marker.producer && (!bumps_epoch || producer.epoch < marker.epoch);
+        for check in self.checks.values_mut().filter(|check| may_end(check.producer())) {
             check.is_outdated |= check.partitions.iter().any(|(other, _)| *other == id);
         }
     }
