@@ -1,14 +1,17 @@
 //! The limits on producer ids and groups: each is reached exactly, refuses only what is new, and has room again after a deletion.
+//! The limits on producer ids can be raised at runtime, and keep no transaction from ending.
 
-use super::{Cluster, assignment, topic};
+use super::{Cluster, assignment, topic, transaction};
 use crate::plan::limits::{GROUPS_PER_BROKER, PRODUCERS_PER_BROKER, PRODUCERS_PER_PARTITION};
 use crate::workload::canary;
 use crate::workload::script::{ClassicMember, Outcome, batch, produce_request, require, require_ok};
 use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{ProducerEpoch, ProducerId, Sequence};
+use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_core::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
 use klamm_core::wire::api::create_topics::CreatableTopic;
 use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_core::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
+use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use klamm_core::wire::api::list_groups::ListGroupsRequest;
 use klamm_core::wire::record::Identity;
 use std::time::Duration;
@@ -19,6 +22,16 @@ const FLOODED_PARTITIONS: usize = PRODUCERS_PER_BROKER / PRODUCERS_PER_PARTITION
 const QUIET: &str = "scenario-quiet";
 /// A partition accepts this many producers even at the broker's limit.
 const RESERVED: usize = 32;
+/// Partitions with fewer producers share as many beyond the broker's limit.
+const HEADROOM: usize = PRODUCERS_PER_BROKER / 8;
+/// It gets only markers: one of each transactional id in each partition.
+const MARKED: &str = "scenario-marked";
+const MARKED_PARTITIONS: usize = 20;
+const TRANSACTIONAL_IDS: [&str; 12] =
+    ["end-a", "end-b", "end-c", "end-d", "end-e", "end-f", "end-g", "end-h", "end-i", "end-j", "end-k", "end-l"];
+/// A broker awaits the retry of a rejected batch for longer than this.
+const RETRY_WAIT: Duration = Duration::from_secs(4);
+const BROKER: i8 = 4;
 /// A broker counts its producers once a second.
 const RECOUNT: Duration = Duration::from_millis(1_100);
 
@@ -28,27 +41,102 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 }
 
 async fn producers(cluster: &Cluster) -> Outcome {
-    for (name, partitions) in [(FLOODED, FLOODED_PARTITIONS as i32), (QUIET, 1)] {
-        let assignments = (0..partitions).map(|index| assignment(index, &[cluster.entry])).collect();
-        cluster.create(CreatableTopic { assignments, ..topic(name, &[("min.insync.replicas", "1")]) }).await?;
-        for index in 0..partitions {
-            cluster.await_leader((name, index)).await?;
-        }
-    }
-    let mut room = PRODUCERS_PER_BROKER.saturating_sub(other_producers(cluster).await?);
+    create(cluster, FLOODED, FLOODED_PARTITIONS).await?;
+    create(cluster, QUIET, 1).await?;
+    let mut total = other_producers(cluster).await?;
     for index in 0..FLOODED_PARTITIONS as i32 {
-        let expected = room.clamp(RESERVED, PRODUCERS_PER_PARTITION);
-        require("the producers that a partition accepts", fill(cluster, (FLOODED, index), 0).await?, expected)?;
+        require("the producers that a partition accepts", fill(cluster, (FLOODED, index), 0).await?, room(total))?;
         require_ok("a write of a known producer at the limit", write(cluster, (FLOODED, index), 0, 1).await?)?;
-        room = room.saturating_sub(expected);
+        total += room(total);
     }
-    require("the producers that a partition accepts on a full broker", fill(cluster, (QUIET, 0), 0).await?, RESERVED)?;
+    let quiet = room(total);
+    require("the producers that a partition accepts on a full broker", fill(cluster, (QUIET, 0), 0).await?, quiet)?;
+    raised_limits(cluster).await?;
+    markers(cluster, total + quiet).await?;
 
     cluster.delete_topic(FLOODED).await?;
     cluster.sleep(RECOUNT + cluster.bounds.slack).await;
-    let expected = PRODUCERS_PER_BROKER.saturating_sub(other_producers(cluster).await?).clamp(RESERVED, PRODUCERS_PER_PARTITION);
-    require("the producers that a partition accepts after a deletion", fill(cluster, (QUIET, 0), RESERVED).await?, expected)?;
+    let expected = room(other_producers(cluster).await?).max(quiet);
+    require("the producers that a partition accepts after a deletion", fill(cluster, (QUIET, 0), quiet).await?, expected)?;
     cluster.delete_topic(QUIET).await
+}
+
+/// The producers that a partition accepts if the broker has `others` in its other partitions.
+fn room(others: usize) -> usize {
+    let in_headroom = (PRODUCERS_PER_BROKER + HEADROOM).saturating_sub(others).min(HEADROOM);
+    PRODUCERS_PER_BROKER.saturating_sub(others).max(in_headroom).clamp(RESERVED, PRODUCERS_PER_PARTITION)
+}
+
+/// Higher limits admit a rejected producer, in the order of its batches.
+async fn raised_limits(cluster: &Cluster) -> Outcome {
+    let (partition, late, since) = ((FLOODED, 0), 2 * PRODUCERS_PER_BROKER, cluster.now());
+    require("a write of a new producer at the limit", write(cluster, partition, late, 0).await?, E::NOT_ENOUGH_REPLICAS)?;
+    set_producer_limits(cluster, Some("10000")).await?;
+    cluster.eventually(async || require_ok("a write after the limits were raised", write(cluster, partition, late + 1, 0).await?)).await?;
+    let second = write(cluster, partition, late, 1).await?;
+    if cluster.now().since(since) < RETRY_WAIT {
+        require("the batch behind a rejected one", second, E::NOT_ENOUGH_REPLICAS)?;
+        require_ok("the retry of a rejected batch", write(cluster, partition, late, 0).await?)?;
+    }
+    set_producer_limits(cluster, None).await?;
+    cluster.sleep(2 * cluster.bounds.slack).await;
+    Ok(())
+}
+
+async fn set_producer_limits(cluster: &Cluster, value: Option<&str>) -> Outcome {
+    let config =
+        |name: &str| AlterableConfig { name: name.to_owned(), config_operation: value.is_none().into(), value: value.map(str::to_owned) };
+    let configs = ["producer.id.max.per.broker", "producer.id.max.per.partition"].map(config).into();
+    let resources = vec![AlterConfigsResource { resource_type: BROKER, resource_name: String::new(), configs }];
+    let response = cluster.call(cluster.entry, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
+    response.responses.iter().try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))
+}
+
+/// Transactions end on a full broker with `total` producers. Their markers evict each other, and no producer that has written.
+async fn markers(cluster: &Cluster, total: usize) -> Outcome {
+    create(cluster, MARKED, MARKED_PARTITIONS).await?;
+    let writers = transaction::producers(cluster, cluster.entry, FLOODED).await?.len();
+    for id in TRANSACTIONAL_IDS {
+        let node = cluster.coordinator(cluster.entry, 1, id).await?;
+        let producer = transaction::init(cluster, node, id, Duration::from_secs(60)).await?;
+        let partitions = (0..MARKED_PARTITIONS as i32).map(PartitionIndex).collect();
+        let add = AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: id.to_owned(),
+            v3_and_below_producer_id: producer.producer,
+            v3_and_below_producer_epoch: producer.epoch,
+            v3_and_below_topics: vec![AddPartitionsToTxnTopic { name: MARKED.to_owned(), partitions }],
+            ..Default::default()
+        };
+        // The coordinator may not know the topic yet.
+        let added = async || {
+            let topics = cluster.call(node, add.clone()).await?.results_by_topic_v3_and_below;
+            topics
+                .iter()
+                .flat_map(|it| &it.results_by_partition)
+                .try_for_each(|it| require_ok("AddPartitionsToTxn", it.partition_error_code))
+        };
+        cluster.eventually(added).await?;
+        require_ok("EndTxn at the limit", producer.end(cluster, node, false).await?)?;
+        let is_ending = async || transaction::describe(cluster, node, id).await.map(|it| it.transaction_state == "PrepareAbort");
+        cluster.eventually(async || require("a transaction at the limit still awaits its markers", is_ending().await?, false)).await?;
+    }
+    // A broker evicts when a fifth of its producers were added beyond its limit.
+    if TRANSACTIONAL_IDS.len() * MARKED_PARTITIONS > total / 4 + 2 * MARKED_PARTITIONS {
+        let marked = transaction::producers(cluster, cluster.entry, MARKED).await?.len();
+        require("markers beyond the limit evict others", marked < TRANSACTIONAL_IDS.len(), true)?;
+    }
+    require("the writers after an eviction", transaction::producers(cluster, cluster.entry, FLOODED).await?.len(), writers)?;
+    cluster.delete_topic(MARKED).await
+}
+
+/// Creates a topic whose only replicas are on the entry broker.
+async fn create(cluster: &Cluster, name: &str, partitions: usize) -> Outcome {
+    let assignments = (0..partitions as i32).map(|index| assignment(index, &[cluster.entry])).collect();
+    cluster.create(CreatableTopic { assignments, ..topic(name, &[("min.insync.replicas", "1")]) }).await?;
+    for index in 0..partitions as i32 {
+        cluster.await_leader((name, index)).await?;
+    }
+    Ok(())
 }
 
 /// The producers of the replicas that the broker had before this scenario.
@@ -65,7 +153,7 @@ async fn other_producers(cluster: &Cluster) -> Outcome<usize> {
 async fn fill(cluster: &Cluster, partition: (&str, i32), known: usize) -> Outcome<usize> {
     for producer in known..=PRODUCERS_PER_PARTITION {
         match write(cluster, partition, producer, 0).await? {
-            E::THROTTLING_QUOTA_EXCEEDED => return Ok(producer),
+            E::NOT_ENOUGH_REPLICAS => return Ok(producer),
             code => require_ok("a write of a new producer", code)?,
         }
     }
