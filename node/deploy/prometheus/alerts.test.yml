@@ -288,20 +288,45 @@ tests:
               summary: An open transaction holds back the consumers of t-0.
               description: See "If consumers stop" in TRANSACTIONS.md.
 
+  - name: KlammLimitAlmostReached
+    interval: 1m
+    input_series:
+      - { series: 'klamm_limit_used{job="klamm",instance="a",limit="group.coordinator.max.groups"}', values: 81x70 }
+      - { series: 'klamm_limit_capacity{job="klamm",instance="a",limit="group.coordinator.max.groups"}', values: 100x20 200x49 }
+      - { series: 'klamm_limit_used{job="klamm",instance="b",limit="group.coordinator.max.groups"}', values: 80x70 }
+      - { series: 'klamm_limit_capacity{job="klamm",instance="b",limit="group.coordinator.max.groups"}', values: 100x70 }
+      - { series: 'klamm_limit_used{job="klamm",instance="a",limit="producer.id.max.per.broker"}', values: 2000x10 500x59 }
+      - { series: 'klamm_limit_capacity{job="klamm",instance="a",limit="producer.id.max.per.broker"}', values: 1000x70 }
+      - { series: 'klamm_limit_used{job="klamm",instance="a",limit="transaction.aborted.max.per.broker"}', values: 90x70 }
+      - { series: 'klamm_limit_capacity{job="klamm",instance="a",limit="transaction.aborted.max.per.broker"}', values: 100x70 }
+    alert_rule_test:
+      - { alertname: KlammLimitAlmostReached, eval_time: 14m }
+      - alertname: KlammLimitAlmostReached
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, job: klamm, limit: group.coordinator.max.groups }
+            exp_annotations:
+              summary: a uses over 80% of what group.coordinator.max.groups allows.
+              description: Raise it with kafka-configs, or give the node more memory. See LIMITS.md.
+      # The limit has been raised.
+      - { alertname: KlammLimitAlmostReached, eval_time: 21m }
+
   - name: KlammAbortedTransactionsNearLimit
     interval: 1m
     input_series:
-      - { series: 'klamm_log_aborted_transactions{job="klamm",instance="a"}', values: 1600001x70 }
-      - { series: 'klamm_log_aborted_transactions{job="klamm",instance="b"}', values: 1600000x70 }
+      - { series: 'klamm_limit_used{job="klamm",instance="a",limit="transaction.aborted.max.per.broker"}', values: 1600001x70 }
+      - { series: 'klamm_limit_capacity{job="klamm",instance="a",limit="transaction.aborted.max.per.broker"}', values: 2000000x70 }
+      - { series: 'klamm_limit_used{job="klamm",instance="b",limit="transaction.aborted.max.per.broker"}', values: 11200000x70 }
+      - { series: 'klamm_limit_capacity{job="klamm",instance="b",limit="transaction.aborted.max.per.broker"}', values: 14000000x70 }
     alert_rule_test:
       - { alertname: KlammAbortedTransactionsNearLimit, eval_time: 4m }
       - alertname: KlammAbortedTransactionsNearLimit
         eval_time: 5m
         exp_alerts:
-          - exp_labels: { severity: warning, instance: a, job: klamm }
+          - exp_labels: { severity: warning, instance: a, job: klamm, limit: transaction.aborted.max.per.broker }
             exp_annotations:
               summary: a will soon reject new transactions.
-              description: Shorten retention, or raise transaction.aborted.max.per.broker and the limit in this rule.
+              description: Shorten retention, or raise transaction.aborted.max.per.broker.
 
   - name: KlammCompactionBehind
     interval: 1m

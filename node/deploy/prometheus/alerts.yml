@@ -158,14 +158,22 @@ groups:
           summary: An open transaction holds back the consumers of {{ $labels.topic }}-{{ $labels.partition }}.
           description: See "If consumers stop" in TRANSACTIONS.md.
 
-      # 2000000 is the default of transaction.aborted.max.per.broker.
+      # After a crash, expired producer ids count for up to ten minutes.
+      - alert: KlammLimitAlmostReached
+        expr: klamm_limit_used{job="klamm",limit!="transaction.aborted.max.per.broker"} / klamm_limit_capacity{job="klamm"} > 0.8
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 80% of what {{ $labels.limit }} allows."
+          description: Raise it with kafka-configs, or give the node more memory. See LIMITS.md.
+
       - alert: KlammAbortedTransactionsNearLimit
-        expr: klamm_log_aborted_transactions{job="klamm"} > 0.8 * 2000000
+        expr: klamm_limit_used{job="klamm",limit="transaction.aborted.max.per.broker"} / klamm_limit_capacity{job="klamm"} > 0.8
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} will soon reject new transactions."
-          description: Shorten retention, or raise transaction.aborted.max.per.broker and the limit in this rule.
+          description: Shorten retention, or raise transaction.aborted.max.per.broker.
 
       - alert: KlammCompactionBehind
         expr: sum by (instance) (klamm_log_uncleaned_bytes{job="klamm"}) > 10 * 2^30
