@@ -42,8 +42,8 @@ fn kafkas_producers_count_until_they_expire() {
     let (site, none) = (kafka_site("limits-producers"), Properties::new());
     let (inspection, limits) = (Inspection::of(&[site.path("data")]), Limits::new(Layers { broker: &none, cluster: &none, fixed: &none }));
     let producers = |now| inspection.usage(&limits, Timestamp(now)).iter().find(|it| it.limit == Limit::BrokerProducers).map(|it| it.used);
-    assert!(producers(0) > Some(1));
-    assert_eq!(producers(i64::MAX), Some(1), "one has an open transaction");
+    assert_eq!(producers(0), Some(6));
+    assert_eq!(producers(i64::MAX), Some(2), "a transaction is open in two partitions");
 }
 
 #[test]
