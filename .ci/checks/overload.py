@@ -1,8 +1,8 @@
 """Sends heavy inputs to three nodes while they serve a real producer and consumer group.
 
-The nodes have default settings, 3 GiB of address space and 1,024 file descriptors each. The check fails if a node exits or is fenced, its
-peak RSS exceeds 512 MiB, a record is not acknowledged or not consumed, or an input gets the wrong response. The healthy client's
-latencies are benchmark figures and never fail it. Topics, groups and producer ids of one phase remain during the later ones.
+Each node has the default limits for 1 GiB of memory, 3 GiB of address space and 1,024 file descriptors. The check fails if a node exits
+or is fenced, its peak RSS exceeds 512 MiB, a record is not acknowledged or not consumed, or an input gets the wrong response. The healthy
+client's latencies are benchmark figures and never fail it. Topics, groups and producer ids of one phase remain during the later ones.
 """
 
 import contextlib
@@ -11,7 +11,9 @@ import time
 from collections.abc import Callable, Sequence
 
 import harness
+import memory
 import overload_connections
+import overload_full
 import overload_records
 import overload_requests
 import overload_state
@@ -45,7 +47,18 @@ ORDER: list[Phase] = [
     overload_state.producer_ids,
     overload_requests.wide_produce,
 ]
-PHASES = {phase.__name__.replace("_", "-"): phase for phase in ORDER}
+FILLING: list[Phase] = [
+    overload_state.groups,
+    overload_state.producer_ids,
+    overload_full.offsets,
+    overload_full.aborts,
+    overload_full.transactional_ids,
+]
+# These need room for new groups.
+FIRST: list[Phase] = [baseline, overload_state.group_memory, overload_state.members]
+FULL_ORDER = list(dict.fromkeys(FIRST + FILLING + ORDER))
+NAMES = {phase: phase.__name__.replace("_", "-") for phase in ORDER + FILLING}
+PHASES = {name: phase for phase, name in NAMES.items()}
 
 
 def run_phase(cluster: LimitedCluster, name: str) -> bool:
@@ -78,15 +91,20 @@ def main() -> None:
     parser = harness.arguments(__doc__)
     parser.epilog = "phases:\n" + "\n".join(f"  {name:20}{phase.__doc__}" for name, phase in PHASES.items())
     parser.add_argument("klamm", type=harness.binary)
-    parser.add_argument("--phases", nargs="+", choices=PHASES, default=PHASES, metavar="PHASE", help="run only these, in the order below")
+    parser.add_argument("--phases", nargs="+", choices=PHASES, metavar="PHASE", help="run only these")
+    parser.add_argument("--full", action="store_true", help="first fill all limits of one node together; the peak RSS may be 1 GiB")
+    memory.add_cgroup_option(parser)
     args = parser.parse_args()
+    order = [NAMES[phase] for phase in (FULL_ORDER if args.full else ORDER)]
+    if others := set(args.phases or ()) - set(order):
+        parser.error(f"{', '.join(sorted(others))}: only with --full")
 
-    with harness.workspace() as folder, LimitedCluster(args.klamm, folder, args.port) as cluster:
+    with harness.workspace() as folder, LimitedCluster(args, folder) as cluster:
         cluster.prepare()
         with contextlib.closing(HealthyClient(cluster.bootstrap, HEALTHY_TOPIC, folder / "client.log")) as client:
             client.wait_ready()
             failed, windows = [], {}
-            for name in (name for name in PHASES if name in args.phases):
+            for name in (name for name in order if name in (args.phases or order)):
                 if not run_phase(cluster, name):
                     failed.append(f"phase {name}")
                 if cluster.exited():

@@ -15,11 +15,11 @@ PARTITION_PRODUCERS_MAX = 100_000
 BROKER_PRODUCERS_MAX = 500_000
 
 
-def group_names(cluster: LimitedCluster, prefix: str, node: int, count: int) -> list[str]:
+def group_names(cluster: LimitedCluster, prefix: str, node: int, count: int, topic: str = "__consumer_offsets") -> list[str]:
     """Names of equal length that `node` coordinates, by Kafka's rule: Java's string hash selects the partition."""
-    leaders = [partition["leaderId"] for partition in cluster.partitions("__consumer_offsets")]
+    leaders = [partition["leaderId"] for partition in cluster.partitions(topic)]
     if node not in leaders:
-        raise CheckError(f"broker {node} coordinates no groups")
+        raise CheckError(f"broker {node} leads no partition of {topic}")
 
     def coordinator(name: str) -> int:
         code = 0
@@ -80,7 +80,7 @@ def groups(cluster: LimitedCluster) -> None:
 
 def producer_ids(cluster: LimitedCluster) -> None:
     """Batches with new producer ids, up to producer.id.max.per.partition and producer.id.max.per.broker."""
-    others, excess, error = range(1, 21), 500, "THROTTLING_QUOTA_EXCEEDED"
+    others, excess, error = range(1, 21), 500, "NOT_ENOUGH_REPLICAS"
     cluster.create("producers", [[1, 2, 3]] * others.stop)
     payload = record(b"")
     batches = [batch(payload, producer=(1 << 32) + index) for index in range(PARTITION_PRODUCERS_MAX + excess)]

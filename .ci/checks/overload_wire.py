@@ -22,6 +22,7 @@ ERROR_NAMES = {
     0: "NONE",
     3: "UNKNOWN_TOPIC_OR_PARTITION",
     10: "MESSAGE_TOO_LARGE",
+    19: "NOT_ENOUGH_REPLICAS",
     28: "INVALID_COMMIT_OFFSET_SIZE",
     42: "INVALID_REQUEST",
     44: "POLICY_VIOLATION",
@@ -108,10 +109,15 @@ def array(entries: Sequence[bytes]) -> bytes:
     return struct.pack(">i", len(entries)) + b"".join(entries)
 
 
-def produce(topic: str, batches: Iterable[tuple[int, bytes]]) -> Request:
+def produce(topic: str, batches: Iterable[tuple[int, bytes]], transactional_id: str | None = None) -> Request:
     """A request with acks=all for these pairs of partition and batch."""
     partitions = array([struct.pack(">ii", index, len(data)) + data for index, data in batches])
-    return framed("Produce", 7, struct.pack(">hhi", -1, -1, TIMEOUT_SECONDS * 1000) + array([string(topic) + partitions]))
+    owner = struct.pack(">h", -1) if transactional_id is None else string(transactional_id)
+    return framed("Produce", 7, owner + struct.pack(">hi", -1, TIMEOUT_SECONDS * 1000) + array([string(topic) + partitions]))
+
+
+def init_producer_id(transactional_id: str) -> Request:
+    return framed("InitProducerId", 1, string(transactional_id) + struct.pack(">i", 900_000))
 
 
 def record(value: bytes) -> bytes:
@@ -119,10 +125,10 @@ def record(value: bytes) -> bytes:
     return encoded
 
 
-def batch(payload: bytes, codec: int = 0, count: int = 1, producer: int = -1) -> bytes:
+def batch(payload: bytes, codec: int = 0, count: int = 1, producer: int = -1, epoch: int = 0) -> bytes:
     """A batch around records that are already encoded and compressed."""
     now = int(time.time() * 1000)
-    epoch = sequence = -1 if producer < 0 else 0
+    epoch, sequence = (-1, -1) if producer < 0 else (epoch, 0)
     checked = struct.pack(">hiqqqhii", codec, count - 1, now, now, producer, epoch, sequence, count) + payload
     return struct.pack(">qiibI", 0, 9 + len(checked), -1, 2, crc32c.crc32c(checked)) + checked
 
