@@ -2,12 +2,14 @@
 
 use crate::answer;
 use crate::bench::Bench;
+use klamm_core::config::limits::Limit;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{ProducerEpoch, ProducerId, Sequence};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use klamm_core::wire::record::Identity;
 use std::ops::Range;
@@ -136,4 +138,32 @@ fn recovery_does_not_replay_more_expired_producers_than_fit() {
     let bench = crashed_after(4, ("producer.id.max.per.broker", "50"));
     let producers: usize = bench.broker.view().partitions().filter_map(|p| Some(p.open_log()?.producers().len())).sum();
     assert_eq!(producers, 0);
+}
+
+#[test]
+fn many_groups_and_transactional_ids_expire_in_steps() {
+    let mut bench = with_topic(&[
+        ("offsets.topic.num.partitions", "1"),
+        ("transaction.state.log.num.partitions", "1"),
+        ("offsets.retention.minutes", "1"),
+        ("offsets.retention.check.interval.ms", "61000"),
+        ("transactional.id.expiration.ms", "60000"),
+        ("transaction.remove.expired.transaction.cleanup.interval.ms", "61000"),
+    ]);
+    for key_type in [0, 1] {
+        bench.ask(3, FindCoordinatorRequest { key: "any".to_owned(), key_type, ..Default::default() });
+    }
+    for name in (0..1100).map(|number| number.to_string()) {
+        assert_eq!(commit(&mut bench, &name), E::NONE);
+        let init = InitProducerIdRequest { transactional_id: Some(name), transaction_timeout_ms: 1000, ..Default::default() };
+        assert!((0..3).any(|_| answer!(InitProducerId, bench.ask(4, init.clone())).error_code == E::NONE));
+    }
+    // A jump of the clock would fence the broker, and reload its coordinators.
+    (0..60).for_each(|_| bench.later(Duration::from_secs(1)));
+    let left = [Duration::from_secs(1), Duration::from_millis(100), Duration::from_millis(100)].map(|pause| {
+        bench.later(pause);
+        let view = bench.broker.view();
+        (view.limit_usage().iter().find(|usage| usage.limit == Limit::Groups).map(|usage| usage.used), view.transaction_gauges().ids)
+    });
+    assert_eq!(left, [(Some(600), 100), (Some(100), 0), (Some(0), 0)]);
 }
