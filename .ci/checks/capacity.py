@@ -54,7 +54,7 @@ def add_ids(cluster: SizedCluster, numbers: range) -> None:
                 raise CheckError(f"InitProducerId: error code {code}")
         require(not pending, f"{len(pending)} ids are left")
 
-    for chunk in chunks(numbers, 20_000):
+    for chunk in chunks(numbers, 5000):
         # Flink's names: a prefix, the subtask and the checkpoint.
         pending.extend(init_producer_id(f"orders-enrichment-kafka-sink-{number % 16}-{number // 16}") for number in chunk)
         retry("InitProducerId", attempt, 300)
