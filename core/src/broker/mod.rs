@@ -46,7 +46,7 @@ pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAUL
 pub use context::{SecurityCounts, SecurityEvent};
 pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 pub use maintenance::ScrubGauges;
-pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges};
+pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges, UsageCounter};
 pub use replica::{PENDING_MOVES_FILE, Traffic};
 pub use view::View;
 

@@ -1,6 +1,6 @@
 //! Applies a leader's fetch response to the local replicas, and tracks whether the leader is reachable.
 
-use super::{Fetcher, ReplicaFetchers, is_out_of_space};
+use super::{Fetcher, ReplicaFetchers, has_room_for};
 use crate::broker::context::{CallOutcome, Context};
 use crate::broker::io::{Fetched, Unreachable};
 use crate::broker::replica::ReplicaManager;
@@ -198,8 +198,9 @@ impl ReplicaFetchers {
         id: PartitionId,
         batches: &'a [Batch],
     ) -> &'a [Batch] {
-        if !batches.is_empty() && replicas.get(id).is_some_and(|partition| is_out_of_space(replicas, partition)) {
+        if replicas.get(id).is_some_and(|partition| !has_room_for(replicas, partition, batches)) {
             probe!("a follower drops fetched records to keep its disk reserve");
+            self.fetchers.get_mut(&leader).into_iter().for_each(|fetcher| fetcher.awaiting_space.extend([id]));
             self.delay_partition(cx, leader, id);
             return &[];
         }
