@@ -1,7 +1,7 @@
 //! Bounds the producer ids and aborted transactions of the local replicas.
 //!
 //! A leader rejects new producers at the limits. Markers and replicated batches cannot be rejected, so beyond the limits they evict the producers that
-//! have only a marker. A producer with batches is never evicted, because its retries would be appended twice. The reasons are in ADR 0019.
+//! have only a marker. A producer with batches is never evicted, because its retries would be appended twice. The reasons are in ADR 0017.
 
 use super::ReplicaManager;
 use crate::broker::context::Context;
