@@ -53,8 +53,10 @@ impl<'a> Log<'a> {
     }
 
     /// Whether these are its batches, one after the other from the one that holds `from`; `is_compacted`: or parts of some of them.
-    fn reads(self, mut from: Option<Offset>, answer: &PartitionData, is_compacted: bool) -> Verdict {
-        for batch in batches_of(answer.records.as_ref())? {
+    fn reads(self, mut from: Option<Offset>, answer: &PartitionData, is_compacted: bool, is_rotten: bool) -> Verdict {
+        // A corrupt disk may send a batch that fails its checksum, where a client stops. All before it must be right.
+        let readable = || Batch::readable(&answer.records.as_ref().and_then(Records::bytes).unwrap_or_default()).0;
+        for batch in if is_rotten { readable() } else { batches_of(answer.records.as_ref())? } {
             let (base, next) = (batch.header().base_offset, batch.header().next_offset());
             if let Some(from) = from.replace(next).filter(|from| next <= *from || (base > *from && !is_compacted)) {
                 return Err(format!("a fetch from offset {from} returned the batch {base}..{next}"));
@@ -124,8 +126,7 @@ impl Logs {
                 log.ends(known.map_or(Offset::ZERO, BatchHeader::next_offset), answer.high_watermark).map_err(words)?;
                 // Within a fetch session an offset is named only when it changes.
                 let from = wanted.clone().find(|wanted| wanted.partition == id.index).map(|wanted| wanted.fetch_offset);
-                log.reads(from, answer, name.ends_with(compacted::TOPIC) || name == KEYED)
-                    .or_else(|what| if by.is_rotten() { Ok(()) } else { Err(words(what)) })?;
+                log.reads(from, answer, name.ends_with(compacted::TOPIC) || name == KEYED, by.is_rotten()).map_err(words)?;
             }
         }
         Ok(())

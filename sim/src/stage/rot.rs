@@ -48,8 +48,7 @@ fn targets(disk: &Disk, mut below: impl FnMut(&str) -> Offset) -> Vec<Vec<(Strin
         };
         disk.contents(&folder).into_iter().filter(|(path, _)| path.ends_with(".log")).filter_map(part).collect::<Vec<_>>()
     };
-    let logs = synced.into_iter().filter(|(folder, _)| !folder.starts_with("__consumer_offsets"));
-    logs.map(of_log).filter(|segments| !segments.is_empty()).collect()
+    synced.into_iter().map(of_log).filter(|segments| !segments.is_empty()).collect()
 }
 
 /// The operator deletes the segments that a node has set aside as corrupt.
