@@ -100,6 +100,9 @@ spec:
             - name: KAFKA_NODE_ID
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
+            # Keep it equal to the memory request. Without it, the default limits follow the whole machine's memory.
+            - name: KAFKA_NODE_MEMORY_BYTES
+              value: "1073741824"
             - name: KAFKA_PROCESS_ROLES
               value: broker,controller
             - name: KAFKA_CONTROLLER_QUORUM_VOTERS
