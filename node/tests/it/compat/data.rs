@@ -58,6 +58,11 @@ async fn format_version_5_opens_whole() {
     assert_opens_whole("format-5").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn format_version_6_opens_whole() {
+    assert_opens_whole("format-6").await;
+}
+
 #[test]
 fn a_directory_of_kafka_3_9_is_taken_over() {
     assert_serves_kafkas_data("kafka-3.9", "last written by Apache Kafka");
