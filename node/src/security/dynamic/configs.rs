@@ -33,7 +33,7 @@ impl Effect {
         let key = Key::parse(name);
         if !key.is_active(config) {
             Self::Inactive
-        } else if can_apply && security::is_applied(name) && !key.is_of_http(config) {
+        } else if can_apply && security::is_applied(name) && !key.is_of_http(config) && !key.weakens_client_auth(config, value) {
             Self::Applied
         } else if key.is_in_file(config, String::from_utf8_lossy(value.expose()).trim()) {
             Self::Redundant
@@ -80,6 +80,17 @@ impl<'a> Key<'a> {
         self.listener == Some("http") && !listeners::in_use(&config.given).iter().any(|(name, _)| self.covers(name))
     }
 
+    /// Kafka and release ad398ea may have run with such a config without applying it, so an upgrade would open the listener.
+    fn weakens_client_auth(&self, config: &Config, value: &Secret) -> bool {
+        self.property == CLIENT_AUTH
+            && self.scope(config).text(CLIENT_AUTH).eq_ignore_ascii_case("required")
+            && !value.expose().trim_ascii().eq_ignore_ascii_case(b"required")
+    }
+
+    fn scope<'c>(&self, config: &'c Config) -> Scope<'c> {
+        self.listener.map_or_else(|| Scope::global(&config.given), |listener| Scope::listener(&config.given, listener))
+    }
+
     fn is_active(&self, config: &Config) -> bool {
         let global = Scope::global(&config.given);
         let is_used_by = |(listener, protocol): &(String, Protocol)| {
@@ -98,8 +109,7 @@ impl<'a> Key<'a> {
     /// Whether the file, or else the default, gives the setting this value.
     fn is_in_file(&self, config: &Config, value: &str) -> bool {
         let given = &config.given;
-        let scope = self.listener.map_or_else(|| Scope::global(given), |listener| Scope::listener(given, listener));
-        let names = [Scope::global(given).name(self.name), scope.name(self.property)];
+        let names = [Scope::global(given).name(self.name), self.scope(config).name(self.property)];
         match names.iter().find(|name| given.get(name).is_some()) {
             Some(name) => [given.get(name), given.as_written(name)].contains(&Some(value)),
             None if known::class(self.name) == Some(Class::Refused) => known::is_allowed(self.name, value),

@@ -177,3 +177,20 @@ fn a_broker_admits_nobody_until_it_has_the_configs_and_uses_them_to_reach_the_co
     site.write("both.crt", read(&site, "old.crt"));
     serve(&site).0.line_after("this broker is unfenced");
 }
+
+#[test]
+fn a_dynamic_config_does_not_turn_off_the_client_authentication_of_the_file() {
+    let site = site_with_clients("stored-client-auth", "ssl.client.auth=requested\n");
+    let admits_anyone = |address: &str| execute(&site, "openssl", &format!("s_client -tls1_2 -connect {address}"), "").is_ok();
+    site.format().unwrap();
+    let (node, address) = serve(&site);
+    configure(&site, &address, "--set listener.name.l.ssl.client.auth=none").unwrap();
+    assert!(admits_anyone(&address));
+    stop(node);
+
+    site.write("server.properties", read(&site, "server.properties") + "ssl.client.auth=required\n");
+    let (node, address) = serve(&site);
+    assert!(!admits_anyone(&address));
+    assert_contains(&configure(&site, &address, "--set ssl.client.auth=requested").unwrap_err(), &["cannot apply it"]);
+    assert_contains(&stop(node), &["`listener.name.l.ssl.client.auth` differs"]);
+}
