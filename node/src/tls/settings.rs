@@ -125,7 +125,7 @@ impl Settings {
                 scope.name("ssl.keystore.location")
             ));
         }
-        let client_auth = match scope.text(CLIENT_AUTH).to_ascii_lowercase().as_str() {
+        let client_auth = match scope.raw(CLIENT_AUTH).unwrap_or("none").to_ascii_lowercase().as_str() {
             // KIP-684
             _ if protocol != Protocol::Ssl && scope.name(CLIENT_AUTH) == CLIENT_AUTH => ClientAuth::None,
             "none" => ClientAuth::None,

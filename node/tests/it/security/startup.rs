@@ -32,6 +32,8 @@ fn wrong_settings_are_named() {
         (SSL, "ssl.truststore.location=node.key", &["`ssl.truststore.location`", "no certificate"]),
         (SSL, "ssl.client.auth=required", &["ssl.client.auth", "set `ssl.truststore.location`"]),
         (SSL, "ssl.client.auth=true", &["expected required, requested or none"]),
+        (SSL, "ssl.client.auth=", &["expected required, requested or none"]),
+        (SSL, "ssl.client.auth=required\nlistener.name.l.ssl.client.auth=", &["expected required, requested or none"]),
         (SSL, "ssl.client.aut=required", &["did you mean `ssl.client.auth`"]),
         (SSL, "listener.name.m.ssl.client.auth=required", &["no listener has this name"]),
         (SSL, "ssl.enabled.protocols=TLSv1.1", &["expected TLSv1.2"]),
