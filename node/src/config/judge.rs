@@ -182,9 +182,7 @@ impl Findings {
             let hint = if is_variable { ", and write `__` for a `_` in the name" } else { "" };
             notes.push(format!("{}: no listener has this name; correct or remove the key{hint}", given.cite(key)));
         } else if rest.contains(|c: char| c.is_ascii_uppercase()) {
-            let is_required = |key| given.get(key).is_some_and(|value| value.eq_ignore_ascii_case("required"));
-            let admits_more = key.ends_with(CLIENT_AUTH) && is_required(CLIENT_AUTH) && !is_required(key);
-            let notes = if admits_more { &mut self.errors } else { &mut self.warnings };
+            let notes = if may_admit_more(given, key) { &mut self.errors } else { &mut self.warnings };
             notes
                 .push(format!("{}: Kafka ignores this key because of its capitals; write it in lower case, or remove it", given.cite(key)));
         }
@@ -219,6 +217,21 @@ impl Findings {
             ));
         }
     }
+}
+
+/// Whether a listener's `key` may admit clients that Kafka refuses, which uses the global key or the default instead.
+fn may_admit_more(given: &Given, key: &str) -> bool {
+    const ADMISSION: [&str; 4] =
+        ["ssl.truststore.", "sasl.enabled.mechanisms", "sasl.oauthbearer.expected.", "sasl.oauthbearer.jwks.endpoint.url"];
+    const NAMING: [&str; 2] = ["ssl.principal.mapping.rules", "sasl.oauthbearer.sub.claim.name"];
+    let property = known::without_listener(key);
+    if property == CLIENT_AUTH {
+        let is_required = |key| given.get(key).is_some_and(|value| value.eq_ignore_ascii_case("required"));
+        return is_required(CLIENT_AUTH) && !is_required(key);
+    }
+    let replaces_global = given.is_set(property) && ADMISSION.iter().any(|start| property.starts_with(start));
+    let is_used = given.get(&key.to_ascii_lowercase()).is_none();
+    is_used && given.get(key) != given.get(property) && (replaces_global || NAMING.contains(&property))
 }
 
 /// Why a node must not start with this unknown key.

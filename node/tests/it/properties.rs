@@ -263,3 +263,11 @@ fn a_key_that_kafka_ignores_does_not_turn_off_client_authentication() {
     let lines = "listeners=SSL://127.0.0.1:0\nssl.client.auth=required\nlistener.name.SSL.ssl.client.auth=none";
     assert!(format_with("capitals", lines).expect_err("ambiguous").contains("write it in lower case"));
 }
+
+#[test]
+fn a_key_that_kafka_ignores_does_not_change_who_is_trusted() {
+    for setting in ["ssl.truststore.location=other.pem", "ssl.principal.mapping.rules=RULE:.*/admin/"] {
+        let lines = format!("listeners=SSL://127.0.0.1:0\nssl.truststore.location=ca.pem\nlistener.name.SSL.{setting}");
+        assert!(format_with("trust-in-capitals", &lines).expect_err(setting).contains("write it in lower case"));
+    }
+}
