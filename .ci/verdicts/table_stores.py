@@ -95,6 +95,11 @@ class Table:
             "the authority's last line changed": other + root.replace("END CERTIFICATE", "END DISABLED"),
             "another authority cut off": root + other[:200],
             "a block that is no certificate": root + "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+            "the authority first of two on one line": (root + other).replace("\n", " "),
+            "the authority last of two on one line": (other + root).replace("\n", " "),
+            "no line break before the authority": other.strip() + root,
+            "no line break after the authority": root.strip() + other,
+            "no white space in the authority": other + root.replace("\n", ""),
             "nothing": "",
         }.items():
             self.trust(f"PEM with {name}", store("truststore", "PEM", pki.file(text)))

@@ -16,6 +16,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use tracing::warn;
 
 /// A larger file is not a store.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -112,7 +113,19 @@ impl Store {
         if contents.trusted.is_empty() && !contents.may_be_empty {
             return Err(format!("{}: found no certificate", self.name()));
         }
-        Ok(contents.trusted)
+        Ok(self.without_skipped(contents.trusted, read))
+    }
+
+    /// Removes the PEM certificates that Kafka skips in the same setting. If it would find none, it would not start.
+    fn without_skipped(&self, mut trusted: Vec<Certificate>, read: &[Secret]) -> Vec<Certificate> {
+        let sources = self.sources.iter().zip(read).filter(|((key, _), _)| key.contains("ssl.truststore."));
+        let found: Vec<_> = sources.flat_map(|(_, bytes)| pem::read_by_kafka(bytes.expose())).collect();
+        let skipped: Vec<_> = trusted.iter().filter(|it| !found.contains(it)).map(Certificate::subject).collect();
+        if !found.is_empty() && !skipped.is_empty() {
+            warn!("{}: ignoring the certificates {skipped:?}, as Kafka does; put each BEGIN and END marker on its own line", self.name());
+            trusted.retain(|it| found.contains(it));
+        }
+        trusted
     }
 
     /// The message for a store in which `trusted` found nothing.

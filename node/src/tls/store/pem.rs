@@ -9,6 +9,29 @@ use openssl::x509::X509Crl;
 
 const BEGIN: &str = "-----BEGIN ";
 
+/// The certificates that Kafka finds in PEM text: only the last block that begins on a line, and none on the line where another one ends.
+pub(super) fn read_by_kafka(bytes: &[u8]) -> Vec<Certificate> {
+    let text = encoding::decode(bytes).unwrap_or_default();
+    let (mut lines, mut found) = (text.split(['\r', '\n']), Vec::new());
+    while let Some(line) = lines.next() {
+        let Some((_, first)) = line.rsplit_once(BEGIN).and_then(|(_, rest)| rest.split_once("CERTIFICATE-----")) else { continue };
+        // It needs white space after the marker.
+        if first.starts_with(|c: char| !c.is_ascii_whitespace()) {
+            continue;
+        }
+        let mut body = String::new();
+        for line in std::iter::once(first).chain(&mut lines) {
+            let last = line.split_once("-----END ").map(|(last, _)| last);
+            body.extend([last.unwrap_or(line), "\n"]);
+            if last.is_some() {
+                break;
+            }
+        }
+        found.extend(decode(&body).and_then(|(_, der)| Certificate::from_der(&der).ok()));
+    }
+    found
+}
+
 pub(super) fn open(bytes: &[u8], passwords: Passwords<'_>, contents: &mut Contents) -> Result<(), &'static str> {
     let text = encoding::decode(bytes).filter(|text| text.contains(BEGIN)).ok_or("this is not a JKS, PKCS#12 or PEM store")?;
     let pieces: Vec<&str> = text.split(BEGIN).collect();
