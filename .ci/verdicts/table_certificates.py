@@ -296,6 +296,7 @@ class Table:
         for option in ("-md5", "-sha1", "-sha224", "-sha512", "-sha3-256", "-sigopt rsa_padding_mode:pss"):
             self.client(f"signature: RSA {option}", pki.issue(rsa, options=option))
         for option in ("-sha1", "-sha224", "-sha512"):
+            self.client(f"signature: RSA-PSS {option}", pki.issue(rsa, options=f"{option} -sigopt rsa_padding_mode:pss"))
             self.client(f"signature: ECDSA {option}", pki.issue(self.root, options=option))
         anchor = pki.issue(None, CA, pki.name(), options="-sha1")
         self.client("signature: SHA-1 on the anchor itself", [pki.issue(anchor), anchor], anchor)

@@ -6,6 +6,7 @@ use openssl::nid::Nid;
 use openssl::pkey::Id;
 use std::net::IpAddr;
 use x509_parser::extensions::{GeneralName, GeneralSubtree, ParsedExtension};
+use x509_parser::signature_algorithm::SignatureAlgorithm;
 use x509_parser::x509::X509Version;
 
 /// The side of a connection that presents a certificate.
@@ -40,9 +41,18 @@ pub(super) fn check_signature_algorithm(certificate: &Certificate, is_trusted: b
     match algorithm.nid().signature_algorithms().map(|parts| parts.digest) {
         Some(Nid::SHA256 | Nid::SHA384 | Nid::SHA512) => Ok(()),
         Some(Nid::SHA1) if is_trusted => Ok(()),
-        _ if [Id::RSA_PSS, Id::ED25519, Id::ED448].contains(&Id::from_raw(algorithm.nid().as_raw())) => Ok(()),
+        _ if [Id::ED25519, Id::ED448].contains(&Id::from_raw(algorithm.nid().as_raw())) => Ok(()),
+        _ if is_pss_with_supported_hash(certificate) => Ok(()),
         _ => Err(format!("the signature algorithm {algorithm} is not supported; sign with SHA-256, SHA-384 or SHA-512")),
     }
+}
+
+/// RSA-PSS names its hash in the parameters. It must be SHA-256, SHA-384 or SHA-512.
+fn is_pss_with_supported_hash(certificate: &Certificate) -> bool {
+    const HASHES: [&str; 3] = ["2.16.840.1.101.3.4.2.1", "2.16.840.1.101.3.4.2.2", "2.16.840.1.101.3.4.2.3"];
+    let fields = certificate.fields();
+    let Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) = SignatureAlgorithm::try_from(&fields.signature_algorithm) else { return false };
+    parameters.hash_algorithm().is_some_and(|hash| HASHES.contains(&hash.algorithm.to_id_string().as_str()))
 }
 
 /// For the peer's own certificate. OpenSSL's purposes differ: they do not require `digitalSignature`, and they apply to authorities too.
