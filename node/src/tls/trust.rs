@@ -85,11 +85,11 @@ impl Trust {
         }
         own.check_key().map_err(|why| Refusal::of(own, why))?;
         own.check_dates().map_err(|why| Refusal { code: sys::X509_V_ERR_CERT_HAS_EXPIRED, ..Refusal::of(own, why) })?;
-        if self.listed.contains(own) && self.revocation_lists.is_empty() {
+        let system = if self.includes_system { SYSTEM.as_slice() } else { &[] };
+        if (self.listed.contains(own) || system.contains(own)) && self.revocation_lists.is_empty() {
             return profile::check_signature_algorithm(own, true).map(|()| Origin::Listed).map_err(|why| Refusal::of(own, why));
         }
         let presented = self.up_to_anchor(presented);
-        let system = if self.includes_system { SYSTEM.as_slice() } else { &[] };
         let anchors = self.listed.iter().map(|it| (it, Origin::Listed)).chain(system.iter().map(|it| (it, Origin::System)));
         let mut refusal = Refusal::unknown_issuer(own);
         // OpenSSL does not backtrack, and two authorities may have the same name during a rotation.

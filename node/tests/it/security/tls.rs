@@ -252,3 +252,14 @@ fn the_lag_monitor_uses_burrows_tls_and_sasl_sections() {
     let mut attempts = (0..600).inspect(|_| std::thread::sleep(std::time::Duration::from_millis(100)));
     assert!(attempts.any(|_| https_get(&site, &http, "/v3/kafka/c/consumer", "u:p").contains("readers")), "{}", monitor.output());
 }
+
+#[test]
+fn a_server_whose_own_certificate_is_in_the_systems_store_is_trusted() {
+    let site = site_with_certificates("system-store", "listener.security.protocol.map=L:SSL\nssl.keystore.location=node.pem\n");
+    site.write("client.properties", "security.protocol=SSL");
+    let (_node, address) = start(&site);
+    let mut list = Command::new(KLAMM);
+    list.args(["topic", "list", "-b", &address, "-F", "client.properties"]);
+    assert_contains(&site.run(&mut list).unwrap_err(), &["issuer is not trusted"]);
+    site.run(list.env("SSL_CERT_FILE", "node.crt")).unwrap();
+}
