@@ -64,7 +64,7 @@ fn as_properties(key: &str, value: &str) -> Result<Vec<(String, String)>, &'stat
     }
     // Kafka would drop the other lines. They are kept where the first one is of no use without them.
     let first = &entries[0].value;
-    let is_incomplete = first.starts_with("-----BEGIN")
+    let is_incomplete = (first.starts_with("-----BEGIN") && !(key.ends_with("ssl.truststore.certificates") && first.contains("-----END")))
         || (key.ends_with(jaas::KEY) && !first.ends_with(';'))
         || (first.ends_with(',') && !known::is_tls_or_sasl(key));
     if !is_incomplete {
