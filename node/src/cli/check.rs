@@ -100,6 +100,10 @@ impl Report {
             ),
             format!("feature levels: {}", features.collect::<Vec<_>>().join(", ")),
         ];
+        let own = image.configured().filter(|resource| resource.kind == ResourceKind::Broker && resource.name == config.node.to_string());
+        let stores =
+            own.flat_map(|resource| image.properties(resource).keys()).filter(|key| security::is_applied(key) && key.contains("store."));
+        self.served.extend(stores.map(|key| format!("the dynamic config `{}`, in place of the file's value", key.escape_debug())));
         self.add_limits(config, inspection);
     }
 

@@ -128,7 +128,9 @@ fn a_takeover_applies_the_dynamic_stores_and_refuses_what_it_cannot_apply() {
         assert!(contents(&site.path("data")) == before, "{}: files changed", config.1);
     }
     inherit(&[("1", TRUST_STORE, "ca.crt"), ("1", jaas_key, &old_jaas), ("2", "listeners", "L://:1")]);
-    assert!(!site.run(&mut site.command("check")).unwrap().contains(TRUST_STORE));
+    let report = site.run(&mut site.command("check")).unwrap();
+    let mentions: Vec<_> = report.lines().filter(|line| line.contains(TRUST_STORE)).collect();
+    assert!(matches!(mentions[..], [line] if line.contains("in place of the file's value")), "{report}");
     let (_node, address) = serve(&site);
     assert_only_kept_is_admitted(&site, &address);
 }
