@@ -7,6 +7,7 @@ use klamm::config::Config;
 use klamm::founding;
 use klamm::fs::Disk;
 use klamm::store::repair::{Damage, Directory};
+use klamm::store::takeover::CLEANER_FILE;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -44,6 +45,11 @@ impl Repair {
             }
         })?;
         klamm::preflight::check(&loaded.config.log_dirs).map_err(|error| vec![error])?;
+        // Kafka does not update the layout files, bounds and compaction checkpoints, so intact batches could count as corrupt.
+        if let Some(path) = loaded.config.log_dirs.iter().find(|path| path.join(CLEANER_FILE).exists()) {
+            let advice = "start and stop klamm once to take it over, then run this command again";
+            return Err(vec![format!("{} was last used by Apache Kafka; {advice}", path.display())]);
+        }
         let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(|e| vec![format!("cannot start a thread: {e}")])?;
         runtime.block_on(self.repair(&loaded.config))
     }

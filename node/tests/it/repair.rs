@@ -137,3 +137,15 @@ fn checks_write_nothing_and_a_start_on_an_empty_mount_point_loses_nothing() {
     let consumed = client.run(Command::new(KLAMM).args(["consume", "-b", &node.address(), "--from-beginning", "-e", "orders"]));
     assert_eq!(consumed.unwrap(), "first\nsecond\nthird\n");
 }
+
+#[test]
+fn a_directory_that_kafka_used_last_is_neither_checked_nor_repaired() {
+    let (site, client) = (Site::new("repair-kafka", PLAIN), Site::new("repair-kafka-client", ""));
+    crash_and_flip_a_byte(&site, &client);
+    site.write("data/cleaner-offset-checkpoint", "0\n0\n");
+
+    let before = tree(&site.path("data"));
+    assert!(site.run(&mut site.command("repair")).unwrap_err().contains("last used by Apache Kafka"));
+    assert!(site.run(site.command("repair").args(["--apply", "orders-0"])).unwrap_err().contains("last used by Apache Kafka"));
+    assert!(tree(&site.path("data")) == before);
+}
