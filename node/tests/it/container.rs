@@ -61,6 +61,7 @@ fn variables_are_validated_like_the_lines_of_a_file() {
         ("KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", "required", "write `__`"),
         ("KAFKA_LISTENERS_NAME_A_SSL_CLIENT_AUTH", "required", "`listener.name.`"),
         ("KAFKA_LISTENER_NAME_JMX_PRINCIPAL_BUILDER_CLASS", "a.B", "principal builder"),
+        ("KAFKA_SSL_TRUSTSTORE_CERTIFICATES", "-----BEGIN CERTIFICATE----- AA -----END CERTIFICATE-----\n-----BEGIN", "several lines"),
         ("KAFKA_SUPER_USERS", "User:a;\nUser:b", "several lines"),
     ];
     let passes = |(name, value, why): &(&str, &str, &str)| {
