@@ -39,6 +39,7 @@ impl ReplicaFetchers {
             return replicas.restart_at(cx, id, data.log_start_offset);
         }
         if (start..end).contains(&to) {
+            replicas.note_truncation(id, end);
             return replicas.truncate(cx, id, to);
         }
         if to >= end && is_electable {

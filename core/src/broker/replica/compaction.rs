@@ -16,13 +16,18 @@ use std::collections::BTreeMap;
 pub(super) struct Compaction {
     /// The log that the store is compacting, and the offset below which it may remove tombstones and markers.
     running: Option<(PartitionId, Offset)>,
-    /// The leader epoch in which each follower last began to fill an empty log.
+    /// The leader epoch in which each follower last began to fill an empty log, until it is in sync.
     filled_in: BTreeMap<PartitionId, LeaderEpoch>,
+    /// The highest log end offset from which each follower has truncated, until it is in sync.
+    truncated_from: BTreeMap<PartitionId, Offset>,
+    /// The previous process may have lost unsynced records.
+    has_lost_tails: bool,
 }
 
 impl Compaction {
     pub(super) fn remove_replica(&mut self, id: PartitionId) {
         self.filled_in.remove(&id);
+        self.truncated_from.remove(&id);
     }
 }
 
@@ -65,8 +70,26 @@ impl ReplicaManager {
         self.compaction.filled_in.insert(id, epoch);
     }
 
-    /// Whether this process has fetched all records of a follower's log from the leader of `epoch`.
-    pub(crate) fn was_filled_in(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
-        self.compaction.filled_in.get(&id) == Some(&epoch)
+    pub(crate) fn note_truncation(&mut self, id: PartitionId, end: Offset) {
+        let highest = self.compaction.truncated_from.entry(id).or_insert(end);
+        *highest = end.max(*highest);
+    }
+
+    pub(crate) fn note_lost_tails(&mut self) {
+        self.compaction.has_lost_tails = true;
+    }
+
+    /// From now on, the other replicas keep the tombstones and markers that this follower lacks.
+    pub(crate) fn note_in_sync(&mut self, id: PartitionId) {
+        self.compaction.remove_replica(id);
+    }
+
+    /// Whether the leader of `epoch` may have removed tombstones or markers at `offset` without waiting for this follower.
+    pub(crate) fn may_miss_tombstones(&self, id: PartitionId, epoch: LeaderEpoch, offset: Offset, is_being_added: bool) -> bool {
+        let Compaction { filled_in, truncated_from, has_lost_tails, .. } = &self.compaction;
+        match filled_in.get(&id) {
+            Some(filled_in) => *filled_in != epoch,
+            None => is_being_added || *has_lost_tails || truncated_from.get(&id).is_some_and(|end| offset < *end),
+        }
     }
 }

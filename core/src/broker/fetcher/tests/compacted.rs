@@ -25,6 +25,12 @@ fn returning(log: Recovered, policy: &str) -> Follower {
     Follower::on(f)
 }
 
+fn after_power_loss(log: Recovered) -> Follower {
+    let mut follower = returning(log, "compact");
+    follower.f.replicas.note_lost_tails();
+    follower
+}
+
 fn diverging_at(end: i64) -> PartitionData {
     let diverging_epoch = EpochEndOffset { epoch: LeaderEpoch(0), end_offset: Offset(end) };
     PartitionData { diverging_epoch, log_start_offset: Offset(0), ..data() }
@@ -48,10 +54,10 @@ fn a_log_is_not_truncated_below_its_cleaned_offset() {
 }
 
 #[test]
-fn an_old_log_is_continued_only_by_complete_batches() {
+fn a_log_that_may_have_lost_its_tail_is_continued_only_by_complete_batches() {
     let reduced = build(BatchHeader { last_offset_delta: 1, ..*batch(5, 0).header() }, b"one").stamp(Offset(5), LeaderEpoch(0));
     for (batches, restarts) in [(vec![batch(5, 0), batch(6, 0)], false), (vec![batch(5, 0), batch(7, 0)], true), (vec![reduced], true)] {
-        assert_eq!(returning(Recovered { has_gaps: true, ..ending_at(5) }, "compact").restarts_on(9, batches), restarts);
+        assert_eq!(after_power_loss(Recovered { has_gaps: true, ..ending_at(5) }).restarts_on(9, batches), restarts);
     }
 }
 
@@ -66,8 +72,13 @@ fn a_compacted_log_is_copied_within_one_leader_epoch() {
 
 #[test]
 fn a_replica_that_may_be_in_sync_keeps_its_log() {
-    assert!(!returning(ending_at(5), "compact").restarts_on(5, vec![batch(8, 2)]), "the leader may have added it to the ISR");
-    let mut follower = returning(ending_at(5), "compact");
+    assert!(!after_power_loss(ending_at(5)).restarts_on(5, vec![batch(8, 2)]), "the leader may have added it to the ISR");
+    let mut follower = after_power_loss(ending_at(5));
     follower.f.apply([partition(T0, &[ME, PEER], &[PEER, ME], 2)]);
     assert!(!follower.restarts_on(5, vec![batch(8, 1)]));
+}
+
+#[test]
+fn a_follower_that_was_only_away_keeps_its_log() {
+    assert!(!returning(ending_at(5), "compact").restarts_on(9, vec![batch(8, 1)]));
 }
