@@ -61,7 +61,7 @@ fn a_follower_waits_for_a_compaction_that_removes_tombstones_ahead_of_it() {
     let topics = vec![FetchTopic { topic_id: TOPIC, partitions, ..Default::default() }];
     let request = FetchRequest { replica_id: PEER, max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() };
     let origin = Origin { token: token(0), version: 13, listener: Some(ListenerId(0)) };
-    t.handler.handle(&mut t.f.cx, &mut t.metadata, &mut t.f.replicas, (origin, None), request);
+    t.handler.handle(&mut t.f.cx, &mut t.metadata, &mut t.f.replicas, &Throttling::default(), (origin, None), request);
     assert_eq!(t.response(), None);
     t.f.replicas.end_compaction(&mut t.f.cx, &t.f.image);
     assert!(t.response().unwrap().records.is_some_and(|records| !records.is_empty()));
