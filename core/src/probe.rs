@@ -47,7 +47,7 @@ macro_rules! named_enum {
     };
 }
 
-/// Those before the semicolon are in both enums. New ones go after it.
+/// Those before the semicolon are in both enums. New ones go last, so that released ones keep their values.
 macro_rules! mutants {
     ($($(#[$doc:meta])* $which:ident = $name:literal),*; $($later:tt)*) => {
         named_enum! {
@@ -341,14 +341,6 @@ mutants! {
     AbortIndexStopsEarly = "abort-index-stops-early",
     /// Recovery continues without the aborted transactions of a missing or corrupt `.txnindex` file.
     AbortIndexTrusted = "abort-index-trusted",
-    /// A move between log directories does not write the `.txnindex` files of the copy.
-    MoveForgetsAborts = "move-forgets-aborts",
-    /// The producer snapshots of a moved log, except the last, lack the producers of deleted segments.
-    MoveForgetsProducers = "move-forgets-producers",
-    /// A log is compacted while it is copied to another log directory.
-    MoveWhileCompacting = "move-while-compacting",
-    /// A follower continues its log although the leader may have removed tombstones and markers that it has not fetched.
-    CatchUpMissesTombstones = "catch-up-misses-tombstones",
     /// A producer snapshot omits the open transactions.
     SnapshotForgetsOpenTxn = "snapshot-forgets-open-txn",
     /// Compaction removes a marker while records of its transaction remain (KAFKA-8351).
@@ -441,6 +433,14 @@ mutants! {
     WritersEvicted = "writers-evicted",
     /// When there is room again, a new producer's second batch is appended before its rejected first one.
     RejectedBatchOvertaken = "rejected-batch-overtaken",
+    /// A move between log directories does not write the `.txnindex` files of the copy.
+    MoveForgetsAborts = "move-forgets-aborts",
+    /// The producer snapshots of a moved log, except the last, lack the producers of deleted segments.
+    MoveForgetsProducers = "move-forgets-producers",
+    /// A log is compacted while it is copied to another log directory.
+    MoveWhileCompacting = "move-while-compacting",
+    /// A follower continues its log although the leader may have removed tombstones and markers that it has not fetched.
+    CatchUpMissesTombstones = "catch-up-misses-tombstones",
 }
 
 #[cfg(feature = "sim")]
