@@ -25,7 +25,7 @@ AREAS = {
     "coordinators": r"core/src/(coordinator/|transaction/|broker/coordination/)",
     # Without the offline repair tool, and the contract test.
     "store": r"node/src/store/(?!repair|contract)",
-    "driver": r"node/src/(conn/|peer/|(driver|listen|frames|quota|fairness|offload|pool)\.rs)",
+    "driver": r"node/src/\w+/(connection/|peer/|(driver|acceptor|framing|limiter|slow_lane|offload|buffer_pool)\.rs)",
 }
 PER_AREA = 12
 # Further candidates per area, which replace those that do not compile.

@@ -3,12 +3,12 @@
 //! Unlike the core's clients it is not a state machine. It keeps one connection per broker, awaits each response, and retries only
 //! retriable errors.
 
-use crate::asks;
-use crate::dial::{Connector, Session, Transport};
-use crate::frames::Frames;
-use crate::net::write_memory;
-use crate::net::{self, Reader, Writer};
-use crate::pool::Pool;
+use crate::network::buffer_pool::Pool;
+use crate::network::framing::Frames;
+use crate::network::in_flight;
+use crate::security::connector::{Connector, Session, Transport};
+use crate::sys::net::write_memory;
+use crate::sys::net::{self, Reader, Writer};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::CorrelationId;
@@ -261,7 +261,7 @@ impl Line {
     async fn read(&mut self) -> io::Result<bytes::Bytes> {
         let moves = AtomicU64::new(0);
         let mut frames = Frames::new(self.reader.take().expect("given back below"), &moves, Pool::default());
-        let len = asks::length(&mut frames).await?;
+        let len = in_flight::length(&mut frames).await?;
         let frame = frames.body(len).await?;
         self.reader = Some(frames.into_reader());
         Ok(frame)

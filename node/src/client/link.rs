@@ -1,10 +1,10 @@
 //! One client connection: connects, writes requests in order, and returns the responses. The state machine owns all timeouts.
 
-use crate::asks::{self, Ask, Opens};
-use crate::dial::Connector;
-use crate::frames::Frames;
-use crate::net::{self, Reader, Writer};
-use crate::pool::Pool;
+use crate::network::buffer_pool::Pool;
+use crate::network::framing::Frames;
+use crate::network::in_flight::{self, Ask, Opens};
+use crate::security::connector::Connector;
+use crate::sys::net::{self, Reader, Writer};
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::wire::Response;
@@ -53,7 +53,7 @@ pub(super) async fn run(
         let left = |call| drop(news.send(News::Written { call }));
         tokio::select! {
             biased;
-            ended = asks::write((writer, connector.session()), &client_id, &mut asks, &opens, left) => ended,
+            ended = in_flight::write((writer, connector.session()), &client_id, &mut asks, &opens, left) => ended,
             ended = read(Frames::new(reader, &moves, Pool::default()), &opens, &news) => ended,
         }
     };
@@ -68,7 +68,7 @@ async fn connect(to: &Address, connector: &Connector) -> io::Result<(Reader, Wri
 
 async fn read(mut frames: Frames<'_>, opens: &Opens, news: &mpsc::UnboundedSender<News>) -> io::Result<()> {
     loop {
-        let len = asks::length(&mut frames).await?;
+        let len = in_flight::length(&mut frames).await?;
         let frame = frames.body(len).await?;
         let Some((call, response)) = opens.next()?.decode(frame).await? else { continue };
         if news.send(News::Answer { call, response: Box::new(response) }).is_err() {

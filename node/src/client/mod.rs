@@ -5,10 +5,10 @@
 pub mod admin;
 mod link;
 
-pub use crate::dial::Connector;
+pub use crate::security::connector::Connector;
 
-use crate::asks::Ask;
-use crate::clock::Clock;
+use crate::network::in_flight::Ask;
+use crate::sys::clock::Clock;
 use klamm_core::client::consumer::{self, Consumer};
 use klamm_core::client::io::{Effect, Input};
 use klamm_core::client::producer::transactional::{self, TransactionalProducer};

@@ -18,8 +18,8 @@ pub(crate) mod scope;
 pub mod secrets;
 mod take;
 
-use crate::identity;
-use crate::net::Sockets;
+use crate::sys::host::host_name;
+use crate::sys::net::Sockets;
 use given::Given;
 pub use klamm_core::config::broker::Durability;
 use klamm_core::config::{BrokerConfig, Endpoint, Kind, LogDir, Properties, Roles, Valid, broker, connections, known, quorum};
@@ -116,7 +116,7 @@ impl Config {
         known()
             .map(|(key, value)| (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned()))
             .chain(hidden)
-            .chain(crate::memory::property())
+            .chain(crate::sys::memory::property())
             .chain(self.has_separate_metadata_dir().then(|| (broker::SEPARATE_METADATA_DIR.to_owned(), String::new())))
             .collect()
     }
@@ -140,7 +140,7 @@ impl Config {
 fn told(given: &Given, endpoint: &listeners::Endpoint, port: u16) -> Endpoint {
     Endpoint {
         name: endpoint.name.clone(),
-        host: if endpoint.host.is_empty() { identity::host_name() } else { endpoint.host.clone() },
+        host: if endpoint.host.is_empty() { host_name() } else { endpoint.host.clone() },
         port: if endpoint.port == 0 { port } else { endpoint.port },
         security: Protocol::of_listener(given, &endpoint.name) as i16,
     }

@@ -1,14 +1,14 @@
 //! The TLS and SASL settings of one listener.
 
-use crate::audit::Refusals;
 use crate::config::given::Given;
 use crate::config::jaas::{self, Options};
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
-use crate::dial::Credentials;
-use crate::net::{Reader, Writer};
-use crate::oauth::Validator;
-use crate::tls::Tls;
+use crate::security::audit::Refusals;
+use crate::security::connector::Credentials;
+use crate::security::oauth::Validator;
+use crate::security::tls::Tls;
+use crate::sys::net::{Reader, Writer};
 use klamm_core::security::Secret;
 use klamm_core::security::sasl::{self, Mechanism};
 use std::net::IpAddr;

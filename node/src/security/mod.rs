@@ -1,17 +1,26 @@
 //! Loads the TLS and SASL settings of a node: for each of its listeners, and for its connections to other nodes.
 
+pub(crate) mod audit;
+pub(crate) mod connector;
 mod dynamic;
+#[cfg(feature = "http")]
+pub mod http_client;
 mod listener;
+#[cfg_attr(not(feature = "http"), path = "oauth/unavailable.rs")]
+pub(crate) mod oauth;
+#[cfg_attr(not(feature = "http"), path = "tls/unavailable.rs")]
+pub(crate) mod tls;
 
 pub(crate) use dynamic::{DynamicSecurity, Gate};
 pub(crate) use listener::Listener;
 
+use crate::bootstrap::initial_voters;
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
 use crate::config::{Config, listeners};
-use crate::dial::{Connector, Credentials};
-use crate::tls::Tls;
-use crate::{founding, random};
+use crate::security::connector::{Connector, Credentials};
+use crate::security::tls::Tls;
+use crate::sys::random;
 use klamm_core::broker::SaslConfig;
 use klamm_core::id::ListenerId;
 use klamm_core::security::sasl::Mechanism;
@@ -109,7 +118,7 @@ fn connector(config: &Config, name: &str, own: Option<&Listener>, mechanism_key:
     if own.and_then(|own| own.sasl.as_ref()).is_some_and(|sasl| !sasl.mechanisms.contains(&mechanism)) {
         return Err(global.error(key, format!("this mechanism is not in `{}`", scope.name("sasl.enabled.mechanisms"))));
     }
-    let needs_election = key == CONTROLLER_MECHANISM && config.roles.controller && !founding::other_controllers(config).is_empty();
+    let needs_election = key == CONTROLLER_MECHANISM && config.roles.controller && !initial_voters::other_controllers(config).is_empty();
     if needs_election && matches!(mechanism, Mechanism::Scram(_)) {
         let why = "controllers cannot use SCRAM among themselves, because they must elect a leader to read its credentials";
         return Err(global.error(key, format!("{why}; use PLAIN, OAUTHBEARER or mutual TLS")));

@@ -16,7 +16,7 @@ use super::recover::{EPOCHS_FILE, snapshot_path};
 use super::repair::set_aside;
 use super::side::unlink;
 use super::swap::{Compacted, read_compacted, save_compacted};
-use crate::fs::{File as _, Fs, Open};
+use crate::sys::fs::{File as _, Fs, Open};
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::RECOVERY_FLOOR_FILE;
 use klamm_core::probe;

@@ -7,7 +7,7 @@
 use super::bound::{Bound, SLOT_BYTES};
 use super::meta::{LARGE_BYTES, read_at_most, sync_dir, sync_file};
 use super::tasks::lock;
-use crate::fs::{File as _, Fs, Open, is_full};
+use crate::sys::fs::{File as _, Fs, Open, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::probe;

@@ -4,7 +4,7 @@
 //! removed afterwards, so the directory sync of the replacement covers both. Releases that do not maintain these files delete them at startup.
 
 use super::meta::{MetaProperties, parent, read_small, remove_if_there};
-use crate::fs::{Entry, Fs, Open, is_full};
+use crate::sys::fs::{Entry, Fs, Open, is_full};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::{mutant, probe};
 use std::io;

@@ -19,7 +19,7 @@ use super::swap::{self, Compacted, cleaned_path};
 use super::tasks::lock;
 use super::window::Unreadable;
 use super::{Outcome, Shared, Slip, space};
-use crate::fs::{File, Fs, Open, is_full};
+use crate::sys::fs::{File, Fs, Open, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::clean::{Left, Newest, Outcomes, Terms};

@@ -5,7 +5,7 @@
 mod clean;
 
 use super::{Identity, MetaProperties, Opened, Options, Outcome, Store, format, open};
-use crate::fs::{File, Fs, Open};
+use crate::sys::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerId, Ticket, Uuid};
 use klamm_core::log::checkpoint::{self, STARTS_FILE};

@@ -7,7 +7,7 @@
 use super::index::{FLOORS, OFFSET_ENTRY, OffsetEntry, search};
 use super::layout::{Boundary, Layout};
 use super::window::{Unreadable, Window};
-use crate::fs::File;
+use crate::sys::fs::File;
 use klamm_core::id::Offset;
 use klamm_core::log::epochs::Epochs;
 use klamm_core::wire::batch::{Batch, BatchHeader};

@@ -3,9 +3,9 @@
 
 use super::Shared;
 use super::log::Log;
-use crate::fs::Fs;
-use crate::offload::{INLINE_WORK, Lane, Offload, Step};
-use crate::quota::{Charge, Quota};
+use crate::sys::fs::Fs;
+use crate::sys::limiter::{Charge, Limiter};
+use crate::sys::offload::{INLINE_WORK, Lane, Offload, Step};
 use klamm_core::id::Offset;
 use klamm_core::log::clean::{Left, Newest, Terms, left_of_within};
 use klamm_core::store::StoreFault;
@@ -24,12 +24,12 @@ const SEARCH_WORK: u64 = 64 << 10;
 /// What all decoding of a store shares.
 pub(super) struct Decoding {
     offload: Offload,
-    searched: Quota,
+    searched: Limiter,
 }
 
 impl Default for Decoding {
     fn default() -> Self {
-        Self { offload: Offload::default(), searched: Quota::new(SEARCHED_BYTES_MAX) }
+        Self { offload: Offload::default(), searched: Limiter::new(SEARCHED_BYTES_MAX) }
     }
 }
 

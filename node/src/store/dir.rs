@@ -6,7 +6,7 @@ use super::journal::Journal;
 use super::meta::{replace, sync_dir};
 use super::sync::Queues;
 use super::tasks::{Signal, lock};
-use crate::fs::{Fs, is_full};
+use crate::sys::fs::{Fs, is_full};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, LeaderEpoch, Offset};
 use klamm_core::log::checkpoint;

@@ -7,7 +7,7 @@ use super::dir::Dir;
 use super::inventory::Inventory;
 use super::meta::{LARGE_BYTES, read_at_most, replace};
 use super::recover::snapshot_path;
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use klamm_core::id::Offset;
 use klamm_core::log::producers::Producers;
 use klamm_core::probe;

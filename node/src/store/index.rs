@@ -3,7 +3,7 @@
 //! An offset entry is (last offset of a batch, position where that batch begins); a time entry is (largest time so far, last offset of the batch that brought it).
 //! The active segment's indexes live in memory and are written in steps; those of sealed segments are searched in their files.
 
-use crate::fs::File;
+use crate::sys::fs::File;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;

@@ -5,7 +5,7 @@ use super::checksum::{self, Checksums};
 use super::files::Kind;
 use super::recover::EPOCHS_FILE;
 use super::swap::{COMPACTED_FILE, SWAP};
-use crate::fs::Entry;
+use crate::sys::fs::Entry;
 use klamm_core::id::Offset;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,7 @@
 
 use super::files::Kind;
 use super::index::{Tail, relative, search};
-use crate::fs::{File, Fs, Open};
+use crate::sys::fs::{File, Fs, Open};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;

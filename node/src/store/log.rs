@@ -13,7 +13,7 @@ use super::swap::Compacted;
 use super::sync::Round;
 use super::tasks::{Signal, lock};
 use super::{Shared, Slip, clean, shape, write};
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use klamm_core::id::{LeaderEpoch, LogId, Offset, Uuid};
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::segments::Segment;

@@ -1,7 +1,7 @@
 //! The small text files of a log directory, in Kafka's formats, and their atomic replacement.
 
 use super::checksum::{self, Checksums};
-use crate::fs::{File, Fs, Open};
+use crate::sys::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::id::{BrokerId, Uuid};
 use klamm_core::{mutant, probe};

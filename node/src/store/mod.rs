@@ -78,7 +78,7 @@ pub(crate) use open::lock_dir;
 pub(crate) use space::SpacePolicy;
 pub(crate) use write_times::write_times;
 
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use clean::Order;
 use dir::Dir;
 use klamm_core::id::{DirId, LogId, Ticket, Uuid};
@@ -236,7 +236,7 @@ impl<F: Fs> Store<F> {
     }
 
     /// The lanes for decompression, which connections share with the store.
-    pub(crate) fn offload(&self) -> crate::offload::Offload {
+    pub(crate) fn offload(&self) -> crate::sys::offload::Offload {
         self.shared.decoding.offload()
     }
 }

@@ -15,7 +15,7 @@ use super::shape::{is_deleted_folder, remove_folder};
 use super::swap::{CLEANED, COMPACTED_FILE, SWAP};
 use super::tasks::{Tasks, at_most, lock};
 use super::{Desk, Files, Logs, Options, Shared, Store, dir, journal, reconcile, sync, write};
-use crate::fs::{Fs, is_full};
+use crate::sys::fs::{Fs, is_full};
 use bytes::Bytes;
 use klamm_core::broker::{EPOCH_FILE, ran_with_fsync};
 use klamm_core::config::quorum::METADATA_FOLDER;

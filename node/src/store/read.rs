@@ -12,7 +12,7 @@ use super::permits::Activity;
 use super::tasks::lock;
 use super::window::Unreadable;
 use super::{Outcome, Shared};
-use crate::fs::{File, Fs};
+use crate::sys::fs::{File, Fs};
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
 use klamm_core::probe;

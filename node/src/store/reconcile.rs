@@ -7,7 +7,7 @@ use super::log::{Body, Log};
 use super::meta::{decode_topic, encode_topic, read_text, remove_if_there, replace};
 use super::recover::{self, EPOCHS_FILE, How, Loaded};
 use super::tasks::lock;
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use bytes::Bytes;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::{FoundLog, Recovered, checkpoint};

@@ -23,7 +23,7 @@ use super::side::unlink;
 use super::swap::{self, Compacted};
 use super::walk::{Rules, Walk, walk};
 use super::window::Unreadable;
-use crate::fs::{File, Fs, Open};
+use crate::sys::fs::{File, Fs, Open};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::Recovered;
@@ -366,7 +366,7 @@ impl<F: Fs> Loader<'_, F> {
             self.changed = true;
             match made.await {
                 Ok(file) => self.unsynced.push(file),
-                Err(error) if crate::fs::is_full(&error) => {
+                Err(error) if crate::sys::fs::is_full(&error) => {
                     probe!("an index could not be rebuilt on a full disk");
                     // The old ones may be torn, or tell of batches that were cut.
                     if kind == Kind::Times {
@@ -579,7 +579,7 @@ impl<F: Fs> Loader<'_, F> {
             return Ok(true);
         }
         match replace(&*self.dir.fs, &path, text.into()).await {
-            Err(error) if crate::fs::is_full(&error) => {
+            Err(error) if crate::sys::fs::is_full(&error) => {
                 probe!("the epochs could not be saved on a full disk");
                 Ok(false)
             }

@@ -16,7 +16,7 @@ use super::recover::EPOCHS_FILE;
 use super::salvage::{Salvaged, Skipped, salvage};
 use super::swap::{Compacted, read_compacted, save_compacted};
 use super::tasks::lock;
-use crate::fs::{File as _, Fs, Open};
+use crate::sys::fs::{File as _, Fs, Open};
 use bytes::Bytes;
 use interrupted::Interrupted;
 use klamm_core::broker::EPOCH_FILE;

@@ -1,7 +1,7 @@
 //! Rebuilds leader epochs and producer state from the checkpoint, the snapshots and the batch headers after them.
 
 use super::window::{Unreadable, Window};
-use crate::fs::File;
+use crate::sys::fs::File;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::producers::Producers;

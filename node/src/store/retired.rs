@@ -2,7 +2,7 @@
 //!
 //! The store has no clock: age is counted in free-space checks, which the core requests once a second.
 
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use klamm_core::id::{LogId, Offset};
 use klamm_core::mutant;
 use klamm_core::store::Region;

@@ -1,7 +1,7 @@
 //! Finds the intact batches in the bytes of a corrupt segment.
 
 use super::layout::Layout;
-use crate::fs::File;
+use crate::sys::fs::File;
 use bytes::{Buf as _, Bytes};
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::wire::batch::{Batch, BatchHeader, CRC_FROM};
@@ -92,8 +92,8 @@ fn with_valid_checksum(bytes: &Bytes) -> Vec<(Range<usize>, Batch)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fs::DiskFile;
     use crate::store::contract::batch;
+    use crate::sys::fs::DiskFile;
 
     #[tokio::test]
     async fn a_flipped_byte_costs_only_its_own_batch() {

@@ -15,7 +15,7 @@ use super::recover::{self, How};
 use super::side::{self, Chore};
 use super::tasks::lock;
 use super::{Outcome, Shared, Slip};
-use crate::fs::{File, Fs, Open};
+use crate::sys::fs::{File, Fs, Open};
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::{StoreFault, Stored};

@@ -9,7 +9,7 @@ use super::meta::{parent, remove_if_there, replace, sync_dir};
 use super::recover::{EPOCHS_FILE, snapshot_path};
 use super::tasks::lock;
 use super::{Outcome, Shared, Slip};
-use crate::fs::{File, Fs, Open};
+use crate::sys::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::index_path;

@@ -2,7 +2,7 @@
 
 use super::dir::Dir;
 use super::{Files, Outcome};
-use crate::fs::{Fs, Space};
+use crate::sys::fs::{Fs, Space};
 use klamm_core::store::Stored;
 
 /// When deleted segments are closed even though a response still refers to them.
@@ -68,7 +68,7 @@ mod tests {
     use super::super::bounds::Bounds;
     use super::super::files::Kind;
     use super::*;
-    use crate::fs::Disk;
+    use crate::sys::fs::Disk;
     use klamm_core::id::{DirId, LogId, Offset};
     use klamm_core::store::Region;
     use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ use super::checksum::{Checksums, Verdict};
 use super::deletions::log_deletion;
 use super::files::Kind;
 use super::meta::{read_small, remove_if_there, replace, sync_dir};
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use klamm_core::id::Offset;
 use klamm_core::mutant;
 use std::io;

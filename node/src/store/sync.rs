@@ -10,7 +10,7 @@ use super::meta::{sync_dir, sync_file};
 use super::permits::Activity;
 use super::tasks::{at_most, lock};
 use super::{Outcome, Shared, Slip};
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use klamm_core::id::{LeaderEpoch, LogId, Offset};
 use klamm_core::probe;
 use klamm_core::store::{StoreFault, Stored};

@@ -16,7 +16,7 @@ use super::open::{CLEAN_FILE, LOCK_FILE};
 use super::recover::snapshot_path;
 use super::swap::{Compacted, read_compacted, save_compacted};
 use super::tasks::at_most;
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use klamm_core::broker::{EPOCH_FILE, FILES, PENDING_MOVES_FILE, encode_epoch};
 use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;

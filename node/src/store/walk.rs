@@ -5,7 +5,7 @@ use super::index::Tail;
 use super::layout::Entries;
 use super::replay::Replay;
 use super::window::Unreadable;
-use crate::fs::File;
+use crate::sys::fs::File;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
 use klamm_core::wire::batch::BatchHeader;

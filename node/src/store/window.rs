@@ -1,6 +1,6 @@
 //! Iterates over the batch headers of a segment file, reading in chunks. Records are read only to verify a checksum.
 
-use crate::fs::File;
+use crate::sys::fs::File;
 use bytes::Bytes;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader, CRC_FROM, HEADER_BYTES};

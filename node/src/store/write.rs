@@ -10,7 +10,7 @@ use super::swap::Compacted;
 use super::sync::{keep_point_up, make_durable, request_sealed, request_sync};
 use super::tasks::lock;
 use super::{Shared, Slip};
-use crate::fs::{File, Fs, is_full};
+use crate::sys::fs::{File, Fs, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;

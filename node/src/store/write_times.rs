@@ -1,7 +1,7 @@
 //! The file times of segments whose records have no timestamps: retention has nothing else to go by after a restart.
 
 use super::files::Kind;
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use klamm_core::id::{LogId, Offset};
 use klamm_core::log::FoundDir;
 use klamm_core::time::Timestamp;

@@ -52,6 +52,14 @@ fn top_level_modules_have_no_import_cycles() {
     assert!(found.is_empty(), "import cycles; move the shared items into a lower module and re-export them:\n{}", found.join("\n"));
 }
 
+#[test]
+fn the_modules_within_a_folder_of_the_node_have_no_import_cycles() {
+    let node = workspace_crate("node/src/lib.rs");
+    for folder in ["bootstrap", "monitoring", "network", "security", "server", "sys", "telemetry"] {
+        assert_eq!(cycles(&node.imports(&[folder])), [""; 0], "in node/src/{folder}");
+    }
+}
+
 /// The broker's modules from the lowest layer to the highest. `Broker` itself is above all of them.
 const BROKER_LAYERS: [&[&str]; 7] = [
     &["config", "io"],

@@ -11,10 +11,10 @@ pub(super) use configs::Configs;
 pub(crate) use gate::Gate;
 
 use super::Security;
-use crate::blocking;
 use crate::config::scope::Scope;
 use crate::config::{Config, listeners};
-use crate::tls::Tls;
+use crate::security::tls::Tls;
+use crate::sys::blocking;
 use configs::{CLIENT_AUTH, Effect, applied, of_listener, overlay, stored};
 use klamm_core::broker::View;
 use klamm_core::controller::image::Resource;

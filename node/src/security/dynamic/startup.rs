@@ -1,8 +1,8 @@
 //! The dynamic security configs in a node's own copy of the metadata log, before the node starts.
 
 use super::configs::{CLIENT_AUTH, Effect, applied, overlay, stored};
+use crate::bootstrap::preflight::Inspection;
 use crate::config::Config;
-use crate::preflight::Inspection;
 use crate::security::Security;
 use klamm_core::controller::Image;
 use klamm_core::controller::image::Resource;

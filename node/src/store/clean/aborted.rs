@@ -3,8 +3,8 @@
 //! klamm itself ignores the entries of the compacted part. But given an entry whose marker is gone, Kafka takes all later records of that producer for
 //! aborted, and its cleaner deletes them.
 
-use crate::fs::Fs;
 use crate::store::meta::{LARGE_BYTES, read_at_most, remove_if_there, replace, sync_dir};
+use crate::sys::fs::Fs;
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::{entries_from, index_path};

@@ -1,7 +1,7 @@
 //! Contract tests for compaction and offset gaps.
 
 use super::{ALL, DIR, LOG, OPTIONS, Options, Subject};
-use crate::fs::{File, Fs, Open};
+use crate::sys::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::clean::Terms;

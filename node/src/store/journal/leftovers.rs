@@ -8,7 +8,7 @@
 
 use super::super::meta::{remove_if_there, sync_dir};
 use super::frame::JOURNAL_FILES;
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use klamm_core::log::FoundLog;
 use klamm_core::store::StoreFault;
 use std::collections::BTreeSet;

@@ -24,8 +24,8 @@ use super::log::{Job, Log, enqueue};
 use super::meta::sync_file;
 use super::sync;
 use super::tasks::{Signal, at_most, lock};
-use crate::fs::{File as _, Fs, Open, is_full};
-use crate::quota::Quota;
+use crate::sys::fs::{File as _, Fs, Open, is_full};
+use crate::sys::limiter::Limiter;
 use bytes::Bytes;
 use frame::Entry;
 use klamm_core::config::quorum::METADATA_FOLDER;
@@ -49,7 +49,7 @@ const FLUSHES_AT_ONCE: usize = 8;
 
 pub(crate) struct Journal<F: Fs> {
     state: Mutex<State<F>>,
-    memory: Quota,
+    memory: Limiter,
     checkpointed: Signal,
 }
 
@@ -99,7 +99,7 @@ impl<F: Fs> Journal<F> {
             is_committing: false,
             pending: Leftovers::default(),
         };
-        Self { state: Mutex::new(state), memory: Quota::new(STAGED_BYTES_MAX), checkpointed: Signal::default() }
+        Self { state: Mutex::new(state), memory: Limiter::new(STAGED_BYTES_MAX), checkpointed: Signal::default() }
     }
 
     pub(crate) fn configure(&self, bytes: u64, salt: u64) {
@@ -362,7 +362,7 @@ mod tests {
     use super::super::space::SpacePolicy;
     use super::super::{Identity, MetaProperties, Options, Store, contract, format, open};
     use super::*;
-    use crate::fs::Disk;
+    use crate::sys::fs::Disk;
     use klamm_core::id::{BrokerId, DirId, Ticket, Uuid};
     use klamm_core::store::StoreOp;
 

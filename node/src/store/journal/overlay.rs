@@ -3,7 +3,7 @@
 use super::leftovers::{UNREAD, journal_files};
 use super::reader::{Entries, read_all};
 use super::replay::may_be_compacted;
-use crate::fs::Fs;
+use crate::sys::fs::Fs;
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use std::io;

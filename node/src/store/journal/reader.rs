@@ -1,7 +1,7 @@
 //! Reads the valid frames of one journal file.
 
 use super::frame::{self, Entry, HEADER_BYTES};
-use crate::fs::{File, Fs, Open};
+use crate::sys::fs::{File, Fs, Open};
 use klamm_core::id::Offset;
 use std::collections::BTreeMap;
 use std::io;

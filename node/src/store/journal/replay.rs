@@ -9,7 +9,7 @@ use super::super::tasks::at_most;
 use super::frame::{self, Entry, JOURNAL_FILES};
 use super::leftovers::{Leftovers, PENDING, UNREAD, journal_files, set_aside, unused_name};
 use super::reader::{Reader, Rest, SegmentName, read_all};
-use crate::fs::{File, Fs, is_full};
+use crate::sys::fs::{File, Fs, is_full};
 use bytes::Bytes;
 use klamm_core::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! One log's part in the journal: the appends that wait for a commit, and the generations that hold its entries.
 
 use super::frame::Entry;
-use crate::quota::{Charge, Quota};
+use crate::sys::limiter::{Charge, Limiter};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 
@@ -27,7 +27,7 @@ enum Pending {
 
 impl Staging {
     /// Records an append. The journal is bypassed if the log would have more than `bytes_max` pending, or `memory` is used up.
-    pub(super) fn push(&mut self, (segment, position): (Offset, u64), pieces: &[Bytes], bytes_max: usize, memory: &Quota) {
+    pub(super) fn push(&mut self, (segment, position): (Offset, u64), pieces: &[Bytes], bytes_max: usize, memory: &Limiter) {
         let len: usize = pieces.iter().map(Bytes::len).sum();
         if self.staged_bytes().unwrap_or(0) + len > bytes_max || memory.is_exceeded() {
             return self.bypass();

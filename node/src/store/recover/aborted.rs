@@ -1,11 +1,11 @@
 //! Recovers a log's aborted transactions, from the `.txnindex` files that the producer snapshot lists or else from the log.
 
 use super::Loader;
-use crate::fs::{Fs, is_full};
 use crate::store::inventory::Inventory;
 use crate::store::meta::{LARGE_BYTES, read_at_most, replace};
 use crate::store::replay::Replay;
 use crate::store::walk::Walk;
+use crate::sys::fs::{Fs, is_full};
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::{Aborted, index_path};
 use klamm_core::store::StoreFault;

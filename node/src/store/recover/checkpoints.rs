@@ -2,12 +2,12 @@
 
 use super::segments::LOOKUP_BYTES;
 use super::{EPOCHS_FILE, Loader};
-use crate::fs::{Fs, is_full};
 use crate::store::checksum::{self, Verdict};
 use crate::store::files::Kind;
 use crate::store::inventory::Inventory;
 use crate::store::meta::read_small;
 use crate::store::swap::{COMPACTED_FILE, Compacted, save_compacted};
+use crate::sys::fs::{Fs, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::epochs::Epochs;

@@ -1,7 +1,6 @@
 //! Opens segments without a scan. Their indexes say where to look, and the batches there must confirm them.
 
 use super::{How, Loader, WALK_BYTES, damaged};
-use crate::fs::{File, Fs, Open, is_full};
 use crate::store::cursor::{Cursor, Span};
 use crate::store::files::Kind;
 use crate::store::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, Tail, TimeEntry};
@@ -10,6 +9,7 @@ use crate::store::layout::{Entries, Layout, NEWEST_WITHIN_BYTES, if_found};
 use crate::store::meta::{LARGE_BYTES, read_at_most, read_small};
 use crate::store::walk::{Walk, walk};
 use crate::store::window::Unreadable;
+use crate::sys::fs::{File, Fs, Open, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;

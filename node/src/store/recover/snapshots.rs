@@ -1,11 +1,11 @@
 //! The cases in which the newest producer snapshot within a log is not enough.
 
 use super::Loader;
-use crate::fs::{Fs, Open};
 use crate::store::first_snapshot;
 use crate::store::inventory::Inventory;
 use crate::store::replay::Replay;
 use crate::store::walk::Walk;
+use crate::sys::fs::{Fs, Open};
 use klamm_core::broker::EPOCH_FILE;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::Aborted;

@@ -1,10 +1,10 @@
 //! Checks the entries of Kafka's transaction indexes, which have no checksum, against the batches that they name.
 
-use crate::fs::{Fs, Open};
 use crate::store::cursor::{Cursor, Span};
 use crate::store::files::Kind;
 use crate::store::inventory::Inventory;
 use crate::store::layout::{Layout, if_found};
+use crate::sys::fs::{Fs, Open};
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::Aborted;
 use klamm_core::wire::batch::Batch;

@@ -7,8 +7,8 @@ use regex::Regex;
 
 #[test]
 fn reference_is_current() {
-    let node = metrics_table("node/src/status");
-    let lag = metrics_table("node/src/lag");
+    let node = metrics_table("node/src/monitoring/status");
+    let lag = metrics_table("node/src/monitoring/lag");
     let page = format!(
         "\
 # Metrics

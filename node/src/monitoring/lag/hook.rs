@@ -1,0 +1,192 @@
+//! Sends notifications about unhealthy groups by HTTP or email. [`klamm_core::lag::notify`] decides when.
+
+use super::answers::GroupStatus;
+use super::mail::Relay;
+use super::notifier::{Call, Hook, Way};
+use super::template::{Rendered, Template};
+use super::watch::Monitor;
+use crate::monitoring::http::Method;
+use crate::monitoring::http::client::{Client, Question, origin};
+use crate::security::tls::Trust;
+use klamm_core::lag::Status;
+use klamm_core::lag::notify::{Notice, Notifier};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tracing::{debug, warn};
+
+const LOG_TARGET: &str = "klamm::lag::hook";
+
+/// The default template for mail.
+const MAIL_TEMPLATE: &str = "Subject: {{ group }} in {{ cluster }}: {{ result.status }}
+
+The consumer group {{ group }} in {{ cluster }} is {{ result.status }}, {{ result.totallag }} messages behind.
+{% for part in result.partitions %}
+{{ part.topic }} {{ part.partition }}: {{ part.status }}, {{ part.current_lag }} behind\
+{% if part.deleted_unread %}, {{ part.deleted_unread }} deleted before they were consumed{% endif %}{% endfor %}
+";
+
+/// One receiver, and what it was told.
+#[derive(Debug)]
+pub struct Bell {
+    hook: Hook,
+    /// The template of an alert. Without one, the notification is sent as JSON.
+    open: Option<Template>,
+    close: Option<Template>,
+    sender: AssertUnwindSafe<Sender>,
+    monitor: Arc<Monitor>,
+    /// By cluster.
+    told: BTreeMap<String, Notifier>,
+}
+
+#[derive(Debug)]
+enum Sender {
+    Http(Box<Webhook>),
+    Mail(Arc<Relay>),
+}
+
+struct Webhook {
+    client: Client,
+    /// The method and URL of an alert.
+    open: (Method, Template),
+    close: (Method, Template),
+    headers: BTreeMap<String, String>,
+}
+
+/// A notification that is due.
+struct Due {
+    cluster: String,
+    group: String,
+    notice: Notice,
+    /// What templates see.
+    values: Value,
+}
+
+impl Bell {
+    /// # Errors
+    /// One line: a template or a certificate file cannot be used.
+    pub fn new(hook: Hook, monitor: Arc<Monitor>) -> Result<Self, String> {
+        let cannot = |why| format!("notifier.{}: {why}", hook.name);
+        let open = load(hook.template_open.as_ref(), &hook.way).map_err(cannot)?;
+        let close = load(hook.template_close.as_ref().filter(|_| hook.rules.send_close), &hook.way).map_err(cannot)?;
+        let sender = AssertUnwindSafe(Sender::new(&hook, &monitor).map_err(cannot)?);
+        let mut first = [0; 8];
+        getrandom::fill(&mut first).expect("the system gives random bytes");
+        let notifier = |name: &str| (name.to_owned(), Notifier::new(hook.rules, u64::from_le_bytes(first)));
+        let told = monitor.names().map(notifier).collect();
+        Ok(Self { hook, open, close, sender, monitor, told })
+    }
+
+    /// Looks for ever, at the interval that is configured.
+    pub async fn run(mut self) {
+        loop {
+            tokio::time::sleep(self.hook.interval).await;
+            self.ring().await;
+        }
+    }
+
+    /// Tells what is due. What does not arrive is due again the next time.
+    pub async fn ring(&mut self) {
+        for due in self.due() {
+            let (cluster, group) = (&due.cluster, &due.group);
+            match self.tell(&due).await {
+                Ok(()) => {
+                    debug!(target: LOG_TARGET, "notifier.{}: sent a notification for group {group:?} in cluster {cluster:?}", self.hook.name)
+                }
+                Err(why) => {
+                    warn!(target: LOG_TARGET, "notifier.{}: cannot send a notification for group {group:?} in cluster {cluster:?}: {why}", self.hook.name);
+                    self.told.get_mut(cluster).expect("it was due").untold(group, &due.notice);
+                }
+            }
+        }
+    }
+
+    fn due(&mut self) -> Vec<Due> {
+        let (now, mut all) = (self.monitor.now(), Vec::new());
+        for (cluster, notifier) in &mut self.told {
+            let seen = self.monitor.seen(cluster).expect("it is one of its names");
+            notifier.keep(|group| seen.cluster.report(group, now).is_some());
+            for group in seen.cluster.groups().filter(|group| self.hook.groups.has(group)) {
+                let Some(report) = seen.cluster.report(group, now) else { continue };
+                let Some(notice) = notifier.judged(now, group, report.status) else { continue };
+                let result = GroupStatus::new(cluster, group, &report, &seen.cluster, false);
+                let has_incident = notice.is_close || report.status > Status::Ok;
+                let values = json!({
+                    "id": if has_incident { format!("{:016x}", notice.id) } else { String::new() },
+                    "start": notice.start.0,
+                    "is_close": notice.is_close,
+                    "cluster": cluster,
+                    "group": group,
+                    "extras": self.hook.extras,
+                    "result": result,
+                });
+                all.push(Due { cluster: cluster.clone(), group: group.to_owned(), notice, values });
+            }
+        }
+        all
+    }
+
+    async fn tell(&self, Due { notice, values, .. }: &Due) -> Result<(), String> {
+        let template = if notice.is_close { &self.close } else { &self.open };
+        let text = template.as_ref().map(|template| template.render(values)).transpose()?;
+        match &self.sender.0 {
+            Sender::Mail(relay) => {
+                let (relay, text) = (relay.clone(), text.expect("mail has a default template"));
+                tokio::task::spawn_blocking(move || relay.send(&text)).await.map_err(|e| e.to_string())?
+            }
+            Sender::Http(webhook) => {
+                let (method, url) = if notice.is_close { &webhook.close } else { &webhook.open };
+                let url = url.render(values)?.url()?;
+                let body = text.map_or_else(|| values.to_string(), |text| webhook.body(&text));
+                let status =
+                    webhook.client.send(Question { method, url: &url, headers: &webhook.headers, body }, self.hook.timeout).await?;
+                if status.is_success() { Ok(()) } else { Err(format!("{} responded with {status}", origin(&url))) }
+            }
+        }
+    }
+}
+
+impl Sender {
+    fn new(hook: &Hook, monitor: &Monitor) -> Result<Self, String> {
+        let security = monitor.details.notifiers.get(&hook.name).cloned().unwrap_or_default();
+        match &hook.way {
+            Way::Email(mail) => Ok(Self::Mail(Arc::new(Relay::new(mail.clone(), &security, hook.timeout)?))),
+            Way::Http { open, close, headers } => {
+                let client = Client::new(Trust::new(security.extra_ca.as_deref(), security.noverify)?)?;
+                let target =
+                    |call: &Call| Template::new(&call.url).map(|url| (call.method.clone(), url)).map_err(|why| format!("URL: {why}"));
+                let (open, close) = (target(open)?, target(close.as_ref().unwrap_or(open))?);
+                Ok(Self::Http(Box::new(Webhook { client, open, close, headers: headers.clone() })))
+            }
+        }
+    }
+}
+
+impl Webhook {
+    /// The body, with values escaped for its content type.
+    fn body(&self, text: &Rendered) -> String {
+        let content_type = self.headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
+        match content_type.map_or_else(|| "json".to_owned(), |(_, value)| value.to_lowercase()) {
+            name if name.contains("json") => text.json(),
+            name if name.contains("x-www-form-urlencoded") => text.form(),
+            name if name.contains("xml") || name.contains("html") => text.html(),
+            _ => text.plain(),
+        }
+    }
+}
+
+/// Headers may be secrets.
+impl std::fmt::Debug for Webhook {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Webhook").finish_non_exhaustive()
+    }
+}
+
+/// The template in a file, or the default one if the notifier's class has any.
+fn load(path: Option<&PathBuf>, way: &Way) -> Result<Option<Template>, String> {
+    let Some(path) = path else { return matches!(way, Way::Email(_)).then(|| Template::new(MAIL_TEMPLATE)).transpose() };
+    let text = std::fs::read_to_string(path).map_err(|e| format!("cannot read {}: {e}", path.display()))?;
+    Template::new(&text).map(Some).map_err(|why| format!("{}: {why}", path.display()))
+}

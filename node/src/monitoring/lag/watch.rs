@@ -1,0 +1,218 @@
+//! The monitor's polling tasks and their shared state.
+
+use super::commits::{Commits, Committed};
+use super::config::{Config, Watched};
+use super::file::Details;
+use super::look::{Looked, Looker};
+use crate::client::Connector;
+use crate::sys::clock::Clock;
+use klamm_core::lag::{Cluster, Look};
+use klamm_core::partition::OFFSETS_TOPIC;
+use klamm_core::time::{Instant, Timestamp};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+use tracing::{info, warn};
+
+const LOG_TARGET: &str = "klamm::lag::watch";
+
+/// How long a first look at the groups waits for what is read of the log of commits.
+const COMMITS_WAIT: Duration = Duration::from_secs(20);
+/// After so long what coordinators tell is taken as committed, though that log has not been read to its end.
+const UNREAD_MAX: Duration = Duration::from_secs(300);
+
+/// What has been seen of all clusters.
+#[derive(Debug)]
+pub struct Monitor {
+    pub(super) config: Config,
+    pub(super) details: Details,
+    pub(super) host: String,
+    this: Weak<Self>,
+    clock: Clock,
+    clusters: BTreeMap<String, Mutex<Seen>>,
+}
+
+/// What has been seen of one cluster.
+#[derive(Debug)]
+pub(super) struct Seen {
+    pub(super) cluster: Cluster,
+    /// When it was last seen whole.
+    pub(super) looked: Option<Timestamp>,
+    /// What went wrong when it was last looked at.
+    pub(super) failed: Option<String>,
+}
+
+/// Looks at one cluster.
+#[derive(Debug)]
+pub struct Watcher {
+    name: String,
+    monitor: Arc<Monitor>,
+    looker: Looker,
+    /// None while the cluster has no log of commits.
+    commits: Option<Commits>,
+    /// Until when offsets that are asked for wait for those that are read: of the latter it is known when they were committed.
+    reads_until: Option<Instant>,
+}
+
+/// A monitor of the clusters in `config`, and for each of them who looks at it.
+#[must_use]
+pub fn monitor(config: Config, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
+    monitor_with(config, Details::default(), clock)
+}
+
+/// Like [`monitor`], with TLS or SASL towards all clusters.
+#[must_use]
+pub fn secured_monitor(config: Config, connector: &Connector, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
+    let connectors = config.clusters.keys().map(|name| (name.clone(), connector.clone())).collect();
+    monitor_with(config, Details { connectors, ..Details::default() }, clock)
+}
+
+pub(super) fn monitor_with(config: Config, details: Details, clock: Clock) -> (Arc<Monitor>, Vec<Watcher>) {
+    let unseen = || Mutex::new(Seen { cluster: Cluster::new(config.settings.clone()), looked: None, failed: None });
+    let clusters = config.clusters.keys().map(|name| (name.clone(), unseen())).collect();
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let monitor = Arc::new_cyclic(|this| Monitor { config, details, host, this: this.clone(), clock, clusters });
+    let watcher = |(name, watched): (&String, &Watched)| Watcher {
+        name: name.clone(),
+        monitor: monitor.clone(),
+        looker: Looker::new(watched, monitor.details.connectors.get(name).cloned().unwrap_or_default()),
+        commits: None,
+        reads_until: None,
+    };
+    let watchers = monitor.config.clusters.iter().map(watcher).collect();
+    (monitor, watchers)
+}
+
+impl Monitor {
+    /// Whether each cluster has been seen whole at least once.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.names().all(|name| self.seen(name).is_some_and(|seen| seen.looked.is_some()))
+    }
+
+    pub(super) fn shared(&self) -> Arc<Self> {
+        self.this.upgrade().expect("a monitor exists only inside its Arc")
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.clusters.keys().map(String::as_str)
+    }
+
+    pub(super) fn seen(&self, cluster: &str) -> Option<MutexGuard<'_, Seen>> {
+        self.clusters.get(cluster).map(|seen| seen.lock().expect("nobody panics while holding it"))
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        self.clock.now().wall
+    }
+
+    fn read(&self, cluster: &str, commits: &[Committed]) {
+        if commits.is_empty() {
+            return;
+        }
+        let (now, groups) = (self.now(), &self.config.clusters[cluster].groups);
+        let mut seen = self.seen(cluster).expect("it is watched");
+        for Committed { group, part, offset, at } in commits.iter().filter(|commit| groups.has(&commit.group)) {
+            seen.cluster.read_commit(now, group, part, *offset, *at);
+        }
+    }
+}
+
+/// Waits for a look, and reads commits meanwhile.
+async fn reading<T>(commits: &mut Option<Commits>, monitor: &Monitor, cluster: &str, look: impl Future<Output = T>) -> T {
+    let mut look = std::pin::pin!(look);
+    loop {
+        let Some(commits) = commits else { return look.await };
+        tokio::select! {
+            biased;
+            looked = &mut look => return looked,
+            read = commits.read() => monitor.read(cluster, &read),
+        }
+    }
+}
+
+impl Watcher {
+    /// Looks for ever, at the interval that is configured, and reads what is committed all the time: a broker that hangs must not hide what others tell.
+    pub async fn run(mut self) {
+        let every = self.monitor.config.clusters[&self.name].offset_refresh;
+        loop {
+            let began = self.monitor.clock.at();
+            self.look().await;
+            self.read_for(every.saturating_sub(self.monitor.clock.at().since(began)), |_| false).await;
+        }
+    }
+
+    /// Looks once. Ends come first: what is committed meanwhile is then ahead of them, which is no lag.
+    pub async fn look(&mut self) {
+        let topics = reading(&mut self.commits, &self.monitor, &self.name, self.looker.look_at_topics()).await;
+        self.saw(&topics);
+        if self.commits.is_none() {
+            self.find_commits(&topics.look).await;
+        }
+        let mut groups = reading(&mut self.commits, &self.monitor, &self.name, self.looker.look_at_groups()).await;
+        if self.reads_until.is_some_and(|until| self.monitor.clock.at() < until) && !self.has_read_all() {
+            groups.look.groups.values_mut().for_each(|group| group.offsets = None);
+        } else {
+            self.reads_until = None;
+        }
+        self.saw(&groups);
+        self.looked(topics.failures.into_iter().chain(groups.failures).collect::<Vec<_>>().join("; "));
+    }
+
+    /// Reads commits for so long, or until `is_done`.
+    pub async fn read_for(&mut self, wait: Duration, is_done: impl Fn(&Self) -> bool) {
+        let mut end = std::pin::pin!(tokio::time::sleep(wait));
+        while !is_done(self) {
+            let Some(commits) = &mut self.commits else { return end.await };
+            let read = tokio::select! {
+                biased;
+                () = &mut end => return,
+                read = commits.read() => read,
+            };
+            self.monitor.read(&self.name, &read);
+        }
+    }
+
+    /// Everything that was committed when it last asked has been read.
+    #[must_use]
+    pub fn has_read_all(&self) -> bool {
+        self.commits.as_ref().is_none_or(Commits::is_at_end)
+    }
+
+    /// Begins to read the log of commits, if there is one. Nobody is judged by his last commit alone, so what is there is read first.
+    async fn find_commits(&mut self, look: &Look) {
+        let Some(partitions) = look.topics.as_ref().and_then(|topics| *topics.get(OFFSETS_TOPIC)?) else { return };
+        let servers = self.monitor.config.clusters[&self.name].servers.clone();
+        let Details { connectors, commit_connectors, .. } = &self.monitor.details;
+        let connector = commit_connectors.get(&self.name).or(connectors.get(&self.name)).cloned().unwrap_or_default();
+        self.commits = Some(Commits::new(servers, connector, partitions, self.monitor.clock.clone()));
+        self.reads_until = Some(self.monitor.clock.at().after(UNREAD_MAX));
+        self.read_for(COMMITS_WAIT, Self::has_read_all).await;
+    }
+
+    fn saw(&self, looked: &Looked) {
+        let mut seen = self.monitor.seen(&self.name).expect("it is watched");
+        seen.cluster.saw(self.monitor.now(), &looked.look);
+        looked.log_ends.iter().for_each(|(part, end)| seen.cluster.saw_log_end(part, *end));
+        looked.starts.iter().for_each(|(part, start)| seen.cluster.saw_start(part, *start));
+    }
+
+    /// A look is over; `failed` is empty if nothing did.
+    fn looked(&self, failed: String) {
+        let now = self.monitor.now();
+        let failed = Some(failed).filter(|failed| !failed.is_empty());
+        let mut seen = self.monitor.seen(&self.name).expect("it is watched");
+        seen.cluster.remember(now);
+        if failed.is_none() {
+            seen.looked = Some(now);
+        }
+        let before = std::mem::replace(&mut seen.failed, failed.clone());
+        drop(seen);
+        // Once, and not every ten seconds.
+        match (before, failed) {
+            (None, Some(why)) => warn!(target: LOG_TARGET, "polling of cluster `{}` is incomplete: {why}", self.name),
+            (Some(_), None) => info!(target: LOG_TARGET, "polling of cluster `{}` has recovered", self.name),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+    }
+}

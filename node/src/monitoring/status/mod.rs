@@ -1,0 +1,202 @@
+//! A node's HTTP endpoints: liveness, readiness, metrics, and the consumer lag of its cluster.
+//!
+//! They have read-only access to the node, through [`Viewer`].
+
+mod limits;
+mod metrics;
+mod process;
+mod scrubber;
+mod security;
+
+use crate::monitoring::http::metrics::Page;
+use crate::monitoring::http::{self, Answer, Method, Protection, Request, Site, StatusCode};
+use crate::monitoring::lag::{self, Watcher};
+use crate::server::node::Viewer;
+use crate::sys::clock::Clock;
+use crate::sys::fs::Disk;
+use crate::telemetry::latency::Histogram;
+use axum::Router;
+use axum::extract::State;
+use axum::response::IntoResponse as _;
+use axum::routing::get;
+use klamm_core::broker::View;
+use klamm_core::client::io::Address;
+use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// The name of a node's own cluster in the paths of the lag monitor.
+const OWN_CLUSTER: &str = "local";
+/// A node that decides nothing for so long hangs.
+const TURN_MAX: Duration = Duration::from_secs(10);
+/// Metrics are gathered no oftener, whoever asks: each time the node stands still for a moment.
+const GATHERED_FOR: Duration = Duration::from_secs(1);
+
+type Probe = (&'static str, fn(View<'_>) -> Option<String>);
+
+const READY: Probe = ("ready", |view| view.unready());
+const SERVING: Probe = ("serving", |view| view.not_serving().map(str::to_owned));
+const SAFE_TO_STOP: Probe = ("safe to stop", |view| view.unsafe_to_stop());
+
+/// What a node shows.
+#[derive(Debug, Default)]
+pub struct Status {
+    syncs: Vec<(String, Arc<Histogram>)>,
+    running: OnceLock<Running>,
+    protection: Protection,
+    metrics: tokio::sync::Mutex<Option<(Instant, String)>>,
+}
+
+/// What there is to see once the node runs.
+#[derive(Debug)]
+struct Running {
+    viewer: Viewer,
+    /// Only brokers have consumers.
+    lag: Option<Lag>,
+}
+
+/// The lag of the own cluster's consumers.
+#[derive(Debug)]
+struct Lag {
+    routes: AssertUnwindSafe<Router>,
+    /// Until somebody asks: it looks at the whole cluster, which not each of its nodes need do.
+    idle: Mutex<Option<Watcher>>,
+}
+
+impl Status {
+    /// Of a node that has these log directories and is about to start.
+    #[must_use]
+    pub fn new<'a>(disks: impl IntoIterator<Item = &'a (PathBuf, Disk)>) -> Self {
+        let syncs = disks.into_iter().map(|(path, disk)| (crate::config::absolute(path), disk.syncs()));
+        Self { syncs: syncs.collect(), ..Self::default() }
+    }
+
+    /// Also reports the certificates of the HTTP port.
+    #[must_use]
+    pub fn protected_by(self, protection: Protection) -> Self {
+        Self { protection, ..self }
+    }
+
+    /// The node runs. If it is a broker, `broker` is its inter-broker listener.
+    pub fn started(&self, viewer: Viewer, broker: Option<Address>) {
+        let lag = broker.map(|address| {
+            let (monitor, mut watchers) =
+                lag::secured_monitor(lag::Config::of(OWN_CLUSTER, address), viewer.security().to_brokers(), Clock::new());
+            Lag { routes: AssertUnwindSafe(monitor.router()), idle: Mutex::new(watchers.pop()) }
+        });
+        drop(self.running.set(Running { viewer, lag }));
+    }
+
+    /// What `look` takes of the node's core; words if it does not run, or hangs.
+    async fn look<T: Send + 'static>(&self, look: impl FnOnce(View<'_>) -> T + Send + 'static) -> Result<T, &'static str> {
+        let running = self.running.get().ok_or("the node is opening its logs")?;
+        let taken = timeout(TURN_MAX, running.viewer.look(look)).await;
+        taken.map_err(|_| "the node has not responded for 10 s; it is stuck or overloaded")?.ok_or("the node has stopped")
+    }
+
+    async fn health(&self) -> Answer {
+        // While the logs are opened, which may take long, nothing could be looked at.
+        let lives = if self.running.get().is_some() { self.look(|_| ()).await } else { Ok(()) };
+        lives.map_or_else(unavailable, |()| Answer::text(StatusCode::OK, "alive\n"))
+    }
+
+    /// Responds with `word`, unless `check` finds a reason against it.
+    async fn probe(&self, (word, check): Probe) -> Answer {
+        match self.look(check).await {
+            Ok(None) => Answer::text(StatusCode::OK, format!("{word}\n")),
+            Ok(Some(why)) => unavailable(&why),
+            Err(why) => unavailable(why),
+        }
+    }
+
+    async fn metrics(&self) -> Answer {
+        let mut last = self.metrics.lock().await;
+        if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < GATHERED_FOR) {
+            return Page::answer_again(text.clone());
+        }
+        let mut page = Page::default();
+        process::add(&mut page);
+        self.syncs.iter().for_each(|(dir, syncs)| metrics::add_syncs(&mut page, dir, &syncs.counted()));
+        if let Some(running) = self.running.get() {
+            metrics::add_requests(&mut page, running.viewer.meter());
+            security::add_listeners(&mut page, running.viewer.security());
+        }
+        self.protection.tls().into_iter().for_each(|tls| security::add_stores(&mut page, http::protection::LISTENER, tls));
+        let all = |view: View<'_>| {
+            let usage = (view.limits(), view.limit_usage());
+            (
+                view.gauges(),
+                view.transaction_gauges(),
+                view.security_counts(),
+                view.internal_partitions_lacking_replicas(),
+                usage,
+                view.scrub_gauges(),
+            )
+        };
+        if let Ok((gauges, transactions, counts, lacking, usage, scrub)) = self.look(all).await {
+            limits::add(&mut page, &usage);
+            metrics::add_internal_topics(&mut page, &lacking);
+            security::add_counts(&mut page, counts);
+            metrics::add(&mut page, &gauges);
+            metrics::add_transactions(&mut page, &transactions);
+            scrubber::add(&mut page, scrub);
+        }
+        let answer = page.answer();
+        *last = Some((Instant::now(), answer.body.clone()));
+        answer
+    }
+
+    /// The lag monitor's routes. The first call starts its watcher.
+    fn lag(&self) -> Result<Router, Answer> {
+        let running = self.running.get().ok_or_else(|| unavailable("the node is opening its logs"))?;
+        let lag = running
+            .lag
+            .as_ref()
+            .ok_or_else(|| Answer::text(StatusCode::NOT_FOUND, "this node is not a broker; send the request to a broker\n"))?;
+        if let Some(watcher) = lag.idle.lock().expect("nobody panics while holding it").take() {
+            tokio::spawn(watcher.run());
+        }
+        Ok(lag.routes.0.clone())
+    }
+}
+
+fn unavailable(why: &str) -> Answer {
+    Answer::text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"))
+}
+
+impl Site for Status {
+    async fn answer(&self, request: &Request) -> Answer {
+        match (&request.method, request.path.as_str()) {
+            (&Method::GET, "/healthz") => self.health().await,
+            (&Method::GET, "/readyz") => self.probe(READY).await,
+            (&Method::GET, "/serving") => self.probe(SERVING).await,
+            (&Method::GET, "/safe-to-stop") => self.probe(SAFE_TO_STOP).await,
+            (&Method::GET, "/metrics") => self.metrics().await,
+            _ => match self.lag() {
+                Ok(routes) => http::answer_with(routes, request).await,
+                Err(answer) => answer,
+            },
+        }
+    }
+
+    fn router(self: Arc<Self>) -> Router {
+        let lag = |State(status): State<Arc<Self>>, request: axum::extract::Request| async move {
+            match status.lag() {
+                Ok(routes) => http::forward(routes, request).await,
+                Err(answer) => answer.into_response(),
+            }
+        };
+        let probe = |probe: Probe| get(move |State(status): State<Arc<Self>>| async move { status.probe(probe).await });
+        Router::new()
+            .route("/healthz", get(|State(status): State<Arc<Self>>| async move { status.health().await }))
+            .route("/readyz", probe(READY))
+            .route("/serving", probe(SERVING))
+            .route("/safe-to-stop", probe(SAFE_TO_STOP))
+            .route("/metrics", get(|State(status): State<Arc<Self>>| async move { status.metrics().await }))
+            .fallback(lag)
+            .method_not_allowed_fallback(lag)
+            .with_state(self)
+    }
+}

@@ -1,0 +1,30 @@
+//! Process resource metrics, under the standard names of the Prometheus client libraries.
+
+use crate::monitoring::http::metrics::{Family, Page};
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
+
+const CPU: Family = Family::counter("process_cpu_seconds_total", "CPU time of all threads");
+const MEMORY: Family = Family::gauge("process_resident_memory_bytes", "Resident memory, including mapped files");
+const FDS: Family = Family::gauge("process_open_fds", "Number of open file descriptors, including log files and connections");
+const FDS_MAX: Family = Family::gauge("process_max_fds", "Maximum number of open file descriptors (`ulimit -n`)");
+
+/// Adds what the system tells of this process; what it does not tell is left out.
+pub(super) fn add(page: &mut Page) {
+    let cpu = clock_gettime(ClockId::ProcessCPUTime);
+    page.add(&CPU, &[], format_args!("{}.{:09}", cpu.tv_sec, cpu.tv_nsec));
+    if let Some(pages) = resident_pages() {
+        page.add(&MEMORY, &[], pages.saturating_mul(rustix::param::page_size() as u64));
+    }
+    if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
+        // One of them is this look.
+        page.add(&FDS, &[], open.count().saturating_sub(1));
+    }
+    if let Some(max) = getrlimit(Resource::Nofile).current {
+        page.add(&FDS_MAX, &[], max);
+    }
+}
+
+fn resident_pages() -> Option<u64> {
+    std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()
+}

@@ -1,0 +1,160 @@
+//! The client side of a connection to a peer or broker: writes requests in order and matches responses to them.
+//!
+//! The caller sets limits and timeouts, and handles failures.
+
+use crate::network::framing::Frames;
+use crate::security::connector::{Session, Transport};
+use crate::sys::net::{Writer, write_memory};
+use bytes::Bytes;
+use klamm_core::id::{CallId, CorrelationId};
+use klamm_core::wire::{ApiKey, Chunk, Request, RequestHeader, Response, decode_response, encode_request};
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Mutex, MutexGuard};
+use tokio::sync::{mpsc, oneshot};
+
+/// A longer answer is taken for a broken one.
+const FRAME_BYTES_MAX: usize = 1 << 30;
+/// Requests that are written together.
+const AT_ONCE: usize = 64;
+/// Gives the requests of a login the correlation id that Java reserves for them.
+const LOGIN_CALL: CallId = CallId(i32::MAX as u64);
+
+/// A request to be written.
+#[derive(Debug)]
+pub(crate) struct Ask {
+    pub(crate) call: CallId,
+    pub(crate) version: i16,
+    pub(crate) request: Box<Request>,
+    /// Whether an answer will come: none does to a Produce request with acks=0.
+    pub(crate) answered: bool,
+}
+
+/// A request that has no answer yet.
+#[derive(Debug)]
+pub(crate) struct Open {
+    pub(crate) call: CallId,
+    pub(crate) api: ApiKey,
+    pub(crate) version: i16,
+    /// Who gets the response in place of the caller: a SASL login.
+    pub(crate) login: Option<oneshot::Sender<Response>>,
+}
+
+/// Answers come in the order of their requests.
+#[derive(Debug, Default)]
+pub(crate) struct Opens(Mutex<VecDeque<Open>>);
+
+impl Opens {
+    /// A request is about to be written.
+    pub(crate) fn push(&self, open: Open) {
+        self.lock().push_back(open);
+    }
+
+    /// Whether nothing is waited for.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
+    /// The request that the next answer is for.
+    pub(crate) fn next(&self) -> io::Result<Open> {
+        self.lock().pop_front().ok_or_else(|| malformed("received a response with no request in flight".to_owned()))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Open>> {
+        self.0.lock().expect("nobody panics while holding it")
+    }
+}
+
+impl Open {
+    /// Decodes its response. `None` if that was part of a login, and has been passed on.
+    pub(crate) async fn decode(self, frame: Bytes) -> io::Result<Option<(CallId, Response)>> {
+        let name = self.api.name();
+        let (correlated, response) =
+            decode_response(self.api, self.version, frame).map_err(|error| malformed(format!("malformed {name} response: {error}")))?;
+        if correlated != correlation(self.call) {
+            return Err(malformed(format!("{name} response has an unexpected correlation id")));
+        }
+        let Some(login) = self.login else { return Ok(Some((self.call, response))) };
+        drop(login.send(response));
+        // A rejection is followed by the end of the stream. The writing half reports the rejection first.
+        tokio::task::yield_now().await;
+        Ok(None)
+    }
+}
+
+/// Writes requests. The reading half finds them in `opens`.
+struct Requests<'a> {
+    writer: Writer,
+    client_id: &'a str,
+    opens: &'a Opens,
+    chunks: VecDeque<Chunk>,
+}
+
+impl Requests<'_> {
+    fn encode(&mut self, call: CallId, version: i16, request: &Request) {
+        let header =
+            RequestHeader { api: request.api(), version, correlation: correlation(call), client_id: Some(self.client_id.to_owned()) };
+        self.chunks.extend(encode_request(&header, request).chunks);
+    }
+
+    async fn send(&mut self) -> io::Result<()> {
+        while !self.chunks.is_empty() {
+            write_memory(&mut self.writer, &mut self.chunks).await?;
+        }
+        self.writer.flush().await
+    }
+}
+
+impl Transport for Requests<'_> {
+    async fn exchange(&mut self, version: i16, request: Request) -> io::Result<Response> {
+        let (login, response) = oneshot::channel();
+        self.opens.push(Open { call: LOGIN_CALL, api: request.api(), version, login: Some(login) });
+        self.encode(LOGIN_CALL, version, &request);
+        self.send().await?;
+        response.await.map_err(|_| io::ErrorKind::UnexpectedEof.into())
+    }
+}
+
+/// Writes requests until `asks` is closed, logging in first whenever that is due. Calls `left` when a request without a response has been sent.
+pub(crate) async fn write(
+    (writer, mut session): (Writer, Session),
+    client_id: &str,
+    asks: &mut mpsc::UnboundedReceiver<Ask>,
+    opens: &Opens,
+    left: impl Fn(CallId),
+) -> io::Result<()> {
+    let mut batch = Vec::with_capacity(AT_ONCE);
+    let mut requests = Requests { writer, client_id, opens, chunks: VecDeque::new() };
+    let mut unanswered = Vec::new();
+    while asks.recv_many(&mut batch, AT_ONCE).await > 0 {
+        session.renew(&mut requests).await?;
+        for Ask { call, version, request, answered } in batch.drain(..) {
+            if answered {
+                opens.push(Open { call, api: request.api(), version, login: None });
+            } else {
+                unanswered.push(call);
+            }
+            requests.encode(call, version, &request);
+        }
+        requests.send().await?;
+        unanswered.drain(..).for_each(&left);
+    }
+    Ok(())
+}
+
+/// The length of the next answer; its body is not there yet.
+pub(crate) async fn length(frames: &mut Frames<'_>) -> io::Result<usize> {
+    let length = frames.length().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+    let fits = usize::try_from(length).ok().filter(|len| *len <= FRAME_BYTES_MAX);
+    fits.ok_or_else(|| malformed(format!("invalid response size of {length} bytes")))
+}
+
+fn malformed(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+/// The low 32 bits of a call's name.
+#[expect(clippy::cast_possible_truncation, reason = "the low bits are what is wanted")]
+fn correlation(call: CallId) -> CorrelationId {
+    CorrelationId(call.0 as i32)
+}

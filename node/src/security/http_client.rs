@@ -1,0 +1,147 @@
+//! Outgoing HTTP and HTTPS requests. Errors name only the scheme, host and port of a URL: its login, path and query may be secrets.
+
+use crate::security::tls::Trust;
+use hyper::{Method, StatusCode};
+use reqwest::Url;
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use reqwest::redirect::Policy;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The largest response body that is read.
+const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// A request.
+#[derive(Debug)]
+pub struct Question<'a> {
+    /// The method.
+    pub method: &'a Method,
+    /// An `http` or `https` URL. A login in it is sent as basic authentication.
+    pub url: &'a str,
+    /// Headers, which replace the default ones.
+    pub headers: &'a BTreeMap<String, String>,
+    /// JSON, unless a header says otherwise.
+    pub body: String,
+}
+
+/// Sends a request, trusting the system's certificate authorities, and returns the status. The response body is not read.
+///
+/// # Errors
+/// One line: the URL is invalid, the connection failed, or there was no response within `wait`.
+pub async fn ask(question: Question<'_>, wait: Duration) -> Result<StatusCode, String> {
+    Client::new(Trust::new(None, false)?)?.send(question, wait).await
+}
+
+/// Like [`ask`], and also returns the response body.
+///
+/// # Errors
+/// As `ask`, or the body is larger than 1 MiB.
+pub async fn fetch(question: Question<'_>, wait: Duration) -> Result<(StatusCode, String), String> {
+    Client::new(Trust::new(None, false)?)?.fetch(question, wait).await
+}
+
+/// Sends requests, each on a new connection.
+#[derive(Debug)]
+pub(crate) struct Client {
+    /// Obeys `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+    remote: reqwest::Client,
+    loopback: reqwest::Client,
+}
+
+impl Client {
+    /// Redirects are not followed: most would turn a POST into a GET without a body.
+    pub(crate) fn new(trust: Trust) -> Result<Self, String> {
+        Self::with_tls(&Arc::new(trust).client_config(), 0)
+    }
+
+    /// As in Java, a redirect to another scheme is never followed, so TLS cannot be dropped.
+    pub(crate) fn with_tls(tls: &rustls::ClientConfig, redirects_max: usize) -> Result<Self, String> {
+        let builder = || {
+            let redirects = Policy::custom(move |attempt| {
+                let keeps_scheme = attempt.previous().iter().all(|url| url.scheme() == attempt.url().scheme());
+                if keeps_scheme && attempt.previous().len() <= redirects_max { attempt.follow() } else { attempt.stop() }
+            });
+            let builder = reqwest::Client::builder().tls_backend_preconfigured(tls.clone()).referer(false);
+            builder.user_agent(concat!("klamm/", env!("CARGO_PKG_VERSION"))).redirect(redirects).pool_max_idle_per_host(0)
+        };
+        let failed = |e| format!("cannot create an HTTP client: {}", cause(e));
+        Ok(Self { remote: builder().build().map_err(failed)?, loopback: builder().no_proxy().build().map_err(failed)? })
+    }
+
+    pub(crate) async fn send(&self, question: Question<'_>, wait: Duration) -> Result<StatusCode, String> {
+        self.request(question, wait).await.map(|response| response.status())
+    }
+
+    /// Like `send`, and reads the response body.
+    pub(crate) async fn fetch(&self, question: Question<'_>, wait: Duration) -> Result<(StatusCode, String), String> {
+        let target = origin(question.url);
+        let (mut response, mut body) = (self.request(question, wait).await?, Vec::new());
+        while let Some(chunk) = response.chunk().await.map_err(|e| format!("{target}: {}", cause(e)))? {
+            body.extend(chunk);
+            if body.len() > BODY_BYTES_MAX {
+                return Err(format!("{target}: the response is larger than {BODY_BYTES_MAX} bytes"));
+            }
+        }
+        Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
+    }
+
+    async fn request(&self, question: Question<'_>, wait: Duration) -> Result<reqwest::Response, String> {
+        let url = Url::parse(question.url).map_err(|e| format!("invalid URL: {e}"))?;
+        let target = origin(question.url);
+        if has_login(question.url) && is_exposed(question.url) {
+            return Err(format!("{target}: refusing to send a login without TLS; use https://"));
+        }
+        let client = if is_loopback(&url) { &self.loopback } else { &self.remote };
+        let request = client.request(question.method.clone(), url).headers(header_map(question.headers)?).body(question.body);
+        match request.timeout(wait).send().await {
+            Ok(response) => Ok(response),
+            Err(e) if e.is_timeout() => Err(format!("{target}: no response within {} s", wait.as_secs())),
+            Err(e) => Err(format!("{target}: {}", cause(e))),
+        }
+    }
+}
+
+/// The headers of a request. An error names the header, never its value.
+pub(crate) fn header_map(headers: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
+    let mut map = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+    for (name, value) in headers {
+        let name = HeaderName::try_from(name).map_err(|_| format!("{name:?} is not a valid header name"))?;
+        let mut value = HeaderValue::try_from(value).map_err(|_| format!("the value of header `{name}` has a control character"))?;
+        value.set_sensitive(true);
+        map.insert(name, value);
+    }
+    Ok(map)
+}
+
+/// The part of a URL that is safe to show: scheme, host and port.
+pub(crate) fn origin(url: &str) -> String {
+    Url::parse(url).map_or_else(|_| "[hidden]".to_owned(), |url| url.origin().ascii_serialization())
+}
+
+pub(crate) fn has_login(url: &str) -> bool {
+    Url::parse(url).is_ok_and(|url| !url.username().is_empty() || url.password().is_some())
+}
+
+/// Whether a request to this URL may leave the machine unencrypted.
+pub(crate) fn is_exposed(url: &str) -> bool {
+    let is_https = url.get(..8).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https://"));
+    !is_https && !Url::parse(url).is_ok_and(|url| is_loopback(&url))
+}
+
+fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default();
+    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// The innermost cause: the outer ones only say that the request failed.
+fn cause(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let mut cause: &dyn Error = &error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string()
+}

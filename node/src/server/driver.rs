@@ -1,0 +1,424 @@
+//! The loop around the core: the one task that decides. Takes inputs in batches, and starts the effects in the order they come.
+//!
+//! Never waits for an effect: connections, calls to other nodes and the store have tasks of their own, and say when they are done.
+
+use crate::network::peer::{News, Peers};
+use crate::security::audit;
+use crate::security::{DynamicSecurity, Security};
+use crate::server::connection_limits::DynamicLimits;
+use crate::server::observer::{self, Step};
+use crate::server::slow_lane::Admission;
+use crate::sys::clock::Clock;
+use crate::sys::limiter::{Charge, Limiter};
+use crate::telemetry::logging;
+use bytes::Bytes;
+use klamm_core::broker::io::{Effect, Halt, Input, Level};
+use klamm_core::broker::{Broker, ProduceBatches, ProduceEvent, RecordCheck, SecurityEvent, View};
+use klamm_core::id::{ConnId, CorrelationId, ListenerId, Ticket};
+use klamm_core::mutant;
+use klamm_core::security::sasl::Verified;
+use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::time::{Instant, Now};
+use klamm_core::wire::api::produce::ProduceRequest;
+use klamm_core::wire::{Request, RequestHeader, Response};
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tracing::{error, info, warn};
+
+const LOG_TARGET: &str = "klamm::driver";
+
+/// Inputs that wait for their turn; whoever has more waits.
+pub(crate) const EVENTS_MAX: usize = 1024;
+/// Inputs taken at once, before the clock is read again.
+const AT_ONCE: usize = 256;
+/// How long requests are decided without a break, in which connections on the same thread encode and send the responses.
+const SLICE: Duration = Duration::from_millis(2);
+
+/// What connections tell the driver.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// A connection is there. `user` is who its client certificate names.
+    Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, user: Option<String>, link: Link },
+    /// A produce request. `charge` is held until the store has written its batches.
+    Produce { conn: ConnId, header: RequestHeader, body: ProduceRequest, batches: ProduceBatches, charge: Charge },
+    /// Any other request.
+    Request { conn: ConnId, input: Input, admission: Admission },
+    /// A connection has run the check that the core asked for.
+    Checked { conn: ConnId, check: Box<RecordCheck> },
+    /// A connection's OAuth token has been verified.
+    Token { conn: ConnId, outcome: Result<Verified, String> },
+    /// The security configs that a connection asks for have been validated.
+    Validated { conn: ConnId, outcome: Result<(), String> },
+    /// Something for the core.
+    Input(Input),
+    /// Somebody wants to see the core.
+    Look(Look),
+}
+
+/// The driver's end of a connection.
+#[derive(Debug)]
+pub(crate) struct Link {
+    out: mpsc::UnboundedSender<Out>,
+    checks: mpsc::UnboundedSender<Box<RecordCheck>>,
+    /// The memory of its undecided produce requests, oldest first.
+    undecided: VecDeque<Charge>,
+}
+
+impl Link {
+    pub(crate) fn new(out: mpsc::UnboundedSender<Out>, checks: mpsc::UnboundedSender<Box<RecordCheck>>) -> Self {
+        Self { out, checks, undecided: VecDeque::new() }
+    }
+}
+
+/// What is to be done with a look at the core: it holds up everybody, so it takes what it needs and goes.
+pub(crate) struct Look(pub(crate) Box<dyn FnOnce(View<'_>) + Send>);
+
+impl fmt::Debug for Look {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Look")
+    }
+}
+
+/// What goes to a connection. Bounded by the requests that it has under way.
+#[derive(Debug)]
+pub(crate) enum Out {
+    /// An answer.
+    Reply { correlation: CorrelationId, version: i16, body: Box<Response> },
+    /// The place of a request without an answer is free.
+    Done,
+    /// An answer that the connection itself made.
+    Aside { frame: Bytes },
+    /// The client has logged in with SASL.
+    Authenticated,
+    /// Stop reading, or go on.
+    Mute { muted: bool },
+    /// Close, after what is before this.
+    Close { why: &'static str },
+}
+
+/// What the store says.
+pub(crate) type StoreDone = (Ticket, Result<Stored, StoreFault>);
+
+/// The queues of a driver.
+pub(crate) struct Inbox {
+    pub(crate) events: mpsc::Receiver<Event>,
+    pub(crate) stored: mpsc::UnboundedReceiver<StoreDone>,
+    pub(crate) news: mpsc::UnboundedReceiver<News>,
+    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) limits: DynamicLimits,
+}
+
+pub(crate) struct Driver {
+    broker: Broker,
+    clock: Clock,
+    conns: BTreeMap<ConnId, Link>,
+    peers: Peers,
+    store: mpsc::UnboundedSender<(Ticket, StoreOp)>,
+    /// The memory of the produce requests whose batches the store is writing, by append.
+    appending: BTreeMap<Ticket, Arc<Vec<Charge>>>,
+    unsent_records: Limiter,
+    security: Security,
+    dynamic: DynamicSecurity,
+    /// For the outcomes of verifications and validations. It also keeps the queue open when no connection and no listener is left.
+    events: mpsc::Sender<Event>,
+    /// When the core was last given an input.
+    last_input: Instant,
+}
+
+/// What made the driver turn.
+enum Turn {
+    Stored,
+    News,
+    Events,
+    Deadline,
+    Stop,
+}
+
+impl Driver {
+    pub(crate) fn new(
+        broker: Broker,
+        clock: Clock,
+        peers: Peers,
+        store: mpsc::UnboundedSender<(Ticket, StoreOp)>,
+        unsent_records: Limiter,
+        (security, dynamic): (Security, DynamicSecurity),
+        events: mpsc::Sender<Event>,
+    ) -> Self {
+        let (conns, appending) = (BTreeMap::new(), BTreeMap::new());
+        Self { broker, clock, conns, peers, store, appending, unsent_records, security, dynamic, events, last_input: Instant(0) }
+    }
+
+    /// Runs until the core says halt; says why.
+    pub(crate) async fn run(&mut self, mut inbox: Inbox) -> Halt {
+        let mut alarm = Alarm::default();
+        let mut stored = Vec::with_capacity(AT_ONCE);
+        let mut news = Vec::with_capacity(AT_ONCE);
+        let mut events = Vec::with_capacity(AT_ONCE);
+        if let Some(halt) = self.settle() {
+            return halt;
+        }
+        loop {
+            inbox.limits.refresh(self.broker.view());
+            alarm.set(&self.clock, self.broker.deadline().map(|(at, _)| at));
+            let turn = wait(&mut inbox, &mut alarm, &mut stored, &mut news, &mut events).await;
+            self.broker.fetch_from_files(self.unsent_records.is_exceeded());
+            let halt = match turn {
+                Turn::Stored => stored.drain(..).find_map(|(ticket, outcome)| {
+                    self.appending.remove(&ticket);
+                    self.input(Input::Stored { ticket, outcome })
+                }),
+                Turn::News => news.drain(..).find_map(|news| self.news(news)),
+                Turn::Events => self.events(&mut events).await,
+                Turn::Deadline => self.input(Input::Tick),
+                Turn::Stop => self.input(Input::Stop),
+            };
+            if let Some(halt) = halt {
+                return halt;
+            }
+        }
+    }
+
+    pub(crate) fn broker_epoch(&self) -> Option<i64> {
+        self.broker.view().broker_epoch()
+    }
+
+    async fn events(&mut self, events: &mut Vec<Event>) -> Option<Halt> {
+        let mut slice_start = self.clock.at();
+        for event in events.drain(..) {
+            if let Some(halt) = self.event(event) {
+                return Some(halt);
+            }
+            if self.last_input.since(slice_start) >= SLICE {
+                tokio::task::yield_now().await;
+                slice_start = self.clock.at();
+            }
+        }
+        None
+    }
+
+    fn event(&mut self, event: Event) -> Option<Halt> {
+        match event {
+            Event::Opened { conn, listener, peer, user, link } => {
+                self.conns.insert(conn, link);
+                self.decide(Input::Opened { conn, listener, peer });
+                user.iter().for_each(|user| self.broker.set_certificate_name(conn, user));
+                self.settle()
+            }
+            Event::Produce { conn, header, body, batches, charge } => {
+                self.conns.get_mut(&conn)?.undecided.push_back(charge);
+                if cfg!(feature = "sim") {
+                    let input = Input::Request { conn, header: header.clone(), body: body.clone().into(), batches: Vec::new() };
+                    observer::notify(self.broker.view(), Step::Input(&input));
+                }
+                self.step(|broker, now| broker.handle_produce(now, conn, header, body, batches));
+                self.broker.charge_request_time(conn, self.clock.at().since(self.last_input));
+                self.settle()
+            }
+            Event::Request { conn, input, admission } => {
+                // The level can also be changed over HTTP.
+                if let Input::Request { body: Request::DescribeConfigs(_), .. } = input {
+                    logging::level().into_iter().for_each(|level| self.broker.set_log_level(level.to_uppercase()));
+                }
+                self.decide(input);
+                let took = self.clock.at().since(self.last_input);
+                self.broker.charge_request_time(conn, took);
+                admission.finish(took);
+                self.settle()
+            }
+            Event::Token { conn, outcome } => {
+                self.step(|broker, now| broker.handle_token(now, conn, outcome));
+                self.settle()
+            }
+            Event::Validated { conn, outcome } => {
+                self.step(|broker, now| broker.handle_validated(now, conn, outcome));
+                self.settle()
+            }
+            Event::Checked { conn, check } => {
+                self.step(|broker, now| broker.handle_checked(now, conn, *check));
+                self.settle()
+            }
+            Event::Input(input) => {
+                if let Input::Closed { conn } = input
+                    && !mutant!(ConnectionLeaks)
+                {
+                    self.conns.remove(&conn);
+                }
+                self.input(input)
+            }
+            Event::Look(Look(look)) => {
+                look(self.broker.view());
+                None
+            }
+        }
+    }
+
+    fn news(&mut self, news: News) -> Option<Halt> {
+        self.peers.news(self.clock.now().at, news);
+        self.answers()
+    }
+
+    fn input(&mut self, input: Input) -> Option<Halt> {
+        self.decide(input);
+        self.settle()
+    }
+
+    fn decide(&mut self, input: Input) {
+        observer::notify(self.broker.view(), Step::Input(&input));
+        self.step(|broker, now| broker.handle(now, input));
+    }
+
+    fn step(&mut self, handle: impl FnOnce(&mut Broker, Now)) {
+        let now = self.clock.now();
+        self.last_input = now.at;
+        handle(&mut self.broker, now);
+    }
+
+    /// Starts all effects, and those of the answers that follow at once: a call that is given up takes others with it.
+    fn settle(&mut self) -> Option<Halt> {
+        self.drain().or_else(|| self.answers())
+    }
+
+    fn answers(&mut self) -> Option<Halt> {
+        while let Some(answer) = self.peers.answer() {
+            self.decide(answer);
+            if let Some(halt) = self.drain() {
+                return Some(halt);
+            }
+        }
+        None
+    }
+
+    /// Starts the record checks that the core asks for. Returns the memory of the produce requests that it has decided.
+    fn drain_produce(&mut self) -> Option<Arc<Vec<Charge>>> {
+        let mut decided = Vec::new();
+        while let Some(event) = self.broker.poll_produce() {
+            match event {
+                ProduceEvent::Check { conn, check } => drop(self.conns.get(&conn).map(|link| link.checks.send(check))),
+                ProduceEvent::Decided { conn } => decided.extend(self.conns.get_mut(&conn).and_then(|link| link.undecided.pop_front())),
+            }
+        }
+        (!decided.is_empty()).then(|| Arc::new(decided))
+    }
+
+    fn drain_security(&mut self) {
+        self.dynamic.refresh(self.broker.view());
+        while let Some(event) = self.broker.poll_security() {
+            if let SecurityEvent::Authenticated { conn } = event {
+                self.tell(conn, Out::Authenticated);
+            } else if let SecurityEvent::VerifyToken { conn, listener, token } = event {
+                let sasl = self.security.listeners()[usize::from(listener.0)].sasl.as_ref();
+                let validator = sasl.and_then(|sasl| sasl.validator.clone()).expect("the listener has OAUTHBEARER enabled");
+                let events = self.events.clone();
+                tokio::spawn(async move { drop(events.send(Event::Token { conn, outcome: validator.verify(token).await }).await) });
+            } else if let SecurityEvent::ValidateConfigs { conn, configs } = event {
+                let (events, outcome) = (self.events.clone(), self.dynamic.validate(configs));
+                tokio::spawn(async move { drop(events.send(Event::Validated { conn, outcome: outcome.await }).await) });
+            } else {
+                audit::log(&event);
+            }
+        }
+    }
+
+    fn drain(&mut self) -> Option<Halt> {
+        let halt = self.start_effects();
+        if cfg!(feature = "sim") {
+            self.broker.check();
+            observer::notify(self.broker.view(), Step::Settled { connections: self.conns.len() });
+            self.broker.forget_touched();
+        }
+        halt
+    }
+
+    fn start_effects(&mut self) -> Option<Halt> {
+        self.drain_security();
+        if let Some(level) = self.broker.poll_log_level() {
+            info!(target: LOG_TARGET, "log level set to {level} by an admin request");
+            // Only FATAL has no counterpart.
+            logging::change(Some(level.parse().unwrap_or(tracing::Level::ERROR)));
+        }
+        let decided = self.drain_produce();
+        while let Some(effect) = self.broker.poll() {
+            observer::notify(self.broker.view(), Step::Effect(&effect));
+            match effect {
+                Effect::Reply { conn, correlation, version, body } => {
+                    self.tell(conn, Out::Reply { correlation, version, body: Box::new(body) })
+                }
+                Effect::Done { conn, correlation: _ } => self.tell(conn, Out::Done),
+                Effect::Mute { conn } => self.tell(conn, Out::Mute { muted: true }),
+                Effect::Unmute { conn } => self.tell(conn, Out::Mute { muted: false }),
+                Effect::Close { conn, why } => self.tell(conn, Out::Close { why }),
+                Effect::Store { ticket, op } => {
+                    if let (Some(decided), StoreOp::Append { .. }) = (&decided, &op) {
+                        self.appending.insert(ticket, Arc::clone(decided));
+                    }
+                    self.store.send((ticket, op)).expect("the store outlives the driver");
+                }
+                Effect::Call { call, to, version, body } => self.peers.call(self.clock.now().at, call, to, version, body),
+                Effect::HangUp { call } => self.peers.hang_up(self.clock.now().at, call),
+                Effect::Note { level: Level::Info, text } => info!(target: LOG_TARGET, "{text}"),
+                Effect::Note { level: Level::Warn, text } => warn!(target: LOG_TARGET, "{text}"),
+                Effect::Note { level: Level::Error, text } => error!(target: LOG_TARGET, "{text}"),
+                Effect::Halt { why } => return Some(why),
+            }
+        }
+        None
+    }
+
+    /// A connection that is gone meanwhile misses it.
+    fn tell(&self, conn: ConnId, out: Out) {
+        if let Some(to) = self.conns.get(&conn) {
+            drop(to.out.send(out));
+        }
+    }
+}
+
+async fn wait(inbox: &mut Inbox, alarm: &mut Alarm, stored: &mut Vec<StoreDone>, news: &mut Vec<News>, events: &mut Vec<Event>) -> Turn {
+    tokio::select! {
+        biased;
+        n = inbox.stored.recv_many(stored, AT_ONCE) => {
+            assert!(n > 0, "the store outlives the driver");
+            Turn::Stored
+        }
+        // Before the clients, who may never pause: what other nodes answer is awaited by all of them.
+        n = inbox.news.recv_many(news, AT_ONCE) => {
+            assert!(n > 0, "the driver itself holds a sender");
+            Turn::News
+        }
+        Ok(()) = inbox.stop.changed() => Turn::Stop,
+        n = inbox.events.recv_many(events, AT_ONCE) => {
+            assert!(n > 0, "the driver itself holds a sender");
+            Turn::Events
+        }
+        () = alarm.rings() => Turn::Deadline,
+    }
+}
+
+/// Wakes the driver at the core's deadline, or before: most deadlines are put off before they come, and a timer that is set anew for each input costs
+/// more than one that rings once in vain.
+#[derive(Default)]
+struct Alarm(Option<(Instant, Sleep)>);
+
+type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+impl Alarm {
+    fn set(&mut self, clock: &Clock, deadline: Option<Instant>) {
+        let Some(at) = deadline else { return self.0 = None };
+        if self.0.as_ref().is_none_or(|(set, _)| at < *set && !mutant!(TimerNotAdvanced)) {
+            let clock = clock.clone();
+            self.0 = Some((at, Box::pin(async move { clock.sleep_until(at).await })));
+        }
+    }
+
+    async fn rings(&mut self) {
+        match &mut self.0 {
+            Some((_, sleep)) => sleep.await,
+            None => std::future::pending().await,
+        }
+        self.0 = None;
+    }
+}

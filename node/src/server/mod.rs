@@ -1,0 +1,9 @@
+//! A running node: its listeners, its client connections, and the loop that drives the broker.
+
+mod acceptor;
+mod connection;
+mod connection_limits;
+mod driver;
+pub(crate) mod node;
+pub mod observer;
+mod slow_lane;
