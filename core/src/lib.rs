@@ -7,6 +7,7 @@
 
 pub mod broker;
 pub mod client;
+mod compat;
 pub mod config;
 pub mod controller;
 pub mod coordinator;
@@ -19,6 +20,7 @@ pub mod log;
 mod net;
 pub mod partition;
 pub mod probe;
+pub mod protocol;
 pub mod quorum;
 mod region;
 pub mod request;

@@ -8,7 +8,7 @@
 //! Each transaction holds the output of one poll and the offsets of its input. Start more instances with other transactional ids to share
 //! the input partitions. If one fails or is killed, start it again with the same id: no record is lost or copied twice.
 
-use klamm::client::Client;
+use klamm::client::driver::Client;
 use klamm::clock::Clock;
 use klamm_core::client::consumer::{self, Consumer, GroupConfig, Isolation, Reset};
 use klamm_core::client::io::{Address, Common};

@@ -6,6 +6,7 @@
 
 mod bootstrap;
 pub mod client;
+mod compat;
 pub mod config;
 #[cfg(feature = "http")]
 mod monitoring;

@@ -1,9 +1,10 @@
 //! The interface between simulated clients and a cluster: a client is a state machine with inputs, effects and a deadline.
 
 use klamm_core::client::io::Address;
-use klamm_core::id::{CallId, ConnId};
+use klamm_core::error::ErrorCode;
+use klamm_core::id::{CallId, ConnId, CorrelationId};
+use klamm_core::protocol::{Request, Response, encode_response};
 use klamm_core::time::{Instant, Now};
-use klamm_core::wire::{Request, Response};
 
 /// One client of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,9 +32,14 @@ pub(crate) fn node_address(node: u32) -> Address {
     Address { host: format!("node-{node}"), port: 9092 }
 }
 
+/// The first error code anywhere in a response, or `NONE`.
+pub(crate) fn first_error(version: i16, response: &Response) -> ErrorCode {
+    encode_response(CorrelationId(0), version, response).errors.first().copied().unwrap_or(ErrorCode::NONE)
+}
+
 /// Something that happened to a client.
 #[derive(Clone, Debug)]
-pub enum ToClient {
+pub(crate) enum ToClient {
     /// Its deadline has come, or it has just begun.
     Tick,
     /// A connection stands.
@@ -57,7 +63,7 @@ pub enum ToClient {
 
 /// Something a client does.
 #[derive(Clone, Debug)]
-pub enum FromClient {
+pub(crate) enum FromClient {
     /// Connects.
     Connect {
         /// By this name.
@@ -86,7 +92,7 @@ pub enum FromClient {
 }
 
 /// A client machine with the application on top of it.
-pub trait Actor {
+pub(crate) trait Actor {
     /// Takes in what happened.
     fn handle(&mut self, now: Now, input: ToClient);
     /// The next thing to do.

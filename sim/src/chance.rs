@@ -117,6 +117,13 @@ pub enum Message {
     Api(ApiKey),
 }
 
+impl Message {
+    /// Tapes name a delay by its API, and have one name for all APIs that came after the first release.
+    pub(crate) fn of(api: klamm_core::protocol::ApiKey) -> Self {
+        Self::Api(ApiKey::from_number(api.number()).unwrap_or(ApiKey::Envelope))
+    }
+}
+
 /// A client, or a node in its part as one.
 struct Party(ClientId);
 

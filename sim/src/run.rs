@@ -27,7 +27,7 @@ use crate::show;
 use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, NODE, Patience, READ_LIMIT, REPLICAS_LIMIT, UP_LIMIT};
 use crate::workload::Book;
 use crate::workload::elect::Elect;
-use crate::workload::solo::Soloist;
+use crate::workload::task::Soloist;
 use klamm::store::MetaProperties;
 use klamm_core::broker::io::Level;
 use klamm_core::broker::{Broker, Config, View};
@@ -204,7 +204,7 @@ impl Runner {
 
     fn add_clients(&mut self) {
         let cast = stage::cast(&self.plan, &self.addresses(), &self.book, &self.side, &self.chance);
-        cast.into_iter().for_each(|(id, actor)| self.mesh.add_client(id, actor));
+        cast.into_iter().for_each(|(id, actor)| self.mesh.add_actor(id, actor));
     }
 
     /// The operators know the disks of the nodes, as often as they formatted them.
@@ -388,7 +388,7 @@ impl Runner {
         let last = stage::last_readers(&self.plan, &self.addresses(), &self.book, &self.side);
         let all = self.finished() + last.len() as u32;
         for (id, actor) in last {
-            self.mesh.add_client(id, actor);
+            self.mesh.add_actor(id, actor);
         }
         let mut patience = Patience::new(self.mesh.now(), READ_LIMIT);
         while self.finished() < all {
@@ -431,7 +431,7 @@ impl Runner {
     fn elect(&mut self, operator: ClientId, stranded: BTreeMap<PartitionId, String>) {
         if !stranded.is_empty() {
             let elect = Elect::new(stranded.into_iter().map(|(id, topic)| (topic, id.index)).collect());
-            self.mesh.add_client(operator, Box::new(Soloist::new(self.addresses(), elect)));
+            self.mesh.add_actor(operator, Box::new(Soloist::new(self.addresses(), elect)));
         }
     }
 
@@ -451,7 +451,7 @@ impl Runner {
 
     fn watch_groups(&mut self, round: u32) {
         let Some((id, actor)) = stage::watch(&self.plan, round, &self.addresses(), &self.book) else { return };
-        self.mesh.add_client(id, actor);
+        self.mesh.add_actor(id, actor);
         let limit = self.mesh.now() + GROUPS_LIMIT;
         while !self.book.borrow().groups_settled && self.step(limit) {}
         self.violations.extend(stage::unsettled(&self.book));
@@ -462,7 +462,7 @@ impl Runner {
             return;
         }
         let whole = stage::whole(&self.plan, &self.addresses(), &self.book);
-        whole.into_iter().for_each(|(id, actor)| self.mesh.add_client(id, actor));
+        whole.into_iter().for_each(|(id, actor)| self.mesh.add_actor(id, actor));
         let mut until = self.mesh.now();
         let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), Progress::towards(self.mesh.oracle().ends()));
         let (mut reached, mut gets_on) = (progress.look(self.mesh.oracle().ends()), false);

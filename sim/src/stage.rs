@@ -17,7 +17,7 @@ use crate::workload::compacted::reader::Reader as KeyReader;
 use crate::workload::group::watch::Watch;
 use crate::workload::partition_name;
 use crate::workload::reader::{Options as ReaderOptions, ReaderActor};
-use crate::workload::solo::Soloist;
+use crate::workload::task::Soloist;
 use crate::workload::whole::Whole;
 use crate::workload::{Book, PARTITIONS, place, transactions};
 pub(crate) use cast::{cast, is_operator, players};

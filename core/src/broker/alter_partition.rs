@@ -11,7 +11,7 @@ use crate::id::{BrokerId, CallId, Uuid};
 use crate::mutant;
 use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
-use crate::wire::Response;
+use crate::protocol::Response;
 use crate::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, TopicData};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -5,16 +5,16 @@ use super::api::cluster::ClusterView;
 use super::api::leader_hints;
 use super::context::{Completion, LOCAL};
 use super::controller::ControllerEvent;
-use super::io::Effect;
 use super::lifecycle::LifecycleEvent;
 use super::metadata::MetadataEvent;
 use super::replica::{Leadership, ReplicaEvent};
+use crate::broker::Effect;
 use crate::config::limits::Limits;
 use crate::id::CallId;
 use crate::mutant;
 use crate::partition::TRANSACTIONS_TOPIC;
+use crate::protocol::Response;
 use crate::transaction;
-use crate::wire::Response;
 
 impl Broker {
     /// Runs until no event is left. Lower layers go first, so a handler never sees a layer below it with undelivered events from an earlier step.

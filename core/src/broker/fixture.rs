@@ -4,10 +4,11 @@
 
 use super::config::{Config, RecoveredNode, SmallFiles};
 use super::context::{Completion, Context, Phase, StoreOutcome};
-use super::io::{Effect, Halt};
+use super::io::Halt;
 use super::metadata::{MetadataEvent, MetadataManager};
 use super::replica::{METADATA, ReplicaEvent, ReplicaManager};
 use super::storage::LogManager;
+use crate::broker::Effect;
 use crate::client::io::Address;
 use crate::config::quorum::METADATA_FOLDER;
 use crate::config::{BrokerConfig, Endpoint, LogDir};
@@ -15,13 +16,13 @@ use crate::controller::{Image, Record};
 use crate::id::{BrokerId, CallId, ConnId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
 use crate::log::{FoundDir, FoundLog, Recovered};
 use crate::partition::PartitionId;
+use crate::protocol::{Request, Response};
 use crate::request::Token;
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::time::{Instant, Now, Timestamp};
 use crate::wire::batch::{Batch, Compression};
 use crate::wire::record::{BatchBuilder, Identity, Payload};
 use crate::wire::records::metadata::{BrokerEndpoint, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
-use crate::wire::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

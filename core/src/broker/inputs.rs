@@ -5,10 +5,10 @@ use super::api::connections::QueuedRequest;
 use super::context::{CallOutcome, Deadline, LOCAL, StoreOutcome};
 use super::io::{Fetched, Unreachable};
 use crate::id::{CallId, ConnId, CorrelationId, Ticket};
+use crate::protocol::RequestHeader;
 use crate::request::Token;
 use crate::store::StoreFault;
 use crate::time::Instant;
-use crate::wire::RequestHeader;
 
 /// A component that has timers. Timers with the same expiry fire in this order.
 #[derive(Clone, Copy, Debug)]
@@ -146,9 +146,9 @@ impl Broker {
         } else if self.controller.awaits_call(call) {
             self.controller.on_response(cx, metadata, replicas, call, &outcome);
         } else if self.markers.awaits_call(call) {
-            self.markers.on_response(cx, call, &outcome);
+            self.markers.on_response(cx, call, outcome);
         } else if api.verifier.awaits_call(call) {
-            api.verifier.on_response(cx, &mut api.connections, call, &outcome);
+            api.verifier.on_response(cx, &mut api.connections, call, outcome);
         } else if api.forwarder.awaits_call(call) {
             api.forwarder.on_response(cx, call, outcome);
         } else if api.producer_ids.awaits_call(call) {

@@ -1,4 +1,4 @@
-//! The broker: one sans-IO state machine. `handle` takes an input, `poll` drains the effects, and `deadline` says when to send the next tick.
+//! The broker: one sans-IO state machine. `handle_input` takes an input, `poll_effect` drains the effects, and `deadline` says when to tick.
 //!
 //! `Broker` only routes. Its components have private state and their own timers, store operations and calls. They are layered:
 //!
@@ -9,7 +9,7 @@
 //!   3  metadata, fetcher, alter_partition, maintenance
 //!   2  replica                                    roles, appends, high watermarks, the storage lifecycle of each replica
 //!   1  storage                                    log directories, checkpoints, folder names
-//!   0  context, config, io                        time, randomness, the outbox
+//!   0  context, config, io, effect                time, randomness, the outbox
 //! ```
 //!
 //! A component calls only lower layers, which it gets as parameters. It reports upwards by queueing events, which `Broker` delivers in one loop.
@@ -21,8 +21,10 @@ mod config;
 mod context;
 mod controller;
 mod coordination;
+mod effect;
 mod events;
 mod fetcher;
+mod input;
 mod inputs;
 pub mod io;
 mod lifecycle;
@@ -44,6 +46,9 @@ pub use api::produce::gate::ProduceEvent;
 pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
 pub use context::{SecurityCounts, SecurityEvent};
+pub use effect::{Effect, is_for_controller};
+pub use input::{Input, batches_of, fetched_of};
+pub(crate) use input::{fetched_batches, produced_batches};
 pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 pub use maintenance::ScrubGauges;
 pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges, UsageCounter};
@@ -51,13 +56,11 @@ pub use replica::{PENDING_MOVES_FILE, Traffic};
 pub use view::View;
 
 use crate::controller::Image;
-use crate::id::{BrokerId, ConnId, LogId, Offset};
+use crate::id::{BrokerId, CallId, ConnId, LogId, Offset};
 use crate::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
+use crate::protocol::ApiKey;
 use crate::rng::Rng;
-use crate::security::sasl::Verified;
 use crate::time::{Instant, Now, Timestamp};
-use crate::wire::RequestHeader;
-use crate::wire::api::produce::ProduceRequest;
 use alter_partition::AlterPartitionManager;
 use api::Api;
 use api::connections::QueuedRequest;
@@ -66,7 +69,6 @@ use context::{Context, Phase, earliest};
 use controller::QuorumController;
 use coordination::{GroupRuntime, MarkerSender, TransactionRuntime};
 use fetcher::ReplicaFetchers;
-use io::{Effect, Input};
 use lifecycle::Lifecycle;
 use maintenance::LogMaintenance;
 use metadata::MetadataManager;
@@ -152,7 +154,7 @@ impl Broker {
     }
 
     /// Processes one input and everything that follows from it. It cannot fail: a bad request gets a response, and a bad disk causes an effect.
-    pub fn handle(&mut self, now: Now, input: Input) {
+    pub fn handle_input(&mut self, now: Now, input: Input) {
         self.cx.set_clock(now);
         match input {
             Input::Tick => {}
@@ -160,6 +162,19 @@ impl Broker {
             Input::Request { conn, header, body, batches } => {
                 let request = QueuedRequest::new(&self.cx, header, body, batches.into_iter().map(checked_before).collect());
                 self.api.connections.enqueue(conn, request);
+            }
+            Input::Produce { conn, header, body, batches } => {
+                if self.api.connections.enqueue(conn, QueuedRequest::new(&self.cx, header, body.into(), batches.0)) {
+                    self.api.produce.gate.offload_checks(conn);
+                }
+            }
+            Input::RecordsChecked { conn, check } => self.api.produce.gate.on_checked(&mut self.api.connections, conn, *check),
+            Input::TokenVerified { conn, outcome } => self.api.authentication.on_verified(&mut self.cx, conn, outcome),
+            Input::ConfigsValidated { conn, outcome } => {
+                let validated = self.api.admission.security_configs.on_validated(conn, outcome);
+                if let Some((token, request)) = validated.filter(|_| self.cx.phase() != Phase::Stopping) {
+                    self.handle_request(token, request);
+                }
             }
             Input::Closed { conn } => self.on_closed(conn),
             Input::Answer { call, outcome, batches } => self.on_response(call, outcome, batches),
@@ -172,37 +187,14 @@ impl Broker {
         self.lifecycle.halt_if_drained(&mut self.cx);
     }
 
-    /// As `Input::Request` for a produce request, except that the broker never reads or compresses its records: it asks the driver to, through
-    /// [`poll_produce`](Self::poll_produce). All produce requests of a connection must come in the same way.
-    pub fn handle_produce(&mut self, now: Now, conn: ConnId, header: RequestHeader, body: ProduceRequest, batches: ProduceBatches) {
-        self.cx.set_clock(now);
-        if self.api.connections.enqueue(conn, QueuedRequest::new(&self.cx, header, body.into(), batches.0)) {
-            self.api.produce.gate.offload_checks(conn);
-        }
-        self.handle(now, Input::Tick);
+    /// Closes a connection with the next input.
+    pub(crate) fn close_connection(&mut self, conn: ConnId, why: &'static str) {
+        self.cx.close(conn, why);
     }
 
-    /// Takes back the check that [`ProduceEvent::Check`] issued for `conn`.
-    pub fn handle_checked(&mut self, now: Now, conn: ConnId, check: RecordCheck) {
-        self.api.produce.gate.on_checked(&mut self.api.connections, conn, check);
-        self.handle(now, Input::Tick);
-    }
-
-    /// Takes the outcome of [`SecurityEvent::VerifyToken`]. An error is the reason for the audit log, and is not sent to the client.
-    pub fn handle_token(&mut self, now: Now, conn: ConnId, outcome: Result<Verified, String>) {
-        self.cx.set_clock(now);
-        self.api.authentication.on_verified(&mut self.cx, conn, outcome);
-        self.handle(now, Input::Tick);
-    }
-
-    /// Takes the outcome of [`SecurityEvent::ValidateConfigs`]. An error is sent to the client.
-    pub fn handle_validated(&mut self, now: Now, conn: ConnId, outcome: Result<(), String>) {
-        self.cx.set_clock(now);
-        let validated = self.api.admission.security_configs.on_validated(conn, outcome);
-        if let Some((token, request)) = validated.filter(|_| self.cx.phase() != Phase::Stopping) {
-            self.handle_request(token, request);
-        }
-        self.handle(now, Input::Tick);
+    /// The API and version of a call in flight.
+    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
+        self.cx.api_of_call(call)
     }
 
     /// Charges the time that a connection's last request took to its `request_percentage` quota, if it has one.
@@ -226,7 +218,7 @@ impl Broker {
     }
 
     /// The next effect. Drain to `None` after each input.
-    pub fn poll(&mut self) -> Option<Effect> {
+    pub fn poll_effect(&mut self) -> Option<Effect> {
         self.cx.poll_effect()
     }
 

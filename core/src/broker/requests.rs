@@ -17,11 +17,10 @@ use crate::broker::api::{
 use crate::controller::security::{Planned, credentials, quotas};
 use crate::controller::{Plan, Planner, features, lists};
 use crate::partition::OFFSETS_TOPIC;
+use crate::protocol::{Request, Response};
 use crate::request::Token;
 use crate::security::Identity;
 use crate::wire::api::metadata::MetadataRequest;
-use crate::wire::extension::{ExtensionRequest, ExtensionResponse};
-use crate::wire::{Request, Response};
 
 impl Broker {
     /// Handles one request that is ready, and returns whether there was one.
@@ -47,10 +46,7 @@ impl Broker {
             api.connections.throttle(cx, token.conn, until);
         }
         match ruling {
-            Ruling::Handle => match request.extension() {
-                Some(extension) => self.dispatch_extension(Origin { version: extension.version(), ..origin }, request),
-                None => self.dispatch(origin, sender.restricted(&self.cx), request),
-            },
+            Ruling::Handle => self.dispatch(origin, sender.restricted(&self.cx), request),
             Ruling::Forward => api.forwarder.forward(cx, token, sender, request),
             Ruling::Validate(configs) => api.admission.security_configs.validate(cx, token, request, &configs),
             Ruling::Reject(response) => {
@@ -132,6 +128,36 @@ impl Broker {
                 self.groups.handle(cx, metadata.image(), replicas, (token, api.connections.peer_ip(token.conn), restricted), header, body)
             }
 
+            // Transactions.
+            Request::AddPartitionsToTxn(body) => self.coordinate(origin, CoordinatorRequest::add_partitions(version, body)),
+            Request::AddOffsetsToTxn(body) => {
+                // A producer may commit offsets before any consumer has looked for its group.
+                api.auto_create.create(cx, metadata, replicas, &[OFFSETS_TOPIC.to_owned()]);
+                self.coordinate(origin, CoordinatorRequest::AddOffsets(body));
+            }
+            Request::EndTxn(body) => self.coordinate(origin, CoordinatorRequest::End(body)),
+            Request::DescribeTransactions(body) => self.coordinate(origin, CoordinatorRequest::describe(body)),
+            Request::TxnOffsetCommit(body) => {
+                offsets::commit(cx, metadata.image(), replicas, &mut self.groups, &mut api.verifier, origin, body)
+            }
+            Request::WriteTxnMarkers(body) => {
+                let targets = MarkerTargets { image: metadata.image(), replicas, groups: &mut self.groups, verifier: &mut api.verifier };
+                api.markers.handle(cx, targets, token, header.client_id, body);
+            }
+            Request::ListTransactions(body) => cx.reply(token, inspect::list_transactions(cx, self.transactions.coordinator(), body)),
+            Request::DescribeProducers(body) => cx.reply(token, inspect::describe_producers(metadata.image(), replicas, &body)),
+
+            // Authentication, ACLs, users and quotas.
+            Request::SaslHandshake(body) => api.authentication.handle_handshake(cx, origin, &body.mechanism),
+            Request::SaslAuthenticate(body) => api.authentication.handle_message(cx, metadata, origin, &body.auth_bytes),
+            Request::DescribeAcls(body) => cx.reply(token, security::describe_acls(cx, metadata.image(), &body)),
+            Request::DescribeUserScramCredentials(body) => cx.reply(token, credentials::describe(metadata.image(), &body)),
+            Request::DescribeClientQuotas(body) => cx.reply(token, quotas::describe(metadata.image(), &body)),
+            Request::CreateAcls(ref acls) => self.alter_security(origin, &body, |planner| planner.create_acls(acls)),
+            Request::DeleteAcls(ref filters) => self.alter_security(origin, &body, |planner| planner.delete_acls(filters)),
+            Request::AlterUserScramCredentials(ref users) => self.alter_security(origin, &body, |planner| planner.alter_credentials(users)),
+            Request::AlterClientQuotas(ref quotas) => self.alter_security(origin, &body, |planner| planner.alter_quotas(quotas)),
+
             // The active controller.
             Request::Envelope(body) => {
                 if let Some(inner) = api.forwarder.unwrap(cx, token, body, metadata.is_active()) {
@@ -183,50 +209,6 @@ impl Broker {
         }
     }
 
-    fn dispatch_extension(&mut self, origin: Origin, request: QueuedRequest) {
-        let Self { cx, replicas, metadata, groups, api, .. } = self;
-        let Some(body) = request.extension_body() else { return cx.close(origin.token.conn, "the request is malformed") };
-        let (image, version) = (metadata.image(), origin.version);
-        let mut reply = |response: ExtensionResponse| cx.reply(origin.token, response.envelope(version));
-        match body {
-            // Authentication, ACLs, users and quotas.
-            ExtensionRequest::SaslHandshake(body) => api.authentication.handle_handshake(cx, origin, &body.mechanism),
-            ExtensionRequest::SaslAuthenticate(body) => api.authentication.handle_message(cx, metadata, origin, &body.auth_bytes),
-            ExtensionRequest::DescribeAcls(body) => {
-                let response = security::describe_acls(cx, image, &body);
-                cx.reply(origin.token, ExtensionResponse::from(response).envelope(version));
-            }
-            ExtensionRequest::DescribeUserScramCredentials(body) => reply(credentials::describe(image, &body).into()),
-            ExtensionRequest::DescribeClientQuotas(body) => reply(quotas::describe(image, &body).into()),
-            ExtensionRequest::CreateAcls(body) => self.alter_security(origin, &request, |planner| planner.create_acls(&body)),
-            ExtensionRequest::DeleteAcls(body) => self.alter_security(origin, &request, |planner| planner.delete_acls(&body)),
-            ExtensionRequest::AlterUserScramCredentials(body) => {
-                self.alter_security(origin, &request, |planner| planner.alter_credentials(&body))
-            }
-            ExtensionRequest::AlterClientQuotas(body) => self.alter_security(origin, &request, |planner| planner.alter_quotas(&body)),
-
-            // Transactions.
-            ExtensionRequest::AddPartitionsToTxn(body) => self.coordinate(origin, CoordinatorRequest::add_partitions(version, body)),
-            ExtensionRequest::AddOffsetsToTxn(body) => {
-                // A producer may commit offsets before any consumer has looked for its group.
-                api.auto_create.create(cx, metadata, replicas, &[OFFSETS_TOPIC.to_owned()]);
-                self.coordinate(origin, CoordinatorRequest::AddOffsets(body));
-            }
-            ExtensionRequest::EndTxn(body) => self.coordinate(origin, CoordinatorRequest::End(body)),
-            ExtensionRequest::DescribeTransactions(body) => self.coordinate(origin, CoordinatorRequest::describe(body)),
-            ExtensionRequest::TxnOffsetCommit(body) => offsets::commit(cx, image, replicas, groups, &mut api.verifier, origin, body),
-            ExtensionRequest::WriteTxnMarkers(body) => {
-                let targets = MarkerTargets { image, replicas, groups, verifier: &mut api.verifier };
-                api.markers.handle(cx, targets, origin, request.header.client_id, body);
-            }
-            ExtensionRequest::ListTransactions(body) => {
-                let response = inspect::list_transactions(cx, self.transactions.coordinator(), body);
-                cx.reply(origin.token, ExtensionResponse::from(response).envelope(version));
-            }
-            ExtensionRequest::DescribeProducers(body) => reply(inspect::describe_producers(image, replicas, &body).into()),
-        }
-    }
-
     fn coordinate(&mut self, origin: Origin, request: CoordinatorRequest) {
         let Self { cx, replicas, metadata, transactions, api, .. } = self;
         if request.may_need_id() {
@@ -239,7 +221,7 @@ impl Broker {
         self.controller.handle(&mut self.cx, &mut self.metadata, &mut self.replicas, token, plan);
     }
 
-    fn alter_security(&mut self, origin: Origin, request: &QueuedRequest, plan: impl FnOnce(&mut Planner<'_>) -> Planned) {
+    fn alter_security(&mut self, origin: Origin, request: &Request, plan: impl FnOnce(&mut Planner<'_>) -> Planned) {
         security::alter(&mut self.cx, (&mut self.controller, &mut self.metadata, &mut self.replicas), (origin, request), plan);
     }
 

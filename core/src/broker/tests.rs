@@ -2,8 +2,9 @@
 
 use super::context::Phase;
 use super::fixture::{at_ms, config, corrupt_at, found_metadata_log, recovered};
-use super::io::{Effect, Halt, Input};
+use super::io::Halt;
 use super::{Broker, EPOCH_FILE, RecoveredNode};
+use crate::broker::{Effect, Input};
 use crate::invariant::tests::panics;
 use crate::log::Recovered;
 use crate::passes;
@@ -15,25 +16,25 @@ fn start(recovered: RecoveredNode) -> Broker {
 }
 
 fn effects(broker: &mut Broker) -> Vec<Effect> {
-    std::iter::from_fn(|| broker.poll()).collect()
+    std::iter::from_fn(|| broker.poll_effect()).collect()
 }
 
 #[test]
 fn a_single_node_with_a_corrupt_metadata_log_halts_without_joining_the_quorum() {
     passes!("a node finds its metadata log corrupt");
     let mut broker = start(recovered(vec![found_metadata_log(Err(corrupt_at(0)))], &[]));
-    let Some(Effect::Halt { why: Halt::Metadata { why } }) = broker.poll() else { panic!("the node did not halt") };
+    let Some(Effect::Halt { why: Halt::Metadata { why } }) = broker.poll_effect() else { panic!("the node did not halt") };
     assert_eq!(why, "__cluster_metadata-0 is offline: it is corrupt at offset 0: bad checksum");
-    broker.handle(Now { at: at_ms(1 << 30), ..Now::default() }, Input::Tick);
-    assert!(broker.poll().is_none() && broker.deadline().is_none());
+    broker.handle_input(Now { at: at_ms(1 << 30), ..Now::default() }, Input::Tick);
+    assert!(broker.poll_effect().is_none() && broker.deadline().is_none());
 }
 
 #[test]
 fn a_node_stopped_while_it_creates_its_metadata_log_does_not_join() {
     let mut broker = start(RecoveredNode::default());
     let [Effect::Store { ticket, op: StoreOp::Create { .. } }] = effects(&mut broker)[..] else { panic!("no log is created") };
-    broker.handle(Now::default(), Input::Stop);
-    broker.handle(Now::default(), Input::Stored { ticket, outcome: Ok(Stored::Done) });
+    broker.handle_input(Now::default(), Input::Stop);
+    broker.handle_input(Now::default(), Input::Stored { ticket, outcome: Ok(Stored::Done) });
     assert_eq!(broker.cx.phase(), Phase::Stopping);
     assert!(!broker.cx.status().has_caught_up());
     assert!(matches!(effects(&mut broker).last(), Some(Effect::Halt { why: Halt::Stopped })));
@@ -42,7 +43,7 @@ fn a_node_stopped_while_it_creates_its_metadata_log_does_not_join() {
 #[test]
 fn log_recovery_does_not_count_towards_the_registration_timeout() {
     let mut broker = start(recovered(vec![found_metadata_log(Ok(Recovered::empty()))], &[]));
-    broker.handle(Now { at: at_ms(600_000), ..Now::default() }, Input::Tick);
+    broker.handle_input(Now { at: at_ms(600_000), ..Now::default() }, Input::Tick);
     assert_eq!(broker.cx.phase(), Phase::Joining);
     assert!(!effects(&mut broker).iter().any(|effect| matches!(effect, Effect::Halt { .. })));
 }

@@ -9,12 +9,13 @@ use super::io::{Address, Common};
 use super::links::{LinkEffect, Links, Outcome, Peer};
 use super::metadata::Metadata;
 use super::versions::{Api, Versions};
-use super::{Topic, TopicPartition, io::Input};
-use crate::id::{BrokerId, ConnId, LeaderEpoch};
+use super::{Topic, TopicPartition};
+use crate::client::Input;
+use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch};
+use crate::protocol::{ApiKey, Request, Response};
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
-use crate::wire::{Request, Response};
 
 /// A peer does not speak a request in any version that we speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +78,11 @@ impl<P> Cluster<P> {
             self.metadata.add_broker(leader.0, address);
         }
         self.metadata.told(part, leader)
+    }
+
+    /// The API and version of a call in flight.
+    pub(super) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
+        self.links.api_of_call(call)
     }
 
     pub(super) fn poll(&mut self) -> Option<LinkEffect> {

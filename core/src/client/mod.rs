@@ -15,10 +15,13 @@ pub mod consumer;
 mod fake;
 pub mod io;
 mod links;
+mod machine;
 mod metadata;
 pub mod partitioner;
 pub mod producer;
 mod versions;
+
+pub use machine::{Effect, Input};
 
 /// A topic's name, cheap to share.
 pub type Topic = Arc<str>;

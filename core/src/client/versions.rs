@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::controller::features::TRANSACTION_FEATURE;
 use crate::error::ErrorCode;
+use crate::protocol::{ApiKey, Request, Response};
 use crate::wire::api::api_versions::ApiVersionsRequest;
-use crate::wire::extension::ExtensionKey;
-use crate::wire::{ApiKey, Request, Response};
 
 /// A request as the client machines speak it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,14 +44,14 @@ impl Versions {
     pub(super) const CONSUMER_GROUP_HEARTBEAT: Api = api(ApiKey::ConsumerGroupHeartbeat as i16, 0, 1);
     pub(super) const INIT_PRODUCER_ID: Api = api(ApiKey::InitProducerId as i16, 0, 4);
     pub(super) const FIND_TRANSACTION_COORDINATOR: Api = api(ApiKey::FindCoordinator as i16, 1, 3);
-    pub(super) const ADD_PARTITIONS_TO_TXN: Api = api(ExtensionKey::AddPartitionsToTxn as i16, 0, 3);
-    pub(super) const ADD_OFFSETS_TO_TXN: Api = api(ExtensionKey::AddOffsetsToTxn as i16, 0, 3);
-    pub(super) const TXN_OFFSET_COMMIT: Api = api(ExtensionKey::TxnOffsetCommit as i16, 3, 3);
-    pub(super) const END_TXN: Api = api(ExtensionKey::EndTxn as i16, 0, 3);
+    pub(super) const ADD_PARTITIONS_TO_TXN: Api = api(ApiKey::AddPartitionsToTxn as i16, 0, 3);
+    pub(super) const ADD_OFFSETS_TO_TXN: Api = api(ApiKey::AddOffsetsToTxn as i16, 0, 3);
+    pub(super) const TXN_OFFSET_COMMIT: Api = api(ApiKey::TxnOffsetCommit as i16, 3, 3);
+    pub(super) const END_TXN: Api = api(ApiKey::EndTxn as i16, 0, 3);
     // Transaction version 2 is in effect exactly when these versions are used (KIP-890).
     pub(super) const PRODUCE_V2: Api = api(ApiKey::Produce as i16, 12, 12);
-    pub(super) const TXN_OFFSET_COMMIT_V2: Api = api(ExtensionKey::TxnOffsetCommit as i16, 5, 5);
-    pub(super) const END_TXN_V2: Api = api(ExtensionKey::EndTxn as i16, 5, 5);
+    pub(super) const TXN_OFFSET_COMMIT_V2: Api = api(ApiKey::TxnOffsetCommit as i16, 5, 5);
+    pub(super) const END_TXN_V2: Api = api(ApiKey::EndTxn as i16, 5, 5);
     /// Succeeds if a new producer may use them.
     pub(super) const TRANSACTIONS_V2: Api = Api { transaction_version: 2, ..Self::END_TXN_V2 };
 

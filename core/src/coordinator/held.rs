@@ -5,9 +5,9 @@ use super::{Coordinator, Due, Mark};
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex};
 use crate::probe;
+use crate::protocol::Response;
 use crate::request::Token;
 use crate::time::{Instant, Now};
-use crate::wire::Response;
 use crate::wire::api::consumer_group_describe::{ConsumerGroupDescribeResponse, DescribedGroup as DescribedConsumers};
 use crate::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
 use crate::wire::api::delete_groups::DeleteGroupsResponse;
@@ -19,7 +19,6 @@ use crate::wire::api::offset_delete::OffsetDeleteResponse;
 use crate::wire::api::offset_fetch::OffsetFetchResponse;
 use crate::wire::api::sync_group::SyncGroupResponse;
 use crate::wire::api::txn_offset_commit::TxnOffsetCommitResponse;
-use crate::wire::extension::ExtensionResponse;
 use std::collections::BTreeMap;
 
 /// An answer that may have to wait.
@@ -29,7 +28,7 @@ pub(super) enum Body {
     Sync(SyncGroupResponse),
     Leave(LeaveGroupResponse),
     Commit(OffsetCommitResponse),
-    TxnCommit(TxnOffsetCommitResponse, i16),
+    TxnCommit(TxnOffsetCommitResponse),
     /// With the version it was asked in: where its errors stand depends on it.
     Fetch(OffsetFetchResponse, i16),
     DeleteOffsets(OffsetDeleteResponse),
@@ -90,7 +89,7 @@ impl Coordinator {
             Body::Fetch(..) => ErrorCode::NOT_COORDINATOR,
             Body::Join(_) | Body::Sync(_) | Body::Leave(_) | Body::Commit(_) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
             Body::DeleteOffsets(_) | Body::Describe(_) | Body::DeleteGroups(_) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
-            Body::Beat(_) | Body::DescribeConsumers(_) | Body::TxnCommit(..) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+            Body::Beat(_) | Body::DescribeConsumers(_) | Body::TxnCommit(_) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         };
         self.spoil(id, error);
     }
@@ -147,7 +146,7 @@ impl Body {
                 let partitions = body.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
                 partitions.for_each(|partition| instead(&mut partition.error_code, error));
             }
-            Self::TxnCommit(body, _) => {
+            Self::TxnCommit(body) => {
                 let partitions = body.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
                 partitions.for_each(|partition| instead(&mut partition.error_code, error));
             }
@@ -224,7 +223,7 @@ impl From<Body> for Response {
             Body::Sync(body) => body.into(),
             Body::Leave(body) => body.into(),
             Body::Commit(body) => body.into(),
-            Body::TxnCommit(body, version) => ExtensionResponse::from(body).envelope(version),
+            Body::TxnCommit(body) => body.into(),
             Body::Fetch(body, _) => body.into(),
             Body::DeleteOffsets(body) => body.into(),
             Body::Describe(body) => body.into(),

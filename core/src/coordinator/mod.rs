@@ -10,6 +10,7 @@ mod admin;
 mod capacity;
 pub mod consumer;
 mod consumers;
+pub(crate) mod decision;
 pub(crate) mod flights;
 pub mod group;
 mod held;
@@ -26,6 +27,7 @@ mod shard;
 mod tests;
 mod transactional;
 
+pub use crate::compat::coordinator::Decision;
 pub use flights::Mark;
 pub use life::Rebuilt;
 
@@ -33,13 +35,13 @@ use crate::config::Properties;
 use crate::config::consumer_groups::{Migration, Pace};
 use crate::config::limits::Limits;
 use crate::error::ErrorCode;
-use crate::id::{Offset, PartitionIndex, Uuid};
+use crate::id::{PartitionIndex, Uuid};
 use crate::probe;
+use crate::protocol::Response;
 use crate::request::Token;
 use crate::rng::{self, Rng};
 use crate::time::{Instant, Now, Throttle};
-use crate::wire::Response;
-use crate::wire::batch::{Batch, Compression};
+use crate::wire::batch::Compression;
 use crate::wire::record::{BatchBuilder, Identity};
 use consumer::Assignor;
 use group::{Outcome, Turn};
@@ -88,40 +90,6 @@ pub trait Topics {
     fn permissions_version(&self) -> u64 {
         0
     }
-}
-
-/// Something to be done for the coordinator.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
-    /// Send the answer.
-    Reply {
-        /// To whom.
-        token: Token,
-        /// What.
-        body: Response,
-    },
-    /// Append to this partition of `__consumer_offsets`, then say `placed` with the end; or `lost`.
-    Append {
-        /// Which.
-        partition: PartitionIndex,
-        /// Comes back with `placed`.
-        mark: Mark,
-        /// What.
-        batch: Batch,
-    },
-    /// Read some batches, then say `loaded`.
-    Load {
-        /// Of which partition.
-        partition: PartitionIndex,
-        /// Comes back with `loaded`.
-        run: u64,
-        /// From here.
-        from: Offset,
-        /// Exclusive.
-        until: Offset,
-    },
-    /// The operator should read this.
-    Warn(String),
 }
 
 /// The limits of groups and offsets, by Kafka's property names.
@@ -217,7 +185,7 @@ pub struct Coordinator {
     next_held: u64,
     next_run: u64,
     timers: BTreeSet<(Instant, Due)>,
-    decisions: VecDeque<Decision>,
+    decisions: VecDeque<decision::Decision>,
 }
 
 impl Coordinator {
@@ -245,7 +213,7 @@ impl Coordinator {
     }
 
     /// The next thing to do; drain to `None` after each call.
-    pub fn poll(&mut self) -> Option<Decision> {
+    pub(crate) fn poll_decision(&mut self) -> Option<decision::Decision> {
         self.decisions.pop_front()
     }
 
@@ -328,7 +296,7 @@ impl Coordinator {
             return;
         }
         let mark = self.shard_mut(at).replay_planned(events);
-        self.decisions.push_back(Decision::Append { partition: at, mark, batch: batch_of(now, events).finish(Identity::NONE) });
+        self.decisions.push_back(decision::Decision::Append { partition: at, mark, batch: batch_of(now, events).finish(Identity::NONE) });
     }
 
     /// Puts the group's deadline among the timers.
@@ -349,7 +317,7 @@ impl Coordinator {
     }
 
     fn reply(&mut self, token: Token, body: Response) {
-        self.decisions.push_back(Decision::Reply { token, body });
+        self.decisions.push_back(decision::Decision::Reply { token, body });
     }
 }
 

@@ -49,12 +49,7 @@ impl Coordinator {
                 })
                 .collect(),
         });
-        self.hold(
-            now,
-            caller.token,
-            Body::TxnCommit(TxnOffsetCommitResponse { topics: topics.collect(), throttle_time_ms: 0 }, caller.version),
-            shows,
-        );
+        self.hold(now, caller.token, Body::TxnCommit(TxnOffsetCommitResponse { topics: topics.collect(), throttle_time_ms: 0 }), shows);
     }
 
     /// A producer that does not name a member is not fenced by the group. One that does may commit while the group is completing a rebalance.
@@ -72,7 +67,7 @@ impl Coordinator {
         let shard = self.shard_mut(at);
         events.into_iter().for_each(|event| shard.pending.add(identity.id, event));
         let mark = shard.flights.plan();
-        self.decisions.push_back(super::Decision::Append { partition: at, mark, batch });
+        self.decisions.push_back(super::decision::Decision::Append { partition: at, mark, batch });
         mark
     }
 

@@ -3,14 +3,15 @@
 use super::calls::{Called, Kind};
 use super::replies::{self, News};
 use super::role::{Known, Role, Unattached};
-use super::{Action, Election, NO_EPOCH, Quorum, Replica, Tail};
+use super::{Election, NO_EPOCH, Quorum, Replica, Tail};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, LeaderEpoch};
 use crate::net::Address;
 use crate::net::Unreachable;
+use crate::protocol::Response;
+use crate::quorum::io::Action;
 use crate::request::Token;
 use crate::time::Instant;
-use crate::wire::Response;
 use crate::wire::api::vote::{PartitionData, VoteRequest};
 use crate::{mutant, probe};
 use std::cmp::Reverse;
@@ -134,7 +135,7 @@ impl Quorum {
     }
 
     /// A call came back, or did not. Calls that nobody waits for any more are passed over.
-    pub fn answered(&mut self, now: Instant, call: CallId, outcome: Result<Response, Unreachable>, tail: Tail) {
+    pub fn on_response(&mut self, now: Instant, call: CallId, outcome: Result<Response, Unreachable>, tail: Tail) {
         self.see(now, tail);
         if let Some(called) = self.calls.remove(&call) {
             match outcome.ok().and_then(|response| told(&response)) {

@@ -2,12 +2,13 @@
 
 use super::role::Role;
 use super::round::Ask;
-use super::{Action, Quorum, replies};
+use super::{Quorum, replies};
 use crate::id::{BrokerId, CallId, LeaderEpoch, PartitionIndex, Uuid};
 use crate::net::Address;
 use crate::net::{Lane, Peer};
+use crate::protocol::Request;
+use crate::quorum::io::Action;
 use crate::time::Instant;
-use crate::wire::Request;
 use crate::wire::api::{begin_quorum_epoch as begin, end_quorum_epoch as end, vote};
 use rand::Rng as _;
 use std::time::Duration;

@@ -2,13 +2,14 @@
 
 use super::role::Role;
 use super::voters::{Listeners, listeners};
-use super::{Action, Quorum, Tail, Voter, Voters};
+use super::{Quorum, Tail, Voter, Voters};
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, Uuid};
 use crate::net::Address;
+use crate::protocol::Response;
+use crate::quorum::io::Action;
 use crate::request::Token;
 use crate::time::Instant;
-use crate::wire::Response;
 use crate::wire::api::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 use crate::wire::api::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use crate::wire::api::update_raft_voter::{CurrentLeader, UpdateRaftVoterRequest, UpdateRaftVoterResponse};

@@ -3,12 +3,13 @@
 use super::lead::{Leader, Progress};
 use super::replies::TOPIC;
 use super::role::Role;
-use super::{Action, Quorum, Replica, Tail, Voter};
+use super::{Quorum, Replica, Tail, Voter};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset, PartitionIndex};
+use crate::protocol::Response;
+use crate::quorum::io::Action;
 use crate::request::Token;
 use crate::time::{Now, Timestamp};
-use crate::wire::Response;
 use crate::wire::api::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionResult, ReplicaState, TopicResult,
 };

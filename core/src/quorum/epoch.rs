@@ -2,14 +2,15 @@
 
 use super::replies;
 use super::role::Role;
-use super::{Action, NO_EPOCH, Quorum, Replica, Tail};
+use super::{NO_EPOCH, Quorum, Replica, Tail};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Uuid};
 use crate::net::Address;
 use crate::probe;
+use crate::protocol::Response;
+use crate::quorum::io::Action;
 use crate::request::Token;
 use crate::time::Instant;
-use crate::wire::Response;
 use crate::wire::api::begin_quorum_epoch::BeginQuorumEpochRequest;
 use crate::wire::api::end_quorum_epoch::{EndQuorumEpochRequest, PartitionData};
 use std::time::Duration;

@@ -1,10 +1,11 @@
 //! Notifications from the broker: time, completed writes, log changes, and other leaders.
 
 use super::role::{Follower, Known, Role, Unattached};
-use super::{Action, Election, NO_EPOCH, Quorum, Replica, Tail, Voters};
+use super::{Election, NO_EPOCH, Quorum, Replica, Tail, Voters};
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::net::Address;
 use crate::probe;
+use crate::quorum::io::Action;
 use crate::time::{Instant, Now};
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@ use super::voters::{Voter, Voters};
 use crate::id::{BrokerId, CallId, LeaderEpoch, Offset, Uuid};
 use crate::net::Address;
 use crate::net::Peer;
+use crate::protocol::{Request, Response};
 use crate::request::Token;
-use crate::wire::{Request, Response};
 use std::time::Duration;
 
 /// Who this node is, and how patient. Names are those of Kafka's `controller.quorum.*`.
@@ -49,6 +49,7 @@ pub struct Tail {
 
 /// Something to do, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Action {
     /// Make this durable, then call `saved(number)`. A newer one replaces an older one, so they must reach the disk in order.
     Save {
@@ -57,7 +58,7 @@ pub enum Action {
         /// What to write.
         election: Election,
     },
-    /// Ask a peer; the answer comes back by `answered`. The quorum owns the time-out.
+    /// Ask a peer; the answer comes back by `on_response`. The quorum owns the time-out.
     Call {
         /// The quorum's own number, from 1: not one of the broker's, which keeps a map.
         call: CallId,

@@ -3,7 +3,7 @@
 //! It does no I/O and does not hold the log. The broker reports changes to the log and carries out the actions that it returns.
 //!
 //! ```text
-//! after each broker input:  pass in events and requests;  while let Some(action) = quorum.poll() { … };  tick at quorum.deadline()
+//! after each broker input:  pass in events and requests;  while let Some(action) = quorum.poll_action() { … };  tick at quorum.deadline()
 //! ```
 //!
 //! Responses, requests and leadership changes are held back until the epoch and vote that they depend on are durable.
@@ -24,7 +24,7 @@ mod describe;
 mod election;
 mod epoch;
 mod facts;
-mod io;
+pub mod io;
 mod lead;
 mod replies;
 mod role;
@@ -37,8 +37,9 @@ mod voters;
 #[expect(clippy::wildcard_enum_match_arm, reason = "of all the wire's messages, the quorum's are looked at")]
 mod tests;
 
+pub use crate::compat::quorum::Action;
 pub use election::{BadElection, Election};
-pub use io::{Action, Config, Tail};
+pub use io::{Config, Tail};
 pub use role::State;
 pub(crate) use voters::listeners;
 pub use voters::{Replica, Voter, Voters};
@@ -87,8 +88,8 @@ pub struct Quorum {
     last_save: u64,
     saved: u64,
     /// What waits for a `Save`, in order.
-    held: VecDeque<(u64, Action)>,
-    actions: VecDeque<Action>,
+    held: VecDeque<(u64, io::Action)>,
+    actions: VecDeque<io::Action>,
 }
 
 impl Quorum {
@@ -154,7 +155,7 @@ impl Quorum {
     }
 
     /// What is to be done next.
-    pub fn poll(&mut self) -> Option<Action> {
+    pub fn poll_action(&mut self) -> Option<io::Action> {
         self.actions.pop_front()
     }
 
@@ -275,11 +276,11 @@ impl Quorum {
         }
         self.election = election;
         self.last_save += 1;
-        self.actions.push_back(Action::Save { number: self.last_save, election });
+        self.actions.push_back(io::Action::Save { number: self.last_save, election });
     }
 
     /// Lets something leave, once what it depends on is durable.
-    fn emit(&mut self, action: Action) {
+    fn emit(&mut self, action: io::Action) {
         if self.saved < self.last_save { self.held.push_back((self.last_save, action)) } else { self.actions.push_back(action) }
     }
 }

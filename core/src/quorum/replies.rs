@@ -3,7 +3,7 @@
 use super::role::Known;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex};
-use crate::wire::Response;
+use crate::protocol::Response;
 use crate::wire::api::{begin_quorum_epoch as begin, end_quorum_epoch as end, vote};
 
 /// The metadata log's topic.

@@ -2,7 +2,8 @@
 
 use super::shard::Shard;
 use super::{Event, Status, Timer, TransactionCoordinator};
-use crate::coordinator::{Decision, Mark};
+use crate::coordinator::Mark;
+use crate::coordinator::decision::Decision;
 use crate::id::{Offset, PartitionIndex};
 use crate::time::Now;
 use crate::wire::batch::Batch;

@@ -1,4 +1,4 @@
-//! The table of the APIs of the first release: key, versions, first flexible version. Later APIs are in [`super::extension`].
+//! The table of all APIs: key, versions, first flexible version.
 
 use std::ops::RangeInclusive;
 
@@ -8,18 +8,17 @@ use super::primitive::{Malformed, Reader, Shape};
 use super::value::Wire;
 
 macro_rules! apis {
-    ($(#[$attribute:meta])* $Key:ident, $Request:ident, $Response:ident;
-     $($key:literal $api:ident: $versions:expr, flexible $flexible:expr, $module:ident::{$request:ident, $response:ident};)*) => {
+    ($($key:literal $api:ident: $versions:expr, flexible $flexible:expr, $module:ident::{$request:ident, $response:ident};)*) => {
         /// An API of Kafka's protocol.
         // Each is explained in its file.
         #[allow(missing_docs)]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        $(#[$attribute])*
-        pub enum $Key {
+        #[non_exhaustive]
+        pub enum ApiKey {
             $($api = $key,)*
         }
 
-        impl $Key {
+        impl ApiKey {
             /// Every API, in order of the keys.
             pub const ALL: &[Self] = &[$(Self::$api),*];
 
@@ -67,27 +66,27 @@ macro_rules! apis {
         /// A request's body.
         #[allow(missing_docs)]
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-        $(#[$attribute])*
-        pub enum $Request {
+        #[non_exhaustive]
+        pub enum Request {
             $($api(api::$module::$request),)*
         }
 
-        impl $Request {
+        impl Request {
             /// Which API it asks.
             #[must_use]
-            pub fn api(&self) -> $Key {
+            pub fn api(&self) -> ApiKey {
                 match self {
-                    $(Self::$api(_) => $Key::$api,)*
+                    $(Self::$api(_) => ApiKey::$api,)*
                 }
             }
 
-            pub(super) fn read(api: $Key, r: &mut Reader) -> Result<Self, Malformed> {
+            pub(crate) fn read(api: ApiKey, r: &mut Reader) -> Result<Self, Malformed> {
                 match api {
-                    $($Key::$api => Wire::read(r).map(Self::$api),)*
+                    $(ApiKey::$api => Wire::read(r).map(Self::$api),)*
                 }
             }
 
-            pub(super) fn write(&self, w: &mut Writer) {
+            pub(crate) fn write(&self, w: &mut Writer) {
                 match self {
                     $(Self::$api(body) => body.write(w),)*
                 }
@@ -97,51 +96,49 @@ macro_rules! apis {
         /// A response's body.
         #[allow(missing_docs)]
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-        $(#[$attribute])*
-        pub enum $Response {
+        #[non_exhaustive]
+        pub enum Response {
             $($api(api::$module::$response),)*
         }
 
-        impl $Response {
+        impl Response {
             /// Which API it answers.
             #[must_use]
-            pub fn api(&self) -> $Key {
+            pub fn api(&self) -> ApiKey {
                 match self {
-                    $(Self::$api(_) => $Key::$api,)*
+                    $(Self::$api(_) => ApiKey::$api,)*
                 }
             }
 
-            pub(super) fn read(api: $Key, r: &mut Reader) -> Result<Self, Malformed> {
+            pub(crate) fn read(api: ApiKey, r: &mut Reader) -> Result<Self, Malformed> {
                 match api {
-                    $($Key::$api => Wire::read(r).map(Self::$api),)*
+                    $(ApiKey::$api => Wire::read(r).map(Self::$api),)*
                 }
             }
 
-            pub(super) fn write(&self, w: &mut Writer) {
+            pub(crate) fn write(&self, w: &mut Writer) {
                 match self {
                     $(Self::$api(body) => body.write(w),)*
                 }
             }
         }
 
-        $(impl From<api::$module::$request> for $Request {
+        $(impl From<api::$module::$request> for Request {
             fn from(body: api::$module::$request) -> Self {
                 Self::$api(body)
             }
         }
 
-        impl From<api::$module::$response> for $Response {
+        impl From<api::$module::$response> for Response {
             fn from(body: api::$module::$response) -> Self {
                 Self::$api(body)
             }
         })*
     };
 }
-pub(super) use apis;
 
 // Versions as in Kafka 4.3. InitProducerId 6 is unstable there: not spoken unless `unstable.api.versions.enable` is set.
 apis! {
-    ApiKey, Request, Response;
     0 Produce: 3..=13, flexible 9, produce::{ProduceRequest, ProduceResponse};
     1 Fetch: 4..=18, flexible 12, fetch::{FetchRequest, FetchResponse};
     2 ListOffsets: 1..=11, flexible 6, list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
@@ -155,16 +152,26 @@ apis! {
     14 SyncGroup: 0..=5, flexible 4, sync_group::{SyncGroupRequest, SyncGroupResponse};
     15 DescribeGroups: 0..=6, flexible 5, describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
     16 ListGroups: 0..=5, flexible 3, list_groups::{ListGroupsRequest, ListGroupsResponse};
+    17 SaslHandshake: 0..=1, flexible i16::MAX, sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
     18 ApiVersions: 0..=4, flexible 3, api_versions::{ApiVersionsRequest, ApiVersionsResponse};
     19 CreateTopics: 2..=7, flexible 5, create_topics::{CreateTopicsRequest, CreateTopicsResponse};
     20 DeleteTopics: 1..=6, flexible 4, delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
     21 DeleteRecords: 0..=2, flexible 2, delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
     22 InitProducerId: 0..=5, flexible 2, init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
     23 OffsetForLeaderEpoch: 2..=4, flexible 4, offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
+    24 AddPartitionsToTxn: 0..=5, flexible 3, add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+    25 AddOffsetsToTxn: 0..=4, flexible 3, add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+    26 EndTxn: 0..=5, flexible 3, end_txn::{EndTxnRequest, EndTxnResponse};
+    27 WriteTxnMarkers: 1..=2, flexible 1, write_txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+    28 TxnOffsetCommit: 0..=5, flexible 3, txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+    29 DescribeAcls: 1..=3, flexible 2, describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+    30 CreateAcls: 1..=3, flexible 2, create_acls::{CreateAclsRequest, CreateAclsResponse};
+    31 DeleteAcls: 1..=3, flexible 2, delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
     32 DescribeConfigs: 1..=4, flexible 4, describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
     33 AlterConfigs: 0..=2, flexible 2, alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
     34 AlterReplicaLogDirs: 1..=2, flexible 2, alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
     35 DescribeLogDirs: 1..=5, flexible 2, describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+    36 SaslAuthenticate: 0..=2, flexible 2, sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
     37 CreatePartitions: 0..=3, flexible 2, create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
     42 DeleteGroups: 0..=2, flexible 2, delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
     43 ElectLeaders: 0..=2, flexible 2, elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
@@ -172,6 +179,10 @@ apis! {
     45 AlterPartitionReassignments: 0..=1, flexible 0, alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
     46 ListPartitionReassignments: 0..=0, flexible 0, list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
     47 OffsetDelete: 0..=0, flexible i16::MAX, offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
+    48 DescribeClientQuotas: 0..=1, flexible 1, describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
+    49 AlterClientQuotas: 0..=1, flexible 1, alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
+    50 DescribeUserScramCredentials: 0..=0, flexible 0, describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
+    51 AlterUserScramCredentials: 0..=0, flexible 0, alter_user_scram_credentials::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
     52 Vote: 0..=2, flexible 0, vote::{VoteRequest, VoteResponse};
     53 BeginQuorumEpoch: 0..=1, flexible 1, begin_quorum_epoch::{BeginQuorumEpochRequest, BeginQuorumEpochResponse};
     54 EndQuorumEpoch: 0..=1, flexible 1, end_quorum_epoch::{EndQuorumEpochRequest, EndQuorumEpochResponse};
@@ -181,9 +192,12 @@ apis! {
     58 Envelope: 0..=0, flexible 0, envelope::{EnvelopeRequest, EnvelopeResponse};
     59 FetchSnapshot: 0..=1, flexible 0, fetch_snapshot::{FetchSnapshotRequest, FetchSnapshotResponse};
     60 DescribeCluster: 0..=2, flexible 0, describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+    61 DescribeProducers: 0..=0, flexible 0, describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
     62 BrokerRegistration: 0..=4, flexible 0, broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
     63 BrokerHeartbeat: 0..=2, flexible 0, broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
     64 UnregisterBroker: 0..=0, flexible 0, unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+    65 DescribeTransactions: 0..=0, flexible 0, describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+    66 ListTransactions: 0..=2, flexible 0, list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
     67 AllocateProducerIds: 0..=0, flexible 0, allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
     68 ConsumerGroupHeartbeat: 0..=1, flexible 0, consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
     69 ConsumerGroupDescribe: 0..=1, flexible 0, consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
@@ -194,6 +208,14 @@ apis! {
     80 AddRaftVoter: 0..=1, flexible 0, add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
     81 RemoveRaftVoter: 0..=0, flexible 0, remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
     82 UpdateRaftVoter: 0..=0, flexible 0, update_raft_voter::{UpdateRaftVoterRequest, UpdateRaftVoterResponse};
+}
+
+impl ApiKey {
+    /// Whether it is part of a SASL exchange.
+    #[must_use]
+    pub fn is_sasl(self) -> bool {
+        matches!(self, Self::SaslHandshake | Self::SaslAuthenticate)
+    }
 }
 
 #[cfg(test)]

@@ -144,7 +144,7 @@ impl Writer {
     }
 
     /// What follows is an answer. Where that quotes what was asked, it may come to more than a string can hold: the rest is left out.
-    pub(super) fn begin_answer(&mut self) {
+    pub(crate) fn begin_answer(&mut self) {
         self.is_answer = true;
     }
 
@@ -169,12 +169,12 @@ impl Writer {
     }
 
     /// What is written says that something failed.
-    pub(super) fn failed(&mut self, code: ErrorCode) {
+    pub(crate) fn failed(&mut self, code: ErrorCode) {
         self.errors.push(code);
     }
 
     /// The first error code that was written, or `NONE`.
-    pub(super) fn first_error(&self) -> ErrorCode {
+    pub(crate) fn first_error(&self) -> ErrorCode {
         self.errors.first().copied().unwrap_or(ErrorCode::NONE)
     }
 

@@ -4,7 +4,6 @@
 //! is copied or compared for each entry below it. Handlers may rely on these limits and do a small amount of work per entry, string and byte of text.
 
 use super::apis::ApiKey;
-use super::extension::ExtensionKey;
 
 /// What the rest of a request may still contain.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +46,7 @@ impl Limits {
             api,
             K::JoinGroup
                 | K::ListGroups
+                | K::ListTransactions
                 | K::ListConfigResources
                 | K::UpdateFeatures
                 | K::Vote
@@ -63,12 +63,30 @@ impl Limits {
         if has_short_lists {
             return Self::new(1_000, 2_000, 256 << 10);
         }
+        // Transactions and security. An entry may become a write, so there are fewer.
+        let has_costly_entries = matches!(
+            api,
+            K::SaslHandshake
+                | K::AddPartitionsToTxn
+                | K::AddOffsetsToTxn
+                | K::EndTxn
+                | K::WriteTxnMarkers
+                | K::TxnOffsetCommit
+                | K::DescribeAcls
+                | K::CreateAcls
+                | K::DeleteAcls
+                | K::SaslAuthenticate
+                | K::DescribeClientQuotas
+                | K::AlterClientQuotas
+                | K::DescribeUserScramCredentials
+                | K::AlterUserScramCredentials
+                | K::DescribeProducers
+                | K::DescribeTransactions
+        );
+        if has_costly_entries {
+            return Self::new(50_000, 20_000, 16 << 20);
+        }
         Self { repeats_names: api != K::Fetch, ..Self::new(200_000, 50_000, 16 << 20) }
-    }
-
-    /// The limits for the body of an extension's request. Each entry may become a write, so there are fewer.
-    pub(super) fn of_extension(key: ExtensionKey) -> Self {
-        if key == ExtensionKey::ListTransactions { Self::new(1_000, 2_000, 256 << 10) } else { Self::new(50_000, 20_000, 16 << 20) }
     }
 
     /// Counts a string of `len` bytes.

@@ -2,18 +2,16 @@
 
 use bytes::Bytes;
 
-use super::api::envelope::{EnvelopeRequest, EnvelopeResponse};
 use super::apis::{ApiKey, Request, Response};
-use super::extension::{Extension, ExtensionKey};
 use super::frame::{Frame, Writer};
 use super::limits::Limits;
 use super::primitive::{Malformed, Reader, Shape};
 use super::value::Wire;
-use crate::error::ErrorCode;
 use crate::id::CorrelationId;
 
 /// What goes before a request's body.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct RequestHeader {
     /// Which API is asked.
     pub api: ApiKey,
@@ -25,8 +23,17 @@ pub struct RequestHeader {
     pub client_id: Option<String>,
 }
 
+impl RequestHeader {
+    /// A header with these fields.
+    #[must_use]
+    pub fn new(api: ApiKey, version: i16, correlation: CorrelationId, client_id: Option<String>) -> Self {
+        Self { api, version, correlation, client_id }
+    }
+}
+
 /// Why a frame is not a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum Refused {
     /// No such API here: close.
     UnknownApi {
@@ -66,50 +73,44 @@ const fn header(flexible: bool) -> Shape {
 
 /// The response header has tagged fields where the body has, but for `ApiVersions`: its reader may not know yet what the writer speaks (KIP-511).
 fn response_header(api: ApiKey, version: i16) -> Shape {
-    header(api != ApiKey::ApiVersions && on_the_wire(api, version).1.flexible)
-}
-
-/// The key of a message, and the shape of its body. An envelope that carries an extension is sent as that extension.
-fn on_the_wire(api: ApiKey, version: i16) -> (i16, Shape) {
-    Extension::of(api, version).map_or((api.number(), api.shape(version)), |extension| (extension.key().number(), extension.shape()))
+    header(api != ApiKey::ApiVersions && api.shape(version).flexible)
 }
 
 /// Reads a request from a frame without its length prefix.
 ///
 /// Bytes after the body are ignored, as in Kafka. A request with far more entries or text than any client sends is refused as malformed.
 pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), Refused> {
+    let (header, mut r) = read_request_header(frame)?;
+    let body = read_request(header.api, header.version, &mut r).map_err(|error| Refused::Malformed { api: Some(header.api), error })?;
+    Ok((header, body))
+}
+
+/// Returns the header of a supported request, and a reader at the start of its body.
+pub(crate) fn read_request_header(frame: Bytes) -> Result<(RequestHeader, Reader), Refused> {
     let mut r = Reader::new(frame, header(false));
     let unnamed = |error| Refused::Malformed { api: None, error };
     let key = i16::read(&mut r).map_err(unnamed)?;
     let version = i16::read(&mut r).map_err(unnamed)?;
-    let Some(api) = ApiKey::from_number(key) else {
-        let extension = ExtensionKey::from_number(key).and_then(|key| Extension::new(key, version));
-        return read_extension(&mut r, extension.ok_or(Refused::UnknownApi { key, version })?).map_err(unnamed);
-    };
-    let malformed = |error| Refused::Malformed { api: Some(api), error };
-    let header = rest_of_header(&mut r, api, version, api.shape(version)).map_err(malformed)?;
+    let api = ApiKey::from_number(key).ok_or(Refused::UnknownApi { key, version })?;
+    let header = rest_of_header(&mut r, api, version).map_err(|error| Refused::Malformed { api: Some(api), error })?;
     if !api.versions().contains(&version) {
         return Err(Refused::UnsupportedVersion(header));
     }
+    Ok((header, r))
+}
+
+/// Reads the body of a request, within the limits of its API.
+pub(crate) fn read_request(api: ApiKey, version: i16, r: &mut Reader) -> Result<Request, Malformed> {
     r.set_shape(api.shape(version));
     r.set_limits(Limits::of(api));
-    let body = Request::read(api, &mut r).map_err(malformed)?;
-    Ok((header, body))
+    Request::read(api, r)
 }
 
-/// The body is decoded here too, so that the broker gets only valid ones.
-fn read_extension(r: &mut Reader, extension: Extension) -> Result<(RequestHeader, Request), Malformed> {
-    let header = rest_of_header(r, ApiKey::Envelope, extension.envelope_version(), extension.shape())?;
-    let envelope = EnvelopeRequest { request_data: r.slice(r.remaining())?, ..Default::default() };
-    extension.request(&envelope)?;
-    Ok((header, envelope.into()))
-}
-
-fn rest_of_header(r: &mut Reader, api: ApiKey, version: i16, shape: Shape) -> Result<RequestHeader, Malformed> {
+fn rest_of_header(r: &mut Reader, api: ApiKey, version: i16) -> Result<RequestHeader, Malformed> {
     let correlation = CorrelationId::read(r)?;
     // The client's name has its old form in every version.
     let client_id = Option::read(r)?;
-    if shape.flexible {
+    if api.shape(version).flexible {
         r.tags(|_, _| Ok(false))?;
     }
     Ok(RequestHeader { api, version, correlation, client_id })
@@ -121,11 +122,16 @@ fn rest_of_header(r: &mut Reader, api: ApiKey, version: i16, shape: Shape) -> Re
 /// If the header names another API than the body's, or a version that it does not have.
 #[must_use]
 pub fn encode_request(header: &RequestHeader, body: &Request) -> Frame {
-    let RequestHeader { api, version, correlation, client_id } = header;
-    assert_eq!(*api, body.api());
-    let mut w = start(*api, *version, self::header(false));
-    let (key, shape) = on_the_wire(*api, *version);
-    key.write(&mut w);
+    assert_eq!(header.api, body.api());
+    let mut w = write_request_header(header);
+    body.write(&mut w);
+    w.frame()
+}
+
+/// Returns a writer at the start of the body.
+pub(crate) fn write_request_header(RequestHeader { api, version, correlation, client_id }: &RequestHeader) -> Writer {
+    let (mut w, shape) = (start(*api, *version, header(false)), api.shape(*version));
+    api.number().write(&mut w);
     shape.version.write(&mut w);
     correlation.write(&mut w);
     client_id.write(&mut w);
@@ -133,32 +139,27 @@ pub fn encode_request(header: &RequestHeader, body: &Request) -> Frame {
         w.varint(0);
     }
     w.set_shape(shape);
-    if let (Request::Envelope(envelope), Some(_)) = (body, Extension::of(*api, *version)) {
-        w.put_shared(&envelope.request_data);
-    } else {
-        body.write(&mut w);
-    }
-    w.frame()
+    w
 }
 
 /// Reads the answer to a request of `api` and `version`, from a frame without its length prefix.
 ///
 /// Bytes after the body are ignored, as in Kafka.
 pub fn decode_response(api: ApiKey, version: i16, frame: Bytes) -> Result<(CorrelationId, Response), Malformed> {
+    let (correlation, mut r) = read_response_header(api, version, frame)?;
+    Ok((correlation, Response::read(api, &mut r)?))
+}
+
+/// Returns the correlation id, and a reader at the start of the body.
+pub(crate) fn read_response_header(api: ApiKey, version: i16, frame: Bytes) -> Result<(CorrelationId, Reader), Malformed> {
     let header = response_header(api, version);
     let mut r = Reader::new(frame, header);
     let correlation = CorrelationId::read(&mut r)?;
     if header.flexible {
         r.tags(|_, _| Ok(false))?;
     }
-    if let Some(extension) = Extension::of(api, version) {
-        let data = r.slice(r.remaining())?;
-        extension.read_response(data.clone())?;
-        return Ok((correlation, EnvelopeResponse { response_data: Some(data), ..Default::default() }.into()));
-    }
     r.set_shape(api.shape(version));
-    let body = Response::read(api, &mut r)?;
-    Ok((correlation, body))
+    Ok((correlation, r))
 }
 
 /// Writes the answer to a request of the body's API and `version`.
@@ -167,28 +168,26 @@ pub fn decode_response(api: ApiKey, version: i16, frame: Bytes) -> Result<(Corre
 /// If the API has no such version.
 #[must_use]
 pub fn encode_response(correlation: CorrelationId, version: i16, body: &Response) -> Frame {
-    let api = body.api();
+    let mut w = write_response_header(body.api(), version, correlation);
+    body.write(&mut w);
+    w.frame()
+}
+
+/// Returns a writer at the start of the body.
+pub(crate) fn write_response_header(api: ApiKey, version: i16, correlation: CorrelationId) -> Writer {
     let header = response_header(api, version);
     let mut w = start(api, version, header);
     correlation.write(&mut w);
     if header.flexible {
         w.varint(0);
     }
-    if let (Response::Envelope(envelope), Some(_)) = (body, Extension::of(api, version)) {
-        w.put_shared(envelope.response_data.as_ref().expect("an extension's envelope has data"));
-        if envelope.error_code != ErrorCode::NONE {
-            w.failed(envelope.error_code);
-        }
-        return w.frame();
-    }
     w.set_shape(api.shape(version));
     w.begin_answer();
-    body.write(&mut w);
-    w.frame()
+    w
 }
 
 fn start(api: ApiKey, version: i16, shape: Shape) -> Writer {
-    assert!(api.versions().contains(&version) || Extension::of(api, version).is_some(), "{} has no version {version}", api.name());
+    assert!(api.versions().contains(&version), "{} has no version {version}", api.name());
     let mut w = Writer::new(shape);
     w.put(&[0; 4]);
     w

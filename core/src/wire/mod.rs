@@ -1,16 +1,15 @@
 //! Kafka's wire formats, pure: whoever speaks them, in whichever direction, speaks them through here.
 
 pub mod api;
-mod apis;
+pub(crate) mod apis;
 #[cfg(test)]
 pub(crate) mod arbitrary;
 pub mod batch;
 pub mod compress;
-pub mod extension;
 pub mod frame;
 mod limits;
 mod macros;
-mod message;
+pub(crate) mod message;
 #[cfg(test)]
 mod oracle;
 pub mod primitive;
@@ -24,7 +23,9 @@ pub mod structure;
 pub mod value;
 pub mod work;
 
-pub use apis::{ApiKey, Request, Response};
+pub use crate::compat::codec::{Refused, RequestHeader, decode_request, decode_response, encode_request, encode_response};
+pub use crate::compat::extension;
+pub use crate::compat::messages::{ApiKey, Request, Response};
 pub use frame::{Chunk, Frame, Records};
-pub use message::{Refused, RequestHeader, decode_body, decode_request, decode_response, encode_body, encode_request, encode_response};
+pub use message::{decode_body, encode_body};
 pub use primitive::Malformed;

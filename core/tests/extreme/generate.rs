@@ -4,12 +4,11 @@ use crate::batches::{Sample, pick};
 use crate::node::frame;
 use bytes::Bytes;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
+use klamm_core::protocol::{ApiKey, Request};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::produce::ProduceRequest;
-use klamm_core::wire::extension::{ExtensionKey, ExtensionRequest};
 use klamm_core::wire::value::Float64;
-use klamm_core::wire::{ApiKey, Request};
 use rand::Rng as _;
 
 /// Entries and bytes of one request. Small enough for an unoptimized build; their product is a gigabyte and more.
@@ -61,14 +60,6 @@ impl Generator {
         frame(version, &request)
     }
 
-    /// The same for an extension API.
-    pub(crate) fn extension_frame(&mut self, key: ExtensionKey) -> Bytes {
-        (self.entries, self.bytes, self.repeats, self.next) = (ENTRIES, BYTES, self.rng.random(), 0);
-        let version = self.rng.random_range(key.versions());
-        let (extension, request) = self.extension(key).envelope(version);
-        frame(extension.envelope_version(), &request)
-    }
-
     /// The batch in the last frame, if that was a produce request.
     pub(crate) fn take_sample(&mut self) -> Option<Sample> {
         self.sample.take()
@@ -93,77 +84,6 @@ impl Generator {
     /// The producer of the transactional id `txn`, or an unknown one.
     fn producer(&mut self) -> (String, ProducerId, ProducerEpoch) {
         (self.name("txn"), ProducerId(self.pick(&[0, 0, 0, -1, i64::MAX])), ProducerEpoch(self.pick(&[0, 0, 0, 1, -1, i16::MAX])))
-    }
-
-    #[rustfmt::skip]
-    fn extension(&mut self, key: ExtensionKey) -> ExtensionRequest {
-        macro_rules! filled {
-            ($($api:ident($r:ident) => $fill:expr,)*) => { match key {
-                $(ExtensionKey::$api => {
-                    let mut request = ExtensionRequest::$api(Default::default());
-                    if let ExtensionRequest::$api($r) = &mut request { $fill; }
-                    request
-                })*
-                other => panic!("{other:?} has no generator"),
-            } };
-        }
-        let g = self;
-        filled! {
-            AddPartitionsToTxn(r) => {
-                (r.v3_and_below_transactional_id, r.v3_and_below_producer_id, r.v3_and_below_producer_epoch) = g.producer();
-                g.list(&mut r.v3_and_below_topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partitions) });
-                g.entries = ENTRIES;
-                g.list(&mut r.transactions, |g, txn| {
-                    ((txn.transactional_id, txn.producer_id, txn.producer_epoch), txn.verify_only) = (g.producer(), g.rng.random());
-                    g.list(&mut txn.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partitions) });
-                });
-            },
-            AddOffsetsToTxn(r) => ((r.transactional_id, r.producer_id, r.producer_epoch), r.group_id) = (g.producer(), g.name("g")),
-            EndTxn(r) => ((r.transactional_id, r.producer_id, r.producer_epoch), r.committed) = (g.producer(), g.rng.random()),
-            WriteTxnMarkers(r) => g.list(&mut r.markers, |g, m| {
-                ((_, m.producer_id, m.producer_epoch), m.coordinator_epoch) = (g.producer(), g.number());
-                g.list(&mut m.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partition_indexes) });
-            }),
-            TxnOffsetCommit(r) => {
-                ((r.transactional_id, r.producer_id, r.producer_epoch), r.group_id) = (g.producer(), g.name("offsets"));
-                g.list(&mut r.topics, |g, t| {
-                    t.name = g.name("t");
-                    g.list(&mut t.partitions, |g, p| (p.partition_index, p.committed_metadata) = (g.index(), Some("m".repeat(g.length(4096)))));
-                });
-            },
-            SaslHandshake(r) => r.mechanism = g.name("PLAIN"),
-            SaslAuthenticate(r) => r.auth_bytes = g.metadata(),
-            DescribeAcls(r) => {
-                (r.resource_type_filter, r.pattern_type_filter, r.operation, r.permission_type) = (1, g.pick(&[1, 2, 3]), 1, 1);
-                (r.resource_name_filter, r.principal_filter, r.host_filter) = (g.filter("t"), None, None);
-            },
-            CreateAcls(r) => g.list(&mut r.creations, |g, acl| {
-                (acl.resource_type, acl.resource_pattern_type, acl.operation, acl.permission_type) = (2, g.pick(&[3, 4]), 2, 3);
-                let principal = if g.rng.random() { "User:*".to_owned() } else { format!("User:{}", g.index()) };
-                (acl.resource_name, acl.principal, acl.host) = (g.name("other"), principal, "*".to_owned());
-            }),
-            DeleteAcls(r) => g.list(&mut r.filters, |g, f| {
-                (f.resource_type_filter, f.pattern_type_filter, f.operation, f.permission_type) = (1, g.pick(&[1, 2, 3]), 1, 1);
-                (f.resource_name_filter, f.principal_filter, f.host_filter) = (g.filter("t"), g.filter("User:0"), None);
-            }),
-            DescribeClientQuotas(r) => g.list(&mut r.components, |g, c| (c.entity_type, c.match_type, c.match_name) = (g.name("user"), 2, None)),
-            AlterClientQuotas(r) => g.list(&mut r.entries, |g, entry| {
-                entry.entity = vec![Default::default()];
-                (entry.entity[0].entity_type, entry.entity[0].entity_name) = ("user".to_owned(), Some(format!("{}{}", g.name("u"), g.index())));
-                g.list(&mut entry.ops, |g, op| (op.key, op.value) = (g.name("request_percentage"), Float64::new(g.number().into())));
-            }),
-            DescribeUserScramCredentials(r) => g.list(r.users.insert(Vec::new()), |g, user| user.name = g.name("u")),
-            AlterUserScramCredentials(r) => g.list(&mut r.upsertions, |g, u| {
-                (u.name, u.mechanism, u.iterations) = (format!("{}{}", g.name("u"), g.index()), 1, g.pick(&[4096, 4096, i32::MAX]));
-                (u.salt, u.salted_password) = (vec![1; g.length(BYTES / 4)].into(), vec![1; 32].into());
-            }),
-            DescribeProducers(r) => g.list(&mut r.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partition_indexes) }),
-            DescribeTransactions(r) => g.list(&mut r.transactional_ids, |g, id| *id = g.name("txn")),
-            ListTransactions(r) => {
-                r.transactional_id_pattern = Some(g.pick(&["txn", "(.*){1000}", "((a{1000}){1000}){1000}"]).to_owned());
-                g.list(&mut r.state_filters, |g, state| *state = g.name("Ongoing"));
-            },
-        }
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -390,6 +310,61 @@ impl Generator {
             Request::AddRaftVoter(r) => { r.voter_id = BrokerId(2); g.list(&mut r.listeners, |g, l| (l.name, l.host) = (g.name("CONTROLLER"), g.name("localhost"))) }
             Request::RemoveRaftVoter(r) => (r.cluster_id, r.voter_id) = (Some(g.name("the-cluster")), BrokerId(g.number())),
             Request::UpdateRaftVoter(r) => g.list(&mut r.listeners, |g, l| (l.name, l.host) = (g.name("CONTROLLER"), g.name("localhost"))),
+            Request::AddPartitionsToTxn(r) => {
+                (r.v3_and_below_transactional_id, r.v3_and_below_producer_id, r.v3_and_below_producer_epoch) = g.producer();
+                g.list(&mut r.v3_and_below_topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partitions) });
+                g.entries = ENTRIES;
+                g.list(&mut r.transactions, |g, txn| {
+                    ((txn.transactional_id, txn.producer_id, txn.producer_epoch), txn.verify_only) = (g.producer(), g.rng.random());
+                    g.list(&mut txn.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partitions) });
+                });
+            }
+            Request::AddOffsetsToTxn(r) => ((r.transactional_id, r.producer_id, r.producer_epoch), r.group_id) = (g.producer(), g.name("g")),
+            Request::EndTxn(r) => ((r.transactional_id, r.producer_id, r.producer_epoch), r.committed) = (g.producer(), g.rng.random()),
+            Request::WriteTxnMarkers(r) => g.list(&mut r.markers, |g, m| {
+                ((_, m.producer_id, m.producer_epoch), m.coordinator_epoch) = (g.producer(), g.number());
+                g.list(&mut m.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partition_indexes) });
+            }),
+            Request::TxnOffsetCommit(r) => {
+                ((r.transactional_id, r.producer_id, r.producer_epoch), r.group_id) = (g.producer(), g.name("offsets"));
+                g.list(&mut r.topics, |g, t| {
+                    t.name = g.name("t");
+                    g.list(&mut t.partitions, |g, p| (p.partition_index, p.committed_metadata) = (g.index(), Some("m".repeat(g.length(4096)))));
+                });
+            }
+            Request::SaslHandshake(r) => r.mechanism = g.name("PLAIN"),
+            Request::SaslAuthenticate(r) => r.auth_bytes = g.metadata(),
+            Request::DescribeAcls(r) => {
+                (r.resource_type_filter, r.pattern_type_filter, r.operation, r.permission_type) = (1, g.pick(&[1, 2, 3]), 1, 1);
+                (r.resource_name_filter, r.principal_filter, r.host_filter) = (g.filter("t"), None, None);
+            }
+            Request::CreateAcls(r) => g.list(&mut r.creations, |g, acl| {
+                (acl.resource_type, acl.resource_pattern_type, acl.operation, acl.permission_type) = (2, g.pick(&[3, 4]), 2, 3);
+                let principal = if g.rng.random() { "User:*".to_owned() } else { format!("User:{}", g.index()) };
+                (acl.resource_name, acl.principal, acl.host) = (g.name("other"), principal, "*".to_owned());
+            }),
+            Request::DeleteAcls(r) => g.list(&mut r.filters, |g, f| {
+                (f.resource_type_filter, f.pattern_type_filter, f.operation, f.permission_type) = (1, g.pick(&[1, 2, 3]), 1, 1);
+                (f.resource_name_filter, f.principal_filter, f.host_filter) = (g.filter("t"), g.filter("User:0"), None);
+            }),
+            Request::DescribeClientQuotas(r) => g.list(&mut r.components, |g, c| (c.entity_type, c.match_type, c.match_name) = (g.name("user"), 2, None)),
+            Request::AlterClientQuotas(r) => g.list(&mut r.entries, |g, entry| {
+                entry.entity = vec![Default::default()];
+                (entry.entity[0].entity_type, entry.entity[0].entity_name) = ("user".to_owned(), Some(format!("{}{}", g.name("u"), g.index())));
+                g.list(&mut entry.ops, |g, op| (op.key, op.value) = (g.name("request_percentage"), Float64::new(g.number().into())));
+            }),
+            Request::DescribeUserScramCredentials(r) => g.list(r.users.insert(Vec::new()), |g, user| user.name = g.name("u")),
+            Request::AlterUserScramCredentials(r) => g.list(&mut r.upsertions, |g, u| {
+                (u.name, u.mechanism, u.iterations) = (format!("{}{}", g.name("u"), g.index()), 1, g.pick(&[4096, 4096, i32::MAX]));
+                (u.salt, u.salted_password) = (vec![1; g.length(BYTES / 4)].into(), vec![1; 32].into());
+            }),
+            Request::DescribeProducers(r) => g.list(&mut r.topics, |g, t| { t.name = g.name("t"); g.indexes(&mut t.partition_indexes) }),
+            Request::DescribeTransactions(r) => g.list(&mut r.transactional_ids, |g, id| *id = g.name("txn")),
+            Request::ListTransactions(r) => {
+                r.transactional_id_pattern = Some(g.pick(&["txn", "(.*){1000}", "((a{1000}){1000}){1000}"]).to_owned());
+                g.list(&mut r.state_filters, |g, state| *state = g.name("Ongoing"));
+            }
+            other => panic!("{:?} has no generator", other.api()),
         }
     }
 
@@ -405,7 +380,7 @@ const METADATA: &str = "__cluster_metadata";
 /// A request of `api` with default values.
 fn empty(api: ApiKey) -> Request {
     macro_rules! defaults {
-        ($($api:ident)*) => { match api { $(ApiKey::$api => Request::$api(Default::default()),)* } };
+        ($($api:ident)*) => { match api { $(ApiKey::$api => Request::$api(Default::default()),)* other => panic!("{other:?} has no generator") } };
     }
     defaults! {
         Produce Fetch ListOffsets Metadata OffsetCommit OffsetFetch FindCoordinator JoinGroup Heartbeat LeaveGroup SyncGroup
@@ -415,5 +390,8 @@ fn empty(api: ApiKey) -> Request {
         DescribeQuorum AlterPartition UpdateFeatures Envelope FetchSnapshot DescribeCluster BrokerRegistration BrokerHeartbeat
         UnregisterBroker AllocateProducerIds ConsumerGroupHeartbeat ConsumerGroupDescribe ControllerRegistration AssignReplicasToDirs
         ListConfigResources DescribeTopicPartitions AddRaftVoter RemoveRaftVoter UpdateRaftVoter
+        AddPartitionsToTxn AddOffsetsToTxn EndTxn WriteTxnMarkers TxnOffsetCommit SaslHandshake
+        SaslAuthenticate DescribeAcls CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas
+        DescribeUserScramCredentials AlterUserScramCredentials DescribeProducers DescribeTransactions ListTransactions
     }
 }

@@ -6,13 +6,13 @@ use crate::node::{MIB, frame, peak, ready};
 use bytes::Bytes;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{Offset, PartitionIndex};
+use klamm_core::protocol::{Request, decode_request};
 use klamm_core::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_core::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use klamm_core::wire::{Request, decode_request};
 use std::ops::Range;
 use std::time::Duration;
 

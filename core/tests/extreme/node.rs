@@ -3,16 +3,15 @@
 use crate::answer;
 use crate::bench::Bench;
 use bytes::Bytes;
-use klamm_core::broker::io::Input;
-use klamm_core::broker::{ProduceBatches, ProduceEvent};
+use klamm_core::broker::{Input, ProduceBatches, ProduceEvent};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{ConnId, CorrelationId, ListenerId, ProducerId, Uuid};
+use klamm_core::protocol::{Request, RequestHeader, Response, decode_request, encode_request, encode_response};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
 use klamm_core::wire::work::Work;
-use klamm_core::wire::{Request, RequestHeader, Response, decode_request, encode_request, encode_response};
 
 pub(crate) const MIB: u64 = 1 << 20;
 
@@ -59,11 +58,11 @@ fn produce(bench: &mut Bench, conn: ConnId, header: RequestHeader, mut body: Pro
     let inline_budget = INLINE_WORK_MAX.min(INLINE_WORK_BASE + INLINE_WORK_PER_BYTE * frame_bytes as u64);
     let (mut inline, mut offloaded, now) = (Work::new(inline_budget), Work::unlimited(), bench.now());
     let batches = ProduceBatches::take(&mut body, frame_bytes, &mut inline);
-    bench.broker.handle_produce(now, conn, header, body, batches);
+    bench.broker.handle_input(now, Input::Produce { conn, header, body, batches });
     while let Some(event) = bench.broker.poll_produce() {
         if let ProduceEvent::Check { conn, mut check } = event {
             check.run(&mut offloaded).expect("the budget is unlimited");
-            bench.broker.handle_checked(now, conn, *check);
+            bench.broker.handle_input(now, Input::RecordsChecked { conn, check });
         }
     }
     // Collects the effects.
@@ -112,7 +111,7 @@ pub(crate) fn init_transactions(bench: &mut Bench, id: &str) -> Result<ProducerI
 
 /// A request as it arrives, without its length prefix.
 pub(crate) fn frame(version: i16, body: &Request) -> Bytes {
-    let header = RequestHeader { api: body.api(), version, correlation: CorrelationId(0), client_id: None };
+    let header = RequestHeader::new(body.api(), version, CorrelationId(0), None);
     encode_request(&header, body).bytes().expect("requests are in memory").slice(4..)
 }
 

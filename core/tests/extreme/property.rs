@@ -11,12 +11,11 @@ use bytes::Bytes;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{ConnId, ListenerId, ProducerId, Uuid};
 use klamm_core::probe::{self, Mutation};
+use klamm_core::protocol::ApiKey;
 use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER};
-use klamm_core::wire::ApiKey;
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_core::wire::api::produce::{PartitionProduceResponse, ProduceResponse, TopicProduceResponse};
 use klamm_core::wire::batch::Batch;
-use klamm_core::wire::extension::ExtensionKey;
 use std::collections::BTreeSet;
 
 const CONTROLLER_LISTENER: ListenerId = ListenerId(1);
@@ -84,12 +83,8 @@ impl Run {
     }
 
     /// Sends one request of each API per round, until a property is violated.
-    fn send(&mut self, rounds: usize, extensions: &[ExtensionKey], apis: &[ApiKey]) -> Result<(), Violation> {
+    fn send(&mut self, rounds: usize, apis: &[ApiKey]) -> Result<(), Violation> {
         for _ in 0..rounds {
-            for key in extensions {
-                let frame = self.generator.extension_frame(*key);
-                self.case(key.name(), &frame)?;
-            }
             for api in apis {
                 let frame = self.generator.frame(*api);
                 self.case(api.name(), &frame)?;
@@ -187,7 +182,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 #[test]
 fn extreme_requests_of_every_api_allocate_a_bounded_amount() {
     for mut run in seeds(3).map(Run::new) {
-        assert_eq!(run.send(ROUNDS, ExtensionKey::ALL, ApiKey::ALL), Ok(()));
+        assert_eq!(run.send(ROUNDS, ApiKey::ALL), Ok(()));
         run.finish();
     }
 }
@@ -197,7 +192,7 @@ fn extreme_produce_and_fetch_requests_are_bounded_and_store_only_readable_batche
     for seed in seeds(1) {
         for api in [ApiKey::Produce, ApiKey::Fetch] {
             let mut run = Run::new(seed);
-            assert_eq!(run.send(RECORD_ROUNDS, &[], &[api]), Ok(()));
+            assert_eq!(run.send(RECORD_ROUNDS, &[api]), Ok(()));
             assert!(api != ApiKey::Produce || run.batches_read > 0, "seed {seed}: no batch was accepted");
             run.finish();
         }
@@ -215,7 +210,7 @@ fn each_mutant_violates_a_property() {
     ] {
         let mut run = Run::new(0);
         probe::activate(Some(mutant));
-        let outcome = run.send(RECORD_ROUNDS, &[], &[api]);
+        let outcome = run.send(RECORD_ROUNDS, &[api]);
         probe::activate(None);
         let Err((property, details)) = outcome else { panic!("{} was not found in {} cases", mutant.name(), run.cases) };
         println!("{}: {details}", mutant.name());

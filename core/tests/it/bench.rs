@@ -1,13 +1,14 @@
 //! One broker over a store in memory that does what it is told, when it is told: what the core decides is seen effect by effect.
 
 use bytes::Bytes;
-use klamm_core::broker::io::{Effect, Input, Peer};
-use klamm_core::broker::{Broker, Config, RecoveredNode};
+use klamm_core::broker::io::Peer;
+use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid};
 use klamm_core::log::producers::Producers;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
+use klamm_core::protocol::{Request, RequestHeader, Response};
 use klamm_core::store::{Cleaned, FoundTime, StoreFault, StoreOp, Stored};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
@@ -15,7 +16,6 @@ use klamm_core::wire::batch::{BadBatch, Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::scan::find_time;
 use klamm_core::wire::work::Work;
-use klamm_core::wire::{Request, RequestHeader, Response};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -165,8 +165,8 @@ impl Bench {
     }
 
     pub(crate) fn input(&mut self, input: Input) {
-        self.broker.handle(self.now, input);
-        while let Some(effect) = self.broker.poll() {
+        self.broker.handle_input(self.now, input);
+        while let Some(effect) = self.broker.poll_effect() {
             match effect {
                 Effect::Reply { conn, correlation, body, .. } => self.replies.push((conn, correlation, body)),
                 Effect::Store { ticket, op } => self.ops.push_back((ticket, op)),
@@ -175,6 +175,7 @@ impl Bench {
                 Effect::Close { why, .. } => self.notes.push(format!("closed: {why}")),
                 Effect::Call { to, .. } => self.called.push(to),
                 Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } | Effect::HangUp { .. } => {}
+                other => panic!("unhandled effect {other:?}"),
             }
         }
         self.broker.check();
@@ -359,7 +360,7 @@ impl Bench {
         let body = body.into();
         self.next += 1;
         let correlation = CorrelationId(self.next);
-        let header = RequestHeader { api: body.api(), version, correlation, client_id: None };
+        let header = RequestHeader::new(body.api(), version, correlation, None);
         self.input(Input::Request { conn, header, body, batches: Vec::new() });
         correlation
     }
@@ -444,7 +445,7 @@ impl Bench {
     fn carry(&mut self, conn: ConnId, version: i16, request: ProduceRequest, batches: Vec<Result<Batch, BadBatch>>) -> CorrelationId {
         self.next += 1;
         let (correlation, body) = (CorrelationId(self.next), Request::from(request));
-        let header = RequestHeader { api: body.api(), version, correlation, client_id: None };
+        let header = RequestHeader::new(body.api(), version, correlation, None);
         self.input(Input::Request { conn, header, body, batches });
         correlation
     }
@@ -603,7 +604,7 @@ impl Bench {
 macro_rules! answer {
     ($kind:ident, $answer:expr) => {
         match $answer {
-            klamm_core::wire::Response::$kind(body) => body,
+            klamm_core::protocol::Response::$kind(body) => body,
             other => panic!("another answer: {other:?}"),
         }
     };

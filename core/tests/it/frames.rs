@@ -7,8 +7,8 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use klamm_core::wire::extension::{Extension, ExtensionKey, api_name};
-use klamm_core::wire::{ApiKey, Refused, Request, decode_request, decode_response, encode_request, encode_response};
+use klamm_core::protocol::{ApiKey, Refused, decode_request, decode_response, encode_request, encode_response};
+use klamm_core::wire;
 
 struct Captured {
     client: String,
@@ -48,11 +48,10 @@ fn captured() -> Vec<Captured> {
     files.iter().flat_map(read).collect()
 }
 
-/// The API and version under which drivers see a captured message.
+/// The API and version of a captured message, if they are supported.
 fn spoken_as(c: &Captured) -> Option<(ApiKey, i16)> {
-    let extension = ExtensionKey::ALL.iter().find(|key| key.name() == c.api).and_then(|key| Extension::new(*key, c.version));
     let api = ApiKey::ALL.iter().find(|api| api.name() == c.api && api.versions().contains(&c.version));
-    api.map(|api| (*api, c.version)).or(extension.map(|extension| (ApiKey::Envelope, extension.envelope_version())))
+    api.map(|api| (*api, c.version))
 }
 
 /// Checks one frame; `None` when it asks an API that is not spoken.
@@ -65,23 +64,23 @@ fn read_and_written_again(c: &Captured) -> Option<&'static str> {
         }
         return None;
     };
-    let extension = Extension::of(api, version);
     let again = if c.request {
         let (header, body) = decode_request(c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e}"));
         assert_eq!((header.api, header.version), (api, version), "{what}");
-        match (extension, &body) {
-            (Some(extension), Request::Envelope(envelope)) => {
-                encode_request(&header, &extension.request(envelope).expect("it was validated").envelope(c.version).1)
-            }
-            _ => encode_request(&header, &body),
-        }
+        let (released_header, released) = wire::decode_request(c.frame.clone()).expect("the released codec reads it too");
+        [encode_request(&header, &body), wire::encode_request(&released_header, &released)]
     } else {
         let (correlation, body) = decode_response(api, version, c.frame.clone()).unwrap_or_else(|e| panic!("{what}: {e:?}"));
-        let body = extension.and_then(|extension| extension.response(&body)).map_or(body, |inner| inner.envelope(c.version));
-        encode_response(correlation, version, &body)
+        // The released codec has the later APIs in envelopes.
+        let (key, number) =
+            wire::ApiKey::from_number(api.number()).map_or((wire::ApiKey::Envelope, !(api.number() * 64 + version)), |key| (key, version));
+        let (_, released) = wire::decode_response(key, number, c.frame.clone()).expect("the released codec reads it too");
+        [encode_response(correlation, version, &body), wire::encode_response(correlation, number, &released)]
     };
-    assert_eq!(again.bytes().expect("nothing is in files")[4..], c.frame[..], "{what}");
-    Some(api_name(api, version))
+    for frame in again {
+        assert_eq!(frame.bytes().expect("nothing is in files")[4..], c.frame[..], "{what}");
+    }
+    Some(api.name())
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::trio::Trio;
 use klamm_core::broker::{Gauges, LeaderGauges};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::BrokerId;
-use klamm_core::wire::ApiKey;
+use klamm_core::protocol::ApiKey;
 use std::time::Duration;
 
 fn gauges(trio: &Trio, node: i32) -> Gauges {

@@ -7,6 +7,7 @@ use crate::trio::Trio;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_core::passes;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::store::StoreOp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
@@ -17,7 +18,6 @@ use klamm_core::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtoc
 use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use klamm_core::wire::{Request, Response};
 use std::time::Duration;
 
 fn find(bench: &mut Bench, version: i16, key_type: i8, keys: &[&str]) -> FindCoordinatorResponse {

@@ -2,7 +2,7 @@
 
 use crate::trio::Trio;
 use klamm_core::error::ErrorCode as E;
-use klamm_core::wire::ApiKey;
+use klamm_core::protocol::ApiKey;
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use std::time::Duration;
 

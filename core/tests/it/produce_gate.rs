@@ -3,9 +3,10 @@
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use bytes::Bytes;
-use klamm_core::broker::{ProduceBatches, ProduceEvent, RecordCheck};
+use klamm_core::broker::{Input, ProduceBatches, ProduceEvent, RecordCheck};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{ConnId, CorrelationId, Offset};
+use klamm_core::protocol::{ApiKey, RequestHeader};
 use klamm_core::store::StoreOp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -13,7 +14,6 @@ use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, Topic
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::work::Work;
-use klamm_core::wire::{ApiKey, RequestHeader};
 use std::time::Duration;
 
 const ADMIN: ConnId = ConnId(9);
@@ -80,9 +80,9 @@ fn offer(bench: &mut Bench, id: i32, topic: &str, codec: Compression, key: Optio
     let mut body = ProduceRequest { acks: -1, timeout_ms: 1000, topic_data, ..Default::default() };
     let batches = ProduceBatches::take(&mut body, 0, &mut work);
     // Version 6 cannot carry zstd, but a topic may store it.
-    let header = RequestHeader { api: ApiKey::Produce, version: 6, correlation: CorrelationId(id), client_id: None };
+    let header = RequestHeader::new(ApiKey::Produce, 6, CorrelationId(id), None);
     let now = bench.now();
-    bench.broker.handle_produce(now, CLIENT, header, body, batches);
+    bench.broker.handle_input(now, Input::Produce { conn: CLIENT, header, body, batches });
     bench.later(Duration::ZERO);
 }
 
@@ -102,7 +102,7 @@ fn run(bench: &mut Bench, mut check: RecordCheck) {
     assert!(check.run(&mut Work::new(1)).is_err(), "it can be interrupted");
     check.run(&mut Work::unlimited()).expect("the budget is unlimited");
     let now = bench.now();
-    bench.broker.handle_checked(now, CLIENT, check);
+    bench.broker.handle_input(now, Input::RecordsChecked { conn: CLIENT, check: Box::new(check) });
     bench.later(Duration::ZERO);
 }
 

@@ -5,6 +5,7 @@ use crate::bench::{Bench, CLIENT};
 use crate::trio::Trio;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, Offset, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::store::StoreOp;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
@@ -20,8 +21,6 @@ use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, Alt
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_core::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderTopic};
-use klamm_core::wire::extension::ExtensionRequest;
-use klamm_core::wire::{Request, Response};
 use std::time::Duration;
 
 const ADMIN: ConnId = ConnId(9);
@@ -187,14 +186,13 @@ fn every_request_for_a_new_partition_waits_for_its_log() {
         topics: vec![AlterReplicaLogDirTopic { name: name(), partitions: indexes() }],
     }];
     let producers = DescribeProducersRequest { topics: vec![TopicRequest { name: name(), partition_indexes: indexes() }] };
-    let (extension, producers) = ExtensionRequest::from(producers).envelope(0);
     let requests: [(i16, Request); 6] = [
         (7, list_offsets(LATEST).into()),
         (2, delete_records(0).into()),
         (12, FetchRequest { topics: fetched, ..Default::default() }.into()),
         (4, OffsetForLeaderEpochRequest { topics: epochs, ..Default::default() }.into()),
         (2, AlterReplicaLogDirsRequest { dirs }.into()),
-        (extension.envelope_version(), producers),
+        (0, producers.into()),
     ];
     let slow_operations: [fn(&StoreOp) -> bool; 2] = [|op| matches!(op, StoreOp::Create { .. }), |op| matches!(op, StoreOp::Delete { .. })];
     for slow in slow_operations {

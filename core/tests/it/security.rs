@@ -2,13 +2,13 @@
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT, NODE};
-use klamm_core::broker::SecurityEvent;
+use klamm_core::broker::{Input, SecurityEvent};
 use klamm_core::controller::features::SUPPORTED;
 use klamm_core::error::ErrorCode as E;
-use klamm_core::id::{BrokerId, ConnId, Uuid};
+use klamm_core::id::{BrokerId, ConnId, CorrelationId, Uuid};
+use klamm_core::protocol::{Request, Response, encode_response};
 use klamm_core::security::acl::{Operation, Permission, ResourceType};
 use klamm_core::security::{AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS, quota};
-use klamm_core::wire::Response;
 use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use klamm_core::wire::api::alter_configs::{AlterConfigsRequest, AlterConfigsResource, AlterableConfig};
 use klamm_core::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
@@ -18,7 +18,6 @@ use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_core::wire::extension::ExtensionRequest;
 use klamm_core::wire::value::Float64;
 use std::time::Duration;
 
@@ -39,9 +38,8 @@ fn create_topic(bench: &mut Bench, conn: ConnId, name: &str, num_partitions: i32
 }
 
 /// The first error in the response.
-fn alter(bench: &mut Bench, request: impl Into<ExtensionRequest>) -> E {
-    let (extension, request) = request.into().envelope(1);
-    answer!(Envelope, bench.ask(extension.envelope_version(), request)).error_code
+fn alter(bench: &mut Bench, request: impl Into<Request>) -> E {
+    encode_response(CorrelationId(0), 1, &bench.ask(1, request)).errors.first().copied().unwrap_or(E::NONE)
 }
 
 fn acl(topic: &str, operation: Operation, permission: Permission) -> AclCreation {
@@ -263,7 +261,7 @@ fn set_trust_store(bench: &mut Bench, conn: ConnId, broker: &str, verdict: Resul
     bench.broker.enable_security_configs();
     let (sent, now) = (bench.send(conn, 2, AlterConfigsRequest { resources, validate_only: false }), bench.now());
     let was_asked = std::iter::from_fn(|| bench.broker.poll_security()).any(|event| matches!(event, SecurityEvent::ValidateConfigs { .. }));
-    bench.broker.handle_validated(now, conn, verdict);
+    bench.broker.handle_input(now, Input::ConfigsValidated { conn, outcome: verdict });
     bench.later(Duration::ZERO);
     (was_asked, answer!(AlterConfigs, bench.answer(sent).expect("a response")).responses[0].error_code)
 }

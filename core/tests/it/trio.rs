@@ -1,8 +1,8 @@
 //! Three brokers, each a voter, over stores in memory: what one asks of another arrives at once, and time passes from deadline to deadline.
 
 use bytes::Bytes;
-use klamm_core::broker::io::{Effect, Halt, Input, Lane, Unreachable, fetched_of};
-use klamm_core::broker::{Broker, Config, RecoveredNode};
+use klamm_core::broker::io::{Halt, Lane, Unreachable};
+use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, fetched_of};
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{
@@ -11,6 +11,7 @@ use klamm_core::id::{
 use klamm_core::log::checkpoint::{SYNCED_METADATA, encode_tail};
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
+use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response};
 use klamm_core::store::{Located, Region, StoreFault, StoreOp, Stored};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
@@ -18,7 +19,7 @@ use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig,
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::{ApiKey, Chunk, Records, Request, RequestHeader, Response};
+use klamm_core::wire::{Chunk, Records};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -107,6 +108,8 @@ pub(crate) struct Trio {
     starved: BTreeSet<i32>,
     /// How often the next dead node's door still opens, and closes without a word.
     ajar: usize,
+    /// Passes an input to a broker, and returns its effects.
+    pub(crate) driver: fn(&mut Broker, Now, Input) -> Vec<Effect>,
     now: Now,
     next: i32,
 }
@@ -173,6 +176,10 @@ impl Trio {
             lost: BTreeSet::new(),
             starved: BTreeSet::new(),
             ajar: 0,
+            driver: |broker, now, input| {
+                broker.handle_input(now, input);
+                std::iter::from_fn(|| broker.poll_effect()).collect()
+            },
             now: Now { at: Instant(1), wall: Timestamp(1_000_000) },
             next: 0,
         };
@@ -223,10 +230,10 @@ impl Trio {
         let mut broker = Broker::new(config, member.seed, RecoveredNode { dirs, offline });
         let peer = ([127, 0, 0, 1], 5).into();
         for conn in CLIENTS.map(ConnId).chain((0..1000).map(|at| ConnId(10_000 + at))) {
-            broker.handle(self.now, Input::Opened { conn, listener: ListenerId(0), peer });
+            broker.handle_input(self.now, Input::Opened { conn, listener: ListenerId(0), peer });
         }
         for conn in (0..1000).map(|at| ConnId(QUORUM.0 + at)) {
-            broker.handle(self.now, Input::Opened { conn, listener: ListenerId(1), peer });
+            broker.handle_input(self.now, Input::Opened { conn, listener: ListenerId(1), peer });
         }
         self.member(node).broker = Some(broker);
         self.inputs.push_back((node, Input::Tick));
@@ -277,7 +284,7 @@ impl Trio {
             ..Default::default()
         };
         self.next += 1;
-        let header = RequestHeader { api: ApiKey::BrokerHeartbeat, version: 1, correlation: CorrelationId(self.next), client_id: None };
+        let header = RequestHeader::new(ApiKey::BrokerHeartbeat, 1, CorrelationId(self.next), None);
         self.inputs.push_back((to, Input::Request { conn: QUORUM, header, body: body.into(), batches: Vec::new() }));
         self.settle();
     }
@@ -351,13 +358,10 @@ impl Trio {
                 later.push(input);
                 continue;
             }
+            let driver = self.driver;
             let Some(broker) = &mut self.member(node).broker else { continue };
-            broker.handle(now, input);
+            let effects = driver(broker, now, input);
             broker.check();
-            let mut effects = Vec::new();
-            while let Some(effect) = broker.poll() {
-                effects.push(effect);
-            }
             effects.into_iter().for_each(|effect| self.carry_out(node, effect));
         }
     }
@@ -387,7 +391,7 @@ impl Trio {
                 let base = if to.address.port == 9093 { QUORUM.0 } else { 10_000 };
                 let conn = ConnId(base + u64::try_from(node).expect("positive") * 100 + lane);
                 self.member(target).owed.insert((conn, correlation), (node, call));
-                let header = RequestHeader { api: body.api(), version, correlation, client_id: Some(format!("node-{node}")) };
+                let header = RequestHeader::new(body.api(), version, correlation, Some(format!("node-{node}")));
                 self.inputs.push_back((target, Input::Request { conn, header, body, batches: Vec::new() }));
             }
             Effect::HangUp { call } => {
@@ -407,6 +411,7 @@ impl Trio {
             Effect::Halt { why } => panic!("node {node} halts: {why:?}"),
             Effect::Close { why, .. } => self.notes.push((node, format!("closed: {why}"))),
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } => {}
+            other => panic!("unhandled effect {other:?}"),
         }
     }
 
@@ -468,7 +473,7 @@ impl Trio {
         let body = body.into();
         self.next += 1;
         let correlation = CorrelationId(self.next);
-        let header = RequestHeader { api: body.api(), version, correlation, client_id: None };
+        let header = RequestHeader::new(body.api(), version, correlation, None);
         let batches = batches.into_iter().map(Ok).collect();
         self.inputs.push_back((node, Input::Request { conn: ConnId(client), header, body, batches }));
         self.settle();

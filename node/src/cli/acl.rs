@@ -6,12 +6,12 @@ use super::Failure;
 use super::ask::{Bootstrap, accept, ask_any, run};
 use super::output::{Output, Table, outln};
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected_extension};
+use klamm::client::admin::{Admin, unexpected_response};
+use klamm_core::protocol::Response;
 use klamm_core::security::acl::{self, Operation, PatternType, Permission, ResourceType};
 use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
 use klamm_core::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsMatchingAcl, DeleteAclsRequest};
 use klamm_core::wire::api::describe_acls::DescribeAclsRequest;
-use klamm_core::wire::extension::ExtensionResponse;
 use selection::Selection;
 
 /// Add, list and remove ACLs
@@ -83,7 +83,7 @@ async fn add(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
         permission_type: acl.permission.0,
     };
     let response = ask_any(admin, CreateAclsRequest { creations: acls.iter().cloned().map(creation).collect() }).await?;
-    let ExtensionResponse::CreateAcls(response) = response else { return Err(unexpected_extension(&response)) };
+    let Response::CreateAcls(response) = response else { return Err(unexpected_response(&response)) };
     let added = acls.into_iter().zip(&response.results).filter(|(_, result)| result.error_code.is_none());
     print("added:", added.map(|(acl, _)| acl).collect());
     response.results.iter().try_for_each(|result| accept("cannot add an ACL", result.error_code, result.error_message.as_deref()))
@@ -100,7 +100,7 @@ async fn remove(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
         permission_type: acl.permission.0,
     };
     let response = ask_any(admin, DeleteAclsRequest { filters: acls.into_iter().map(filter).collect() }).await?;
-    let ExtensionResponse::DeleteAcls(response) = response else { return Err(unexpected_extension(&response)) };
+    let Response::DeleteAcls(response) = response else { return Err(unexpected_response(&response)) };
     let matching = || response.filter_results.iter().flat_map(|result| &result.matching_acls);
     let acl = |it: &DeleteAclsMatchingAcl| {
         from_wire((it.resource_type, it.pattern_type, &it.resource_name), (&it.principal, &it.host, it.operation, it.permission_type))
@@ -129,7 +129,7 @@ async fn list(
         permission_type: Permission::ANY.0,
     };
     let response = ask_any(admin, request).await?;
-    let ExtensionResponse::DescribeAcls(response) = response else { return Err(unexpected_extension(&response)) };
+    let Response::DescribeAcls(response) = response else { return Err(unexpected_response(&response)) };
     accept("cannot list ACLs", response.error_code, response.error_message.as_deref())?;
     let acls = response.resources.iter().flat_map(|resource| {
         let pattern = (resource.resource_type, resource.pattern_type, resource.resource_name.as_str());

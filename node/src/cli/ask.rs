@@ -8,8 +8,8 @@ use klamm::client::admin::Admin;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
-use klamm_core::wire::extension::{ExtensionRequest, ExtensionResponse};
 use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -74,15 +74,8 @@ pub(super) fn user(text: &str) -> Result<String, &'static str> {
 }
 
 /// Sends a request to any broker, in the newest version that both support.
-pub(super) async fn ask_any(admin: &mut Admin, request: impl Into<ExtensionRequest>) -> Result<ExtensionResponse, String> {
-    let (request, mut failures) = (request.into(), Vec::new());
-    for address in admin.bootstrap().to_vec() {
-        match admin.ask_extension_at(&address, &request, i16::MAX).await {
-            Ok(response) => return Ok(response),
-            Err(why) => failures.push(why),
-        }
-    }
-    Err(failures.join("; "))
+pub(super) async fn ask_any(admin: &mut Admin, request: impl Into<Request>) -> Result<Response, String> {
+    admin.send(request.into(), i16::MAX).await
 }
 
 /// Parses a group id, which may be empty. The protocol limits the length of a string.

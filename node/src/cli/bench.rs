@@ -7,18 +7,18 @@ use super::produce::{AcksArg, CompressionArg, seed, words};
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use klamm::client::Client;
 use klamm::client::admin::Admin;
+use klamm::client::driver::Client;
 use klamm::clock::Clock;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::consumer::{self, Consumer, Reset};
 use klamm_core::client::io::Common;
 use klamm_core::client::producer::{self, NewRecord, Producer, Token};
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::{Instant, Timestamp};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::record::Payload;
-use klamm_core::wire::{Request, Response};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -177,7 +177,7 @@ impl Bench {
             ..CreatableTopic::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
-        let Response::CreateTopics(response) = admin.ask(Request::CreateTopics(request), 7).await? else { return Ok(()) };
+        let Response::CreateTopics(response) = admin.send(Request::CreateTopics(request), 7).await? else { return Ok(()) };
         // A user who may not create the topic may still use it if it exists.
         let expected = [ErrorCode::NONE, ErrorCode::TOPIC_ALREADY_EXISTS];
         let refused = response.topics.iter().find(|t| !expected.contains(&t.error_code));

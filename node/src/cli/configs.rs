@@ -1,11 +1,11 @@
 //! Reads and changes the dynamic configs of topics and brokers.
 
 use super::ask::accept;
-use klamm::client::admin::{Admin, unexpected};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::client::io::Address;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::{Request, Response};
 
 /// `ConfigResource.Type`
 pub(super) const TOPIC: i8 = 2;
@@ -32,8 +32,8 @@ pub(super) fn changes(set: &[String], unset: &[String]) -> Result<Vec<AlterableC
 /// The configs of one broker must be sent `at` that broker.
 async fn send(admin: &mut Admin, at: Option<&Address>, request: Request, version: i16) -> Result<Response, String> {
     match at {
-        Some(at) => admin.ask_at(at, request, version).await,
-        None => admin.ask(request, version).await,
+        Some(at) => admin.send_to(at, request, version).await,
+        None => admin.send(request, version).await,
     }
 }
 
@@ -46,7 +46,7 @@ pub(super) async fn describe(
     let resource = DescribeConfigsResource { resource_type, resource_name: name.to_owned(), configuration_keys: None };
     let request = DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
     let response = send(admin, at, Request::DescribeConfigs(request), 4).await?;
-    let Response::DescribeConfigs(response) = response else { return Err(unexpected(&response)) };
+    let Response::DescribeConfigs(response) = response else { return Err(unexpected_response(&response)) };
     let mut configs = Vec::new();
     for result in response.results {
         let what = format!("cannot describe the configuration of {}", resource_name(resource_type, name));
@@ -67,7 +67,7 @@ pub(super) async fn alter(
     let resource = |name: &String| AlterConfigsResource { resource_type, resource_name: name.clone(), configs: configs.to_vec() };
     let request = IncrementalAlterConfigsRequest { resources: names.iter().map(resource).collect(), validate_only: false };
     let response = send(admin, at, Request::IncrementalAlterConfigs(request), 1).await?;
-    let Response::IncrementalAlterConfigs(response) = response else { return Err(unexpected(&response)) };
+    let Response::IncrementalAlterConfigs(response) = response else { return Err(unexpected_response(&response)) };
     response.responses.iter().try_for_each(|result| {
         let what = format!("cannot configure {}", resource_name(resource_type, &result.resource_name));
         accept(&what, result.error_code, result.error_message.as_deref())

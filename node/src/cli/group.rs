@@ -5,19 +5,19 @@ use super::ask::{Bootstrap, accept, address, run};
 use super::offsets;
 use super::output::{Output, Table, outln, printable};
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm::lag::owners;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{Offset, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
 use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
 use klamm_core::wire::api::list_groups::ListGroupsRequest;
 use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
-use klamm_core::wire::{Request, Response};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -95,8 +95,8 @@ impl Group {
 async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
     let mut rows = Vec::new();
     for at in admin.metadata(Some(&[])).await?.brokers.iter().map(address) {
-        let response = admin.ask_at(&at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
-        let Response::ListGroups(response) = response else { return Err(unexpected(&response)) };
+        let response = admin.send_to(&at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
+        let Response::ListGroups(response) = response else { return Err(unexpected_response(&response)) };
         accept(&format!("{at}: cannot list groups"), response.error_code, None)?;
         rows.extend(
             response
@@ -115,8 +115,8 @@ async fn delete(admin: &mut Admin, groups: &[String]) -> Result<(), String> {
     let mut refused = Vec::new();
     for group in groups {
         let at = admin.coordinator(group).await?;
-        let response = admin.ask_at(&at, Request::DeleteGroups(DeleteGroupsRequest { groups_names: vec![group.clone()] }), 2).await?;
-        let Response::DeleteGroups(response) = response else { return Err(unexpected(&response)) };
+        let response = admin.send_to(&at, Request::DeleteGroups(DeleteGroupsRequest { groups_names: vec![group.clone()] }), 2).await?;
+        let Response::DeleteGroups(response) = response else { return Err(unexpected_response(&response)) };
         match response.results.iter().try_for_each(|result| accept(&format!("cannot delete `{group}`"), result.error_code, None)) {
             Ok(()) => outln!("deleted {}", printable(group)),
             Err(why) => refused.push(why),
@@ -128,8 +128,8 @@ async fn delete(admin: &mut Admin, groups: &[String]) -> Result<(), String> {
 /// A group's committed offsets.
 async fn committed(admin: &mut Admin, at: &Address, group: &str) -> Result<BTreeMap<TopicPartition, Offset>, String> {
     let request = OffsetFetchRequest { group_id: group.to_owned(), topics: None, ..OffsetFetchRequest::default() };
-    let response = admin.ask_at(at, Request::OffsetFetch(request), 7).await?;
-    let Response::OffsetFetch(response) = response else { return Err(unexpected(&response)) };
+    let response = admin.send_to(at, Request::OffsetFetch(request), 7).await?;
+    let Response::OffsetFetch(response) = response else { return Err(unexpected_response(&response)) };
     accept(&format!("cannot fetch the offsets of `{group}`"), response.error_code, None)?;
     let all = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |p| (&topic.name, p)));
     Ok(all
@@ -149,15 +149,15 @@ struct Described {
 async fn group(admin: &mut Admin, at: &Address, name: &str) -> Result<Described, String> {
     let request = ConsumerGroupDescribeRequest { group_ids: vec![name.to_owned()], include_authorized_operations: false };
     // An older broker has no such groups, and a newer one says which are none.
-    if let Ok(Response::ConsumerGroupDescribe(response)) = admin.ask_at(at, Request::ConsumerGroupDescribe(request), 1).await
+    if let Ok(Response::ConsumerGroupDescribe(response)) = admin.send_to(at, Request::ConsumerGroupDescribe(request), 1).await
         && let Some(group) = response.groups.into_iter().find(|group| group.error_code.is_none())
     {
         let owners = owners::consumer(&group, |member| format!("{} {}", member.member_id, member.client_host));
         return Ok(Described { state: group.group_state, members: group.members.len(), assignor: group.assignor_name, owners });
     }
     let request = DescribeGroupsRequest { groups: vec![name.to_owned()], include_authorized_operations: false };
-    let response = admin.ask_at(at, Request::DescribeGroups(request), 6).await?;
-    let Response::DescribeGroups(response) = response else { return Err(unexpected(&response)) };
+    let response = admin.send_to(at, Request::DescribeGroups(request), 6).await?;
+    let Response::DescribeGroups(response) = response else { return Err(unexpected_response(&response)) };
     let group = response.groups.into_iter().next().ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
     accept(&format!("`{name}`"), group.error_code, group.error_message.as_deref())?;
     let owners = owners::classic(&group, |member| format!("{} {}", member.member_id, member.client_host));
@@ -246,8 +246,8 @@ async fn commit(admin: &mut Admin, at: &Address, group: &str, offsets: &BTreeMap
         topics: topics.collect(),
         ..OffsetCommitRequest::default()
     };
-    let response = admin.ask_at(at, Request::OffsetCommit(request), 8).await?;
-    let Response::OffsetCommit(response) = response else { return Err(unexpected(&response)) };
+    let response = admin.send_to(at, Request::OffsetCommit(request), 8).await?;
+    let Response::OffsetCommit(response) = response else { return Err(unexpected_response(&response)) };
     for answer in response.topics.iter().flat_map(|topic| &topic.partitions).filter(|answer| answer.error_code != ErrorCode::NONE) {
         accept(&format!("cannot reset `{group}`"), answer.error_code, None)?;
     }

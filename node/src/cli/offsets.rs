@@ -2,13 +2,13 @@
 
 use super::ask::{accept, leader};
 use super::time;
-use klamm::client::admin::{Admin, unexpected};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm::clock::Clock;
 use klamm_core::client::TopicPartition;
 use klamm_core::id::Offset;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::{Request, Response};
 use std::collections::BTreeMap;
 
 pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
@@ -41,8 +41,8 @@ async fn list(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp, read
             topics,
             ..ListOffsetsRequest::default()
         };
-        let response = admin.ask_at(&at, Request::ListOffsets(request), 7).await?;
-        let Response::ListOffsets(response) = response else { return Err(unexpected(&response)) };
+        let response = admin.send_to(&at, Request::ListOffsets(request), 7).await?;
+        let Response::ListOffsets(response) = response else { return Err(unexpected_response(&response)) };
         for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
             accept(&part.to_string(), answer.error_code, None)?;
             found.insert(part.clone(), answer.offset);

@@ -8,7 +8,7 @@ use super::record_json;
 use bytes::{Buf as _, Bytes, BytesMut};
 use clap::{Args, ValueEnum};
 use klamm::client::admin::Admin;
-use klamm::client::{Client, Machine};
+use klamm::client::driver::{Client, Machine};
 use klamm::clock::Clock;
 use klamm_core::client::io::Common;
 use klamm_core::client::producer::{Acks, Command, Config, Event, NewRecord, Partitioner, Producer, Token, Why, transactional};

@@ -5,13 +5,13 @@ use super::ask::{Bootstrap, accept, ask_any, name, run};
 use super::output::{Output, Table, outln, printable};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected_extension};
+use klamm::client::admin::{Admin, unexpected_response};
+use klamm_core::protocol::Response;
 use klamm_core::security::quota::{
     CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, IP, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,
 };
 use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use klamm_core::wire::api::describe_client_quotas::{self, DescribeClientQuotasRequest};
-use klamm_core::wire::extension::ExtensionResponse;
 use klamm_core::wire::value::Float64;
 use std::net::IpAddr;
 
@@ -124,7 +124,7 @@ fn describe_entity(parts: &[EntityData]) -> String {
 async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> Result<(), String> {
     let (who, entries) = (describe_entity(&entity), vec![EntryData { entity, ops: ops.clone() }]);
     let response = ask_any(admin, AlterClientQuotasRequest { entries, validate_only: false }).await?;
-    let ExtensionResponse::AlterClientQuotas(response) = response else { return Err(unexpected_extension(&response)) };
+    let Response::AlterClientQuotas(response) = response else { return Err(unexpected_response(&response)) };
     let what = format!("cannot change the quotas of {who}");
     response.entries.iter().try_for_each(|entry| accept(&what, entry.error_code, entry.error_message.as_deref()))?;
     for OpData { key, value, remove } in ops {
@@ -136,7 +136,7 @@ async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> 
 /// All quotas, with the parts of each entity sorted by type.
 async fn describe(admin: &mut Admin) -> Result<Vec<describe_client_quotas::EntryData>, String> {
     let response = ask_any(admin, DescribeClientQuotasRequest::default()).await?;
-    let ExtensionResponse::DescribeClientQuotas(response) = response else { return Err(unexpected_extension(&response)) };
+    let Response::DescribeClientQuotas(response) = response else { return Err(unexpected_response(&response)) };
     accept("cannot list quotas", response.error_code, response.error_message.as_deref())?;
     let mut entries = response.entries.unwrap_or_default();
     entries.iter_mut().for_each(|entry| entry.entity.sort_by(|a, b| a.entity_type.cmp(&b.entity_type)));

@@ -21,7 +21,7 @@ use klamm::{Node, Sizes, Stopped, World};
 use klamm_core::client::io::Address;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::DirId;
-use klamm_core::wire::Response;
+use klamm_core::protocol::Response;
 use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -258,7 +258,7 @@ async fn compare_cluster_ids(controller: Address, connector: Connector, ours: St
 async fn cluster_there_is(servers: Vec<Address>, connector: &Connector) -> Option<String> {
     let ask = DescribeClusterRequest { endpoint_type: OF_CONTROLLERS, ..Default::default() };
     let mut quorum = Admin::new(servers).with_connector(connector.clone());
-    let answer = tokio::time::timeout(LOOK_MAX, quorum.ask(ask.into(), DESCRIBE_CLUSTER)).await.ok()?.ok()?;
+    let answer = tokio::time::timeout(LOOK_MAX, quorum.send(ask.into(), DESCRIBE_CLUSTER)).await.ok()?.ok()?;
     if let Response::DescribeCluster(told) = answer { told.error_code.is_none().then_some(told.cluster_id) } else { None }
 }
 

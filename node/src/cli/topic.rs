@@ -6,13 +6,13 @@ use super::configs::{self, TOPIC, pair};
 use super::offsets;
 use super::output::{Output, Table, ids, outln, printable};
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::id::Uuid;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use klamm_core::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use klamm_core::wire::{Request, Response};
 use serde_json::{Value, json};
 
 /// `ConfigSource` of a value that the topic itself has.
@@ -141,8 +141,8 @@ async fn create(admin: &mut Admin, name: String, num_partitions: i32, replicatio
         ..CreatableTopic::default()
     };
     let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, validate_only: false };
-    let response = admin.ask(Request::CreateTopics(request), 7).await?;
-    let Response::CreateTopics(response) = response else { return Err(unexpected(&response)) };
+    let response = admin.send(Request::CreateTopics(request), 7).await?;
+    let Response::CreateTopics(response) = response else { return Err(unexpected_response(&response)) };
     for topic in response.topics {
         accept(&format!("cannot create `{}`", topic.name), topic.error_code, topic.error_message.as_deref())?;
         outln!("created {} with {} partition(s), {} replica(s) each", topic.name, topic.num_partitions, topic.replication_factor);
@@ -216,8 +216,8 @@ async fn trim(admin: &mut Admin, place: &str, before: &str, dry_run: bool) -> Re
                 topics: vec![DeleteRecordsTopic { name: part.topic.to_string(), partitions }],
                 timeout_ms: TIMEOUT_MS,
             };
-            let response = admin.ask_at(&leader(&metadata, &part)?, Request::DeleteRecords(request), 2).await?;
-            let Response::DeleteRecords(response) = response else { return Err(unexpected(&response)) };
+            let response = admin.send_to(&leader(&metadata, &part)?, Request::DeleteRecords(request), 2).await?;
+            let Response::DeleteRecords(response) = response else { return Err(unexpected_response(&response)) };
             let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
             results.try_for_each(|result| accept(&format!("cannot delete records of {part}"), result.error_code, None))?;
         }
@@ -229,8 +229,8 @@ async fn trim(admin: &mut Admin, place: &str, before: &str, dry_run: bool) -> Re
 async fn grow(admin: &mut Admin, name: String, count: i32) -> Result<(), String> {
     let topic = CreatePartitionsTopic { name, count, assignments: None };
     let request = CreatePartitionsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, validate_only: false };
-    let response = admin.ask(Request::CreatePartitions(request), 3).await?;
-    let Response::CreatePartitions(response) = response else { return Err(unexpected(&response)) };
+    let response = admin.send(Request::CreatePartitions(request), 3).await?;
+    let Response::CreatePartitions(response) = response else { return Err(unexpected_response(&response)) };
     for result in response.results {
         accept(&format!("cannot add partitions to `{}`", result.name), result.error_code, result.error_message.as_deref())?;
         outln!("{} has {count} partitions", result.name);
@@ -242,8 +242,8 @@ async fn delete(admin: &mut Admin, names: Vec<String>) -> Result<(), String> {
     let topics = names.iter().map(|name| DeleteTopicState { name: Some(name.clone()), topic_id: Uuid::ZERO }).collect();
     // Each version reads one of the two lists.
     let request = DeleteTopicsRequest { topics, topic_names: names, timeout_ms: TIMEOUT_MS };
-    let response = admin.ask(Request::DeleteTopics(request), 6).await?;
-    let Response::DeleteTopics(response) = response else { return Err(unexpected(&response)) };
+    let response = admin.send(Request::DeleteTopics(request), 6).await?;
+    let Response::DeleteTopics(response) = response else { return Err(unexpected_response(&response)) };
     let mut refused = Vec::new();
     for result in response.responses {
         let name = result.name.unwrap_or_default();

@@ -8,17 +8,17 @@ use super::output::{Output, Table, columns, outln, printable};
 use super::produce::seed;
 use super::time;
 use clap::{Args, Subcommand};
-use klamm::client::Client;
-use klamm::client::admin::{Admin, unexpected_extension};
+use klamm::client::admin::{Admin, unexpected_response};
+use klamm::client::driver::Client;
 use klamm::clock::Clock;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::{Address, Common};
 use klamm_core::client::producer;
 use klamm_core::client::producer::transactional::{Config, Event, TransactionalProducer};
 use klamm_core::id::Offset;
+use klamm_core::protocol::Response;
 use klamm_core::wire::api::describe_transactions::{DescribeTransactionsRequest, TransactionState};
 use klamm_core::wire::api::list_transactions::{self, ListTransactionsRequest};
-use klamm_core::wire::extension::ExtensionResponse;
 use std::time::Duration;
 
 /// List, describe and abort transactions
@@ -105,8 +105,8 @@ async fn find(admin: &mut Admin, request: ListTransactionsRequest) -> Result<Vec
     let mut found = Vec::new();
     for broker in admin.metadata(Some(&[])).await?.brokers {
         let at = ask::address(&broker);
-        let response = admin.ask_extension_at(&at, &request.clone().into(), 0).await?;
-        let ExtensionResponse::ListTransactions(response) = response else { return Err(unexpected_extension(&response)) };
+        let response = admin.send_to(&at, request.clone().into(), 0).await?;
+        let Response::ListTransactions(response) = response else { return Err(unexpected_response(&response)) };
         accept(&format!("{at}: cannot list transactions"), response.error_code, None)?;
         if let Some(state) = response.unknown_state_filters.first() {
             let known = "Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit or CompleteAbort";
@@ -129,8 +129,8 @@ async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> 
 
 async fn state(admin: &mut Admin, coordinator: &Address, id: &str) -> Result<TransactionState, String> {
     let request = DescribeTransactionsRequest { transactional_ids: vec![id.to_owned()] };
-    let response = admin.ask_extension_at(coordinator, &request.into(), 0).await?;
-    let ExtensionResponse::DescribeTransactions(response) = response else { return Err(unexpected_extension(&response)) };
+    let response = admin.send_to(coordinator, request.into(), 0).await?;
+    let Response::DescribeTransactions(response) = response else { return Err(unexpected_response(&response)) };
     let name = printable(id);
     let state = response.transaction_states.into_iter().next().ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
     accept(&format!("`{name}`"), state.error_code, None)?;

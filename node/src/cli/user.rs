@@ -6,15 +6,15 @@ use super::output::{Output, Table, outln, printable};
 use super::scram::{self, ITERATIONS_DEFAULT};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected_extension};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::Response;
 use klamm_core::security::Secret;
 use klamm_core::security::scram::Scram;
 use klamm_core::wire::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
 use klamm_core::wire::api::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
-use klamm_core::wire::extension::ExtensionResponse;
 use std::io::{self, IsTerminal as _, Read as _};
 
 const PASSWORD_BYTES_MAX: usize = 4096;
@@ -133,7 +133,7 @@ async fn delete(admin: &mut Admin, name: &str, only: Option<Scram>) -> Result<()
 
 async fn alter(admin: &mut Admin, name: &str, request: AlterUserScramCredentialsRequest) -> Result<(), String> {
     let response = ask_any(admin, request).await?;
-    let ExtensionResponse::AlterUserScramCredentials(response) = response else { return Err(unexpected_extension(&response)) };
+    let Response::AlterUserScramCredentials(response) = response else { return Err(unexpected_response(&response)) };
     let what = format!("cannot change the user `{}`", printable(name));
     response.results.iter().try_for_each(|result| accept(&what, result.error_code, result.error_message.as_deref()))
 }
@@ -142,7 +142,7 @@ async fn alter(admin: &mut Admin, name: &str, request: AlterUserScramCredentials
 async fn describe(admin: &mut Admin, name: Option<&str>) -> Result<Vec<(String, Scram, i32)>, String> {
     let users = name.map(|name| vec![UserName { name: name.to_owned() }]);
     let response = ask_any(admin, DescribeUserScramCredentialsRequest { users }).await?;
-    let ExtensionResponse::DescribeUserScramCredentials(response) = response else { return Err(unexpected_extension(&response)) };
+    let Response::DescribeUserScramCredentials(response) = response else { return Err(unexpected_response(&response)) };
     accept("cannot list users", response.error_code, response.error_message.as_deref())?;
     let mut found = Vec::new();
     for user in response.results.iter().filter(|user| user.error_code != ErrorCode::RESOURCE_NOT_FOUND) {

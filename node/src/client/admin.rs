@@ -12,16 +12,17 @@ use crate::sys::net::{self, Reader, Writer};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::CorrelationId;
+use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
+use klamm_core::wire::Chunk;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
-use klamm_core::wire::extension::{Extension, ExtensionRequest, ExtensionResponse, api_name};
-use klamm_core::wire::{ApiKey, Chunk, Request, RequestHeader, Response, decode_response, encode_request};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::ops::RangeInclusive;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
+
+pub use crate::compat::admin::{unexpected, unexpected_extension};
 
 /// How long a broker may take to answer, unless told otherwise.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
@@ -93,10 +94,10 @@ impl Admin {
     ///
     /// # Errors
     /// One line: nobody can be reached, or the one that was does not answer this.
-    pub async fn ask(&mut self, request: Request, most: i16) -> Result<Response, String> {
+    pub async fn send(&mut self, request: Request, most: i16) -> Result<Response, String> {
         let mut failed = Vec::new();
         for address in self.bootstrap.clone() {
-            match self.ask_at(&address, request.clone(), most).await {
+            match self.send_to(&address, request.clone(), most).await {
                 Ok(response) => return Ok(response),
                 Err(why) => failed.push(why),
             }
@@ -108,29 +109,8 @@ impl Admin {
     ///
     /// # Errors
     /// One line: it cannot be reached, or does not answer this.
-    pub async fn ask_at(&mut self, address: &Address, request: Request, most: i16) -> Result<Response, String> {
-        let version = self.version_at(address, request.api(), most).await?;
-        self.exchange(address, version, request).await
-    }
-
-    /// Sends one broker a request of an extension API, in version `most` at most.
-    ///
-    /// # Errors
-    /// One line: the broker cannot be reached, or does not support the API.
-    pub async fn ask_extension_at(
-        &mut self,
-        address: &Address,
-        request: &ExtensionRequest,
-        most: i16,
-    ) -> Result<ExtensionResponse, String> {
-        let api = request.api();
-        let version = self.line(address).await?.version(api.number(), api.versions(), most);
-        let (extension, request) = request.envelope(version.ok_or_else(|| unsupported(address, api.name()))?);
-        let response = self.exchange(address, extension.envelope_version(), request).await?;
-        extension.response(&response).ok_or_else(|| unexpected(&response))
-    }
-
-    async fn exchange(&mut self, address: &Address, version: i16, request: Request) -> Result<Response, String> {
+    pub async fn send_to(&mut self, address: &Address, request: Request, most: i16) -> Result<Response, String> {
+        let version = self.negotiate(address, request.api(), most).await?;
         let line = self.lines.remove(address).expect("it has just said what it speaks");
         let (line, response) = line.ask(version, request).await.map_err(|why| format!("{address}: {why}"))?;
         self.lines.insert(address.clone(), line);
@@ -141,8 +121,8 @@ impl Admin {
     ///
     /// # Errors
     /// One line: it cannot be reached, or does not answer this.
-    pub async fn version_at(&mut self, address: &Address, api: ApiKey, most: i16) -> Result<i16, String> {
-        self.line(address).await?.version(api.number(), api.versions(), most).ok_or_else(|| unsupported(address, api.name()))
+    pub async fn negotiate(&mut self, address: &Address, api: ApiKey, most: i16) -> Result<i16, String> {
+        self.line(address).await?.version(api, most).ok_or_else(|| unsupported(address, api.name()))
     }
 
     /// The connection to a broker, which is opened if necessary.
@@ -167,8 +147,8 @@ impl Admin {
         let named = |name: &String| MetadataRequestTopic { name: Some(name.clone()), ..MetadataRequestTopic::default() };
         let topics = topics.map(|topics| topics.iter().map(named).collect());
         let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..MetadataRequest::default() };
-        let response = self.ask(Request::Metadata(request), 12).await?;
-        if let Response::Metadata(response) = response { Ok(response) } else { Err(unexpected(&response)) }
+        let response = self.send(Request::Metadata(request), 12).await?;
+        if let Response::Metadata(response) = response { Ok(response) } else { Err(unexpected_response(&response)) }
     }
 
     /// Where the group's coordinator listens.
@@ -191,7 +171,7 @@ impl Admin {
         let name = key.escape_debug();
         for _ in 0..COORDINATOR_TRIES {
             let request = FindCoordinatorRequest { key: key.to_owned(), key_type, ..FindCoordinatorRequest::default() };
-            let Response::FindCoordinator(found) = self.ask(Request::FindCoordinator(request), 3).await? else { continue };
+            let Response::FindCoordinator(found) = self.send(Request::FindCoordinator(request), 3).await? else { continue };
             match found.error_code {
                 ErrorCode::NONE => return Ok(Address { host: found.host, port: u16::try_from(found.port).unwrap_or(0) }),
                 code if code.is_retriable() => tokio::time::sleep(PAUSE).await,
@@ -212,13 +192,7 @@ fn no_answer(patience: Duration) -> String {
 
 /// Words for an answer to another question than the one that was asked.
 #[must_use]
-pub fn unexpected(response: &Response) -> String {
-    format!("received an unexpected {} response", response.api().name())
-}
-
-/// The error for a response of another extension API than the request's.
-#[must_use]
-pub fn unexpected_extension(response: &ExtensionResponse) -> String {
+pub fn unexpected_response(response: &Response) -> String {
     format!("received an unexpected {} response", response.api().name())
 }
 
@@ -235,13 +209,14 @@ impl Line {
     async fn introduce(self) -> Result<Self, String> {
         let hello = ApiVersionsRequest { client_software_name: "klamm".into(), client_software_version: env!("CARGO_PKG_VERSION").into() };
         let (mut line, response) = self.ask(3, Request::ApiVersions(hello)).await?;
-        let Response::ApiVersions(spoken) = response else { return Err(unexpected(&response)) };
+        let Response::ApiVersions(spoken) = response else { return Err(unexpected_response(&response)) };
         line.versions = spoken.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect();
         Ok(line)
     }
 
-    fn version(&self, key: i16, ours: RangeInclusive<i16>, most: i16) -> Option<i16> {
-        let (least, newest) = *self.versions.get(&key)?;
+    fn version(&self, api: ApiKey, most: i16) -> Option<i16> {
+        let ours = api.versions();
+        let (least, newest) = *self.versions.get(&api.number())?;
         let version = most.min(newest).min(*ours.end());
         (version >= least && version >= *ours.start()).then_some(version)
     }
@@ -272,16 +247,16 @@ impl Transport for Line {
     async fn exchange(&mut self, version: i16, request: Request) -> io::Result<Response> {
         let api = request.api();
         self.next += 1;
-        let header = RequestHeader { api, version, correlation: CorrelationId(self.next), client_id: Some("klamm".to_owned()) };
+        let header = RequestHeader::new(api, version, CorrelationId(self.next), Some("klamm".to_owned()));
         let mut chunks: VecDeque<Chunk> = encode_request(&header, &request).chunks.into();
         while !chunks.is_empty() {
             write_memory(&mut self.writer, &mut chunks).await?;
         }
         self.writer.flush().await?;
-        let (name, number) = (api_name(api, version), Extension::of(api, version).map_or(version, Extension::version));
+        let name = api.name();
         // A listener closes the connection at the first request with the wrong protocol, or at the second one without a login.
         let hint = if self.next <= 2 { "; check that `security.protocol` and the certificate are what the listener requires" } else { "" };
-        let closed = |e| io::Error::other(format!("{e} (the broker closed the connection after the request {name} v{number}){hint}"));
+        let closed = |e| io::Error::other(format!("{e} (the broker closed the connection after the request {name} v{version}){hint}"));
         let frame = self.read().await.map_err(closed)?;
         let (_, response) = decode_response(api, version, frame).map_err(|e| io::Error::other(format!("malformed response: {e}")))?;
         Ok(response)

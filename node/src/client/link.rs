@@ -7,7 +7,7 @@ use crate::security::connector::Connector;
 use crate::sys::net::{self, Reader, Writer};
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId};
-use klamm_core::wire::Response;
+use klamm_core::protocol::Response;
 use std::io;
 use std::sync::atomic::AtomicU64;
 use tokio::sync::mpsc;

@@ -7,7 +7,8 @@ use crate::security::connector::{Session, Transport};
 use crate::sys::net::{Writer, write_memory};
 use bytes::Bytes;
 use klamm_core::id::{CallId, CorrelationId};
-use klamm_core::wire::{ApiKey, Chunk, Request, RequestHeader, Response, decode_response, encode_request};
+use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
+use klamm_core::wire::Chunk;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Mutex, MutexGuard};
@@ -92,8 +93,7 @@ struct Requests<'a> {
 
 impl Requests<'_> {
     fn encode(&mut self, call: CallId, version: i16, request: &Request) {
-        let header =
-            RequestHeader { api: request.api(), version, correlation: correlation(call), client_id: Some(self.client_id.to_owned()) };
+        let header = RequestHeader::new(request.api(), version, correlation(call), Some(self.client_id.to_owned()));
         self.chunks.extend(encode_request(&header, request).chunks);
     }
 

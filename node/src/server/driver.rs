@@ -6,21 +6,19 @@ use crate::network::peer::{News, Peers};
 use crate::security::audit;
 use crate::security::{DynamicSecurity, Security};
 use crate::server::connection_limits::DynamicLimits;
-use crate::server::observer::{self, Step};
+use crate::server::observer::{self, Activity};
 use crate::server::slow_lane::Admission;
 use crate::sys::clock::Clock;
 use crate::sys::limiter::{Charge, Limiter};
 use crate::telemetry::logging;
 use bytes::Bytes;
-use klamm_core::broker::io::{Effect, Halt, Input, Level};
-use klamm_core::broker::{Broker, ProduceBatches, ProduceEvent, RecordCheck, SecurityEvent, View};
+use klamm_core::broker::io::{Halt, Level};
+use klamm_core::broker::{Broker, Effect, Input, ProduceEvent, RecordCheck, SecurityEvent, View};
 use klamm_core::id::{ConnId, CorrelationId, ListenerId, Ticket};
 use klamm_core::mutant;
-use klamm_core::security::sasl::Verified;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::store::{StoreFault, StoreOp, Stored};
-use klamm_core::time::{Instant, Now};
-use klamm_core::wire::api::produce::ProduceRequest;
-use klamm_core::wire::{Request, RequestHeader, Response};
+use klamm_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
@@ -45,15 +43,9 @@ pub(crate) enum Event {
     /// A connection is there. `user` is who its client certificate names.
     Opened { conn: ConnId, listener: ListenerId, peer: SocketAddr, user: Option<String>, link: Link },
     /// A produce request. `charge` is held until the store has written its batches.
-    Produce { conn: ConnId, header: RequestHeader, body: ProduceRequest, batches: ProduceBatches, charge: Charge },
+    Produce { conn: ConnId, input: Input, charge: Charge },
     /// Any other request.
     Request { conn: ConnId, input: Input, admission: Admission },
-    /// A connection has run the check that the core asked for.
-    Checked { conn: ConnId, check: Box<RecordCheck> },
-    /// A connection's OAuth token has been verified.
-    Token { conn: ConnId, outcome: Result<Verified, String> },
-    /// The security configs that a connection asks for have been validated.
-    Validated { conn: ConnId, outcome: Result<(), String> },
     /// Something for the core.
     Input(Input),
     /// Somebody wants to see the core.
@@ -209,13 +201,9 @@ impl Driver {
                 user.iter().for_each(|user| self.broker.set_certificate_name(conn, user));
                 self.settle()
             }
-            Event::Produce { conn, header, body, batches, charge } => {
+            Event::Produce { conn, input, charge } => {
                 self.conns.get_mut(&conn)?.undecided.push_back(charge);
-                if cfg!(feature = "sim") {
-                    let input = Input::Request { conn, header: header.clone(), body: body.clone().into(), batches: Vec::new() };
-                    observer::notify(self.broker.view(), Step::Input(&input));
-                }
-                self.step(|broker, now| broker.handle_produce(now, conn, header, body, batches));
+                self.decide(input);
                 self.broker.charge_request_time(conn, self.clock.at().since(self.last_input));
                 self.settle()
             }
@@ -228,18 +216,6 @@ impl Driver {
                 let took = self.clock.at().since(self.last_input);
                 self.broker.charge_request_time(conn, took);
                 admission.finish(took);
-                self.settle()
-            }
-            Event::Token { conn, outcome } => {
-                self.step(|broker, now| broker.handle_token(now, conn, outcome));
-                self.settle()
-            }
-            Event::Validated { conn, outcome } => {
-                self.step(|broker, now| broker.handle_validated(now, conn, outcome));
-                self.settle()
-            }
-            Event::Checked { conn, check } => {
-                self.step(|broker, now| broker.handle_checked(now, conn, *check));
                 self.settle()
             }
             Event::Input(input) => {
@@ -268,14 +244,10 @@ impl Driver {
     }
 
     fn decide(&mut self, input: Input) {
-        observer::notify(self.broker.view(), Step::Input(&input));
-        self.step(|broker, now| broker.handle(now, input));
-    }
-
-    fn step(&mut self, handle: impl FnOnce(&mut Broker, Now)) {
+        observer::notify(self.broker.view(), Activity::Input(&input));
         let now = self.clock.now();
         self.last_input = now.at;
-        handle(&mut self.broker, now);
+        self.broker.handle_input(now, input);
     }
 
     /// Starts all effects, and those of the answers that follow at once: a call that is given up takes others with it.
@@ -314,10 +286,15 @@ impl Driver {
                 let sasl = self.security.listeners()[usize::from(listener.0)].sasl.as_ref();
                 let validator = sasl.and_then(|sasl| sasl.validator.clone()).expect("the listener has OAUTHBEARER enabled");
                 let events = self.events.clone();
-                tokio::spawn(async move { drop(events.send(Event::Token { conn, outcome: validator.verify(token).await }).await) });
+                tokio::spawn(async move {
+                    let outcome = validator.verify(token).await;
+                    drop(events.send(Event::Input(Input::TokenVerified { conn, outcome })).await);
+                });
             } else if let SecurityEvent::ValidateConfigs { conn, configs } = event {
                 let (events, outcome) = (self.events.clone(), self.dynamic.validate(configs));
-                tokio::spawn(async move { drop(events.send(Event::Validated { conn, outcome: outcome.await }).await) });
+                tokio::spawn(
+                    async move { drop(events.send(Event::Input(Input::ConfigsValidated { conn, outcome: outcome.await })).await) },
+                );
             } else {
                 audit::log(&event);
             }
@@ -328,7 +305,7 @@ impl Driver {
         let halt = self.start_effects();
         if cfg!(feature = "sim") {
             self.broker.check();
-            observer::notify(self.broker.view(), Step::Settled { connections: self.conns.len() });
+            observer::notify(self.broker.view(), Activity::Settled { connections: self.conns.len() });
             self.broker.forget_touched();
         }
         halt
@@ -342,8 +319,8 @@ impl Driver {
             logging::change(Some(level.parse().unwrap_or(tracing::Level::ERROR)));
         }
         let decided = self.drain_produce();
-        while let Some(effect) = self.broker.poll() {
-            observer::notify(self.broker.view(), Step::Effect(&effect));
+        while let Some(effect) = self.broker.poll_effect() {
+            observer::notify(self.broker.view(), Activity::Effect(&effect));
             match effect {
                 Effect::Reply { conn, correlation, version, body } => {
                     self.tell(conn, Out::Reply { correlation, version, body: Box::new(body) })
@@ -360,10 +337,13 @@ impl Driver {
                 }
                 Effect::Call { call, to, version, body } => self.peers.call(self.clock.now().at, call, to, version, body),
                 Effect::HangUp { call } => self.peers.hang_up(self.clock.now().at, call),
-                Effect::Note { level: Level::Info, text } => info!(target: LOG_TARGET, "{text}"),
-                Effect::Note { level: Level::Warn, text } => warn!(target: LOG_TARGET, "{text}"),
-                Effect::Note { level: Level::Error, text } => error!(target: LOG_TARGET, "{text}"),
+                Effect::Note { level, text } => match level {
+                    Level::Info => info!("{text}"),
+                    Level::Warn => warn!("{text}"),
+                    Level::Error => error!("{text}"),
+                },
                 Effect::Halt { why } => return Some(why),
+                _ => unreachable!("the driver handles every effect of its core"),
             }
         }
         None

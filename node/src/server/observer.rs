@@ -1,14 +1,15 @@
 //! Lets the simulator watch the drivers that run on its thread. Without the `sim` feature, drivers never call an observer.
 
-use klamm_core::broker::View;
-use klamm_core::broker::io::{Effect, Input};
+use klamm_core::broker::{Effect, Input, View};
 use std::cell::RefCell;
+
+pub use crate::compat::observer::{Step, set};
 
 /// What a driver does with its broker.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub enum Step<'a> {
-    /// The broker is about to get this input. A produce request is shown without its records.
+pub enum Activity<'a> {
+    /// The broker is about to get this input.
     Input(&'a Input),
     /// The driver is about to start this effect.
     Effect(&'a Effect),
@@ -19,19 +20,19 @@ pub enum Step<'a> {
     },
 }
 
-type Observer = Box<dyn FnMut(View<'_>, Step<'_>)>;
+type Observer = Box<dyn FnMut(View<'_>, Activity<'_>)>;
 
 thread_local! {
     static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
 }
 
 /// Replaces this thread's observer.
-pub fn set(observer: Option<Observer>) {
+pub fn install(observer: Option<Observer>) {
     OBSERVER.set(observer);
 }
 
-pub(crate) fn notify(view: View<'_>, step: Step<'_>) {
+pub(crate) fn notify(view: View<'_>, activity: Activity<'_>) {
     if cfg!(feature = "sim") {
-        OBSERVER.with_borrow_mut(|observer| observer.iter_mut().for_each(|observer| observer(view, step)));
+        OBSERVER.with_borrow_mut(|observer| observer.iter_mut().for_each(|observer| observer(view, activity)));
     }
 }

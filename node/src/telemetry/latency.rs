@@ -1,8 +1,7 @@
 //! Lock-free latency measurements, used only for metrics.
 
 use klamm_core::error::ErrorCode;
-use klamm_core::wire::ApiKey;
-use klamm_core::wire::extension::ExtensionKey;
+use klamm_core::protocol::ApiKey;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -62,55 +61,36 @@ struct Asked {
 
 /// Requests by API, as the connections see them.
 #[derive(Debug)]
-pub struct Meter(BTreeMap<i16, Asked>);
-
-/// The key and name of every API.
-fn apis() -> impl Iterator<Item = (i16, &'static str)> {
-    ApiKey::ALL.iter().map(|api| (api.number(), api.name())).chain(ExtensionKey::ALL.iter().map(|api| (api.number(), api.name())))
-}
+pub struct Meter(BTreeMap<ApiKey, Asked>);
 
 impl Default for Meter {
     fn default() -> Self {
-        Self(apis().map(|(key, _)| (key, Asked::default())).collect())
+        Self(ApiKey::ALL.iter().map(|api| (*api, Asked::default())).collect())
     }
 }
 
 impl Meter {
     /// A request was answered, and the answer has left, so long after all of it was read.
-    pub fn answered(&self, api: ApiKey, took: Duration) {
-        self.answered_key(api.number(), took);
-    }
-
-    /// The same by the key on the wire, which may be an extension's.
-    pub(crate) fn answered_key(&self, key: i16, took: Duration) {
-        self.0[&key].took.add(took);
+    pub(crate) fn record(&self, api: ApiKey, took: Duration) {
+        self.0[&api].took.add(took);
     }
 
     /// An answer holds these error codes.
-    pub fn failed(&self, api: ApiKey, errors: &[ErrorCode]) {
-        self.failed_key(api.number(), errors);
-    }
-
-    pub(crate) fn failed_key(&self, key: i16, errors: &[ErrorCode]) {
+    pub(crate) fn record_errors(&self, api: ApiKey, errors: &[ErrorCode]) {
         if errors.is_empty() {
             return;
         }
-        let mut counts = self.0[&key].errors.lock().expect("nobody panics while holding it");
+        let mut counts = self.0[&api].errors.lock().expect("nobody panics while holding it");
         errors.iter().for_each(|code| *counts.entry(*code).or_default() += 1);
     }
 
-    /// What was counted of each API that was asked, and how often each error was answered. It leaves out the extension APIs.
-    pub fn counted(&self) -> impl Iterator<Item = (ApiKey, Counted, BTreeMap<ErrorCode, u64>)> {
-        ApiKey::ALL.iter().filter_map(|api| self.counts(api.number(), *api))
-    }
-
-    /// The same for all APIs, by name.
+    /// What was counted of each API that was asked, and how often each error was answered.
     pub fn counted_by_name(&self) -> impl Iterator<Item = (&'static str, Counted, BTreeMap<ErrorCode, u64>)> {
-        apis().filter_map(|(key, name)| self.counts(key, name))
+        ApiKey::ALL.iter().filter_map(|api| self.counts(*api, api.name()))
     }
 
-    fn counts<T>(&self, key: i16, label: T) -> Option<(T, Counted, BTreeMap<ErrorCode, u64>)> {
-        let (asked, took) = (&self.0[&key], self.0[&key].took.counted());
+    pub(crate) fn counts<T>(&self, api: ApiKey, label: T) -> Option<(T, Counted, BTreeMap<ErrorCode, u64>)> {
+        let (asked, took) = (&self.0[&api], self.0[&api].took.counted());
         (took.count > 0).then(|| (label, took, asked.errors.lock().expect("nobody panics while holding it").clone()))
     }
 }
@@ -133,10 +113,10 @@ mod tests {
     #[test]
     fn requests_are_counted_by_api_and_errors_by_code() {
         let meter = Meter::default();
-        meter.answered(ApiKey::Produce, Duration::from_millis(1));
-        meter.failed(ApiKey::Produce, &[ErrorCode::NOT_LEADER_OR_FOLLOWER; 2]);
-        let counted: Vec<_> = meter.counted().collect();
-        assert_eq!((counted.len(), counted[0].0, counted[0].1.count), (1, ApiKey::Produce, 1));
+        meter.record(ApiKey::Produce, Duration::from_millis(1));
+        meter.record_errors(ApiKey::Produce, &[ErrorCode::NOT_LEADER_OR_FOLLOWER; 2]);
+        let counted: Vec<_> = meter.counted_by_name().collect();
+        assert_eq!((counted.len(), counted[0].0, counted[0].1.count), (1, "Produce", 1));
         assert_eq!(counted[0].2, [(ErrorCode::NOT_LEADER_OR_FOLLOWER, 2)].into());
     }
 }

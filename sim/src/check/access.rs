@@ -13,13 +13,12 @@ use klamm_core::controller::Entry;
 use klamm_core::controller::record::read_entries;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{ConnId, Offset, Uuid};
+use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response};
 use klamm_core::security::ALLOW_EVERYONE;
 use klamm_core::security::acl::{Operation, PatternType, Permission};
 use klamm_core::wire::batch::Batch;
-use klamm_core::wire::extension::{Extension, ExtensionKey, ExtensionResponse};
 use klamm_core::wire::records::metadata::SecurityRecord;
 use klamm_core::wire::records::security::AccessControlEntryRecord;
-use klamm_core::wire::{Request, RequestHeader, Response};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -54,7 +53,7 @@ impl State {
 #[derive(Debug)]
 enum Question {
     Operation(Operation, String),
-    Login(Extension),
+    Login,
 }
 
 #[derive(Debug)]
@@ -116,13 +115,13 @@ impl Access {
                 let by_default = view.static_setting(ALLOW_EVERYONE) == Some("true");
                 is_allowed(response).map(|is_allowed| Decision::Operation { operation, topic, is_allowed, by_default })
             }
-            Question::Login(extension) => self.login((node, conn), extension, response),
+            Question::Login => self.login((node, conn), response),
         };
         self.observations.extend(decision.map(|decision| Observation { node, user, decision, during: from..=view.applied().max(from) }));
     }
 
-    fn login(&mut self, conn: (u32, ConnId), extension: Extension, response: &Response) -> Option<Decision> {
-        let ExtensionResponse::SaslAuthenticate(response) = extension.response(response)? else { return None };
+    fn login(&mut self, conn: (u32, ConnId), response: &Response) -> Option<Decision> {
+        let Response::SaslAuthenticate(response) = response else { return None };
         let (challenged, text) = (self.challenges.remove(&conn), std::str::from_utf8(&response.auth_bytes).ok()?);
         if text.starts_with("v=") {
             return Some(Decision::Login { salt: challenged.unwrap_or_default() });
@@ -186,7 +185,7 @@ fn question(header: &RequestHeader, request: &Request) -> Option<Question> {
     } else if let Request::Produce(request) = request {
         (Operation::WRITE, &request.topic_data.first()?.name)
     } else {
-        return Extension::of(header.api, header.version).filter(|it| it.key() == ExtensionKey::SaslAuthenticate).map(Question::Login);
+        return (header.api == ApiKey::SaslAuthenticate).then_some(Question::Login);
     };
     Some(Question::Operation(operation, topic.clone()))
 }

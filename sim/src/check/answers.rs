@@ -4,7 +4,7 @@ use super::Oracle;
 use crate::reference::{Answerer, Moment, Question};
 use klamm_core::id::{LeaderEpoch, PartitionIndex, Uuid};
 use klamm_core::partition::PartitionId;
-use klamm_core::wire::{Request, Response};
+use klamm_core::protocol::{Request, Response};
 
 impl Oracle {
     /// A client sends a request.

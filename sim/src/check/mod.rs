@@ -23,8 +23,8 @@ use crate::by_offset::ByOffset;
 use crate::disk::Disk;
 use crate::reference::{Moment, Reference};
 use crate::show;
-use klamm_core::broker::View;
-use klamm_core::broker::io::{Effect, Halt, Input};
+use klamm_core::broker::io::Halt;
+use klamm_core::broker::{Effect, Input, View};
 use klamm_core::client::TopicPartition;
 use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
@@ -35,10 +35,10 @@ use klamm_core::invariant::{self, Given, Rising, Verdict};
 use klamm_core::partition::isr::Isr;
 use klamm_core::partition::leader::Leader;
 use klamm_core::partition::{Owner, Partition, PartitionId, TRANSACTIONS_TOPIC};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::quorum::{Election, Replica as Voter};
 use klamm_core::store::StoreOp;
 use klamm_core::wire::api::fetch::PartitionData;
-use klamm_core::wire::{Request, Response};
 use replica::{Kind, Replica, Voters};
 pub use settled::Progress;
 use std::collections::{BTreeMap, BTreeSet};
@@ -248,6 +248,10 @@ impl Oracle {
 
     /// A node is about to get an input.
     pub(crate) fn input(&mut self, node: u32, input: &Input) {
+        if let Input::Produce { conn, header, body, .. } = input {
+            return self
+                .input(node, &Input::Request { conn: *conn, header: header.clone(), body: body.clone().into(), batches: Vec::new() });
+        }
         if let Input::Request { conn, header, body, .. } = input {
             self.access.on_request(node, *conn, header, body);
             self.rules.iter_mut().for_each(|rules| rules.on_request(node, *conn, header, body));
@@ -262,7 +266,7 @@ impl Oracle {
 
     /// A node does something.
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all effects, those that say something of what must hold across nodes")]
-    pub fn effect(&mut self, node: u32, life: u64, view: View<'_>, effect: &Effect) {
+    pub(crate) fn on_effect(&mut self, node: u32, life: u64, view: View<'_>, effect: &Effect) {
         self.enter(node, life, view);
         if let Effect::Reply { conn, correlation, body, .. } = effect {
             self.access.on_response((node, *conn, *correlation), view, body);
@@ -423,7 +427,7 @@ impl Oracle {
 
     /// Whether this may tell that more is committed than any leader was seen to know: its log may be offline before the event is over.
     #[must_use]
-    pub fn is_news(&self, answer: &Response) -> bool {
+    pub(crate) fn tells_news(&self, answer: &Response) -> bool {
         let Response::Fetch(answer) = answer else { return true };
         let is_more = |topic: Uuid, data: &PartitionData| {
             let known = self.truths.get(&PartitionId { topic, index: data.partition_index });

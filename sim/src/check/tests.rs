@@ -6,8 +6,7 @@ use super::replica::{Held, Kind, Replica};
 use super::settled::Progress;
 use super::truth::Truth;
 use bytes::Bytes;
-use klamm_core::broker::io::Effect;
-use klamm_core::broker::{Broker, Config, RecoveredNode, View};
+use klamm_core::broker::{Broker, Config, Effect, RecoveredNode, View};
 use klamm_core::config::quorum::{METADATA_FOLDER, voter};
 use klamm_core::config::{BrokerConfig, Durability, LogDir, Properties};
 use klamm_core::controller::image::ResourceKind;
@@ -496,7 +495,7 @@ fn a_producer_id_is_given_once() {
     let (mut oracle, broker) = (oracle(), broker(5, 5));
     let mut gives = |id| {
         let body = InitProducerIdResponse { producer_id: ProducerId(id), ..Default::default() }.into();
-        oracle.effect(1, 1, broker.view(), &Effect::Reply { conn: ConnId(1), correlation: CorrelationId(0), version: 0, body });
+        oracle.on_effect(1, 1, broker.view(), &Effect::Reply { conn: ConnId(1), correlation: CorrelationId(0), version: 0, body });
         found(&mut oracle)
     };
     gives(7).unwrap();

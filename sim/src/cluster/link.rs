@@ -3,13 +3,13 @@
 use super::client::ClientId;
 use crate::chance::Message;
 use crate::reference::Question;
-use klamm_core::broker::io::{Lane, batches_of};
+use klamm_core::broker::batches_of;
+use klamm_core::broker::io::Lane;
 use klamm_core::id::{CallId, ConnId, CorrelationId, ListenerId};
+use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
 use klamm_core::store::Region;
 use klamm_core::wire::batch::{BadBatch, Batch};
-use klamm_core::wire::{
-    ApiKey, Chunk, Records, Request, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response,
-};
+use klamm_core::wire::{Chunk, Records};
 use std::collections::{BTreeMap, VecDeque};
 
 pub use crate::actor::LinkId;
@@ -104,7 +104,7 @@ impl ToNode {
     pub(super) fn message(&self) -> Message {
         match self {
             Self::Connect => Message::Connect,
-            Self::Request { header, .. } => Message::Api(header.api),
+            Self::Request { header, .. } => Message::of(header.api),
             Self::Close => Message::Close,
         }
     }

@@ -16,18 +16,20 @@ pub use net::Weather;
 pub use proposals::Proposal;
 pub use swap::Swaps;
 
-use super::client::{Actor, ClientId};
+use super::client::ClientId;
 use super::link::{LinkId, Links, ToNode};
 use super::node::Node;
 use super::pace::Timeline;
 use super::peers::Peers;
+use crate::actor::Actor;
 use crate::chance::{Chance, Matter};
 use crate::check::Oracle;
 pub use crate::outcome::Counts;
 use crate::report::{Recorder, State};
 use crate::trace::Trace;
 use clock::Clock;
-use klamm_core::broker::io::{Input, Level};
+use klamm_core::broker::Input;
+use klamm_core::broker::io::Level;
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::Now;
@@ -257,7 +259,7 @@ impl Mesh {
     }
 
     /// Adds a client, and ticks it at once.
-    pub fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {
+    pub(crate) fn add_actor(&mut self, id: ClientId, actor: Box<dyn Actor>) {
         self.guests.insert(id, Guest { actor, paused_until: 0, tick: None, links: BTreeMap::new() });
         let at = self.now();
         self.timeline.at(at, Event::ClientTick { client: id, at });

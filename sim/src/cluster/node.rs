@@ -10,8 +10,7 @@ use crate::disk::{Bites, Disk};
 use bytes::{Bytes, BytesMut};
 use klamm::fs::File as _;
 use klamm::store::{self, Identity, Opened, Options, Store};
-use klamm_core::broker::io::{Effect, Input};
-use klamm_core::broker::{Broker, Config, RecoveredNode, View};
+use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, View};
 use klamm_core::controller::Image;
 use klamm_core::id::{ConnId, DirId, ListenerId, Ticket, Uuid};
 use klamm_core::store::{Region, StoreOp};
@@ -215,28 +214,33 @@ impl Node {
         }));
     }
 
+    /// Its broker, while it is up.
+    pub(crate) fn broker_mut(&mut self) -> Option<&mut Broker> {
+        if let Life::Up(up) = &mut self.life { Some(&mut up.broker) } else { None }
+    }
+
     /// Tells the broker what happened.
-    pub fn handle(&mut self, now: Now, input: Input) {
+    pub(crate) fn handle_input(&mut self, now: Now, input: Input) {
         if let Life::Up(up) = &mut self.life {
-            up.broker.handle(now, input);
+            up.broker.handle_input(now, input);
         }
     }
 
     /// Tells the broker of a client's new connection, and who that is.
     pub(super) fn accept(&mut self, now: Now, conn: ConnId, client: ClientId, of_link: ListenerId) {
         let (listener, name) = identities::arrival(&self.spec.config.broker, client, of_link);
-        self.handle(now, Input::Opened { conn, listener, peer: ([10, 0, 0, 1], 40_000).into() });
+        self.handle_input(now, Input::Opened { conn, listener, peer: ([10, 0, 0, 1], 40_000).into() });
         if let (Life::Up(up), Some(name)) = (&mut self.life, name) {
             up.broker.set_certificate_name(conn, name);
         }
     }
 
     /// The broker's next effect.
-    pub fn effect(&mut self) -> Option<Effect> {
+    pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
         match &mut self.life {
             Life::Up(up) => {
                 while up.broker.poll_security().is_some() {}
-                up.broker.poll()
+                up.broker.poll_effect()
             }
             Life::Down | Life::Recovering(_) | Life::Closing(_) => None,
         }
@@ -332,7 +336,7 @@ impl Up {
             if !is_ok {
                 last_look(self.broker.view());
             }
-            self.broker.handle(now, Input::Stored { ticket, outcome });
+            self.broker.handle_input(now, Input::Stored { ticket, outcome });
             return Some(Done::Stored { ticket, is_ok });
         }
         for (&read, (link, reading)) in &mut self.reads {

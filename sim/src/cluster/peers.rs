@@ -4,9 +4,10 @@
 use super::link::{BackToClient, LinkId, ToNode};
 use super::mesh::{Mesh, Step};
 use crate::actor::as_client;
-use klamm_core::broker::io::{Input, Lane, Peer, Unreachable, fetched_of};
+use klamm_core::broker::io::{Lane, Peer, Unreachable};
+use klamm_core::broker::{Input, fetched_of};
 use klamm_core::id::{BrokerId, CallId, ConnId};
-use klamm_core::wire::{Request, Response};
+use klamm_core::protocol::{Request, Response};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A node's connection to a peer.

@@ -153,7 +153,7 @@ impl Cluster {
         let slot = Rc::clone(&result);
         let actor = ScriptActor::new(&Book::default(), TIMEOUT / 5, |script| async move { drop(slot.replace(Some(main(script).await))) });
         self.clients += 1;
-        self.mesh.add_client(ClientId(self.clients), Box::new(actor));
+        self.mesh.add_actor(ClientId(self.clients), Box::new(actor));
         self.step_until(TIMEOUT, |_| result.borrow().is_some());
         self.mesh.remove_client(ClientId(self.clients));
         result.take().expect("requests time out")

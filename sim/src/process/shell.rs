@@ -3,8 +3,8 @@
 //! Machines name connections and calls by numbers of their own. Outside each has the number of its machine in front.
 
 use crate::actor::{FromClient, ToClient};
-use klamm::client::Machine;
-use klamm_core::client::io::{Effect, Input};
+use klamm::client::driver::Machine;
+use klamm_core::client::{Effect, Input};
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::{Instant, Now};
 use std::cell::RefCell;
@@ -58,6 +58,7 @@ impl<M: Machine> Runs for Slot<M> {
                     self.events.push_back(event);
                     continue;
                 }
+                _ => unreachable!("the process handles every effect"),
             });
         }
     }

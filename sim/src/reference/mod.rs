@@ -12,9 +12,9 @@ use groups::Groups;
 use klamm_core::id::{LeaderEpoch, PartitionIndex, Uuid};
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::{Owner, PartitionId};
+use klamm_core::protocol::{ApiKey, Request, Response};
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::{Record, Records};
-use klamm_core::wire::{ApiKey, Request, Response};
 use log::Logs;
 
 /// More than any batch of a run holds.

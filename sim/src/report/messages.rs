@@ -2,14 +2,13 @@
 
 use super::recording::Recording;
 use crate::actor::LinkId;
+use crate::actor::first_error;
 use crate::show;
 use klamm_core::error::ErrorCode;
-use klamm_core::id::CorrelationId;
+use klamm_core::protocol::{Request, RequestHeader, Response};
 use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
 use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
 use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
-use klamm_core::wire::extension::api_name;
-use klamm_core::wire::{ApiKey, Request, RequestHeader, Response};
 use std::collections::{BTreeMap, VecDeque};
 
 /// So many messages are kept; of more, the oldest are forgotten.
@@ -49,8 +48,6 @@ pub(super) struct Messages {
     pub(super) forgotten: u64,
     /// By connection and direction, the numbers of those that are under way, in order.
     under_way: BTreeMap<(LinkId, bool), VecDeque<u64>>,
-    /// The API of each envelope that awaits its response, which does not name it.
-    extensions: BTreeMap<(LinkId, CorrelationId), &'static str>,
 }
 
 impl Messages {
@@ -83,17 +80,14 @@ impl Recording {
     /// A request leaves for a node.
     pub(crate) fn asks(&mut self, at: u64, link: LinkId, (from, to): (End, End), header: &RequestHeader, body: &Request) {
         let (parts, text) = self.words_of_request(body);
-        let api = api_name(header.api, header.version);
-        if header.api == ApiKey::Envelope {
-            self.messages.extensions.insert((link, header.correlation), api);
-        }
+        let api = header.api.name();
         self.messages.send((link, true), Message { sent: at, came: None, from, to, api, is_answer: false, parts, text });
     }
 
     /// An answer leaves a node.
-    pub(crate) fn answers(&mut self, at: u64, link: LinkId, (from, to): (End, End), correlation: CorrelationId, body: &Response) {
-        let (parts, text) = self.words_of_response(body);
-        let api = self.messages.extensions.remove(&(link, correlation)).unwrap_or(body.api().name());
+    pub(crate) fn answers(&mut self, at: u64, link: LinkId, (from, to): (End, End), version: Option<i16>, body: &Response) {
+        let (parts, text) = self.words_of_response(version, body);
+        let api = body.api().name();
         self.messages.send((link, false), Message { sent: at, came: None, from, to, api, is_answer: true, parts, text });
     }
 
@@ -139,7 +133,7 @@ impl Recording {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all APIs, those that say something of replication")]
-    fn words_of_response(&self, body: &Response) -> (Vec<(u16, String)>, String) {
+    fn words_of_response(&self, version: Option<i16>, body: &Response) -> (Vec<(u16, String)>, String) {
         match body {
             Response::Fetch(fetch) => (self.fetched(fetch), of_code(fetch.error_code)),
             Response::Produce(produce) => (self.produced(produce), String::new()),
@@ -150,9 +144,11 @@ impl Recording {
                     .map(|answer| format!("{}, epoch {}", if answer.vote_granted { "granted" } else { "refused" }, answer.leader_epoch));
                 (Vec::new(), words.unwrap_or_else(|| of_code(vote.error_code)))
             }
-            Response::Envelope(envelope) => (Vec::new(), of_code(envelope.error_code)),
             Response::BrokerHeartbeat(beat) => (Vec::new(), of_code(beat.error_code)),
-            other => (Vec::new(), self.told_by_group(other)),
+            other => {
+                let error = || version.map(|version| of_code(first_error(version, other)));
+                (Vec::new(), Some(self.told_by_group(other)).filter(|text| !text.is_empty()).or_else(error).unwrap_or_default())
+            }
         }
     }
 

@@ -40,7 +40,7 @@ pub(crate) fn run_apps(plan: Plan, apps: Apps<'_>) -> Result<Ended, String> {
     let mut runner = Runner::new(plan, chance, &Recorder::default());
     for (id, actor) in apps.cast {
         runner.apps.push(id);
-        runner.mesh.add_client(id, actor);
+        runner.mesh.add_actor(id, actor);
     }
     runner.load();
     runner.heal();

@@ -38,7 +38,7 @@ impl Tier for Runner {
     }
 
     fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {
-        self.mesh.add_client(id, actor);
+        self.mesh.add_actor(id, actor);
     }
 
     fn remove_clients(&mut self) {

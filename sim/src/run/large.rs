@@ -86,7 +86,7 @@ impl Large<'_> {
 
     fn write(&mut self, entry: u32, new: std::ops::Range<u32>, phase: &str) -> Option<()> {
         self.clients += 1;
-        self.runner.mesh.add_client(ClientId(SCENARIOS + self.clients), many_topics::client(&self.runner.book, entry, new));
+        self.runner.mesh.add_actor(ClientId(SCENARIOS + self.clients), many_topics::client(&self.runner.book, entry, new));
         self.wait(phase, |runner| runner.book.borrow().scenarios == 0)
     }
 

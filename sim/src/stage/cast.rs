@@ -21,7 +21,7 @@ use crate::workload::operator::Operator;
 use crate::workload::producer::{Options as ProducerOptions, ProducerActor};
 use crate::workload::reader::{Options as ReaderOptions, ReaderActor};
 use crate::workload::sequence::{self, Sequences};
-use crate::workload::solo::{Soloist, Task};
+use crate::workload::task::{Soloist, Task};
 use crate::workload::throttle::Throttle;
 use crate::workload::times::Times;
 use crate::workload::trim::Trim;

@@ -5,9 +5,9 @@ use crate::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{CallId, ConnId};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_core::wire::{Request, Response};
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -1,18 +1,18 @@
 //! An operator who moves replicas between the log directories of one broker (KIP-113), and looks where they lie.
 
-use super::line::Line;
 use super::sequence;
-use super::solo::Task;
 use super::{Book, PARTITIONS, compacted};
 use crate::plan::transactions::KEYED;
 use crate::plan::{LOG_DIRS, Plan};
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
 use klamm_core::wire::api::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 use std::collections::BTreeSet;

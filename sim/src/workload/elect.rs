@@ -1,12 +1,12 @@
 //! An operator who says that somebody shall lead partitions of which nobody is known to hold everything (KIP-460).
 
-use super::line::Line;
-use super::solo::Task;
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, ElectLeadersResponse, TopicPartitions};
-use klamm_core::wire::{Request, Response};
 use std::time::Duration;
 
 /// Between two attempts.

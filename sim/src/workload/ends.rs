@@ -1,19 +1,19 @@
 //! Asks every node where logs end, and names the leader epoch that it was told of (KIP-320). What may be answered follows from what was told before,
 //! whoever leads by now: an end that was told never goes back in a later epoch (KIP-207), and nobody answers for an epoch that is not its own.
 
-use super::line::Line;
 use super::partition_name;
-use super::solo::Task;
 use super::{Book, key_of, place};
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::client::TopicPartition;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, LeaderEpoch, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::Rng;
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use klamm_core::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic};
-use klamm_core::wire::{Request, Response};
 use klamm_jepsen::history::Key;
 use rand::Rng as _;
 use std::collections::BTreeMap;

@@ -1,11 +1,12 @@
 //! A topic that is made, filled, read and deleted over and over under one name: nothing of one incarnation may be seen in the next.
 
 use super::Book;
-use super::line::{Line, is_elsewhere};
-use super::solo::Task;
 use crate::show;
+use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -15,7 +16,6 @@ use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload, Records};
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

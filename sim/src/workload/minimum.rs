@@ -3,15 +3,15 @@
 //! where followers begin to lag, they leave room for that.
 
 use super::Book;
-use super::line::Line;
-use super::solo::Task;
 use crate::plan::{Fault, Plan, TopicKnobs};
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::config::Durability;
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -3,13 +3,13 @@
 pub mod admin;
 pub(crate) mod canary;
 pub mod compacted;
+pub(crate) mod connection;
 pub mod dir_moves;
 pub mod elect;
 pub mod ends;
 pub mod fleeting;
 pub mod gone;
 pub mod group;
-pub mod line;
 pub(crate) mod many_topics;
 pub mod minimum;
 pub mod moves;
@@ -22,13 +22,15 @@ pub(crate) mod scenarios;
 pub(crate) mod script;
 pub(crate) mod security;
 pub mod sequence;
-pub mod solo;
+pub(crate) mod task;
 pub mod throttle;
 pub mod times;
 pub(crate) mod transactions;
 pub mod trim;
 pub mod voters;
 pub mod whole;
+
+pub use crate::compat::{line, solo};
 
 use gone::Gone;
 use group::Ledger;
@@ -153,7 +155,7 @@ impl Shared {
     /// Whether who answers on this line may have been deposed, and not have heard of it. It knows too little then to refuse a batch by right; nothing that it
     /// takes is acknowledged.
     #[must_use]
-    pub fn may_be_deposed(&self, line: &line::Line, now: Instant) -> bool {
+    pub(crate) fn may_be_stale_leader(&self, line: &connection::Line, now: Instant) -> bool {
         line.nodes() > 1 && !self.is_calm(now)
     }
 

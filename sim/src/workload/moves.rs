@@ -1,18 +1,18 @@
 //! An operator who moves replicas between nodes (KIP-455), gives moves up, has preferred leaders elected, and looks at what is under way.
 
-use super::line::Line;
-use super::solo::Task;
 use super::{Book, PARTITIONS, compacted, sequence};
 use crate::plan::Plan;
 use crate::show;
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
 use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_core::wire::api::list_partition_reassignments::{ListPartitionReassignmentsRequest, OngoingPartitionReassignment};
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use rand::seq::SliceRandom as _;
 use std::time::Duration;

@@ -1,16 +1,16 @@
 //! An operator at work while clients are: changes the settings of topics and looks whether they took, and gives a topic more partitions.
 
-use super::line::Line;
-use super::solo::Task;
 use super::{Book, PARTITIONS};
 use crate::show;
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::time::Duration;
 

@@ -4,14 +4,13 @@ use super::partition_name;
 use super::{Book, encode, place};
 use crate::actor::{Actor, FromClient, ToClient};
 use crate::show;
-use klamm_core::client::TopicPartition;
-use klamm_core::client::io::{Effect, Input};
 use klamm_core::client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};
+use klamm_core::client::{Effect, Input, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
+use klamm_core::protocol::Response;
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now, Timestamp};
-use klamm_core::wire::Response;
 use klamm_core::wire::record::Payload;
 use klamm_jepsen::history::{Action, Completion, Key, Offset, Process, Value};
 use rand::Rng as _;
@@ -115,7 +114,7 @@ impl ProducerActor {
                 timestamp: self.time(now),
                 payload: Payload { key: by_key.map(|key| (*key).into()), value: Some(value), headers: Vec::new() },
             };
-            self.machine.handle(now, Input::App(Command::Send(record)));
+            self.machine.handle_input(now, Input::App(Command::Send(record)));
             self.drain(now);
         }
     }
@@ -127,19 +126,22 @@ impl ProducerActor {
     }
 
     fn drain(&mut self, now: Now) {
-        while let Some(effect) = self.machine.poll() {
+        while let Some(effect) = self.machine.poll_effect() {
             match effect {
                 Effect::Connect { conn, to } => self.out.push_back(FromClient::Connect { conn, to }),
                 Effect::Send { conn, call, version, request, answered } => {
                     self.out.push_back(FromClient::Send { conn, call, version, request, answered });
                     if !answered {
-                        self.machine.handle(now, Input::Written { call });
+                        self.machine.handle_input(now, Input::Written { call });
                     }
                 }
                 Effect::Close { conn, .. } => self.out.push_back(FromClient::Close { conn }),
-                Effect::Event(Event::Settled { part, records, outcome }) => self.settled(now, &part, &records, outcome),
-                Effect::Event(Event::Rejected { record, why }) => self.end(now, record, Completion::fail(show::send_error(why))),
-                Effect::Event(Event::Flushed { .. }) => {}
+                Effect::Event(event) => match event {
+                    Event::Settled { part, records, outcome } => self.settled(now, &part, &records, outcome),
+                    Event::Rejected { record, why } => self.end(now, record, Completion::fail(show::send_error(why))),
+                    Event::Flushed { .. } => {}
+                },
+                _ => unreachable!("the producer handles every effect"),
             }
         }
     }
@@ -232,7 +234,7 @@ impl Actor for ProducerActor {
                 Input::Answer { call, response }
             }
         };
-        self.machine.handle(now, input);
+        self.machine.handle_input(now, input);
         self.drain(now);
         self.send(now);
     }

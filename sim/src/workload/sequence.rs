@@ -2,17 +2,17 @@
 //! answer is known beforehand, whatever the node has been through.
 
 use super::Book;
-use super::line::{Line, is_elsewhere};
-use super::solo::Task;
+use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_core::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::collections::VecDeque;
 use std::fmt;
@@ -196,7 +196,7 @@ impl Task for Sequences {
                 if answers.clone().any(|answer| is_elsewhere(answer.error_code)) {
                     return line.elsewhere(now);
                 }
-                let is_behind = self.book.borrow().may_be_deposed(line, now.at);
+                let is_behind = self.book.borrow().may_be_stale_leader(line, now.at);
                 let found =
                     answers.find_map(|answer| self.judge(asked, answer).filter(|_| answer.error_code == ErrorCode::NONE || !is_behind));
                 if let Some(what) = found {

@@ -1,14 +1,14 @@
 //! An operator who throttles replicas that catch up (KIP-73) and moves between disks, on and off, and lifts that before all is healed.
 
 use super::Book;
-use super::line::Line;
-use super::solo::Task;
 use crate::plan::Plan;
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::time::Duration;
 

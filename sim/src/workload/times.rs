@@ -3,16 +3,16 @@
 //! A leader that does not know yet that it is deposed knows nothing of what is committed since, and answers in good faith. So a node is first asked
 //! where the log ends, and then for the time, in the epoch in which it told the end: what lies below was readable there.
 
-use super::line::{Line, is_elsewhere};
 use super::partition_name;
-use super::solo::Task;
 use super::{Book, place};
+use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, LeaderEpoch, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
-use klamm_core::wire::{Request, Response};
 use klamm_jepsen::history::Key;
 use rand::Rng as _;
 use std::time::Duration;

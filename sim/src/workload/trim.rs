@@ -1,16 +1,16 @@
 //! An operator who deletes the oldest records (KIP-107), and says so first, so that nobody takes them for lost. Where an unclean election may take records
 //! anyhow, all that are committed go.
 
-use super::line::{Line, is_elsewhere};
 use super::partition_name;
-use super::solo::Task;
 use super::{Book, place};
+use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{Offset, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
-use klamm_core::wire::{Request, Response};
 use klamm_jepsen::history::Key;
 use rand::Rng as _;
 use std::time::Duration;

@@ -5,19 +5,19 @@
 //! give. When all is healed, one operator alone goes on, and then the voters are to the last one what it was told.
 
 use super::Book;
-use super::line::Line;
-use super::solo::Task;
 use crate::plan::{CLUSTER, Plan, QuorumKnobs, controller_endpoint};
 use crate::show;
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex, Uuid};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::quorum::Replica as Voter;
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData};
 use klamm_core::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::collections::BTreeSet;
 use std::fmt;

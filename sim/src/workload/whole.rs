@@ -2,13 +2,13 @@
 //! all its replicas are in sync.
 
 use super::Book;
-use super::line::Line;
-use super::solo::Task;
 use crate::show;
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataResponse};
-use klamm_core::wire::{Request, Response};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Rules for the structure of the source code: which modules may import which.
 
+mod compat;
 mod imports;
 
 use imports::{Crate, Imports};
@@ -61,8 +62,9 @@ fn the_modules_within_a_folder_of_the_node_have_no_import_cycles() {
 }
 
 /// The broker's modules from the lowest layer to the highest. `Broker` itself is above all of them.
-const BROKER_LAYERS: [&[&str]; 7] = [
+const BROKER_LAYERS: [&[&str]; 8] = [
     &["config", "io"],
+    &["effect"],
     &["context"],
     &["storage"],
     &["replica"],
@@ -72,7 +74,7 @@ const BROKER_LAYERS: [&[&str]; 7] = [
 ];
 
 /// The modules that may name `Broker`: its routing, and read-only access to it.
-const BROKER_TOP: [&str; 6] = ["inputs", "requests", "events", "view", "metrics", "apis"];
+const BROKER_TOP: [&str; 7] = ["input", "inputs", "requests", "events", "view", "metrics", "apis"];
 
 #[test]
 fn broker_components_import_only_lower_layers() {

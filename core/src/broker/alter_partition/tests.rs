@@ -8,7 +8,7 @@ use crate::id::{BrokerId, CallId, LeaderEpoch};
 use crate::invariant::tests::panics;
 use crate::partition::isr::Isr;
 use crate::partition::leader::Leader;
-use crate::wire::Request;
+use crate::protocol::Request;
 use crate::wire::api::alter_partition::{AlterPartitionResponse, PartitionResult, TopicResult};
 
 /// Delivers the proposals, and returns the request that is then sent, with the ISR in it.

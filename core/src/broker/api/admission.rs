@@ -13,7 +13,7 @@ use super::forward::is_forwarded;
 use super::log_level;
 use super::security_configs::SecurityConfigs;
 use super::throttling::Throttling;
-use super::versions::{is_extension_served, is_served_on_listener};
+use super::versions::is_served_on_listener;
 use crate::broker::context::{Context, LOCAL};
 use crate::broker::metadata::MetadataManager;
 use crate::config::Properties;
@@ -21,12 +21,11 @@ use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::ConnId;
 use crate::probe;
+use crate::protocol::{ApiKey, Request, Response};
 use crate::request::Token;
 use crate::security::Identity;
 use crate::time::{Instant, Throttle};
 use crate::wire::api::incremental_alter_configs::AlterableConfig;
-use crate::wire::extension::{Extension, api_name};
-use crate::wire::{ApiKey, Request, Response};
 use std::collections::BTreeMap;
 
 /// Config changes or reassignments in one request (Kafka's `MAX_RECORDS_PER_USER_OP`).
@@ -76,15 +75,15 @@ impl Admission {
         request: &mut QueuedRequest,
     ) -> Ruling {
         let (api, version) = (request.header.api, request.header.version);
-        if let Some(why) = self.reason_to_disconnect(cx, metadata, origin, sender, request) {
+        if let Some(why) = self.reason_to_disconnect(cx, metadata, origin, sender, api) {
             return Ruling::Disconnect(why);
         }
-        if matches!(sender, Sender::Suspended) && !request.extension().is_some_and(Extension::is_sasl) {
+        if matches!(sender, Sender::Suspended) && !api.is_sasl() {
             return Ruling::NoSession;
         }
         // A request that was to be forwarded comes here again if this node becomes the active controller.
         let earlier = self.amendments.remove(&origin.token);
-        let (mut rejected, mut redaction) = (earlier.map_or_else(|| Rejected::new(api, version), |earlier| earlier.rejected), None);
+        let (mut rejected, mut redaction) = (earlier.map_or_else(|| Rejected::new(version), |earlier| earlier.rejected), None);
         if let (Sender::Client(identity), None) = (sender, &request.forwarded_for)
             && let Some(configs) = self.security_configs.screen(cx, metadata, identity, request, &mut rejected)
         {
@@ -92,11 +91,11 @@ impl Admission {
         }
         let is_local = matches!(&request.body, Request::IncrementalAlterConfigs(body) if log_level::is_requested(body));
         // The controller authorizes what is forwarded.
-        let must_forward = !metadata.is_active() && is_forwarded(api, version) && !is_local;
+        let must_forward = !metadata.is_active() && is_forwarded(api) && !is_local;
         let mut verdict: Verdict = Ok(());
         if let Some(identity) = sender.restricted(cx).filter(|_| !must_forward) {
-            let name = api_name(api, version);
-            redaction = Redaction::of(&request.body, version).map(|redaction| (redaction, identity.clone(), name));
+            let name = api.name();
+            redaction = Redaction::of(&request.body).map(|redaction| (redaction, identity.clone(), name));
             verdict = authorize(&mut Access::new(cx, metadata, identity, name), origin, request, &mut rejected);
         }
         if let Sender::Client(identity) = sender {
@@ -124,18 +123,13 @@ impl Admission {
         metadata: &MetadataManager,
         origin: Origin,
         sender: &Sender,
-        request: &QueuedRequest,
+        api: ApiKey,
     ) -> Option<&'static str> {
-        let (api, extension, is_controller_listener) = (request.header.api, request.extension(), origin.is_controller_listener(cx));
-        let is_served = match extension {
-            Some(extension) => is_extension_served(extension.key(), is_controller_listener),
-            None => is_served_on_listener(api, is_controller_listener),
-        };
-        if origin.token.conn != LOCAL && !is_served {
+        if origin.token.conn != LOCAL && !is_served_on_listener(api, origin.is_controller_listener(cx)) {
             return Some("the API is not served on this listener");
         }
         match sender {
-            _ if extension.is_some_and(Extension::is_sasl) => None,
+            _ if api.is_sasl() => None,
             Sender::ThisNode | Sender::Suspended => None,
             Sender::Unauthenticated | Sender::Client(_) if api == ApiKey::ApiVersions => None,
             Sender::Unauthenticated => Some("the client has not authenticated"),

@@ -14,13 +14,12 @@ use crate::broker::context::{Context, Deadline, LOCAL, SecurityEvent};
 use crate::broker::metadata::MetadataManager;
 use crate::error::ErrorCode;
 use crate::id::{ConnId, ListenerId};
+use crate::protocol::{Request, Response};
 use crate::security::Identity;
 use crate::security::sasl::{self, Exchange, Mechanism, Step, Verified};
 use crate::time::{Instant, Timestamp};
 use crate::wire::api::sasl_authenticate::SaslAuthenticateResponse;
 use crate::wire::api::sasl_handshake::SaslHandshakeResponse;
-use crate::wire::extension::ExtensionResponse;
-use crate::wire::{Request, Response};
 use crate::{mutant, probe};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -149,7 +148,7 @@ impl Authentication {
             self.config.listeners.get(&session.listener).into_iter().flat_map(sasl::Listener::mechanisms).collect();
         let response = |error_code, mechanisms: &[Mechanism]| {
             let mechanisms = mechanisms.iter().map(|mechanism| mechanism.name().to_owned()).collect();
-            ExtensionResponse::from(SaslHandshakeResponse { error_code, mechanisms }).envelope(origin.version)
+            Response::from(SaslHandshakeResponse { error_code, mechanisms })
         };
         let previous = match session.state {
             State::AwaitingHandshake => None,
@@ -184,7 +183,7 @@ impl Authentication {
             }
             State::WithoutSasl | State::Authenticated { .. } => {
                 let why = "SaslAuthenticate request received after successful authentication";
-                cx.reply(origin.token, error_response(origin, ErrorCode::ILLEGAL_SASL_STATE, why.to_owned()));
+                cx.reply(origin.token, error_response(ErrorCode::ILLEGAL_SASL_STATE, why.to_owned()));
             }
             State::AwaitingHandshake | State::Verifying { .. } | State::Rejected => {
                 cx.close(origin.token.conn, "there was no SASL handshake")
@@ -217,7 +216,7 @@ impl Authentication {
         let session = self.sessions.get_mut(&conn).expect("the caller has found it");
         let respond = |cx: &mut Context, message: String, session_lifetime_ms| {
             let response = SaslAuthenticateResponse { auth_bytes: message.into(), session_lifetime_ms, ..Default::default() };
-            cx.reply(origin.token, ExtensionResponse::from(response).envelope(origin.version));
+            cx.reply(origin.token, response);
         };
         match step {
             Step::Challenge { message, next } => {
@@ -259,7 +258,7 @@ impl Authentication {
                 } else {
                     message
                 };
-                let response = error_response(origin, ErrorCode::SASL_AUTHENTICATION_FAILED, message);
+                let response = error_response(ErrorCode::SASL_AUTHENTICATION_FAILED, message);
                 self.reject(cx, origin, (mechanism.name(), user, &reason), response);
             }
         }
@@ -302,7 +301,6 @@ fn lifetime(cx: &Context, session_max: Option<Duration>, token_expires: Option<T
     session_max.into_iter().chain(of_token).min()
 }
 
-fn error_response(origin: Origin, error_code: ErrorCode, message: String) -> Response {
-    let response = SaslAuthenticateResponse { error_code, error_message: Some(message), ..Default::default() };
-    ExtensionResponse::from(response).envelope(origin.version)
+fn error_response(error_code: ErrorCode, message: String) -> Response {
+    SaslAuthenticateResponse { error_code, error_message: Some(message), ..Default::default() }.into()
 }

@@ -4,17 +4,16 @@
 
 use super::produce::record_check::Submitted;
 use super::produce::remove_duplicate_partitions;
+use crate::broker::Effect;
 use crate::broker::context::{Context, Deadline, Phase, TimerKind, Timers};
 use crate::broker::controller::is_internal_controller_api;
-use crate::broker::io::Effect;
 use crate::broker::replica::METADATA;
 use crate::controller::Image;
 use crate::id::{ConnId, CorrelationId, ListenerId};
+use crate::protocol::{ApiKey, Request, RequestHeader, Response};
 use crate::request::Token;
 use crate::security::Identity;
 use crate::time::Instant;
-use crate::wire::extension::{Extension, ExtensionRequest};
-use crate::wire::{ApiKey, Request, RequestHeader, Response};
 use crate::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -47,17 +46,6 @@ impl QueuedRequest {
             remove_duplicate_partitions(body, &mut batches);
         }
         Self { header, body, batches, arrived: cx.now(), log_deadline: None, validation: None, forwarded_for: None }
-    }
-
-    /// The extension API of a request that is in an envelope for that reason.
-    pub(crate) fn extension(&self) -> Option<Extension> {
-        Extension::of(self.header.api, self.header.version)
-    }
-
-    /// The body of a request of an extension API, if it is valid.
-    pub(crate) fn extension_body(&self) -> Option<ExtensionRequest> {
-        let Request::Envelope(envelope) = &self.body else { return None };
-        self.extension()?.request(envelope).ok()
     }
 }
 
@@ -113,9 +101,7 @@ impl Connection {
         match cx.phase() {
             Phase::Running => true,
             // A controller need not be a broker, and then stays in this phase.
-            Phase::Joining => {
-                cx.config().is_controller(self.listener) || (request.extension().is_none() && is_served_while_joining(&request.body))
-            }
+            Phase::Joining => cx.config().is_controller(self.listener) || is_served_while_joining(&request.body),
             // New requests would keep a stopping node from ever finishing.
             Phase::Loading | Phase::Stopping => false,
         }

@@ -7,12 +7,11 @@ use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, T
 use crate::broker::io::Lane;
 use crate::error::ErrorCode;
 use crate::id::{CallId, ConnId, CorrelationId};
+use crate::protocol::{ApiKey, Response, decode_request, decode_response, encode_request, encode_response};
 use crate::request::Token;
 use crate::security::Identity;
 use crate::time::Instant;
 use crate::wire::api::envelope::{EnvelopeRequest, EnvelopeResponse};
-use crate::wire::extension::{Extension, ExtensionKey};
-use crate::wire::{ApiKey, Response, decode_request, decode_response, encode_request, encode_response};
 use crate::{mutant, probe};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -138,9 +137,7 @@ impl Forwarder {
             cx.reply(token, envelope_error(ErrorCode::PRINCIPAL_DESERIALIZATION_FAILURE));
             return None;
         };
-        let Some((header, body)) =
-            decode_request(envelope.request_data).ok().filter(|(header, _)| is_forwarded(header.api, header.version))
-        else {
+        let Some((header, body)) = decode_request(envelope.request_data).ok().filter(|(header, _)| is_forwarded(header.api)) else {
             cx.reply(token, envelope_error(ErrorCode::INVALID_REQUEST));
             return None;
         };
@@ -184,11 +181,7 @@ fn envelope_error(error_code: ErrorCode) -> EnvelopeResponse {
 }
 
 /// Whether any broker accepts this admin request on behalf of the active controller.
-pub(super) fn is_forwarded(api: ApiKey, version: i16) -> bool {
-    if let Some(extension) = Extension::of(api, version) {
-        use ExtensionKey as K;
-        return matches!(extension.key(), K::CreateAcls | K::DeleteAcls | K::AlterClientQuotas | K::AlterUserScramCredentials);
-    }
+pub(super) fn is_forwarded(api: ApiKey) -> bool {
     matches!(
         api,
         ApiKey::CreateTopics
@@ -204,5 +197,9 @@ pub(super) fn is_forwarded(api: ApiKey, version: i16) -> bool {
             | ApiKey::DescribeQuorum
             | ApiKey::AddRaftVoter
             | ApiKey::RemoveRaftVoter
+            | ApiKey::CreateAcls
+            | ApiKey::DeleteAcls
+            | ApiKey::AlterClientQuotas
+            | ApiKey::AlterUserScramCredentials
     )
 }

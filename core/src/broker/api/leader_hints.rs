@@ -7,7 +7,7 @@ use crate::broker::replica::METADATA;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
 use crate::partition::PartitionId;
-use crate::wire::Response;
+use crate::protocol::Response;
 use crate::wire::api::{fetch, produce};
 use std::collections::BTreeSet;
 

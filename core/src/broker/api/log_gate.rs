@@ -12,11 +12,10 @@ use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::id::{ConnId, Offset, PartitionIndex, Uuid};
 use crate::partition::{PartitionId, Role};
+use crate::protocol::Request;
 use crate::security::Identity;
 use crate::security::acl::{Operation, ResourceType};
 use crate::time::Instant;
-use crate::wire::Request;
-use crate::wire::extension::{ExtensionKey, ExtensionRequest};
 use crate::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -168,8 +167,7 @@ fn visit_logs(image: &Image, request: &QueuedRequest, mut visit: impl FnMut(Part
             let topics = body.dirs.iter().flat_map(|dir| &dir.topics);
             topics.for_each(|t| topic(Wait::AnyReplica, &t.name, Uuid::ZERO, &mut t.partitions.iter().copied()));
         }
-        _ if request.extension().is_some_and(|extension| extension.key() == ExtensionKey::DescribeProducers) => {
-            let Some(ExtensionRequest::DescribeProducers(body)) = request.extension_body() else { return };
+        Request::DescribeProducers(body) => {
             body.topics.iter().for_each(|t| topic(Wait::AnyReplica, &t.name, Uuid::ZERO, &mut t.partition_indexes.iter().copied()));
         }
         _ => {}

@@ -38,9 +38,8 @@ use super::coordination::GroupRuntime;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use crate::id::{ConnId, ListenerId};
+use crate::protocol::{ApiKey, Request};
 use crate::request::Token;
-use crate::wire::ApiKey;
-use crate::wire::extension::{ExtensionKey, ExtensionRequest};
 use authentication::Sender;
 use authorization::{Access, may_commit_offsets};
 use connections::QueuedRequest;
@@ -129,17 +128,14 @@ impl Api {
             if !self.log_gate.admits(cx, image, replicas, (conn, sender.restricted(cx)), request) {
                 return false;
             }
-            let commit = request.extension().filter(|extension| extension.key() == ExtensionKey::TxnOffsetCommit);
-            if commit.is_none() && request.header.api != ApiKey::Produce {
+            if !matches!(request.header.api, ApiKey::Produce | ApiKey::TxnOffsetCommit) {
                 return true;
             }
             let mut access = sender.restricted(cx).map(|identity| Access::new(cx, metadata, identity, "Produce"));
-            if let Some(extension) = commit
-                && let Some(ExtensionRequest::TxnOffsetCommit(body)) = request.extension_body()
-            {
+            if let Request::TxnOffsetCommit(body) = &request.body {
                 let (writer, partition) =
-                    (transactions::offsets::writer(extension.version(), &body), groups.loaded_partition(image, &body.group_id));
-                return access.is_some_and(|access| !may_commit_offsets(&access, &body))
+                    (transactions::offsets::writer(request.header.version, body), groups.loaded_partition(image, &body.group_id));
+                return access.is_some_and(|access| !may_commit_offsets(&access, body))
                     || self.verifier.admits(cx, image, replicas, conn, writer, partition.into_iter());
             }
             if let Some(access) = &mut access {

@@ -1,7 +1,6 @@
 //! Dispatches the admin APIs of ACLs, SCRAM credentials and quotas. They are planned in `crate::controller::security`.
 
 use super::Origin;
-use super::connections::QueuedRequest;
 use super::errors::error_response;
 use crate::broker::context::Context;
 use crate::broker::controller::QuorumController;
@@ -10,8 +9,8 @@ use crate::broker::replica::ReplicaManager;
 use crate::controller::security::{Planned, acls, check_support};
 use crate::controller::{Image, Planner, Refusal};
 use crate::error::ErrorCode;
+use crate::protocol::Request;
 use crate::wire::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
-use crate::wire::extension::ExtensionKey;
 
 pub(crate) fn describe_acls(cx: &Context, image: &Image, body: &DescribeAclsRequest) -> DescribeAclsResponse {
     if cx.authorizer().is_enabled() {
@@ -25,21 +24,19 @@ pub(crate) fn describe_acls(cx: &Context, image: &Image, body: &DescribeAclsRequ
 pub(crate) fn alter(
     cx: &mut Context,
     (controller, metadata, replicas): (&mut QuorumController, &mut MetadataManager, &mut ReplicaManager),
-    (origin, request): (Origin, &QueuedRequest),
+    (origin, request): (Origin, &Request),
     plan: impl FnOnce(&mut Planner<'_>) -> Planned,
 ) {
-    let needs_authorizer = request.extension().is_some_and(|it| matches!(it.key(), ExtensionKey::CreateAcls | ExtensionKey::DeleteAcls));
+    let needs_authorizer = matches!(request, Request::CreateAcls(_) | Request::DeleteAcls(_));
     let planned = if needs_authorizer && !cx.authorizer().is_enabled() {
         Err(Refusal::new(ErrorCode::SECURITY_DISABLED, "No Authorizer is configured."))
     } else {
         check_support(metadata.planned()).and_then(|()| plan(&mut cx.planner(metadata.planned())))
     };
     match planned {
-        Ok((records, response)) => {
-            controller.propose_records(cx, metadata, replicas, origin.token, records, response.envelope(origin.version))
-        }
+        Ok((records, response)) => controller.propose_records(cx, metadata, replicas, origin.token, records, response),
         Err(Refusal { code, message }) => {
-            let response = error_response(&request.body, request.header.version, code, message.as_deref());
+            let response = error_response(request, origin.version, code, message.as_deref());
             cx.reply(origin.token, response.expect("these APIs have error responses"));
         }
     }

@@ -12,13 +12,12 @@ use crate::controller::alter_configs::{altered, replaced};
 use crate::controller::image::{Resource, ResourceKind};
 use crate::error::ErrorCode;
 use crate::id::ConnId;
+use crate::protocol::Request;
 use crate::request::Token;
 use crate::security::acl::Operation;
 use crate::security::{Identity, Secret};
-use crate::wire::Request;
 use crate::wire::api::alter_configs::AlterConfigsRequest;
 use crate::wire::api::incremental_alter_configs::IncrementalAlterConfigsRequest;
-use crate::wire::extension::api_name;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default)]
@@ -43,7 +42,7 @@ impl SecurityConfigs {
         request: &mut QueuedRequest,
         rejected: &mut Rejected,
     ) -> Option<Properties> {
-        let (api, mut is_seen, mut unvalidated) = (api_name(request.header.api, request.header.version), false, None);
+        let (api, mut is_seen, mut unvalidated) = (request.header.api.name(), false, None);
         let invalid = |why: String| Refusal::new(ErrorCode::INVALID_REQUEST, why);
         let before = |resource: &Resource| metadata.image().properties(resource);
         let mut check = |resource: &Resource, after: &dyn Fn() -> Result<Properties, Refusal>| {

@@ -6,9 +6,8 @@ use crate::broker::metadata::MetadataManager;
 use crate::config::quorum::KRAFT_VERSIONS;
 use crate::controller::features::{KRAFT_FEATURE, SUPPORTED};
 use crate::error::ErrorCode;
-use crate::wire::ApiKey;
+use crate::protocol::ApiKey;
 use crate::wire::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey};
-use crate::wire::extension::ExtensionKey;
 
 /// The response to an `ApiVersions` request of an unsupported version. It lists only the range that the client needs to retry.
 ///
@@ -34,12 +33,7 @@ pub(crate) fn describe(cx: &Context, metadata: &MetadataManager, origin: Origin,
     let is_dynamic = metadata.quorum().is_some_and(|quorum| !quorum.voters().is_static());
     let kraft = is_dynamic.then_some((KRAFT_FEATURE, KRAFT_VERSIONS.max_supported_version));
     let is_controller = origin.is_controller_listener(cx);
-    let mut api_keys: Vec<_> =
-        ApiKey::ALL.iter().filter(|key| is_served_on_listener(**key, is_controller)).map(|key| range(*key)).collect();
-    let extension =
-        |key: &ExtensionKey| ApiVersion { api_key: key.number(), min_version: *key.versions().start(), max_version: *key.versions().end() };
-    api_keys.extend(ExtensionKey::ALL.iter().filter(|key| is_extension_served(**key, is_controller)).map(extension));
-    api_keys.sort_by_key(|api| api.api_key);
+    let api_keys = ApiKey::ALL.iter().filter(|key| is_served_on_listener(**key, is_controller)).map(|key| range(*key)).collect();
     ApiVersionsResponse {
         api_keys,
         supported_features: supported.map(feature).collect(),
@@ -88,16 +82,7 @@ pub(super) fn is_served_on_listener(key: ApiKey, controllers: bool) -> bool {
             | K::DescribeQuorum
             | K::AddRaftVoter
             | K::RemoveRaftVoter
-    );
-    is_on_both || is_controller_only == controllers
-}
-
-/// The same for an extension API. Broker listeners serve all of them.
-pub(super) fn is_extension_served(key: ExtensionKey, controllers: bool) -> bool {
-    use ExtensionKey as K;
-    let is_on_both = matches!(
-        key,
-        K::SaslHandshake
+            | K::SaslHandshake
             | K::SaslAuthenticate
             | K::DescribeAcls
             | K::CreateAcls
@@ -106,7 +91,7 @@ pub(super) fn is_extension_served(key: ExtensionKey, controllers: bool) -> bool 
             | K::DescribeUserScramCredentials
             | K::AlterUserScramCredentials
     );
-    is_on_both || !controllers
+    is_on_both || is_controller_only == controllers
 }
 
 fn range(key: ApiKey) -> ApiVersion {

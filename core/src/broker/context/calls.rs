@@ -2,13 +2,13 @@
 
 use super::Context;
 use super::timers::{Deadline, TimerKind, Timers};
-use crate::broker::io::{Effect, Lane, Peer, Unreachable};
+use crate::broker::Effect;
+use crate::broker::io::{Lane, Peer, Unreachable};
 use crate::client::io::Address;
 use crate::controller::Image;
 use crate::id::{BrokerId, CallId, ConnId};
+use crate::protocol::{ApiKey, Request, Response};
 use crate::time::Instant;
-use crate::wire::extension::{Extension, ExtensionKey, ExtensionRequest, ExtensionResponse};
-use crate::wire::{Request, Response};
 use crate::{mutant, probe};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -27,6 +27,7 @@ pub(crate) type CallOutcome = Result<Response, Unreachable>;
 #[derive(Clone, Debug)]
 struct InFlight {
     deadline: Instant,
+    api: (ApiKey, i16),
     is_remote: bool,
     /// The target, if it was chosen because it was the active controller.
     controller: Option<BrokerId>,
@@ -51,17 +52,22 @@ pub(super) struct Network {
 }
 
 impl Context {
-    fn call(&mut self, to: Peer, (version, body): (i16, Request), timeout: Duration, controller: Option<BrokerId>) -> CallId {
+    fn call(&mut self, to: Peer, body: Request, timeout: Duration, controller: Option<BrokerId>) -> CallId {
+        let version = *body.api().versions().end();
         let (call, deadline, is_remote) = (CallId(self.network.next_call), self.now().after(timeout), to.id != self.me());
         self.network.next_call += 1;
         self.network.timeouts.set_at(deadline, call);
-        self.network.in_flight.insert(call, InFlight { deadline, is_remote, controller });
+        self.network.in_flight.insert(call, InFlight { deadline, api: (body.api(), version), is_remote, controller });
         if is_remote {
             self.emit(Effect::Call { call, to, version, body });
         } else {
             self.network.local_requests.push_back((call, version, body));
         }
         call
+    }
+
+    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
+        self.network.in_flight.get(&call).map(|call| call.api)
     }
 
     /// Records that a call has completed. Returns `false` if it had already timed out or been cancelled.
@@ -139,20 +145,14 @@ impl<T> Default for Calls<T> {
 
 impl<T: PartialEq> Calls<T> {
     pub(crate) fn send(&mut self, cx: &mut Context, to: Peer, body: impl Into<Request>, timeout: Duration, purpose: T) {
-        self.0.insert(cx.call(to, in_newest_version(body), timeout, None), purpose);
-    }
-
-    /// Sends the newest version of an extension API. Read the outcome with [`extension_response`].
-    pub(crate) fn send_extension(&mut self, cx: &mut Context, to: Peer, body: &ExtensionRequest, timeout: Duration, purpose: T) {
-        let (extension, body) = body.envelope(Extension::newest(body.api()).version());
-        self.0.insert(cx.call(to, (extension.envelope_version(), body), timeout, None), purpose);
+        self.0.insert(cx.call(to, body.into(), timeout, None), purpose);
     }
 
     /// Returns `false`, and sends nothing, if no active controller is known.
     pub(crate) fn send_to_controller(&mut self, cx: &mut Context, lane: Lane, body: impl Into<Request>, purpose: T) -> bool {
         let Some((id, address)) = cx.controller().cloned() else { return false };
         let timeout = if lane == Lane::Forward { FORWARD_TIMEOUT } else { CONTROL_TIMEOUT };
-        self.0.insert(cx.call(Peer { id, address, lane }, in_newest_version(body), timeout, Some(id)), purpose);
+        self.0.insert(cx.call(Peer { id, address, lane }, body.into(), timeout, Some(id)), purpose);
         true
     }
 
@@ -176,16 +176,6 @@ impl<T: PartialEq> Calls<T> {
     pub(crate) fn cancel(&mut self, cx: &mut Context, purpose: &T) {
         self.0.extract_if(.., |_, other| other == purpose).for_each(|(call, _)| cx.hang_up(call));
     }
-}
-
-fn in_newest_version(body: impl Into<Request>) -> (i16, Request) {
-    let body = body.into();
-    (*body.api().versions().end(), body)
-}
-
-/// The response to a call of `Calls::send_extension`, if there is one.
-pub(crate) fn extension_response(key: ExtensionKey, outcome: &CallOutcome) -> Option<ExtensionResponse> {
-    Extension::newest(key).response(outcome.as_ref().ok()?)
 }
 
 /// The inter-broker address of a registered broker.

@@ -8,22 +8,23 @@ mod security;
 mod status;
 mod timers;
 
-pub(crate) use calls::{CONTROL_TIMEOUT, CallOutcome, Calls, LOCAL, broker_peer, extension_response};
+pub(crate) use calls::{CONTROL_TIMEOUT, CallOutcome, Calls, LOCAL, broker_peer};
 pub(crate) use operations::{Operations, StoreOutcome};
 pub use security::{SecurityCounts, SecurityEvent};
 pub(crate) use status::{Phase, Status};
 pub(crate) use timers::{Deadline, TimerKind, Timers, earliest};
 
 use super::config::Config;
-use super::io::{Effect, Halt, Level};
+use super::io::{Halt, Level};
+use crate::broker::Effect;
 use crate::config::{BrokerConfig, LogDir, QuorumConfig, broker};
 use crate::controller::{Image, Planner};
 use crate::id::{BrokerId, ConnId, DirId, Uuid};
+use crate::protocol::Response;
 use crate::request::Token;
 use crate::rng::{self, Rng};
 use crate::security::Authorizer;
 use crate::time::{Instant, Now, Timestamp};
-use crate::wire::Response;
 use rand::Rng as _;
 use std::collections::VecDeque;
 use std::str::FromStr;

@@ -1,7 +1,7 @@
 //! Store operations in flight.
 
 use super::Context;
-use crate::broker::io::Effect;
+use crate::broker::Effect;
 use crate::id::Ticket;
 use crate::store::{StoreFault, StoreOp, Stored};
 use std::collections::{BTreeMap, BTreeSet};

@@ -23,7 +23,7 @@ pub enum SecurityEvent {
         /// The connection.
         conn: ConnId,
     },
-    /// Verify an OAuth token, and pass the outcome to [`Broker::handle_token`](crate::broker::Broker::handle_token).
+    /// Verify an OAuth token, and pass the outcome as [`Input::TokenVerified`](crate::broker::Input::TokenVerified).
     VerifyToken {
         /// The connection, which waits for the outcome.
         conn: ConnId,
@@ -63,8 +63,8 @@ pub enum SecurityEvent {
         /// The number of events.
         count: u64,
     },
-    /// Validate a change of this node's dynamic configs, and pass the outcome to
-    /// [`Broker::handle_validated`](crate::broker::Broker::handle_validated).
+    /// Validate a change of this node's dynamic configs, and pass the outcome as
+    /// [`Input::ConfigsValidated`](crate::broker::Input::ConfigsValidated).
     ValidateConfigs {
         /// The connection, which waits for the outcome.
         conn: ConnId,

@@ -1,6 +1,7 @@
 use super::{CONTROL_TIMEOUT, Calls, Operations, TimerKind, Timers, earliest};
+use crate::broker::Effect;
 use crate::broker::fixture::{CONTROLLER, Fixture, ME, PEER, address, at_ms};
-use crate::broker::io::{Effect, Lane, Peer};
+use crate::broker::io::{Lane, Peer};
 use crate::id::{BrokerId, CallId, DirId, LogId};
 use crate::store::StoreOp;
 use crate::wire::api::api_versions::ApiVersionsRequest;

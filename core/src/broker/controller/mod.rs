@@ -15,9 +15,9 @@ use crate::id::ConnId;
 use crate::id::{BrokerId, LeaderEpoch};
 use crate::partition::PartitionId;
 use crate::probe;
+use crate::protocol::{ApiKey, Response};
 use crate::quorum::{Quorum, State};
 use crate::request::Token;
-use crate::wire::{ApiKey, Response};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 

@@ -4,10 +4,10 @@ use crate::broker::io::Unreachable;
 use crate::broker::metadata::{MetadataEvent, MetadataManager};
 use crate::controller::{Plan, Record};
 use crate::id::{ConnId, Uuid};
+use crate::protocol::{ApiKey, Response};
 use crate::wire::api::alter_partition::AlterPartitionResponse;
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use crate::wire::api::create_topics::CreateTopicsResponse;
-use crate::wire::{ApiKey, Response};
 
 struct Test {
     f: Fixture,

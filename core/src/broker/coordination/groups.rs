@@ -8,10 +8,12 @@ use crate::config::{BrokerConfig, Properties};
 use crate::controller::image::{Resource, ResourceKind};
 use crate::controller::{Change, Image};
 use crate::coordinator::consumer::Assignor;
-use crate::coordinator::{Caller, Client, Coordinator, Decision, GroupConfig, Mark, Topics};
+use crate::coordinator::decision::Decision;
+use crate::coordinator::{Caller, Client, Coordinator, GroupConfig, Mark, Topics};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset, PartitionIndex, Uuid};
 use crate::partition::{OFFSETS_TOPIC, PartitionId};
+use crate::protocol::{Request, RequestHeader};
 use crate::request::Token;
 use crate::security::acl::{Operation, ResourceType};
 use crate::security::{Authorizer, Identity};
@@ -19,7 +21,6 @@ use crate::time::Now;
 use crate::wire::api::consumer_group_describe::{ConsumerGroupDescribeResponse, DescribedGroup};
 use crate::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
 use crate::wire::batch::Batch;
-use crate::wire::{Request, RequestHeader};
 use std::net::IpAddr;
 use std::ops::Range;
 
@@ -100,7 +101,7 @@ impl StateMachine for Coordinator {
     const TOPIC: &'static str = OFFSETS_TOPIC;
 
     fn poll(&mut self) -> Option<Decision> {
-        Coordinator::poll(self)
+        self.poll_decision()
     }
 
     fn load(&mut self, now: Now, shard: PartitionIndex, partitions: i32, log: Range<Offset>, high: Offset) {

@@ -2,15 +2,15 @@
 //!
 //! One request per broker is in flight, and the next one carries all markers that have queued up meanwhile.
 
-use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers, broker_peer, extension_response};
+use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers, broker_peer};
 use crate::broker::io::Lane;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, LeaderEpoch, PartitionIndex};
 use crate::probe;
+use crate::protocol::Response;
 use crate::transaction::Decided;
 use crate::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
-use crate::wire::extension::{ExtensionKey, ExtensionResponse};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,7 +140,7 @@ impl MarkerSender {
             }
             let markers = tasks.chunk_by(|a, b| a.ending == b.ending).map(|tasks| self.marker(tasks)).collect();
             self.busy.insert(broker);
-            self.calls.send_extension(cx, peer, &WriteTxnMarkersRequest { markers }.into(), CALL_TIMEOUT, (broker, tasks));
+            self.calls.send(cx, peer, WriteTxnMarkersRequest { markers }, CALL_TIMEOUT, (broker, tasks));
         }
         has_sent
     }
@@ -160,11 +160,10 @@ impl MarkerSender {
         self.calls.contains(call)
     }
 
-    pub(crate) fn on_response(&mut self, cx: &Context, call: CallId, outcome: &CallOutcome) {
+    pub(crate) fn on_response(&mut self, cx: &Context, call: CallId, outcome: CallOutcome) {
         let Some((broker, mut tasks)) = self.calls.take(call) else { return };
         self.busy.remove(&broker);
-        let markers = if let Some(ExtensionResponse::WriteTxnMarkers(response)) = extension_response(ExtensionKey::WriteTxnMarkers, outcome)
-        {
+        let markers = if let Ok(Response::WriteTxnMarkers(response)) = outcome {
             response.markers
         } else {
             // Its partitions may have other leaders by now.

@@ -15,7 +15,8 @@ use super::context::{Context, Deadline, Operations, StoreOutcome, TimerKind, Tim
 use super::replica::{Leadership, ReplicaManager};
 use crate::controller::Image;
 use crate::controller::image::Topic;
-use crate::coordinator::{Decision, Mark};
+use crate::coordinator::Mark;
+use crate::coordinator::decision::Decision;
 use crate::id::{Offset, PartitionIndex, Ticket};
 use crate::partition::{Partition, PartitionId};
 use crate::probe;

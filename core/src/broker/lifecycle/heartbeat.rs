@@ -10,7 +10,7 @@ use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::mutant;
-use crate::wire::Response;
+use crate::protocol::Response;
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use crate::config::Endpoint;
 use crate::controller::features::{self, ISR_CONFIRMATION};
 use crate::error::ErrorCode;
 use crate::id::Uuid;
-use crate::wire::Response;
+use crate::protocol::Response;
 use crate::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
 use std::collections::BTreeSet;
 

@@ -10,10 +10,10 @@ use crate::config::Durability;
 use crate::error::ErrorCode;
 use crate::id::{CallId, DirId};
 use crate::log::FoundDir;
+use crate::protocol::{Request, Response};
 use crate::store::{StoreOp, Stored};
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatResponse;
 use crate::wire::api::broker_registration::BrokerRegistrationResponse;
-use crate::wire::{Request, Response};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

@@ -291,7 +291,7 @@ impl MetadataManager {
         batches: Fetched,
     ) {
         match self.calls.take(call) {
-            Some(Call::Quorum(call)) => self.with_quorum(cx, replicas, |quorum, now, tail| quorum.answered(now.at, call, outcome, tail)),
+            Some(Call::Quorum(call)) => self.with_quorum(cx, replicas, |quorum, now, tail| quorum.on_response(now.at, call, outcome, tail)),
             Some(Call::Fetch) => self.on_fetch_response(cx, replicas, outcome, batches),
             Some(Call::FetchSnapshot) => self.on_snapshot_response(cx, replicas, outcome),
             None => {}

@@ -6,7 +6,8 @@ use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::log::Log;
 use crate::probe;
-use crate::quorum::{Action, Quorum, Tail, Voter, Voters};
+use crate::quorum::io::Action;
+use crate::quorum::{Quorum, Tail, Voter, Voters};
 use crate::store::StoreOp;
 use crate::time::Now;
 use crate::wire::batch::{Batch, BatchHeader};
@@ -54,7 +55,7 @@ impl MetadataManager {
 
     /// Carries out one action of the quorum, and returns whether there was one. Its events must be delivered before the next.
     pub(crate) fn step_quorum(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) -> bool {
-        let Some(action) = self.quorum.as_mut().and_then(Quorum::poll) else { return false };
+        let Some(action) = self.quorum.as_mut().and_then(Quorum::poll_action) else { return false };
         match action {
             Action::Save { number, election } => {
                 let save = StoreOp::Save { dir: cx.quorum_config().dir, name: ELECTION_FILE.to_owned(), bytes: election.encode().into() };

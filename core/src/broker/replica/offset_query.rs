@@ -5,8 +5,8 @@ use crate::broker::context::{CallOutcome, Context};
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset};
 use crate::partition::PartitionId;
+use crate::protocol::Response;
 use crate::time::Timestamp;
-use crate::wire::Response;
 use crate::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 use super::{AfterSave, CheckpointFile, LogManager, STALE_LOGS_FILE, StaleLog, StorageEvent};
-use crate::broker::RecoveredNode;
 use crate::broker::config::SmallFiles;
 use crate::broker::context::{Context, StoreOutcome};
 use crate::broker::fixture::{TOPIC, batch, config_with_dirs, dir_id, found_log, recovered};
-use crate::broker::io::Effect;
+use crate::broker::{Effect, RecoveredNode};
 use crate::id::{DirId, LogId, Offset, Ticket};
 use crate::invariant::tests::panics;
 use crate::log::Recovered;

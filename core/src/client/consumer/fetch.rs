@@ -13,11 +13,11 @@ use crate::client::versions::Versions;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, ProducerId};
 use crate::probe;
+use crate::protocol::{Request, Response};
 use crate::time::Instant;
 use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use crate::wire::batch::Batch;
 use crate::wire::record::Record;
-use crate::wire::{Request, Response};
 
 /// What to ask one replica for.
 type Asked = BTreeMap<TopicPartition, (Offset, LeaderEpoch)>;

@@ -17,11 +17,11 @@ use crate::client::versions::{Api, Versions};
 use crate::client::{Topic, TopicPartition};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
+use crate::protocol::{Request, Response};
 use crate::time::Instant;
 use crate::wire::api::find_coordinator::FindCoordinatorRequest;
 use crate::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse};
 use crate::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponsePartition};
-use crate::wire::{Request, Response};
 use crate::{mutant, probe};
 
 /// So often offsets of a topic are committed again that the coordinator does not know.

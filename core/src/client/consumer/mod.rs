@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use super::assign::Assignor;
 use super::cluster::Cluster;
-use super::io::{Common, Effect, Input};
+use super::io::Common;
 use super::links::{LinkEffect, Outcome};
 use super::producer::Token;
 use super::{GroupOffsets, Topic, TopicPartition};
+use crate::client::{Effect, Input};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, Offset};
+use crate::id::{BrokerId, CallId, Offset};
+use crate::protocol::ApiKey;
 use crate::rng::stream;
 use crate::time::{Instant, Now, Timestamp};
 use crate::wire::record::Record;
@@ -311,7 +313,7 @@ impl Consumer {
     }
 
     /// Takes in what happened.
-    pub fn handle(&mut self, now: Now, input: Input<Command>) {
+    pub fn handle_input(&mut self, now: Now, input: Input<Command>) {
         if self.closed {
             return;
         }
@@ -327,8 +329,13 @@ impl Consumer {
         self.drive(now);
     }
 
+    /// The API and version of a call in flight.
+    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
+        self.cluster.api_of_call(call)
+    }
+
     /// The next thing to do; `None` until the next input.
-    pub fn poll(&mut self) -> Option<Effect<Event>> {
+    pub fn poll_effect(&mut self) -> Option<Effect<Event>> {
         if let Some(event) = self.events.pop_front() {
             return Some(Effect::Event(event));
         }

@@ -25,9 +25,9 @@ use crate::client::{Topic, TopicPartition};
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
 use crate::probe;
+use crate::protocol::Request;
 use crate::rng::{Rng, stream};
 use crate::time::Instant;
-use crate::wire::Request;
 use crate::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions};
 
 /// Member epochs that are no epochs.

@@ -10,9 +10,9 @@ use crate::client::versions::Versions;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset};
 use crate::probe;
+use crate::protocol::{Request, Response};
 use crate::time::{Instant, Timestamp};
 use crate::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
-use crate::wire::{Request, Response};
 
 impl Consumer {
     pub(super) fn search(&mut self, now: Instant) {

@@ -10,10 +10,10 @@ impl Machine for Consumer {
     type Command = Command;
     type Event = Event;
     fn handle(&mut self, now: Now, input: Input<Command>) {
-        Consumer::handle(self, now, input);
+        Consumer::handle_input(self, now, input);
     }
     fn poll(&mut self) -> Option<Effect<Event>> {
-        Consumer::poll(self)
+        Consumer::poll_effect(self)
     }
     fn deadline(&self) -> Option<(Instant, &'static str)> {
         Consumer::deadline(self)
@@ -893,7 +893,7 @@ mod modern {
     #[test]
     fn a_broker_that_does_not_speak_the_protocol_is_told_of() {
         let mut cluster = cluster(&[("t", 1)]);
-        cluster.highest.insert(crate::wire::ApiKey::ConsumerGroupHeartbeat, -1);
+        cluster.highest.insert(ApiKey::ConsumerGroupHeartbeat, -1);
         let mut world = world(vec![modern()], cluster);
         world.app(subscribe(&["t"]));
         world.run(1000);

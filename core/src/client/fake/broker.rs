@@ -8,7 +8,9 @@ use super::group::Group;
 use crate::client::TopicPartition;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use crate::protocol::{ApiKey, Request, Response};
 use crate::time::Timestamp;
+use crate::wire::Records;
 use crate::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
 use crate::wire::api::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use crate::wire::api::init_producer_id::InitProducerIdResponse;
@@ -19,7 +21,6 @@ use crate::wire::api::metadata::{
 use crate::wire::api::produce::{self, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse};
 use crate::wire::batch::{Batch, Compression};
 use crate::wire::record::{BatchBuilder, Identity, Payload};
-use crate::wire::{ApiKey, Records, Request, Response};
 
 /// What a broker does with a request.
 pub(crate) enum Served {

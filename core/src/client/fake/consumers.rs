@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use super::broker::Log;
 use crate::client::TopicPartition;
-use crate::coordinator::{Caller, Client, Coordinator, Decision, GroupConfig, Topics};
+use crate::coordinator::decision::Decision;
+use crate::coordinator::{Caller, Client, Coordinator, GroupConfig, Topics};
 use crate::id::{ConnId, Offset, PartitionIndex, Uuid};
+use crate::protocol::{Request, Response};
 use crate::request::Token;
 use crate::time::{Instant, Now, Timestamp};
-use crate::wire::{Request, Response};
 
 /// The only partition of `__consumer_offsets`.
 const HERE: PartitionIndex = PartitionIndex(0);
@@ -92,7 +93,7 @@ impl Consumers {
 
     fn carry_out(&mut self) -> Option<Response> {
         let mut answer = None;
-        while let Some(decision) = self.coordinator.poll() {
+        while let Some(decision) = self.coordinator.poll_decision() {
             match decision {
                 Decision::Reply { body, .. } => answer = Some(body),
                 Decision::Append { partition, mark, batch } => {

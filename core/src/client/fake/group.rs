@@ -9,6 +9,7 @@ use super::{MS, Ticket};
 use crate::client::TopicPartition;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset};
+use crate::protocol::{Request, Response};
 use crate::wire::api::find_coordinator::FindCoordinatorResponse;
 use crate::wire::api::heartbeat::HeartbeatResponse;
 use crate::wire::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
@@ -18,7 +19,6 @@ use crate::wire::api::offset_commit::{
 };
 use crate::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponsePartition, OffsetFetchResponseTopic};
 use crate::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
-use crate::wire::{Request, Response};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 
 use rand::Rng as _;
 
-use super::io::{Address, Effect, Input};
+use super::io::Address;
+use crate::client::{Effect, Input};
 use crate::id::{CallId, ConnId, CorrelationId};
+use crate::protocol::{RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
 use crate::rng::{Rng, stream};
 use crate::time::{Instant, Now, Timestamp};
-use crate::wire::{RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
 
 // A pretended broker answers what the client machines ask, and panics at anything else.
 #[allow(clippy::wildcard_enum_match_arm)]

@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use super::io::{Common, Effect, Input};
+use super::io::Common;
 use super::links::{LinkEffect, Outcome};
 use super::{Topic, TopicPartition};
+use crate::client::{Effect, Input};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId};
+use crate::id::{BrokerId, CallId, Offset, PartitionIndex, ProducerEpoch, ProducerId};
+use crate::protocol::ApiKey;
 use crate::rng::stream;
 use crate::time::{Instant, Now, Timestamp};
 use crate::wire::batch::Compression;
@@ -286,7 +288,7 @@ impl Producer {
     }
 
     /// Takes in what happened.
-    pub fn handle(&mut self, now: Now, input: Input<Command>) {
+    pub fn handle_input(&mut self, now: Now, input: Input<Command>) {
         if self.closed {
             return;
         }
@@ -313,8 +315,13 @@ impl Producer {
         }
     }
 
+    /// The API and version of a call in flight.
+    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
+        self.cluster.api_of_call(call)
+    }
+
     /// The next thing to do; `None` until the next input.
-    pub fn poll(&mut self) -> Option<Effect<Event>> {
+    pub fn poll_effect(&mut self) -> Option<Effect<Event>> {
         if let Some(event) = self.events.pop_front() {
             return Some(Effect::Event(event));
         }

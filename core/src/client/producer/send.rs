@@ -12,13 +12,13 @@ use crate::client::versions::Versions;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, ConnId, Offset, ProducerEpoch};
 use crate::probe;
+use crate::protocol::{Request, Response};
 use crate::time::{Instant, Timestamp};
 use crate::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData};
 use crate::wire::batch::{Batch, Compression};
 use crate::wire::frame::Records;
 use crate::wire::record::into_transaction;
-use crate::wire::{Request, Response};
 
 /// A batch on its way into a request.
 type Chosen = (TopicPartition, BatchNo, Batch);

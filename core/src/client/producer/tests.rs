@@ -7,16 +7,16 @@ use super::*;
 use crate::client::fake::{Fake, Faults, MS, Machine, World};
 use crate::client::io::Address;
 use crate::passes;
-use crate::wire::ApiKey;
+use crate::protocol::ApiKey;
 
 impl Machine for Producer {
     type Command = Command;
     type Event = Event;
     fn handle(&mut self, now: Now, input: Input<Command>) {
-        Producer::handle(self, now, input);
+        Producer::handle_input(self, now, input);
     }
     fn poll(&mut self) -> Option<Effect<Event>> {
-        Producer::poll(self)
+        Producer::poll_effect(self)
     }
     fn deadline(&self) -> Option<(Instant, &'static str)> {
         Producer::deadline(self)

@@ -10,11 +10,11 @@ mod calls;
 pub(super) use calls::Call;
 
 use super::{Failure, Identity, NewRecord, Note, Producer, Scope, Token, Why};
-use crate::client::GroupOffsets;
-use crate::client::io::{Effect, Input};
 use crate::client::links::Outcome;
+use crate::client::{Effect, GroupOffsets, Input};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, ProducerEpoch, ProducerId};
+use crate::id::{BrokerId, CallId, ProducerEpoch, ProducerId};
+use crate::protocol::ApiKey;
 use crate::time::{Instant, Now};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -162,7 +162,7 @@ impl TransactionalProducer {
     }
 
     /// Takes in what happened.
-    pub fn handle(&mut self, now: Now, input: Input<Command>) {
+    pub fn handle_input(&mut self, now: Now, input: Input<Command>) {
         match input {
             Input::App(Command::Send(record)) => {
                 if !self.send(now, record) && self.producer.events.is_empty() {
@@ -181,12 +181,17 @@ impl TransactionalProducer {
         self.drive(now);
     }
 
+    /// The API and version of a call in flight.
+    pub(crate) fn api_of_call(&self, call: CallId) -> Option<(ApiKey, i16)> {
+        self.producer.api_of_call(call)
+    }
+
     /// The next thing to do; `None` until the next input.
-    pub fn poll(&mut self) -> Option<Effect<Event>> {
+    pub fn poll_effect(&mut self) -> Option<Effect<Event>> {
         if let Some(event) = self.events.pop_front() {
             return Some(Effect::Event(event));
         }
-        Some(match self.producer.poll()? {
+        Some(match self.producer.poll_effect()? {
             Effect::Connect { conn, to } => Effect::Connect { conn, to },
             Effect::Send { conn, call, version, request, answered } => Effect::Send { conn, call, version, request, answered },
             Effect::Close { conn, why } => Effect::Close { conn, why },

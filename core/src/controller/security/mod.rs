@@ -10,9 +10,9 @@ pub use bootstrap::{BOOTSTRAP_FILE, bootstrap_checkpoint, bootstrap_records};
 use super::features::{KRAFT_FEATURE, SECURITY_RECORDS};
 use super::{Image, Refusal};
 use crate::error::ErrorCode;
+use crate::protocol::Response;
 use crate::security::Security;
 use crate::security::sasl::NAME_BYTES_MAX;
-use crate::wire::extension::ExtensionResponse;
 use crate::wire::records::metadata::SecurityRecord;
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ const REQUEST_BYTES_MAX: usize = 8 << 20;
 const RECORDS_MAX: usize = 10_000;
 
 /// The records of a request and its response, or why all of it fails.
-pub(crate) type Planned = Result<(Vec<SecurityRecord>, ExtensionResponse), Refusal>;
+pub(crate) type Planned = Result<(Vec<SecurityRecord>, Response), Refusal>;
 
 /// Refuses security records while a node is registered that would stop on reading one.
 pub(crate) fn check_support(image: &Image) -> Result<(), Refusal> {
@@ -38,7 +38,7 @@ pub(crate) fn check_support(image: &Image) -> Result<(), Refusal> {
 }
 
 /// Applies the limits on size to a plan.
-fn within_limits(image: &Image, records: Vec<SecurityRecord>, response: impl Into<ExtensionResponse>) -> Planned {
+fn within_limits(image: &Image, records: Vec<SecurityRecord>, response: impl Into<Response>) -> Planned {
     let bytes: usize = records.iter().map(Security::bytes_of).sum();
     let why = if records.len() > RECORDS_MAX || bytes > REQUEST_BYTES_MAX {
         format!("One request can make at most {RECORDS_MAX} changes, of {REQUEST_BYTES_MAX} bytes together.")

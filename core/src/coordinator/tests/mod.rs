@@ -6,7 +6,9 @@ mod offsets;
 mod random;
 mod shards;
 
+use super::decision::Decision;
 use super::*;
+use crate::id::Offset;
 use crate::id::{ConnId, LeaderEpoch};
 use crate::time::Timestamp;
 use crate::wire::api::delete_groups::DeleteGroupsRequest;
@@ -17,6 +19,7 @@ use crate::wire::api::list_groups::ListGroupsRequest;
 use crate::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use crate::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use crate::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use crate::wire::batch::Batch;
 use bytes::Bytes;
 
 /// Topics `t` (3 partitions) and `u` (1), and whatever a test adds.
@@ -101,7 +104,7 @@ impl Bench {
     }
 
     fn carry_out(&mut self) {
-        while let Some(decision) = self.coordinator.poll() {
+        while let Some(decision) = self.coordinator.poll_decision() {
             match decision {
                 Decision::Reply { token, body } => {
                     assert!(self.answers.insert(token, body).is_none(), "{token:?} was answered twice");

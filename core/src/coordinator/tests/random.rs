@@ -163,7 +163,7 @@ impl World {
             let log = &self.bench.logs[&at];
             let mut reader = Coordinator::new(self.bench.coordinator.config.clone(), 0);
             reader.elected(self.bench.now, at, Offset::ZERO, log.end(), log.high);
-            while let Some(decision) = reader.poll() {
+            while let Some(decision) = reader.poll_decision() {
                 if let Decision::Load { partition, run, .. } = decision {
                     reader.loaded(self.bench.now, partition, run, &log.batches);
                 }

@@ -6,8 +6,9 @@ use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::net::Unreachable;
 use crate::passes;
-use crate::quorum::{Action, State, Tail};
-use crate::wire::Request;
+use crate::protocol::Request;
+use crate::quorum::io::Action;
+use crate::quorum::{State, Tail};
 
 fn pre_votes(solo: &Solo) -> Vec<(i32, i32, bool)> {
     let ask = |(_, to, body): &(_, BrokerId, Request)| match body {

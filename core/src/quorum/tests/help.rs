@@ -4,12 +4,13 @@ use super::world::{address, ms, voter};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::net::Unreachable;
-use crate::quorum::{Action, Config, Election, Quorum, Replica, Tail, Voters};
+use crate::protocol::{Request, Response};
+use crate::quorum::io::Action;
+use crate::quorum::{Config, Election, Quorum, Replica, Tail, Voters};
 use crate::request::Token;
 use crate::rng::stream;
 use crate::time::{Instant, Now, Timestamp};
 use crate::wire::api::{begin_quorum_epoch as begin, end_quorum_epoch as end, vote};
-use crate::wire::{Request, Response};
 use std::time::Duration;
 
 /// A quorum, and what it asked for and was not yet given.
@@ -86,7 +87,7 @@ impl Solo {
     }
 
     pub(super) fn drain(&mut self) {
-        while let Some(action) = self.q.poll() {
+        while let Some(action) = self.q.poll_action() {
             match action {
                 Action::Save { number, election } => self.unsaved.push((number, election)),
                 Action::Call { call, to, body } => self.calls.push((call, to.id, body)),
@@ -134,7 +135,7 @@ impl Solo {
     }
 
     pub(super) fn answer(&mut self, call: CallId, outcome: Result<Response, Unreachable>) {
-        self.q.answered(self.now, call, outcome, self.tail);
+        self.q.on_response(self.now, call, outcome, self.tail);
         self.drain();
     }
 

@@ -4,10 +4,11 @@ use super::help::{Solo, TOKEN, replica, tail};
 use super::world::ms;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
-use crate::quorum::{Action, State, Tail};
+use crate::protocol::{Request, Response};
+use crate::quorum::io::Action;
+use crate::quorum::{State, Tail};
 use crate::time::{Now, Timestamp};
 use crate::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
-use crate::wire::{Request, Response};
 
 #[test]
 fn what_a_majority_of_the_voters_has_durable_is_committed() {

@@ -45,7 +45,7 @@ impl Listener {
 }
 
 /// What a valid OAuth token says.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Verified {
     /// The principal's name.
     pub subject: String,

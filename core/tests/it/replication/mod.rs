@@ -10,7 +10,9 @@ use crate::trio::{Trio, flip};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
 use klamm_core::passes;
+use klamm_core::protocol::{ApiKey, Response};
 use klamm_core::store::StoreOp;
+use klamm_core::wire::Records;
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
@@ -21,7 +23,6 @@ use klamm_core::wire::api::fetch::{EpochEndOffset, FetchPartition, FetchRequest,
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_core::wire::record::Identity;
-use klamm_core::wire::{ApiKey, Records, Response};
 use std::time::Duration;
 
 fn deletion(to: i64, timeout_ms: i32) -> DeleteRecordsRequest {

@@ -2,9 +2,10 @@
 
 use crate::answer;
 use crate::trio::Trio;
-use klamm_core::broker::io::fetched_of;
+use klamm_core::broker::fetched_of;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
 use klamm_core::wire::api::describe_transactions::DescribeTransactionsRequest;
@@ -17,7 +18,6 @@ use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, Topic
 use klamm_core::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
 use klamm_core::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
 use klamm_core::wire::batch::{Batch, Compression};
-use klamm_core::wire::extension::{ExtensionRequest, ExtensionResponse};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload, Records};
 use klamm_core::wire::records::marker::Marker;
 use std::collections::BTreeSet;
@@ -66,13 +66,11 @@ impl Cluster {
         self.find(1)
     }
 
-    pub(super) fn call(&mut self, node: i32, version: i16, request: impl Into<ExtensionRequest>) -> ExtensionResponse {
-        let (extension, request) = request.into().envelope(version);
-        let response = self.trio.ask(node, extension.envelope_version(), request);
-        extension.response(&response).expect("it is a response of this API")
+    pub(super) fn call(&mut self, node: i32, version: i16, request: impl Into<Request>) -> Response {
+        self.trio.ask(node, version, request)
     }
 
-    fn call_coordinator(&mut self, version: i16, request: impl Into<ExtensionRequest>) -> ExtensionResponse {
+    fn call_coordinator(&mut self, version: i16, request: impl Into<Request>) -> Response {
         let node = self.coordinator();
         self.call(node, version, request)
     }
@@ -97,7 +95,7 @@ impl Cluster {
             v3_and_below_producer_epoch: producer.epoch,
             v3_and_below_topics: vec![AddPartitionsToTxnTopic { name: topic.to_owned(), partitions: vec![PartitionIndex(0)] }],
         };
-        let ExtensionResponse::AddPartitionsToTxn(body) = self.call_coordinator(3, request) else { panic!("another API") };
+        let Response::AddPartitionsToTxn(body) = self.call_coordinator(3, request) else { panic!("another API") };
         checked(body.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code)
     }
 
@@ -129,7 +127,7 @@ impl Cluster {
     pub(super) fn end(&mut self, producer: Producer, committed: bool) -> Result<Producer, E> {
         let Producer { name, id, epoch, is_v2 } = producer;
         let request = EndTxnRequest { transactional_id: name.to_owned(), producer_id: id, producer_epoch: epoch, committed };
-        let ExtensionResponse::EndTxn(body) = self.call_coordinator(if is_v2 { 5 } else { 3 }, request) else { panic!("another API") };
+        let Response::EndTxn(body) = self.call_coordinator(if is_v2 { 5 } else { 3 }, request) else { panic!("another API") };
         self.trio.pass(Duration::from_millis(100));
         checked(body.error_code)
             .map(|()| if is_v2 { Producer { id: body.producer_id, epoch: body.producer_epoch, ..producer } } else { producer })
@@ -137,7 +135,7 @@ impl Cluster {
 
     pub(super) fn state(&mut self, name: &str) -> Result<String, E> {
         let request = DescribeTransactionsRequest { transactional_ids: vec![name.to_owned()] };
-        let ExtensionResponse::DescribeTransactions(mut body) = self.call_coordinator(0, request) else { panic!("another API") };
+        let Response::DescribeTransactions(mut body) = self.call_coordinator(0, request) else { panic!("another API") };
         let state = body.transaction_states.remove(0);
         checked(state.error_code).map(|()| state.transaction_state)
     }
@@ -152,12 +150,10 @@ impl Cluster {
             coordinator_epoch: marker.coordinator_epoch,
             transaction_version,
         };
-        let (extension, request) = ExtensionRequest::from(WriteTxnMarkersRequest { markers: vec![marker] }).envelope(2);
-        let correlation = self.trio.send_by(client, self.trio.leader("a"), extension.envelope_version(), request, Vec::new());
+        let request = Request::from(WriteTxnMarkersRequest { markers: vec![marker] });
+        let correlation = self.trio.send_by(client, self.trio.leader("a"), 2, request, Vec::new());
         self.trio.pass(Duration::from_millis(100));
-        let Some(ExtensionResponse::WriteTxnMarkers(body)) = extension.response(&self.trio.answer(correlation)?) else {
-            panic!("another API")
-        };
+        let Response::WriteTxnMarkers(body) = self.trio.answer(correlation)? else { panic!("another API") };
         Some(body.markers[0].topics[0].partitions[0].error_code)
     }
 
@@ -173,7 +169,7 @@ impl Cluster {
             ..Default::default()
         };
         let node = self.find(0);
-        let ExtensionResponse::TxnOffsetCommit(body) = self.call(node, 5, request) else { panic!("another API") };
+        let Response::TxnOffsetCommit(body) = self.call(node, 5, request) else { panic!("another API") };
         checked(body.topics[0].partitions[0].error_code)
     }
 

@@ -1,6 +1,7 @@
 //! Transactions through three brokers, in both protocol versions.
 
 mod cluster;
+mod compat;
 mod limits;
 
 use crate::answer;
@@ -8,10 +9,10 @@ use cluster::{Cluster, Producer, TIMEOUT};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{ProducerEpoch, ProducerId};
 use klamm_core::passes;
+use klamm_core::protocol::Response;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_core::wire::api::list_transactions::ListTransactionsRequest;
-use klamm_core::wire::extension::ExtensionResponse;
 use klamm_core::wire::records::marker::Marker;
 use std::time::Duration;
 
@@ -131,7 +132,7 @@ fn a_decided_transaction_is_completed_by_the_next_coordinator() {
     let (producer, coordinator) = (cluster.init("id", true), cluster.coordinator());
     let topic = ["a", "b"].into_iter().find(|topic| cluster.trio.leader(topic) != coordinator).unwrap();
     cluster.write(producer, topic, 0, "decided");
-    cluster.trio.lose(coordinator, klamm_core::wire::ApiKey::Envelope);
+    cluster.trio.lose(coordinator, klamm_core::protocol::ApiKey::WriteTxnMarkers);
     let next = cluster.end(producer, true).unwrap();
     assert_eq!((cluster.state("id").unwrap(), cluster.read(topic)), ("PrepareCommit".to_owned(), vec![]));
     cluster.fail_over(coordinator);
@@ -198,7 +199,7 @@ fn listings_are_filtered_by_state_producer_age_and_pattern() {
     cluster.write(busy, "a", 0, "x");
     let mut list = |request: ListTransactionsRequest| {
         let node = cluster.coordinator();
-        let ExtensionResponse::ListTransactions(body) = cluster.call(node, 2, request) else { panic!("another API") };
+        let Response::ListTransactions(body) = cluster.call(node, 2, request) else { panic!("another API") };
         (body.error_code, body.transaction_states.into_iter().map(|state| state.transactional_id).collect::<Vec<_>>().join(" "))
     };
     let all = ListTransactionsRequest::default;

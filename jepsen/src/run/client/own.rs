@@ -5,7 +5,7 @@ mod writer;
 
 use super::{Clients, GROUP, key, part, topic};
 use bytes::Bytes;
-use klamm::client::Client;
+use klamm::client::driver::Client;
 use klamm_core::client::consumer::{self, Consumer, Event, GroupConfig, Isolation, Reset, Target};
 use klamm_core::client::io::{Backoff, Common};
 use klamm_core::client::producer::{self, Acks, Failure, NewRecord, Token, Why, Written, transactional};
@@ -274,7 +274,7 @@ impl Own {
     }
 }
 
-async fn drive<M: klamm::client::Machine>(client: &mut Client<M>) -> Infallible {
+async fn drive<M: klamm::client::driver::Machine>(client: &mut Client<M>) -> Infallible {
     loop {
         client.turn().await;
     }

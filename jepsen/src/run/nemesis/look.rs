@@ -2,10 +2,10 @@
 
 use super::choose::Known;
 use crate::run::cluster::Cluster;
-use klamm::client::admin::{Admin, unexpected};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::id::PartitionIndex;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, TopicData};
-use klamm_core::wire::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ async fn controller(admin: &mut Admin) -> Option<u32> {
 pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String> {
     let partitions = vec![PartitionData { partition_index: PartitionIndex(0) }];
     let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
-    let answer = admin.ask(Request::DescribeQuorum(DescribeQuorumRequest { topics }), 2).await?;
-    let Response::DescribeQuorum(answer) = answer else { return Err(unexpected(&answer)) };
+    let answer = admin.send(Request::DescribeQuorum(DescribeQuorumRequest { topics }), 2).await?;
+    let Response::DescribeQuorum(answer) = answer else { return Err(unexpected_response(&answer)) };
     let part = answer.topics.into_iter().flat_map(|topic| topic.partitions).next();
     part.ok_or_else(|| format!("DescribeQuorum returned no quorum: {}", answer.error_code.name()))
 }

@@ -1,16 +1,16 @@
 //! A node joins the cluster as a broker and a voter of the metadata quorum, or gives both up, as an operator would do it. Touches no process.
 
 use super::look::quorum;
-use klamm::client::admin::{Admin, unexpected};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex, Uuid};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
 use klamm_core::wire::api::metadata::MetadataResponsePartition;
 use klamm_core::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use klamm_core::wire::api::unregister_broker::UnregisterBrokerRequest;
-use klamm_core::wire::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -41,8 +41,8 @@ pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address)
         listeners: vec![listener],
         ..AddRaftVoterRequest::default()
     };
-    let answer = admin.ask(Request::AddRaftVoter(request), 1).await?;
-    let Response::AddRaftVoter(told) = &answer else { return Err(unexpected(&answer)) };
+    let answer = admin.send(Request::AddRaftVoter(request), 1).await?;
+    let Response::AddRaftVoter(told) = &answer else { return Err(unexpected_response(&answer)) };
     done("AddRaftVoter", told.error_code)
 }
 
@@ -63,8 +63,8 @@ pub(super) async fn is_missed(admin: &mut Admin, node: BrokerId) -> Result<bool,
 
 /// Strikes a node that has ended from the list of brokers.
 pub(super) async fn unregister(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
-    let answer = admin.ask(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: node }), 0).await?;
-    let Response::UnregisterBroker(told) = &answer else { return Err(unexpected(&answer)) };
+    let answer = admin.send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: node }), 0).await?;
+    let Response::UnregisterBroker(told) = &answer else { return Err(unexpected_response(&answer)) };
     done("UnregisterBroker", told.error_code)
 }
 
@@ -93,7 +93,7 @@ async fn hand_over(admin: &mut Admin, node: BrokerId, others: &[BrokerId], plan:
     }
     let request = AlterPartitionReassignmentsRequest { topics, ..AlterPartitionReassignmentsRequest::default() };
     // What is refused now is asked for again.
-    admin.ask(Request::AlterPartitionReassignments(request), 1).await?;
+    admin.send(Request::AlterPartitionReassignments(request), 1).await?;
     Ok(true)
 }
 
@@ -103,8 +103,8 @@ async fn leave_quorum(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
         quorum.current_voters.iter().filter(|voter| voter.replica_id == node).map(|voter| voter.replica_directory_id).collect();
     for voter_directory_id in votes {
         let request = RemoveRaftVoterRequest { cluster_id: None, voter_id: node, voter_directory_id };
-        let answer = admin.ask(Request::RemoveRaftVoter(request), 0).await?;
-        let Response::RemoveRaftVoter(told) = &answer else { return Err(unexpected(&answer)) };
+        let answer = admin.send(Request::RemoveRaftVoter(request), 0).await?;
+        let Response::RemoveRaftVoter(told) = &answer else { return Err(unexpected_response(&answer)) };
         done("RemoveRaftVoter", told.error_code)?;
     }
     Ok(())

@@ -4,10 +4,10 @@ use super::broker;
 use super::choose::some;
 use klamm::client::admin::Admin;
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::Rng;
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
 use klamm_core::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
-use klamm_core::wire::{Request, Response};
 
 /// How many topics move at once.
 const TOPICS_MAX: usize = 8;
@@ -36,7 +36,7 @@ pub(super) async fn move_some(admin: &mut Admin, ids: &[u32], back: bool, rng: &
         partitions: topic.partitions.iter().map(&mut place).collect(),
     });
     let request = AlterPartitionReassignmentsRequest { topics: topics.collect(), ..AlterPartitionReassignmentsRequest::default() };
-    let answer = admin.ask(Request::AlterPartitionReassignments(request), 1).await?;
+    let answer = admin.send(Request::AlterPartitionReassignments(request), 1).await?;
     let Response::AlterPartitionReassignments(answer) = answer else { return Ok(0) };
     let parts = answer.responses.iter().flat_map(|topic| &topic.partitions);
     Ok(parts.filter(|part| part.error_code == ErrorCode::NONE).count())

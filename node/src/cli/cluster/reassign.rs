@@ -7,15 +7,15 @@ use crate::cli::configs::{self, BROKER, TOPIC};
 use crate::cli::output::{Table, ids, outln};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use klamm::client::admin::{Admin, unexpected};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::client::TopicPartition;
 use klamm_core::id::BrokerId;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
 use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_core::wire::api::list_partition_reassignments::ListPartitionReassignmentsRequest;
 use klamm_core::wire::api::metadata::MetadataResponse;
 use klamm_core::wire::api::unregister_broker::UnregisterBrokerRequest;
-use klamm_core::wire::{Request, Response};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -90,8 +90,8 @@ impl Options {
             outln!("broker {broker} has no replicas; stop it, and run this command again to unregister it");
             return Ok(());
         }
-        let response = admin.ask(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: broker }), 0).await?;
-        let Response::UnregisterBroker(response) = response else { return Err(unexpected(&response)) };
+        let response = admin.send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: broker }), 0).await?;
+        let Response::UnregisterBroker(response) = response else { return Err(unexpected_response(&response)) };
         accept(&format!("cannot unregister broker {broker}"), response.error_code, response.error_message.as_deref())?;
         outln!("unregistered broker {broker}");
         Ok(())
@@ -190,8 +190,8 @@ impl Layout {
 /// The target replicas of each partition that is being reassigned.
 async fn reassignments(admin: &mut Admin) -> Result<BTreeMap<TopicPartition, Vec<BrokerId>>, String> {
     let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
-    let response = admin.ask(Request::ListPartitionReassignments(request), 0).await?;
-    let Response::ListPartitionReassignments(response) = response else { return Err(unexpected(&response)) };
+    let response = admin.send(Request::ListPartitionReassignments(request), 0).await?;
+    let Response::ListPartitionReassignments(response) = response else { return Err(unexpected_response(&response)) };
     accept("cannot list reassignments", response.error_code, response.error_message.as_deref())?;
     let all = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic.name.as_str(), it)));
     let targets = all.map(|(topic, it)| {
@@ -214,8 +214,8 @@ async fn submit(admin: &mut Admin, moves: &[&Move]) -> Result<(), String> {
         allow_replication_factor_change: moves.iter().any(|it| it.from.len() != it.to.len()),
         topics: moves.chunk_by(|a, b| a.part.topic == b.part.topic).map(topic).collect(),
     };
-    let response = admin.ask(Request::AlterPartitionReassignments(request), 1).await?;
-    let Response::AlterPartitionReassignments(response) = response else { return Err(unexpected(&response)) };
+    let response = admin.send(Request::AlterPartitionReassignments(request), 1).await?;
+    let Response::AlterPartitionReassignments(response) = response else { return Err(unexpected_response(&response)) };
     accept("cannot reassign partitions", response.error_code, response.error_message.as_deref())?;
     let mut all = response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.name, it)));
     all.try_for_each(|(topic, it)| {
@@ -273,8 +273,8 @@ async fn elect_preferred_leaders(admin: &mut Admin, layout: &Layout) -> Result<(
             partitions: parts.iter().map(|part| part.partition).collect(),
         });
         let request = ElectLeadersRequest { election_type: 0, topic_partitions: Some(topics.collect()), timeout_ms: TIMEOUT_MS };
-        let response = admin.ask(Request::ElectLeaders(request), 2).await?;
-        let Response::ElectLeaders(response) = response else { return Err(unexpected(&response)) };
+        let response = admin.send(Request::ElectLeaders(request), 2).await?;
+        let Response::ElectLeaders(response) = response else { return Err(unexpected_response(&response)) };
         accept("cannot elect the preferred leaders", response.error_code, None)?;
     }
     Ok(())

@@ -2,12 +2,12 @@
 
 use crate::cli::ask::{accept, address};
 use crate::cli::output::{Output, Table, ids, outln};
-use klamm::client::admin::{Admin, unexpected};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::partition::OFFSETS_TOPIC;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, ReplicaState, TopicData};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
-use klamm_core::wire::{Request, Response};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -25,11 +25,11 @@ pub(super) struct State {
 pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String> {
     let topic =
         TopicData { topic_name: "__cluster_metadata".to_owned(), partitions: vec![PartitionData { partition_index: PartitionIndex(0) }] };
-    let asked = admin.ask(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2);
+    let asked = admin.send(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2);
     let late =
         |_| format!("no active controller responded within {} s; check that a majority of the voters is running", QUORUM_TIMEOUT.as_secs());
     let response = tokio::time::timeout(QUORUM_TIMEOUT, asked).await.map_err(late)??;
-    let Response::DescribeQuorum(response) = response else { return Err(unexpected(&response)) };
+    let Response::DescribeQuorum(response) = response else { return Err(unexpected_response(&response)) };
     accept("cannot describe the quorum", response.error_code, response.error_message.as_deref())?;
     let quorum = response.topics.into_iter().flat_map(|topic| topic.partitions).next().ok_or("the broker did not describe the quorum")?;
     accept("cannot describe the quorum", quorum.error_code, quorum.error_message.as_deref())?;

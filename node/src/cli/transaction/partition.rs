@@ -3,14 +3,14 @@
 use crate::cli::ask::{accept, leader};
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::cli::time;
-use klamm::client::admin::{Admin, unexpected_extension};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::id::{Offset, ProducerEpoch, ProducerId};
+use klamm_core::protocol::Response;
 use klamm_core::wire::api::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
 use klamm_core::wire::api::list_transactions::ListTransactionsRequest;
 use klamm_core::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
-use klamm_core::wire::extension::ExtensionResponse;
 
 pub(super) fn parse(text: &str) -> Result<TopicPartition, &'static str> {
     let part = text.rsplit_once(':').and_then(|(topic, partition)| Some(TopicPartition::new(topic, partition.parse().ok()?)));
@@ -21,8 +21,8 @@ pub(super) fn parse(text: &str) -> Result<TopicPartition, &'static str> {
 async fn producers(admin: &mut Admin, part: &TopicPartition) -> Result<(Address, Vec<ProducerState>), String> {
     let at = leader(&admin.metadata(Some(&[part.topic.to_string()])).await?, part)?;
     let topics = vec![TopicRequest { name: part.topic.to_string(), partition_indexes: vec![part.partition] }];
-    let response = admin.ask_extension_at(&at, &DescribeProducersRequest { topics }.into(), 0).await?;
-    let ExtensionResponse::DescribeProducers(response) = response else { return Err(unexpected_extension(&response)) };
+    let response = admin.send_to(&at, DescribeProducersRequest { topics }.into(), 0).await?;
+    let Response::DescribeProducers(response) = response else { return Err(unexpected_response(&response)) };
     let mut producers = Vec::new();
     for answer in response.topics.into_iter().flat_map(|topic| topic.partitions) {
         accept(&part.to_string(), answer.error_code, answer.error_message.as_deref())?;
@@ -67,8 +67,8 @@ pub(super) async fn abort(admin: &mut Admin, part: &TopicPartition, start: Offse
         coordinator_epoch: producer.coordinator_epoch.max(0),
         ..Default::default()
     };
-    let response = admin.ask_extension_at(&at, &WriteTxnMarkersRequest { markers: vec![marker] }.into(), 1).await?;
-    let ExtensionResponse::WriteTxnMarkers(response) = response else { return Err(unexpected_extension(&response)) };
+    let response = admin.send_to(&at, WriteTxnMarkersRequest { markers: vec![marker] }.into(), 1).await?;
+    let Response::WriteTxnMarkers(response) = response else { return Err(unexpected_response(&response)) };
     for answer in response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions) {
         accept(&format!("{part}: cannot write the abort marker"), answer.error_code, None)?;
     }

@@ -1,6 +1,7 @@
 //! Tails `__consumer_offsets` to get each offset commit with its timestamp.
 
-use crate::client::{Client, Connector};
+use crate::client::Connector;
+use crate::client::driver::Client;
 use crate::sys::clock::Clock;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::consumer::{Command, Config, Consumer, Event, Isolation, Reset, Target};

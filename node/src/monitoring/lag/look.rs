@@ -6,13 +6,14 @@ use super::config::{Groups, Watched};
 use super::owners;
 use super::tails::Tails;
 use crate::client::Connector;
-use crate::client::admin::{Admin, unexpected};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::client::io::Address;
 use klamm_core::client::{Topic, TopicPartition};
 use klamm_core::controller::name;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex};
 use klamm_core::lag::{Look, Owner};
+use klamm_core::protocol::{ApiKey, Request, Response};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
 use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
@@ -20,7 +21,6 @@ use klamm_core::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
 use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
-use klamm_core::wire::{ApiKey, Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -132,8 +132,8 @@ impl Looker {
         }
         let topics = topics.into_iter().map(|(name, partitions)| ListOffsetsTopic { name: name.to_string(), partitions }).collect();
         let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..ListOffsetsRequest::default() };
-        let response = self.admin.ask_at(leader, Request::ListOffsets(request), 7).await?;
-        let Response::ListOffsets(response) = response else { return Err(unexpected(&response)) };
+        let response = self.admin.send_to(leader, Request::ListOffsets(request), 7).await?;
+        let Response::ListOffsets(response) = response else { return Err(unexpected_response(&response)) };
         let mut ends = Vec::new();
         for topic in &response.topics {
             // What has an error has just moved, or is not for our eyes.
@@ -162,8 +162,8 @@ impl Looker {
     }
 
     async fn list(&mut self, at: &Address) -> Result<Vec<ListedGroup>, String> {
-        let response = self.admin.ask_at(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
-        let Response::ListGroups(response) = response else { return Err(unexpected(&response)) };
+        let response = self.admin.send_to(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
+        let Response::ListGroups(response) = response else { return Err(unexpected_response(&response)) };
         if !response.error_code.is_none() {
             return Err(format!("{at}: cannot list groups: {}", response.error_code.name()));
         }
@@ -179,8 +179,8 @@ impl Looker {
         let mut owners = Vec::new();
         if !classic.is_empty() {
             let request = DescribeGroupsRequest { groups: names(classic), include_authorized_operations: false };
-            let response = self.admin.ask_at(at, Request::DescribeGroups(request), 6).await?;
-            let Response::DescribeGroups(response) = response else { return Err(unexpected(&response)) };
+            let response = self.admin.send_to(at, Request::DescribeGroups(request), 6).await?;
+            let Response::DescribeGroups(response) = response else { return Err(unexpected_response(&response)) };
             let told = response.groups.iter().filter(|group| group.error_code.is_none());
             owners.extend(
                 told.map(|group| (group.group_id.clone(), owners::classic(group, |member| owner(&member.client_host, &member.client_id)))),
@@ -188,8 +188,8 @@ impl Looker {
         }
         if !new.is_empty() {
             let request = ConsumerGroupDescribeRequest { group_ids: names(new), include_authorized_operations: false };
-            let response = self.admin.ask_at(at, Request::ConsumerGroupDescribe(request), 1).await?;
-            let Response::ConsumerGroupDescribe(response) = response else { return Err(unexpected(&response)) };
+            let response = self.admin.send_to(at, Request::ConsumerGroupDescribe(request), 1).await?;
+            let Response::ConsumerGroupDescribe(response) = response else { return Err(unexpected_response(&response)) };
             let told = response.groups.iter().filter(|group| group.error_code.is_none());
             owners.extend(
                 told.map(|group| (group.group_id.clone(), owners::consumer(group, |member| owner(&member.client_host, &member.client_id)))),
@@ -199,7 +199,7 @@ impl Looker {
     }
 
     async fn offsets(&mut self, at: &Address, groups: &[String]) -> Result<Vec<(String, Offsets)>, String> {
-        let many = self.admin.version_at(at, ApiKey::OffsetFetch, 9).await? >= MANY_GROUPS;
+        let many = self.admin.negotiate(at, ApiKey::OffsetFetch, 9).await? >= MANY_GROUPS;
         let mut found = Vec::new();
         for groups in groups.chunks(if many { GROUPS_AT_ONCE } else { 1 }) {
             let of =
@@ -211,8 +211,8 @@ impl Looker {
                 groups: groups.iter().map(of).collect(),
                 ..OffsetFetchRequest::default()
             };
-            let response = self.admin.ask_at(at, Request::OffsetFetch(request), 9).await?;
-            let Response::OffsetFetch(response) = response else { return Err(unexpected(&response)) };
+            let response = self.admin.send_to(at, Request::OffsetFetch(request), 9).await?;
+            let Response::OffsetFetch(response) = response else { return Err(unexpected_response(&response)) };
             for group in &response.groups {
                 let told = group.topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p)));
                 let offsets = told.map(|(topic, p)| (topic, p.partition_index, p.committed_offset, p.error_code));

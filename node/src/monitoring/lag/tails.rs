@@ -8,9 +8,9 @@ use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::Offset;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_core::wire::batch::Batch;
-use klamm_core::wire::{Request, Response};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -85,7 +85,7 @@ impl Tails {
             ..FetchTopic::default()
         });
         let request = FetchRequest { max_bytes: RESPONSE_BYTES, isolation_level: 1, topics: topics.collect(), ..FetchRequest::default() };
-        let Ok(Response::Fetch(response)) = admin.ask_at(leader, Request::Fetch(request), FETCH_VERSION).await else { return false };
+        let Ok(Response::Fetch(response)) = admin.send_to(leader, Request::Fetch(request), FETCH_VERSION).await else { return false };
         let (mut has_changed, mut room) = (false, i64::from(RESPONSE_BYTES));
         for (topic, data) in response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |data| (&topic.topic, data))) {
             let Some(tail) = self.tails.get_mut(&TopicPartition::new(topic.as_str(), data.partition_index.0)) else { continue };

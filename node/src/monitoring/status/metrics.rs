@@ -240,7 +240,7 @@ mod tests {
     use super::*;
     use klamm_core::error::ErrorCode;
     use klamm_core::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
-    use klamm_core::wire::ApiKey;
+    use klamm_core::protocol::ApiKey;
     use std::time::Duration;
 
     /// A node of which everything can be told.
@@ -276,8 +276,8 @@ mod tests {
 
     fn shown() -> String {
         let (mut page, meter) = (Page::default(), Meter::default());
-        meter.answered(ApiKey::Fetch, Duration::from_millis(1));
-        meter.failed(ApiKey::Fetch, &[ErrorCode::OFFSET_OUT_OF_RANGE]);
+        meter.record(ApiKey::Fetch, Duration::from_millis(1));
+        meter.record_errors(ApiKey::Fetch, &[ErrorCode::OFFSET_OUT_OF_RANGE]);
         add(&mut page, &full());
         add_requests(&mut page, &meter);
         add_internal_topics(&mut page, &[("__consumer_offsets", 0)]);

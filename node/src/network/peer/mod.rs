@@ -10,12 +10,13 @@ mod tests;
 use crate::config::given::Given;
 use crate::network::in_flight::Ask;
 use crate::security::connector::Connector;
-use klamm_core::broker::io::{Input, Peer, Unreachable, is_for_controller};
+use klamm_core::broker::io::{Peer, Unreachable};
+use klamm_core::broker::{Input, is_for_controller};
 use klamm_core::client::io::Address;
 use klamm_core::config::broker;
 use klamm_core::id::{BrokerId, CallId};
+use klamm_core::protocol::Request;
 use klamm_core::time::Instant;
-use klamm_core::wire::Request;
 use link::{Way, What};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -153,7 +154,7 @@ impl Peers {
                 }
             }
         }
-        let id = self.open(now, is_for_controller(to.lane, ask.request.api(), version), to);
+        let id = self.open(now, is_for_controller(to.lane, ask.request.api()), to);
         let link = self.links.get(&id).expect("just made");
         // Should it end at once, its news answers the call.
         drop(link.asks.send(ask));

@@ -4,12 +4,12 @@ use super::*;
 use bytes::Bytes;
 use klamm_core::broker::io::{Fetched, Lane};
 use klamm_core::client::io::Address;
+use klamm_core::protocol::{ApiKey, RequestHeader, Response, decode_request, encode_response};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use klamm_core::wire::api::vote::{VoteRequest, VoteResponse};
 use klamm_core::wire::batch::{BadBatch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::{ApiKey, RequestHeader, Response, decode_request, encode_response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -329,8 +329,7 @@ async fn fetched_batches_are_checked_and_slices_of_what_was_read() {
 #[tokio::test]
 async fn what_is_no_answer_breaks_the_connection() {
     let vote = |correlation: i32| {
-        let header =
-            RequestHeader { api: ApiKey::Vote, version: VOTE, correlation: klamm_core::id::CorrelationId(correlation), client_id: None };
+        let header = RequestHeader::new(ApiKey::Vote, VOTE, klamm_core::id::CorrelationId(correlation), None);
         encode_response(header.correlation, header.version, &voted()).bytes().expect("in memory").to_vec()
     };
     let cut = vote(1)[4..].len() as i32 - 1;

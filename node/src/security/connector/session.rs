@@ -5,12 +5,11 @@ use crate::config::secrets::one_line;
 use crate::sys::random;
 use bytes::Bytes;
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::security::Secret;
 use klamm_core::security::sasl::Client;
 use klamm_core::wire::api::sasl_authenticate::SaslAuthenticateRequest;
 use klamm_core::wire::api::sasl_handshake::SaslHandshakeRequest;
-use klamm_core::wire::extension::{ExtensionRequest, ExtensionResponse};
-use klamm_core::wire::{Request, Response};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +60,7 @@ impl Session {
 async fn log_in(credentials: &Arc<Credentials>, transport: &mut impl Transport) -> io::Result<Option<Duration>> {
     let login = credentials.login().await.map_err(|why| rejected(&why))?;
     let mechanism = login.mechanism.name();
-    let ExtensionResponse::SaslHandshake(handshake) = send(transport, SaslHandshakeRequest { mechanism: mechanism.to_owned() }).await?
-    else {
+    let Response::SaslHandshake(handshake) = send(transport, SaslHandshakeRequest { mechanism: mechanism.to_owned() }).await? else {
         unreachable!("it was decoded as this API");
     };
     match handshake.error_code {
@@ -75,9 +73,7 @@ async fn log_in(credentials: &Arc<Credentials>, transport: &mut impl Transport) 
     let (mut client, mut message) = Client::start(login, nonce);
     loop {
         let request = SaslAuthenticateRequest { auth_bytes: Bytes::copy_from_slice(message.expose()) };
-        let ExtensionResponse::SaslAuthenticate(response) = send(transport, request).await? else {
-            unreachable!("it was decoded as this API")
-        };
+        let Response::SaslAuthenticate(response) = send(transport, request).await? else { unreachable!("it was decoded as this API") };
         if !response.error_code.is_none() {
             return Err(rejected(response.error_message.as_deref().unwrap_or(response.error_code.name())));
         }
@@ -104,10 +100,8 @@ async fn step(
     crate::sys::blocking::run(step).await
 }
 
-async fn send(transport: &mut impl Transport, request: impl Into<ExtensionRequest>) -> io::Result<ExtensionResponse> {
-    let (extension, request) = request.into().envelope(VERSION);
-    let response = transport.exchange(extension.envelope_version(), request).await?;
-    extension.response(&response).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "malformed SASL response"))
+async fn send(transport: &mut impl Transport, request: impl Into<Request>) -> io::Result<Response> {
+    transport.exchange(VERSION, request.into()).await
 }
 
 fn rejected(why: &str) -> io::Error {

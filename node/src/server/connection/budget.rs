@@ -4,7 +4,7 @@ use crate::network::framing::SHORT_BYTES_MAX;
 use crate::network::peer::CLIENT_ID_PREFIX;
 use crate::sys::limiter::Limiter;
 use crate::sys::offload::Lane;
-use klamm_core::wire::ApiKey;
+use klamm_core::protocol::ApiKey;
 
 /// Frames above this size are bulk, whatever they are. Clients' default limits keep produce requests near half of it.
 pub(super) const ORDINARY_BYTES_MAX: usize = 2 << 20;
@@ -112,8 +112,8 @@ mod tests {
     use super::*;
     use crate::sys::limiter::tests::poll;
     use klamm_core::id::CorrelationId;
+    use klamm_core::protocol::{RequestHeader, encode_request};
     use klamm_core::wire::api::fetch::FetchRequest;
-    use klamm_core::wire::{RequestHeader, encode_request};
     use std::pin::pin;
 
     #[test]
@@ -127,8 +127,7 @@ mod tests {
 
     #[test]
     fn no_kind_of_request_takes_the_memory_of_another() {
-        let header =
-            RequestHeader { api: ApiKey::Fetch, version: 15, correlation: CorrelationId(1), client_id: Some("klamm-node-2".into()) };
+        let header = RequestHeader::new(ApiKey::Fetch, 15, CorrelationId(1), Some("klamm-node-2".into()));
         let of_follower = encode_request(&header, &FetchRequest::default().into()).bytes().expect("in memory");
         let frame = |api: ApiKey, len| Announced::new(len, &api.number().to_be_bytes());
         let kinds = [

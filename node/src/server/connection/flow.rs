@@ -7,8 +7,8 @@
 use super::budget::Announced;
 use crate::server::slow_lane::History;
 use crate::sys::limiter::{Charge, Limiter};
+use klamm_core::protocol::ApiKey;
 use klamm_core::time::Instant;
-use klamm_core::wire::ApiKey;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -31,9 +31,7 @@ const EXPENSIVE_FOR: u32 = 16;
 /// A request that was read whole.
 #[derive(Debug)]
 pub(super) struct Arrived {
-    pub(super) api: Option<ApiKey>,
-    /// The API's key on the wire, for metrics.
-    pub(super) key: i16,
+    pub(super) api: ApiKey,
     pub(super) at: Instant,
     /// The memory that it holds until its response has been sent.
     pub(super) charge: Option<Charge>,
@@ -96,7 +94,7 @@ impl Flow {
 
     /// Waits until the core would not queue this request behind earlier ones.
     pub(super) async fn turn(&self, frame: &Announced) {
-        while !self.queue().iter().all(|(earlier, _)| frame.is_produce() && earlier.api == frame.api) {
+        while !self.queue().iter().all(|(earlier, _)| frame.is_produce() && earlier.api == ApiKey::Produce) {
             self.changed.notified().await;
         }
     }
@@ -211,7 +209,7 @@ mod tests {
             let begin = || {
                 let mut place = poll(pin!(flow.place(api)))?;
                 poll(pin!(flow.widen(&mut place, partitions)))?;
-                flow.begin(place, Arrived { api, key: 0, at: Instant(0), charge: None });
+                flow.begin(place, Arrived { api: ApiKey::Produce, at: Instant(0), charge: None });
                 Some(())
             };
             std::iter::from_fn(begin).count()
@@ -224,7 +222,7 @@ mod tests {
         let (flow, shared, long) = (Flow::new(), Limiter::new(0), Duration::from_secs(30));
         let frame = Announced::new(OWN_BYTES + 1, &ApiKey::Fetch.number().to_be_bytes());
         let place = poll(pin!(flow.place(frame.api))).expect("the window is empty");
-        flow.begin(place, Arrived { api: frame.api, key: 0, at: Instant(0), charge: poll(pin!(flow.charge(&frame, &shared))) });
+        flow.begin(place, Arrived { api: ApiKey::Fetch, at: Instant(0), charge: poll(pin!(flow.charge(&frame, &shared))) });
         assert!(!flow.hoards(Instant(0).after(long), long));
         let mut other = pin!(shared.take(1));
         assert!(poll(other.as_mut()).is_none());

@@ -7,9 +7,8 @@ use crate::network::framing::Frames;
 use crate::sys::fs::Fs;
 use bytes::{BufMut as _, Bytes};
 use klamm_core::id::CorrelationId;
+use klamm_core::protocol::{Request, RequestHeader, Response, encode_request};
 use klamm_core::wire::api::sasl_authenticate::SaslAuthenticateRequest;
-use klamm_core::wire::extension::{Extension, ExtensionKey, ExtensionRequest, ExtensionResponse};
-use klamm_core::wire::{RequestHeader, Response, encode_request};
 use std::time::Duration;
 
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(30);
@@ -50,18 +49,17 @@ impl<F: Fs> Reading<'_, F> {
 
 /// A SaslAuthenticate request with this message, without its length.
 fn wrap(auth_bytes: Bytes) -> Bytes {
-    let (extension, request) = ExtensionRequest::from(SaslAuthenticateRequest { auth_bytes }).envelope(0);
-    let header =
-        RequestHeader { api: request.api(), version: extension.envelope_version(), correlation: CorrelationId(0), client_id: None };
+    let request = Request::from(SaslAuthenticateRequest { auth_bytes });
+    let header = RequestHeader::new(request.api(), 0, CorrelationId(0), None);
     encode_request(&header, &request).bytes().expect("it refers to no file").slice(4..)
 }
 
 /// The bare frame for a SaslAuthenticate response. A failure has none: the connection is just closed.
 pub(super) fn unwrap(response: &Response) -> Option<Bytes> {
-    let ExtensionResponse::SaslAuthenticate(response) = Extension::new(ExtensionKey::SaslAuthenticate, 0)?.response(response)? else {
+    let Response::SaslAuthenticate(response) = response else {
         return None;
     };
     let mut frame = i32::try_from(response.auth_bytes.len()).ok()?.to_be_bytes().to_vec();
-    frame.put(response.auth_bytes);
+    frame.put(&response.auth_bytes[..]);
     response.error_code.is_none().then(|| frame.into())
 }

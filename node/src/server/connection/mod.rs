@@ -25,16 +25,14 @@ pub(crate) use budget::Budget;
 use budget::{Announced, ORDINARY_BYTES_MAX};
 use bytes::Bytes;
 use flow::{Arrived, Flow, OWN_BYTES};
-use klamm_core::broker::io::Input;
-use klamm_core::broker::{ProduceBatches, RecordCheck};
+use klamm_core::broker::{Input, ProduceBatches, RecordCheck};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{ConnId, ListenerId};
 use klamm_core::mutant;
+use klamm_core::protocol::{ApiKey, Refused, Request, RequestHeader, Response, decode_request, encode_response};
 use klamm_core::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
 use klamm_core::wire::api::produce::ProduceRequest;
-use klamm_core::wire::extension::api_number;
 use klamm_core::wire::work::Work;
-use klamm_core::wire::{ApiKey, Refused, Request, RequestHeader, Response, decode_request, encode_response};
 use receive::{Received, receive};
 use respond::respond;
 use send::Sender;
@@ -214,27 +212,19 @@ impl<F: Fs> Reading<'_, F> {
                 // The records' memory is released once they are appended. The rest of the request lives until it is answered, but is
                 // worth counting only if it is large.
                 let rest = announced.len.saturating_sub(if mutant!(MemoryHeldUntilAck) { 0 } else { batches.bytes() });
-                flow.begin(
-                    place,
-                    Arrived {
-                        api,
-                        key: api_number(header.api, header.version),
-                        at,
-                        charge: (rest > OWN_BYTES).then(|| charge.split(rest)),
-                    },
-                );
-                Event::Produce { conn, header, body, batches, charge }
+                flow.begin(place, Arrived { api: header.api, at, charge: (rest > OWN_BYTES).then(|| charge.split(rest)) });
+                Event::Produce { conn, input: Input::Produce { conn, header, body, batches }, charge }
             }
             Ok((header, Decoded::Other(body))) => {
                 let admission = self.admit(&announced).await;
-                flow.begin(place, Arrived { api, key: api_number(header.api, header.version), at, charge: Some(charge) });
+                flow.begin(place, Arrived { api: header.api, at, charge: Some(charge) });
                 Event::Request { conn, input: Input::Request { conn, header, body, batches: Vec::new() }, admission }
             }
             Err(Refused::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
                 drop((place, charge));
                 flow.quiet().await;
                 // A peer that does not read these responses is not read from either.
-                flow.begin(flow.place(api).await, Arrived { api, key: api_number(header.api, header.version), at, charge: None });
+                flow.begin(flow.place(api).await, Arrived { api: header.api, at, charge: None });
                 if let Some(out) = self.aside.upgrade() {
                     drop(out.send(Out::Aside { frame: unsupported(&header) }));
                 }
@@ -290,7 +280,7 @@ async fn run_checks<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut ch
         if spent > INLINE_WORK {
             flow.mark_expensive();
         }
-        drop(shared.events.send(Event::Checked { conn, check }).await);
+        drop(shared.events.send(Event::Input(Input::RecordsChecked { conn, check })).await);
     }
     // The driver is gone: the writing half ends the connection after its last responses.
     std::future::pending().await

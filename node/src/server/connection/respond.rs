@@ -10,8 +10,8 @@ use crate::sys::limiter::Charge;
 use crate::sys::net::Sendable;
 use crate::sys::offload::Lane;
 use klamm_core::mutant;
-use klamm_core::wire::extension::api_number;
-use klamm_core::wire::{Chunk, Response, encode_response};
+use klamm_core::protocol::{Response, encode_response};
+use klamm_core::wire::Chunk;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -93,7 +93,7 @@ pub(super) async fn respond<F: Fs<File: Sendable>>(
         }
         let now = shared.clock.at();
         flow.answered(std::mem::take(&mut current.requests), |request| {
-            shared.meter.answered_key(request.key, now.since(request.at));
+            shared.meter.record(request.api, now.since(request.at));
         });
         if let Some(end) = current.close.take() {
             return end;
@@ -114,7 +114,7 @@ impl Outbox {
                     self.requests += 1;
                 }
                 Out::Reply { correlation, version, body } => {
-                    let key = api_number(body.api(), version);
+                    let api = body.api();
                     let encode = move || (encode_response(correlation, version, &body), records_in_memory(&body));
                     let encoded = if flow.history.take_large_response() {
                         shared.offload.run(&shared.fs, Lane::Short, encode).await
@@ -125,7 +125,7 @@ impl Outbox {
                         Ok(encoded) => encoded,
                         Err(error) => return self.close = Some(End::fault(format!("cannot encode a response: {error}"))),
                     };
-                    shared.meter.failed_key(key, &frame.errors);
+                    shared.meter.record_errors(api, &frame.errors);
                     self.memory.records += records;
                     self.memory.other += in_memory(&frame.chunks).saturating_sub(records);
                     self.chunks.extend(frame.chunks);

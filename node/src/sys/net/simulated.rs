@@ -6,8 +6,7 @@ mod window;
 use super::Sockets;
 use crate::sys::fs;
 use bytes::BufMut;
-use klamm_core::wire::ApiKey;
-use klamm_core::wire::extension::ExtensionKey;
+use klamm_core::protocol::ApiKey;
 use madsim::plugin;
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::task::NodeId;
@@ -194,8 +193,7 @@ impl Writer {
     /// The connection broke.
     pub async fn write(&mut self, pieces: &[IoSlice<'_>], _more: bool) -> io::Result<usize> {
         let api = pieces.first().and_then(|frame| frame.get(4..6));
-        let is_sasl =
-            [ExtensionKey::SaslHandshake, ExtensionKey::SaslAuthenticate].iter().any(|key| api == Some(&key.number().to_be_bytes()));
+        let is_sasl = [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].iter().any(|key| api == Some(&key.number().to_be_bytes()));
         if !is_sasl && !self.2 {
             self.1.fetches.get_or_init(|| api == Some(&(ApiKey::Fetch as i16).to_be_bytes()));
         }

@@ -2,9 +2,9 @@
 
 use super::{assert_page_is_current, table};
 use crate::node::{Folder, ask, at, start, stop};
+use klamm_core::protocol::ApiKey;
+use klamm_core::wire::Response;
 use klamm_core::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use klamm_core::wire::extension::ExtensionKey;
-use klamm_core::wire::{ApiKey, Response};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reference_is_current() {
@@ -18,10 +18,8 @@ async fn reference_is_current() {
     let served = |response: &ApiVersionsResponse, key: i16| {
         if response.api_keys.iter().any(|listed| listed.api_key == key) { "yes" } else { "no" }.to_owned()
     };
-    let mut apis: Vec<_> = ApiKey::ALL.iter().map(|api| (api.number(), api.name(), api.versions())).collect();
-    apis.extend(ExtensionKey::ALL.iter().map(|api| (api.number(), api.name(), api.versions())));
-    apis.sort_by_key(|(key, ..)| *key);
-    let apis = apis.into_iter().map(|(key, name, versions)| {
+    let apis = ApiKey::ALL.iter().map(|api| {
+        let (key, name, versions) = (api.number(), api.name(), api.versions());
         [key.to_string(), name.to_owned(), range(*versions.start(), *versions.end()), served(&broker, key), served(&controller, key)]
     });
     let apis = table(["Key", "API", "Versions", "Broker listener", "Controller listener"], apis);

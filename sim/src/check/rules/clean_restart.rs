@@ -4,7 +4,7 @@ use super::facts::Facts;
 use super::{Exchange, Rule};
 use klamm_core::id::BrokerId;
 use klamm_core::invariant::Verdict;
-use klamm_core::wire::{Request, Response};
+use klamm_core::protocol::{Request, Response};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

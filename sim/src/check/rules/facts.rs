@@ -7,7 +7,7 @@ use crate::plan::bounds::Bounds;
 use klamm_core::broker::View;
 use klamm_core::controller::Image;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
-use klamm_core::wire::{ApiKey, Request, RequestHeader};
+use klamm_core::protocol::{ApiKey, Request, RequestHeader};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::time::Duration;

@@ -17,7 +17,7 @@ use facts::{Facts, Leadership};
 use klamm_core::controller::Image;
 use klamm_core::id::{ConnId, CorrelationId};
 use klamm_core::invariant::Verdict;
-use klamm_core::wire::{Request, RequestHeader, Response};
+use klamm_core::protocol::{Request, RequestHeader, Response};
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 

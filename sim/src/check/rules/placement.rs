@@ -6,7 +6,7 @@ use klamm_core::controller::Image;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;
-use klamm_core::wire::{Request, Response};
+use klamm_core::protocol::{Request, Response};
 
 #[derive(Debug, Default)]
 pub(super) struct Placement {

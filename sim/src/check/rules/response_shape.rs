@@ -4,7 +4,7 @@ use super::facts::Facts;
 use super::{Exchange, Rule};
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;
-use klamm_core::wire::{Request, Response};
+use klamm_core::protocol::{Request, Response};
 
 #[derive(Debug)]
 pub(super) struct ResponseShape;

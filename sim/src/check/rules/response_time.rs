@@ -4,7 +4,7 @@ use super::facts::{Facts, ns};
 use super::{Exchange, Rule};
 use klamm_core::error::ErrorCode;
 use klamm_core::invariant::Verdict;
-use klamm_core::wire::{Request, Response};
+use klamm_core::protocol::{Request, Response};
 use std::time::Duration;
 
 /// What the load of other clients may add.

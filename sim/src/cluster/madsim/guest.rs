@@ -4,9 +4,9 @@ use super::{Party, SharedTrace, observe};
 use crate::actor::{ClientId, FromClient, ToClient};
 use crate::reference::Question;
 use crate::stage::Player;
-use klamm::client::{Client, Machine};
+use klamm::client::driver::{Client, Machine};
 use klamm::clock::Clock;
-use klamm_core::client::io::{Effect, Input};
+use klamm_core::client::{Effect, Input};
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::{Instant, Now};
 use madsim::runtime::Handle;
@@ -94,6 +94,7 @@ impl Machine for Puppet {
             // The actor takes that for granted as soon as it has sent something.
             Input::Written { .. } => return,
             Input::App(never) => match never {},
+            _ => unreachable!("the driver has no other inputs"),
         };
         self.actor.handle(now, input);
     }

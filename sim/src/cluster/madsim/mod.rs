@@ -25,7 +25,7 @@ use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, 
 use crate::trace::Trace;
 use crate::workload::Book;
 use crate::workload::elect::Elect;
-use crate::workload::solo::Soloist;
+use crate::workload::task::Soloist;
 use host::{Host, News};
 use klamm::clock::Clock;
 use klamm::net::weather;

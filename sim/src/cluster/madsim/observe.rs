@@ -4,9 +4,8 @@ use super::host::Host;
 use crate::check::Oracle;
 use crate::cluster::mesh::Swaps;
 use klamm::clock::Clock;
-use klamm::observer::{self, Step};
-use klamm_core::broker::View;
-use klamm_core::broker::io::{Effect, Input};
+use klamm::observer::{self, Activity};
+use klamm_core::broker::{Effect, Input, View};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,11 +38,11 @@ fn observed<T>(with: impl FnOnce(&mut Observed) -> T) -> T {
 
 pub(super) fn start(oracle: Oracle, clock: Clock, swaps: Option<Swaps>) {
     OBSERVED.set(Some(Observed { oracle, clock, nodes: BTreeMap::new(), swaps, swapped: 0 }));
-    observer::set(Some(Box::new(|view, step| observed(|observed| observed.on_step(view, step)))));
+    observer::install(Some(Box::new(|view, step| observed(|observed| observed.on_step(view, step)))));
 }
 
 pub(super) fn stop() {
-    observer::set(None);
+    observer::install(None);
     OBSERVED.set(None);
 }
 
@@ -79,7 +78,7 @@ pub(super) fn driver_connections(node: u32) -> usize {
 }
 
 impl Observed {
-    fn on_step(&mut self, view: View<'_>, step: Step<'_>) {
+    fn on_step(&mut self, view: View<'_>, step: Activity<'_>) {
         let (node, oracle) = (view.id().0.cast_unsigned(), &mut self.oracle);
         let known = self.nodes.get_mut(&node).expect("a node of this run");
         let life = known.host.lives();
@@ -88,13 +87,13 @@ impl Observed {
             oracle.opened(node, &known.host.disks()[0]);
         }
         match step {
-            Step::Input(Input::Stored { ticket, outcome }) => {
+            Activity::Input(Input::Stored { ticket, outcome }) => {
                 oracle.stored(node, *ticket, outcome.is_ok());
                 oracle.cleaned(node, *ticket);
             }
-            Step::Input(input) => oracle.input(node, input),
-            Step::Effect(effect) => {
-                oracle.effect(node, life, view, effect);
+            Activity::Input(input) => oracle.input(node, input),
+            Activity::Effect(effect) => {
+                oracle.on_effect(node, life, view, effect);
                 if let Effect::Store { op, .. } = effect
                     && let Some((after, power)) = self.swaps.as_ref().and_then(|swaps| swaps.strikes(node, op))
                 {
@@ -102,7 +101,7 @@ impl Observed {
                     self.swapped += 1;
                 }
             }
-            Step::Settled { connections } => {
+            Activity::Settled { connections } => {
                 (known.connections, known.broker_epoch) = (connections, view.broker_epoch());
                 oracle.look(node, life, view);
             }

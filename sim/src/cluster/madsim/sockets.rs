@@ -7,10 +7,10 @@ use crate::workload::script::{Outcome, batch, produce_request, require};
 use bytes::{Buf as _, Bytes, BytesMut};
 use klamm::net::{self, Reader, Writer};
 use klamm_core::id::CorrelationId;
+use klamm_core::protocol::{Request, RequestHeader, encode_request};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::record::Identity;
-use klamm_core::wire::{Request, RequestHeader, encode_request};
 use madsim::runtime::Handle;
 use madsim::task::JoinHandle;
 use std::io::IoSlice;
@@ -135,7 +135,7 @@ async fn send(writer: &mut Writer, mut bytes: &[u8]) -> Outcome {
 }
 
 fn frame(id: i32, version: i16, request: Request) -> Bytes {
-    let header = RequestHeader { api: request.api(), version, correlation: CorrelationId(id), client_id: None };
+    let header = RequestHeader::new(request.api(), version, CorrelationId(id), None);
     encode_request(&header, &request).bytes().expect("a request is in memory")
 }
 

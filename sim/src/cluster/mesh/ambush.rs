@@ -4,7 +4,7 @@ use super::Mesh;
 use super::swap::CLEANED;
 use klamm_core::error::ErrorCode;
 use klamm_core::probe;
-use klamm_core::wire::Response;
+use klamm_core::protocol::Response;
 
 /// A node dies when another one, or itself, does what is waited for.
 #[derive(Clone, Copy, Debug)]

@@ -1,8 +1,9 @@
 //! A bit flips in what a node has fetched: in a switch, or in the memory of either end. TCP's checksum misses one such packet in 65,536.
 
 use super::Mesh;
+use klamm_core::protocol::Response;
+use klamm_core::wire::Records;
 use klamm_core::wire::batch::CRC_FROM;
-use klamm_core::wire::{Records, Response};
 
 /// Where a batch has its length, and its leader epoch.
 const LENGTH_AT: usize = 8;

@@ -7,11 +7,12 @@ use crate::chance::{Chance, Matter, Message};
 use crate::cluster::link::{self, Awaited, BackToClient, Link, LinkId, ToNode};
 use crate::plan::security::SASL_PORT;
 use crate::report::End;
-use klamm_core::broker::io::{Input, Lane};
+use klamm_core::broker::Input;
+use klamm_core::broker::io::Lane;
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId, CorrelationId, ListenerId};
+use klamm_core::protocol::{Request, RequestHeader};
 use klamm_core::rng::Rng;
-use klamm_core::wire::{Request, RequestHeader};
 use rand::Rng as _;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -224,13 +225,14 @@ impl Mesh {
         let now = self.timeline.now();
         let Some(link) = self.links.get_mut(id) else { return };
         if let BackToClient::Response { correlation, body } = &what {
-            self.recorder.keep(|recording| recording.answers(now, id, (End::Node(link.node), end(link.client)), *correlation, body));
+            let version = || link.awaited.get(correlation).map(|awaited| awaited.version);
+            self.recorder.keep(|recording| recording.answers(now, id, (End::Node(link.node), end(link.client)), version(), body));
         }
         let message = match &what {
             BackToClient::Connected => Message::Connect,
             BackToClient::Closed => Message::Close,
             BackToClient::Response { correlation, .. } => {
-                link.awaited.get(correlation).map_or(Message::Close, |awaited| Message::Api(awaited.api))
+                link.awaited.get(correlation).map_or(Message::Close, |awaited| Message::of(awaited.api))
             }
         };
         let delay = self.net.delay(back(link), message, now);
@@ -300,7 +302,7 @@ impl Mesh {
             link.awaited.insert(correlation, Awaited { call, api: request.api(), version, question });
         }
         let client_id = Some(link.client_id.clone());
-        let header = RequestHeader { api: request.api(), version, correlation, client_id };
+        let header = RequestHeader::new(request.api(), version, correlation, client_id);
         let what = link::departing(header, request, self.net.weather.bytes);
         self.send_to_node(id, what);
     }
@@ -345,7 +347,7 @@ impl Mesh {
             let now = self.now_at(node);
             let closed = Input::Closed { conn: ConnId(id.0) };
             self.oracle.input(node, &closed);
-            self.hosts.get_mut(&node).expect("a node of this mesh").node.handle(now, closed);
+            self.hosts.get_mut(&node).expect("a node of this mesh").node.handle_input(now, closed);
             self.settle(node);
         }
     }

@@ -5,10 +5,12 @@ use crate::cluster::link::{self, BackToClient, LinkId, Outgoing, ToNode};
 use crate::cluster::node::Done;
 use crate::cluster::peers::Peers;
 use crate::report::State;
-use klamm_core::broker::io::{Effect, Halt, Input, Unreachable};
+use klamm_core::broker::io::{Halt, Unreachable};
+use klamm_core::broker::{Effect, Input};
 use klamm_core::id::{CallId, ConnId, CorrelationId, LogId};
 use klamm_core::probe;
-use klamm_core::wire::{ApiKey, Chunk, Records, Response};
+use klamm_core::protocol::{ApiKey, Response};
+use klamm_core::wire::{Chunk, Records};
 
 /// One look at a node in so many is at everything.
 const LOOKS: u64 = 256;
@@ -66,7 +68,7 @@ impl Mesh {
         // What clients passed is not this node's.
         probe::drain_recent(drop);
         self.oracle.input(id, &input);
-        self.hosts.get_mut(&id).expect("a node of this mesh").node.handle(now, input);
+        self.hosts.get_mut(&id).expect("a node of this mesh").node.handle_input(now, input);
         self.settle(id)
     }
 
@@ -100,7 +102,7 @@ impl Mesh {
         }
         let at = self.now_at(id);
         probe::drain_recent(drop);
-        self.hosts.get_mut(&id).expect("a node of this mesh").node.handle(at, Input::Tick);
+        self.hosts.get_mut(&id).expect("a node of this mesh").node.handle_input(at, Input::Tick);
         self.settle(id)
     }
 
@@ -117,7 +119,7 @@ impl Mesh {
                 return step;
             }
             self.look_for_ambush(id);
-            while let Some(effect) = self.hosts.get_mut(&id).expect("a node of this mesh").node.effect() {
+            while let Some(effect) = self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect() {
                 if let Some(halted) = self.carry_out(id, effect) {
                     return halted;
                 }
@@ -178,9 +180,9 @@ impl Mesh {
 
     /// A node is about to die in the midst of what it does: what it has decided counts, since others may have heard of it.
     pub(super) fn look_at_last(&mut self, id: u32) {
-        while let Some(effect) = self.hosts.get_mut(&id).expect("a node of this mesh").node.effect() {
+        while let Some(effect) = self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect() {
             if let Some(broker) = self.hosts[&id].node.broker() {
-                self.oracle.effect(id, self.hosts[&id].node.lives(), broker.view(), &effect);
+                self.oracle.on_effect(id, self.hosts[&id].node.lives(), broker.view(), &effect);
             }
         }
         self.look_at(id);
@@ -264,12 +266,12 @@ impl Mesh {
         self.counts.effects += 1;
         let now = self.timeline.now();
         if let Some(broker) = self.hosts[&id].node.broker() {
-            self.oracle.effect(id, self.hosts[&id].node.lives(), broker.view(), &effect);
+            self.oracle.on_effect(id, self.hosts[&id].node.lives(), broker.view(), &effect);
         }
         match effect {
             Effect::Reply { conn, correlation, version: _, body } => {
                 self.trace.note(now, id, "reply", &body);
-                if self.oracle.is_news(&body) {
+                if self.oracle.tells_news(&body) {
                     self.hosts.get_mut(&id).expect("a node of this mesh").has_told_news = true;
                 }
                 self.look_for_acknowledgement(id, &body);
@@ -308,6 +310,7 @@ impl Mesh {
             }
             // Flow control is the business of the driver, which the madsim tier runs.
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } => {}
+            _ => unreachable!("the mesh handles every effect"),
         }
         None
     }
@@ -353,7 +356,7 @@ impl Mesh {
             self.end_link(id, false);
             let now = self.now_at(node);
             self.oracle.input(node, &Input::Closed { conn });
-            self.hosts.get_mut(&node).expect("a node of this mesh").node.handle(now, Input::Closed { conn });
+            self.hosts.get_mut(&node).expect("a node of this mesh").node.handle_input(now, Input::Closed { conn });
             return;
         };
         link::fill(&mut out.body, bytes);

@@ -4,7 +4,7 @@ use super::Mesh;
 use crate::cluster::link::LinkId;
 use klamm_core::broker::io::{Lane, Peer};
 use klamm_core::id::BrokerId;
-use klamm_core::wire::Request;
+use klamm_core::protocol::Request;
 use klamm_core::wire::api::alter_partition::AlterPartitionRequest;
 
 /// A leader asks for other ISRs.

@@ -4,7 +4,7 @@ use super::node::Node;
 use crate::model::canon::{self, Digest};
 use crate::show;
 use klamm_core::id::CallId;
-use klamm_core::wire::{Request, Response};
+use klamm_core::protocol::{Request, Response};
 use std::hash::Hash as _;
 use std::rc::Rc;
 

@@ -3,8 +3,7 @@
 use crate::model::canon::{Digest, Take, Word};
 use crate::model::memo::{Machine, Memo};
 use bytes::Bytes;
-use klamm_core::broker::io::{Effect, Input};
-use klamm_core::broker::{Broker, Config, RecoveredNode};
+use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::id::{BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::segments::Segment;
@@ -305,7 +304,7 @@ impl Machine for Broker {
     }
 
     fn effect(&mut self) -> Option<Effect> {
-        self.poll()
+        self.poll_effect()
     }
 
     fn take(word: &str) -> Take {

@@ -5,11 +5,12 @@ use super::node::{CLIENT, Node, ghost, id, opening, peer};
 use super::script::{CONTROLLER_EPOCH, NAME, TOPIC, WALL};
 use super::{BROKERS, CONTROLLER, State};
 use crate::show;
-use klamm_core::broker::View;
-use klamm_core::broker::io::{Effect, Input, Unreachable, fetched_of};
+use klamm_core::broker::io::Unreachable;
+use klamm_core::broker::{Effect, Input, View, fetched_of};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, CallId, ConnId, CorrelationId, Offset, PartitionIndex};
 use klamm_core::invariant::Verdict;
+use klamm_core::protocol::{Request, RequestHeader, Response};
 use klamm_core::time::{Now, Timestamp};
 use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatResponse;
 use klamm_core::wire::api::broker_registration::BrokerRegistrationResponse;
@@ -17,7 +18,7 @@ use klamm_core::wire::api::fetch::{FetchResponse, FetchableTopicResponse, Leader
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::{Chunk, Records, Request, RequestHeader, Response};
+use klamm_core::wire::{Chunk, Records};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
@@ -43,7 +44,7 @@ impl State {
             while let Some((i, input)) = queue.pop_front() {
                 let node = self.node(i);
                 let ((), step) = node.broker.tell(node.clock, &input, |broker, at, input| {
-                    broker.handle(Now { at, wall: WALL }, input.clone());
+                    broker.handle_input(Now { at, wall: WALL }, input.clone());
                     broker.check();
                 });
                 step.effects.iter().try_for_each(|effect| self.carry_out(i, effect.clone(), &mut queue))?;
@@ -73,6 +74,7 @@ impl State {
             Effect::Halt { why } => return Err(format!("node {} halted: {}", id(i), show::halt(&why))),
             Effect::Close { why, .. } => return Err(format!("node {} closed a connection: {why}", id(i))),
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } | Effect::Note { .. } => {}
+            _ => unreachable!("the model handles every effect"),
         }
         Ok(())
     }
@@ -160,7 +162,7 @@ impl State {
                 if let Some((life, call)) = call {
                     self.node(to).owed.insert((conn, correlation), (from, life, call));
                 }
-                let header = RequestHeader { api: body.api(), version: *version, correlation, client_id: None };
+                let header = RequestHeader::new(body.api(), *version, correlation, None);
                 self.feed(to, Input::Request { conn, header, body: body.clone(), batches: Vec::new() })?;
                 if call.is_none() {
                     self.feed(to, Input::Closed { conn })?;
@@ -218,7 +220,7 @@ impl State {
         let data = PartitionProduceData { index: PartitionIndex(0), ..Default::default() };
         let data = TopicProduceData { name: NAME.to_owned(), partition_data: vec![data], ..Default::default() };
         let request: Request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: vec![data], ..Default::default() }.into();
-        let header = RequestHeader { api: request.api(), version: 9, correlation: CorrelationId(number.into()), client_id: None };
+        let header = RequestHeader::new(request.api(), 9, CorrelationId(number.into()), None);
         self.feed(i, Input::Request { conn: CLIENT, header, body: request, batches: vec![Ok(batch)] })
     }
 

@@ -4,7 +4,8 @@ use crate::model::canon::{Digest, Form, Take, Word};
 use crate::model::memo::{Machine, Memo, chance};
 use klamm_core::client::io::Address;
 use klamm_core::id::{BrokerId, CallId, LeaderEpoch, Offset, Uuid};
-use klamm_core::quorum::{Action, Config, Election, Quorum, Replica, Tail, Voter, Voters};
+use klamm_core::quorum::io::Action;
+use klamm_core::quorum::{Config, Election, Quorum, Replica, Tail, Voter, Voters};
 use klamm_core::rng::Rng;
 use klamm_core::time::Instant;
 use std::cell::OnceCell;
@@ -232,7 +233,7 @@ impl Machine for Quorum {
     }
 
     fn effect(&mut self) -> Option<Action> {
-        self.poll()
+        self.poll_action()
     }
 
     fn take(word: &str) -> Take {

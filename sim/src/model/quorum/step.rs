@@ -7,9 +7,9 @@ use klamm_core::broker::io::Unreachable;
 use klamm_core::client::io::Address;
 use klamm_core::id::{BrokerId, CallId, LeaderEpoch, Offset};
 use klamm_core::invariant::Verdict;
-use klamm_core::quorum::Action;
+use klamm_core::protocol::{Request, Response};
+use klamm_core::quorum::io::Action;
 use klamm_core::time::Now;
-use klamm_core::wire::{Request, Response};
 use std::hash::Hash;
 use std::rc::Rc;
 
@@ -65,6 +65,7 @@ impl State {
                 self.unpark(i);
             }
             Action::Change { .. } => return Err("the voter set changed without a request".to_owned()),
+            _ => unreachable!("the model handles every action"),
         }
         Ok(())
     }
@@ -119,7 +120,9 @@ impl State {
             }
             (Body::Answer(body), Some(caller)) => {
                 self.node(i).open.remove(&caller.call);
-                self.with(i, (caller.call, body), |quorum, now, &((call, body), tail)| quorum.answered(now, call, Ok(body.clone()), tail))
+                self.with(i, (caller.call, body), |quorum, now, &((call, body), tail)| {
+                    quorum.on_response(now, call, Ok(body.clone()), tail)
+                })
             }
             (Body::Fetch { asked, is_stale }, _) => self.serve(i, from, *asked, *is_stale),
             (Body::Fetched { epoch, leader, outcome }, _) => self.fetched(i, from, *epoch, leader.clone(), outcome),
@@ -133,7 +136,7 @@ impl State {
             (Body::Ask(_) | Body::Answer(_), Some(caller)) if caller.rank(&self.nodes).is_some() => {
                 let i = caller.node;
                 self.node(i).open.remove(&caller.call);
-                self.with(i, caller.call, |quorum, now, &(call, tail)| quorum.answered(now, call, Err(Unreachable::Lost), tail))
+                self.with(i, caller.call, |quorum, now, &(call, tail)| quorum.on_response(now, call, Err(Unreachable::Lost), tail))
             }
             (Body::Fetch { is_stale: false, .. }, _) => self.fetch_failed(message.from),
             (Body::Fetched { .. }, _) => self.fetch_failed(message.to),

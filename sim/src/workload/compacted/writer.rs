@@ -3,18 +3,18 @@
 use super::{TOPIC, Written};
 use crate::plan::CompactionKnobs;
 use crate::workload::Book;
-use crate::workload::line::{Line, is_elsewhere};
-use crate::workload::solo::Task;
+use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::task::Task;
 use bytes::Bytes;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_core::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Header, Identity, Payload};
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ impl Writer {
 
     fn answered(&mut self, now: Now, line: &mut Line, answer: &PartitionProduceResponse) {
         let out_of_line = [ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode::INVALID_PRODUCER_EPOCH].contains(&answer.error_code);
-        if out_of_line && self.book.borrow().may_be_deposed(line, now.at) {
+        if out_of_line && self.book.borrow().may_be_stale_leader(line, now.at) {
             return line.elsewhere(now);
         }
         let mut book = self.book.borrow_mut();

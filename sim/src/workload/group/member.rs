@@ -1,19 +1,19 @@
 //! A member of a group: the core's consumer machine, and on top of it an application that works, commits, dawdles, hangs, crashes, leaves and comes back.
 
 use super::ledger::Ledger;
-use super::quirks::{OldClaims, Twin, is_twin};
+use super::quirks::{LateJoin, OldClaims, is_twin};
 use super::tap::Tap;
 use crate::actor::{Actor, FromClient, ToClient};
 use crate::workload::{Book, decode, key_of, keys_of};
 use klamm_core::client::consumer::{Command, Config, Consumer, Event, GroupConfig, Protocol, Reset};
-use klamm_core::client::io::{Common, Effect, Input};
+use klamm_core::client::io::Common;
 use klamm_core::client::producer::Token;
-use klamm_core::client::{Topic, TopicPartition};
+use klamm_core::client::{Effect, Input, Topic, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{CallId, ConnId, Offset};
+use klamm_core::protocol::Response;
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
-use klamm_core::wire::Response;
 use klamm_core::wire::record::Record;
 use klamm_jepsen::history::{self, Action, Completion, Key, Polled, Process};
 use rand::Rng as _;
@@ -70,7 +70,7 @@ struct Here {
     /// The protocol of this life.
     is_classic: bool,
     old_claims: OldClaims,
-    twin: Option<Twin>,
+    twin: Option<LateJoin>,
 }
 
 enum Life {
@@ -232,13 +232,13 @@ impl MemberActor {
 
     fn input(&mut self, now: Now, input: Input<Command>) {
         let Life::Here(here) = &mut self.life else { return };
-        here.machine.handle(now, input);
+        here.machine.handle_input(now, input);
         self.drain(now);
     }
 
     fn drain(&mut self, now: Now) {
         while let Life::Here(here) = &mut self.life
-            && let Some(effect) = here.machine.poll()
+            && let Some(effect) = here.machine.poll_effect()
         {
             match effect {
                 Effect::Connect { conn, to } => {
@@ -250,12 +250,12 @@ impl MemberActor {
                 Effect::Send { conn, call, version, mut request, answered } => {
                     let (conn, call) = (outer(self.lives, conn), CallId(self.lives << 32 | call.0));
                     if self.options.claims_old {
-                        here.old_claims.claim(&mut request);
+                        here.old_claims.rewrite(&mut request);
                     }
-                    here.twin = Twin::of(now.at, conn, call, version, &request, &mut self.rng).or(here.twin.take());
+                    here.twin = LateJoin::of(now.at, conn, call, version, &request, &mut self.rng).or(here.twin.take());
                     let node = here.conns.get(&conn).map_or("", String::as_str);
                     self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {
-                        self.tap.sent(now.at.0, call, node, &request, ledger);
+                        self.tap.on_request(now.at.0, call, node, &request, ledger);
                         Ok(())
                     });
                     self.out.push_back(FromClient::Send { conn, call, version, request, answered });
@@ -266,6 +266,7 @@ impl MemberActor {
                     self.out.push_back(FromClient::Close { conn });
                 }
                 Effect::Event(event) => self.told(now, event),
+                _ => unreachable!("the member handles every effect"),
             }
         }
     }
@@ -465,7 +466,7 @@ impl MemberActor {
                         Ok(())
                     });
                 }
-                self.out.extend(twin.map(|Twin { conn, call, version, request, .. }| FromClient::Send {
+                self.out.extend(twin.map(|LateJoin { conn, call, version, request, .. }| FromClient::Send {
                     conn,
                     call,
                     version,
@@ -521,7 +522,7 @@ impl MemberActor {
                 if let Some(twin) = here.twin.as_mut().filter(|_| !self.told.is_empty()) {
                     twin.overhear(now.at, &response, &mut self.rng);
                 }
-                let listen = |ledger: &mut Ledger| self.tap.heard(now.at.0, call, &response, ledger);
+                let listen = |ledger: &mut Ledger| self.tap.on_response(now.at.0, call, &response, ledger);
                 self.book.borrow_mut().with_group(&self.options.group.id, listen);
                 if let Response::OffsetFetch(answer) = &*response {
                     let told = answer.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));

@@ -2,14 +2,14 @@
 
 use super::ledger::Ledger;
 use super::tap::Tap;
-use crate::workload::line::{Line, is_elsewhere};
-use crate::workload::solo::Task;
+use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::task::Task;
 use crate::workload::{Book, place};
 use klamm_core::id::{CallId, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use klamm_core::wire::{Request, Response};
 use klamm_jepsen::history::Key;
 use rand::Rng as _;
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl Task for Onlooker {
         let (at, mut tap) = (self.rng.random_range(0..self.groups.len()), Tap::default());
         let request = Request::OffsetFetch(committed(&self.groups[at], &self.keys));
         self.book.borrow_mut().with_group(&self.groups[at], |ledger| {
-            tap.sent(now.at.0, CallId(self.calls), "", &request, ledger);
+            tap.on_request(now.at.0, CallId(self.calls), "", &request, ledger);
             Ok(())
         });
         self.asked = Some((at, tap));
@@ -69,7 +69,7 @@ impl Task for Onlooker {
 
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
         let (Some((at, mut tap)), Response::OffsetFetch(answer)) = (self.asked.take(), response) else { return };
-        let listen = |ledger: &mut Ledger| tap.heard(now.at.0, CallId(self.calls), response, ledger);
+        let listen = |ledger: &mut Ledger| tap.on_response(now.at.0, CallId(self.calls), response, ledger);
         self.book.borrow_mut().with_group(&self.groups[at], listen);
         if is_elsewhere(answer.error_code) {
             line.elsewhere(now);

@@ -2,12 +2,14 @@
 
 use klamm_core::client::assign::Assignor;
 use klamm_core::id::{CallId, ConnId};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::Rng;
 use klamm_core::time::Instant;
 use klamm_core::wire::records::consumer::ConsumerProtocolSubscription;
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::time::Duration;
+
+pub use crate::compat::group::Twin;
 
 /// The version of a subscription that names its generation, and the rack.
 const NEWEST: i16 = 3;
@@ -25,7 +27,7 @@ pub struct OldClaims {
 
 impl OldClaims {
     /// Changes what a member is about to say, if it joins anew.
-    pub fn claim(&mut self, request: &mut Request) {
+    pub(crate) fn rewrite(&mut self, request: &mut Request) {
         let Request::JoinGroup(join) = request else { return };
         let Some(protocol) = join.protocols.iter_mut().find(|protocol| protocol.name == Assignor::CooperativeSticky.name()) else { return };
         let Ok(said) = ConsumerProtocolSubscription::decode(protocol.metadata.clone()) else { return };
@@ -39,22 +41,22 @@ impl OldClaims {
 
 /// A join that was on its way for long, and whose sender has joined by another meanwhile (KIP-848).
 #[derive(Clone, Debug)]
-pub struct Twin {
+pub(crate) struct LateJoin {
     /// When it arrives.
-    pub at: Instant,
+    pub(crate) at: Instant,
     /// On which connection.
-    pub conn: ConnId,
+    pub(crate) conn: ConnId,
     /// Its call, see [`is_twin`].
-    pub call: CallId,
+    pub(crate) call: CallId,
     /// Its version.
-    pub version: i16,
+    pub(crate) version: i16,
     /// What it says.
-    pub request: Request,
+    pub(crate) request: Request,
 }
 
-impl Twin {
+impl LateJoin {
     /// One in three joins has one.
-    pub fn of(now: Instant, conn: ConnId, call: CallId, version: i16, request: &Request, rng: &mut Rng) -> Option<Self> {
+    pub(crate) fn of(now: Instant, conn: ConnId, call: CallId, version: i16, request: &Request, rng: &mut Rng) -> Option<Self> {
         let Request::ConsumerGroupHeartbeat(beat) = request else { return None };
         if beat.member_epoch != 0 || rng.random_ratio(2, 3) {
             return None;
@@ -64,14 +66,14 @@ impl Twin {
     }
 
     /// Its member, which reads something, hears this. Where that may be to give something up, it arrives now in half of the cases: at the worst moment.
-    pub fn overhear(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
+    pub(crate) fn overhear(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
         if matches!(response, Response::ConsumerGroupHeartbeat(answer) if answer.assignment.is_some()) && rng.random_bool(0.5) {
             self.at = now;
         }
     }
 }
 
-/// Whether a call is that of a [`Twin`].
+/// Whether a call is that of a join that arrives twice.
 #[must_use]
 pub fn is_twin(call: CallId) -> bool {
     call.0 & TWIN != 0
@@ -97,7 +99,7 @@ mod tests {
     fn what_a_member_had_is_claimed_when_it_was_thrown_out() {
         let mut old = OldClaims::default();
         let said = |old: &mut OldClaims, mut request: Request| {
-            old.claim(&mut request);
+            old.rewrite(&mut request);
             request
         };
         assert_eq!(said(&mut old, join(-1, &[])), join(-1, &[]), "the first time it has nothing");

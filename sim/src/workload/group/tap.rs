@@ -7,6 +7,7 @@ use klamm_core::client::assign::Assignor;
 use klamm_core::client::{Topic, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{CallId, PartitionIndex, Uuid};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions};
 use klamm_core::wire::api::join_group::JoinGroupResponseMember;
 use klamm_core::wire::api::metadata::MetadataResponse;
@@ -14,7 +15,6 @@ use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResp
 use klamm_core::wire::api::offset_fetch::OffsetFetchResponse;
 use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use klamm_core::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription};
-use klamm_core::wire::{Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A question whose answer is of interest.
@@ -52,7 +52,7 @@ impl Tap {
     }
 
     /// The member sends `request` to `node`.
-    pub fn sent(&mut self, now: u64, call: CallId, node: &str, request: &Request, ledger: &mut Ledger) {
+    pub(crate) fn on_request(&mut self, now: u64, call: CallId, node: &str, request: &Request, ledger: &mut Ledger) {
         if let (Request::JoinGroup(request), Some(holdings)) = (request, &mut ledger.holdings) {
             let said = request.protocols.first().and_then(|protocol| ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok());
             let owned = said
@@ -82,7 +82,7 @@ impl Tap {
     ///
     /// # Errors
     /// What no member may hear.
-    pub fn heard(&mut self, now: u64, call: CallId, response: &Response, ledger: &mut Ledger) -> Result<(), String> {
+    pub(crate) fn on_response(&mut self, now: u64, call: CallId, response: &Response, ledger: &mut Ledger) -> Result<(), String> {
         if let (Response::Metadata(response), Some(holdings)) = (response, &mut ledger.holdings) {
             learned(response).for_each(|(topic, id)| holdings.learn(topic, id));
         }

@@ -8,12 +8,13 @@ use super::onlooker::committed;
 use super::tap::Tap;
 use crate::actor::{Actor, FromClient, ToClient};
 use crate::show;
-use crate::workload::line::{Heard, Line, is_elsewhere};
+use crate::workload::connection::{Heard, Line, is_elsewhere};
 use crate::workload::{Book, place};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, CallId, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
@@ -21,7 +22,6 @@ use klamm_core::wire::api::leave_group::{LeaveGroupRequest, MemberIdentity};
 use klamm_core::wire::api::list_groups::ListGroupsRequest;
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic};
 use klamm_core::wire::api::offset_fetch::OffsetFetchResponse;
-use klamm_core::wire::{Request, Response};
 use klamm_jepsen::history::Key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -98,7 +98,7 @@ impl Watch {
         if let Question::Committed(at) = self.question {
             let (tap, call) = (&mut self.taps[at], CallId(self.calls));
             self.book.borrow_mut().with_group(&self.groups[at], |ledger| {
-                tap.sent(now.at.0, call, "", &request, ledger);
+                tap.on_request(now.at.0, call, "", &request, ledger);
                 Ok(())
             });
         }
@@ -145,7 +145,7 @@ impl Watch {
             }
             (Question::Committed(at), Response::OffsetFetch(answer)) => {
                 let (tap, call) = (&mut self.taps[at], CallId(self.calls));
-                let listen = |ledger: &mut Ledger| tap.heard(now.at.0, call, response, ledger);
+                let listen = |ledger: &mut Ledger| tap.on_response(now.at.0, call, response, ledger);
                 self.book.borrow_mut().with_group(&self.groups[at], listen);
                 self.committed(at, answer);
             }

@@ -1,8 +1,8 @@
 //! The APIs that scripts use: the response type and the version of each request type.
 
 use super::Outcome;
-use klamm_core::wire::extension::{Extension, ExtensionKey, ExtensionRequest, ExtensionResponse};
-use klamm_core::wire::{Request, Response, api};
+use klamm_core::protocol::{Request, Response};
+use klamm_core::wire::api;
 
 /// A request and its version.
 pub(super) type Encoded = (i16, Request);
@@ -34,26 +34,11 @@ macro_rules! apis {
     )*};
 }
 
-macro_rules! extensions {
-    ($($api:ident v $version:literal: $module:ident::{$request:ident, $response:ident};)*) => {$(
-        impl Api for api::$module::$request {
-            type Response = api::$module::$response;
-
-            fn encode(self) -> Encoded {
-                let (extension, request) = ExtensionRequest::from(self).envelope($version);
-                (extension.envelope_version(), request)
-            }
-
-            fn decode(response: Response) -> Outcome<Self::Response> {
-                let response = Extension::new(ExtensionKey::$api, $version).and_then(|extension| extension.response(&response));
-                if let Some(ExtensionResponse::$api(body)) = response { Ok(body) } else { mismatch(stringify!($api)) }
-            }
-        }
-    )*};
-}
-
 apis! {
+    AddOffsetsToTxn v 3: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+    AddPartitionsToTxn v 3: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
     AllocateProducerIds v 0: allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
+    AlterClientQuotas v 1: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
     AlterPartition v 3: alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
     AlterReplicaLogDirs v 2: alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
     BeginQuorumEpoch v 0: begin_quorum_epoch::{BeginQuorumEpochRequest, BeginQuorumEpochResponse};
@@ -67,9 +52,12 @@ apis! {
     DeleteTopics v 5: delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
     DescribeGroups v 5: describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
     DescribeLogDirs v 4: describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+    DescribeProducers v 0: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
     DescribeQuorum v 1: describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse};
+    DescribeTransactions v 0: describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
     ElectLeaders v 2: elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
     EndQuorumEpoch v 0: end_quorum_epoch::{EndQuorumEpochRequest, EndQuorumEpochResponse};
+    EndTxn v 3: end_txn::{EndTxnRequest, EndTxnResponse};
     Fetch v 12: fetch::{FetchRequest, FetchResponse};
     FindCoordinator v 3: find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
     Heartbeat v 4: heartbeat::{HeartbeatRequest, HeartbeatResponse};
@@ -79,22 +67,13 @@ apis! {
     LeaveGroup v 2: leave_group::{LeaveGroupRequest, LeaveGroupResponse};
     ListGroups v 5: list_groups::{ListGroupsRequest, ListGroupsResponse};
     ListOffsets v 7: list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+    ListTransactions v 1: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
     Metadata v 12: metadata::{MetadataRequest, MetadataResponse};
     OffsetCommit v 8: offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
     OffsetDelete v 0: offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
     OffsetFetch v 7: offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
     Produce v 11: produce::{ProduceRequest, ProduceResponse};
     SyncGroup v 5: sync_group::{SyncGroupRequest, SyncGroupResponse};
-    Vote v 2: vote::{VoteRequest, VoteResponse};
-}
-
-extensions! {
-    AddOffsetsToTxn v 3: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-    AddPartitionsToTxn v 3: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
-    AlterClientQuotas v 1: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
-    DescribeProducers v 0: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
-    DescribeTransactions v 0: describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
-    EndTxn v 3: end_txn::{EndTxnRequest, EndTxnResponse};
-    ListTransactions v 1: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
     TxnOffsetCommit v 3: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+    Vote v 2: vote::{VoteRequest, VoteResponse};
 }

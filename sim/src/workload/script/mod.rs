@@ -12,8 +12,8 @@ use super::Book;
 use crate::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId};
+use klamm_core::protocol::Response;
 use klamm_core::time::{Instant, Now, Timestamp};
-use klamm_core::wire::Response;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -107,7 +107,7 @@ impl Script {
     }
 
     async fn exchange(&self, to: (u32, u16), request: api::Encoded) -> Outcome<Response> {
-        let name = klamm_core::wire::extension::api_name(request.1.api(), request.0);
+        let name = request.1.api().name();
         let (conn, call) = self.write(to, request, true).await?;
         let ended = |io: &mut Io| Some(io.responses.remove(&call)).filter(|it| it.is_some() || !io.connections.contains_key(&conn));
         match self.wait(self.now().after(self.timeout), ended).await {

@@ -1,24 +1,24 @@
 //! An administrator who adds and removes ACLs, SCRAM credentials and quotas at random.
 
 use super::{pick, salted_password};
+use crate::actor::first_error;
 use crate::plan::security::{SecurityKnobs, TOPICS, USERS};
 use crate::workload::Book;
-use crate::workload::line::Line;
-use crate::workload::solo::Task;
+use crate::workload::connection::Line;
+use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::security::acl::{EVERYONE, Operation, PatternType, Permission, ResourceType, WILDCARD};
 use klamm_core::security::quota::{PRODUCER_BYTE_RATE, USER};
 use klamm_core::security::scram::Scram;
 use klamm_core::time::{Instant, Now};
-use klamm_core::wire::Response;
 use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use klamm_core::wire::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
 use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
 use klamm_core::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
-use klamm_core::wire::extension::ExtensionRequest;
 use klamm_core::wire::value::Float64;
 use rand::Rng as _;
 
@@ -71,7 +71,7 @@ impl Admin {
         }
     }
 
-    fn passwords(&mut self, users: &[&str]) -> ExtensionRequest {
+    fn passwords(&mut self, users: &[&str]) -> Request {
         let salt = self.changes.to_be_bytes();
         let upsertion = |name: &&str| ScramCredentialUpsertion {
             name: (*name).to_owned(),
@@ -83,7 +83,7 @@ impl Admin {
         AlterUserScramCredentialsRequest { upsertions: users.iter().map(upsertion).collect(), deletions: Vec::new() }.into()
     }
 
-    fn change(&mut self) -> ExtensionRequest {
+    fn change(&mut self) -> Request {
         let user = pick(&mut self.rng, &USERS);
         match if self.changes == 0 { 0 } else { self.rng.random_range(0..12) } {
             0 | 1 => self.passwords(&USERS),
@@ -112,13 +112,11 @@ impl Task for Admin {
         self.next = now.at.after(self.knobs.think.mul_f64(self.rng.random_range(0.05..0.6)));
         let request = self.change();
         self.changes += 1;
-        let (extension, request) = request.envelope(*request.api().versions().end());
-        line.ask(now, extension.envelope_version(), request);
+        line.ask(now, *request.api().versions().end(), request);
     }
 
     fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
-        let Response::Envelope(response) = response else { return };
-        let code = response.error_code;
+        let code = first_error(*response.api().versions().end(), response);
         if !(code.is_none() || code.is_retriable() || code == ErrorCode::RESOURCE_NOT_FOUND) {
             self.book.borrow_mut().violations.push(format!("security: a change by a super user failed with {code}"));
         }

@@ -6,10 +6,10 @@ mod admin;
 mod user;
 
 use super::Book;
-use super::solo::Soloist;
 use crate::actor::{Actor, ClientId};
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT, USERS};
 use crate::plan::{Plan, controller_endpoint};
+use crate::workload::task::Soloist;
 use admin::Admin;
 use klamm_core::client::io::Address;
 use klamm_core::rng::Rng;

@@ -7,10 +7,11 @@ use super::{pick, salted_password};
 use crate::actor::{Actor, FromClient, ToClient};
 use crate::plan::security::{FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
 use crate::workload::Book;
-use crate::workload::line::{Heard, Line};
+use crate::workload::connection::{Heard, Line};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
+use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::security::Secret;
 use klamm_core::security::sasl::{Client, Login, Mechanism};
@@ -24,9 +25,7 @@ use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, Topic
 use klamm_core::wire::api::sasl_authenticate::SaslAuthenticateRequest;
 use klamm_core::wire::api::sasl_handshake::SaslHandshakeRequest;
 use klamm_core::wire::batch::Compression;
-use klamm_core::wire::extension::{Extension, ExtensionRequest, ExtensionResponse};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_core::wire::{Request, Response};
 use rand::Rng as _;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ enum Session {
         client: Client,
         message: Secret,
         is_honest: bool,
-        asked: Option<Extension>,
+        has_sent_handshake: bool,
     },
     /// The server's timer began no later than the client's.
     Started {
@@ -89,7 +88,7 @@ impl User {
         if must_log_in {
             let login = Login { mechanism: MECHANISM, user: self.name.to_owned(), secret: Secret::default() };
             let (client, message) = Client::start(login, self.rng.random());
-            self.session = Session::Starting { client, message, is_honest: self.rng.random_ratio(5, 6), asked: None };
+            self.session = Session::Starting { client, message, is_honest: self.rng.random_ratio(5, 6), has_sent_handshake: false };
             return self.continue_login(now);
         }
         self.next = now.at.after(THINK_MAX.mul_f64(self.rng.random()));
@@ -98,14 +97,13 @@ impl User {
     }
 
     fn continue_login(&mut self, now: Now) {
-        let Session::Starting { message, asked, .. } = &mut self.session else { return };
-        let request: ExtensionRequest = match asked {
-            None => SaslHandshakeRequest { mechanism: MECHANISM.name().to_owned() }.into(),
-            Some(_) => SaslAuthenticateRequest { auth_bytes: message.expose().to_vec().into() }.into(),
+        let Session::Starting { message, has_sent_handshake, .. } = &mut self.session else { return };
+        let request: Request = if std::mem::replace(has_sent_handshake, true) {
+            SaslAuthenticateRequest { auth_bytes: message.expose().to_vec().into() }.into()
+        } else {
+            SaslHandshakeRequest { mechanism: MECHANISM.name().to_owned() }.into()
         };
-        let (extension, request) = request.envelope(1);
-        *asked = Some(extension);
-        self.line.ask(now, extension.envelope_version(), request);
+        self.line.ask(now, 1, request);
     }
 
     fn operation(&mut self, now: Now) -> (i16, Request) {
@@ -159,8 +157,8 @@ impl User {
     }
 
     fn on_login_response(&mut self, now: Now, response: &Response) {
-        let Session::Starting { client, message, is_honest, asked } = &mut self.session else { return };
-        let Some(ExtensionResponse::SaslAuthenticate(response)) = asked.and_then(|asked| asked.response(response)) else { return };
+        let Session::Starting { client, message, is_honest, .. } = &mut self.session else { return };
+        let Response::SaslAuthenticate(response) = response else { return };
         if response.error_code != ErrorCode::NONE {
             // The server closes the connection.
             (self.session, self.next) = (Session::None, now.at.after(THINK_MAX));

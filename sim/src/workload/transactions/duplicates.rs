@@ -5,10 +5,9 @@
 use crate::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId};
+use klamm_core::protocol::{ApiKey, Request};
 use klamm_core::rng::Rng;
 use klamm_core::time::{Instant, Now};
-use klamm_core::wire::Request;
-use klamm_core::wire::extension::{Extension, ExtensionKey};
 use rand::Rng as _;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -42,11 +41,10 @@ impl<A> Duplicator<A> {
 }
 
 fn is_copied(version: i16, request: &Request) -> bool {
-    match Extension::of(request.api(), version) {
-        Some(extension) if [ExtensionKey::EndTxn, ExtensionKey::TxnOffsetCommit].contains(&extension.key()) => extension.version() >= 5,
-        Some(_) => true,
-        None => matches!(request, Request::Produce(_)),
-    }
+    matches!(
+        (request.api(), version),
+        (ApiKey::Produce | ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn, _) | (ApiKey::EndTxn | ApiKey::TxnOffsetCommit, 5..)
+    )
 }
 
 impl<A: Actor> Actor for Duplicator<A> {

@@ -13,7 +13,7 @@ use syn::{Attribute, Meta, Token, UseTree};
 pub(crate) type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// The segments of a Rust path.
-type Segments = Vec<String>;
+pub(super) type Segments = Vec<String>;
 
 /// Returns the contents of a source file, if it exists.
 type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
@@ -23,15 +23,18 @@ const MAX_HOPS: usize = 4;
 
 /// The paths in one module, as written.
 #[derive(Default)]
-struct Module {
-    paths: BTreeSet<Segments>,
+pub(super) struct Module {
+    /// All but those of `pub use crate::compat::…`, which only keeps a released path valid.
+    pub(super) paths: BTreeSet<Segments>,
+    /// The functions that are called by their name alone.
+    pub(super) calls: BTreeSet<Segments>,
     /// The names that `use` declarations bring into scope.
-    aliases: BTreeMap<String, Segments>,
-    globs: Vec<Segments>,
+    pub(super) aliases: BTreeMap<String, Segments>,
+    pub(super) globs: Vec<Segments>,
 }
 
 /// The modules of a crate, by their path from its root.
-pub(crate) struct Crate(BTreeMap<Segments, Module>);
+pub(crate) struct Crate(pub(super) BTreeMap<Segments, Module>);
 
 impl Crate {
     /// Parses the root file and every module file that it declares.
@@ -99,13 +102,13 @@ impl Parser<'_> {
         self.modules.get_mut(&self.current).expect("a module is added before it is visited")
     }
 
-    fn use_tree(&mut self, prefix: &[String], tree: &UseTree) {
+    fn use_tree(&mut self, prefix: &[String], tree: &UseTree, is_public: bool) {
         let with = |ident: &syn::Ident| {
             if ident == "self" && !prefix.is_empty() { prefix.to_vec() } else { [prefix, &[ident.to_string()]].concat() }
         };
         let (path, rename) = match tree {
-            UseTree::Path(path) => return self.use_tree(&with(&path.ident), &path.tree),
-            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.use_tree(prefix, tree)),
+            UseTree::Path(path) => return self.use_tree(&with(&path.ident), &path.tree, is_public),
+            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.use_tree(prefix, tree, is_public)),
             UseTree::Glob(_) => {
                 self.module().paths.insert(prefix.to_vec());
                 return self.module().globs.push(prefix.to_vec());
@@ -114,7 +117,9 @@ impl Parser<'_> {
             UseTree::Rename(rename) => (with(&rename.ident), Some(rename.rename.to_string())),
         };
         self.module().aliases.insert(rename.unwrap_or_else(|| path[path.len() - 1].clone()), path.clone());
-        self.module().paths.insert(path);
+        if !(is_public && path.iter().take(2).eq(["crate", "compat"])) {
+            self.module().paths.insert(path);
+        }
     }
 
     /// Collects every `a::b` from the unparsed arguments or body of a macro.
@@ -180,7 +185,7 @@ impl Visit<'_> for Parser<'_> {
 
     fn visit_item_use(&mut self, item: &syn::ItemUse) {
         if !is_test_only(&item.attrs) && item.leading_colon.is_none() {
-            self.use_tree(&[], &item.tree);
+            self.use_tree(&[], &item.tree, matches!(item.vis, syn::Visibility::Public(_)));
         }
     }
 
@@ -191,6 +196,13 @@ impl Visit<'_> for Parser<'_> {
             self.module().paths.insert(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
         }
         visit::visit_path(self, path);
+    }
+
+    fn visit_expr_call(&mut self, call: &syn::ExprCall) {
+        if let syn::Expr::Path(function) = &*call.func {
+            self.module().calls.extend(function.path.get_ident().map(|name| vec![name.to_string()]));
+        }
+        visit::visit_expr_call(self, call);
     }
 
     fn visit_macro(&mut self, call: &syn::Macro) {

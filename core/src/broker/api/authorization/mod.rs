@@ -6,13 +6,12 @@
 //!
 //! `Produce`, `Fetch`, `Metadata` and `DescribeTopicPartitions` use an [`Access`] themselves. Source: Kafka's `KafkaApis` and `ControllerApis`.
 
-mod extensions;
 mod responses;
 mod rules;
 
-pub(crate) use extensions::may_commit_offsets;
 pub(super) use responses::Redaction;
 pub(crate) use responses::redact_metadata;
+pub(crate) use rules::may_commit_offsets;
 pub(super) use rules::{Verdict, authorize};
 
 use crate::broker::context::{Context, SecurityEvent};

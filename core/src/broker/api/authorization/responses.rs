@@ -4,33 +4,31 @@ use super::Access;
 use super::rules::TOPIC;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, Uuid};
+use crate::protocol::{ApiKey, Request, Response};
 use crate::security::acl::{CLUSTER_NAME, Operation as Op, ResourceType};
 use crate::wire::api::consumer_group_describe::DescribedGroup;
 use crate::wire::api::create_topics::CreatableTopicResult;
 use crate::wire::api::metadata::{MetadataRequest, MetadataResponse, MetadataResponseTopic};
 use crate::wire::api::offset_fetch::OffsetFetchResponse;
-use crate::wire::extension::{Extension, ExtensionResponse};
-use crate::wire::{ApiKey, Request, Response};
 use std::collections::BTreeSet;
 
 /// What has to be remembered of a request to redact its response.
 #[derive(Clone, Debug)]
 pub(crate) struct Redaction {
-    extension: Option<Extension>,
     /// The groups of an `OffsetFetch` that asks for all their topics. Before version 8, the only group has an empty name here.
     whole_groups: BTreeSet<String>,
 }
 
 impl Redaction {
     /// `None` for the APIs with a high rate of requests, whose handlers do this themselves.
-    pub(crate) fn of(request: &Request, version: i16) -> Option<Self> {
+    pub(crate) fn of(request: &Request) -> Option<Self> {
         let mut whole_groups = BTreeSet::new();
         if let Request::OffsetFetch(body) = request {
             whole_groups.extend(body.groups.iter().filter(|group| group.topics.is_none()).map(|group| group.group_id.clone()));
             whole_groups.extend(body.topics.is_none().then(String::new));
         }
         let api = request.api();
-        (!matches!(api, ApiKey::Produce | ApiKey::Fetch)).then(|| Self { extension: Extension::of(api, version), whole_groups })
+        (!matches!(api, ApiKey::Produce | ApiKey::Fetch)).then_some(Self { whole_groups })
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "other responses have only what their request named")]
@@ -59,7 +57,12 @@ impl Redaction {
                 }
                 topic.topic_authorized_operations = access.operations(topic.topic_authorized_operations, ResourceType::TOPIC, name);
             }),
-            Response::Envelope(_) => self.transactions(access, response),
+            Response::ListTransactions(body) => {
+                body.transaction_states.retain(|txn| access.allows(Op::DESCRIBE, ResourceType::TRANSACTIONAL_ID, &txn.transactional_id));
+            }
+            Response::DescribeTransactions(body) => {
+                body.transaction_states.iter_mut().for_each(|txn| txn.topics.retain(|topic| access.may_see_topic(&topic.topic)));
+            }
             _ => {}
         }
     }
@@ -92,23 +95,6 @@ impl Redaction {
                 if topic.name.is_empty() && topic.topic_id != Uuid::ZERO { access.topic_name(topic.topic_id) } else { Some(&topic.name) }
             });
         }
-    }
-
-    #[expect(clippy::wildcard_enum_match_arm, reason = "other responses have only what their request named")]
-    fn transactions(&self, access: &Access<'_>, response: &mut Response) {
-        let Some((extension, mut body)) = self.extension.and_then(|extension| Some((extension, extension.response(response)?))) else {
-            return;
-        };
-        match &mut body {
-            ExtensionResponse::ListTransactions(body) => {
-                body.transaction_states.retain(|txn| access.allows(Op::DESCRIBE, ResourceType::TRANSACTIONAL_ID, &txn.transactional_id));
-            }
-            ExtensionResponse::DescribeTransactions(body) => {
-                body.transaction_states.iter_mut().for_each(|txn| txn.topics.retain(|topic| access.may_see_topic(&topic.topic)));
-            }
-            _ => return,
-        }
-        *response = body.envelope(extension.version());
     }
 }
 

@@ -1,6 +1,6 @@
-//! The permissions that each API requires. The matches have no wildcard, so an API without a rule does not compile.
+//! The permissions that each API requires. The match has no wildcard, so an API without a rule does not compile.
 
-use super::{Access, extensions};
+use super::Access;
 use crate::broker::api::Origin;
 use crate::broker::api::connections::QueuedRequest;
 use crate::broker::api::errors::{Rejected, standard_message};
@@ -9,22 +9,24 @@ use crate::controller::image::ResourceKind;
 use crate::controller::name;
 use crate::error::ErrorCode;
 use crate::id::Uuid;
+use crate::protocol::Request;
 use crate::security::acl::{Operation as Op, ResourceType};
-use crate::wire::Request;
 use crate::wire::api::create_topics::CreateTopicsRequest;
 use crate::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use crate::wire::api::find_coordinator::FindCoordinatorRequest;
+use crate::wire::api::txn_offset_commit::TxnOffsetCommitRequest;
 use std::collections::BTreeSet;
 
 pub(super) const TOPIC: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-pub(super) const GROUP: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
-pub(super) const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
-pub(super) const TRANSACTION: ErrorCode = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+const GROUP: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
+const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
+const TRANSACTION: ErrorCode = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+const UNKNOWN_TOPIC: ErrorCode = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
 
 /// `Err` denies the whole request.
 pub(crate) type Verdict = Result<(), ErrorCode>;
 
-pub(super) fn require(is_allowed: bool, denial: ErrorCode) -> Verdict {
+fn require(is_allowed: bool, denial: ErrorCode) -> Verdict {
     if is_allowed { Ok(()) } else { Err(denial) }
 }
 
@@ -39,7 +41,6 @@ macro_rules! reject_unless {
         }
     }};
 }
-pub(super) use reject_unless;
 
 /// The rule of the three APIs that list config resources.
 macro_rules! configs {
@@ -54,9 +55,6 @@ macro_rules! configs {
 
 /// Decides about a request. Entries that are denied by themselves move from the request to `rejected`.
 pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut QueuedRequest, rejected: &mut Rejected) -> Verdict {
-    if request.extension().is_some() {
-        return extensions::authorize(access, request, rejected);
-    }
     let version = origin.version;
     let is_controller_listener = origin.is_controller_listener(access.cx);
     match &mut request.body {
@@ -127,6 +125,50 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         Request::AlterConfigs(body) => configs!(access, body, rejected, Op::ALTER_CONFIGS),
         Request::IncrementalAlterConfigs(body) => configs!(access, body, rejected, Op::ALTER_CONFIGS),
 
+        // Transactions.
+        Request::AddPartitionsToTxn(_) if version >= 4 => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
+        Request::AddPartitionsToTxn(body) => {
+            require(access.transactional_id(Op::WRITE, &body.v3_and_below_transactional_id), TRANSACTION)?;
+            reject_unless!(rejected, body.v3_and_below_topics, TOPIC, None, |topic| access.topic(Op::WRITE, &topic.name));
+            if !rejected.is_empty() {
+                let image = access.metadata.image();
+                reject_unless!(rejected, body.v3_and_below_topics, UNKNOWN_TOPIC, None, |topic| image.topic(&topic.name).is_some());
+                return Err(ErrorCode::OPERATION_NOT_ATTEMPTED);
+            }
+        }
+        Request::AddOffsetsToTxn(body) => {
+            require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?;
+            require(access.group(Op::READ, &body.group_id), GROUP)?;
+        }
+        Request::EndTxn(body) => require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?,
+        Request::TxnOffsetCommit(body) => {
+            require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?;
+            require(access.group(Op::READ, &body.group_id), GROUP)?;
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::READ, &topic.name));
+            require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)?;
+        }
+        Request::WriteTxnMarkers(_) => require(access.allows_cluster(Op::ALTER) || access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
+        Request::DescribeProducers(body) => {
+            reject_unless!(rejected, body.topics, TOPIC, Some(standard_message(TOPIC)), |topic| {
+                // The handler reports an invalid name.
+                name::validate(&topic.name).is_err() || access.topic(Op::READ, &topic.name)
+            });
+        }
+        Request::DescribeTransactions(body) => {
+            reject_unless!(rejected, body.transactional_ids, TRANSACTION, None, |id| access.transactional_id(Op::DESCRIBE, id));
+        }
+        // The response is redacted.
+        Request::ListTransactions(_) => {}
+
+        // Authentication, ACLs, users and quotas.
+        Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {}
+        Request::DescribeAcls(_) | Request::DescribeUserScramCredentials(_) => require(access.cluster(Op::DESCRIBE), CLUSTER)?,
+        Request::CreateAcls(_) | Request::DeleteAcls(_) | Request::AlterUserScramCredentials(_) => {
+            require(access.cluster(Op::ALTER), CLUSTER)?
+        }
+        Request::DescribeClientQuotas(_) => require(access.cluster(Op::DESCRIBE_CONFIGS), CLUSTER)?,
+        Request::AlterClientQuotas(_) => require(access.cluster(Op::ALTER_CONFIGS), CLUSTER)?,
+
         // The cluster.
         Request::ListConfigResources(_) => require(access.cluster(Op::DESCRIBE_CONFIGS), CLUSTER)?,
         Request::DescribeLogDirs(_) | Request::ListPartitionReassignments(_) | Request::DescribeQuorum(_) => {
@@ -155,6 +197,12 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         | Request::FetchSnapshot(_) => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
     }
     Ok(())
+}
+
+/// Whether the sender may use this transactional id for this group. The broker asks the transaction coordinator only then.
+pub(crate) fn may_commit_offsets(access: &Access<'_>, body: &TxnOffsetCommitRequest) -> bool {
+    access.allows(Op::WRITE, ResourceType::TRANSACTIONAL_ID, &body.transactional_id)
+        && access.allows(Op::READ, ResourceType::GROUP, &body.group_id)
 }
 
 fn may_write_somewhere(access: &Access<'_>) -> bool {

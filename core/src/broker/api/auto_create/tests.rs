@@ -4,8 +4,8 @@ use crate::broker::fixture::{Fixture, config, topic};
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::partition::OFFSETS_TOPIC;
+use crate::protocol::Request;
 use crate::time::Instant;
-use crate::wire::Request;
 use std::time::Duration;
 
 /// The partition count and replication factor that a broker asks the controller for.

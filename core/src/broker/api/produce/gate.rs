@@ -9,13 +9,13 @@ use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::id::ConnId;
-use crate::wire::Request;
+use crate::protocol::Request;
 use std::collections::{BTreeSet, VecDeque};
 
-/// What the broker tells a driver about the requests given to [`Broker::handle_produce`](crate::broker::Broker::handle_produce).
+/// What the broker tells a driver about the requests given as [`Input::Produce`](crate::broker::Input::Produce).
 #[derive(Clone, Debug)]
 pub enum ProduceEvent {
-    /// Run `check`, then pass it to [`Broker::handle_checked`](crate::broker::Broker::handle_checked). A connection has at most one check outstanding.
+    /// Run `check`, then pass it as [`Input::RecordsChecked`](crate::broker::Input::RecordsChecked). A connection has at most one check outstanding.
     Check {
         /// The connection whose request waits for it.
         conn: ConnId,
@@ -31,7 +31,7 @@ pub enum ProduceEvent {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProduceGate {
-    /// Connections whose driver polls for `ProduceEvent`s. For the others, records are checked within `Broker::handle`.
+    /// Connections whose driver polls for `ProduceEvent`s. For the others, records are checked within `Broker::handle_input`.
     offloading: BTreeSet<ConnId>,
     checking: BTreeSet<ConnId>,
     events: VecDeque<ProduceEvent>,

@@ -20,6 +20,7 @@ use crate::wire::scan::finished;
 use crate::wire::structure::{PLAIN_BYTES_MAX, Summary, summarize};
 use crate::wire::work::{OverBudget, Work};
 use std::collections::VecDeque;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// The batches of one request may decompress to `PLAIN_BYTES_MAX` plus this multiple of their own size.
@@ -121,6 +122,16 @@ impl ProduceBatches {
     }
 }
 
+impl Hash for ProduceBatches {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.iter().for_each(|submitted| hash_submitted(submitted, state));
+    }
+}
+
+fn hash_submitted(submitted: &Submitted, state: &mut impl Hasher) {
+    submitted.as_ref().map(|candidate| &candidate.batch).map_err(|refused| refused.code).hash(state);
+}
+
 /// One batch of a [`RecordCheck`].
 #[derive(Clone, Debug)]
 pub(super) struct Item {
@@ -132,7 +143,7 @@ pub(super) struct Item {
 }
 
 /// Decompression, validation and recompression that a produce request waits for. The driver runs it on any thread and returns it through
-/// [`Broker::handle_checked`](crate::broker::Broker::handle_checked).
+/// [`Input::RecordsChecked`](crate::broker::Input::RecordsChecked).
 #[derive(Clone, Debug)]
 pub struct RecordCheck {
     open: VecDeque<Item>,
@@ -141,6 +152,12 @@ pub struct RecordCheck {
     /// What all batches together may decompress to, and how much of it is used.
     limit: usize,
     decompressed: usize,
+}
+
+impl Hash for RecordCheck {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.done.iter().for_each(|(_, submitted)| hash_submitted(submitted, state));
+    }
 }
 
 impl RecordCheck {

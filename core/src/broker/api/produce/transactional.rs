@@ -10,8 +10,8 @@ use crate::error::ErrorCode;
 use crate::id::{ConnId, Sequence};
 use crate::log::Log;
 use crate::partition::{Owner, PartitionId};
+use crate::protocol::Request;
 use crate::transaction::Producer;
-use crate::wire::Request;
 use crate::wire::batch::BatchHeader;
 
 /// From this version on, a produce request adds its partitions to the transaction (KIP-890).

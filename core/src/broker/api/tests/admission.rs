@@ -6,12 +6,12 @@ use crate::broker::context::LOCAL;
 use crate::broker::fixture::{Fixture, token};
 use crate::error::ErrorCode;
 use crate::id::{CorrelationId, ListenerId};
+use crate::protocol::{Request, RequestHeader, Response};
 use crate::request::Token;
 use crate::security::Identity;
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use crate::wire::api::metadata::MetadataRequest;
-use crate::wire::{Request, RequestHeader, Response};
 
 fn client() -> Origin {
     Origin { token: token(0), version: 0, listener: Some(ListenerId(0)) }

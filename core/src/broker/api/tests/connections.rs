@@ -1,12 +1,12 @@
+use crate::broker::Effect;
 use crate::broker::api::connections::{Connections, QueuedRequest};
 use crate::broker::context::{Completion, Phase};
 use crate::broker::fixture::{Fixture, token};
-use crate::broker::io::Effect;
 use crate::id::{ConnId, CorrelationId, ListenerId};
+use crate::protocol::{Request, RequestHeader};
 use crate::wire::api::api_versions::ApiVersionsRequest;
 use crate::wire::api::metadata::MetadataRequest;
 use crate::wire::api::produce::{ProduceRequest, ProduceResponse};
-use crate::wire::{Request, RequestHeader};
 
 const CONN: ConnId = ConnId(1);
 

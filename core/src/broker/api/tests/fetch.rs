@@ -6,7 +6,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaEvent;
 use crate::id::{ConnId, ListenerId, Offset};
 use crate::invariant::tests::panics;
-use crate::wire::Response;
+use crate::protocol::Response;
 use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 
 struct Test {

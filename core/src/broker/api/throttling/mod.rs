@@ -16,12 +16,11 @@ use crate::broker::metadata::MetadataManager;
 use crate::controller::Image;
 use crate::id::ConnId;
 use crate::mutant;
+use crate::protocol::{ApiKey, Request, RequestHeader, Response};
 use crate::request::Token;
 use crate::security::Identity;
 use crate::security::quota::{CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE};
 use crate::time::Instant;
-use crate::wire::extension::{Extension, ExtensionKey};
-use crate::wire::{ApiKey, Request, RequestHeader, Response};
 use buckets::{Buckets, Meter};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -41,7 +40,6 @@ const PAUSING: [&str; 2] = [REQUEST_PERCENTAGE, PRODUCER_BYTE_RATE];
 /// The quotas that apply to a request in progress.
 #[derive(Clone, Debug)]
 struct Metered {
-    extension: Option<Extension>,
     /// Of produced or fetched bytes, or of mutations.
     amount: Option<Meter>,
     time: Option<Meter>,
@@ -117,7 +115,7 @@ impl Throttling {
             None
         };
         self.time.extend(time.map(|meter| (conn, meter)));
-        self.requests.insert(origin.token, Metered { extension: request.extension(), amount, time, may_mute });
+        self.requests.insert(origin.token, Metered { amount, time, may_mute });
     }
 
     /// Charges the time that the driver has measured for the last request of a connection.
@@ -146,7 +144,7 @@ impl Throttling {
             }
         }
         // The controller may have set a longer one.
-        let delay = response.map_or(delay, |response| field::raise(response, metered.extension, delay));
+        let delay = response.map_or(delay, |response| field::raise(response, delay));
         cx.security_counts_mut().throttled += u64::from(!delay.is_zero());
         (metered.may_mute && !delay.is_zero()).then(|| cx.now().after(delay))
     }
@@ -183,11 +181,7 @@ fn is_exempt(request: &QueuedRequest) -> bool {
     if let Request::Fetch(body) = &request.body {
         return if request.header.version >= 15 { body.replica_state.replica_id.0 >= 0 } else { body.replica_id.0 >= 0 };
     }
-    match request.extension() {
-        Some(it) => {
-            it.is_sasl() || it.key() == ExtensionKey::WriteTxnMarkers || (it.key() == ExtensionKey::AddPartitionsToTxn && it.version() >= 4)
-        }
-        // The request inside is metered instead.
-        None => matches!(request.body, Request::Envelope(_)),
-    }
+    let RequestHeader { api, version, .. } = request.header;
+    // The request in an envelope is metered instead.
+    api.is_sasl() || matches!((api, version), (ApiKey::WriteTxnMarkers | ApiKey::Envelope, _) | (ApiKey::AddPartitionsToTxn, 4..))
 }

@@ -7,7 +7,7 @@ use crate::broker::context::Context;
 use crate::controller::Image;
 use crate::controller::image::Topic;
 use crate::error::ErrorCode;
-use crate::wire::Request;
+use crate::protocol::Request;
 use crate::wire::api::create_partitions::CreatePartitionsRequest;
 use crate::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use crate::wire::api::delete_topics::DeleteTopicsRequest;

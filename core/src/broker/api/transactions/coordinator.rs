@@ -10,9 +10,9 @@ use crate::error::ErrorCode;
 use crate::id::ConnId;
 use crate::id::{PartitionIndex, ProducerEpoch, ProducerId};
 use crate::partition::OFFSETS_TOPIC;
+use crate::protocol::Response;
 use crate::request::Token;
 use crate::transaction::{Operation, Part, Partitions, Producer, Reply};
-use crate::wire::Response;
 use crate::wire::api::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use crate::wire::api::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
@@ -21,7 +21,6 @@ use crate::wire::api::add_partitions_to_txn::{
 use crate::wire::api::describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState};
 use crate::wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
 use crate::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use crate::wire::extension::ExtensionResponse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -110,10 +109,9 @@ impl CoordinatorRequest {
                 (error, Producer { id: ProducerId::NONE, epoch: ProducerEpoch(-1) })
             }
         };
-        let response: ExtensionResponse = match self {
+        match self {
             Self::Init(_) => {
-                return InitProducerIdResponse { error_code: code(error_code, 4), producer_id, producer_epoch, ..Default::default() }
-                    .into();
+                InitProducerIdResponse { error_code: code(error_code, 4), producer_id, producer_epoch, ..Default::default() }.into()
             }
             Self::AddOffsets(_) => AddOffsetsToTxnResponse { error_code: code(error_code, 2), throttle_time_ms: 0 }.into(),
             Self::End(_) => EndTxnResponse { error_code: code(error_code, 2), producer_id, producer_epoch, throttle_time_ms: 0 }.into(),
@@ -129,8 +127,7 @@ impl CoordinatorRequest {
                 let transaction_states = ids.into_iter().zip(outcomes).map(|(id, outcome)| description(id, outcome)).collect();
                 DescribeTransactionsResponse { transaction_states, throttle_time_ms: 0 }.into()
             }
-        };
-        response.envelope(version)
+        }
     }
 }
 

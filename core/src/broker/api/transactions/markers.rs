@@ -1,7 +1,6 @@
 //! `WriteTxnMarkers`: appends the markers that end transactions, and responds when they are committed.
 
 use super::verify::Verifier;
-use crate::broker::api::Origin;
 use crate::broker::api::delayed::Delayed;
 use crate::broker::context::{Context, Deadline, LOCAL};
 use crate::broker::coordination::{GroupRuntime, MARKER_WAIT};
@@ -13,12 +12,12 @@ use crate::partition::isr::Isr;
 use crate::partition::leader::ProduceWait;
 use crate::partition::{OFFSETS_TOPIC, PartitionId, TRANSACTIONS_TOPIC};
 use crate::probe;
-use crate::wire::Response;
+use crate::protocol::Response;
+use crate::request::Token;
 use crate::wire::api::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopic, WritableTxnMarkerTopicResult,
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
-use crate::wire::extension::ExtensionResponse;
 use crate::wire::records::marker::Marker;
 use std::collections::BTreeMap;
 
@@ -33,7 +32,6 @@ pub(crate) struct MarkerTargets<'a> {
 #[derive(Clone, Debug)]
 struct PendingMarkers {
     request: WriteTxnMarkersRequest,
-    version: i16,
     /// For each partition of each marker, its result once it has one.
     codes: Vec<Option<ErrorCode>>,
     waiting: usize,
@@ -51,7 +49,7 @@ impl MarkerHandler {
         &mut self,
         cx: &mut Context,
         mut targets: MarkerTargets<'_>,
-        Origin { token, version, .. }: Origin,
+        token: Token,
         client_id: Option<String>,
         request: WriteTxnMarkersRequest,
     ) {
@@ -70,7 +68,7 @@ impl MarkerHandler {
                 });
             }
         }
-        let pending = PendingMarkers { request, version, waiting: codes.iter().filter(|code| code.is_none()).count(), codes };
+        let pending = PendingMarkers { request, waiting: codes.iter().filter(|code| code.is_none()).count(), codes };
         if pending.waiting == 0 {
             cx.reply(token, pending.into_response());
         } else {
@@ -180,7 +178,6 @@ impl PendingMarkers {
             producer_id: marker.producer_id,
             topics: marker.topics.into_iter().map(&mut topic).collect(),
         };
-        ExtensionResponse::from(WriteTxnMarkersResponse { markers: self.request.markers.into_iter().map(marker).collect() })
-            .envelope(self.version)
+        Response::from(WriteTxnMarkersResponse { markers: self.request.markers.into_iter().map(marker).collect() })
     }
 }

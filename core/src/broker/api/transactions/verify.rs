@@ -5,7 +5,7 @@
 //! that have queued up meanwhile.
 
 use crate::broker::api::connections::Connections;
-use crate::broker::context::{CallOutcome, Calls, Context, broker_peer, extension_response};
+use crate::broker::context::{CallOutcome, Calls, Context, broker_peer};
 use crate::broker::coordination::transaction_partition;
 use crate::broker::io::Lane;
 use crate::broker::replica::ReplicaManager;
@@ -14,10 +14,10 @@ use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch};
 use crate::log::Log;
 use crate::partition::PartitionId;
+use crate::protocol::Response;
 use crate::time::Instant;
 use crate::transaction::{COMMIT_TIMEOUT, Producer};
 use crate::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
-use crate::wire::extension::{ExtensionKey, ExtensionResponse};
 use crate::wire::records::marker::Marker;
 use crate::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
@@ -182,7 +182,7 @@ impl Verifier {
             let transactions = queued.iter().map(|(conn, _)| self.checks[conn].request.clone()).collect();
             self.busy.insert(broker);
             let request = AddPartitionsToTxnRequest { transactions, ..Default::default() };
-            self.calls.send_extension(cx, peer, &request.into(), CALL_TIMEOUT, (broker, queued));
+            self.calls.send(cx, peer, request, CALL_TIMEOUT, (broker, queued));
         }
         has_sent
     }
@@ -191,17 +191,16 @@ impl Verifier {
         self.calls.contains(call)
     }
 
-    pub(crate) fn on_response(&mut self, cx: &Context, connections: &mut Connections, call: CallId, outcome: &CallOutcome) {
+    pub(crate) fn on_response(&mut self, cx: &Context, connections: &mut Connections, call: CallId, outcome: CallOutcome) {
         let Some((broker, mut sent)) = self.calls.take(call) else { return };
         self.busy.remove(&broker);
-        let results =
-            if let Some(ExtensionResponse::AddPartitionsToTxn(body)) = extension_response(ExtensionKey::AddPartitionsToTxn, outcome) {
-                body.results_by_transaction
-            } else {
-                // The others would wait as long, for a broker that may no longer be their coordinator.
-                sent.extend(self.queues.remove(&broker).unwrap_or_default());
-                Vec::new()
-            };
+        let results = if let Ok(Response::AddPartitionsToTxn(body)) = outcome {
+            body.results_by_transaction
+        } else {
+            // The others would wait as long, for a broker that may no longer be their coordinator.
+            sent.extend(self.queues.remove(&broker).unwrap_or_default());
+            Vec::new()
+        };
         // The results are in the order of the request.
         let mut results = results.into_iter();
         for key in sent {

@@ -8,6 +8,7 @@ use crate::client::versions::{Api, Versions};
 use crate::client::{GroupOffsets, TopicPartition};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, ProducerEpoch, ProducerId};
+use crate::protocol::{Request, Response};
 use crate::time::Instant;
 use crate::wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use crate::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
@@ -15,8 +16,6 @@ use crate::wire::api::end_txn::EndTxnRequest;
 use crate::wire::api::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
 use crate::wire::api::init_producer_id::InitProducerIdRequest;
 use crate::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
-use crate::wire::extension::{Extension, ExtensionRequest, ExtensionResponse};
-use crate::wire::{Request, Response};
 use std::time::Duration;
 
 /// The delay after `CONCURRENT_TRANSACTIONS`, as in Kafka's client.
@@ -37,7 +36,6 @@ enum Step {
 #[derive(Clone, Debug)]
 pub(in crate::client::producer) struct Call {
     step: Step,
-    extension: Option<Extension>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -87,10 +85,9 @@ impl TransactionalProducer {
             self.scope().is_v2 = self.allows_v2 && matches!(self.producer.cluster.ready(now, peer, Versions::TRANSACTIONS_V2), Some(Ok(_)));
         }
         self.transaction.has_begun |= matches!(step, Step::AddPartitions(_) | Step::AddGroup | Step::CommitOffsets);
-        let (extension, request) = self.request(&step, version);
-        let version = extension.map_or(version, Extension::envelope_version);
+        let request = self.request(&step);
         self.retries.is_in_flight = true;
-        self.producer.cluster.send(now, peer, version, request, Duration::ZERO, Note::Transaction(Call { step, extension }));
+        self.producer.cluster.send(now, peer, version, request, Duration::ZERO, Note::Transaction(Call { step }));
     }
 
     fn next_step(&self) -> Option<Step> {
@@ -137,22 +134,16 @@ impl TransactionalProducer {
         }
     }
 
-    fn request(&mut self, step: &Step, version: i16) -> (Option<Extension>, Request) {
+    fn request(&mut self, step: &Step) -> Request {
         let transactional_id = self.scope().transactional_id.clone();
         let (producer_id, producer_epoch) = self.current.unwrap_or((ProducerId::NONE, ProducerEpoch(-1)));
         let offsets = || self.transaction.offsets.as_ref().expect("the step has offsets");
-        let request: ExtensionRequest = match step {
-            Step::FindCoordinator => {
-                return (None, FindCoordinatorRequest { key: transactional_id, key_type: 1, ..Default::default() }.into());
-            }
-            Step::FindGroupCoordinator(group) => return (None, FindCoordinatorRequest { key: group.clone(), ..Default::default() }.into()),
+        match step {
+            Step::FindCoordinator => FindCoordinatorRequest { key: transactional_id, key_type: 1, ..Default::default() }.into(),
+            Step::FindGroupCoordinator(group) => FindCoordinatorRequest { key: group.clone(), ..Default::default() }.into(),
             Step::Init => {
                 let (transactional_id, transaction_timeout_ms) = (Some(transactional_id), self.timeout_ms);
-                return (
-                    None,
-                    InitProducerIdRequest { transactional_id, transaction_timeout_ms, producer_id, producer_epoch, ..Default::default() }
-                        .into(),
-                );
+                InitProducerIdRequest { transactional_id, transaction_timeout_ms, producer_id, producer_epoch, ..Default::default() }.into()
             }
             Step::AddPartitions(parts) => {
                 let topic = |parts: &[TopicPartition]| AddPartitionsToTxnTopic {
@@ -175,20 +166,19 @@ impl TransactionalProducer {
                 TxnOffsetCommitRequest { transactional_id, producer_id, producer_epoch, ..offset_commit(offsets()) }.into()
             }
             Step::End { is_commit } => EndTxnRequest { transactional_id, producer_id, producer_epoch, committed: *is_commit }.into(),
-        };
-        let (extension, request) = request.envelope(version);
-        (Some(extension), request)
+        }
     }
 
     /// `response` is `None` if the request went unanswered.
-    pub(super) fn on_response(&mut self, now: Instant, Call { step, extension }: Call, response: Option<&Response>) {
+    pub(super) fn on_response(&mut self, now: Instant, Call { step }: Call, response: Option<&Response>) {
         self.retries.is_in_flight = false;
-        if let Some(Response::FindCoordinator(found)) = response.filter(|response| error_of(response, None).0 == ErrorCode::NONE) {
+        if let Some(Response::FindCoordinator(found)) = response.filter(|response| error_of(response).0 == ErrorCode::NONE) {
             return self.on_found(now, step, found);
         }
-        let (code, identity) = response.map_or((ErrorCode::NETWORK_EXCEPTION, None), |response| error_of(response, extension));
+        let (code, identity) = response.map_or((ErrorCode::NETWORK_EXCEPTION, None), error_of);
         // Such a request may still be on its way, or be verified, after the transaction has ended.
-        self.transaction.needs_new_epoch |= response.is_none() && extension.is_some();
+        self.transaction.needs_new_epoch |=
+            response.is_none() && !matches!(step, Step::FindCoordinator | Step::FindGroupCoordinator(_) | Step::Init);
         if code.is_retriable() {
             return self.retry(now, &step, code);
         }
@@ -267,26 +257,21 @@ fn offset_commit(offsets: &GroupOffsets) -> TxnOffsetCommitRequest {
 }
 
 /// The error of a response, and the id and epoch in it.
-fn error_of(response: &Response, extension: Option<Extension>) -> (ErrorCode, Option<(ProducerId, ProducerEpoch)>) {
-    if let Response::InitProducerId(body) = response {
-        return (body.error_code, Some((body.producer_id, body.producer_epoch)));
-    }
-    if let Response::FindCoordinator(body) = response {
-        return (body.error_code, None);
-    }
-    let codes: Vec<ErrorCode> = match extension.and_then(|extension| extension.response(response)) {
-        Some(ExtensionResponse::EndTxn(body)) => return (body.error_code, Some((body.producer_id, body.producer_epoch))),
-        Some(ExtensionResponse::AddOffsetsToTxn(body)) => vec![body.error_code],
-        Some(ExtensionResponse::AddPartitionsToTxn(body)) => body
+#[expect(clippy::wildcard_enum_match_arm, reason = "no step sends another API")]
+fn error_of(response: &Response) -> (ErrorCode, Option<(ProducerId, ProducerEpoch)>) {
+    let codes: Vec<ErrorCode> = match response {
+        Response::FindCoordinator(body) => return (body.error_code, None),
+        Response::InitProducerId(body) => return (body.error_code, Some((body.producer_id, body.producer_epoch))),
+        Response::EndTxn(body) => return (body.error_code, Some((body.producer_id, body.producer_epoch))),
+        Response::AddOffsetsToTxn(body) => vec![body.error_code],
+        Response::AddPartitionsToTxn(body) => body
             .results_by_topic_v3_and_below
             .iter()
             .flat_map(|topic| &topic.results_by_partition)
             .map(|p| p.partition_error_code)
             .collect(),
-        Some(ExtensionResponse::TxnOffsetCommit(body)) => {
-            body.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code).collect()
-        }
-        Some(_) | None => vec![ErrorCode::UNKNOWN_SERVER_ERROR],
+        Response::TxnOffsetCommit(body) => body.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code).collect(),
+        _ => vec![ErrorCode::UNKNOWN_SERVER_ERROR],
     };
     // The partitions that were not attempted follow from the one that failed.
     let errors = codes.into_iter().filter(|code| *code != ErrorCode::NONE);

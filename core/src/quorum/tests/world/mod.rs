@@ -19,7 +19,7 @@ use truth::Truth;
 
 use crate::id::CallId;
 use crate::net::Unreachable;
-use crate::wire::{Request, Response};
+use crate::protocol::{Request, Response};
 
 pub(super) const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)

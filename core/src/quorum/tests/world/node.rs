@@ -4,13 +4,14 @@ use super::fetch::{Parked, Waiting};
 use super::log::{Disk, Entry, Value};
 use super::{Event, Message, World, address, ms};
 use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, Uuid};
-use crate::quorum::{Action, Election, Quorum, Replica};
+use crate::protocol::{Request, Response};
+use crate::quorum::io::Action;
+use crate::quorum::{Election, Quorum, Replica};
 use crate::request::Token;
 use crate::rng::stream;
 use crate::time::{Instant, Now};
 use crate::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use crate::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
-use crate::wire::{Request, Response};
 use rand::Rng as _;
 use std::collections::BTreeMap;
 
@@ -217,7 +218,7 @@ impl World {
         match message {
             Message::Ask { call, body } => self.asked(i, from, call, body),
             Message::Answer { call, outcome } => {
-                self.with(i, |quorum, now, disk| quorum.answered(now.at, call, outcome, disk.tail()));
+                self.with(i, |quorum, now, disk| quorum.on_response(now.at, call, outcome, disk.tail()));
             }
             Message::Fetch(fetch) => self.serve_fetch(i, from, fetch),
             Message::Fetched(fetched) => self.take_fetched(i, from, fetched),
@@ -244,7 +245,7 @@ impl World {
 
     /// Does what the quorum of `i` wants, until it wants nothing more.
     pub(super) fn drain(&mut self, i: usize) {
-        while let Some(action) = self.nodes[i].quorum.as_mut().and_then(Quorum::poll) {
+        while let Some(action) = self.nodes[i].quorum.as_mut().and_then(Quorum::poll_action) {
             self.note(|| format!("{i} {action:?}"));
             self.act(i, action);
         }

@@ -1,6 +1,6 @@
 //! A client's producer, which is either idempotent or transactional.
 
-use klamm::client::Client;
+use klamm::client::driver::Client;
 use klamm::clock::Clock;
 use klamm_core::client::producer::transactional::{self, Event, TransactionalProducer};
 use klamm_core::client::producer::{self, NewRecord, Producer};

@@ -2,13 +2,13 @@
 
 use super::ports::Ports;
 use crate::cli::ask::accept;
-use klamm::client::admin::{Admin, unexpected};
+use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::client::io::Address;
 use klamm_core::id::{BrokerId, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
 use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
-use klamm_core::wire::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -79,8 +79,8 @@ impl Leaders {
             allow_replication_factor_change: false,
             topics: topics.collect(),
         };
-        let response = self.0[0].ask(Request::AlterPartitionReassignments(request), 1).await?;
-        let Response::AlterPartitionReassignments(response) = response else { return Err(unexpected(&response)) };
+        let response = self.0[0].send(Request::AlterPartitionReassignments(request), 1).await?;
+        let Response::AlterPartitionReassignments(response) = response else { return Err(unexpected_response(&response)) };
         accept("cannot reorder replicas", response.error_code, response.error_message.as_deref())?;
         let mut all = response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.name, it)));
         all.try_for_each(|(topic, it)| {
@@ -93,8 +93,8 @@ impl Leaders {
             .iter()
             .map(|(name, partitions)| TopicPartitions { topic: name.clone(), partitions: partitions.keys().copied().collect() });
         let request = ElectLeadersRequest { election_type: 0, topic_partitions: Some(topics.collect()), timeout_ms: REQUEST_TIMEOUT_MS };
-        let response = self.0[0].ask(Request::ElectLeaders(request), 2).await?;
-        let Response::ElectLeaders(response) = response else { return Err(unexpected(&response)) };
+        let response = self.0[0].send(Request::ElectLeaders(request), 2).await?;
+        let Response::ElectLeaders(response) = response else { return Err(unexpected_response(&response)) };
         accept("cannot elect the preferred leaders", response.error_code, None)?;
         self.wait_until("the new leaders", |metadata| {
             partitions(metadata).all(|(topic, it)| {

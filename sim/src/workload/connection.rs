@@ -5,8 +5,8 @@ use crate::actor::{FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{CallId, ConnId};
+use klamm_core::protocol::{Request, Response};
 use klamm_core::time::{Instant, Now};
-use klamm_core::wire::{Request, Response};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub fn is_elsewhere(error: ErrorCode) -> bool {
 
 /// What has come of it.
 #[derive(Debug)]
-pub enum Heard {
+pub(crate) enum Heard {
     /// Nothing to act on.
     Nothing,
     /// It may be asked.
@@ -54,7 +54,7 @@ pub enum Heard {
 
 /// The connection.
 #[derive(Debug)]
-pub struct Line {
+pub(crate) struct Line {
     nodes: Vec<Address>,
     /// Which of them it speaks to.
     at: usize,
@@ -67,18 +67,18 @@ pub struct Line {
 impl Line {
     /// A connection to the first of `nodes`, made when it is first ticked.
     #[must_use]
-    pub fn new(nodes: Vec<Address>) -> Self {
+    pub(crate) fn new(nodes: Vec<Address>) -> Self {
         Self { nodes, at: 0, state: State::Idle { until: Instant::default() }, conn: ConnId(0), calls: 0, out: VecDeque::new() }
     }
 
     /// Whether it may be asked.
     #[must_use]
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.state == State::Ready
     }
 
     /// Asks, which it must be ready for.
-    pub fn ask(&mut self, now: Now, version: i16, request: Request) {
+    pub(crate) fn ask(&mut self, now: Now, version: i16, request: Request) {
         assert!(self.is_ready(), "one question at a time");
         self.calls += 1;
         let call = CallId(self.calls);
@@ -87,7 +87,7 @@ impl Line {
     }
 
     /// This node does not lead what was asked for, or not any more: goes on at the next one. Where there is one node only, it goes on there.
-    pub fn elsewhere(&mut self, now: Now) {
+    pub(crate) fn elsewhere(&mut self, now: Now) {
         if self.nodes.len() > 1 && self.is_ready() {
             self.out.push_back(FromClient::Close { conn: self.conn });
             self.lose(now);
@@ -96,18 +96,18 @@ impl Line {
 
     /// How many nodes there are to ask.
     #[must_use]
-    pub fn nodes(&self) -> usize {
+    pub(crate) fn nodes(&self) -> usize {
         self.nodes.len()
     }
 
     /// Nothing more is asked.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.out.push_back(FromClient::Close { conn: self.conn });
         self.state = State::Closed;
     }
 
     /// Takes in what happened.
-    pub fn handle(&mut self, now: Now, input: ToClient) -> Heard {
+    pub(crate) fn handle(&mut self, now: Now, input: ToClient) -> Heard {
         match (self.state, input) {
             (State::Idle { until }, ToClient::Tick) if until <= now.at => {
                 self.conn = ConnId(self.conn.0 + 1);
@@ -142,13 +142,13 @@ impl Line {
     }
 
     /// The next thing to do.
-    pub fn poll(&mut self) -> Option<FromClient> {
+    pub(crate) fn poll(&mut self) -> Option<FromClient> {
         self.out.pop_front()
     }
 
     /// When to tick it.
     #[must_use]
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.state {
             State::Idle { until } => Some(until),
             State::Connecting { since } | State::Asked { since, .. } => Some(since.after(TIMEOUT)),

@@ -1,7 +1,8 @@
-//! Clients that ask one thing after the other: the connection is a `Line`, what is asked and what is made of the answers is a `Task`.
+//! Clients that send one released request at a time: a [`Task`] on a [`Line`].
 
+use super::actor::{Actor, FromClient, ToClient};
 use super::line::{Heard, Line};
-use crate::actor::{Actor, FromClient, ToClient};
+use crate::workload::{self, task};
 use klamm_core::client::io::Address;
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::Response;
@@ -55,4 +56,36 @@ impl<T: Task> Actor for Soloist<T> {
     fn deadline(&self) -> Option<Instant> {
         if self.line.is_ready() { self.task.next() } else { self.line.deadline() }
     }
+}
+
+macro_rules! tasks {
+    ($($($segment:ident)::+),*) => {$(
+        impl Task for workload::$($segment)::+ {
+            #[inline]
+            fn next(&self) -> Option<Instant> {
+                task::Task::next(self)
+            }
+
+            #[inline]
+            fn ask(&mut self, now: Now, line: &mut Line) {
+                task::Task::ask(self, now, &mut line.0);
+            }
+
+            #[inline]
+            fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
+                task::Task::hear(self, now, &mut line.0, &response.clone().widen());
+            }
+
+            #[inline]
+            fn lost(&mut self) {
+                task::Task::lost(self);
+            }
+        }
+    )*};
+}
+
+tasks! {
+    compacted::reader::Reader, compacted::writer::Writer, dir_moves::DirMoves, elect::Elect, ends::Ends, fleeting::Fleeting,
+    group::onlooker::Onlooker, minimum::Minimum, moves::Moves, operator::Operator, sequence::Sequences, throttle::Throttle, times::Times,
+    trim::Trim, voters::Voters, whole::Whole
 }

@@ -1,44 +1,14 @@
-//! The APIs that were added after the first release.
+//! The APIs of transactions and security, for programs that use the exhaustive [`Request`] and [`Response`]. New code uses [`crate::protocol`].
 //!
-//! [`ApiKey`], [`Request`] and [`Response`] are exhaustive, so a new variant would break programs that match them. Newer APIs have enums of their own
-//! here, and travel through drivers in the `Envelope` variant, with their encoded body as its data. The version of such a message is negative, which no
-//! real envelope's can be, and names the API and its version. The functions that encode and decode frames translate both ways, so a driver needs no
-//! code for these APIs (docs/adr/0010).
+//! Such a message is an `Envelope` with its encoded body as the data, and with a negative version that names its API and version. The functions of
+//! [`crate::wire`] that encode and decode frames translate both ways.
 
-use super::api;
-use super::api::envelope::{EnvelopeRequest, EnvelopeResponse};
-use super::apis::{ApiKey, Request, Response, apis};
-use super::frame::Writer;
-use super::limits::Limits;
-use super::primitive::{Malformed, Reader, Shape};
-use super::value::Wire;
-use bytes::Bytes;
-use std::ops::RangeInclusive;
+use super::envelope;
+use super::messages::{ApiKey, Request, Response};
+use crate::wire::api::envelope::EnvelopeRequest;
+use crate::wire::primitive::Malformed;
 
-// Versions as in Kafka 4.3.
-apis! {
-    #[non_exhaustive] ExtensionKey, ExtensionRequest, ExtensionResponse;
-    17 SaslHandshake: 0..=1, flexible i16::MAX, sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
-    24 AddPartitionsToTxn: 0..=5, flexible 3, add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
-    25 AddOffsetsToTxn: 0..=4, flexible 3, add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-    26 EndTxn: 0..=5, flexible 3, end_txn::{EndTxnRequest, EndTxnResponse};
-    27 WriteTxnMarkers: 1..=2, flexible 1, write_txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
-    28 TxnOffsetCommit: 0..=5, flexible 3, txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
-    29 DescribeAcls: 1..=3, flexible 2, describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
-    30 CreateAcls: 1..=3, flexible 2, create_acls::{CreateAclsRequest, CreateAclsResponse};
-    31 DeleteAcls: 1..=3, flexible 2, delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
-    36 SaslAuthenticate: 0..=2, flexible 2, sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
-    48 DescribeClientQuotas: 0..=1, flexible 1, describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
-    49 AlterClientQuotas: 0..=1, flexible 1, alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
-    50 DescribeUserScramCredentials: 0..=0, flexible 0, describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
-    51 AlterUserScramCredentials: 0..=0, flexible 0, alter_user_scram_credentials::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
-    61 DescribeProducers: 0..=0, flexible 0, describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
-    65 DescribeTransactions: 0..=0, flexible 0, describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
-    66 ListTransactions: 0..=2, flexible 0, list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
-}
-
-/// No API has this many versions.
-const VERSIONS: i16 = 64;
+pub use super::messages::{ExtensionKey, ExtensionRequest, ExtensionResponse};
 
 /// One version of an extension API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,85 +20,84 @@ pub struct Extension {
 impl Extension {
     /// `None` if the API has no such version.
     #[must_use]
+    #[inline]
     pub fn new(key: ExtensionKey, version: i16) -> Option<Self> {
         key.versions().contains(&version).then_some(Self { key, version })
     }
 
     /// The newest version of an API.
     #[must_use]
+    #[inline]
     pub fn newest(key: ExtensionKey) -> Self {
         Self { key, version: *key.versions().end() }
     }
 
     /// The extension that a message with this API and version carries, if it carries one.
     #[must_use]
+    #[inline]
     pub fn of(api: ApiKey, version: i16) -> Option<Self> {
-        if api != ApiKey::Envelope || version >= 0 {
-            return None;
-        }
-        Self::new(ExtensionKey::from_number(!version / VERSIONS)?, !version % VERSIONS)
+        let (api, version) = envelope::current(api, version);
+        Self::new(ExtensionKey::from_number(api.number())?, version)
     }
 
     /// The API.
     #[must_use]
+    #[inline]
     pub fn key(self) -> ExtensionKey {
         self.key
     }
 
     /// Whether it is part of a SASL exchange.
     #[must_use]
+    #[inline]
     pub fn is_sasl(self) -> bool {
-        matches!(self.key, ExtensionKey::SaslHandshake | ExtensionKey::SaslAuthenticate)
+        self.key.widen().is_sasl()
     }
 
     /// Its version on the wire.
     #[must_use]
+    #[inline]
     pub fn version(self) -> i16 {
         self.version
     }
 
     /// The version that drivers see beside `ApiKey::Envelope`.
     #[must_use]
+    #[inline]
     pub fn envelope_version(self) -> i16 {
-        !(self.key.number() * VERSIONS + self.version)
-    }
-
-    pub(super) fn shape(self) -> Shape {
-        self.key.shape(self.version)
+        envelope::released(self.key.widen(), self.version).1
     }
 
     /// Decodes the request in an envelope.
     ///
     /// # Errors
     /// It is not a request of this API and version, or exceeds the limits on requests.
+    #[inline]
     pub fn request(self, envelope: &EnvelopeRequest) -> Result<ExtensionRequest, Malformed> {
-        let mut reader = Reader::new(envelope.request_data.clone(), self.shape());
-        reader.set_limits(Limits::of_extension(self.key));
-        ExtensionRequest::read(self.key, &mut reader)
+        let request = envelope::unwrap_request(self.key.widen(), self.version, &envelope.request_data)?;
+        Ok(ExtensionRequest::narrow(request).expect("it is a request of this API"))
     }
 
     /// Decodes the response in an envelope. `None` if it is not a response of this API and version.
     #[must_use]
+    #[inline]
     pub fn response(self, response: &Response) -> Option<ExtensionResponse> {
-        let Response::Envelope(EnvelopeResponse { response_data: Some(data), .. }) = response else { return None };
-        self.read_response(data.clone()).ok()
-    }
-
-    pub(super) fn read_response(self, data: Bytes) -> Result<ExtensionResponse, Malformed> {
-        ExtensionResponse::read(self.key, &mut Reader::new(data, self.shape()))
+        ExtensionResponse::narrow(envelope::unwrap_response(self.key.widen(), self.version, response)?)
     }
 }
 
 /// The key on the wire of a message, which may be an extension.
 #[must_use]
+#[inline]
 pub fn api_number(api: ApiKey, version: i16) -> i16 {
-    Extension::of(api, version).map_or(api.number(), |extension| extension.key.number())
+    envelope::current(api, version).0.number()
 }
 
 /// Kafka's name of the API of a message, which may be an extension.
 #[must_use]
+#[inline]
 pub fn api_name(api: ApiKey, version: i16) -> &'static str {
-    Extension::of(api, version).map_or(api.name(), |extension| extension.key.name())
+    envelope::current(api, version).0.name()
 }
 
 impl ExtensionRequest {
@@ -137,24 +106,19 @@ impl ExtensionRequest {
     /// # Panics
     /// If the API has no such version.
     #[must_use]
+    #[inline]
     pub fn envelope(&self, version: i16) -> (Extension, Request) {
         let extension = Extension::new(self.api(), version).expect("the API has this version");
-        let mut writer = Writer::new(extension.shape());
-        self.write(&mut writer);
-        let request_data = writer.bytes().expect("extensions refer to no files");
-        (extension, EnvelopeRequest { request_data, ..Default::default() }.into())
+        (extension, envelope::wrap_request(self.api().shape(version), |w| self.write(w)))
     }
 }
 
 impl ExtensionResponse {
     /// Encodes the response in `version`. The envelope's error code is the first one in the response, for drivers that count errors.
     #[must_use]
+    #[inline]
     pub fn envelope(&self, version: i16) -> Response {
-        let mut writer = Writer::new(self.api().shape(version));
-        writer.begin_answer();
-        self.write(&mut writer);
-        let error_code = writer.first_error();
-        EnvelopeResponse { response_data: writer.bytes(), error_code }.into()
+        envelope::wrap_response(self.api().shape(version), |w| self.write(w))
     }
 }
 
@@ -165,6 +129,7 @@ mod tests {
     use crate::id::{CorrelationId, ProducerEpoch, ProducerId};
     use crate::wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
     use crate::wire::{Refused, RequestHeader, decode_request, decode_response, encode_request, encode_response};
+    use bytes::Bytes;
 
     fn end_txn() -> ExtensionRequest {
         EndTxnRequest { transactional_id: "t".into(), producer_id: ProducerId(2), producer_epoch: ProducerEpoch(3), committed: true }.into()

@@ -1,0 +1,96 @@
+//! What the broker asks its driver to do.
+//!
+//! No effect depends on the completion of another: the broker holds a dependent effect back until the `Stored` input arrives. A driver may
+//! therefore start each effect as soon as it is polled, in order per connection and per log.
+
+use super::io::{Halt, Lane, Level, Peer};
+use crate::id::{CallId, ConnId, CorrelationId, Ticket};
+use crate::protocol::{ApiKey, Request, Response};
+use crate::store::StoreOp;
+
+/// An action that the driver performs for the broker.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Effect {
+    /// Sends a response. The responses of a connection are emitted in request order.
+    Reply {
+        /// The connection.
+        conn: ConnId,
+        /// The correlation id of the request.
+        correlation: CorrelationId,
+        /// The API version of the request.
+        version: i16,
+        /// The response. It may contain file regions.
+        body: Response,
+    },
+    /// A request without a response (acks=0) is complete and no longer counts as in flight.
+    Done {
+        /// The connection.
+        conn: ConnId,
+        /// The correlation id of the request.
+        correlation: CorrelationId,
+    },
+    /// Stops reading from a connection.
+    Mute {
+        /// The connection.
+        conn: ConnId,
+    },
+    /// Resumes reading from a connection.
+    Unmute {
+        /// The connection.
+        conn: ConnId,
+    },
+    /// Sends a request to another node. The core handles the timeout. Calls to one peer are delivered and completed in order.
+    Call {
+        /// Identifies the call in `Input::Answer`.
+        call: CallId,
+        /// The target node, and which connection to it to use.
+        to: Peer,
+        /// The API version: the highest in `ApiKey::versions`, unless the peer is known to be older.
+        version: i16,
+        /// The request body.
+        body: Request,
+    },
+    /// Abandons a call by closing its connection. Other calls in flight on that connection fail as lost.
+    HangUp {
+        /// The call.
+        call: CallId,
+    },
+    /// Submits an operation to the store.
+    Store {
+        /// Identifies the operation in `Input::Stored`.
+        ticket: Ticket,
+        /// The operation.
+        op: StoreOp,
+    },
+    /// Closes a connection.
+    Close {
+        /// The connection.
+        conn: ConnId,
+        /// The reason, for logging.
+        why: &'static str,
+    },
+    /// Writes a log line.
+    Note {
+        /// The severity.
+        level: Level,
+        /// The message.
+        text: String,
+    },
+    /// Stops the process immediately.
+    Halt {
+        /// The reason.
+        why: Halt,
+    },
+}
+
+/// Whether a call goes to a controller listener. Other calls go to the inter-broker listener, whose security protocol may differ.
+#[must_use]
+pub fn is_for_controller(lane: Lane, api: ApiKey) -> bool {
+    match lane {
+        Lane::Quorum | Lane::Metadata => true,
+        Lane::Replica => false,
+        // Brokers get the requests of transactions, and the controller's probes.
+        Lane::Control | Lane::Forward => !matches!(api, ApiKey::AddPartitionsToTxn | ApiKey::WriteTxnMarkers | ApiKey::ApiVersions),
+    }
+}
