@@ -7,6 +7,7 @@
 
 pub mod broker;
 pub mod client;
+mod compat;
 pub mod config;
 pub mod controller;
 pub mod coordinator;

@@ -2,6 +2,10 @@
 //!
 //! Both are thread-local (a simulation runs on one thread), and compile to nothing without the `sim` feature.
 
+#[cfg(feature = "sim")]
+pub use crate::compat::mutant::switch;
+pub use crate::compat::mutant::{Mutant, is_on};
+
 /// Marks a rare branch. The text is its name in the coverage table, unique in the code.
 #[macro_export]
 macro_rules! probe {
@@ -28,13 +32,15 @@ macro_rules! mutant {
     };
 }
 
-macro_rules! named_enum {
-    ($(#[$attribute:meta])* $type:ident { $($(#[$doc:meta])* $which:ident = $name:literal,)* }) => {
-        $(#[$attribute])*
+/// New mutants go last, so that released ones keep their values.
+macro_rules! mutants {
+    ($($(#[$doc:meta])* $which:ident = $name:literal,)*) => {
+        /// A guard that can be switched off, to check that simulation finds the resulting bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum $type { $($(#[$doc])* $which),* }
+        #[non_exhaustive]
+        pub enum Mutation { $($(#[$doc])* $which),* }
 
-        impl $type {
+        impl Mutation {
             /// Every variant.
             pub const ALL: &[Self] = &[$(Self::$which),*];
 
@@ -42,28 +48,6 @@ macro_rules! named_enum {
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$which => $name),* }
-            }
-        }
-    };
-}
-
-/// Those before the semicolon are in both enums. New ones go last, so that released ones keep their values.
-macro_rules! mutants {
-    ($($(#[$doc:meta])* $which:ident = $name:literal),*; $($later:tt)*) => {
-        named_enum! {
-            /// A guard that can be switched off, to check that simulation finds the resulting bug.
-            #[non_exhaustive]
-            Mutation { $($(#[$doc])* $which = $name,)* $($later)* }
-        }
-
-        named_enum! {
-            /// The [`Mutation`]s of the first release. Programs may match it exhaustively, so it gets no new variants.
-            Mutant { $($(#[$doc])* $which = $name,)* }
-        }
-
-        impl From<Mutant> for Mutation {
-            fn from(mutant: Mutant) -> Self {
-                match mutant { $(Mutant::$which => Self::$which),* }
             }
         }
     };
@@ -300,7 +284,7 @@ mutants! {
     SpoiltEpochsNone = "spoilt-epochs-none",
     /// As in Kafka, records are committed on a replica before the controller knows its directory, so an empty log on a new disk can pass
     /// for it.
-    UntoldCounts = "untold-counts";
+    UntoldCounts = "untold-counts",
     /// Recovery truncates at a corrupt batch above the recovery point, although the batch was synced, as Kafka does.
     CorruptionTakenForTorn = "corruption-taken-for-torn",
     /// A truncation leaves the durable bound above the new log end, so the log is reported as corrupt.
@@ -445,7 +429,7 @@ mutants! {
 
 #[cfg(feature = "sim")]
 mod on {
-    use super::{Mutant, Mutation};
+    use super::Mutation;
     use std::cell::{Cell, RefCell};
     use std::collections::BTreeMap;
     use std::rc::Rc;
@@ -509,11 +493,6 @@ mod on {
         MUTANT.set(mutation);
     }
 
-    /// [`activate`] for a [`Mutant`].
-    pub fn switch(mutant: Option<Mutant>) {
-        activate(mutant.map(Mutation::from));
-    }
-
     /// What a new thread calls first to go without the same guard as this one.
     pub fn inherit() -> impl Fn() + Copy + Send {
         let mutant = MUTANT.get();
@@ -527,7 +506,7 @@ mod on {
 }
 
 #[cfg(feature = "sim")]
-pub use on::{Passes, activate, drain_recent, hit, inherit, is_active, switch, take_hits};
+pub use on::{Passes, activate, drain_recent, hit, inherit, is_active, take_hits};
 
 /// Counts nothing without the feature `sim`.
 #[cfg(not(feature = "sim"))]
@@ -551,12 +530,6 @@ pub fn drain_recent(_: impl FnMut(&'static str)) {}
 #[must_use]
 pub fn is_active(_: Mutation) -> bool {
     false
-}
-
-/// [`is_active`] for a [`Mutant`].
-#[must_use]
-pub fn is_on(mutant: Mutant) -> bool {
-    is_active(mutant.into())
 }
 
 // Not by the macros: `cargo sim coverage` would take these names for probes of the product.

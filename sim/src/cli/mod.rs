@@ -16,7 +16,7 @@ mod sweep;
 mod tapes;
 
 use clap::{Parser, Subcommand, ValueEnum};
-use klamm_core::probe::{self, Mutation};
+use klamm_core::probe::Mutation;
 use klamm_sim::chance::Chance;
 use klamm_sim::outcome::{Outcome, rule_of};
 use klamm_sim::plan::{NODES_MAX, Plan, Profile, Traffic};
@@ -365,12 +365,11 @@ fn madsim_tier(_: Plan, _: &Recorder) -> Outcome {
 
 #[cfg(feature = "sim")]
 fn switch(mutant: Option<Mutation>) {
-    probe::activate(mutant);
+    klamm_core::probe::activate(mutant);
 }
 
 #[cfg(not(feature = "sim"))]
 fn switch(mutant: Option<Mutation>) {
-    let _ = probe::is_on;
     if mutant.is_some() {
         eprintln!("this build does not include mutants; use `cargo sim` or build with `--features sim`");
         std::process::exit(2);

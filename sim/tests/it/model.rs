@@ -36,26 +36,26 @@ fn no_way_through_the_replication_of_two_records_leads_to_harm() {
 #[cfg(feature = "sim")]
 mod mutants {
     use super::*;
-    use klamm_core::probe::{Mutant, switch};
+    use klamm_core::probe::{Mutation, activate};
 
     /// How many steps lead to what the mutant breaks.
-    fn depth(model: &impl Model, mutant: Mutant) -> Option<u32> {
-        switch(Some(mutant));
+    fn depth(model: &impl Model, mutant: Mutation) -> Option<u32> {
+        activate(Some(mutant));
         let (count, end) = explore(model, LIMITS, |_| {});
-        switch(None);
+        activate(None);
         matches!(end, End::Broken { .. }).then_some(count.depth)
     }
 
     #[test]
     fn a_missing_guard_of_the_quorum_is_found_by_the_shortest_way() {
         let model = QuorumModel { bounds: quorum::Bounds { timers: 2, crashes: 1, ..election().bounds } };
-        assert_eq!(depth(&model, Mutant::SameEpochLeader), Some(13));
+        assert_eq!(depth(&model, Mutation::SameEpochLeader), Some(13));
     }
 
     #[test]
     fn a_missing_guard_of_the_partition_is_found_by_the_shortest_way() {
         let model = PartitionModel { bounds: partition::Bounds::USUAL };
-        assert_eq!(depth(&model, Mutant::AckBeforeHw), Some(1));
-        assert_eq!(depth(&model, Mutant::HwCommittedIsr), Some(8));
+        assert_eq!(depth(&model, Mutation::AckBeforeHw), Some(1));
+        assert_eq!(depth(&model, Mutation::HwCommittedIsr), Some(8));
     }
 }

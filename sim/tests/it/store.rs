@@ -73,11 +73,11 @@ fn cleaning_keeps_the_newest_of_each_key_whatever_crashes() {
 #[cfg(feature = "sim")]
 #[test]
 fn each_missing_guard_of_a_cleaning_is_noticed() {
-    use klamm_core::probe::{Mutant, switch};
-    for mutant in [Mutant::TombstoneEarly, Mutant::SwapUnsure, Mutant::GapsNotedLate] {
-        switch(Some(mutant));
+    use klamm_core::probe::{Mutation, activate};
+    for mutant in [Mutation::TombstoneEarly, Mutation::SwapUnsure, Mutation::GapsNotedLate] {
+        activate(Some(mutant));
         let caught = (0..400).find(|seed| std::panic::catch_unwind(|| clean::run(*seed, 0)).map_or(true, |outcome| outcome.is_err()));
-        switch(None);
+        activate(None);
         assert!(caught.is_some(), "{} went unnoticed", mutant.name());
     }
 }
@@ -104,13 +104,17 @@ fn a_restart_that_is_cut_short_leaves_the_old_log_or_the_new_one() {
 #[cfg(feature = "sim")]
 #[test]
 fn each_missing_guard_is_noticed() {
-    use klamm_core::probe::{Mutant, switch};
-    for mutant in
-        [Mutant::TornTailKept, Mutant::FsyncErrorIgnored, Mutant::RenameNoDirsync, Mutant::SnapshotLostNoReplay, Mutant::TimeIndexStale]
-    {
-        switch(Some(mutant));
+    use klamm_core::probe::{Mutation, activate};
+    for mutant in [
+        Mutation::TornTailKept,
+        Mutation::FsyncErrorIgnored,
+        Mutation::RenameNoDirsync,
+        Mutation::SnapshotLostNoReplay,
+        Mutation::TimeIndexStale,
+    ] {
+        activate(Some(mutant));
         let caught = (0..400).find(|seed| std::panic::catch_unwind(|| crash::run(*seed, 0)).map_or(true, |outcome| outcome.is_err()));
-        switch(None);
+        activate(None);
         assert!(caught.is_some(), "{} went unnoticed", mutant.name());
     }
 }

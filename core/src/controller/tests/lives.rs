@@ -175,10 +175,10 @@ fn the_image_is_what_is_committed_through_all_leaderships() {
 #[cfg(feature = "sim")]
 #[test]
 fn a_plan_that_outlives_its_leadership_is_noticed() {
-    use crate::probe::{Mutant, switch};
-    switch(Some(Mutant::RenounceNoSnapshot));
+    use crate::probe::{Mutation, activate};
+    activate(Some(Mutation::RenounceNoSnapshot));
     let caught = (0..50).find(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
-    switch(None);
+    activate(None);
     println!("after {caught:?} seeds");
     assert!(caught.is_some(), "it went unnoticed");
 }

@@ -454,22 +454,22 @@ proptest! {
 #[cfg(feature = "sim")]
 mod mutants {
     use super::run;
-    use crate::probe::{Mutant, switch};
+    use crate::probe::{Mutation, activate};
     use crate::rng;
     use rand::Rng as _;
 
     const SEEDS: u64 = 3000;
 
     /// In how many seeds the mutant shows; a panic counts, for the fold trusts nothing.
-    fn found(mutant: Mutant) -> Option<u64> {
+    fn found(mutant: Mutation) -> Option<u64> {
         let hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(|_| {}));
         let seed = (0..SEEDS).find(|seed| {
             let mut rng = rng::stream(*seed, "safety");
             let words: Vec<u32> = (0..400).map(|_| rng.random()).collect();
-            switch(Some(mutant));
+            activate(Some(mutant));
             let outcome = std::panic::catch_unwind(|| run(&words));
-            switch(None);
+            activate(None);
             !matches!(outcome, Ok(Ok(())))
         });
         std::panic::set_hook(hook);
@@ -479,12 +479,12 @@ mod mutants {
     #[test]
     fn each_mutant_is_found() {
         let all = [
-            Mutant::AlterpartNoEpoch,
-            Mutant::IsrStaleBroker,
-            Mutant::LastReplicaStanding,
-            Mutant::UncleanKeepsIsr,
-            Mutant::FencedInIsr,
-            Mutant::PreferredNotInIsr,
+            Mutation::AlterpartNoEpoch,
+            Mutation::IsrStaleBroker,
+            Mutation::LastReplicaStanding,
+            Mutation::UncleanKeepsIsr,
+            Mutation::FencedInIsr,
+            Mutation::PreferredNotInIsr,
         ];
         let first: Vec<(&str, Option<u64>)> = all.into_iter().map(|mutant| (mutant.name(), found(mutant))).collect();
         println!("first seeds: {first:?}");

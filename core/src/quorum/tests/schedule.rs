@@ -57,11 +57,11 @@ fn voters_that_learn_together_that_their_leader_died_seldom_split_their_votes() 
 #[cfg(feature = "sim")]
 #[test]
 fn each_missing_guard_is_noticed() {
-    use crate::probe::{Mutant, switch};
-    for mutant in [Mutant::VoteForgotten, Mutant::SameEpochLeader, Mutant::CommitOldEpoch, Mutant::HwNotVoters] {
-        switch(Some(mutant));
+    use crate::probe::{Mutation, activate};
+    for mutant in [Mutation::VoteForgotten, Mutation::SameEpochLeader, Mutation::CommitOldEpoch, Mutation::HwNotVoters] {
+        activate(Some(mutant));
         let caught = (0..seeds(2000)).find(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
-        switch(None);
+        activate(None);
         println!("{}: {caught:?}", mutant.name());
         assert!(caught.is_some(), "{} went unnoticed", mutant.name());
     }
