@@ -8,7 +8,7 @@ use crate::actor::{Actor, ClientId};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
 use crate::health::Outage;
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use crate::stage::{FINALE, SCENARIOS, SECOND};
 use crate::workload::scenarios::{self, Scenario, Start};
 use crate::workload::{Book, canary};

@@ -1,6 +1,6 @@
 //! Which nodes are affected by faults, and when. Runners write it, and checks ask it whether a delay or a disruption has a cause.
 
-use crate::plan::Fault;
+use crate::plan::current::Fault;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A fault that is never healed.

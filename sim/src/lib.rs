@@ -6,6 +6,7 @@ mod by_offset;
 pub mod chance;
 pub mod check;
 pub mod cluster;
+mod compat;
 pub mod damage;
 pub mod derived;
 pub mod disk;

@@ -7,6 +7,7 @@ mod large;
 mod reboot;
 mod strike;
 
+pub use crate::compat::faults::{run, run_by};
 pub use apps::Ended;
 pub(crate) use apps::{Apps, run_apps};
 pub use large::{Size, run_large};
@@ -20,8 +21,8 @@ use crate::cluster::node::{Node, Spec};
 use crate::cluster::pace::DiskPace;
 use crate::disk::Disk;
 use crate::outcome::{Ending, Outcome};
+use crate::plan::current::{Fault, Plan};
 use crate::plan::security::{SASL_LISTENER, SASL_PORT};
-use crate::plan::{Fault, Plan};
 use crate::report::Recorder;
 use crate::show;
 use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, NODE, Patience, READ_LIMIT, REPLICAS_LIMIT, UP_LIMIT};
@@ -112,16 +113,18 @@ struct Station {
     ledger: Ledger,
 }
 
-/// Runs a plan; what chance decides comes from its seed.
-#[must_use]
-pub fn run(plan: Plan) -> Outcome {
-    let chance = Chance::of_seed(plan.seed);
-    run_by(plan, &chance, &Recorder::default())
+impl Plan {
+    /// Runs the plan on the mesh; what chance decides comes from its seed.
+    #[must_use]
+    pub fn run(self) -> Outcome {
+        let chance = Chance::of_seed(self.seed);
+        run_plan(self, &chance, &Recorder::default())
+    }
 }
 
 /// Runs a plan as chance decides, and keeps what happens. Nothing happens otherwise because it is kept.
 #[must_use]
-pub fn run_by(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
+pub fn run_plan(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
     let mut runner = Runner::new(plan, chance.clone(), recorder);
     runner.add_clients();
     let acts: [fn(&mut Runner); 8] = [
@@ -185,7 +188,7 @@ impl Runner {
         runner.mesh.oracle().follow(&runner.plan, runner.book.borrow().operations.clone());
         runner.mesh.record(recorder.clone());
         recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
-        runner.mesh.die_in_swaps(Swaps::of(&runner.plan, runner.chance.clone()));
+        runner.mesh.die_in_swaps(Swaps::of_plan(&runner.plan, runner.chance.clone()));
         runner.plan.nodes().for_each(|node| runner.tell_disk(node, 0));
         if runner.plan.faults.iter().any(|(_, fault)| *fault == Fault::Relocate) {
             // Else the first address that a node leaves would be its name.

@@ -4,10 +4,13 @@
 //! Whatever is left out shifts what comes behind it, and with that the moments that the bug needs. So what cannot be left out by itself is left out by another
 //! chance: the smaller plan is run with some more seeds.
 
+pub use crate::compat::faults::{Run, shrink};
+
 use crate::chance::{Decisions, Matter};
-use crate::plan::{Fault, Plan, SIMPLER, STALL_BEYOND_LOAD};
+use crate::plan::current::{Fault, Plan};
+use crate::plan::{SIMPLER, STALL_BEYOND_LOAD};
 use crate::stage::{ADMIN, players};
-use crate::tape::Tape;
+use crate::tape::current::Tape;
 use std::collections::BTreeSet;
 
 /// What one try came to.
@@ -44,7 +47,7 @@ const GAP_MIN: u64 = 500_000_000;
 const USUAL: &[(&str, u64)] = &[("delay", 200_000), ("pace", 1_000_000), ("slow", 0), ("moment", 0), ("door", 0), ("last-words", 0)];
 
 /// Runs a tape.
-pub type Run<'a> = &'a (dyn Fn(&Tape) -> Tried + Sync);
+pub type RunTape<'a> = &'a (dyn Fn(&Tape) -> Tried + Sync);
 
 struct Shrinker<'a> {
     best: Tape,
@@ -57,13 +60,13 @@ struct Shrinker<'a> {
     seeds: u64,
     /// So many at once.
     jobs: usize,
-    run: Run<'a>,
+    run: RunTape<'a>,
     tell: &'a mut dyn FnMut(Progress, Option<&Tape>),
 }
 
 /// The smallest tape that was found within so many runs to break the same rule as `tape`, with everything written down that it decides.
 /// `None` where `tape` breaks none. `tell` hears of each step, with the smallest tape where there is a new one.
-pub fn shrink(tape: Tape, tries_max: u32, run: Run<'_>, tell: &mut dyn FnMut(Progress, Option<&Tape>)) -> Option<Tape> {
+pub fn shrink_tape(tape: Tape, tries_max: u32, run: RunTape<'_>, tell: &mut dyn FnMut(Progress, Option<&Tape>)) -> Option<Tape> {
     let tried = run(&tape);
     let rule = tried.breaks.clone()?;
     let mut shrinker = Shrinker { best: tape, tried, rule, left: tries_max, tries: 1, more_seeds: 0, seeds: 0, jobs: 1, run, tell };
@@ -281,7 +284,7 @@ mod tests {
         let tape = Tape::of((0..).map(|seed| Plan::general(seed).on(3)).find(|plan| plan.faults.len() > 8).expect("a seed"), None);
         let needed = [tape.plan.faults[2], tape.plan.faults[5]];
         let needs = |tape: &Tape| needed.iter().all(|fault| tape.plan.faults.contains(fault)) && tape.plan.nodes >= 2;
-        let small = shrink(tape, 500, &|tape| tried(needs(tape)), &mut |_, _| {}).expect("it breaks a rule");
+        let small = shrink_tape(tape, 500, &|tape| tried(needs(tape)), &mut |_, _| {}).expect("it breaks a rule");
         assert_eq!((&small.plan.faults[..], small.plan.nodes, small.plan.groups.len()), (&needed[..], 2, 0));
         assert_eq!((small.breaks.as_deref(), small.usual.len()), (Some("a rule"), USUAL.len()));
         assert_eq!(players(&small.plan), BTreeSet::from([ADMIN]));
@@ -292,7 +295,7 @@ mod tests {
         let tape = Tape::of((0..).map(|seed| Plan::general(3 * seed).on(3)).find(|plan| plan.faults.len() > 8).expect("a seed"), None);
         let (first, needed) = (tape.plan.seed, tape.plan.faults[2]);
         let breaks = |tape: &Tape| tape.plan.faults.contains(&needed) && (tape.plan.seed == first) == (tape.plan.faults.len() > 8);
-        let small = shrink(tape, 2000, &|tape| tried(breaks(tape)), &mut |_, _| {}).expect("it breaks a rule");
+        let small = shrink_tape(tape, 2000, &|tape| tried(breaks(tape)), &mut |_, _| {}).expect("it breaks a rule");
         assert_eq!(small.plan.faults, [needed]);
     }
 
@@ -307,21 +310,21 @@ mod tests {
             let breaks = matches!(tape.plan.faults[..], [(one, _), (other, _)] if other - one >= 3 * SECOND);
             Tried { decisions: tape.decisions.clone(), ..tried(breaks) }
         };
-        let small = shrink(tape, 500, &run, &mut |_, _| {}).expect("it breaks a rule");
+        let small = shrink_tape(tape, 500, &run, &mut |_, _| {}).expect("it breaks a rule");
         assert_eq!(small.plan.faults, [(SECOND / 2, Fault::Pause(1)), (9 * SECOND / 2, Fault::Pause(2))]);
         assert_eq!((small.plan.load, small.decisions), (5 * SECOND, Decisions::from([(victim(9 * SECOND / 2), vec![Some(2)])])));
     }
 
     #[test]
     fn a_run_that_breaks_nothing_is_not_made_smaller() {
-        assert_eq!(shrink(Tape::of(Plan::general(1), None), 9, &|_| tried(false), &mut |_, _| {}), None);
+        assert_eq!(shrink_tape(Tape::of(Plan::general(1), None), 9, &|_| tried(false), &mut |_, _| {}), None);
     }
 
     #[test]
     fn the_tries_are_bounded() {
         let tries = std::sync::atomic::AtomicU32::new(0);
         let tape = Tape::of(Plan::general(3).on(3), None);
-        shrink(
+        shrink_tape(
             tape,
             7,
             &|_| {

@@ -10,8 +10,9 @@ mod spoil;
 mod validate;
 
 use crate::actor::{Actor, ClientId};
+use crate::plan::CompactionKnobs;
+use crate::plan::current::Plan;
 pub(crate) use crate::plan::{CLUSTER, LOG_DIRS, controller_endpoint};
-use crate::plan::{CompactionKnobs, Plan};
 use crate::show;
 use crate::workload::compacted::reader::Reader as KeyReader;
 use crate::workload::group::watch::Watch;
@@ -267,7 +268,7 @@ pub(crate) fn some_client(plan: &Plan, rng: &mut Rng) -> ClientId {
 #[cfg(test)]
 mod tests {
     use super::{Patience, properties};
-    use crate::plan::Plan;
+    use crate::plan::current::Plan;
 
     /// On three nodes, of which one votes at first.
     #[test]

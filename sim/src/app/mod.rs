@@ -39,13 +39,14 @@
 //! }
 //! ```
 
-pub use crate::plan::Fault;
+pub use crate::compat::faults::Fault;
 pub use crate::process::{Consumer, Process, Producer, Received, TransactionalProducer};
 pub use crate::run::Ended;
 
 use crate::actor::ClientId;
 use crate::cluster::mesh::Mesh;
-use crate::plan::{LOAD, Plan};
+use crate::plan::LOAD;
+use crate::plan::current::{self, Plan};
 use crate::process::{Main, Supervisor};
 use crate::run::{Apps, run_apps};
 use crate::stage::{Player, SECOND};
@@ -66,7 +67,7 @@ pub struct World {
     brokers: u32,
     has_faults: bool,
     /// The test's own, with their times in ns.
-    faults: Vec<(u64, Fault)>,
+    faults: Vec<(u64, current::Fault)>,
     topics: Vec<(String, u32)>,
     processes: Vec<(String, Main)>,
 }
@@ -100,7 +101,7 @@ impl World {
     /// # Panics
     /// If that is not within the first 32 seconds: after those the cluster is healed.
     #[must_use]
-    pub fn fault(mut self, at: Duration, fault: Fault) -> Self {
+    pub fn inject(mut self, at: Duration, fault: current::Fault) -> Self {
         assert!(
             at < Duration::from_nanos(LOAD),
             "a fault at {} s would never be injected: schedule it within the first {} s",
@@ -157,6 +158,7 @@ impl World {
 
     /// The general plan, without those who change topics and voters, and without groups: they are the simulator's own, and check what they do.
     fn plan(&self) -> Plan {
+        use current::Fault;
         let mut plan = Plan::general(self.seed).on(self.brokers);
         (plan.trim, plan.operator, plan.reassign, plan.minimum, plan.move_dirs, plan.quorum) = (None, None, None, None, None, None);
         (plan.groups, plan.idles) = (Vec::new(), false);

@@ -4,7 +4,7 @@ use super::Oracle;
 use super::rules::{Rules, Run};
 use crate::health::Health;
 use crate::operation::Operations;
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 
 impl Oracle {
     /// Switches the rules on.

@@ -1,7 +1,8 @@
 //! The `large` command.
 
 use super::{Job, Ran, Tier, caught, tell, timed};
-use klamm_sim::plan::{NODES_MAX, Plan};
+use klamm_sim::plan::NODES_MAX;
+use klamm_sim::plan::current::Plan;
 use klamm_sim::run::{Size, run_large};
 use std::process::ExitCode;
 use std::time::Instant;

@@ -19,10 +19,11 @@ use clap::{Parser, Subcommand, ValueEnum};
 use klamm_core::probe::Mutation;
 use klamm_sim::chance::Chance;
 use klamm_sim::outcome::{Outcome, rule_of};
-use klamm_sim::plan::{NODES_MAX, Plan, Profile, Traffic};
+use klamm_sim::plan::current::Plan;
+use klamm_sim::plan::{NODES_MAX, Profile, Traffic};
 use klamm_sim::report::Recorder;
 use klamm_sim::run;
-use klamm_sim::tape::Tape;
+use klamm_sim::tape::current::Tape;
 use std::io::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -283,7 +284,8 @@ impl Job {
     /// The `number`th of its profile.
     fn of_seed(number: u64, how: How) -> Self {
         let seed = how.seed(number);
-        let plan = Plan { look_at: how.look_at, ..Plan::general(seed).on(how.nodes).under(how.traffic) };
+        let mut plan = Plan::general(seed).on(how.nodes).under(how.traffic);
+        plan.look_at = how.look_at;
         let tape = Tape::of(plan, how.mutant.map(|mutant| mutant.name().to_owned()));
         Self { tier: how.tier, mutant: how.mutant, tape, chance: Chance::of_seed(seed), replay: replay_line(seed, how) }
     }
@@ -321,7 +323,7 @@ impl Job {
     fn run_tier(&self, recorder: &Recorder) -> Outcome {
         let plan = self.tape.plan.clone();
         match self.tier {
-            Tier::Mesh => run::run_by(plan, &self.chance, recorder),
+            Tier::Mesh => run::run_plan(plan, &self.chance, recorder),
             Tier::Madsim => madsim_tier(plan, recorder),
         }
     }
@@ -354,7 +356,7 @@ fn cpu_time() -> Option<Duration> {
 
 #[cfg(madsim)]
 fn madsim_tier(plan: Plan, recorder: &Recorder) -> Outcome {
-    klamm_sim::cluster::madsim::record(plan, recorder)
+    klamm_sim::cluster::madsim::run_plan(plan, recorder)
 }
 
 #[cfg(not(madsim))]

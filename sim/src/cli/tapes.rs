@@ -2,8 +2,8 @@
 
 use super::{How, Job, Keep, Ran, Tier, failed, mutant, run_and_tell};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use klamm_sim::shrink::{Tried, shrink};
-use klamm_sim::tape::Tape;
+use klamm_sim::shrink::{Tried, shrink_tape};
+use klamm_sim::tape::current::Tape;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -74,7 +74,9 @@ impl Job {
 
     /// The tape with everything on it that was decided.
     pub(super) fn written(&self, ran: &Ran) -> Tape {
-        Tape { breaks: ran.broken_rule(), ..self.tape.clone().with(self.chance.decisions()) }
+        let mut tape = self.tape.clone().with(self.chance.decisions());
+        tape.breaks = ran.broken_rule();
+        tape
     }
 }
 
@@ -117,7 +119,7 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
     let mut written = Ok(());
     let bar = ProgressBar::with_draw_target(Some(u64::from(tries)), ProgressDrawTarget::stderr());
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} runs {per_sec} {msg}").expect("a template of ours"));
-    let small = shrink(tape, tries, &|tape| tried(tape, tier, mutant), &mut |progress, smallest| {
+    let small = shrink_tape(tape, tries, &|tape| tried(tape, tier, mutant), &mut |progress, smallest| {
         // Whoever has waited long enough has the smallest one so far.
         if let Some(tape) = smallest {
             written = write(tape, out);

@@ -1,6 +1,7 @@
 //! Faults that wait for their moment.
 
-use super::{Fault, LOAD, MS, SECOND, TopicKnobs};
+use super::current::Fault;
+use super::{LOAD, MS, SECOND, TopicKnobs};
 use klamm_core::config::Durability;
 use klamm_core::rng::Rng;
 use rand::Rng as _;
@@ -82,7 +83,7 @@ impl Fault {
 
 #[cfg(test)]
 mod tests {
-    use crate::plan::{Fault, Plan};
+    use crate::plan::current::{Fault, Plan};
     use klamm_core::config::Durability;
 
     #[test]

@@ -1,6 +1,6 @@
 //! How long operations may take, derived from a plan's configuration and network.
 
-use super::Plan;
+use super::current::Plan;
 use std::time::Duration;
 
 /// Two slow syncs of a healthy disk.

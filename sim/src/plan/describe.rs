@@ -1,6 +1,7 @@
 //! Describes faults for reports and logs.
 
-use super::{Fault, SECOND, Spoilt};
+use super::SECOND;
+use super::current::{Fault, Spoilt};
 
 impl Fault {
     /// Its name and a description, for reports and logs.

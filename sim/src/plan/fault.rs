@@ -14,6 +14,7 @@ pub const DRIFT_MAX: i64 = 50_000;
 /// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
 pub enum Fault {
     /// The process dies after so many more effects; it starts again after `down`.
     Kill {
@@ -187,6 +188,7 @@ pub enum Fault {
 /// Files that a node must be able to do without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
 pub enum Spoilt {
     /// The indexes of segments.
     Index,

@@ -1,6 +1,7 @@
 //! Plans with as little in them as can be: what a failing run is shrunk towards, and what speed is measured and the tiers are compared by.
 
-use super::{Plan, ProducerKnobs, TopicKnobs};
+use super::current::Plan;
+use super::{ProducerKnobs, TopicKnobs};
 use klamm_core::config::Durability;
 use klamm_core::wire::batch::Compression;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //! A profile changes nothing of a run. Of so many seeds in a row it takes the one whose general plan has most of the matter. So whatever it finds is replayed by
 //! that seed alone, and no plan comes about that the atlas does not allow.
 
-use super::{Fault, Plan};
+use super::current::{Fault, Plan};
 use clap::ValueEnum;
 use klamm_core::config::Durability;
 

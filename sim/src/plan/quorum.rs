@@ -1,6 +1,7 @@
 //! The metadata quorum of a cluster's run: who votes at first, what operators make of it, and how patient its nodes are.
 
-use super::{Fault, LOAD, MS, SECOND, pick};
+use super::current::Fault;
+use super::{LOAD, MS, SECOND, pick};
 use klamm_core::rng::Rng;
 use rand::Rng as _;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! The runs that have an authorizer, SASL and quotas, and who is who in them.
 
-use super::Plan;
+use super::current::Plan;
 use klamm_core::rng;
 use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
 use rand::Rng as _;
@@ -37,7 +37,7 @@ pub(crate) struct SecurityKnobs {
 }
 
 impl Plan {
-    /// A third of all plans are secured. A plan cannot get new fields, so this follows from its seed, and goes when it is shrunk to no operator.
+    /// A third of all plans are secured. This follows from the seed, and goes when the plan is shrunk to no operator.
     pub(crate) fn security(&self) -> Option<SecurityKnobs> {
         let rng = &mut rng::stream(self.seed, "security");
         let think = Duration::from_nanos(self.operator?);

@@ -1,7 +1,7 @@
 //! How much clients send. Faults are the same whatever it is, and a run's time goes into its records: light traffic tries several times as many faults in a
 //! second, and has what heavy traffic lacks, logs that rest and epochs without a record. Heavy traffic has long queues, and thousands of segments.
 
-use super::Plan;
+use super::current::Plan;
 use clap::ValueEnum;
 use klamm_core::rng;
 use rand::Rng as _;

@@ -1,6 +1,7 @@
 //! The transactional clients of a run.
 
-use super::{Plan, pick};
+use super::current::Plan;
+use super::pick;
 use klamm_core::rng;
 use rand::Rng as _;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub(crate) struct TransactionKnobs {
 }
 
 impl Plan {
-    /// A third of all plans have transactions. A plan cannot get new fields, so they follow from its seed, and go when it is shrunk to one reader.
+    /// A third of all plans have transactions. They follow from the seed, and go when the plan is shrunk to one reader.
     pub(crate) fn transactions(&self) -> Option<TransactionKnobs> {
         let rng = &mut rng::stream(self.seed, "transactions");
         (self.readers > 1 && rng.random_ratio(2, 3)).then(|| TransactionKnobs {

@@ -3,7 +3,7 @@
 use super::Runner;
 use crate::actor::ClientId;
 use crate::chance::Chance;
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use crate::report::Recorder;
 use crate::stage::{self, Player, SECOND};
 use rand::Rng as _;

@@ -9,7 +9,7 @@
 
 use super::{Alarm, Runner};
 use crate::cluster::mesh::Proposal;
-use crate::plan::Fault;
+use crate::plan::current::Fault;
 use crate::stage::SECOND;
 use klamm_core::id::{BrokerId, Offset};
 use klamm_core::partition::PartitionId;

@@ -4,7 +4,7 @@ use super::{Alarm, Runner, Station, formatted, with_second};
 use crate::chance::Matter;
 use crate::cluster::mesh::{Ambush, Garble};
 use crate::disk::Bites;
-use crate::plan::Fault;
+use crate::plan::current::Fault;
 use crate::stage::{self, NODE, ROLLING_PAUSE, Relay, SECOND};
 use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;

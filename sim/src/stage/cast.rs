@@ -3,8 +3,9 @@
 use super::{ADMIN, FINALE, FIRST_PRODUCER, Player, SECOND, keys, may_lose_side, reading, side_keys, side_reading};
 use crate::actor::{ClientId, node_address};
 use crate::chance::{Chance, Matter};
+use crate::plan::current::{Fault, Plan};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
-use crate::plan::{CompactionKnobs, DRIFT_MAX, Fault, GroupKnobs, Plan, ProducerKnobs, TopicKnobs};
+use crate::plan::{CompactionKnobs, DRIFT_MAX, GroupKnobs, ProducerKnobs, TopicKnobs};
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::compacted::{self, reader::Reader as KeyReader, writer::Writer as KeyWriter};
 use crate::workload::dir_moves::DirMoves;
@@ -272,7 +273,7 @@ fn questioners(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Playe
 fn dir_movers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Player)> {
     let Some(every) = plan.move_dirs.map(Duration::from_nanos) else { return Vec::new() };
     let mover = |(node, at): (u32, &Address)| -> (ClientId, Player) {
-        (ClientId(720 + node), Box::new(Soloist::new(vec![at.clone()], DirMoves::new(plan, node, every, book.clone()))))
+        (ClientId(720 + node), Box::new(Soloist::new(vec![at.clone()], DirMoves::of_plan(plan, node, every, book.clone()))))
     };
     (0..BROKERS_WITH_CLIENTS).zip(at).map(mover).collect()
 }
@@ -296,15 +297,15 @@ fn soloists(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Player)>
         cast.push((ClientId(601), solo(at, Trim::new(keys(plan), unclean, Duration::from_nanos(every), book.clone(), plan.seed))));
     }
     if let Some(every) = plan.reassign.map(Duration::from_nanos) {
-        cast.push((ClientId(605), solo(at, Moves::new(plan, every, book.clone()))));
+        cast.push((ClientId(605), solo(at, Moves::of_plan(plan, every, book.clone()))));
     }
     if let Some(every) = plan.minimum.map(Duration::from_nanos) {
-        cast.push((ClientId(608), solo(at, Minimum::new(plan, every, book.clone()))));
+        cast.push((ClientId(608), solo(at, Minimum::of_plan(plan, every, book.clone()))));
     }
-    cast.extend(plan.throttle.map(|rate| (ClientId(740), solo(at, Throttle::new(plan, rate, book.clone())))));
+    cast.extend(plan.throttle.map(|rate| (ClientId(740), solo(at, Throttle::of_plan(plan, rate, book.clone())))));
     if let Some(knobs) = plan.quorum {
         let operators = if knobs.rival { 2 } else { 1 };
-        cast.extend((0..operators).map(|number| (ClientId(606 + number), solo(at, Voters::new(plan, knobs, number, book.clone())))));
+        cast.extend((0..operators).map(|number| (ClientId(606 + number), solo(at, Voters::of_plan(plan, knobs, number, book.clone())))));
     }
     if let Some(every) = plan.operator.map(Duration::from_nanos) {
         let topics = (0..plan.keys.div_ceil(PARTITIONS)).map(|topic| format!("t{topic}")).collect();

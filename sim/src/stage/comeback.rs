@@ -2,7 +2,7 @@
 
 use super::SECOND;
 use crate::chance::{Chance, Matter};
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use klamm_core::config::Durability;
 use rand::Rng as _;
 

@@ -1,7 +1,8 @@
 //! How the nodes of a plan are configured and formatted.
 
 use super::NODE;
-use crate::plan::{CLUSTER, GROUP_BYTES_MAX, Plan, controller_endpoint, limits};
+use crate::plan::current::Plan;
+use crate::plan::{CLUSTER, GROUP_BYTES_MAX, controller_endpoint, limits};
 use bytes::Bytes;
 use klamm::store::{Identity, MetaProperties, Options as StoreOptions};
 use klamm_core::config::{Durability, quorum};

@@ -1,7 +1,8 @@
 //! Plans with a single producer. They are built here because they need the list of clients that a plan starts.
 
 use super::{ADMIN, FIRST_PRODUCER, SECOND, players};
-use crate::plan::{Plan, ProducerKnobs};
+use crate::plan::ProducerKnobs;
+use crate::plan::current::Plan;
 
 impl Plan {
     /// The same with one client, which sends so many records one after the other: what the logs hold then does not depend on any timing.

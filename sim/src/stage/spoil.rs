@@ -1,7 +1,7 @@
 //! What a node finds of the files beside its logs when it starts: each of them can be made again from something else.
 
 use crate::disk::Disk;
-use crate::plan::Spoilt;
+use crate::plan::current::Spoilt;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::snapshot;
 use klamm_core::id::Offset;

@@ -1,7 +1,8 @@
 //! Rejects edited plans that cannot run, so that they are not mistaken for failing runs.
 
 use super::{CLUSTER, properties};
-use crate::plan::{Fault, LOG_DIRS, NODES_MAX, PARTITIONS, Plan};
+use crate::plan::current::{Fault, Plan};
+use crate::plan::{LOG_DIRS, NODES_MAX, PARTITIONS};
 use klamm_core::config::BrokerConfig;
 use klamm_core::id::BrokerId;
 use std::fmt::Display;

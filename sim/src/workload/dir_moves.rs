@@ -4,8 +4,9 @@ use super::line::Line;
 use super::sequence;
 use super::solo::Task;
 use super::{Book, PARTITIONS, compacted};
+use crate::plan::LOG_DIRS;
+use crate::plan::current::Plan;
 use crate::plan::transactions::KEYED;
-use crate::plan::{LOG_DIRS, Plan};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
 use klamm_core::rng::{self, Rng};
@@ -33,7 +34,7 @@ pub struct DirMoves {
 impl DirMoves {
     /// Does something about that often, on the broker of that number.
     #[must_use]
-    pub fn new(plan: &Plan, node: u32, every: Duration, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, node: u32, every: Duration, book: Book) -> Self {
         let mut topics: Vec<String> = (0..plan.topics.len()).map(|at| format!("t{at}")).collect();
         topics.extend([sequence::TOPIC.to_owned(), "__consumer_offsets".to_owned()]);
         topics.extend(plan.transaction_topics().map(str::to_owned));

@@ -5,7 +5,8 @@
 use super::Book;
 use super::line::Line;
 use super::solo::Task;
-use crate::plan::{Fault, Plan, TopicKnobs};
+use crate::plan::TopicKnobs;
+use crate::plan::current::{Fault, Plan};
 use klamm_core::config::Durability;
 use klamm_core::error::ErrorCode;
 use klamm_core::rng::{self, Rng};
@@ -34,7 +35,7 @@ pub struct Minimum {
 impl Minimum {
     /// Changes one about that often.
     #[must_use]
-    pub fn new(plan: &Plan, every: Duration, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
         // Where a node may lose what it had acknowledged, that is to be on another one.
         let least =
             |knobs: &TopicKnobs| if plan.loses_a_copy() && !(knobs.unclean && plan.durability == Durability::Fsync) { 2 } else { 1 };

@@ -3,7 +3,7 @@
 use super::line::Line;
 use super::solo::Task;
 use super::{Book, PARTITIONS, compacted, sequence};
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use crate::show;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex};
@@ -33,7 +33,7 @@ pub struct Moves {
 impl Moves {
     /// Does something about that often.
     #[must_use]
-    pub fn new(plan: &Plan, every: Duration, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
         let sized = |at: &dyn std::fmt::Display, replication: i16| (at.to_string(), usize::try_from(replication).expect("positive"));
         let mut topics: Vec<_> =
             plan.topics.iter().enumerate().map(|(at, knobs)| sized(&format_args!("t{at}"), knobs.replication)).collect();

@@ -3,7 +3,7 @@
 use super::Book;
 use super::line::Line;
 use super::solo::Task;
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use klamm_core::error::ErrorCode;
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
@@ -30,7 +30,7 @@ pub struct Throttle {
 impl Throttle {
     /// Allows so many bytes a second, most of the time.
     #[must_use]
-    pub fn new(plan: &Plan, rate: u64, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, rate: u64, book: Book) -> Self {
         Self { rate, until: Instant(plan.load / 4 * 3), book, rng: rng::stream(plan.seed, "throttling"), next: Instant::default() }
     }
 }

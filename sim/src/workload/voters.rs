@@ -7,7 +7,8 @@
 use super::Book;
 use super::line::Line;
 use super::solo::Task;
-use crate::plan::{CLUSTER, Plan, QuorumKnobs, controller_endpoint};
+use crate::plan::current::Plan;
+use crate::plan::{CLUSTER, QuorumKnobs, controller_endpoint};
 use crate::show;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex, Uuid};
@@ -98,7 +99,7 @@ const NO_DISK: Uuid = Uuid([0xee; 16]);
 impl Voters {
     /// Number 0 goes on when all is healed.
     #[must_use]
-    pub fn new(plan: &Plan, knobs: QuorumKnobs, number: u32, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, knobs: QuorumKnobs, number: u32, book: Book) -> Self {
         Self {
             knobs,
             is_first: number == 0,
@@ -389,7 +390,7 @@ mod tests {
         for id in 1..=3 {
             book.borrow_mut().disks.insert(BrokerId(id), Uuid([id as u8; 16]));
         }
-        Voters { controllers: vec![1, 2, 3], ..Voters::new(&plan, knobs, 0, book) }
+        Voters { controllers: vec![1, 2, 3], ..Voters::of_plan(&plan, knobs, 0, book) }
     }
 
     fn voter(id: i32, disk: u8) -> Voter {

@@ -1,7 +1,8 @@
 //! Applications as people write them, each once right and once with the usual mistake: a run shows the mistake, and lets the right one pass.
 //! They stand for how the tests of an application look: see `klamm_sim::app`.
 
-use klamm_sim::app::{Fault, Process, World, seeds};
+use klamm_sim::app::{Process, World, seeds};
+use klamm_sim::plan::current::Fault;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -136,7 +137,7 @@ fn a_fault_that_a_test_places_strikes_then() {
             sent.set(1);
         }
     };
-    let world = World::new(1).nodes(1).without_faults().fault(Duration::from_secs(5), Fault::Pause(4_000_000_000));
+    let world = World::new(1).nodes(1).without_faults().inject(Duration::from_secs(5), Fault::Pause(4_000_000_000));
     let ended = world.topic("late", 1).process("only", late).run_until(|| next.get() == 1).unwrap();
     assert_eq!(ended.faults, 1);
     assert!(sent_by.get() >= Duration::from_secs(9), "acknowledged at {:?} by a node that was paused", sent_by.get());

@@ -2,8 +2,8 @@
 //! `--cfg madsim`, and for the kept tapes.
 
 use klamm_sim::outcome::rule_of;
-use klamm_sim::plan::Plan;
-use klamm_sim::tape::Tape;
+use klamm_sim::plan::current::Plan;
+use klamm_sim::tape::current::Tape;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -103,7 +103,8 @@ fn shards_merge_into_the_report_of_the_whole_sweep() {
 #[test]
 fn a_bad_tape_or_option_is_an_error_and_not_a_violation() {
     let (binary, file) = (build(), std::env::temp_dir().join(format!("klamm-bad-tape-{}.json", std::process::id())));
-    let tape = Tape::of(Plan { replication: 7, ..Plan::plain(0, 3) }, None);
+    let mut tape = Tape::of(Plan::plain(0, 3), None);
+    tape.plan.replication = 7;
     std::fs::write(&file, format!("\u{feff}{}", tape.encode())).expect("a temporary file");
     let cases = [
         (&["replay", file.to_str().expect("a path of ours")][..], "invalid plan: `replication` is 7, expected 1 to 3"),

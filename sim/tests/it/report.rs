@@ -2,7 +2,7 @@
 
 use klamm_sim::chance::Chance;
 use klamm_sim::outcome::Outcome;
-use klamm_sim::plan::Plan;
+use klamm_sim::plan::current::Plan;
 use klamm_sim::report::{self, Recorder, Sheet, Told};
 use klamm_sim::run;
 use serde_json::Value;
@@ -27,10 +27,10 @@ fn told(outcome: &Outcome, violations: Vec<String>) -> Told {
 /// Runs a seed on three nodes in a thread of its own, as every run wants it, once as ever and once recorded; and what the report says if that was found.
 fn recorded(seed: u64, violations: &[&str]) -> (Outcome, Outcome, Sheet) {
     let violations = violations.iter().map(|&violation| violation.to_owned()).collect();
-    let plain = std::thread::spawn(move || run::run(Plan::general(seed).on(3)));
+    let plain = std::thread::spawn(move || Plan::general(seed).on(3).run());
     let recorded = std::thread::spawn(move || {
         let recorder = Recorder::on();
-        let outcome = run::run_by(Plan::general(seed).on(3), &Chance::of_seed(seed), &recorder);
+        let outcome = run::run_plan(Plan::general(seed).on(3), &Chance::of_seed(seed), &recorder);
         let sheet = recorder.sheet(told(&outcome, violations));
         (outcome, sheet)
     });

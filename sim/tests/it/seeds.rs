@@ -2,8 +2,7 @@
 
 use crate::nested;
 use klamm_sim::outcome::Outcome;
-use klamm_sim::plan::Plan;
-use klamm_sim::run;
+use klamm_sim::plan::current::Plan;
 use std::collections::BTreeSet;
 
 /// How many seeds of a sweep are run here; `cargo sim sweep` is for more.
@@ -13,7 +12,7 @@ const CLUSTER_SEEDS: u64 = 2;
 
 /// Runs a seed in a thread of its own, as every run wants it.
 fn run_seed(seed: u64, nodes: u32) -> Outcome {
-    std::thread::spawn(move || run::run(Plan::general(seed).on(nodes))).join().unwrap_or_else(|_| panic!("seed {seed} panicked"))
+    std::thread::spawn(move || Plan::general(seed).on(nodes).run()).join().unwrap_or_else(|_| panic!("seed {seed} panicked"))
 }
 
 /// Runs all of `seeds`, as many at once as there are cores, and gives the outcomes in their order.

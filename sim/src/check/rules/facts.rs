@@ -2,8 +2,8 @@
 
 use crate::health::Health;
 use crate::operation::Operations;
-use crate::plan::Plan;
 use crate::plan::bounds::Bounds;
+use crate::plan::current::Plan;
 use klamm_core::broker::View;
 use klamm_core::controller::Image;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};

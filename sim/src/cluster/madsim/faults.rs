@@ -1,7 +1,7 @@
 //! The plan's faults, as they strike whole nodes, and their end.
 
 use super::{Alarm, End, Party, Runner, Station, host, observe};
-use crate::plan::Fault;
+use crate::plan::current::Fault;
 use crate::plan::security::SASL_PORT;
 use crate::stage::{self, NODE, ROLLING_PAUSE, Relay};
 use klamm::net::weather::{self, Barrier};

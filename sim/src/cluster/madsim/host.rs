@@ -4,7 +4,7 @@ use super::pace::Pace;
 use super::sight::Sight;
 use crate::check::at_rest::Resources;
 use crate::disk::{Bites, Disk};
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use crate::plan::security::{SASL_LISTENER, SASL_PORT, SESSION};
 use crate::stage;
 use klamm::clock::{Clock, Skew};

@@ -13,13 +13,15 @@ mod pace;
 mod sight;
 mod sockets;
 
+pub use crate::compat::faults::madsim::{record, run};
+
 use super::client::ClientId;
 use super::mesh::{Counts, Swaps};
 use crate::chance::Chance;
 use crate::check::{Oracle, Progress};
 use crate::disk::Disk;
 use crate::outcome::{Ending, Outcome};
-use crate::plan::{Plan, Spoilt};
+use crate::plan::current::{Plan, Spoilt};
 use crate::report::{Recorder, Recording, State};
 use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, Patience, READ_LIMIT, REPLICAS_LIMIT};
 use crate::trace::Trace;
@@ -61,15 +63,10 @@ pub(super) struct Log {
     counts: Counts,
 }
 
-/// Runs a plan. The calling thread should be a fresh one: what libraries keep in it would leak into the run.
+/// Runs a plan, and records lives, faults and what clients did. The calling thread should be a fresh one: what libraries keep in it would
+/// leak into the run.
 #[must_use]
-pub fn run(plan: Plan) -> Outcome {
-    record(plan, &Recorder::default())
-}
-
-/// The same, and what the runner sees is kept: lives, faults, and what clients did.
-#[must_use]
-pub fn record(plan: Plan, recorder: &Recorder) -> Outcome {
+pub fn run_plan(plan: Plan, recorder: &Recorder) -> Outcome {
     let recorder = recorder.clone();
     let plan = plan.of_whole_nodes();
     let mut config = madsim::Config::default();
@@ -206,7 +203,7 @@ impl Runner {
         let mut oracle = Oracle::new(stage::first_voters(&runner.plan), runner.plan.durability);
         oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
         runner.plan.nodes().for_each(|node| oracle.formatted(node, stage::directory(node)));
-        observe::start(oracle, runner.clock.clone(), Swaps::of(&runner.plan, runner.chance.clone()));
+        observe::start(oracle, runner.clock.clone(), Swaps::of_plan(&runner.plan, runner.chance.clone()));
         for node in runner.plan.nodes() {
             let station = runner.station_of(node, &tell).await;
             notes.know(station.machine, node);

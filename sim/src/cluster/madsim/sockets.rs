@@ -1,7 +1,7 @@
 //! A client that misuses sockets: it trickles a frame, never reads, says nothing, and announces too much. The node must serve it and others as documented.
 
 use super::host;
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use crate::workload::canary;
 use crate::workload::script::{Outcome, batch, produce_request, require};
 use bytes::{Buf as _, Bytes, BytesMut};

@@ -2,7 +2,7 @@
 //! segment takes that of others.
 
 use crate::chance::{Chance, Matter};
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use klamm_core::config::Durability;
 use klamm_core::log::snapshot::CHECKPOINT;
 use klamm_core::store::StoreOp;
@@ -28,7 +28,7 @@ pub struct Swaps {
 impl Swaps {
     /// What the plan wants of it; nothing where it wants none. Where everything is durable that is acknowledged, some machines lose their power.
     #[must_use]
-    pub fn of(plan: &Plan, chance: Chance) -> Option<Self> {
+    pub(crate) fn of_plan(plan: &Plan, chance: Chance) -> Option<Self> {
         let of_metadata = plan.metadata.is_some_and(|knobs| knobs.deadly);
         let of_cleaned = plan.compaction.is_some_and(|knobs| knobs.deadly);
         let power = plan.durability == Durability::Fsync;

@@ -17,7 +17,7 @@ pub(crate) use ledger::Ledger;
 
 use super::{Book, topics_made};
 use crate::actor::{Actor, ClientId};
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use crate::plan::transactions::TransactionKnobs;
 use crate::process::{Process, Supervisor};
 use duplicates::Duplicator;

@@ -1,0 +1,3 @@
+//! Released types and functions, as adapters.
+
+pub(crate) mod faults;
