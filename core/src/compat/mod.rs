@@ -9,4 +9,5 @@ pub(crate) mod coordinator;
 mod envelope;
 pub mod extension;
 pub(crate) mod messages;
+pub(crate) mod mutant;
 pub(crate) mod quorum;

@@ -2,8 +2,9 @@
 
 use super::sequence;
 use super::{Book, PARTITIONS, compacted};
+use crate::plan::LOG_DIRS;
+use crate::plan::current::Plan;
 use crate::plan::transactions::KEYED;
-use crate::plan::{LOG_DIRS, Plan};
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
@@ -33,7 +34,7 @@ pub struct DirMoves {
 impl DirMoves {
     /// Does something about that often, on the broker of that number.
     #[must_use]
-    pub fn new(plan: &Plan, node: u32, every: Duration, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, node: u32, every: Duration, book: Book) -> Self {
         let mut topics: Vec<String> = (0..plan.topics.len()).map(|at| format!("t{at}")).collect();
         topics.extend([sequence::TOPIC.to_owned(), "__consumer_offsets".to_owned()]);
         topics.extend(plan.transaction_topics().map(str::to_owned));

@@ -3,7 +3,8 @@
 //! where followers begin to lag, they leave room for that.
 
 use super::Book;
-use crate::plan::{Fault, Plan, TopicKnobs};
+use crate::plan::TopicKnobs;
+use crate::plan::current::{Fault, Plan};
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use klamm_core::config::Durability;
@@ -34,7 +35,7 @@ pub struct Minimum {
 impl Minimum {
     /// Changes one about that often.
     #[must_use]
-    pub fn new(plan: &Plan, every: Duration, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
         // Where a node may lose what it had acknowledged, that is to be on another one.
         let least =
             |knobs: &TopicKnobs| if plan.loses_a_copy() && !(knobs.unclean && plan.durability == Durability::Fsync) { 2 } else { 1 };

@@ -1,7 +1,7 @@
 //! An operator who moves replicas between nodes (KIP-455), gives moves up, has preferred leaders elected, and looks at what is under way.
 
 use super::{Book, PARTITIONS, compacted, sequence};
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use crate::show;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
@@ -33,7 +33,7 @@ pub struct Moves {
 impl Moves {
     /// Does something about that often.
     #[must_use]
-    pub fn new(plan: &Plan, every: Duration, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
         let sized = |at: &dyn std::fmt::Display, replication: i16| (at.to_string(), usize::try_from(replication).expect("positive"));
         let mut topics: Vec<_> =
             plan.topics.iter().enumerate().map(|(at, knobs)| sized(&format_args!("t{at}"), knobs.replication)).collect();

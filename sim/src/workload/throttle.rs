@@ -1,7 +1,7 @@
 //! An operator who throttles replicas that catch up (KIP-73) and moves between disks, on and off, and lifts that before all is healed.
 
 use super::Book;
-use crate::plan::Plan;
+use crate::plan::current::Plan;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
@@ -30,7 +30,7 @@ pub struct Throttle {
 impl Throttle {
     /// Allows so many bytes a second, most of the time.
     #[must_use]
-    pub fn new(plan: &Plan, rate: u64, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, rate: u64, book: Book) -> Self {
         Self { rate, until: Instant(plan.load / 4 * 3), book, rng: rng::stream(plan.seed, "throttling"), next: Instant::default() }
     }
 }

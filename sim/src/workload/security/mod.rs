@@ -7,8 +7,9 @@ mod user;
 
 use super::Book;
 use crate::actor::{Actor, ClientId};
+use crate::plan::controller_endpoint;
+use crate::plan::current::Plan;
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT, USERS};
-use crate::plan::{Plan, controller_endpoint};
 use crate::workload::task::Soloist;
 use admin::Admin;
 use klamm_core::client::io::Address;
