@@ -2,11 +2,12 @@
 //!
 //! Invariants of a single broker are in `Broker::check`. Sources: Kafka's KRaft simulation and its TLA+ models of replication.
 
+use crate::collections::SortedMap;
 use crate::controller::directory;
 use crate::controller::image::Partition;
 use crate::id::{BrokerId, Offset};
 use crate::quorum::Replica;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::{Debug, Display};
 
 /// What a rule says of what it was shown.
@@ -46,14 +47,14 @@ fn describe(p: &Partition) -> String {
 #[derive(Clone, Debug, Hash)]
 pub struct Given<K, V> {
     what: &'static str,
-    all: BTreeMap<K, V>,
+    all: SortedMap<K, V>,
 }
 
 impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
     /// Nothing is given yet; `what` is for the report.
     #[must_use]
     pub fn new(what: &'static str) -> Self {
-        Self { what, all: BTreeMap::new() }
+        Self { what, all: SortedMap::new() }
     }
 
     /// `key` is given to `to`.
@@ -98,14 +99,14 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
 #[derive(Clone, Debug)]
 pub struct Rising<K, V> {
     what: &'static str,
-    all: BTreeMap<K, V>,
+    all: SortedMap<K, V>,
 }
 
 impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
     /// Nothing is known yet; `what` is for the report.
     #[must_use]
     pub fn new(what: &'static str) -> Self {
-        Self { what, all: BTreeMap::new() }
+        Self { what, all: SortedMap::new() }
     }
 
     /// It is at `value` now.

@@ -7,6 +7,8 @@
 
 pub mod broker;
 pub mod client;
+#[doc(hidden)]
+pub mod collections;
 mod compat;
 pub mod config;
 pub mod controller;

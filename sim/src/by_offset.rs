@@ -112,8 +112,8 @@ impl<V> ByOffset<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use klamm_core::collections::SortedMap;
     use rand::Rng as _;
-    use std::collections::BTreeMap;
 
     #[test]
     fn it_counts_as_a_binary_search_does() {
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn it_holds_what_a_tree_holds() {
         let mut rng = klamm_core::rng::stream(0, "by offset");
-        let (mut map, mut tree) = (ByOffset::default(), BTreeMap::new());
+        let (mut map, mut tree) = (ByOffset::default(), SortedMap::new());
         for value in 0..3_000 {
             let (at, more) = (Offset(rng.random_range(0..60)), rng.random_range(0..20));
             match rng.random_range(0..30) {

@@ -2,10 +2,10 @@
 
 use crate::disk::Disk;
 use bytes::{Buf, Bytes};
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::Offset;
 use klamm_core::log::producers::{Producers, Remembered};
 use klamm_core::wire::batch::{Batch, BatchHeader};
-use std::collections::{BTreeMap, BTreeSet};
 
 const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
@@ -17,7 +17,7 @@ pub fn wrong(disk: &Disk) -> Vec<String> {
     // The indexes of a cleaned segment get their names before it does.
     let replaced: Vec<&str> = paths.iter().filter_map(|path| Some(path.strip_suffix(".swap")?.rsplit_once('.')?.0)).collect();
     let stays = |path: &&String| path.strip_suffix(".log").is_some_and(|stem| !replaced.contains(&stem));
-    let (mut wrong, mut logs) = (Vec::new(), BTreeMap::<&str, Vec<BatchHeader>>::new());
+    let (mut wrong, mut logs) = (Vec::new(), SortedMap::<&str, Vec<BatchHeader>>::new());
     for path in paths.iter().filter(stays) {
         let Some(Ok(batches)) = disk.content(path).map(|bytes| Batch::all(&bytes)) else { continue };
         wrong.extend(wrong_index(disk, path, &batches));
@@ -58,7 +58,7 @@ fn wrong_producers(producers: &Producers, at: Offset, log: &[BatchHeader]) -> Op
 fn wrong_index(disk: &Disk, path: &str, batches: &[Batch]) -> Option<String> {
     let stem = path.strip_suffix(".log")?;
     let base: i64 = stem.rsplit('/').next()?.parse().ok()?;
-    let (mut positions, mut times) = (BTreeSet::new(), BTreeSet::new());
+    let (mut positions, mut times) = (SortedSet::new(), SortedSet::new());
     let (mut position, mut youngest) = (0, i64::MIN);
     for header in batches.iter().map(Batch::header) {
         let last = header.last_offset().0 - base;
@@ -88,7 +88,7 @@ fn entries(bytes: &Bytes, size: usize, decode: impl Fn(&mut &[u8]) -> Entry) -> 
 }
 
 /// An entry that no batch of the log explains, or that does not rise.
-fn stray(path: &str, kind: &str, entries: &[Entry], explained: &BTreeSet<Entry>) -> Option<String> {
+fn stray(path: &str, kind: &str, entries: &[Entry], explained: &SortedSet<Entry>) -> Option<String> {
     let rises = entries.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
     let stray = entries.iter().find(|entry| !explained.contains(entry));
     match stray {

@@ -1,7 +1,8 @@
 //! Which nodes are affected by faults, and when. Runners write it, and checks ask it whether a delay or a disruption has a cause.
 
 use crate::plan::current::Fault;
-use std::collections::{BTreeMap, BTreeSet};
+use klamm_core::collections::SortedMap;
+use std::collections::BTreeSet;
 
 /// A fault that is never healed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +55,7 @@ impl Outage {
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// When the last fault of each node ends.
-    until: BTreeMap<u32, u64>,
+    until: SortedMap<u32, u64>,
     /// The same for faults that may affect any node.
     all_until: u64,
     /// Nodes that do not serve.
@@ -106,7 +107,7 @@ impl Health {
 
     /// The cluster has recovered from all faults, and the workload has ended. Earlier faults explain nothing from here on.
     pub(crate) fn on_idle(&mut self) {
-        (self.until, self.all_until, self.is_idle) = (BTreeMap::new(), 0, true);
+        (self.until, self.all_until, self.is_idle) = (SortedMap::new(), 0, true);
     }
 
     pub(crate) fn is_idle(&self) -> bool {

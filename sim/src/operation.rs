@@ -1,6 +1,6 @@
 //! What canaries report about their operations, for the `progress` check.
 
-use std::collections::BTreeMap;
+use klamm_core::collections::SortedMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// What an operation needs besides the leaders of its partitions.
@@ -34,7 +34,7 @@ pub(crate) struct Operation {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Operations(Arc<Mutex<ByCanary>>);
 
-type ByCanary = BTreeMap<&'static str, Vec<Operation>>;
+type ByCanary = SortedMap<&'static str, Vec<Operation>>;
 
 impl Operations {
     pub(crate) fn lock(&self) -> MutexGuard<'_, ByCanary> {

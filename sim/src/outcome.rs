@@ -6,6 +6,7 @@ use crate::trace::Trace;
 use crate::workload::gone::Gone;
 use crate::workload::{Shared, rewritten};
 use klamm_core::broker::io::Level;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_jepsen::check::{self, Report, Verdict as Judgement};
 use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Process, Stage};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,7 +78,7 @@ pub(crate) struct Ending {
     /// Nobody read everything in the end.
     pub(crate) is_unread: bool,
     /// Where replicas have begun anew, as far as somebody saw it.
-    pub(crate) restarts: BTreeSet<(Key, Offset)>,
+    pub(crate) restarts: SortedSet<(Key, Offset)>,
     pub(crate) trace: Trace,
     pub(crate) virtual_ns: u64,
     pub(crate) failover_ns: Option<u64>,
@@ -109,7 +110,7 @@ impl Outcome {
         violations.extend(side.violations);
         let mut witness = None;
         if violations.is_empty() {
-            let mut allow: BTreeSet<check::Kind> = is_unread.then_some(check::Kind::Unseen).into_iter().collect();
+            let mut allow: SortedSet<check::Kind> = is_unread.then_some(check::Kind::Unseen).into_iter().collect();
             // Nor does anybody say then how much of a log is deleted.
             allow.extend(Some(check::Kind::LostWrite).filter(|_| is_unread && book.gone.may_delete()));
             let judged = rewritten::told_apart(without_gone(&history, &book.gone), &restarts);
@@ -174,7 +175,7 @@ fn probes() -> BTreeMap<&'static str, u64> {
 
 #[cfg(not(feature = "sim"))]
 fn probes() -> BTreeMap<&'static str, u64> {
-    BTreeMap::new()
+    SortedMap::new()
 }
 
 /// A record that was deleted by right need not have been read by anyone: its send counts as if nobody knew what became of it.
@@ -186,7 +187,7 @@ fn without_gone(history: &History, gone: &Gone) -> History {
     if !history.ops().iter().any(is_gone) {
         return history.clone();
     }
-    let mut retired = BTreeMap::new();
+    let mut retired = SortedMap::new();
     let mut next = history.ops().iter().filter_map(|op| number(op.process)).max().map_or(0, |last| last + 1);
     let mut ops = Vec::with_capacity(history.ops().len());
     for op in history.ops() {

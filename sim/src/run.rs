@@ -33,6 +33,7 @@ use klamm::store::MetaProperties;
 use klamm_core::broker::io::Level;
 use klamm_core::broker::{Broker, Config, View};
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::id::{BrokerId, Uuid};
 use klamm_core::partition::{Loss, Partition, PartitionId, Role};
@@ -65,10 +66,10 @@ struct Runner {
     book: Book,
     /// What producers that are not idempotent do: judged by the broker's own invariants only.
     side: Book,
-    alarms: BTreeMap<u64, Alarm>,
+    alarms: SortedMap<u64, Alarm>,
     next_alarm: u64,
     /// By node.
-    stations: BTreeMap<u32, Station>,
+    stations: SortedMap<u32, Station>,
     violations: Vec<String>,
     healed: bool,
     /// Some partition has nobody left who may lead it, and that by right: what clients want of the healed cluster is not asked for.
@@ -154,7 +155,7 @@ impl Runner {
     fn new(plan: Plan, chance: Chance, recorder: &Recorder) -> Self {
         let weather = Weather { delay: plan.delay, bytes: plan.codec, ..Default::default() };
         let mut mesh = Mesh::new(chance.clone(), weather, Oracle::new(stage::first_voters(&plan), plan.durability));
-        let mut stations = BTreeMap::new();
+        let mut stations = SortedMap::new();
         for node in plan.nodes() {
             mesh.oracle().formatted(node, stage::directory(node));
             mesh.add_node(node, formatted(&plan, &chance, node, 0));
@@ -164,7 +165,7 @@ impl Runner {
             mesh,
             book: Book::default(),
             side: Book::default(),
-            alarms: BTreeMap::new(),
+            alarms: SortedMap::new(),
             next_alarm: 0,
             stations,
             violations: Vec::new(),

@@ -5,6 +5,7 @@ use super::config::period;
 use super::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers};
 use super::io::Lane;
 use super::replica::{IsrResult, ReplicaManager};
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, Uuid};
@@ -13,7 +14,6 @@ use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
 use crate::protocol::Response;
 use crate::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, TopicData};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_millis(50);
@@ -35,10 +35,10 @@ impl TimerKind for Timer {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AlterPartitionManager {
-    queued: BTreeSet<PartitionId>,
-    in_flight: BTreeSet<PartitionId>,
+    queued: SortedSet<PartitionId>,
+    in_flight: SortedSet<PartitionId>,
     /// Proposals that were sent before with an unknown outcome. The earlier copy may still be accepted.
-    repeated: BTreeSet<PartitionId>,
+    repeated: SortedSet<PartitionId>,
     calls: Calls<()>,
     timers: Timers<Timer>,
 }
@@ -59,7 +59,7 @@ impl AlterPartitionManager {
     /// Sends the queued proposals, unless a request is in flight or the broker is not registered.
     pub(crate) fn send(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
         let Some(broker_epoch) = cx.status().broker_epoch().filter(|_| self.calls.is_empty()) else { return };
-        let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
+        let mut topics: SortedMap<Uuid, Vec<PartitionData>> = SortedMap::new();
         for id in std::mem::take(&mut self.queued) {
             if let Some(proposal) = replicas.leader(id).and_then(|leader| proposal(cx, id, leader, broker_epoch)) {
                 self.in_flight.insert(id);
@@ -77,7 +77,7 @@ impl AlterPartitionManager {
 
     fn retry_later(&mut self, cx: &Context) {
         self.repeated.extend(&self.in_flight);
-        self.queued.append(&mut self.in_flight);
+        self.queued.extend(std::mem::take(&mut self.in_flight));
         self.timers.set(cx, RETRY, Timer::Retry);
     }
 

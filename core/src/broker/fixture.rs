@@ -10,6 +10,7 @@ use super::replica::{METADATA, ReplicaEvent, ReplicaManager};
 use super::storage::LogManager;
 use crate::broker::Effect;
 use crate::client::io::Address;
+use crate::collections::SortedMap;
 use crate::config::quorum::METADATA_FOLDER;
 use crate::config::{BrokerConfig, Endpoint, LogDir};
 use crate::controller::{Image, Record};
@@ -23,7 +24,6 @@ use crate::time::{Instant, Now, Timestamp};
 use crate::wire::batch::{Batch, Compression};
 use crate::wire::record::{BatchBuilder, Identity, Payload};
 use crate::wire::records::metadata::{BrokerEndpoint, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(crate) const ME: BrokerId = BrokerId(1);
@@ -142,7 +142,7 @@ pub(crate) struct Fixture {
     /// The effects that no test has taken yet.
     effects: Vec<Effect>,
     /// The store: the appended batches of each log.
-    logs: BTreeMap<LogId, Vec<Batch>>,
+    logs: SortedMap<LogId, Vec<Batch>>,
 }
 
 impl Fixture {
@@ -153,7 +153,7 @@ impl Fixture {
         let mut cx = Context::new(config, 7);
         let storage = LogManager::new(&mut cx, recovered, &files);
         let replicas = ReplicaManager::new(&cx, storage, tail_bytes_max);
-        Self { cx, replicas, image: Image::default(), files, effects: Vec::new(), logs: BTreeMap::new() }
+        Self { cx, replicas, image: Image::default(), files, effects: Vec::new(), logs: SortedMap::new() }
     }
 
     /// A node in `Phase::Loading`, with the default configuration and an empty directory.

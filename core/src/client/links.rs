@@ -3,7 +3,8 @@
 //! Connections are made on demand: the owner calls `ready` for each peer that it has a request for. `P` is the owner's context for a
 //! request, returned with its outcome.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::collections::{SortedMap, SortedSet};
+use std::collections::VecDeque;
 
 use super::io::{Address, Common};
 use super::versions::Versions;
@@ -87,11 +88,11 @@ struct Call<P> {
 pub(super) struct Links<P> {
     common: Common,
     rng: Rng,
-    links: BTreeMap<Peer, Link>,
-    addresses: BTreeMap<Peer, Address>,
-    conns: BTreeMap<ConnId, Peer>,
-    calls: BTreeMap<CallId, Call<P>>,
-    wanted: BTreeSet<Peer>,
+    links: SortedMap<Peer, Link>,
+    addresses: SortedMap<Peer, Address>,
+    conns: SortedMap<ConnId, Peer>,
+    calls: SortedMap<CallId, Call<P>>,
+    wanted: SortedSet<Peer>,
     next: u64,
     effects: VecDeque<LinkEffect>,
 }
@@ -102,11 +103,11 @@ impl<P> Links<P> {
         Self {
             common,
             rng,
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             addresses,
-            conns: BTreeMap::new(),
-            calls: BTreeMap::new(),
-            wanted: BTreeSet::new(),
+            conns: SortedMap::new(),
+            calls: SortedMap::new(),
+            wanted: SortedSet::new(),
             next: 0,
             effects: VecDeque::new(),
         }
@@ -272,7 +273,7 @@ impl<P> Links<P> {
 
     /// Gives up on connections and answers that took too long.
     pub(super) fn tick(&mut self, now: Instant) -> Vec<Outcome<P>> {
-        let mut late: BTreeSet<ConnId> = self.calls.values().filter(|call| call.until <= now).map(|call| call.conn).collect();
+        let mut late: SortedSet<ConnId> = self.calls.values().filter(|call| call.until <= now).map(|call| call.conn).collect();
         for link in self.links.values() {
             if let Link::Connecting { conn, until, .. } = link
                 && *until <= now

@@ -2,7 +2,8 @@
 //!
 //! This module decides when to refresh; `cluster.rs` sends the request. A leader is never replaced by one with an older epoch (KIP-320).
 
-use std::collections::{BTreeMap, BTreeSet};
+use crate::collections::SortedMap;
+use std::collections::BTreeSet;
 
 use super::io::{Address, Backoff};
 use super::{Topic, TopicPartition};
@@ -36,10 +37,10 @@ pub(super) struct TopicInfo {
 /// Everything a client has heard of the cluster, and when it wants to hear again.
 #[derive(Clone, Debug)]
 pub(super) struct Metadata {
-    brokers: BTreeMap<BrokerId, Address>,
-    topics: BTreeMap<Topic, TopicInfo>,
+    brokers: SortedMap<BrokerId, Address>,
+    topics: SortedMap<Topic, TopicInfo>,
     /// The topics asked for, and why there is no news of them, if there is none.
-    wanted: BTreeMap<Topic, Option<ErrorCode>>,
+    wanted: SortedMap<Topic, Option<ErrorCode>>,
     /// When to ask next.
     due: Instant,
     /// Not to be asked before, whatever happens.
@@ -50,16 +51,16 @@ pub(super) struct Metadata {
 impl Metadata {
     pub(super) fn new() -> Self {
         Self {
-            brokers: BTreeMap::new(),
-            topics: BTreeMap::new(),
-            wanted: BTreeMap::new(),
+            brokers: SortedMap::new(),
+            topics: SortedMap::new(),
+            wanted: SortedMap::new(),
             due: Instant::default(),
             not_before: Instant::default(),
             failures: 0,
         }
     }
 
-    pub(super) fn brokers(&self) -> &BTreeMap<BrokerId, Address> {
+    pub(super) fn brokers(&self) -> &SortedMap<BrokerId, Address> {
         &self.brokers
     }
 

@@ -207,8 +207,8 @@ fn index(partition: u32) -> PartitionIndex {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::collections::{SortedMap, SortedSet};
     use crate::rng::stream;
-    use std::collections::{BTreeMap, BTreeSet};
 
     fn ids(ids: &[i32]) -> Vec<PartitionIndex> {
         ids.iter().copied().map(PartitionIndex).collect()
@@ -280,7 +280,7 @@ mod tests {
         let mut rule = UniformSticky::default();
         let available = ids(&[0, 1, 2]);
         let partitions = Partitions { count: 3, available: &available };
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         for _ in 0..50 {
             let before = rule.current(partitions, &mut rng);
             assert_eq!(rule.current(partitions, &mut rng), before);
@@ -326,7 +326,7 @@ mod tests {
 
         let mut rng = stream(3, "test");
         let available = ids(&[0, 1, 2]);
-        let mut counts = BTreeMap::new();
+        let mut counts = SortedMap::new();
         for _ in 0..8000 {
             *counts.entry(rule.draw(Partitions { count: 3, available: &available }, &mut rng).0).or_insert(0) += 1;
         }

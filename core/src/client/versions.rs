@@ -1,6 +1,6 @@
 //! API version negotiation: picks the newest version that both sides support.
 
-use std::collections::BTreeMap;
+use crate::collections::SortedMap;
 
 use crate::controller::features::TRANSACTION_FEATURE;
 use crate::error::ErrorCode;
@@ -24,7 +24,7 @@ const fn api(key: i16, min: i16, max: i16) -> Api {
 /// What a broker speaks: the range of versions of each request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Versions {
-    ranges: BTreeMap<i16, (i16, i16)>,
+    ranges: SortedMap<i16, (i16, i16)>,
     transaction_version: i16,
 }
 

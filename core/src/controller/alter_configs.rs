@@ -7,6 +7,7 @@ use super::image::{Resource, ResourceKind};
 use super::name;
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
+use crate::collections::{SortedMap, SortedSet};
 use crate::config::{Durability, Key, Kind, Properties, broker, connections, dynamic, group, security, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
@@ -14,7 +15,7 @@ use crate::mutant;
 use crate::wire::api::{alter_configs as whole, incremental_alter_configs as incremental};
 use crate::wire::primitive::STRING_MAX;
 use crate::wire::records::metadata::{ClearElrRecord, ConfigRecord};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// What is done to one setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ enum Op {
     Subtract(String),
 }
 
-type Ops = BTreeMap<String, Op>;
+type Ops = SortedMap<String, Op>;
 
 /// How long brokers keep records for which no topic says otherwise.
 const RETENTION: &str = "log.retention.ms";
@@ -267,7 +268,7 @@ fn keep(planned: Result<Vec<Record>, Refusal>, records: &mut Vec<Record>) -> (Er
 
 /// For each one whether it occurs more than once.
 fn repeated(named: &[(i8, &str)]) -> Vec<bool> {
-    let mut counts: BTreeMap<(i8, &str), usize> = BTreeMap::new();
+    let mut counts: SortedMap<(i8, &str), usize> = SortedMap::new();
     named.iter().for_each(|one| *counts.entry(*one).or_default() += 1);
     named.iter().map(|one| counts[one] > 1).collect()
 }
@@ -291,7 +292,7 @@ fn read_ops(configs: &[incremental::AlterableConfig]) -> Result<Ops, Refusal> {
 }
 
 fn judge_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     for name in names {
         if !seen.insert(name) {
             return Err(invalid("Error due to duplicate config keys"));
@@ -328,18 +329,18 @@ fn list_now(resource: &Resource, name: &str, before: &Properties, op: &str) -> R
 }
 
 fn append(now: &[String], items: &str) -> String {
-    let mut seen: BTreeSet<&str> = now.iter().map(String::as_str).collect();
+    let mut seen: SortedSet<&str> = now.iter().map(String::as_str).collect();
     let added = items.split(',').filter(|item| seen.insert(item));
     now.iter().map(String::as_str).chain(added).collect::<Vec<_>>().join(",")
 }
 
 fn subtract(now: &[String], items: &str) -> String {
-    let gone: BTreeSet<&str> = items.split(',').collect();
+    let gone: SortedSet<&str> = items.split(',').collect();
     now.iter().filter(|item| !gone.contains(item.as_str())).map(String::as_str).collect::<Vec<_>>().join(",")
 }
 
 fn difference(resource: &Resource, before: &Properties, after: &Properties) -> Vec<Record> {
-    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    let names: SortedSet<&String> = before.keys().chain(after.keys()).collect();
     let changed = names.into_iter().filter(|name| before.get(*name) != after.get(*name));
     let record = |name: &String| {
         Record::Config(ConfigRecord {

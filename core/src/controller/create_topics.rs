@@ -7,6 +7,7 @@ use super::image::{Image, Resource};
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
 use super::{name, place};
+use crate::collections::{SortedMap, SortedSet};
 use crate::config::limits::{Limit, Limits};
 use crate::config::topic::{self, TopicKey};
 use crate::config::{Properties, Source};
@@ -17,7 +18,7 @@ use crate::wire::api::create_topics::{
 };
 use crate::wire::records::metadata::{ConfigRecord, PartitionRecord, TopicRecord};
 use rand::Rng as _;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// New partitions that one request may ask for (Kafka's `MAX_PARTITIONS_PER_BATCH`).
 pub const PARTITIONS_MAX: i64 = 10_000;
@@ -164,7 +165,7 @@ impl Planner<'_> {
         if asked.num_partitions != -1 {
             return no("numPartitions");
         }
-        let mut assigned: BTreeMap<PartitionIndex, Vec<BrokerId>> = BTreeMap::new();
+        let mut assigned: SortedMap<PartitionIndex, Vec<BrokerId>> = SortedMap::new();
         let mut factor = None;
         for assignment in &asked.assignments {
             let index = assignment.partition_index;
@@ -254,9 +255,9 @@ fn refused(name: &str, refusal: Refusal) -> CreatableTopicResult {
 }
 
 /// The topics that are asked for once, and the names of the others.
-fn split_duplicates(request: &CreateTopicsRequest) -> (Vec<&CreatableTopic>, BTreeSet<&str>) {
-    let mut seen = BTreeSet::new();
-    let twice: BTreeSet<&str> = request.topics.iter().map(|t| t.name.as_str()).filter(|name| !seen.insert(*name)).collect();
+fn split_duplicates(request: &CreateTopicsRequest) -> (Vec<&CreatableTopic>, SortedSet<&str>) {
+    let mut seen = SortedSet::new();
+    let twice: SortedSet<&str> = request.topics.iter().map(|t| t.name.as_str()).filter(|name| !seen.insert(*name)).collect();
     let unique = request.topics.iter().filter(|t| !twice.contains(t.name.as_str())).collect();
     (unique, twice)
 }

@@ -2,11 +2,11 @@
 
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
+use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::Uuid;
 use crate::wire::api::delete_topics::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
 use crate::wire::records::metadata::RemoveTopicRecord;
-use std::collections::BTreeSet;
 
 /// A topic as the request names it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,12 +21,12 @@ impl Planner<'_> {
     /// Plans the topics that exist; the others are refused one by one. `version` decides what a broker that may not delete says.
     pub fn delete_topics(&mut self, version: i16, request: &DeleteTopicsRequest) -> Plan<DeleteTopicsResponse> {
         let asked = all_asked(request);
-        let mut seen = BTreeSet::new();
-        let twice: BTreeSet<&Asked> = asked.iter().filter(|one| !seen.insert(*one)).collect();
+        let mut seen = SortedSet::new();
+        let twice: SortedSet<&Asked> = asked.iter().filter(|one| !seen.insert(*one)).collect();
         let found: Vec<_> = seen.iter().map(|one| (*one, self.find_deletable(version, one, twice.contains(one)))).collect();
-        let by_id: BTreeSet<Uuid> =
+        let by_id: SortedSet<Uuid> =
             found.iter().filter(|(one, _)| matches!(one, Asked::Id(_))).filter_map(|(_, f)| Some(f.as_ref().ok()?.1)).collect();
-        let by_name: BTreeSet<Uuid> =
+        let by_name: SortedSet<Uuid> =
             found.iter().filter(|(one, _)| matches!(one, Asked::Name(_))).filter_map(|(_, f)| Some(f.as_ref().ok()?.1)).collect();
         let mut records = Vec::new();
         let mut responses = Vec::new();

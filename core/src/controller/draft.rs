@@ -5,6 +5,7 @@ use super::features::ISR_CONFIRMATION;
 use super::image::{Image, Partition, Registration, Resource};
 use super::plan::Planner;
 use super::record::Record;
+use crate::collections::SortedMap;
 use crate::config::{BrokerConfig, Value, topic};
 use crate::id::{BrokerId, Uuid};
 use crate::partition::PartitionId;
@@ -46,14 +47,14 @@ pub(super) struct Draft<'a> {
     image: &'a Image,
     config: &'a BrokerConfig,
     records: Vec<Record>,
-    partitions: BTreeMap<PartitionId, Partition>,
+    partitions: SortedMap<PartitionId, Partition>,
     brokers: BTreeMap<BrokerId, Registration>,
-    rules: BTreeMap<Uuid, TopicRules>,
+    rules: SortedMap<Uuid, TopicRules>,
 }
 
 impl<'a> Draft<'a> {
     pub(super) fn new(planner: &Planner<'a>) -> Self {
-        let (partitions, brokers, rules) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (partitions, brokers, rules) = Default::default();
         Self { image: planner.image, config: planner.config, records: Vec::new(), partitions, brokers, rules }
     }
 

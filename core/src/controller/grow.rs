@@ -5,19 +5,19 @@ use super::image::Topic;
 use super::place;
 use super::plan::{Plan, Planner, Refusal, outcome};
 use super::record::Record;
+use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, PartitionIndex};
 use crate::mutant;
 use crate::wire::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
 };
-use std::collections::BTreeSet;
 
 impl Planner<'_> {
     /// Plans the topics that can grow as asked; the others are refused one by one.
     pub fn create_partitions(&mut self, request: &CreatePartitionsRequest) -> Plan<CreatePartitionsResponse> {
-        let mut seen = BTreeSet::new();
-        let twice: BTreeSet<&str> = request.topics.iter().map(|t| t.name.as_str()).filter(|name| !seen.insert(*name)).collect();
+        let mut seen = SortedSet::new();
+        let twice: SortedSet<&str> = request.topics.iter().map(|t| t.name.as_str()).filter(|name| !seen.insert(*name)).collect();
         let mut records = Vec::new();
         let mut results = Vec::new();
         let mut room = PartitionRoom::of(self);

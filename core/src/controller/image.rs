@@ -6,6 +6,7 @@ use super::features::MIN_ISR;
 use super::index::Index;
 use super::preserved::Preserved;
 use super::record::{Entry, Record};
+use crate::collections::SortedMap;
 use crate::config::{BrokerConfig, Layers, Properties, TopicConfig};
 use crate::id::{BrokerId, PartitionIndex, ProducerId, Uuid};
 use crate::mutant;
@@ -43,9 +44,9 @@ pub const GROUP_FEATURE: &str = "group.version";
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Image {
     /// Copies of an image share the topics that neither has changed.
-    topics: BTreeMap<Uuid, Arc<Topic>>,
-    names: BTreeMap<Arc<str>, Uuid>,
-    configs: BTreeMap<Resource, Properties>,
+    topics: SortedMap<Uuid, Arc<Topic>>,
+    names: SortedMap<Arc<str>, Uuid>,
+    configs: SortedMap<Resource, Properties>,
     brokers: BTreeMap<BrokerId, Registration>,
     controllers: BTreeMap<BrokerId, ControllerRegistration>,
     features: BTreeMap<String, i16>,

@@ -3,15 +3,16 @@
 //! It is derived state, maintained during replay, and can be rebuilt from the partitions.
 
 use super::image::{Partition, Topic};
+use crate::collections::SortedMap;
 use crate::id::BrokerId;
 use crate::partition::PartitionId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Partitions by what a controller asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub(super) struct Index {
-    assigned: BTreeMap<BrokerId, BTreeSet<PartitionId>>,
-    led: BTreeMap<BrokerId, BTreeSet<PartitionId>>,
+    assigned: SortedMap<BrokerId, BTreeSet<PartitionId>>,
+    led: SortedMap<BrokerId, BTreeSet<PartitionId>>,
     leaderless: BTreeSet<PartitionId>,
     imbalanced: BTreeSet<PartitionId>,
 }
@@ -73,7 +74,7 @@ impl Index {
     }
 }
 
-fn remove(of: &mut BTreeMap<BrokerId, BTreeSet<PartitionId>>, broker: BrokerId, id: PartitionId) {
+fn remove(of: &mut SortedMap<BrokerId, BTreeSet<PartitionId>>, broker: BrokerId, id: PartitionId) {
     if let Some(ids) = of.get_mut(&broker) {
         ids.remove(&id);
         if ids.is_empty() {

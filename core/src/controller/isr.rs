@@ -5,6 +5,7 @@ use super::change::Target;
 use super::draft::Draft;
 use super::image::Partition;
 use super::plan::{Plan, Planner};
+use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::mutant;
@@ -12,7 +13,6 @@ use crate::partition::PartitionId;
 use crate::wire::api::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerState, PartitionData, PartitionResult, TopicData, TopicResult,
 };
-use std::collections::BTreeSet;
 
 impl Planner<'_> {
     /// Plans what leaders may have; the others are refused one by one. The answer shows each partition as it will be.
@@ -59,7 +59,7 @@ fn alter(draft: &mut Draft<'_>, leader: BrokerId, id: PartitionId, asked: &Parti
         return Err(ErrorCode::INELIGIBLE_REPLICA);
     }
     // Who asks for what is decided already takes back what it asked before: no copy of that may be granted any more.
-    let is_touched = wanted.iter().map(|member| member.broker_id).collect::<BTreeSet<_>>() == partition.isr.iter().copied().collect();
+    let is_touched = wanted.iter().map(|member| member.broker_id).collect::<SortedSet<_>>() == partition.isr.iter().copied().collect();
     let target = Target {
         is_touched,
         isr: wanted.iter().map(|member| member.broker_id).collect(),

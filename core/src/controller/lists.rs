@@ -1,20 +1,21 @@
 //! Read-only requests served from the image: listing reassignments and config resources.
 
 use super::image::{Image, Partition, ResourceKind};
+use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::PartitionIndex;
 use crate::wire::api::list_config_resources::{ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse};
 use crate::wire::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, OngoingPartitionReassignment, OngoingTopicReassignment,
 };
-use std::collections::BTreeSet;
 
 /// Moves under way (KIP-455).
 #[must_use]
 pub fn reassignments(image: &Image, request: &ListPartitionReassignmentsRequest) -> ListPartitionReassignmentsResponse {
     let under_way = |name: &str, wanted: Option<&[PartitionIndex]>| {
         let topic = image.topic(name)?;
-        let indexes: BTreeSet<&PartitionIndex> = wanted.map_or_else(|| topic.partitions.keys().collect(), |wanted| wanted.iter().collect());
+        let indexes: SortedSet<&PartitionIndex> =
+            wanted.map_or_else(|| topic.partitions.keys().collect(), |wanted| wanted.iter().collect());
         let found = indexes.into_iter().filter_map(|index| topic.partitions.get_key_value(index));
         let partitions: Vec<_> = found.filter(|(_, p)| p.is_moving()).map(|(index, p)| ongoing(*index, p)).collect();
         (!partitions.is_empty()).then(|| OngoingTopicReassignment { name: name.to_owned(), partitions })
@@ -39,7 +40,7 @@ fn ongoing(index: PartitionIndex, partition: &Partition) -> OngoingPartitionReas
 #[must_use]
 pub fn config_resources(image: &Image, version: i16, request: &ListConfigResourcesRequest) -> ListConfigResourcesResponse {
     let all = [ResourceKind::Topic, ResourceKind::Broker, ResourceKind::BrokerLogger, ResourceKind::ClientMetrics, ResourceKind::Group];
-    let mut kinds = BTreeSet::new();
+    let mut kinds = SortedSet::new();
     for number in &request.resource_types {
         let Some(kind) = ResourceKind::of(*number) else {
             return ListConfigResourcesResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() };
@@ -47,9 +48,9 @@ pub fn config_resources(image: &Image, version: i16, request: &ListConfigResourc
         kinds.insert(kind);
     }
     if version == 0 {
-        kinds = BTreeSet::from([ResourceKind::ClientMetrics]);
+        kinds = SortedSet::from([ResourceKind::ClientMetrics]);
     } else if kinds.is_empty() {
-        kinds = BTreeSet::from(all);
+        kinds = SortedSet::from(all);
     }
     let mut config_resources = Vec::new();
     for kind in kinds {

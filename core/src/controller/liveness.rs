@@ -15,13 +15,13 @@
 use super::draft::Draft;
 use super::image::{Image, Registration};
 use super::plan::{Plan, Planner};
+use crate::collections::SortedMap;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset};
 use crate::time::Instant;
 use crate::wire::api::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use crate::wire::api::broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
 use crate::{mutant, probe};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a broker that was suspected twice stays fenced; doubled each further time.
@@ -40,8 +40,8 @@ pub struct Liveness {
     session: Duration,
     /// Since when this controller is the active one: before, it heard nothing.
     since: Instant,
-    heard: BTreeMap<BrokerId, Heard>,
-    suspicions: BTreeMap<BrokerId, Suspicion>,
+    heard: SortedMap<BrokerId, Heard>,
+    suspicions: SortedMap<BrokerId, Suspicion>,
 }
 
 /// What a broker said last.
@@ -87,7 +87,7 @@ impl Liveness {
     /// This controller has become the active one.
     #[must_use]
     pub fn new(now: Instant, session: Duration) -> Self {
-        Self { session, since: now, heard: BTreeMap::new(), suspicions: BTreeMap::new() }
+        Self { session, since: now, heard: SortedMap::new(), suspicions: SortedMap::new() }
     }
 
     /// Whether `broker` is unfenced and was heard of within its session.

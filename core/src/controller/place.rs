@@ -9,12 +9,12 @@
 
 use super::image::Image;
 use super::plan::Refusal;
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::mutant;
 use crate::rng::Rng;
 use rand::Rng as _;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A broker that may be given a replica, and its rack.
 type Candidate<'a> = (BrokerId, Option<&'a str>);
@@ -44,7 +44,7 @@ pub fn place(image: &Image, partitions: usize, factor: i16, rng: &mut Rng) -> Re
 
 /// The brokers for which `is_meant` holds, one of each rack in turn.
 fn in_turn(image: &Image, is_meant: impl Fn(&super::image::Registration) -> bool) -> Vec<Candidate<'_>> {
-    let mut racks: BTreeMap<Option<&str>, Vec<BrokerId>> = BTreeMap::new();
+    let mut racks: SortedMap<Option<&str>, Vec<BrokerId>> = SortedMap::new();
     for (id, broker) in image.brokers().iter().filter(|(_, b)| is_meant(b)) {
         racks.entry(broker.rack.as_deref()).or_default().push(*id);
     }
@@ -63,7 +63,7 @@ fn spread(active: &[Candidate<'_>], fenced: &[Candidate<'_>], turn: usize, facto
     let spare = (0..fenced.len()).map(|step| fenced[(turn + step) % fenced.len()]);
     let mut left: Vec<Candidate<'_>> = followers.chain(spare).collect();
     let mut chosen = vec![active[leader].0];
-    let mut racks = BTreeSet::from([active[leader].1]);
+    let mut racks = SortedSet::from([active[leader].1]);
     while chosen.len() < factor {
         let at = left.iter().position(|(_, rack)| !racks.contains(rack)).unwrap_or_else(|| {
             racks.clear();

@@ -1,12 +1,12 @@
 //! The metadata of features that klamm does not serve. It is replayed and written to snapshots, and never acted on.
 
+use crate::collections::SortedMap;
 use crate::wire::records::metadata::{DelegationTokenRecord, PreservedRecord, ZkMigrationStateRecord};
-use std::collections::BTreeMap;
 
 /// Delegation tokens, and the state of a migration from ZooKeeper.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Preserved {
-    tokens: BTreeMap<String, DelegationTokenRecord>,
+    tokens: SortedMap<String, DelegationTokenRecord>,
     zk_migration: Option<ZkMigrationStateRecord>,
 }
 

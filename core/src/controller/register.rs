@@ -5,6 +5,7 @@ use super::draft::{Draft, directory};
 use super::image::Registration;
 use super::plan::{Plan, Planner};
 use super::record::Record;
+use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset, Uuid};
 use crate::wire::api::broker_registration::{self as api, BrokerRegistrationRequest, BrokerRegistrationResponse};
@@ -15,7 +16,6 @@ use crate::wire::records::metadata::{
     UnregisterBrokerRecord,
 };
 use crate::{mutant, probe};
-use std::collections::BTreeSet;
 
 impl Planner<'_> {
     /// Plans a registration. `at` is where the first record will stand: a new registration's epoch is its record's offset.
@@ -116,7 +116,7 @@ impl Draft<'_> {
         }
         let is_clean = former.is_some_and(|former| former.is_kept_by(request.previous_broker_epoch)) || mutant!(UncleanKeepsIsr);
         if is_clean {
-            let sorted = |dirs: &[Uuid]| dirs.iter().copied().collect::<BTreeSet<Uuid>>();
+            let sorted = |dirs: &[Uuid]| dirs.iter().copied().collect::<SortedSet<Uuid>>();
             if former.is_some_and(|former| sorted(&former.directories) != sorted(&request.log_dirs)) {
                 probe!("a broker registers with other directories than before");
                 self.lose_untold(id);

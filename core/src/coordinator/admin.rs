@@ -7,6 +7,7 @@ use super::held::Body;
 use super::kept::{AnyGroup, Kept};
 use super::records::Event;
 use super::{Caller, Coordinator, Mark, Slot};
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::ErrorCode;
 use crate::id::PartitionIndex;
 use crate::mutant;
@@ -15,7 +16,7 @@ use crate::wire::api::delete_groups::{DeletableGroupResult, DeleteGroupsRequest,
 use crate::wire::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember};
 use crate::wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS: all that can be done to a group. Without an authorizer everybody may.
 pub(super) const ALL_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
@@ -86,7 +87,7 @@ impl Coordinator {
     pub fn delete_groups(&mut self, now: Now, caller: &Caller, body: DeleteGroupsRequest) {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut results = Vec::new();
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         for group_id in body.groups_names.into_iter().filter(|group| seen.insert(group.clone())) {
             let outcome = self.delete_group(now, &group_id);
             needs.extend(self.ready(&group_id).ok().map(|at| (at, self.shard(at).touched(&group_id))));
@@ -124,7 +125,7 @@ impl Coordinator {
 /// Kafka describes a group as often as it is named. A description may be long, and a name is short: so often is enough.
 pub(super) fn not_too_often(groups: Vec<String>) -> impl Iterator<Item = String> {
     const TIMES_MAX: u32 = 10;
-    let mut times: BTreeMap<String, u32> = BTreeMap::new();
+    let mut times: SortedMap<String, u32> = SortedMap::new();
     groups.into_iter().filter(move |group| {
         let count = times.entry(group.clone()).or_default();
         *count += 1;

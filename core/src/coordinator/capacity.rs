@@ -8,6 +8,7 @@ use super::pending::pending_bytes;
 use super::records::Event;
 use super::shard::Shard;
 use super::{Coordinator, Slot};
+use crate::collections::SortedSet;
 use crate::config::limits::{Limit, Limits, share_of_new};
 use crate::coordinator::decision::Decision;
 use crate::error::ErrorCode;
@@ -130,7 +131,7 @@ impl Coordinator {
     /// For one response: the stored state of each of these groups once, and some more for groups or partitions that are named repeatedly.
     pub(super) fn allowance<'a>(&self, groups: impl Iterator<Item = &'a String>) -> Allowance {
         let bytes = |id: &String| self.kept(self.ready(id).ok()?, id).map(|kept| kept.group.bytes(id) + kept.offsets.bytes(id));
-        Allowance(groups.collect::<std::collections::BTreeSet<_>>().into_iter().filter_map(bytes).sum::<usize>() + (1 << 20))
+        Allowance(groups.collect::<SortedSet<_>>().into_iter().filter_map(bytes).sum::<usize>() + (1 << 20))
     }
 
     /// The number of groups and their estimated bytes.

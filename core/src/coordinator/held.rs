@@ -2,6 +2,7 @@
 
 use super::group::{Answer, Joined, Refused};
 use super::{Coordinator, Due, Mark};
+use crate::collections::SortedMap;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex};
 use crate::probe;
@@ -19,7 +20,6 @@ use crate::wire::api::offset_delete::OffsetDeleteResponse;
 use crate::wire::api::offset_fetch::OffsetFetchResponse;
 use crate::wire::api::sync_group::SyncGroupResponse;
 use crate::wire::api::txn_offset_commit::TxnOffsetCommitResponse;
-use std::collections::BTreeMap;
 
 /// An answer that may have to wait.
 #[derive(Clone, Debug)]
@@ -44,14 +44,14 @@ pub(super) struct Held {
     token: Token,
     body: Body,
     /// What is not safe yet.
-    needs: BTreeMap<PartitionIndex, Mark>,
+    needs: SortedMap<PartitionIndex, Mark>,
     until: Instant,
 }
 
 impl Coordinator {
     /// Answers when all of `needs` are safe.
     pub(super) fn hold(&mut self, now: Now, token: Token, body: Body, needs: impl IntoIterator<Item = (PartitionIndex, Mark)>) {
-        let mut unmet: BTreeMap<PartitionIndex, Mark> = BTreeMap::new();
+        let mut unmet: SortedMap<PartitionIndex, Mark> = SortedMap::new();
         for (at, mark) in needs {
             if !self.shard(at).flights.is_safe(mark) {
                 let most = unmet.entry(at).or_insert(mark);

@@ -5,9 +5,9 @@ use super::consumer;
 use super::group::{Age, CONSUMER, Group, State};
 use super::offsets::Offsets;
 use super::{Mark, Token};
+use crate::collections::SortedSet;
 use crate::coordinator::group::Answer;
 use crate::time::{Instant, Timestamp};
-use std::collections::BTreeSet;
 
 /// A group with its offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,7 +124,7 @@ impl AnyGroup {
     }
 
     /// Those of `topics` that it reads now, or may read.
-    pub(super) fn read_among<'a>(&self, mut topics: BTreeSet<&'a str>) -> BTreeSet<&'a str> {
+    pub(super) fn read_among<'a>(&self, mut topics: SortedSet<&'a str>) -> SortedSet<&'a str> {
         match self {
             Self::Classic(group) => {
                 topics.retain(|topic| group.reads(topic));

@@ -6,6 +6,7 @@ use super::kept::{AnyGroup, Kept};
 use super::records::{self, Event};
 use super::shard::Shard;
 use super::{Coordinator, Due, Mark, Slot, Topics};
+use crate::collections::SortedMap;
 use crate::config::limits::Limit;
 use crate::coordinator::decision::Decision;
 use crate::error::ErrorCode;
@@ -15,7 +16,6 @@ use crate::time::{Now, Timestamp};
 use crate::wire::batch::Batch;
 use crate::wire::record::Records;
 use crate::wire::records::marker::Marker;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Bytes that one batch's records may take when they are read back. What was written here is not compressed.
@@ -41,7 +41,7 @@ pub(super) struct Loading {
 
 /// The groups that records of `__consumer_offsets` rebuild: for whoever compares a log with what is left of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rebuilt(BTreeMap<String, Kept>);
+pub struct Rebuilt(SortedMap<String, Kept>);
 
 impl Rebuilt {
     /// By these batches, in order. A group of which nothing is known but its name counts for none: a compacted log has forgotten it.

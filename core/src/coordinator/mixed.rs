@@ -10,6 +10,7 @@ use super::held::{Body, refusal};
 use super::kept::Kept;
 use super::records::Event;
 use super::{Caller, Coordinator, Topics};
+use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
 use crate::probe;
@@ -18,7 +19,6 @@ use crate::wire::api::join_group::JoinGroupRequest;
 use crate::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use crate::wire::records::consumer::ConsumerProtocolSubscription;
 use rand::Rng as _;
-use std::collections::BTreeSet;
 
 /// Metadata of a classic member of a consumer group. Kafka does not write a larger record with its default `message.max.bytes`.
 const SUBSCRIPTION_BYTES_MAX: usize = 1 << 20;
@@ -181,7 +181,7 @@ impl Coordinator {
         leavers: &[(String, Option<String>)],
         topics: &dyn Topics,
     ) -> Vec<Result<(), ErrorCode>> {
-        let (mut gone, mut seen) = (Vec::new(), BTreeSet::new());
+        let (mut gone, mut seen) = (Vec::new(), SortedSet::new());
         let mut outcomes = Vec::new();
         let consumers = self.kept(at, group).and_then(Kept::consumer).expect("the caller found it");
         for (member, instance) in leavers {

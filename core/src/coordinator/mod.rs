@@ -31,6 +31,7 @@ pub use crate::compat::coordinator::Decision;
 pub use flights::Mark;
 pub use life::Rebuilt;
 
+use crate::collections::{SortedMap, SortedSet};
 use crate::config::Properties;
 use crate::config::consumer_groups::{Migration, Pace};
 use crate::config::limits::Limits;
@@ -50,7 +51,7 @@ use kept::{AnyGroup, Kept};
 use life::Loading;
 use records::Event;
 use shard::Shard;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Who connected, as tools show it.
@@ -178,13 +179,13 @@ pub struct Coordinator {
     /// Of limits that were reached.
     warnings: Throttle,
     rng: Rng,
-    slots: BTreeMap<PartitionIndex, Slot>,
+    slots: SortedMap<PartitionIndex, Slot>,
     /// Grows whenever topics change.
     topics_version: u64,
-    held: BTreeMap<u64, Held>,
+    held: SortedMap<u64, Held>,
     next_held: u64,
     next_run: u64,
-    timers: BTreeSet<(Instant, Due)>,
+    timers: SortedSet<(Instant, Due)>,
     decisions: VecDeque<decision::Decision>,
 }
 
@@ -197,12 +198,12 @@ impl Coordinator {
             limits: Limits::of(&Properties::new()),
             warnings: Throttle::default(),
             rng: rng::stream(seed, "groups"),
-            slots: BTreeMap::new(),
+            slots: SortedMap::new(),
             topics_version: 0,
-            held: BTreeMap::new(),
+            held: SortedMap::new(),
             next_held: 0,
             next_run: 0,
-            timers: BTreeSet::new(),
+            timers: SortedSet::new(),
             decisions: VecDeque::new(),
         }
     }

@@ -3,6 +3,7 @@
 use super::capacity::{OFFSET_BYTES, TOPIC_BYTES};
 use super::group::Age;
 use super::kept::AnyGroup;
+use crate::collections::SortedMap;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::mutant;
 use crate::time::Timestamp;
@@ -54,7 +55,7 @@ fn offset_bytes(topic: &str, metadata: &str) -> usize {
 /// All offsets of a group, by topic and partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Offsets {
-    topics: BTreeMap<String, BTreeMap<PartitionIndex, Committed>>,
+    topics: SortedMap<String, BTreeMap<PartitionIndex, Committed>>,
     count: usize,
     /// Estimated memory of the offsets, without the group id.
     bytes: usize,

@@ -6,8 +6,8 @@
 use super::capacity::OFFSET_BYTES;
 use super::offsets::Committed;
 use super::records::Event;
+use crate::collections::{SortedMap, SortedSet};
 use crate::id::{PartitionIndex, ProducerId};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Group, topic and partition.
 type Key = (String, String, PartitionIndex);
@@ -15,9 +15,9 @@ type Key = (String, String, PartitionIndex);
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingOffsets {
     /// The pending offsets of each partition, in the order of their records.
-    offsets: BTreeMap<Key, Vec<(ProducerId, Committed)>>,
+    offsets: SortedMap<Key, Vec<(ProducerId, Committed)>>,
     /// May name partitions whose pending offset has been superseded.
-    by_producer: BTreeMap<ProducerId, BTreeSet<Key>>,
+    by_producer: SortedMap<ProducerId, SortedSet<Key>>,
     bytes: usize,
 }
 
@@ -31,7 +31,7 @@ impl PendingOffsets {
         !self.offsets.is_empty() && self.offsets.contains_key(&(group.to_owned(), topic.to_owned(), partition))
     }
 
-    pub(super) fn groups(&self) -> BTreeSet<&str> {
+    pub(super) fn groups(&self) -> SortedSet<&str> {
         self.offsets.keys().map(|(group, ..)| group.as_str()).collect()
     }
 

@@ -6,6 +6,7 @@ use super::kept::{AnyGroup, Kept};
 use super::offsets::{Committed, Offsets};
 use super::records::Event;
 use super::{Caller, Coordinator, Mark, Topics};
+use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::time::{Now, Timestamp};
@@ -21,7 +22,6 @@ use crate::wire::api::offset_fetch::{
     OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use crate::{mutant, probe};
-use std::collections::BTreeSet;
 
 /// What the offsets of one request that were accepted so far add to their group.
 #[derive(Default)]
@@ -189,7 +189,7 @@ impl Coordinator {
 
     /// KIP-447: a consumer must not start from an offset that an open transaction may be about to replace.
     fn withhold_unstable(&self, at: PartitionIndex, mut group: OffsetFetchResponseGroup, topics: &dyn Topics) -> OffsetFetchResponseGroup {
-        let pending: BTreeSet<(&str, PartitionIndex)> = self.shard(at).pending.of_group(&group.group_id).collect();
+        let pending: SortedSet<(&str, PartitionIndex)> = self.shard(at).pending.of_group(&group.group_id).collect();
         for topic in &mut group.topics {
             let name = topics.by_id(topic.topic_id).map_or(topic.name.as_str(), |(name, _)| name);
             for partition in topic.partitions.iter_mut().filter(|partition| pending.contains(&(name, partition.partition_index))) {
@@ -300,7 +300,7 @@ impl Coordinator {
         at: PartitionIndex,
         group: &str,
         asked: &OffsetDeleteRequestTopic,
-        read: &BTreeSet<&str>,
+        read: &SortedSet<&str>,
         topics: &dyn Topics,
         events: &mut Vec<Event>,
     ) -> OffsetDeleteResponseTopic {

@@ -6,14 +6,14 @@ use super::group::{Group, Snapshot};
 use super::kept::{AnyGroup, Kept};
 use super::pending::PendingOffsets;
 use super::records::Event;
+use crate::collections::{SortedMap, SortedSet};
 use crate::id::ProducerId;
 use crate::time::{Instant, Timestamp};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The state that one partition's records rebuild.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shard {
-    pub(super) groups: BTreeMap<String, Kept>,
+    pub(super) groups: SortedMap<String, Kept>,
     /// Estimated memory of `groups`.
     bytes: usize,
     /// The newest append that deleted a group.
@@ -21,7 +21,7 @@ pub(super) struct Shard {
     pub(super) pending: PendingOffsets,
     pub(super) flights: Flights,
     /// Who waits, and for which mark. The number is the coordinator's.
-    pub(super) waits: BTreeSet<(Mark, u64)>,
+    pub(super) waits: SortedSet<(Mark, u64)>,
     /// When expired offsets are looked for, as it stands in the coordinator's timers.
     pub(super) next_expiry: Instant,
 }

@@ -7,6 +7,7 @@ use super::history::{History, Point};
 use super::lag;
 use super::window::{Commit, NewCommit, Place, Window};
 use crate::client::{Topic, TopicPartition};
+use crate::collections::SortedMap;
 use crate::id::{Offset, PartitionIndex};
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -53,10 +54,10 @@ pub struct Owner {
 #[derive(Clone, Debug)]
 pub struct Cluster {
     settings: Settings,
-    pub(super) topics: BTreeMap<Topic, Watched>,
-    groups: BTreeMap<String, Group>,
+    pub(super) topics: SortedMap<Topic, Watched>,
+    groups: SortedMap<String, Group>,
     /// Of groups that were forgotten though they exist, what they had committed: told again, it is no new commit.
-    pub(super) forgotten: BTreeMap<String, BTreeMap<TopicPartition, Offset>>,
+    pub(super) forgotten: SortedMap<String, BTreeMap<TopicPartition, Offset>>,
     pub(super) history: History,
     /// Gives commits an order, since those that were read and those that were asked for have none in common.
     pub(super) order: i64,
@@ -66,7 +67,7 @@ pub struct Cluster {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watched {
     pub(super) partitions: usize,
-    pub(super) ends: BTreeMap<PartitionIndex, Ends>,
+    pub(super) ends: SortedMap<PartitionIndex, Ends>,
 }
 
 /// Where a partition's log ended.
@@ -84,7 +85,7 @@ pub(super) struct Ends {
 /// A group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Group {
-    pub(super) parts: BTreeMap<Topic, BTreeMap<PartitionIndex, Consumed>>,
+    pub(super) parts: SortedMap<Topic, SortedMap<PartitionIndex, Consumed>>,
     /// When the newest commit was made; `None` before the first.
     pub(super) last_commit: Option<Timestamp>,
     /// How often in a row it was not told of.
@@ -115,9 +116,9 @@ impl Cluster {
     pub fn new(settings: Settings) -> Self {
         Self {
             settings,
-            topics: BTreeMap::new(),
-            groups: BTreeMap::new(),
-            forgotten: BTreeMap::new(),
+            topics: SortedMap::new(),
+            groups: SortedMap::new(),
+            forgotten: SortedMap::new(),
             history: History::default(),
             order: 0,
         }
@@ -201,7 +202,7 @@ impl Cluster {
     /// Which members a group has now, and what they own. Partitions of topics that are not known yet are left out.
     pub fn saw_owners(&mut self, group: &str, owners: &BTreeMap<TopicPartition, Owner>) {
         let group = self.groups.entry(group.to_owned()).or_default();
-        group.parts.values_mut().flat_map(BTreeMap::values_mut).for_each(|consumed| consumed.owner = None);
+        group.parts.values_mut().flat_map(SortedMap::values_mut).for_each(|consumed| consumed.owner = None);
         for (part, owner) in owners {
             if self.topics.get(&part.topic).is_some_and(|watched| is_within(part.partition, watched.partitions)) {
                 group.parts.entry(part.topic.clone()).or_default().entry(part.partition).or_default().owner = Some(owner.clone());
@@ -289,7 +290,7 @@ impl Cluster {
 
     /// The groups that exist and have never committed: their lag is what their consumers will make of it.
     pub fn silent_groups(&self) -> impl Iterator<Item = &str> {
-        let has_members = |group: &Group| group.parts.values().flat_map(BTreeMap::values).any(|consumed| consumed.owner.is_some());
+        let has_members = |group: &Group| group.parts.values().flat_map(SortedMap::values).any(|consumed| consumed.owner.is_some());
         let is_silent = move |(name, group): &(&String, &Group)| {
             group.last_commit.is_none() && (has_members(group) || !self.forgotten.contains_key(name.as_str()))
         };

@@ -4,8 +4,8 @@
 //! first incident of each group.
 
 use super::Status;
+use crate::collections::SortedMap;
 use crate::time::Timestamp;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// When one receiver wants to be told, in Burrow's words.
@@ -68,7 +68,7 @@ impl Rules {
 #[derive(Clone, Debug)]
 pub struct Notifier {
     rules: Rules,
-    groups: BTreeMap<String, Known>,
+    groups: SortedMap<String, Known>,
     next: u64,
 }
 
@@ -76,7 +76,7 @@ impl Notifier {
     /// Nothing yet. Incidents are numbered from `first`, so that those of another run are told apart.
     #[must_use]
     pub fn new(rules: Rules, first: u64) -> Self {
-        Self { rules, groups: BTreeMap::new(), next: first }
+        Self { rules, groups: SortedMap::new(), next: first }
     }
 
     /// A group was judged: what is to be told of it.

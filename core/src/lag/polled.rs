@@ -8,6 +8,7 @@
 use super::cluster::{Cluster, Consumed, Group, Owner};
 use super::window::NewCommit;
 use crate::client::{Topic, TopicPartition};
+use crate::collections::SortedMap;
 use crate::id::Offset;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -135,7 +136,7 @@ impl Group {
             }
         }
         self.parts.retain(|_, parts| parts.values().any(|consumed| consumed.window.is_some() || consumed.owner.is_some()));
-        if self.parts.values().flat_map(BTreeMap::values).all(|consumed| consumed.window.is_none()) {
+        if self.parts.values().flat_map(SortedMap::values).all(|consumed| consumed.window.is_none()) {
             self.last_commit = None;
         }
     }

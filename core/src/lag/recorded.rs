@@ -2,9 +2,9 @@
 
 use super::{Cluster, Commit, NewCommit, PartitionReport, Settings};
 use crate::client::TopicPartition;
+use crate::collections::SortedMap;
 use crate::id::Offset;
 use crate::time::Timestamp;
-use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ fn judged(line: &str) -> &'static str {
 
 #[test]
 fn burrow_judges_alike() {
-    let mut count = BTreeMap::<&str, u32>::new();
+    let mut count = SortedMap::<&str, u32>::new();
     for line in RECORDED.lines().filter(|line| !line.starts_with('#')) {
         *count.entry(judged(line)).or_default() += 1;
     }

@@ -14,6 +14,7 @@ pub use outcomes::Outcomes;
 
 use super::producers::Producers;
 use super::segments::Segments;
+use crate::collections::SortedMap;
 use crate::config::TopicConfig;
 use crate::id::{Offset, ProducerId};
 use crate::time::Timestamp;
@@ -23,7 +24,7 @@ use crate::wire::scan::{Body, Head, Origin, ScanError, finished, scan};
 use crate::wire::work::{OverBudget, Work};
 use crate::{mutant, probe};
 use key::Key;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Memory that a key takes beside its own bytes: offset, length, pointer, its share of a node and of the allocator's book-keeping.
 const KEY_OVERHEAD: u64 = 64;
@@ -50,7 +51,7 @@ pub struct Terms {
 /// What a cleaning has read: the newest offset of each key in what is dirty, and the producers as of its end.
 #[derive(Clone, Debug)]
 pub struct Newest {
-    offsets: BTreeMap<Box<[u8]>, Offset>,
+    offsets: SortedMap<Box<[u8]>, Offset>,
     /// Not as of the log's end: what stands behind may be lost or cut, and those before must be known then.
     producers: Producers,
     /// Behind the last batch that was taken in.
@@ -62,7 +63,7 @@ pub struct Newest {
     /// The markers in that part of whose transactions no batch is left, in order.
     spent_markers: Vec<Offset>,
     /// Each producer's last marker, which holds its epochs.
-    last_markers: BTreeMap<ProducerId, Offset>,
+    last_markers: SortedMap<ProducerId, Offset>,
 }
 
 impl Newest {
@@ -70,14 +71,14 @@ impl Newest {
     #[must_use]
     pub fn new(room: u64) -> Self {
         Self {
-            offsets: BTreeMap::new(),
+            offsets: SortedMap::new(),
             producers: Producers::default(),
             end: Offset::ZERO,
             room,
             outcomes: Outcomes::default(),
             clean_end: Offset::ZERO,
             spent_markers: Vec::new(),
-            last_markers: BTreeMap::new(),
+            last_markers: SortedMap::new(),
         }
     }
 

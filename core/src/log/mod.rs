@@ -17,6 +17,7 @@ pub(crate) mod store_op;
 pub mod tail;
 pub mod transactions;
 
+use crate::collections::SortedMap;
 use crate::config::{Durability, TopicConfig};
 use crate::id::{DirId, LeaderEpoch, LogId, Offset, Uuid};
 use crate::time::Timestamp;
@@ -118,7 +119,7 @@ pub struct Log {
     has_gaps: bool,
     cleaned: Offset,
     /// The producer snapshots that were recovered or saved, or (`false`) given to the store to be saved.
-    snapshots: BTreeMap<Offset, bool>,
+    snapshots: SortedMap<Offset, bool>,
     /// The file of the epochs could not be saved, and lacks some.
     epochs_unsaved: bool,
     /// The markers that may be above the high watermark, each with the first offset of the oldest transaction that was open before it.

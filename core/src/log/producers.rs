@@ -6,6 +6,7 @@
 
 use super::aborted::Aborted;
 use super::transactions::Transactions;
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::ErrorCode;
 use crate::id::{Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::time::Timestamp;
@@ -13,7 +14,7 @@ use crate::wire::batch::{Batch, BatchHeader};
 use crate::wire::records::marker::Marker;
 use crate::{mutant, probe};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// How many batches of a producer are remembered; a client has at most so many in flight.
 pub const BATCHES_REMEMBERED: usize = 5;
@@ -61,7 +62,7 @@ impl Producer {
 /// All producers of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Producers {
-    by_id: BTreeMap<ProducerId, Producer>,
+    by_id: SortedMap<ProducerId, Producer>,
     transactions: Transactions,
 }
 
@@ -233,7 +234,7 @@ impl Producers {
         let evictable = self.by_id.iter().filter(|(id, producer)| is_evictable(**id, producer));
         let mut by_age: Vec<_> = evictable.map(|(id, _)| (self.transactions.since(*id), *id)).collect();
         by_age.sort_unstable();
-        let evicted: BTreeSet<_> = by_age[..by_age.len() / 2].iter().map(|(_, id)| *id).collect();
+        let evicted: SortedSet<_> = by_age[..by_age.len() / 2].iter().map(|(_, id)| *id).collect();
         self.retain(|id, _, _| !evicted.contains(&id));
     }
 
@@ -295,7 +296,7 @@ impl Producers {
         let count = file.get_u32() as usize;
         let trailer = file.get(count.saturating_mul(ENTRY_BYTES)..).ok_or(BadSnapshot)?;
         let has_trailer = !trailer.is_empty();
-        let mut producers = Self { by_id: BTreeMap::new(), transactions: Transactions::decode(trailer).ok_or(BadSnapshot)? };
+        let mut producers = Self { by_id: SortedMap::new(), transactions: Transactions::decode(trailer).ok_or(BadSnapshot)? };
         for _ in 0..count {
             let id = ProducerId(file.get_i64());
             let epoch = ProducerEpoch(file.get_i16());

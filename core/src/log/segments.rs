@@ -1,10 +1,10 @@
 //! Segment rolling and retention, decided from segment sizes and timestamps.
 
+use crate::collections::SortedMap;
 use crate::config::TopicConfig;
 use crate::id::Offset;
 use crate::time::Timestamp;
 use crate::wire::batch::BatchHeader;
-use std::collections::BTreeMap;
 
 /// One segment of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -80,7 +80,7 @@ pub struct Segments {
     /// Segments that end at or below here are forgotten, whoever may still know of them.
     gone: Offset,
     /// When the segments without record timestamps were last written, by base offset. Retention goes by this time, as Kafka's goes by the file's.
-    written: BTreeMap<Offset, Timestamp>,
+    written: SortedMap<Offset, Timestamp>,
     /// When this process first appended to the active segment, if that began without a timestamp.
     active_since: Option<Timestamp>,
 }
@@ -90,7 +90,7 @@ impl Segments {
     #[must_use]
     pub fn new(segments: Vec<Segment>) -> Self {
         assert!(!segments.is_empty(), "a log has at least its active segment");
-        Self { all: segments, gone: Offset::ZERO, written: BTreeMap::new(), active_since: None }
+        Self { all: segments, gone: Offset::ZERO, written: SortedMap::new(), active_since: None }
     }
 
     /// All of them, oldest first.

@@ -2,11 +2,12 @@
 //!
 //! One size limit covers all logs, and the oldest append is evicted first. A batch shares the buffer that it was received in.
 
+use crate::collections::SortedMap;
 use crate::id::{LogId, Offset};
 use crate::mutant;
 use crate::wire::batch::Batch;
 use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// So many batches are looked at from a log's end before all are searched.
 const LAST_FEW: usize = 8;
@@ -17,7 +18,7 @@ pub struct Tails {
     limit: u64,
     held: u64,
     order: VecDeque<LogId>,
-    logs: BTreeMap<LogId, VecDeque<Batch>>,
+    logs: SortedMap<LogId, VecDeque<Batch>>,
     is_bypassed: bool,
 }
 
@@ -36,7 +37,7 @@ impl Tails {
     /// Holds at most `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        Self { limit, held: 0, order: VecDeque::new(), logs: BTreeMap::new(), is_bypassed: false }
+        Self { limit, held: 0, order: VecDeque::new(), logs: SortedMap::new(), is_bypassed: false }
     }
 
     /// Remembers a batch that was appended at the end of `log`.

@@ -2,13 +2,13 @@
 //! rebuilt with it.
 
 use super::aborted::{Aborted, AbortedTxn};
+use crate::collections::SortedMap;
 use crate::id::{Offset, ProducerId};
 use crate::mutant;
 use crate::time::Timestamp;
 use crate::wire::batch::BatchHeader;
 use crate::wire::records::marker::Marker;
 use bytes::{Buf, BufMut, BytesMut};
-use std::collections::BTreeMap;
 
 const ENTRY_BYTES: usize = 8 + 8 + 4 + 8;
 
@@ -27,9 +27,9 @@ const UNKNOWN: Entry = Entry { open: None, coordinator_epoch: -1, since: Timesta
 /// The transactions in one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Transactions {
-    producers: BTreeMap<ProducerId, Entry>,
+    producers: SortedMap<ProducerId, Entry>,
     /// The open transactions, by first offset.
-    open: BTreeMap<Offset, ProducerId>,
+    open: SortedMap<Offset, ProducerId>,
     aborted: Aborted,
 }
 

@@ -1,18 +1,18 @@
 //! Operations that wait for an offset. When a watermark advances, all that it has reached are released together.
 
+use crate::collections::SortedMap;
 use crate::id::Offset;
-use std::collections::BTreeMap;
 
 /// Waiters for a watermark, ordered by offset and then by arrival.
 #[derive(Clone, Debug)]
 pub struct Waits<T> {
-    parked: BTreeMap<(Offset, u64), T>,
+    parked: SortedMap<(Offset, u64), T>,
     arrivals: u64,
 }
 
 impl<T> Default for Waits<T> {
     fn default() -> Self {
-        Self { parked: BTreeMap::new(), arrivals: 0 }
+        Self { parked: SortedMap::new(), arrivals: 0 }
     }
 }
 

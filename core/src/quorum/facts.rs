@@ -2,12 +2,12 @@
 
 use super::role::{Follower, Known, Role, Unattached};
 use super::{Election, NO_EPOCH, Quorum, Replica, Tail, Voters};
+use crate::collections::SortedMap;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 use crate::net::Address;
 use crate::probe;
 use crate::quorum::io::Action;
 use crate::time::{Instant, Now};
-use std::collections::BTreeMap;
 
 impl Quorum {
     /// Time passed.
@@ -133,7 +133,7 @@ impl Quorum {
         self.see(now, tail);
         self.committed = self.committed.max(to);
         let voters = voters.unwrap_or_else(|| self.voters().clone());
-        self.voters = BTreeMap::from([(Offset::UNKNOWN, voters)]);
+        self.voters = SortedMap::from([(Offset::UNKNOWN, voters)]);
         self.count_anew(now);
     }
 

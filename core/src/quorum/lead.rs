@@ -4,10 +4,10 @@ use super::change::Change;
 use super::io::Tail;
 use super::round::Round;
 use super::voters::{Replica, Voter, Voters};
+use crate::collections::SortedMap;
 use crate::id::{BrokerId, Offset, Uuid};
 use crate::mutant;
 use crate::time::{Instant, Now, Timestamp};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Most replicas that a leader remembers. More than this have not fetched for long, or are not real.
@@ -21,12 +21,12 @@ pub(super) struct Leader {
     /// The first offset of this epoch; known once `Action::Lead` was handed out.
     pub(super) start: Option<Offset>,
     pub(super) high: Option<Offset>,
-    pub(super) replicas: BTreeMap<Replica, Progress>,
+    pub(super) replicas: SortedMap<Replica, Progress>,
     /// The voters that do not know of this leadership yet.
     pub(super) telling: Round,
     pub(super) change: Change,
     /// Since when each voter could have fetched.
-    pub(super) since: BTreeMap<BrokerId, Instant>,
+    pub(super) since: SortedMap<BrokerId, Instant>,
 }
 
 /// How far a replica is.
@@ -48,7 +48,7 @@ impl Leader {
         Self {
             start: None,
             high: None,
-            replicas: BTreeMap::new(),
+            replicas: SortedMap::new(),
             telling: Round::new(others.iter().copied(), now),
             change: Change::None,
             since: others.into_iter().map(|id| (id, now)).collect(),

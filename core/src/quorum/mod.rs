@@ -44,6 +44,7 @@ pub use role::State;
 pub(crate) use voters::listeners;
 pub use voters::{Replica, Voter, Voters};
 
+use crate::collections::SortedMap;
 use crate::id::{BrokerId, CallId, LeaderEpoch, Offset};
 use crate::mutant;
 use crate::net::Address;
@@ -52,7 +53,7 @@ use crate::time::Instant;
 use calls::{Called, Pace};
 use rand::Rng as _;
 use role::{Follower, Known, Role, Unattached};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// A node that has just started, or lost its leader to a vacancy, stands after at most this long: enough to let another be first.
@@ -70,7 +71,7 @@ pub struct Quorum {
     /// The voters that were let go first since this role began.
     yielded: BTreeSet<BrokerId>,
     /// The voters from each voters record on; those that the node started with stand before the log.
-    voters: BTreeMap<Offset, Voters>,
+    voters: SortedMap<Offset, Voters>,
     tail: Tail,
     /// The last epoch and end offset that the log had before it was dropped as corrupt.
     floor: (LeaderEpoch, Offset),
@@ -81,7 +82,7 @@ pub struct Quorum {
     stopping: bool,
     /// What `Action::Follow` or `Action::Lead` told last.
     told: (LeaderEpoch, Option<BrokerId>),
-    calls: BTreeMap<CallId, Called>,
+    calls: SortedMap<CallId, Called>,
     next_call: u64,
     /// Whom to fetch from, and when.
     pace: Pace,
@@ -104,14 +105,14 @@ impl Quorum {
             election,
             role: Role::Unattached(Unattached { until, lost: 0 }),
             yielded: BTreeSet::new(),
-            voters: BTreeMap::from([(Offset::UNKNOWN, voters)]),
+            voters: SortedMap::from([(Offset::UNKNOWN, voters)]),
             tail,
             floor: Default::default(),
             committed: Offset::ZERO,
             rng,
             stopping: false,
             told: (election.epoch, None),
-            calls: BTreeMap::new(),
+            calls: SortedMap::new(),
             next_call: 1,
             pace: Pace::new(now),
             last_save: 0,

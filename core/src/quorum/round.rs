@@ -1,8 +1,8 @@
 //! Sends the same request to several peers, and retries those that do not respond.
 
+use crate::collections::SortedMap;
 use crate::id::{BrokerId, CallId};
 use crate::time::Instant;
-use std::collections::BTreeMap;
 
 /// Where one peer's asking stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) enum Ask {
 
 /// The peers that are asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Round(BTreeMap<BrokerId, Ask>);
+pub(super) struct Round(SortedMap<BrokerId, Ask>);
 
 impl Round {
     /// All of them are to be asked at once.

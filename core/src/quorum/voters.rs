@@ -1,9 +1,9 @@
 //! The voter set. A voter is a node id *and* a directory id: a wiped disk has lost its votes, so it is a different voter (KIP-853).
 
+use crate::collections::SortedMap;
 use crate::id::{BrokerId, Uuid};
 use crate::net::Address;
 use crate::wire::records::raft::{Endpoint, KRaftVersionFeature, VotersRecord, VotersRecordVoter};
-use std::collections::BTreeMap;
 
 /// A replica of the metadata log: which node, on which disk. A directory of zero is not known.
 pub type Replica = (BrokerId, Uuid);
@@ -36,17 +36,17 @@ impl Voter {
 /// The voters, in order of their ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Voters {
-    voters: BTreeMap<BrokerId, Voter>,
+    voters: SortedMap<BrokerId, Voter>,
     /// The further listeners of those that have any. Other nodes may connect through them, as while a cluster moves to TLS.
-    other_listeners: BTreeMap<BrokerId, Listeners>,
+    other_listeners: SortedMap<BrokerId, Listeners>,
 }
 
 /// Controller listeners by name.
-pub(crate) type Listeners = BTreeMap<String, Address>;
+pub(crate) type Listeners = SortedMap<String, Address>;
 
 impl FromIterator<Voter> for Voters {
     fn from_iter<T: IntoIterator<Item = Voter>>(voters: T) -> Self {
-        Self { voters: voters.into_iter().map(|voter| (voter.id, voter)).collect(), other_listeners: BTreeMap::new() }
+        Self { voters: voters.into_iter().map(|voter| (voter.id, voter)).collect(), other_listeners: SortedMap::new() }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Access control lists, indexed by resource pattern. Source: KIP-290 and KIP-801.
 
+use crate::collections::SortedMap;
 use crate::id::Uuid;
 use crate::wire::records::security::AccessControlEntryRecord;
 use std::collections::BTreeMap;
@@ -147,13 +148,13 @@ impl Filter<'_> {
 
 /// The ACLs of one resource pattern with their ids, sorted, and so grouped by principal.
 pub(crate) type Entries = Vec<(Arc<Acl>, Uuid)>;
-type ByName = BTreeMap<Vec<u8>, Entries>;
+type ByName = SortedMap<Vec<u8>, Entries>;
 
 /// All ACLs of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Acls {
     by_id: BTreeMap<Uuid, Arc<Acl>>,
-    by_pattern: BTreeMap<(ResourceType, PatternType), ByName>,
+    by_pattern: SortedMap<(ResourceType, PatternType), ByName>,
     fingerprint: u64,
 }
 

@@ -1,5 +1,6 @@
 //! The configured client quotas, and which of them applies to a client (KIP-55, KIP-546, KIP-599, KIP-612).
 
+use crate::collections::SortedMap;
 use crate::wire::api::alter_client_quotas::EntityData;
 use crate::wire::value::Float64;
 use std::collections::BTreeMap;
@@ -41,12 +42,12 @@ impl Entity {
     }
 }
 
-pub(crate) type Values = BTreeMap<String, Float64>;
+pub(crate) type Values = SortedMap<String, Float64>;
 
 /// A value for each name of one entity type, for its default, and for entities that lack the type.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Level<T> {
-    named: BTreeMap<String, T>,
+    named: SortedMap<String, T>,
     default: T,
     absent: T,
 }

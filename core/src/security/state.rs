@@ -3,10 +3,10 @@
 use super::acl::{Acl, Acls};
 use super::quota::{Entity, Quotas};
 use super::scram::{Credential, Scram};
+use crate::collections::SortedMap;
 use crate::mutant;
 use crate::wire::records::metadata::SecurityRecord;
 use crate::wire::records::security::ClientQuotaRecord;
-use std::collections::BTreeMap;
 
 /// Estimated memory of one ACL, credential or quota, without its names.
 const ENTRY_BYTES: usize = 256;
@@ -15,7 +15,7 @@ const ENTRY_BYTES: usize = 256;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Security {
     acls: Acls,
-    credentials: BTreeMap<(String, Scram), Credential>,
+    credentials: SortedMap<(String, Scram), Credential>,
     quotas: Quotas,
     bytes: usize,
 }

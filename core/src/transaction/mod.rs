@@ -17,6 +17,7 @@ pub(crate) use requests::COMMIT_TIMEOUT;
 pub(crate) use rules::{Operation, Reply};
 pub(crate) use state::{Partitions, Producer, Status, Transaction};
 
+use crate::collections::{SortedMap, SortedSet};
 use crate::config::Properties;
 use crate::config::broker::number;
 use crate::config::limits::{Limit, Limits};
@@ -34,7 +35,7 @@ use loading::Loading;
 use requests::Waiter;
 use rules::Rules;
 use shard::{AfterCommit, Entry, Shard};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,14 +103,14 @@ pub(crate) struct TransactionCoordinator {
     config: Config,
     is_v2: bool,
     spare_id: Option<ProducerId>,
-    loading: BTreeMap<PartitionIndex, Loading>,
+    loading: SortedMap<PartitionIndex, Loading>,
     next_load: u64,
-    shards: BTreeMap<PartitionIndex, Shard>,
-    waiters: BTreeMap<u64, Waiter>,
+    shards: SortedMap<PartitionIndex, Shard>,
+    waiters: SortedMap<u64, Waiter>,
     next_waiter: u64,
     /// The waiters whose operation is repeated when their id's transaction is complete.
-    blocked: BTreeSet<(Arc<str>, u64)>,
-    timers: BTreeSet<(Instant, Timer)>,
+    blocked: SortedSet<(Arc<str>, u64)>,
+    timers: SortedSet<(Instant, Timer)>,
     warnings: Throttle,
     timeout_warnings: Throttle,
     decisions: VecDeque<Decision>,
@@ -122,13 +123,13 @@ impl TransactionCoordinator {
             config,
             is_v2: false,
             spare_id: None,
-            loading: BTreeMap::new(),
+            loading: SortedMap::new(),
             next_load: 0,
-            shards: BTreeMap::new(),
-            waiters: BTreeMap::new(),
+            shards: SortedMap::new(),
+            waiters: SortedMap::new(),
             next_waiter: 0,
-            blocked: BTreeSet::new(),
-            timers: BTreeSet::new(),
+            blocked: SortedSet::new(),
+            timers: SortedSet::new(),
             warnings: Throttle::default(),
             timeout_warnings: Throttle::default(),
             decisions: VecDeque::new(),
@@ -161,7 +162,7 @@ impl TransactionCoordinator {
 
     /// The number of these ids.
     pub(crate) fn id_count(&self) -> usize {
-        self.shards.values().map(|shard| shard.entries().len()).sum()
+        self.shards.values().map(Shard::len).sum()
     }
 
     /// Their estimated memory.

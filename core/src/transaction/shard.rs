@@ -1,12 +1,12 @@
 //! The transactional ids in one partition of `__transaction_state`.
 
 use super::state::Transaction;
+use crate::collections::{SortedMap, SortedSet};
 use crate::coordinator::flights::{Flights, Mark};
 use crate::time::Instant;
 use crate::wire::batch::Batch;
 use crate::wire::record::Records;
 use crate::wire::records::transaction;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The records of one batch when they are read back. They are written uncompressed.
@@ -30,15 +30,15 @@ pub(super) enum AfterCommit {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shard {
-    entries: BTreeMap<Arc<str>, Entry>,
+    entries: SortedMap<Arc<str>, Entry>,
     /// The ids whose transaction has begun and is not complete.
-    open: BTreeSet<Arc<str>>,
+    open: SortedSet<Arc<str>>,
     /// Estimated memory of the entries.
     bytes: usize,
     /// The last append that deleted an id.
     deleted: Mark,
     pub(super) flights: Flights,
-    pub(super) waits: BTreeSet<(Mark, AfterCommit)>,
+    pub(super) waits: SortedSet<(Mark, AfterCommit)>,
 }
 
 impl Shard {
@@ -46,7 +46,11 @@ impl Shard {
         self.bytes
     }
 
-    pub(super) fn entries(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &Entry)> {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
         self.entries.iter()
     }
 

@@ -1,9 +1,10 @@
 //! The state of one transactional id, and its record in `__transaction_state`.
 
+use crate::collections::SortedMap;
 use crate::id::{PartitionIndex, ProducerEpoch, ProducerId};
 use crate::time::Timestamp;
 use crate::wire::records::transaction::{PartitionsSchema, TransactionLogValue};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Estimated memory of a transactional id without its name and partitions.
 const ID_BYTES: usize = 512;
@@ -12,7 +13,7 @@ const TOPIC_BYTES: usize = 512;
 const PARTITION_BYTES: usize = 16;
 
 /// Partitions by topic name.
-pub(crate) type Partitions = BTreeMap<String, BTreeSet<PartitionIndex>>;
+pub(crate) type Partitions = SortedMap<String, BTreeSet<PartitionIndex>>;
 
 /// One incarnation of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -241,6 +241,7 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
 mod tests {
     use super::*;
     use crate::sys::fs::Disk;
+    use klamm_core::collections::SortedSet;
 
     struct Temp(PathBuf);
 
@@ -342,7 +343,7 @@ mod tests {
 
     #[test]
     fn new_ids_differ_and_suit_a_command_line() {
-        let ids = (0..200).map(|_| new_uuid().to_string()).collect::<std::collections::BTreeSet<_>>();
+        let ids = (0..200).map(|_| new_uuid().to_string()).collect::<SortedSet<_>>();
         assert_eq!(ids.len(), 200);
         assert!(ids.iter().all(|id| !id.starts_with('-')));
     }

@@ -9,6 +9,7 @@ use klamm::client::admin::{Admin, unexpected_response};
 use klamm::lag::owners;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
@@ -168,8 +169,7 @@ async fn describe(admin: &mut Admin, name: &str, output: Output) -> Result<(), S
     let at = admin.coordinator(name).await?;
     let group = group(admin, &at, name).await?;
     let committed = committed(admin, &at, name).await?;
-    let parts =
-        committed.keys().chain(group.owners.keys()).cloned().collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>();
+    let parts = committed.keys().chain(group.owners.keys()).cloned().collect::<SortedSet<_>>().into_iter().collect::<Vec<_>>();
     let (starts, ends) = offsets::bounds(admin, &parts).await?;
     let (mut rows, mut total, mut deleted) = (Vec::new(), 0, Vec::new());
     for part in &parts {
@@ -226,7 +226,7 @@ async fn reset(admin: &mut Admin, name: &str, place: &str, to: &str, dry_run: bo
 
 /// Commits as administrators do: without being a member, which only an empty group allows.
 async fn commit(admin: &mut Admin, at: &Address, group: &str, offsets: &BTreeMap<TopicPartition, Offset>) -> Result<(), String> {
-    let mut topics = BTreeMap::<String, Vec<(PartitionIndex, Offset)>>::new();
+    let mut topics = SortedMap::<String, Vec<(PartitionIndex, Offset)>>::new();
     for (part, offset) in offsets {
         topics.entry(part.topic.to_string()).or_default().push((part.partition, *offset));
     }

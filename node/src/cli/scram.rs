@@ -2,11 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use klamm_core::collections::SortedMap;
 use klamm_core::security::Secret;
 use klamm_core::security::sasl::NAME_BYTES_MAX;
 use klamm_core::security::scram::{Credential, ITERATIONS, Scram};
 use klamm_core::wire::records::metadata::SecurityRecord;
-use std::collections::BTreeMap;
 
 /// Kafka's default.
 pub(super) const ITERATIONS_DEFAULT: i32 = 4096;
@@ -27,7 +27,7 @@ pub(super) fn parse(text: &str) -> Result<SecurityRecord, &'static str> {
     const FORM: &str = "expected MECHANISM=[name=NAME,password=PASSWORD], with double quotes around a value that has a comma";
     let (name, list) = text.split_once('=').ok_or(FORM)?;
     let (scram, mut rest) = (mechanism(name)?, list.trim().strip_prefix('[').and_then(|list| list.strip_suffix(']')).ok_or(FORM)?);
-    let mut fields = BTreeMap::new();
+    let mut fields = SortedMap::new();
     while !rest.is_empty() {
         let (key, after) = rest.split_once('=').ok_or(FORM)?;
         let quoted =

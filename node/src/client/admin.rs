@@ -10,6 +10,7 @@ use crate::security::connector::{Connector, Session, Transport};
 use crate::sys::net::write_memory;
 use crate::sys::net::{self, Reader, Writer};
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::CorrelationId;
 use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
@@ -17,7 +18,7 @@ use klamm_core::wire::Chunk;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -36,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct Admin {
     bootstrap: Vec<Address>,
     connector: Connector,
-    lines: BTreeMap<Address, Line>,
+    lines: SortedMap<Address, Line>,
     connect_timeout: Duration,
     patience: Duration,
 }
@@ -49,7 +50,7 @@ struct Line {
     session: Session,
     next: i32,
     /// Of each API, what the broker speaks.
-    versions: BTreeMap<i16, (i16, i16)>,
+    versions: SortedMap<i16, (i16, i16)>,
     patience: Duration,
 }
 
@@ -57,13 +58,13 @@ impl Admin {
     /// Asks whichever of `bootstrap` answers.
     #[must_use]
     pub fn new(bootstrap: Vec<Address>) -> Self {
-        Self { bootstrap, connector: Connector::default(), lines: BTreeMap::new(), connect_timeout: Duration::MAX, patience: ANSWER_MAX }
+        Self { bootstrap, connector: Connector::default(), lines: SortedMap::new(), connect_timeout: Duration::MAX, patience: ANSWER_MAX }
     }
 
     /// Connects with TLS or SASL.
     #[must_use]
     pub fn with_connector(self, connector: Connector) -> Self {
-        Self { connector, lines: BTreeMap::new(), ..self }
+        Self { connector, lines: SortedMap::new(), ..self }
     }
 
     /// Gives up on a broker that has not accepted a TCP connection within this time.
@@ -203,7 +204,7 @@ impl Line {
         let halves =
             connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|e| format!("{e}; is a broker running there?"))?;
         let (reader, writer) = connector.secure(&address.host, halves).await.map_err(|e| e.to_string())?;
-        Self { reader: Some(reader), writer, session: connector.session(), next: 0, versions: BTreeMap::new(), patience }.introduce().await
+        Self { reader: Some(reader), writer, session: connector.session(), next: 0, versions: SortedMap::new(), patience }.introduce().await
     }
 
     async fn introduce(self) -> Result<Self, String> {

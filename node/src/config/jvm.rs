@@ -1,6 +1,6 @@
 //! The Java system properties (`-Dname=value`) in `KAFKA_OPTS` and similar variables. A few of them are part of Kafka's security settings.
 
-use std::collections::BTreeMap;
+use klamm_core::collections::SortedMap;
 
 pub(super) const LOGIN_CONFIG: &str = "java.security.auth.login.config";
 const ALLOWED_MODULES: &str = "org.apache.kafka.allowed.login.modules";
@@ -33,11 +33,11 @@ const IGNORED: [(&[&str], &str); 4] = [
 
 /// The value of each property, and its variable. It has no `Debug`, because values may be passwords.
 #[derive(Clone, Default)]
-pub(crate) struct SystemProperties(BTreeMap<String, (String, &'static str)>);
+pub(crate) struct SystemProperties(SortedMap<String, (String, &'static str)>);
 
 impl SystemProperties {
     pub(super) fn of_process() -> Self {
-        let mut properties = BTreeMap::new();
+        let mut properties = SortedMap::new();
         for variable in VARIABLES {
             let options = std::env::var_os(variable).unwrap_or_default();
             for option in options.to_string_lossy().split_ascii_whitespace().filter_map(|option| unquoted(option).strip_prefix("-D")) {

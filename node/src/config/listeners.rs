@@ -4,9 +4,9 @@
 
 use super::given::Given;
 use super::protocol::{self, Protocol};
+use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum;
 use klamm_core::id::ListenerId;
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// A named address: `NAME://host:port`.
@@ -179,7 +179,7 @@ fn check_distinct(all: &[Endpoint], given: &Given, problems: &mut Vec<String>) {
 /// The names in `advertised.listeners`, beside those of controllers, must be some or all of those in `listeners` (`KafkaConfig.validateValues`).
 fn check_advertised(given: &Given, told: &[Endpoint], clients: &[Endpoint], controllers: &[String], problems: &mut Vec<String>) {
     let (advertised, listeners) = (given.cite("advertised.listeners"), given.cite("listeners"));
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     for Endpoint { name, .. } in told.iter().filter(|endpoint| !controllers.contains(&endpoint.name)) {
         if !seen.insert(name) {
             problems.push(format!("{advertised}: `{name}` is listed twice; remove one"));

@@ -14,12 +14,13 @@ use crate::telemetry::logging;
 use bytes::Bytes;
 use klamm_core::broker::io::{Halt, Level};
 use klamm_core::broker::{Broker, Effect, Input, ProduceEvent, RecordCheck, SecurityEvent, View};
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{ConnId, CorrelationId, ListenerId, Ticket};
 use klamm_core::mutant;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::store::{StoreFault, StoreOp, Stored};
 use klamm_core::time::Instant;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -108,11 +109,11 @@ pub(crate) struct Inbox {
 pub(crate) struct Driver {
     broker: Broker,
     clock: Clock,
-    conns: BTreeMap<ConnId, Link>,
+    conns: SortedMap<ConnId, Link>,
     peers: Peers,
     store: mpsc::UnboundedSender<(Ticket, StoreOp)>,
     /// The memory of the produce requests whose batches the store is writing, by append.
-    appending: BTreeMap<Ticket, Arc<Vec<Charge>>>,
+    appending: SortedMap<Ticket, Arc<Vec<Charge>>>,
     unsent_records: Limiter,
     security: Security,
     dynamic: DynamicSecurity,
@@ -141,7 +142,7 @@ impl Driver {
         (security, dynamic): (Security, DynamicSecurity),
         events: mpsc::Sender<Event>,
     ) -> Self {
-        let (conns, appending) = (BTreeMap::new(), BTreeMap::new());
+        let (conns, appending) = (SortedMap::new(), SortedMap::new());
         Self { broker, clock, conns, peers, store, appending, unsent_records, security, dynamic, events, last_input: Instant(0) }
     }
 

@@ -1,8 +1,8 @@
 //! What is known to be durable of one log, and its fixed-size record in the bounds file.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
-use std::collections::BTreeMap;
 
 /// The size of a record. A disk writes one sector atomically, so a power loss leaves the old record or the new one.
 pub(crate) const SLOT_BYTES: usize = 512;
@@ -33,7 +33,7 @@ pub(crate) struct CleanedSize {
 
 impl CleanedSize {
     /// How many bytes are missing from `segments`, which are sizes by base offset. It is 0 once retention has deleted the first one.
-    pub(crate) fn missing_from(self, segments: &BTreeMap<Offset, u64>) -> u64 {
+    pub(crate) fn missing_from(self, segments: &SortedMap<Offset, u64>) -> u64 {
         if self.until <= self.from || !segments.contains_key(&self.from) {
             return 0;
         }

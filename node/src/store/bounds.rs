@@ -9,9 +9,10 @@ use super::meta::{LARGE_BYTES, read_at_most, sync_dir, sync_file};
 use super::tasks::lock;
 use crate::sys::fs::{File as _, Fs, Open, is_full};
 use bytes::Bytes;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::Offset;
 use klamm_core::probe;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Semaphore;
@@ -40,10 +41,10 @@ pub(crate) struct Bounds<F: Fs> {
 struct State<F: Fs> {
     /// `None` until the first write, or while a full disk has no room for it.
     file: Option<F::File>,
-    bounds: BTreeMap<String, Bound>,
+    bounds: SortedMap<String, Bound>,
     /// The position of each log's record, in slots. A log has none before its first write.
-    slots: BTreeMap<String, u64>,
-    free: BTreeSet<u64>,
+    slots: SortedMap<String, u64>,
+    free: SortedSet<u64>,
     /// The length of the file, in slots.
     length: u64,
     writes: u64,
@@ -72,7 +73,7 @@ impl<F: Fs> Bounds<F> {
         lock(&self.state).bounds.get(folder).copied()
     }
 
-    pub(crate) fn all(&self) -> BTreeMap<String, Bound> {
+    pub(crate) fn all(&self) -> SortedMap<String, Bound> {
         lock(&self.state).bounds.clone()
     }
 
@@ -111,12 +112,12 @@ impl<F: Fs> Bounds<F> {
     }
 
     /// Durably replaces all bounds, at a start. Existing records are rewritten even if unchanged: the previous process may have failed to sync them.
-    pub(crate) async fn reset(&self, bounds: BTreeMap<String, Bound>) -> io::Result<()> {
+    pub(crate) async fn reset(&self, bounds: SortedMap<String, Bound>) -> io::Result<()> {
         let turn = self.writing.acquire().await;
         self.all().keys().filter(|folder| !bounds.contains_key(*folder)).for_each(|folder| _ = self.release(folder));
         let (content, without_slot) = {
             let state = &mut *lock(&self.state);
-            let by_slot: BTreeMap<u64, Bytes> = state.slots.iter().map(|(folder, slot)| (*slot, bounds[folder].encode(folder))).collect();
+            let by_slot: SortedMap<u64, Bytes> = state.slots.iter().map(|(folder, slot)| (*slot, bounds[folder].encode(folder))).collect();
             let content: Vec<u8> = (0..state.length).flat_map(|slot| by_slot.get(&slot).map_or(&FREE_SLOT[..], |it| it)).copied().collect();
             let without_slot: Vec<_> = bounds.clone().into_iter().filter(|(folder, _)| !state.slots.contains_key(folder)).collect();
             state.bounds = bounds;

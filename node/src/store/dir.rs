@@ -7,6 +7,7 @@ use super::meta::{replace, sync_dir};
 use super::sync::Queues;
 use super::tasks::{Signal, lock};
 use crate::sys::fs::{Fs, is_full};
+use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, LeaderEpoch, Offset};
 use klamm_core::log::checkpoint;
@@ -159,7 +160,7 @@ impl<F: Fs> Dir<F> {
 
     /// Forgets the points of logs that are not there.
     pub(crate) fn keep_points(&self, folders: &[String]) {
-        let folders: BTreeSet<&String> = folders.iter().collect();
+        let folders: SortedSet<&String> = folders.iter().collect();
         let state = &mut *lock(&self.state);
         state.forgotten.extend(state.points.extract_if(.., |folder, _| !folders.contains(folder)).map(|(folder, _)| folder));
     }

@@ -6,10 +6,10 @@ use super::space::SpacePolicy;
 use super::tasks::lock;
 use crate::sys::descriptors::{self, FileCache};
 use crate::sys::fs::{Fs, Open};
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{LogId, Offset};
 use klamm_core::probe;
 use klamm_core::store::Region;
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -59,13 +59,13 @@ struct Place<F: Fs> {
 }
 
 struct Inner<F: Fs> {
-    places: BTreeMap<LogId, Place<F>>,
-    open: BTreeMap<Key, (F::File, u64)>,
-    by_use: BTreeMap<u64, Key>,
+    places: SortedMap<LogId, Place<F>>,
+    open: SortedMap<Key, (F::File, u64)>,
+    by_use: SortedMap<u64, Key>,
     uses: u64,
     limit: usize,
     /// The version of all segments of a log from that offset on, up to the next entry; zero before the first. A name that comes again has another.
-    versions: BTreeMap<(LogId, Offset), u32>,
+    versions: SortedMap<(LogId, Offset), u32>,
     /// The last version that was given.
     newest: u32,
     retired: Retired<F>,
@@ -101,12 +101,12 @@ impl<F: Fs> Clone for Files<F> {
 impl<F: Fs> Files<F> {
     pub(crate) fn new(limit: usize) -> Self {
         let inner = Inner {
-            places: BTreeMap::new(),
-            open: BTreeMap::new(),
-            by_use: BTreeMap::new(),
+            places: SortedMap::new(),
+            open: SortedMap::new(),
+            by_use: SortedMap::new(),
             uses: 0,
             limit,
-            versions: BTreeMap::new(),
+            versions: SortedMap::new(),
             newest: 0,
             retired: Retired::new(),
             permits: Permits::new(limit),

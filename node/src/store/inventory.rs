@@ -6,24 +6,24 @@ use super::files::Kind;
 use super::recover::EPOCHS_FILE;
 use super::swap::{COMPACTED_FILE, SWAP};
 use crate::sys::fs::Entry;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::Offset;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The files of a log's folder.
 #[derive(Default)]
 pub(crate) struct Inventory {
     /// Segments and their sizes in bytes.
-    pub(crate) logs: BTreeMap<Offset, u64>,
+    pub(crate) logs: SortedMap<Offset, u64>,
     /// Index and layout files.
-    pub(crate) indexes: BTreeSet<(Offset, Kind)>,
+    pub(crate) indexes: SortedSet<(Offset, Kind)>,
     /// Cleaned segments that are to take the place of those from their base up to an end (`clean.rs`).
-    pub(crate) swaps: BTreeMap<Offset, Offset>,
+    pub(crate) swaps: SortedMap<Offset, Offset>,
     /// Where the log is to begin anew (`anew.rs`).
     pub(crate) anew: Option<Offset>,
     /// Producer snapshots.
-    pub(crate) snapshots: BTreeSet<Offset>,
+    pub(crate) snapshots: SortedSet<Offset>,
     /// The base offsets of the indexes of aborted transactions.
-    pub(crate) transaction_indexes: BTreeSet<Offset>,
+    pub(crate) transaction_indexes: SortedSet<Offset>,
     /// Whether the compaction checkpoint is there.
     pub(crate) has_compacted_file: bool,
     /// Whether the leader epoch checkpoint is there.

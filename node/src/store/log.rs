@@ -14,12 +14,13 @@ use super::sync::Round;
 use super::tasks::{Signal, lock};
 use super::{Shared, Slip, clean, shape, write};
 use crate::sys::fs::Fs;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{LeaderEpoch, LogId, Offset, Uuid};
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::segments::Segment;
 use klamm_core::store::StoreFault;
 use klamm_core::wire::batch::Batch;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 /// One log.
@@ -77,7 +78,7 @@ pub(crate) struct State<F: Fs> {
 /// A log's segments.
 pub(crate) struct Body {
     /// All but the active one.
-    pub(crate) sealed: BTreeMap<Offset, Segment>,
+    pub(crate) sealed: SortedMap<Offset, Segment>,
     /// Where appends go.
     pub(crate) active: Segment,
     /// The active segment's indexes.
@@ -91,9 +92,9 @@ pub(crate) struct Body {
     /// The end that the last sync, or recovery, has reported as durable.
     pub(crate) synced: Offset,
     /// Where producer snapshots may lie.
-    pub(crate) snapshots: BTreeSet<Offset>,
+    pub(crate) snapshots: SortedSet<Offset>,
     /// Files with bytes that no sync has covered yet.
-    pub(crate) dirty: BTreeSet<(Offset, Kind)>,
+    pub(crate) dirty: SortedSet<(Offset, Kind)>,
     /// Whether names in the folder changed since its last sync.
     pub(crate) names_dirty: bool,
     /// What compaction has done to it; `None` where it has no gaps.

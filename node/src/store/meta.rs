@@ -3,9 +3,9 @@
 use super::checksum::{self, Checksums};
 use crate::sys::fs::{File, Fs, Open};
 use bytes::Bytes;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, Uuid};
 use klamm_core::{mutant, probe};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 
@@ -54,7 +54,7 @@ impl MetaProperties {
     /// # Errors
     /// Which key is missing or has no sense.
     pub fn decode(text: &str) -> Result<Self, String> {
-        let pairs: BTreeMap<&str, &str> = text
+        let pairs: SortedMap<&str, &str> = text
             .lines()
             .filter(|line| !line.starts_with('#'))
             .filter_map(|line| line.split_once('='))

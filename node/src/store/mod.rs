@@ -81,12 +81,13 @@ pub(crate) use write_times::write_times;
 use crate::sys::fs::Fs;
 use clean::Order;
 use dir::Dir;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{DirId, LogId, Ticket, Uuid};
 use klamm_core::store::{StoreFault, StoreOp, Stored};
 use log::{Append, Job, Log};
 use read::Query;
 use side::Chore;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
@@ -137,7 +138,7 @@ struct Desk {
 
 /// What all tasks of the store share.
 pub(crate) struct Shared<F: Fs> {
-    dirs: BTreeMap<DirId, Arc<Dir<F>>>,
+    dirs: SortedMap<DirId, Arc<Dir<F>>>,
     logs: Mutex<Logs<F>>,
     files: Files<F>,
     desk: Mutex<Desk>,
@@ -147,10 +148,10 @@ pub(crate) struct Shared<F: Fs> {
 }
 
 struct Logs<F: Fs> {
-    by_id: BTreeMap<LogId, Arc<Log<F>>>,
-    by_name: BTreeMap<(DirId, String), LogId>,
+    by_id: SortedMap<LogId, Arc<Log<F>>>,
+    by_name: SortedMap<(DirId, String), LogId>,
     /// Logs whose deletion was issued and has not yet given their names free.
-    leaving: BTreeMap<(DirId, String), Arc<Log<F>>>,
+    leaving: SortedMap<(DirId, String), Arc<Log<F>>>,
 }
 
 impl<F: Fs> Shared<F> {

@@ -18,6 +18,7 @@ use super::{Desk, Files, Logs, Options, Shared, Store, dir, journal, reconcile, 
 use crate::sys::fs::{Fs, is_full};
 use bytes::Bytes;
 use klamm_core::broker::{EPOCH_FILE, ran_with_fsync};
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, LogId, Offset, Uuid};
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE, SYNCED_METADATA};
@@ -137,13 +138,13 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
         async move { (at, recover_log(ready, id, folder, &options).await) }
     });
     let recovered = at_most(options.recoveries, recovering).await;
-    let mut logs = Logs { by_id: BTreeMap::new(), by_name: BTreeMap::new(), leaving: BTreeMap::new() };
+    let mut logs = Logs { by_id: SortedMap::new(), by_name: SortedMap::new(), leaving: SortedMap::new() };
     let files = Files::new(options.open_files);
     let mut found: Vec<Vec<(Arc<Log<F>>, FoundLog)>> = ready.iter().map(|_| Vec::new()).collect();
     for (at, recovered) in recovered {
         found[at].push(recovered);
     }
-    let mut store_dirs = BTreeMap::new();
+    let mut store_dirs = SortedMap::new();
     let mut reports = Vec::new();
     for ((id, ready), found) in ready.into_iter().zip(found) {
         let (opened, found): (Vec<_>, Vec<_>) = found.into_iter().unzip();
@@ -180,7 +181,7 @@ fn infer_bounds<F: Fs>(all: &mut [(DirId, Result<Ready<F>, OpenError>)]) {
     if !dirs().any(|ready| ran_with_fsync(&ready.saved) && ready.dir.bounds.all().is_empty()) {
         return;
     }
-    let present: BTreeSet<&String> = dirs().flat_map(|ready| &ready.logs).collect();
+    let present: SortedSet<&String> = dirs().flat_map(|ready| &ready.logs).collect();
     let mut lacks_a_log = false;
     for ready in dirs() {
         let highs = ready.saved.get(HIGHS_FILE).and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default();

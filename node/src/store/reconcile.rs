@@ -9,10 +9,11 @@ use super::recover::{self, EPOCHS_FILE, How, Loaded};
 use super::tasks::lock;
 use crate::sys::fs::Fs;
 use bytes::Bytes;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::{FoundLog, Recovered, checkpoint};
 use klamm_core::store::StoreFault;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use tracing::warn;
@@ -51,7 +52,7 @@ pub(crate) fn start<F: Fs>(dir: &Dir<F>, folder: &str, checkpointed: Offset) -> 
 }
 
 /// The content for a log start checkpoint that is corrupt or lost. Each of its offsets was recorded in the bounds before it was written.
-pub(crate) fn starts_file(bounds: BTreeMap<String, Bound>) -> Bytes {
+pub(crate) fn starts_file(bounds: SortedMap<String, Bound>) -> Bytes {
     let starts = bounds.into_iter().map(|(folder, bound)| (folder, bound.start));
     checkpoint::encode(&starts.filter(|(_, start)| (1..i64::MAX).contains(&start.0)).collect()).into()
 }
@@ -80,7 +81,7 @@ fn has_wrong_epoch(log: &Recovered, bound: &Bound) -> bool {
 }
 
 /// The bounds after recovery, which has synced all that it found. A log that did not open keeps its bound.
-pub(crate) fn bounds_after<F: Fs>(dir: &Dir<F>, logs: &[FoundLog], opened: &[Arc<Log<F>>]) -> BTreeMap<String, Bound> {
+pub(crate) fn bounds_after<F: Fs>(dir: &Dir<F>, logs: &[FoundLog], opened: &[Arc<Log<F>>]) -> SortedMap<String, Bound> {
     let bound_of = |found: &FoundLog, opened: &Log<F>| {
         let before = dir.bounds.get(&found.name);
         let Ok(log) = &found.state else {

@@ -24,6 +24,7 @@ use super::swap::{self, Compacted};
 use super::walk::{Rules, Walk, walk};
 use super::window::Unreadable;
 use crate::sys::fs::{File, Fs, Open};
+use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::Recovered;
@@ -32,7 +33,7 @@ use klamm_core::log::producers::Producers;
 use klamm_core::log::segments::Segment;
 use klamm_core::store::StoreFault;
 use klamm_core::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -212,7 +213,7 @@ impl<F: Fs> Loader<'_, F> {
             probe!("recovery finished the swap of a cleaned segment");
             let logs = inventory.logs.range(*base..*end).map(|(base, _)| *base);
             let indexes = inventory.indexes.range((*base, Kind::Log)..(*end, Kind::Log)).map(|(base, _)| *base);
-            let sources: BTreeSet<Offset> = logs.chain(indexes).collect();
+            let sources: SortedSet<Offset> = logs.chain(indexes).collect();
             let sources: Vec<Offset> = sources.into_iter().collect();
             let done = swap::carry_out(&*self.dir.fs, self.folder, *base, *end, &sources).await;
             done.map_err(|error| self.offline("replacing segments of", self.folder, &error))?;
@@ -552,7 +553,7 @@ impl<F: Fs> Loader<'_, F> {
             epochs: Arc::new(epochs.clone()),
             synced: end,
             snapshots: inventory.snapshots.clone(),
-            dirty: BTreeSet::new(),
+            dirty: SortedSet::new(),
             names_dirty: false,
             compacted: self.compacted,
         };

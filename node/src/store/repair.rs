@@ -20,6 +20,7 @@ use crate::sys::fs::{File as _, Fs, Open};
 use bytes::Bytes;
 use interrupted::Interrupted;
 use klamm_core::broker::EPOCH_FILE;
+use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::snapshot;
 use klamm_core::id::{LeaderEpoch, Offset, ProducerId, Uuid};
@@ -163,7 +164,7 @@ impl<F: Fs> Directory<F> {
             }
         }
         damage.skip_to(bound.end, Skipped::Unknown);
-        let dropped: BTreeSet<Offset> = damage.interrupted.batches().collect();
+        let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
         let has_dropped = |offsets: &Range<Offset>| dropped.range(offsets.start..).next().is_some_and(|base| *base < offsets.end);
         // These come first, so that a repair that is cut short still finds the loss.
         damage.segments.splice(..0, intact_segments.into_iter().filter(|(offsets, _)| has_dropped(offsets)));
@@ -217,7 +218,7 @@ impl<F: Fs> Directory<F> {
         let (fs, folder, Range { start, end }) = (&*self.fs, &*damage.folder, damage.offsets.clone());
         let before = read_compacted(fs, folder).await.ok().flatten().unwrap_or_default();
         save_compacted(fs, folder, Compacted { gaps_below: end.max(before.gaps_below), ..before }).await?;
-        let dropped: BTreeSet<Offset> = damage.interrupted.batches().collect();
+        let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
         // Later producer snapshots know of transactions and markers that the log no longer has.
         let changed = dropped.first().into_iter().chain(damage.lost.first().map(|lost| &lost.start)).min();
         if let Some(changed) = changed.filter(|_| damage.interrupted.is_transactional) {
@@ -240,7 +241,7 @@ impl<F: Fs> Directory<F> {
             fs.rename(&new, &Kind::Log.path(folder, last)).await?;
         }
         let present = self.inventory(folder).await?.logs;
-        for base in BTreeSet::from([start, end]).into_iter().filter(|base| !present.contains_key(base)) {
+        for base in SortedSet::from([start, end]).into_iter().filter(|base| !present.contains_key(base)) {
             fs.open(&Kind::Log.path(folder, base), Open::New).await?;
         }
         sync_dir(fs, folder).await?;

@@ -3,10 +3,11 @@
 //! The store has no clock: age is counted in free-space checks, which the core requests once a second.
 
 use crate::sys::fs::Fs;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{LogId, Offset};
 use klamm_core::mutant;
 use klamm_core::store::Region;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// How many stay open.
@@ -33,12 +34,12 @@ struct Entry<F: Fs> {
 pub(super) struct Retired<F: Fs> {
     entries: VecDeque<Entry<F>>,
     /// How many regions of each segment, retired or not, are in responses that wait for a slow reader.
-    awaited: BTreeMap<SegmentId, usize>,
+    awaited: SortedMap<SegmentId, usize>,
 }
 
 impl<F: Fs> Retired<F> {
     pub(super) fn new() -> Self {
-        Self { entries: VecDeque::new(), awaited: BTreeMap::new() }
+        Self { entries: VecDeque::new(), awaited: SortedMap::new() }
     }
 
     pub(super) fn push(&mut self, segment: SegmentId, file: F::File, fs: Arc<F>) {

@@ -16,11 +16,11 @@ use super::side::{self, Chore};
 use super::tasks::lock;
 use super::{Outcome, Shared, Slip};
 use crate::sys::fs::{File, Fs, Open};
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::segments::Segment;
 use klamm_core::store::{StoreFault, Stored};
 use klamm_core::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -73,15 +73,15 @@ pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
         let mut state = lock(&log.state);
         state.exists = true;
         state.body = Some(Body {
-            sealed: BTreeMap::new(),
+            sealed: SortedMap::new(),
             active: Segment::empty(Offset::ZERO),
             tail: Tail::new(Offset::ZERO),
             end: Offset::ZERO,
             epoch: LeaderEpoch(-1),
             epochs: Arc::default(),
             synced: Offset::ZERO,
-            snapshots: BTreeSet::new(),
-            dirty: BTreeSet::new(),
+            snapshots: SortedSet::new(),
+            dirty: SortedSet::new(),
             names_dirty: false,
             compacted: None,
         });

@@ -11,12 +11,13 @@ use super::tasks::lock;
 use super::{Outcome, Shared, Slip};
 use crate::sys::fs::{File, Fs, Open};
 use bytes::Bytes;
+use klamm_core::collections::SortedSet;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::index_path;
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
 use klamm_core::probe;
 use klamm_core::store::{StoreFault, Stored};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -129,9 +130,9 @@ impl<F: Fs> Owner<F> {
     }
 
     /// Forgets the producer snapshots below `first`, and tells where they lie.
-    fn take_snapshots_below(&self, first: Offset) -> BTreeSet<Offset> {
-        let Self::Log(log) = self else { return BTreeSet::new() };
-        let Some(body) = &mut lock(&log.state).body else { return BTreeSet::new() };
+    fn take_snapshots_below(&self, first: Offset) -> SortedSet<Offset> {
+        let Self::Log(log) = self else { return SortedSet::new() };
+        let Some(body) = &mut lock(&log.state).body else { return SortedSet::new() };
         let kept = body.snapshots.split_off(&first);
         std::mem::replace(&mut body.snapshots, kept)
     }
@@ -223,7 +224,7 @@ async fn remove<F: Fs>(fs: &F, path: &str) -> io::Result<()> {
     sync_dir(fs, parent(path)).await
 }
 
-async fn discard<F: Fs>(fs: &F, folder: &str, bases: &[Offset], snapshots: BTreeSet<Offset>) -> io::Result<()> {
+async fn discard<F: Fs>(fs: &F, folder: &str, bases: &[Offset], snapshots: SortedSet<Offset>) -> io::Result<()> {
     unlink(fs, folder, bases).await?;
     // Those of clean stops do not begin a segment.
     for snapshot in snapshots.into_iter().filter(|snapshot| bases.binary_search(snapshot).is_err()) {

@@ -11,10 +11,10 @@ use super::permits::Activity;
 use super::tasks::{at_most, lock};
 use super::{Outcome, Shared, Slip};
 use crate::sys::fs::Fs;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{LeaderEpoch, LogId, Offset};
 use klamm_core::probe;
 use klamm_core::store::{StoreFault, Stored};
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -28,16 +28,16 @@ const SEGMENTS_AHEAD: usize = 2;
 /// The logs of one directory whose files are to be synced.
 pub(crate) struct Queues<F: Fs> {
     /// For the next round.
-    waiting: BTreeMap<LogId, Arc<Log<F>>>,
+    waiting: SortedMap<LogId, Arc<Log<F>>>,
     in_round: bool,
     /// Logs with sealed segments to sync in the background.
-    sealed: BTreeMap<LogId, Arc<Log<F>>>,
+    sealed: SortedMap<LogId, Arc<Log<F>>>,
     sealed_running: bool,
 }
 
 impl<F: Fs> Default for Queues<F> {
     fn default() -> Self {
-        Self { waiting: BTreeMap::new(), in_round: false, sealed: BTreeMap::new(), sealed_running: false }
+        Self { waiting: SortedMap::new(), in_round: false, sealed: SortedMap::new(), sealed_running: false }
     }
 }
 
@@ -194,7 +194,7 @@ impl<F: Fs> Journaled<F> {
         let mut state = lock(&log.state);
         let body = state.body.as_ref().expect("a log with staged appends is open");
         let round =
-            Round { end: body.end, epoch: body.epoch, active: body.active.base, sealed: false, files: BTreeSet::new(), names: false };
+            Round { end: body.end, epoch: body.epoch, active: body.active.base, sealed: false, files: SortedSet::new(), names: false };
         state.in_round = true;
         let slips = std::mem::take(&mut state.sync_slips);
         drop(state);
@@ -273,7 +273,7 @@ pub(crate) struct Round {
     /// Whether files of sealed segments are among them.
     pub(crate) sealed: bool,
     /// What is to be synced.
-    pub(crate) files: BTreeSet<(Offset, Kind)>,
+    pub(crate) files: SortedSet<(Offset, Kind)>,
     /// Whether names in the folder changed.
     pub(crate) names: bool,
 }

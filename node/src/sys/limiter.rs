@@ -4,7 +4,7 @@
 //! to be granted, and usage stays below the limit plus one request. A charge that grows step by step gets all it still needs with the step that
 //! exceeds the limit. So one holder can always finish, and partly granted charges cannot deadlock. Waiters are served oldest charge first.
 
-use std::collections::BTreeMap;
+use klamm_core::collections::SortedMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
@@ -18,7 +18,7 @@ struct State {
     limit: usize,
     used: usize,
     next_ticket: u64,
-    waiters: BTreeMap<u64, Waker>,
+    waiters: SortedMap<u64, Waker>,
 }
 
 /// A part of a limiter, returned when this is dropped.
@@ -32,7 +32,7 @@ pub(crate) struct Charge {
 
 impl Limiter {
     pub(crate) fn new(limit: usize) -> Self {
-        Self(Arc::new(Mutex::new(State { limit, used: 0, next_ticket: 0, waiters: BTreeMap::new() })))
+        Self(Arc::new(Mutex::new(State { limit, used: 0, next_ticket: 0, waiters: SortedMap::new() })))
     }
 
     /// A charge of nothing so far.

@@ -1,5 +1,6 @@
 //! Lock-free latency measurements, used only for metrics.
 
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::ApiKey;
 use std::collections::BTreeMap;
@@ -61,7 +62,7 @@ struct Asked {
 
 /// Requests by API, as the connections see them.
 #[derive(Debug)]
-pub struct Meter(BTreeMap<ApiKey, Asked>);
+pub struct Meter(SortedMap<ApiKey, Asked>);
 
 impl Default for Meter {
     fn default() -> Self {

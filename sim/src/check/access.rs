@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use klamm_core::broker::View;
+use klamm_core::collections::SortedMap;
 use klamm_core::controller::Entry;
 use klamm_core::controller::record::read_entries;
 use klamm_core::error::ErrorCode;
@@ -24,7 +25,7 @@ use std::ops::RangeInclusive;
 
 #[derive(Clone, Debug, Default)]
 struct State {
-    acls: BTreeMap<Uuid, AccessControlEntryRecord>,
+    acls: SortedMap<Uuid, AccessControlEntryRecord>,
     /// The salt identifies a user's password.
     salts: BTreeMap<String, Bytes>,
 }
@@ -74,12 +75,12 @@ struct Observation {
 #[derive(Debug, Default)]
 pub(super) struct Access {
     /// The state from each applied offset on.
-    history: BTreeMap<Offset, State>,
+    history: SortedMap<Offset, State>,
     /// The most that each node has applied since it was formatted.
-    reached: BTreeMap<u32, Offset>,
-    pending: BTreeMap<Call, (&'static str, Question, Offset)>,
+    reached: SortedMap<u32, Offset>,
+    pending: SortedMap<Call, (&'static str, Question, Offset)>,
     /// The salt in the last challenge on each connection.
-    challenges: BTreeMap<(u32, ConnId), Bytes>,
+    challenges: SortedMap<(u32, ConnId), Bytes>,
     /// They wait until the model has the metadata that the node had.
     observations: Vec<Observation>,
 }

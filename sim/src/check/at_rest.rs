@@ -3,8 +3,8 @@
 use crate::disk::Disk;
 use crate::plan::current::Plan;
 use klamm_core::broker::View;
+use klamm_core::collections::SortedSet;
 use klamm_core::id::ConnId;
-use std::collections::BTreeSet;
 
 /// What a node holds at one moment.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub(crate) struct Resources {
 
 impl Resources {
     pub(crate) fn of(view: View<'_>) -> Self {
-        let open: BTreeSet<ConnId> = view.connections().collect();
+        let open: SortedSet<ConnId> = view.connections().collect();
         let stale = view.connection_tables().into_iter().filter(|(_, entries)| entries.iter().any(|conn| !open.contains(conn)));
         Self { connections: open.len(), stale_tables: stale.map(|(name, _)| name).collect(), ..Self::default() }
     }

@@ -10,6 +10,7 @@ use crate::reference::records_of;
 use crate::show;
 use bytes::Bytes;
 use klamm_core::broker::View;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::coordinator::Rebuilt;
 use klamm_core::id::{LogId, Offset, ProducerId, Ticket};
 use klamm_core::invariant::Verdict;
@@ -20,23 +21,23 @@ use klamm_core::partition::{OFFSETS_TOPIC, Partition};
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Record;
 use klamm_core::wire::records::marker::Marker;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// What is committed of a compacted partition, as far as it decides what may go.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
     /// The newest record of each key.
-    newest: BTreeMap<Bytes, Offset>,
+    newest: SortedMap<Bytes, Offset>,
     producers: Producers,
     /// The batches of open transactions. Their records replace others only when they are committed.
-    open: BTreeMap<ProducerId, Vec<Batch>>,
+    open: SortedMap<ProducerId, Vec<Batch>>,
     /// The offsets of aborted records.
-    aborted: BTreeSet<Offset>,
+    aborted: SortedSet<Offset>,
     /// The base offsets of each marker's transaction.
-    markers: BTreeMap<Offset, Vec<Offset>>,
+    markers: SortedMap<Offset, Vec<Offset>>,
     /// Tombstones that the cleaner of some replica was allowed to take.
-    pub(super) expired: BTreeSet<Offset>,
+    pub(super) expired: SortedSet<Offset>,
     /// The latest wall clock time of a cleaning, in ms.
     cleaned_at: i64,
 }
@@ -83,7 +84,7 @@ impl Keys {
     fn survivor(&self, found: &Content, offsets: Range<Offset>) -> Option<Offset> {
         self.expired.first()?;
         let batches = found.range(offsets.clone()).filter_map(|(_, held)| held.batch.as_ref()).filter(|batch| !batch.header().is_control());
-        let records: BTreeMap<Offset, Record> = batches.flat_map(records_of).map(|record| (record.offset, record)).collect();
+        let records: SortedMap<Offset, Record> = batches.flat_map(records_of).map(|record| (record.offset, record)).collect();
         let is_gone = |newest: &Offset| offsets.contains(newest) && self.expired.contains(newest) && !records.contains_key(newest);
         let is_deleted = |record: &&Record| {
             let newest = record.payload.key.as_ref().and_then(|key| self.newest.get(key));
@@ -93,7 +94,7 @@ impl Keys {
     }
 
     /// Whether a cleaner may have left `left` of a committed batch; `None`: nothing. `expired`: the tombstones that it was allowed to take.
-    pub(super) fn allow(&self, whole: &Held, left: Option<&Held>, expired: &BTreeSet<Offset>) -> bool {
+    pub(super) fn allow(&self, whole: &Held, left: Option<&Held>, expired: &SortedSet<Offset>) -> bool {
         let Some(batch) = &whole.batch else { return false };
         let left = match left {
             // Its producer's next batch is judged by it.
@@ -108,7 +109,7 @@ impl Keys {
     }
 
     /// In words, the first record of `whole` that is not in `left`, and may not go.
-    fn missed(&self, whole: &Held, left: Option<&Held>, expired: &BTreeSet<Offset>) -> Option<String> {
+    fn missed(&self, whole: &Held, left: Option<&Held>, expired: &SortedSet<Offset>) -> Option<String> {
         let left = left.and_then(|left| left.batch.as_ref()).map(records_of).unwrap_or_default();
         let missed =
             records_of(whole.batch.as_ref()?).into_iter().find(|record| !left.contains(record) && !self.may_go(record, expired))?;
@@ -125,7 +126,7 @@ impl Keys {
         producer.is_some_and(|producer| producer.batches.iter().any(|batch| batch.last_offset == header.last_offset()))
     }
 
-    fn may_go(&self, record: &Record, expired: &BTreeSet<Offset>) -> bool {
+    fn may_go(&self, record: &Record, expired: &SortedSet<Offset>) -> bool {
         if self.markers.contains_key(&record.offset) {
             return expired.contains(&record.offset);
         }
@@ -152,9 +153,9 @@ pub(super) struct Tombstones {
     /// With the time from which on each may go, once a cleaner has come by.
     waiting: BTreeMap<Offset, Option<i64>>,
     /// Those that its cleaner was allowed to take.
-    expired: BTreeSet<Offset>,
+    expired: SortedSet<Offset>,
     /// Whole batches that were gone by right: so they are from then on.
-    gone: BTreeSet<Offset>,
+    gone: SortedSet<Offset>,
     /// How far its cleaner has come.
     pub(super) cleaned: Offset,
 }
@@ -173,9 +174,9 @@ impl Tombstones {
     }
 
     /// The log is to be cleaned below `until`. Returns those that may go.
-    pub(super) fn clean(&mut self, until: Offset, terms: &Terms) -> BTreeSet<Offset> {
+    pub(super) fn clean(&mut self, until: Offset, terms: &Terms) -> SortedSet<Offset> {
         self.cleaned = self.cleaned.max(until);
-        let mut gone = BTreeSet::new();
+        let mut gone = SortedSet::new();
         for (offset, horizon) in self.waiting.range_mut(..until) {
             // A cleaning that ends early dates nothing, and the next one may do so by a clock that has gone back.
             let fresh = terms.wall.0.saturating_add(terms.delete_retention_ms);
@@ -265,9 +266,9 @@ impl Oracle {
     }
 
     /// Compares what a log holds with what it was given. Returns the batches that are gone by right.
-    fn compare_log(&self, node: u32, partition: &Partition, found: &Content) -> Result<BTreeSet<Offset>, String> {
-        let Some((log, replica, truth, keys)) = self.known_of(node, partition) else { return Ok(BTreeSet::new()) };
-        let (Tombstones { expired, gone, .. }, mut gone_now) = (&replica.tombstones, BTreeSet::new());
+    fn compare_log(&self, node: u32, partition: &Partition, found: &Content) -> Result<SortedSet<Offset>, String> {
+        let Some((log, replica, truth, keys)) = self.known_of(node, partition) else { return Ok(SortedSet::new()) };
+        let (Tombstones { expired, gone, .. }, mut gone_now) = (&replica.tombstones, SortedSet::new());
         let all = log.start().max(replica.known_from())..log.written();
         for (base, given) in replica.content.range(all.clone()) {
             let left = found.get(base);

@@ -4,12 +4,12 @@ use super::Oracle;
 use crate::disk::Disk;
 use bytes::Bytes;
 use klamm_core::broker::View;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{DirId, Offset, Ticket};
 use klamm_core::invariant::Verdict;
 use klamm_core::log::aborted::Aborted;
 use klamm_core::log::producers::Producers;
 use klamm_core::wire::batch::Batch;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// A copy whose last producer snapshot is being saved. Neither log changes until then.
@@ -48,7 +48,7 @@ impl Oracle {
 struct Folder(Vec<(String, Bytes)>);
 
 impl Folder {
-    fn files(&self, suffix: &str) -> BTreeMap<Offset, Bytes> {
+    fn files(&self, suffix: &str) -> SortedMap<Offset, Bytes> {
         let offset = |path: &str| path.strip_suffix(suffix)?.rsplit('/').next()?.parse().ok();
         self.0.iter().filter_map(|(path, bytes)| Some((Offset(offset(path)?), bytes.clone()))).collect()
     }

@@ -26,6 +26,7 @@ use crate::show;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{Effect, Input, View};
 use klamm_core::client::TopicPartition;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::controller::image::{Resource, ResourceKind};
@@ -41,7 +42,7 @@ use klamm_core::store::StoreOp;
 use klamm_core::wire::api::fetch::PartitionData;
 use replica::{Kind, Replica, Voters};
 pub use settled::Progress;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{Hash as _, Hasher as _};
 use truth::Truth;
 
@@ -68,36 +69,36 @@ struct Led {
 struct Seen {
     directory: Uuid,
     life: u64,
-    logs: BTreeMap<LogId, PartitionId>,
-    replicas: BTreeMap<PartitionId, Replica>,
-    glances: BTreeMap<PartitionId, Glance>,
-    led: BTreeMap<PartitionId, Led>,
+    logs: SortedMap<LogId, PartitionId>,
+    replicas: SortedMap<PartitionId, Replica>,
+    glances: SortedMap<PartitionId, Glance>,
+    led: SortedMap<PartitionId, Led>,
     /// Elections on their way to the disk.
-    saving: BTreeMap<Ticket, Election>,
+    saving: SortedMap<Ticket, Election>,
     /// Producer snapshots on their way there.
-    snapshots: BTreeMap<Ticket, epochs::Snapshot>,
-    switches: BTreeMap<Ticket, copies::Switch>,
+    snapshots: SortedMap<Ticket, epochs::Snapshot>,
+    switches: SortedMap<Ticket, copies::Switch>,
     /// Logs that are on their way to begin anew.
-    restarting: BTreeMap<Ticket, PartitionId>,
+    restarting: SortedMap<Ticket, PartitionId>,
     /// Logs that are being cleaned.
-    cleaning: BTreeMap<Ticket, LogId>,
+    cleaning: SortedMap<Ticket, LogId>,
     /// Logs that are being deleted.
-    deleting: BTreeMap<Ticket, (PartitionId, Replica)>,
+    deleting: SortedMap<Ticket, (PartitionId, Replica)>,
     applied: Offset,
     /// It lost what was durable. The registration of a process that began since then says so; one of a process before may still be decided.
     has_lost: bool,
     /// What it lost with its second disk, the same way.
     lost: BTreeSet<PartitionId>,
     /// The ids of those disks.
-    lost_directories: BTreeSet<Uuid>,
+    lost_directories: SortedSet<Uuid>,
     /// Processes that could not open the disk in the place of one of them.
-    mistaken: BTreeSet<Uuid>,
+    mistaken: SortedSet<Uuid>,
     /// Those replicas that have no new log yet.
     missing: BTreeSet<PartitionId>,
     /// Its processes since then; all of them, if it lost nothing.
-    incarnations: BTreeSet<Uuid>,
+    incarnations: SortedSet<Uuid>,
     /// Where its logs began when it was stopped cleanly.
-    stopped: BTreeMap<PartitionId, Offset>,
+    stopped: SortedMap<PartitionId, Offset>,
     /// The last registration under which it died, in page-cache mode.
     died: Option<i64>,
     /// The end of the metadata log that it dropped as corrupt, which a leader may still count.
@@ -110,11 +111,11 @@ struct Seen {
 /// Sees everything.
 #[derive(Debug)]
 pub struct Oracle {
-    nodes: BTreeMap<u32, Seen>,
+    nodes: SortedMap<u32, Seen>,
     durability: Durability,
     /// Who votes in the metadata quorum before its log says anything of that.
     first_voters: Voters,
-    truths: BTreeMap<PartitionId, Truth>,
+    truths: SortedMap<PartitionId, Truth>,
     /// Partitions whose committed records may be lost, for an operator has said so.
     given_up: BTreeSet<PartitionId>,
     leaders: Given<(PartitionId, LeaderEpoch), u32>,
@@ -122,11 +123,11 @@ pub struct Oracle {
     votes: Given<(Uuid, LeaderEpoch), Voter>,
     voter_epochs: Rising<Uuid, i32>,
     /// What was durable of the metadata log on disks that are lost.
-    lost_disks: BTreeMap<Voter, Offset>,
+    lost_disks: SortedMap<Voter, Offset>,
     producer_ids: producer_ids::ProducerIds,
     access: access::Access,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
-    batches: BTreeMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
+    batches: SortedMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
     registrations: Rising<i32, i64>,
     /// By offset, the hash of the metadata up to there.
     images: Given<Offset, u64>,
@@ -146,18 +147,18 @@ impl Oracle {
     pub fn new(first_voters: BTreeSet<Voter>, durability: Durability) -> Self {
         Self {
             durability,
-            nodes: BTreeMap::new(),
+            nodes: SortedMap::new(),
             first_voters,
-            truths: BTreeMap::new(),
+            truths: SortedMap::new(),
             given_up: BTreeSet::new(),
             leaders: Given::new("leadership"),
             quorum_leaders: Given::new("leadership of the metadata quorum"),
             votes: Given::new("the vote"),
             voter_epochs: Rising::new("the voter's epoch"),
-            lost_disks: BTreeMap::new(),
+            lost_disks: SortedMap::new(),
             producer_ids: producer_ids::ProducerIds::new(),
             access: access::Access::default(),
-            batches: BTreeMap::new(),
+            batches: SortedMap::new(),
             registrations: Rising::new("broker epoch"),
             images: Given::new("metadata of offset"),
             newest: (Offset(-1), Image::default()),

@@ -1,9 +1,9 @@
 //! A producer id is assigned once: to one idempotent producer, or to one transactional id. Each new instance of that gets an epoch of its own.
 
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{ConnId, CorrelationId, ProducerId};
 use klamm_core::invariant::{Given, Verdict};
 use klamm_core::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use std::collections::BTreeMap;
 
 /// A node, a connection to it, and a request on that.
 pub(super) type Call = (u32, ConnId, CorrelationId);
@@ -11,17 +11,17 @@ pub(super) type Call = (u32, ConnId, CorrelationId);
 #[derive(Debug)]
 pub(super) struct ProducerIds {
     /// The transactional id of each pending request that has one, and whether it starts a new instance.
-    pending: BTreeMap<Call, (String, bool)>,
+    pending: SortedMap<Call, (String, bool)>,
     /// The node that assigned each id.
     ids: Given<i64, u32>,
-    owners: BTreeMap<ProducerId, String>,
+    owners: SortedMap<ProducerId, String>,
     /// The node that assigned each epoch of an id to a new instance.
-    epochs: BTreeMap<ProducerId, Given<i64, u32>>,
+    epochs: SortedMap<ProducerId, Given<i64, u32>>,
 }
 
 impl ProducerIds {
     pub(super) fn new() -> Self {
-        Self { pending: BTreeMap::new(), ids: Given::new("producer id"), owners: BTreeMap::new(), epochs: BTreeMap::new() }
+        Self { pending: SortedMap::new(), ids: Given::new("producer id"), owners: SortedMap::new(), epochs: SortedMap::new() }
     }
 
     pub(super) fn on_request(&mut self, call: Call, request: &InitProducerIdRequest) {

@@ -2,13 +2,14 @@
 
 use super::compacted::Tombstones;
 use crate::by_offset::ByOffset;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::Log;
 use klamm_core::partition::{Owner, Partition};
 use klamm_core::quorum::Replica as Voter;
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::records::control::ControlRecord;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeBounds;
 
@@ -87,12 +88,12 @@ impl Kind {
 pub(super) struct Replica {
     pub(super) content: Content,
     /// Who votes from which of them on. One that is not among the batches any more does not count.
-    pub(super) voters: BTreeMap<Offset, Voters>,
+    pub(super) voters: SortedMap<Offset, Voters>,
     pub(super) start: Offset,
     /// What lies below was let go when the log began later. After a crash it may begin earlier again, since a deletion is durable only after its answer.
     pub(super) forgotten: Offset,
     /// Where the batches began and ended that were let go: one that has come back may be cut into.
-    pub(super) let_go: BTreeMap<Offset, Offset>,
+    pub(super) let_go: SortedMap<Offset, Offset>,
     /// It is being cut where a cleaner has been at work: it ends with whichever batch that has left.
     pub(super) is_cut_in_cleaned: bool,
     pub(super) end: Offset,

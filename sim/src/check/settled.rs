@@ -5,20 +5,21 @@ use super::truth::Truth;
 use super::{Oracle, Seen, is_at_hand};
 use crate::show;
 use klamm_core::broker::View;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::Controller;
 use klamm_core::controller::image::{Partition as Decided, Topic};
 use klamm_core::id::{BrokerId, Offset, PartitionIndex};
 use klamm_core::partition::PartitionId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{Hash as _, Hasher as _};
 
 /// How far all replicas have come towards where their logs ended at first. What is written meanwhile does not count, nor what a replica is given for a
 /// second time: who waits as long as this grows is done at some time.
 #[derive(Debug, Default)]
 pub struct Progress {
-    pub(super) goals: BTreeMap<PartitionId, Offset>,
-    pub(super) reached: BTreeMap<(PartitionId, BrokerId), Offset>,
+    pub(super) goals: SortedMap<PartitionId, Offset>,
+    pub(super) reached: SortedMap<(PartitionId, BrokerId), Offset>,
 }
 
 impl Progress {
@@ -273,7 +274,7 @@ fn from(replica: &Replica, start: Offset) -> impl Iterator<Item = (Offset, Offse
 
 /// Whether everybody is in sync, somebody leads, and nobody moves.
 fn is_complete(decided: &Decided) -> bool {
-    let is_full = decided.isr.iter().collect::<BTreeSet<_>>() == decided.replicas.iter().collect();
+    let is_full = decided.isr.iter().collect::<SortedSet<_>>() == decided.replicas.iter().collect();
     decided.leader.is_some() && is_full && !decided.is_moving() && decided.elr.is_empty()
 }
 

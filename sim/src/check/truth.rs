@@ -3,15 +3,15 @@
 use super::compacted::Keys;
 use super::replica::{Content, Held, Replica, Voters};
 use crate::show;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::Offset;
-use std::collections::BTreeMap;
 
 /// The committed part of one partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Truth {
     pub(super) content: Content,
     /// Who votes from which batch of the metadata log on.
-    pub(super) voters: BTreeMap<Offset, Voters>,
+    pub(super) voters: SortedMap<Offset, Voters>,
     pub(super) high: Offset,
     /// Of a compacted log.
     pub(super) keys: Option<Keys>,

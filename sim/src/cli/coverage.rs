@@ -2,7 +2,7 @@
 
 use super::How;
 use super::sweep::run_through;
-use std::collections::BTreeMap;
+use klamm_core::collections::SortedMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const PRODUCT: &[&str] = &["core/src", "node/src"];
 const TESTS: &[&str] = &["core/src", "core/tests", "node/src", "node/tests", "sim/tests"];
 
 /// The names that a macro is called with, each with the first file that does so.
-type Named = BTreeMap<String, PathBuf>;
+type Named = SortedMap<String, PathBuf>;
 
 pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> ExitCode {
     let (known, vouched) = match probes_and_scenarios() {

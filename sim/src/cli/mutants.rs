@@ -2,9 +2,9 @@
 
 use super::sweep::{run_all, run_through};
 use super::{How, Job, Tier, replay_line, word};
+use klamm_core::collections::SortedMap;
 use klamm_core::probe::Mutation;
 use klamm_sim::plan::{Profile, Traffic};
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 /// Trials begin so many seeds apart.
@@ -163,9 +163,9 @@ fn nodes_of(mutant: Mutation) -> u32 {
 }
 
 fn try_once(how: How, first: u64, seeds: u64, jobs: Option<usize>) -> Option<Found> {
-    let (mut times, mut from) = (BTreeMap::new(), first);
+    let (mut times, mut from) = (SortedMap::new(), first);
     loop {
-        let mut broken = BTreeMap::new();
+        let mut broken = SortedMap::new();
         run_all(from..first.saturating_add(seeds), how, jobs, |number, ran| {
             times.insert(number, ran.outcome.as_ref().map_or(0, |outcome| outcome.virtual_ns));
             broken.extend(ran.broken_rule().map(|rule| (number, rule)));
@@ -197,7 +197,7 @@ fn quantile(mut all: Vec<u64>, percent: usize) -> Option<u64> {
 
 /// As what the bug was found, and how often.
 fn causes(all: &[Found]) -> String {
-    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut counts: SortedMap<&str, u64> = SortedMap::new();
     all.iter().for_each(|found| *counts.entry(&found.rule).or_default() += 1);
     let told = counts.into_iter().map(|(what, count)| format!("{count}x {what}"));
     told.collect::<Vec<_>>().join("; ")

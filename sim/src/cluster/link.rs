@@ -5,12 +5,13 @@ use crate::chance::Message;
 use crate::reference::Question;
 use klamm_core::broker::batches_of;
 use klamm_core::broker::io::Lane;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{CallId, ConnId, CorrelationId, ListenerId};
 use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
 use klamm_core::store::Region;
 use klamm_core::wire::batch::{BadBatch, Batch};
 use klamm_core::wire::{Chunk, Records};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 pub use crate::actor::LinkId;
 
@@ -55,7 +56,7 @@ pub(super) struct Link {
     pub(super) stalled_until: u64,
     /// The node has accepted it, and neither side has ended it.
     pub(super) open: bool,
-    pub(super) awaited: BTreeMap<CorrelationId, Awaited>,
+    pub(super) awaited: SortedMap<CorrelationId, Awaited>,
     pub(super) outgoing: VecDeque<Outgoing>,
     /// Under way, in the order in which it was sent: however long some of it is held, nothing overtakes it.
     pub(super) to_node: VecDeque<ToNode>,

@@ -31,11 +31,12 @@ use clock::Clock;
 use klamm_core::broker::Input;
 use klamm_core::broker::io::Level;
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::Now;
 use net::Net;
 use rand::Rng as _;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Something that is to come.
 #[derive(Debug)]
@@ -121,14 +122,14 @@ struct Guest {
     actor: Box<dyn Actor>,
     paused_until: u64,
     tick: Option<u64>,
-    links: BTreeMap<ConnId, LinkId>,
+    links: SortedMap<ConnId, LinkId>,
 }
 
 /// A simulated cluster.
 pub struct Mesh {
     timeline: Timeline<Event>,
-    hosts: BTreeMap<u32, Host>,
-    guests: BTreeMap<ClientId, Guest>,
+    hosts: SortedMap<u32, Host>,
+    guests: SortedMap<ClientId, Guest>,
     links: Links,
     net: Net,
     chance: Chance,
@@ -151,8 +152,8 @@ impl Mesh {
     pub fn new(chance: Chance, weather: Weather, oracle: Oracle) -> Self {
         Self {
             timeline: Timeline::default(),
-            hosts: BTreeMap::new(),
-            guests: BTreeMap::new(),
+            hosts: SortedMap::new(),
+            guests: SortedMap::new(),
             links: Links::default(),
             net: Net::new(chance.clone(), weather),
             chance,
@@ -260,7 +261,7 @@ impl Mesh {
 
     /// Adds a client, and ticks it at once.
     pub(crate) fn add_actor(&mut self, id: ClientId, actor: Box<dyn Actor>) {
-        self.guests.insert(id, Guest { actor, paused_until: 0, tick: None, links: BTreeMap::new() });
+        self.guests.insert(id, Guest { actor, paused_until: 0, tick: None, links: SortedMap::new() });
         let at = self.now();
         self.timeline.at(at, Event::ClientTick { client: id, at });
     }

@@ -11,11 +11,11 @@ use bytes::{Bytes, BytesMut};
 use klamm::fs::File as _;
 use klamm::store::{self, Identity, Opened, Options, Store};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, View};
+use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
 use klamm_core::id::{ConnId, DirId, ListenerId, Ticket, Uuid};
 use klamm_core::store::{Region, StoreOp};
 use klamm_core::time::Now;
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -47,7 +47,7 @@ struct Up {
     broker: Broker,
     store: Store<Disk>,
     /// By their numbers, with whom they are for.
-    reads: BTreeMap<u64, (LinkId, Reading)>,
+    reads: SortedMap<u64, (LinkId, Reading)>,
 }
 
 /// What a node did that the mesh must see to.
@@ -307,7 +307,7 @@ impl Node {
                     recovered.offline.iter().for_each(|(dir, _)| config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO);
                     let mut broker = Broker::new(config, self.spec.seed.wrapping_add(self.lives), recovered);
                     broker.set_sasl(identities::sasl(&self.spec.config.broker));
-                    self.life = Life::Up(Box::new(Up { broker, store: opened.store, reads: BTreeMap::new() }));
+                    self.life = Life::Up(Box::new(Up { broker, store: opened.store, reads: SortedMap::new() }));
                     Some(Done::Opened)
                 }
             },

@@ -6,9 +6,10 @@ use super::mesh::{Mesh, Step};
 use crate::actor::as_client;
 use klamm_core::broker::io::{Lane, Peer, Unreachable};
 use klamm_core::broker::{Input, fetched_of};
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, CallId, ConnId};
 use klamm_core::protocol::{Request, Response};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// A node's connection to a peer.
 #[derive(Debug)]
@@ -24,7 +25,7 @@ struct Connection {
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     next: u64,
-    connections: BTreeMap<ConnId, Connection>,
+    connections: SortedMap<ConnId, Connection>,
 }
 
 impl Peers {

@@ -4,6 +4,7 @@ use super::cluster::{Cluster, NODES, Name, TIMEOUT};
 use super::ledger::{Consumer, Fate, Ledger};
 use super::targets::{Flip, Target};
 use crate::workload::script::{Outcome, Script, produce_request, require, require_ok};
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{BrokerId, PartitionIndex, Sequence};
 use klamm_core::log::Log;
 use klamm_core::partition::{OFFSETS_TOPIC, Partition, TRANSACTIONS_TOPIC};
@@ -17,7 +18,7 @@ use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_core::wire::api::produce::ProduceRequest;
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The node that is damaged.
 pub(super) const VICTIM: u32 = 1;
@@ -55,7 +56,7 @@ pub(super) struct Case {
     /// Its leaders since the damage.
     pub(super) leaders: BTreeSet<u32>,
     /// The first failure on each node.
-    pub(super) failures: BTreeMap<u32, String>,
+    pub(super) failures: SortedMap<u32, String>,
 }
 
 impl Case {
@@ -248,7 +249,7 @@ fn coordinator(cluster: &Cluster, topic: &'static str) -> Outcome<u32> {
 /// Consumes each partition from one replica, for as long as that makes progress.
 pub(super) fn consume(cluster: &mut Cluster, cases: &mut [Case], node: u32, max_bytes: i32, phase: &str) -> Vec<Consumer> {
     let mut consumers: Vec<Consumer> = cases.iter().map(|_| Consumer::default()).collect();
-    let mut active = BTreeSet::new();
+    let mut active = SortedSet::new();
     for (at, case) in cases.iter_mut().enumerate() {
         let Some(start) = cluster.replica(node, case.name).and_then(Partition::open_log).map(Log::start) else { continue };
         consumers[at].skip_to(&case.ledger, start).unwrap_or_else(|what| case.fail(node, format!("{phase}: {what}, the log's start")));

@@ -1,11 +1,12 @@
 //! What was written to a partition, and a `read_committed` consumer that compares what it gets with that.
 
 use crate::workload::script::Outcome;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{Offset, ProducerId};
 use klamm_core::wire::api::fetch::PartitionData;
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::{Payload, Records};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
@@ -19,7 +20,7 @@ pub(super) enum Fate {
 
 /// The acknowledged records.
 #[derive(Debug, Default)]
-pub(super) struct Ledger(BTreeMap<Offset, (Payload, Fate)>);
+pub(super) struct Ledger(SortedMap<Offset, (Payload, Fate)>);
 
 impl Ledger {
     pub(super) fn add(&mut self, offset: Offset, payload: Payload, fate: Fate, is_compacted: bool) -> Outcome {

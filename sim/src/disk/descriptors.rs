@@ -1,13 +1,13 @@
 //! The open files of one process on one disk.
 
 use super::Ino;
-use std::collections::BTreeMap;
+use klamm_core::collections::SortedMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 #[derive(Debug, Default)]
 struct Table {
     /// How often each file is open, and the path by which it was first opened.
-    by_inode: BTreeMap<Ino, (usize, String)>,
+    by_inode: SortedMap<Ino, (usize, String)>,
     open: usize,
     writing: usize,
     /// With the path that reached it.

@@ -15,9 +15,10 @@ pub use fs::{Disk, Handle};
 
 use crate::chance::Lot;
 use inode::Inode;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::rng;
 use rand::Rng as _;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 
@@ -122,13 +123,13 @@ struct State {
     /// Grows with each crash: handles of before it are dead.
     life: u64,
     next_ino: Ino,
-    inodes: BTreeMap<Ino, Inode>,
+    inodes: SortedMap<Ino, Inode>,
     /// Path → inode; folders have none. As the running process sees it.
-    names: BTreeMap<String, Option<Ino>>,
+    names: SortedMap<String, Option<Ino>>,
     /// As a crash would leave it at the least.
-    durable: BTreeMap<String, Option<Ino>>,
+    durable: SortedMap<String, Option<Ino>>,
     /// Unsynced changes in order, by folder.
-    changes: BTreeMap<String, Vec<NameChange>>,
+    changes: SortedMap<String, Vec<NameChange>>,
     locked: BTreeSet<String>,
     /// A sync has failed in this life: what the operating system shows is no longer what the disk holds, so that no process may start on it again
     /// before the machine has.
@@ -148,19 +149,19 @@ fn is_below(path: &str, folder: &str) -> bool {
 }
 
 /// Everything below `folder`; without looking at the rest, since a run may have thousands of files.
-fn below<'a, T>(names: &'a BTreeMap<String, T>, folder: &str) -> impl Iterator<Item = (&'a String, &'a T)> {
+fn below<'a, T>(names: &'a SortedMap<String, T>, folder: &str) -> impl Iterator<Item = (&'a String, &'a T)> {
     // `0` follows `/`.
     names.range([folder, "/"].concat()..[folder, "0"].concat())
 }
 
 /// `path`, if it is there, and everything below it.
-fn from_path<T>(names: &BTreeMap<String, T>, path: &str) -> Vec<String> {
+fn from_path<T>(names: &SortedMap<String, T>, path: &str) -> Vec<String> {
     let itself = names.get_key_value(path);
     itself.into_iter().chain(below(names, path)).map(|(path, _)| path.clone()).collect()
 }
 
 /// Moves `from`, and everything below it, to `to`.
-fn rename_in(names: &mut BTreeMap<String, Option<Ino>>, from: &str, to: &str) {
+fn rename_in(names: &mut SortedMap<String, Option<Ino>>, from: &str, to: &str) {
     if let Some(file) = names.get(from).copied().flatten() {
         names.remove(from);
         names.insert(to.to_owned(), Some(file));
@@ -179,10 +180,10 @@ impl State {
             torn,
             life: 0,
             next_ino: 0,
-            inodes: BTreeMap::new(),
-            names: BTreeMap::new(),
-            durable: BTreeMap::new(),
-            changes: BTreeMap::new(),
+            inodes: SortedMap::new(),
+            names: SortedMap::new(),
+            durable: SortedMap::new(),
+            changes: SortedMap::new(),
             locked: BTreeSet::new(),
             poisoned: false,
             faults: Faults::default(),
@@ -271,7 +272,7 @@ impl State {
         }
         // What becomes of one file or folder does not shift what becomes of another.
         let salt = self.loss.rng().random();
-        let paths: BTreeMap<Ino, String> =
+        let paths: SortedMap<Ino, String> =
             self.durable.iter().chain(&self.names).filter_map(|(path, ino)| Some(((*ino)?, path.clone()))).collect();
         let folders: Vec<String> = self.changes.keys().cloned().collect();
         for folder in folders {
@@ -290,20 +291,20 @@ impl State {
         let names = std::mem::take(&mut self.durable);
         self.durable = names.iter().filter(|(path, _)| has_folders(path, &names)).map(|(path, node)| (path.clone(), *node)).collect();
         self.names = self.durable.clone();
-        let alive: BTreeSet<Ino> = self.names.values().flatten().copied().collect();
+        let alive: SortedSet<Ino> = self.names.values().flatten().copied().collect();
         self.inodes.retain(|ino, _| alive.contains(ino));
         self.inodes.values_mut().for_each(|inode| inode.has_name = true);
         self.used = self.count_used();
     }
 }
 
-fn has_folders(path: &str, names: &BTreeMap<String, Option<Ino>>) -> bool {
+fn has_folders(path: &str, names: &SortedMap<String, Option<Ino>>) -> bool {
     let folder = folder_of(path);
     folder.is_empty() || (names.contains_key(folder) && has_folders(folder, names))
 }
 
 /// The unsynced changes of a renamed folder go with it.
-fn rename_in_keys(changes: &mut BTreeMap<String, Vec<NameChange>>, from: &str, to: &str) {
+fn rename_in_keys(changes: &mut SortedMap<String, Vec<NameChange>>, from: &str, to: &str) {
     for folder in from_path(changes, from) {
         let list = changes.remove(&folder).expect("listed above");
         let renamed =
@@ -365,7 +366,7 @@ mod tests {
 
     #[test]
     fn a_power_loss_keeps_what_was_synced_and_may_lose_the_rest() {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         for seed in 0..40 {
             let disk = disk(seed);
             now(written(&disk, false));

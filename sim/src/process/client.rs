@@ -4,11 +4,11 @@ use super::shell::{Hold, Shell};
 use klamm_core::client::consumer::{self, Command, Event};
 use klamm_core::client::producer::{self, Failure, NewRecord, Token};
 use klamm_core::client::{GroupOffsets, Topic, TopicPartition};
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::Offset;
 use klamm_core::wire::record::{Payload, Record};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -20,7 +20,7 @@ const RECORDS_MAX: usize = 500;
 pub struct Producer {
     hold: Hold<producer::Producer>,
     next: Cell<u64>,
-    settled: RefCell<BTreeMap<Token, Result<Option<Offset>, Failure>>>,
+    settled: RefCell<SortedMap<Token, Result<Option<Offset>, Failure>>>,
 }
 
 impl Producer {

@@ -5,10 +5,11 @@
 use crate::actor::{FromClient, ToClient};
 use klamm::client::driver::Machine;
 use klamm_core::client::{Effect, Input};
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::{Instant, Now};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -73,9 +74,9 @@ impl<M: Machine> Runs for Slot<M> {
 pub(super) struct Shell {
     now: Now,
     next: u64,
-    machines: BTreeMap<u64, Rc<RefCell<dyn Runs>>>,
-    conns: BTreeSet<ConnId>,
-    alarms: BTreeSet<Instant>,
+    machines: SortedMap<u64, Rc<RefCell<dyn Runs>>>,
+    conns: SortedSet<ConnId>,
+    alarms: SortedSet<Instant>,
     waiting: Vec<Waker>,
     out: VecDeque<FromClient>,
 }

@@ -2,6 +2,7 @@
 
 use super::{Answerer, Moment, records_of};
 use bytes::Bytes;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{Offset, PartitionIndex, ProducerId, Uuid};
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::PartitionId;
@@ -13,12 +14,12 @@ use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Payload;
 use klamm_core::wire::records::coordinator::CoordinatorRecord as Record;
 use klamm_core::wire::records::marker::Marker;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A map that remembers what it held.
 #[derive(Debug)]
-struct Registers<K, V>(BTreeMap<K, Vec<(Moment, Option<V>)>>);
+struct Registers<K, V>(SortedMap<K, Vec<(Moment, Option<V>)>>);
 
 impl<K: Ord, V> Registers<K, V> {
     fn set(&mut self, now: Moment, key: K, value: Option<V>) {
@@ -33,7 +34,7 @@ impl<K: Ord, V> Registers<K, V> {
     }
 }
 
-type Parts = BTreeSet<(Uuid, PartitionIndex)>;
+type Parts = SortedSet<(Uuid, PartitionIndex)>;
 
 fn parts<'a>(topics: impl Iterator<Item = (Uuid, &'a Vec<PartitionIndex>)>) -> Parts {
     topics.flat_map(|(topic, partitions)| partitions.iter().map(move |index| (topic, *index))).collect()
@@ -52,7 +53,7 @@ struct Group {
 
 impl Group {
     const fn new(home: Option<PartitionId>) -> Self {
-        Self { home, offsets: Registers(BTreeMap::new()), generation: Registers(BTreeMap::new()), members: Registers(BTreeMap::new()) }
+        Self { home, offsets: Registers(SortedMap::new()), generation: Registers(SortedMap::new()), members: Registers(SortedMap::new()) }
     }
 }
 
@@ -76,7 +77,7 @@ impl Pending {
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    groups: BTreeMap<String, Group>,
+    groups: SortedMap<String, Group>,
     /// In the order of their logs.
     pending: Vec<Pending>,
 }

@@ -5,6 +5,7 @@ use crate::by_offset::count_before;
 use crate::plan::transactions::KEYED;
 use crate::show;
 use crate::workload::compacted;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::PartitionId;
@@ -14,13 +15,12 @@ use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
 use klamm_core::wire::api::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
 use klamm_core::wire::batch::{Batch, BatchHeader};
-use std::collections::BTreeMap;
 
 /// The time by which `ListOffsets` asks for the end.
 const LATEST: Timestamp = Timestamp(-1);
 
 #[derive(Debug, Default)]
-pub(super) struct Logs(BTreeMap<PartitionId, Vec<(Moment, Batch)>>);
+pub(super) struct Logs(SortedMap<PartitionId, Vec<(Moment, Batch)>>);
 
 /// One partition's batches, each with the moment of its commit.
 #[derive(Clone, Copy)]

@@ -1,7 +1,8 @@
 //! What clients did: each operation from its beginning to its end, in lanes, so that no two of one lane overlap.
 
+use klamm_core::collections::SortedMap;
 use klamm_jepsen::history::{Action, History, Mop, Op, Process, Stage};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What a send or a poll touched of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl Deeds {
         let mut deeds = Self::default();
         for (number, history) in histories.iter().enumerate() {
             let deeds_of = paired(history);
-            let mut kinds: BTreeMap<u32, &'static str> = BTreeMap::new();
+            let mut kinds: SortedMap<u32, &'static str> = SortedMap::new();
             for deed in &deeds_of {
                 let kind = match deed.what.as_str() {
                     _ if members.contains(&Process::Client(deed.process)) => "group member",
@@ -60,16 +61,16 @@ impl Deeds {
     }
 
     /// A process of which an outcome is unknown goes on as another one: whoever begins when another one has ended takes its lane.
-    fn add(&mut self, deeds: Vec<Deed>, kinds: &BTreeMap<u32, &'static str>) {
-        let mut spans: BTreeMap<u32, (u64, u64)> = BTreeMap::new();
+    fn add(&mut self, deeds: Vec<Deed>, kinds: &SortedMap<u32, &'static str>) {
+        let mut spans: SortedMap<u32, (u64, u64)> = SortedMap::new();
         for deed in &deeds {
             let span = spans.entry(deed.process).or_insert((deed.from, deed.from));
             span.1 = span.1.max(deed.until.unwrap_or(deed.from));
         }
         let mut by_time: Vec<(u64, u64, u32)> = spans.into_iter().map(|(process, (from, until))| (from, until, process)).collect();
         by_time.sort_unstable();
-        let mut taken: BTreeMap<&str, Vec<(usize, u64)>> = BTreeMap::new();
-        let mut lane_of: BTreeMap<u32, usize> = BTreeMap::new();
+        let mut taken: SortedMap<&str, Vec<(usize, u64)>> = SortedMap::new();
+        let mut lane_of: SortedMap<u32, usize> = SortedMap::new();
         for (from, until, process) in by_time {
             let kind = kinds[&process];
             let lanes = taken.entry(kind).or_default();
@@ -87,7 +88,7 @@ impl Deeds {
 }
 
 fn paired(history: &History) -> Vec<Deed> {
-    let (mut all, mut open): (Vec<Deed>, BTreeMap<u32, usize>) = (Vec::new(), BTreeMap::new());
+    let (mut all, mut open): (Vec<Deed>, SortedMap<u32, usize>) = (Vec::new(), SortedMap::new());
     for op in history.ops() {
         let Process::Client(process) = op.process else { continue };
         if op.stage == Stage::Invoke {

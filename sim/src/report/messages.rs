@@ -4,12 +4,13 @@ use super::recording::Recording;
 use crate::actor::LinkId;
 use crate::actor::first_error;
 use crate::show;
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::{Request, RequestHeader, Response};
 use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
 use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
 use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// So many messages are kept; of more, the oldest are forgotten.
 const KEPT_MAX: usize = 300_000;
@@ -47,7 +48,7 @@ pub(super) struct Messages {
     /// How many were forgotten.
     pub(super) forgotten: u64,
     /// By connection and direction, the numbers of those that are under way, in order.
-    under_way: BTreeMap<(LinkId, bool), VecDeque<u64>>,
+    under_way: SortedMap<(LinkId, bool), VecDeque<u64>>,
 }
 
 impl Messages {

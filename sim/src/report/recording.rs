@@ -6,13 +6,14 @@ use crate::check::Oracle;
 use crate::workload::Book;
 use klamm_core::broker::View;
 use klamm_core::broker::io::Level;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::controller::Image;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
 use klamm_core::log::Log;
 use klamm_core::partition::{Partition, PartitionId, Role};
 use klamm_jepsen::history::{History, Process};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// So many partitions are kept; topics that come and go make more of them.
 const TRACKS_MAX: usize = 200;
@@ -100,7 +101,7 @@ pub(super) struct InSync {
 pub(super) struct Track {
     pub(super) name: String,
     /// By node, in order of time.
-    pub(super) replicas: BTreeMap<u32, Vec<Point>>,
+    pub(super) replicas: SortedMap<u32, Vec<Point>>,
     pub(super) in_sync: Vec<InSync>,
     /// What the controllers decided, when any node first knew it.
     pub(super) decided: Vec<(u64, Decided)>,
@@ -115,7 +116,7 @@ pub(crate) struct Recording {
     pub(super) bands: Vec<Band>,
     pub(super) notes: Vec<Note>,
     pub(super) tracks: Vec<Track>,
-    index: BTreeMap<PartitionId, usize>,
+    index: SortedMap<PartitionId, usize>,
     applied: Offset,
     pub(super) messages: Messages,
     /// Of the clients, and of those whose sends may be lost or doubled.
@@ -125,7 +126,7 @@ pub(crate) struct Recording {
     pub(super) complaint: Option<(u64, String)>,
     pub(super) members: BTreeSet<Process>,
     /// Partitions that were too many.
-    pub(super) tracks_left_out: BTreeSet<Uuid>,
+    pub(super) tracks_left_out: SortedSet<Uuid>,
 }
 
 impl Recording {

@@ -4,6 +4,7 @@ use super::finding::{self, Finding, Witness};
 use super::messages::{End, Message};
 use super::recording::{Band, Part, Point, Recording, State, Track};
 use super::thin;
+use klamm_core::collections::SortedSet;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::id::BrokerId;
 use klamm_jepsen::history::Stage;
@@ -101,7 +102,7 @@ fn struck(band: &Band) -> String {
 
 /// Who stood in the metadata quorum, and who won: each once, though it asks and tells all voters.
 fn elections(recording: &Recording) -> Vec<Line> {
-    let mut told = BTreeSet::new();
+    let mut told = SortedSet::new();
     let asked = recording.messages.kept.iter().filter(|message| !message.is_answer && !message.text.starts_with("pre-vote"));
     let line = |message: &Message| {
         let text = match message.api {

@@ -1,7 +1,7 @@
 //! The report as text: the same timeline, one line an event.
 
 use super::sheet::Sheet;
-use std::collections::BTreeMap;
+use klamm_core::collections::SortedMap;
 use std::fmt::Write as _;
 
 /// So many messages of a group are shown.
@@ -59,7 +59,7 @@ fn said_in_group(sheet: &Sheet, group: &str, until: u64, text: &mut String) {
     let apis = ["JoinGroup", "SyncGroup", "LeaveGroup", "ConsumerGroupHeartbeat"];
     let is_meant = |api: usize| apis.contains(&sheet.apis[api]);
     let mut members: Vec<i64> = Vec::new();
-    let (mut lines, mut last) = (Vec::new(), BTreeMap::new());
+    let (mut lines, mut last) = (Vec::new(), SortedMap::new());
     for (sent, came, from, to, _, is_answer, _, words) in sheet.messages.iter().filter(|message| message.0 <= until && is_meant(message.4))
     {
         let client = if *is_answer == 1 { *to } else { *from };

@@ -6,12 +6,12 @@ use crate::actor::{Actor, ClientId};
 use crate::operation::{Needs, Operation};
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::plan::current::Plan;
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::LeaderEpoch;
 use klamm_core::partition::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use klamm_core::wire::api::fetch::FetchRequest;
 use klamm_core::wire::record::Identity;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// No operator moves or reconfigures it.
@@ -54,7 +54,7 @@ pub(crate) fn clients(plan: &Plan, book: &Book, first: u32) -> Vec<(ClientId, Bo
         let pause = Duration::from_millis(if first == DURING_LOAD { 600 } else { 200 });
         let pause = if number == 4 { pause.min(plan.consumer_session_or_default() / 4) } else { pause };
         let main = move |script| {
-            Canary { script, brokers, source: number, leaders: BTreeMap::new(), state: State::default() }.run(number, pause, first)
+            Canary { script, brokers, source: number, leaders: SortedMap::new(), state: State::default() }.run(number, pause, first)
         };
         (ClientId(id), Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, main)))
     };
@@ -67,7 +67,7 @@ struct Canary {
     /// Selects the broker that it asks for metadata.
     source: usize,
     /// The newest known leader of each partition.
-    leaders: BTreeMap<(&'static str, i32), (u32, LeaderEpoch)>,
+    leaders: SortedMap<(&'static str, i32), (u32, LeaderEpoch)>,
     state: State,
 }
 

@@ -7,6 +7,7 @@ use crate::plan::current::Plan;
 use crate::plan::transactions::KEYED;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
+use klamm_core::collections::SortedSet;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
 use klamm_core::protocol::{Request, Response};
@@ -16,7 +17,6 @@ use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterRep
 use klamm_core::wire::api::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Moves replicas of one broker.
@@ -51,7 +51,7 @@ impl DirMoves {
 
     /// A replica lies in one directory; it may have a copy in another one.
     fn look(&self, response: &DescribeLogDirsResponse) {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         for topic in response.results.iter().flat_map(|dir| &dir.topics) {
             for partition in &topic.partitions {
                 if !seen.insert((&topic.name, partition.partition_index, partition.is_future_key)) {

@@ -6,6 +6,7 @@ use super::{Book, key_of, place};
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use klamm_core::client::TopicPartition;
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, LeaderEpoch, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
@@ -42,7 +43,7 @@ pub struct Ends {
     rng: Rng,
     next: Instant,
     /// The epochs that this node named in its metadata.
-    epochs: BTreeMap<Key, LeaderEpoch>,
+    epochs: SortedMap<Key, LeaderEpoch>,
     asked: Option<Asked>,
 }
 
@@ -50,7 +51,7 @@ impl Ends {
     /// Asks a node about `keys`, and pauses up to `think` between.
     #[must_use]
     pub fn new(keys: Vec<Key>, think: Duration, book: Book, rng: Rng) -> Self {
-        Self { keys, think, book, rng, next: Instant::default(), epochs: BTreeMap::new(), asked: None }
+        Self { keys, think, book, rng, next: Instant::default(), epochs: SortedMap::new(), asked: None }
     }
 
     /// None, the newest one heard of from any node, or this node's.

@@ -4,6 +4,7 @@ use super::Book;
 use crate::show;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
 use klamm_core::protocol::{Request, Response};
@@ -17,7 +18,6 @@ use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, Topic
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload, Records};
 use rand::Rng as _;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -51,12 +51,12 @@ pub struct Fleeting {
     incarnation: u64,
     id: Uuid,
     /// Those of the incarnations before: a node that is behind may show one of them.
-    former: BTreeSet<Uuid>,
+    former: SortedSet<Uuid>,
     values: u64,
     /// What was acknowledged in this incarnation, by offset.
-    acknowledged: BTreeMap<i64, String>,
+    acknowledged: SortedMap<i64, String>,
     /// What was read of it, by offset.
-    seen: BTreeMap<i64, String>,
+    seen: SortedMap<i64, String>,
 }
 
 impl Fleeting {
@@ -72,10 +72,10 @@ impl Fleeting {
             act: Act::Create,
             incarnation: 0,
             id: Uuid::ZERO,
-            former: BTreeSet::new(),
+            former: SortedSet::new(),
             values: 0,
-            acknowledged: BTreeMap::new(),
-            seen: BTreeMap::new(),
+            acknowledged: SortedMap::new(),
+            seen: SortedMap::new(),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Which records may be gone by right: those that an operator deleted, and those that retention may have deleted. All others must be there.
 
+use klamm_core::collections::SortedMap;
 use klamm_core::time::Timestamp;
 use klamm_jepsen::history::Key;
-use std::collections::BTreeMap;
 
 pub use crate::plan::Retention;
 
@@ -13,11 +13,11 @@ pub struct Gone {
     skew_ms: i64,
     wall: Timestamp,
     /// Below these somebody asked for deletion.
-    asked: BTreeMap<Key, i64>,
+    asked: SortedMap<Key, i64>,
     /// Bytes that were sent, counted generously.
-    sent: BTreeMap<Key, u64>,
+    sent: SortedMap<Key, u64>,
     /// Where each log began, as the last reader saw it.
-    starts: BTreeMap<Key, i64>,
+    starts: SortedMap<Key, i64>,
 }
 
 /// More than a record takes beside its value, as a batch of its own.

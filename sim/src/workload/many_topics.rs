@@ -3,12 +3,13 @@
 use super::Book;
 use super::script::{Outcome, Script, ScriptActor, batch, produce_request, require_ok};
 use crate::actor::Actor;
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::metadata::MetadataRequest;
 use klamm_core::wire::api::produce::ProduceRequest;
 use klamm_core::wire::record::Identity;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ async fn write(script: &Script, entry: u32, topics: u32) -> Outcome {
     let (mut left, mut error): (BTreeSet<String>, _) = ((0..topics).map(name).collect(), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     for _ in 0..ROUNDS {
         let record = batch(script.wall(), 8).finish(Identity::NONE);
-        let mut requests: BTreeMap<u32, ProduceRequest> = BTreeMap::new();
+        let mut requests: SortedMap<u32, ProduceRequest> = SortedMap::new();
         for topic in script.call(entry, MetadataRequest { topics: None, ..Default::default() }).await?.topics {
             let leader = topic.partitions.first().and_then(|partition| u32::try_from(partition.leader_id.0).ok());
             let Some((leader, name)) = leader.zip(topic.name.filter(|name| left.contains(name))) else { continue };

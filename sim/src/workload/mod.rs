@@ -35,6 +35,7 @@ pub use crate::compat::{line, solo};
 use gone::Gone;
 use group::Ledger;
 use klamm_core::client::{Topic, TopicPartition};
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, LeaderEpoch, Uuid};
 use klamm_core::quorum::Replica as Voter;
 use klamm_core::time::Instant;
@@ -52,7 +53,7 @@ pub struct Shared {
     /// The history so far.
     pub recorder: Recorder,
     next_process: u32,
-    next_value: BTreeMap<Key, i64>,
+    next_value: SortedMap<Key, i64>,
     /// Sends that were acknowledged under acks=all.
     pub acknowledged: u64,
     /// The highest offset acknowledged under acks=all, by key.

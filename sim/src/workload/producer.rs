@@ -6,6 +6,7 @@ use crate::actor::{Actor, FromClient, ToClient};
 use crate::show;
 use klamm_core::client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};
 use klamm_core::client::{Effect, Input, TopicPartition};
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
 use klamm_core::protocol::Response;
@@ -14,7 +15,7 @@ use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::record::Payload;
 use klamm_jepsen::history::{Action, Completion, Key, Offset, Process, Value};
 use rand::Rng as _;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// How a producer client behaves.
@@ -56,7 +57,7 @@ pub struct ProducerActor {
     rng: Rng,
     doubts: Rng,
     idle: Vec<(Instant, Process)>,
-    sending: BTreeMap<Token, Sending>,
+    sending: SortedMap<Token, Sending>,
     next_token: u64,
     out: VecDeque<FromClient>,
 }
@@ -73,7 +74,7 @@ impl ProducerActor {
             options,
             book,
             idle,
-            sending: BTreeMap::new(),
+            sending: SortedMap::new(),
             next_token: 0,
             out: VecDeque::new(),
         }

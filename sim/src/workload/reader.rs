@@ -7,6 +7,7 @@ use super::{Book, decode, place};
 use crate::actor::{Actor, FromClient, ToClient};
 use crate::show;
 use klamm_core::client::io::Address;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
@@ -17,7 +18,8 @@ use klamm_core::wire::api::metadata::MetadataResponse;
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Records;
 use klamm_jepsen::history::{self, Action, Completion, Key, Polled, Process, Record};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 const VERSION: i16 = 12;
@@ -77,9 +79,9 @@ pub struct ReaderActor {
     at: usize,
     /// Whom it reads from, if it stands in a rack.
     nearby: Option<Nearby>,
-    positions: BTreeMap<Key, Position>,
+    positions: SortedMap<Key, Position>,
     /// Keys whose position is no longer in the log: where it begins must be asked.
-    lost: BTreeSet<Key>,
+    lost: SortedSet<Key>,
     /// The newest leader epoch of its key that it was told, if it [names one](Self::names_epoch).
     newest: Option<LeaderEpoch>,
     /// The node that it speaks to has yet to be asked for that.
@@ -108,7 +110,7 @@ impl ReaderActor {
             at: 0,
             nearby,
             positions,
-            lost: BTreeSet::new(),
+            lost: SortedSet::new(),
             newest: None,
             is_new_here: false,
             started: false,
@@ -291,7 +293,7 @@ impl ReaderActor {
 
     /// Goes on where the logs begin now. In the history it lets go of those keys, and takes them again.
     fn found_starts(&mut self, now: Now, response: &ListOffsetsResponse) {
-        let mut found = BTreeSet::new();
+        let mut found = SortedSet::new();
         for topic in &response.topics {
             for answer in topic.partitions.iter().filter(|answer| answer.error_code == ErrorCode::NONE) {
                 let Some(key) = self.key_of(&topic.name, answer.partition_index) else { continue };
@@ -448,7 +450,7 @@ impl ReaderActor {
             self.violation(format!("{}: a fetch in leader epoch {named} returned a batch of epoch {epoch}", partition_name(key)));
         }
         let mut found = Vec::new();
-        let mut times = BTreeMap::new();
+        let mut times = SortedMap::new();
         for record in batches.iter().flat_map(|batch| Records::of(batch, 16 << 20).into_iter().flatten()) {
             match record {
                 Ok(record) if record.offset.0 < from => {}
@@ -478,7 +480,7 @@ fn follow_each_other(from: i64, batches: &[Batch]) -> bool {
     bounds.first().is_none_or(|(base, next)| (*base..*next).contains(&from)) && bounds.windows(2).all(|pair| pair[0].1 == pair[1].0)
 }
 
-fn starts_wanted(keys: &BTreeSet<Key>) -> ListOffsetsRequest {
+fn starts_wanted(keys: &SortedSet<Key>) -> ListOffsetsRequest {
     let mut topics: Vec<ListOffsetsTopic> = Vec::new();
     for key in keys {
         let (name, partition) = place(*key);

@@ -1,12 +1,12 @@
 //! The one duplicate that idempotence allows, in Kafka as here. A replica that begins anew where its leader's log does knows no producer of what was
 //! deleted before. When it leads, it takes a batch once more of which its producer was still in doubt.
 
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Process, Stage, Value};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The same history, in which such a record is two: the copy that was not acknowledged is sent at the same time, by a process of its own.
 /// Replicas have begun anew at `restarts`: only a record that stands once below and once from such a place on is told apart.
-pub(crate) fn told_apart(history: History, restarts: &BTreeSet<(Key, Offset)>) -> History {
+pub(crate) fn told_apart(history: History, restarts: &SortedSet<(Key, Offset)>) -> History {
     let copies = copies(&history, restarts);
     if copies.is_empty() {
         return history;
@@ -44,11 +44,11 @@ pub(crate) fn told_apart(history: History, restarts: &BTreeSet<(Key, Offset)>) -
 }
 
 /// Of each such record, where the copy stands that was not acknowledged.
-fn copies(history: &History, restarts: &BTreeSet<(Key, Offset)>) -> BTreeMap<(Key, Value), Offset> {
+fn copies(history: &History, restarts: &SortedSet<(Key, Offset)>) -> SortedMap<(Key, Value), Offset> {
     if restarts.is_empty() {
-        return BTreeMap::new();
+        return SortedMap::new();
     }
-    let (mut places, mut acknowledged) = (Vec::new(), BTreeSet::new());
+    let (mut places, mut acknowledged) = (Vec::new(), SortedSet::new());
     for mop in history.ops().iter().flat_map(|op| op.action.mops()) {
         match mop {
             Mop::Send { key, offset, value } => acknowledged.extend(offset.map(|offset| (*key, *value, offset))),

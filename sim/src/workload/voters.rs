@@ -10,6 +10,7 @@ use crate::plan::{CLUSTER, QuorumKnobs, controller_endpoint};
 use crate::show;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
+use klamm_core::collections::SortedSet;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex, Uuid};
 use klamm_core::protocol::{Request, Response};
@@ -49,7 +50,7 @@ pub struct Voters {
     /// From then on nobody else changes anything.
     alone_from: Option<Instant>,
     /// Then: whoever votes is one of these.
-    possible: Option<BTreeSet<BTreeSet<Voter>>>,
+    possible: Option<SortedSet<BTreeSet<Voter>>>,
     is_done: bool,
 }
 
@@ -299,7 +300,7 @@ impl Voters {
     /// What has become of the voters, now that nobody else changes them.
     fn became(&mut self, asked: &Asked, code: Option<ErrorCode>) {
         let Some(possible) = &mut self.possible else { return };
-        let after: BTreeSet<BTreeSet<Voter>> = possible.iter().map(|voters| applied(voters, asked)).collect();
+        let after: SortedSet<BTreeSet<Voter>> = possible.iter().map(|voters| applied(voters, asked)).collect();
         match code {
             Some(ErrorCode::NONE) => *possible = after,
             // It may still be carried out, or was by an attempt whose answer was lost.

@@ -5,11 +5,11 @@ use super::Book;
 use crate::show;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
+use klamm_core::collections::SortedSet;
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataResponse};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Between two questions.
@@ -60,7 +60,7 @@ fn missing(brokers: usize, response: &MetadataResponse) -> Vec<String> {
     for topic in &response.topics {
         let name = topic.name.as_deref().unwrap_or_default();
         for partition in &topic.partitions {
-            let (isr, replicas): (BTreeSet<_>, BTreeSet<_>) =
+            let (isr, replicas): (SortedSet<_>, SortedSet<_>) =
                 (partition.isr_nodes.iter().collect(), partition.replica_nodes.iter().collect());
             if partition.error_code != ErrorCode::NONE || isr != replicas {
                 missing.push(format!(

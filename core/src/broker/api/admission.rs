@@ -16,6 +16,7 @@ use super::throttling::Throttling;
 use super::versions::is_served_on_listener;
 use crate::broker::context::{Context, LOCAL};
 use crate::broker::metadata::MetadataManager;
+use crate::collections::SortedMap;
 use crate::config::Properties;
 use crate::controller::Image;
 use crate::error::ErrorCode;
@@ -26,7 +27,6 @@ use crate::request::Token;
 use crate::security::Identity;
 use crate::time::{Instant, Throttle};
 use crate::wire::api::incremental_alter_configs::AlterableConfig;
-use std::collections::BTreeMap;
 
 /// Config changes or reassignments in one request (Kafka's `MAX_RECORDS_PER_USER_OP`).
 const CHANGES_MAX: usize = 10_000;
@@ -61,7 +61,7 @@ struct Amendment {
 pub(crate) struct Admission {
     pub(crate) throttling: Throttling,
     pub(crate) security_configs: SecurityConfigs,
-    amendments: BTreeMap<Token, Amendment>,
+    amendments: SortedMap<Token, Amendment>,
     warnings: Throttle,
 }
 

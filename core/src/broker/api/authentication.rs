@@ -12,6 +12,7 @@ use super::{Origin, errors};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline, LOCAL, SecurityEvent};
 use crate::broker::metadata::MetadataManager;
+use crate::collections::SortedMap;
 use crate::error::ErrorCode;
 use crate::id::{ConnId, ListenerId};
 use crate::protocol::{Request, Response};
@@ -109,7 +110,7 @@ impl Session {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Authentication {
     config: SaslConfig,
-    sessions: BTreeMap<ConnId, Session>,
+    sessions: SortedMap<ConnId, Session>,
     failures: Delayed<Response>,
 }
 

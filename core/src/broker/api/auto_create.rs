@@ -6,6 +6,7 @@ use crate::broker::context::{CallOutcome, Calls, Context};
 use crate::broker::io::Lane;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use crate::collections::SortedMap;
 use crate::config::broker::number;
 use crate::controller::{Image, Plan, name};
 use crate::error::ErrorCode;
@@ -14,7 +15,6 @@ use crate::partition::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::protocol::Response;
 use crate::time::Instant;
 use crate::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreatableTopicResult, CreateTopicsRequest};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
@@ -28,7 +28,7 @@ const LOGGED_EXPIRY: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AutoTopicCreation {
-    logged: BTreeMap<String, ErrorCode>,
+    logged: SortedMap<String, ErrorCode>,
     logged_since: Instant,
     calls: Calls<()>,
 }

@@ -8,6 +8,7 @@ use crate::broker::Effect;
 use crate::broker::context::{Context, Deadline, Phase, TimerKind, Timers};
 use crate::broker::controller::is_internal_controller_api;
 use crate::broker::replica::METADATA;
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::id::{ConnId, CorrelationId, ListenerId};
 use crate::protocol::{ApiKey, Request, RequestHeader, Response};
@@ -15,7 +16,7 @@ use crate::request::Token;
 use crate::security::Identity;
 use crate::time::Instant;
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -125,9 +126,9 @@ impl TimerKind for Timer {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Connections {
-    open: BTreeMap<ConnId, Connection>,
+    open: SortedMap<ConnId, Connection>,
     /// The connections that may have a request whose turn has come.
-    ready: BTreeSet<ConnId>,
+    ready: SortedSet<ConnId>,
     timers: Timers<Timer>,
 }
 

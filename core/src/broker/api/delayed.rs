@@ -1,11 +1,11 @@
 //! Requests that wait for something until a deadline (Kafka's purgatory).
 
 use crate::broker::context::{Context, Deadline};
+use crate::collections::{SortedMap, SortedSet};
 use crate::id::ConnId;
 use crate::mutant;
 use crate::request::Token;
 use crate::time::Instant;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{RangeBounds, RangeInclusive};
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ pub(super) fn local_deadline(cx: &Context) -> Instant {
 
 #[derive(Clone, Debug)]
 pub(super) struct Delayed<T> {
-    requests: BTreeMap<Token, (Instant, T)>,
-    deadlines: BTreeSet<(Instant, Token)>,
+    requests: SortedMap<Token, (Instant, T)>,
+    deadlines: SortedSet<(Instant, Token)>,
 }
 
 impl<T> Default for Delayed<T> {
     fn default() -> Self {
-        Self { requests: BTreeMap::new(), deadlines: BTreeSet::new() }
+        Self { requests: SortedMap::new(), deadlines: SortedSet::new() }
     }
 }
 

@@ -3,6 +3,7 @@
 //! Follows Kafka's `ConfigHelper`. The output was compared with that of a Kafka 4.3.1 broker.
 
 use super::log_level::LogLevel;
+use crate::collections::{SortedMap, SortedSet};
 use crate::config::known::{self, Class};
 use crate::config::layers::Layers;
 use crate::config::topic::{self, TopicKey};
@@ -14,7 +15,6 @@ use crate::wire::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
     DescribeConfigsSynonym,
 };
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Groups described by one request. Unlike topics, they need not exist to have a description.
 const GROUPS_MAX: usize = 2_000;
@@ -27,7 +27,7 @@ pub(crate) fn describe(
     log_level: &LogLevel,
     body: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let (configs, mut seen, mut groups) = (Configs { config, image, log_level }, BTreeSet::new(), 0);
+    let (configs, mut seen, mut groups) = (Configs { config, image, log_level }, SortedSet::new(), 0);
     let describe = |requested: &DescribeConfigsResource| {
         let is_first = seen.insert((requested.resource_type, requested.resource_name.as_str().to_owned()));
         groups += usize::from(ResourceKind::of(requested.resource_type) == Some(ResourceKind::Group));
@@ -135,7 +135,7 @@ impl Configs<'_> {
         }
         let used = broker::keys().iter().map(|key| self.describe_broker_key(key));
         // Keys that are set but unused by klamm are listed too, because the operator configured them.
-        let mut unused = BTreeMap::new();
+        let mut unused = SortedMap::new();
         let is_internal =
             |name: &str| [broker::HIDDEN_PROPERTIES, broker::SEPARATE_METADATA_DIR, crate::config::limits::DETECTED_MEMORY].contains(&name);
         for (source, properties) in self.layers().each() {

@@ -1,6 +1,7 @@
 //! `DescribeTopicPartitions`: topics sorted by name, with pagination (KIP-966).
 
 use super::cluster::{ClusterView, TOPIC_OPERATIONS, unknown_topic_error};
+use crate::collections::SortedSet;
 use crate::controller::image::{Partition, Topic};
 use crate::controller::name;
 use crate::error::ErrorCode;
@@ -12,7 +13,6 @@ use crate::wire::api::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 };
-use std::collections::BTreeSet;
 
 /// `restricted` is the sender, if ACLs apply to it.
 pub(crate) fn describe(
@@ -33,7 +33,7 @@ fn page(
 ) -> DescribeTopicPartitionsResponse {
     let all = body.topics.is_empty();
     let from = body.cursor.as_ref().map_or("", |c| c.topic_name.as_str());
-    let names: BTreeSet<&str> = if all {
+    let names: SortedSet<&str> = if all {
         cluster.image.topics_from(from).map(|t| &*t.name).collect()
     } else {
         body.topics.iter().map(|t| t.name.as_str()).filter(|name| *name >= from).collect()

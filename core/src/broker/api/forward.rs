@@ -5,6 +5,7 @@ use super::connections::QueuedRequest;
 use super::errors::{error_response, not_controller_response};
 use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers};
 use crate::broker::io::Lane;
+use crate::collections::SortedMap;
 use crate::error::ErrorCode;
 use crate::id::{CallId, ConnId, CorrelationId};
 use crate::protocol::{ApiKey, Response, decode_request, decode_response, encode_request, encode_response};
@@ -13,7 +14,7 @@ use crate::security::Identity;
 use crate::time::Instant;
 use crate::wire::api::envelope::{EnvelopeRequest, EnvelopeResponse};
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// How long a controller is looked for, whatever timeout the request has. Kafka's brokers look for 60 s, by when most clients have disconnected.
@@ -38,11 +39,11 @@ impl TimerKind for Retry {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Forwarder {
-    outgoing: BTreeMap<Token, Forwarded>,
+    outgoing: SortedMap<Token, Forwarded>,
     /// Requests that this node handles itself after all, having become the active controller.
     taken_back: VecDeque<(Token, QueuedRequest)>,
     /// The inner correlation id and version of each request that arrived in an envelope.
-    incoming: BTreeMap<Token, (CorrelationId, i16)>,
+    incoming: SortedMap<Token, (CorrelationId, i16)>,
     calls: Calls<Token>,
     timers: Timers<Retry>,
 }

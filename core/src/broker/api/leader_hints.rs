@@ -4,12 +4,12 @@
 
 use super::cluster::{ClusterView, Node};
 use crate::broker::replica::METADATA;
+use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
 use crate::partition::PartitionId;
 use crate::protocol::Response;
 use crate::wire::api::{fetch, produce};
-use std::collections::BTreeSet;
 
 /// Adds the current leaders and their addresses to a produce or fetch response.
 pub(crate) fn add(cluster: &ClusterView<'_>, response: &mut Response) {
@@ -21,7 +21,7 @@ pub(crate) fn add(cluster: &ClusterView<'_>, response: &mut Response) {
 }
 
 fn add_to_produce(cluster: &ClusterView<'_>, response: &mut produce::ProduceResponse) {
-    let mut leaders = BTreeSet::new();
+    let mut leaders = SortedSet::new();
     for topic in &mut response.responses {
         for partition in topic.partition_responses.iter_mut().filter(|partition| partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER)
         {
@@ -42,7 +42,7 @@ fn add_to_produce(cluster: &ClusterView<'_>, response: &mut produce::ProduceResp
 }
 
 fn add_to_fetch(cluster: &ClusterView<'_>, response: &mut fetch::FetchResponse) {
-    let mut leaders = BTreeSet::new();
+    let mut leaders = SortedSet::new();
     for topic in &mut response.responses {
         if topic.topic_id == METADATA.topic {
             // The fetch handler has named the quorum's leader, whose address the voters know.

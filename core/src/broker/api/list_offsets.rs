@@ -5,6 +5,7 @@ use super::delayed::tokens_of;
 use super::max_timestamp::MaxTimestamp;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::replica::{ReplicaManager, check_leader_epoch};
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{ConnId, LeaderEpoch, Offset, PartitionIndex, Ticket};
@@ -18,7 +19,6 @@ use crate::wire::api::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
 
 // Timestamps with a special meaning.
 const LATEST: i64 = -1;
@@ -75,13 +75,13 @@ impl PendingList {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListOffsetsHandler {
-    pending: BTreeMap<Token, PendingList>,
+    pending: SortedMap<Token, PendingList>,
     searches: Operations<Search>,
 }
 
 impl ListOffsetsHandler {
     pub(crate) fn handle(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager, origin: Origin, body: &ListOffsetsRequest) {
-        let (mut pending, mut answered, duplicates) = (PendingList::default(), BTreeSet::new(), duplicate_partitions(body));
+        let (mut pending, mut answered, duplicates) = (PendingList::default(), SortedSet::new(), duplicate_partitions(body));
         for topic in &body.topics {
             let before = pending.partitions.len();
             for request in &topic.partitions {
@@ -230,8 +230,8 @@ fn list_for_client(leader: &Leader, end: Offset, version: i16, time: Timestamp) 
 }
 
 /// The partitions that a request has more than once. Each gets one error.
-fn duplicate_partitions(body: &ListOffsetsRequest) -> BTreeSet<(&str, PartitionIndex)> {
-    let mut seen = BTreeSet::new();
+fn duplicate_partitions(body: &ListOffsetsRequest) -> SortedSet<(&str, PartitionIndex)> {
+    let mut seen = SortedSet::new();
     let all = body.topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p.partition_index)));
     all.filter(|key| !seen.insert(*key)).collect()
 }

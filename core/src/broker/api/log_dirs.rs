@@ -2,6 +2,7 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{DirId, PartitionIndex};
@@ -12,10 +13,9 @@ use crate::wire::api::alter_replica_log_dirs::{
 use crate::wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
-use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn describe(cx: &Context, replicas: &ReplicaManager, body: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
-    let requested: Option<BTreeSet<(&str, PartitionIndex)>> = body
+    let requested: Option<SortedSet<(&str, PartitionIndex)>> = body
         .topics
         .as_ref()
         .map(|topics| topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index))).collect());
@@ -40,7 +40,7 @@ fn describe_dir(cx: &Context, replicas: &ReplicaManager, dir: DirId, is_requeste
         .map(|p| (p, p.open_log(), p.open_log().map_or(0, |log| (p.high().0 - log.end().0).max(0)), false));
     let future =
         replicas.future_logs(dir).map(|(p, log)| (p, Some(log), p.open_log().map_or(0, |current| current.end().0 - log.end().0), true));
-    let mut topics: BTreeMap<&str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
+    let mut topics: SortedMap<&str, Vec<DescribeLogDirsPartition>> = SortedMap::new();
     for (partition, log, offset_lag, is_future_key) in current.chain(future).filter(|(partition, ..)| is_requested(partition)) {
         let partition_size = log.map_or(0, |log| long(log.segments().bytes()));
         topics.entry(&partition.topic).or_default().push(DescribeLogDirsPartition {
@@ -61,7 +61,7 @@ pub(crate) fn alter(
     replicas: &mut ReplicaManager,
     body: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
-    let mut results: BTreeMap<String, Vec<AlterReplicaLogDirPartitionResult>> = BTreeMap::new();
+    let mut results: SortedMap<String, Vec<AlterReplicaLogDirPartitionResult>> = SortedMap::new();
     for dir in body.dirs {
         let to = cx.config().data_dirs().find(|(_, known)| known.path == dir.path).map(|(id, _)| id).ok_or(ErrorCode::LOG_DIR_NOT_FOUND);
         for topic in dir.topics {

@@ -9,6 +9,7 @@ use super::connections::{Connections, QueuedRequest};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::ReplicaManager;
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::id::{ConnId, Offset, PartitionIndex, Uuid};
 use crate::partition::{PartitionId, Role};
@@ -17,7 +18,6 @@ use crate::security::Identity;
 use crate::security::acl::{Operation, ResourceType};
 use crate::time::Instant;
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a request may wait, unless it has a longer timeout.
@@ -49,9 +49,9 @@ impl Wait {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogGate {
     /// What each connection still waits for, and until when.
-    waiting: BTreeMap<ConnId, (Vec<Wait>, Instant)>,
+    waiting: SortedMap<ConnId, (Vec<Wait>, Instant)>,
     /// The connections that have written with acks=0 or acks=1 since their last read.
-    has_written: BTreeSet<ConnId>,
+    has_written: SortedSet<ConnId>,
 }
 
 impl LogGate {

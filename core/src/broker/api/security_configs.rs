@@ -6,6 +6,7 @@ use super::connections::QueuedRequest;
 use super::errors::{Rejected, standard_message};
 use crate::broker::context::{Context, SecurityEvent};
 use crate::broker::metadata::MetadataManager;
+use crate::collections::SortedMap;
 use crate::config::{Properties, dynamic, security};
 use crate::controller::Refusal;
 use crate::controller::alter_configs::{altered, replaced};
@@ -18,13 +19,12 @@ use crate::security::acl::Operation;
 use crate::security::{Identity, Secret};
 use crate::wire::api::alter_configs::AlterConfigsRequest;
 use crate::wire::api::incremental_alter_configs::IncrementalAlterConfigsRequest;
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SecurityConfigs {
     /// Whether the driver handles `SecurityEvent::ValidateConfigs`.
     is_enabled: bool,
-    waiting: BTreeMap<ConnId, (Token, QueuedRequest)>,
+    waiting: SortedMap<ConnId, (Token, QueuedRequest)>,
 }
 
 impl SecurityConfigs {

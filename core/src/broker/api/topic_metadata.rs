@@ -8,6 +8,7 @@ use super::cluster::{CLUSTER_OPERATIONS, ClusterView, Node, TOPIC_OPERATIONS, un
 use super::delayed::Delayed;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::fetcher::ReplicaFetchers;
+use crate::collections::SortedSet;
 use crate::controller::image::{self, Topic};
 use crate::controller::{Image, name};
 use crate::error::ErrorCode;
@@ -18,7 +19,7 @@ use crate::wire::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use crate::{mutant, probe};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Longer than the election of a controller and a leader, but short, since all later responses on the connection wait too.
@@ -26,7 +27,7 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 
 enum Selection {
     All,
-    Ids(BTreeSet<Uuid>),
+    Ids(SortedSet<Uuid>),
     Names(Vec<String>),
 }
 
@@ -215,13 +216,13 @@ fn select(version: i16, body: &MetadataRequest) -> Result<Selection, ErrorCode> 
     if version < 12 && topics.iter().any(|t| t.name.is_none() || t.topic_id != Uuid::ZERO) {
         return Err(ErrorCode::INVALID_REQUEST);
     }
-    let ids: BTreeSet<Uuid> = topics.iter().map(|t| t.topic_id).filter(|id| *id != Uuid::ZERO).collect();
+    let ids: SortedSet<Uuid> = topics.iter().map(|t| t.topic_id).filter(|id| *id != Uuid::ZERO).collect();
     if !ids.is_empty() {
         return Ok(Selection::Ids(ids));
     }
     if topics.iter().any(|t| t.name.is_none()) {
         return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
     }
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     Ok(Selection::Names(topics.iter().filter_map(|t| t.name.as_ref()).filter(|name| seen.insert(*name)).cloned().collect()))
 }

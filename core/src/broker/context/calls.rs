@@ -5,12 +5,13 @@ use super::timers::{Deadline, TimerKind, Timers};
 use crate::broker::Effect;
 use crate::broker::io::{Lane, Peer, Unreachable};
 use crate::client::io::Address;
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::id::{BrokerId, CallId, ConnId};
 use crate::protocol::{ApiKey, Request, Response};
 use crate::time::Instant;
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The connection of requests that this node sends to itself. No driver opens it.
@@ -43,7 +44,7 @@ impl TimerKind for CallId {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Network {
     next_call: u64,
-    in_flight: BTreeMap<CallId, InFlight>,
+    in_flight: SortedMap<CallId, InFlight>,
     timeouts: Timers<CallId>,
     /// Where requests to the active controller go: the leader of the metadata quorum.
     controller: Option<(BrokerId, Address)>,
@@ -135,11 +136,11 @@ impl Context {
 
 /// The calls that a component waits for, each with its purpose.
 #[derive(Clone, Debug)]
-pub(crate) struct Calls<T>(BTreeMap<CallId, T>);
+pub(crate) struct Calls<T>(SortedMap<CallId, T>);
 
 impl<T> Default for Calls<T> {
     fn default() -> Self {
-        Self(BTreeMap::new())
+        Self(SortedMap::new())
     }
 }
 

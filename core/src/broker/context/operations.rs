@@ -2,9 +2,9 @@
 
 use super::Context;
 use crate::broker::Effect;
+use crate::collections::{SortedMap, SortedSet};
 use crate::id::Ticket;
 use crate::store::{StoreFault, StoreOp, Stored};
-use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) type StoreOutcome = Result<Stored, StoreFault>;
 
@@ -14,7 +14,7 @@ pub(super) struct Tickets {
     next_ticket: u64,
     in_flight: usize,
     /// Operations in flight that a shutdown abandons. The next process resumes an interrupted compaction.
-    background: BTreeSet<Ticket>,
+    background: SortedSet<Ticket>,
 }
 
 impl Context {
@@ -44,11 +44,11 @@ impl Context {
 
 /// The store operations that a component waits for, each with its purpose.
 #[derive(Clone, Debug)]
-pub(crate) struct Operations<T>(BTreeMap<Ticket, T>);
+pub(crate) struct Operations<T>(SortedMap<Ticket, T>);
 
 impl<T> Default for Operations<T> {
     fn default() -> Self {
-        Self(BTreeMap::new())
+        Self(SortedMap::new())
     }
 }
 

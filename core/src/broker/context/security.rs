@@ -5,7 +5,8 @@ use crate::id::{ConnId, ListenerId};
 use crate::security::acl::{Operation, ResourceType};
 use crate::security::{Authorizer, Identity, Secret};
 use crate::time::Instant;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 

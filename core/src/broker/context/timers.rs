@@ -1,8 +1,8 @@
 //! A component's timers.
 
 use super::Context;
+use crate::collections::SortedSet;
 use crate::time::Instant;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// When the next timer expires, and a description of it for traces.
@@ -19,11 +19,11 @@ pub(crate) trait TimerKind: Copy + Ord {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Timers<T>(BTreeSet<(Instant, T)>);
+pub(crate) struct Timers<T>(SortedSet<(Instant, T)>);
 
 impl<T> Default for Timers<T> {
     fn default() -> Self {
-        Self(BTreeSet::new())
+        Self(SortedSet::new())
     }
 }
 

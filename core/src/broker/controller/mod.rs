@@ -9,6 +9,7 @@ mod sessions;
 use super::context::{Calls, Context, Deadline, Phase, TimerKind, Timers};
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::image::ResourceKind;
 use crate::controller::{Change, CommitId, Entry, Plan, Planner};
 use crate::id::ConnId;
@@ -18,7 +19,7 @@ use crate::probe;
 use crate::protocol::{ApiKey, Response};
 use crate::quorum::{Quorum, State};
 use crate::request::Token;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// How long a client waits for the outcome of a proposal after this node has stopped being the active controller.
@@ -69,9 +70,9 @@ struct HeldResponse {
 pub(crate) struct QuorumController {
     /// `Some` while this node is the active controller.
     sessions: Option<sessions::Sessions>,
-    awaiting_commit: BTreeMap<CommitId, HeldResponse>,
+    awaiting_commit: SortedMap<CommitId, HeldResponse>,
     /// Committed requests that wait for these local logs to be created.
-    awaiting_logs: Vec<(BTreeSet<PartitionId>, HeldResponse)>,
+    awaiting_logs: Vec<(SortedSet<PartitionId>, HeldResponse)>,
     /// Probes of brokers that may be down.
     calls: Calls<BrokerId>,
     timers: Timers<Timer>,
@@ -160,7 +161,7 @@ impl QuorumController {
     }
 
     /// Handles `MetadataEvent::Committed`. `creating` are the partitions whose local logs are not there yet.
-    pub(crate) fn on_committed(&mut self, cx: &mut Context, changes: &[Change], proposals: &[CommitId], creating: &BTreeSet<PartitionId>) {
+    pub(crate) fn on_committed(&mut self, cx: &mut Context, changes: &[Change], proposals: &[CommitId], creating: &SortedSet<PartitionId>) {
         let may_allow_unclean = |change: &Change| matches!(change, Change::Configured { resource } if matches!(resource.kind, ResourceKind::Topic | ResourceKind::Broker));
         if self.sessions.is_some() && changes.iter().any(may_allow_unclean) {
             self.timers.reset(cx, Duration::ZERO, Timer::ElectUncleanLeaders);

@@ -9,6 +9,7 @@ use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Context, LOCAL, broke
 use crate::broker::io::{Lane, Unreachable};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use crate::collections::SortedMap;
 use crate::controller::{Image, Liveness, Plan};
 use crate::id::{BrokerId, CallId, ConnId};
 use crate::request::Token;
@@ -16,7 +17,6 @@ use crate::wire::api::api_versions::ApiVersionsRequest;
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use crate::wire::api::broker_registration::BrokerRegistrationRequest;
 use crate::{mutant, probe};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The delay before the next probe of a broker that accepted the connection and closed it. An exiting process does that.
@@ -27,12 +27,12 @@ const PROBE_RETRY: Duration = Duration::from_millis(20);
 pub(super) struct Sessions {
     liveness: Liveness,
     /// The newest connection on which each broker has sent a heartbeat. One that the broker has abandoned may never close on this side.
-    connections: BTreeMap<BrokerId, ConnId>,
+    connections: SortedMap<BrokerId, ConnId>,
 }
 
 impl Sessions {
     pub(super) fn new(cx: &Context) -> Self {
-        Self { liveness: Liveness::new(cx.now(), ms(cx.config().session_timeout_ms.into())), connections: BTreeMap::new() }
+        Self { liveness: Liveness::new(cx.now(), ms(cx.config().session_timeout_ms.into())), connections: SortedMap::new() }
     }
 }
 

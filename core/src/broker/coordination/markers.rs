@@ -4,6 +4,7 @@
 
 use crate::broker::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers, broker_peer};
 use crate::broker::io::Lane;
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, LeaderEpoch, PartitionIndex};
@@ -11,7 +12,7 @@ use crate::probe;
 use crate::protocol::Response;
 use crate::transaction::Decided;
 use crate::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,9 +52,9 @@ impl TimerKind for Retry {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MarkerSender {
-    endings: BTreeMap<u64, Ending>,
+    endings: SortedMap<u64, Ending>,
     next_ending: u64,
-    queues: BTreeMap<BrokerId, Vec<Task>>,
+    queues: SortedMap<BrokerId, Vec<Task>>,
     /// The brokers with a request in flight.
     busy: BTreeSet<BrokerId>,
     /// Markers that have failed, or whose partition has no leader.

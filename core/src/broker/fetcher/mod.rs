@@ -12,13 +12,14 @@ use super::config::ms;
 use super::context::{CallOutcome, Calls, Context, Deadline, TimerKind, Timers};
 use super::io::Fetched;
 use super::replica::{LogBound, ReplicaManager};
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::id::{BrokerId, CallId, LeaderEpoch, Offset};
 use crate::partition::{Owner, Partition, PartitionId};
 use crate::probe;
 use crate::time::Instant;
 use crate::wire::batch::Batch;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long a response may take beyond `replica.fetch.wait.max.ms`.
@@ -41,19 +42,19 @@ struct Position {
 #[derive(Clone, Debug, Default)]
 struct Fetcher {
     /// The followed partitions, each with its position in the session if it has one.
-    partitions: BTreeMap<PartitionId, Option<Position>>,
+    partitions: SortedMap<PartitionId, Option<Position>>,
     /// Partitions whose position may differ from the session's. A request looks only at these.
-    outdated: BTreeSet<PartitionId>,
+    outdated: SortedSet<PartitionId>,
     /// Whether a log directory was full at the last request.
     was_disk_full: bool,
     /// Partitions whose next batches do not fit a full directory. Its other partitions are still fetched, for their transaction markers.
-    awaiting_space: BTreeSet<PartitionId>,
+    awaiting_space: SortedSet<PartitionId>,
     /// Partitions that the next request removes from the session.
-    forgotten: BTreeSet<PartitionId>,
+    forgotten: SortedSet<PartitionId>,
     /// Partitions whose fetched records are not durable yet.
-    flushing: BTreeSet<PartitionId>,
+    flushing: SortedSet<PartitionId>,
     /// Partitions left out until the backoff timer expires.
-    delayed: BTreeSet<PartitionId>,
+    delayed: SortedSet<PartitionId>,
     out_of_range: out_of_range::OutOfRange,
     session_id: i32,
     session_epoch: i32,
@@ -98,7 +99,7 @@ impl TimerKind for Backoff {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaFetchers {
-    fetchers: BTreeMap<BrokerId, Fetcher>,
+    fetchers: SortedMap<BrokerId, Fetcher>,
     /// Leaders whose fetchers may be able to send. `send_ready` runs after all events are delivered, so that one request reflects all role changes.
     ready: BTreeSet<BrokerId>,
     calls: Calls<Call>,

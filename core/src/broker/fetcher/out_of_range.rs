@@ -8,19 +8,19 @@ use super::{Call, Fetcher, ReplicaFetchers, timeout};
 use crate::broker::context::{Context, broker_peer};
 use crate::broker::io::Lane;
 use crate::broker::replica::{LogBound, ReplicaManager};
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::id::{BrokerId, LeaderEpoch, Offset};
 use crate::partition::PartitionId;
 use crate::partition::follower::Astray;
 use crate::probe;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The partitions of one leader whose fetch offset is out of range. They are not fetched meanwhile.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OutOfRange {
-    queued: BTreeSet<PartitionId>,
+    queued: SortedSet<PartitionId>,
     /// The partitions in the requests in flight: the leader epoch, and the leader's log start offset once it is known.
-    queried: BTreeMap<PartitionId, (LeaderEpoch, Option<Offset>)>,
+    queried: SortedMap<PartitionId, (LeaderEpoch, Option<Offset>)>,
     requests_in_flight: u8,
 }
 
@@ -67,7 +67,7 @@ impl ReplicaFetchers {
         }
     }
 
-    pub(super) fn on_log_starts(&mut self, leader: BrokerId, starts: BTreeMap<PartitionId, Offset>) {
+    pub(super) fn on_log_starts(&mut self, leader: BrokerId, starts: SortedMap<PartitionId, Offset>) {
         let Some(state) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.out_of_range) else { return };
         state.requests_in_flight -= 1;
         for (id, start) in starts {
@@ -83,7 +83,7 @@ impl ReplicaFetchers {
         image: &Image,
         replicas: &mut ReplicaManager,
         leader: BrokerId,
-        ends: &BTreeMap<PartitionId, Offset>,
+        ends: &SortedMap<PartitionId, Offset>,
     ) {
         let Some(state) = self.fetchers.get_mut(&leader).map(|fetcher| &mut fetcher.out_of_range) else { return };
         state.requests_in_flight -= 1;

@@ -4,12 +4,12 @@ use super::{Call, Fetcher, Position, ReplicaFetchers, is_out_of_space, timeout};
 use crate::broker::context::{Context, Phase, broker_peer};
 use crate::broker::io::Lane;
 use crate::broker::replica::ReplicaManager;
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::id::{BrokerId, LeaderEpoch, Uuid};
 use crate::partition::PartitionId;
 use crate::probe;
 use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
-use std::collections::BTreeMap;
 
 /// The maximum wait of a fetch that leaves out a partition which will be needed soon. That partition has to wait as long.
 const SHORT_WAIT_MS: i32 = 10;
@@ -61,7 +61,7 @@ impl Fetcher {
                 None => topics.push(FetchTopic { topic_id: id.topic, partitions: vec![partition], ..Default::default() }),
             }
         }
-        let mut forgotten: BTreeMap<Uuid, Vec<_>> = BTreeMap::new();
+        let mut forgotten: SortedMap<Uuid, Vec<_>> = SortedMap::new();
         std::mem::take(&mut self.forgotten).into_iter().for_each(|id| forgotten.entry(id.topic).or_default().push(id.index));
         // A follower that retention has overtaken must catch up before the next segments are deleted. If it sat out the long poll of the other
         // partitions after every restart of its log, it might never.

@@ -4,6 +4,7 @@ use super::{Fetcher, ReplicaFetchers, has_room_for};
 use crate::broker::context::{CallOutcome, Context};
 use crate::broker::io::{Fetched, Unreachable};
 use crate::broker::replica::ReplicaManager;
+use crate::collections::SortedSet;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
@@ -15,7 +16,6 @@ use crate::time::Instant;
 use crate::wire::api::fetch::{FetchResponse, PartitionData};
 use crate::wire::batch::Batch;
 use crate::{mutant, probe};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long a leader that refuses connections is suspected to be down. The controller finds out in one round trip; if it disagrees by then, it is right.
@@ -40,8 +40,8 @@ pub(super) struct Health {
     is_refusing: bool,
     suspected_until: Option<Instant>,
     /// The failures logged since fetching last worked.
-    logged_failures: BTreeSet<Unreachable>,
-    logged_errors: BTreeSet<ErrorCode>,
+    logged_failures: SortedSet<Unreachable>,
+    logged_errors: SortedSet<ErrorCode>,
 }
 
 impl ReplicaFetchers {

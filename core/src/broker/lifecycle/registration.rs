@@ -6,13 +6,13 @@ use crate::broker::context::{CallOutcome, Context};
 use crate::broker::io::{Halt, Unreachable};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use crate::collections::SortedSet;
 use crate::config::Endpoint;
 use crate::controller::features::{self, ISR_CONFIRMATION};
 use crate::error::ErrorCode;
 use crate::id::Uuid;
 use crate::protocol::Response;
 use crate::wire::api::broker_registration::{BrokerRegistrationRequest, Feature, Listener};
-use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Failure {
@@ -24,7 +24,7 @@ pub(super) enum Failure {
 #[derive(Clone, Debug, Default)]
 pub(super) struct RegistrationState {
     /// The failures logged since the last successful registration.
-    logged: BTreeSet<Failure>,
+    logged: SortedSet<Failure>,
     last_failure: Option<Failure>,
     /// A member of the quorum has rejected this node's cluster id.
     has_cluster_mismatch: bool,

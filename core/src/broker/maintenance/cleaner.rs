@@ -6,6 +6,7 @@
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use crate::broker::storage::LogManager;
+use crate::collections::SortedSet;
 use crate::controller::Image;
 use crate::id::{Offset, Ticket};
 use crate::log::Log;
@@ -13,7 +14,6 @@ use crate::log::clean::Dirt;
 use crate::partition::{Partition, PartitionId};
 use crate::store::{StoreOp, Stored};
 use crate::{mutant, probe};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The longest pause, however low the configured rate.
@@ -37,9 +37,9 @@ enum State {
 pub(super) struct Cleaner {
     state: State,
     /// Logs whose last run failed or made no progress. They are skipped until the next periodic check.
-    failed: BTreeSet<PartitionId>,
+    failed: SortedSet<PartitionId>,
     /// Logs that are due but lack the disk space for their copy. Each is logged once.
-    short_of_space: BTreeSet<PartitionId>,
+    short_of_space: SortedSet<PartitionId>,
 }
 
 impl Cleaner {

@@ -1,6 +1,7 @@
 //! Warns about dynamic configs that are stored but have no effect.
 
 use crate::broker::context::Context;
+use crate::collections::SortedSet;
 use crate::config::ineffective;
 use crate::config::known::{self, Class};
 use crate::controller::image::{Resource, ResourceKind};
@@ -18,7 +19,7 @@ pub(super) struct ConfigWarnings {
 impl ConfigWarnings {
     /// Logs each ineffective key of the changed resources once.
     pub(super) fn check(&mut self, cx: &mut Context, image: &Image, changes: &[Change]) {
-        let mut checked = BTreeSet::new();
+        let mut checked = SortedSet::new();
         for change in changes {
             if let Change::Configured { resource } = change
                 && checked.insert(resource)

@@ -18,6 +18,7 @@ use super::config::{SmallFiles, period};
 use super::context::{CallOutcome, Calls, Context, Deadline, Operations, Phase, StoreOutcome, TimerKind, Timers};
 use super::io::Fetched;
 use super::replica::{Appended, METADATA, MetadataLogEvent, ReplicaManager};
+use crate::collections::SortedSet;
 use crate::controller::snapshot::Contents;
 use crate::controller::{Change, CommitId, Committed, Controller, Entry, Image, Record};
 use crate::id::{CallId, LeaderEpoch, Offset, Ticket};
@@ -29,14 +30,14 @@ use crate::request::Token;
 use crate::rng::Rng;
 use crate::wire::batch::Batch;
 use crate::wire::records::metadata::AbortTransactionRecord;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 #[derive(Clone, Debug)]
 pub(crate) enum MetadataEvent {
     /// The log has been replayed, and the node takes part in the quorum.
     Loaded,
     /// Records were committed, and the image and the local replicas reflect them. `creating` are the partitions whose logs are not there yet.
-    Committed { changes: Vec<Change>, proposals: Vec<CommitId>, creating: BTreeSet<PartitionId> },
+    Committed { changes: Vec<Change>, proposals: Vec<CommitId>, creating: SortedSet<PartitionId> },
     /// These proposals were truncated, or their outcome is hidden by a snapshot.
     ProposalsLost(Vec<CommitId>),
     /// This node leads the quorum, and all records of earlier leaders are committed.

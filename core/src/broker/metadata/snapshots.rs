@@ -7,6 +7,7 @@ use super::{MetadataEvent, MetadataManager, Operation};
 use crate::broker::config::SmallFiles;
 use crate::broker::context::{Context, Phase};
 use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::controller::snapshot::{self, Contents};
 use crate::id::Offset;
@@ -18,7 +19,6 @@ use crate::store::StoreOp;
 use crate::time::{Instant, Timestamp};
 use crate::wire::records::control::QuorumOf;
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a snapshot is kept after part of it was fetched. Otherwise a slow replica would have to start over with each newer one. (Kafka keeps every
@@ -43,7 +43,7 @@ impl SnapshotFile {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Snapshots {
-    files: BTreeMap<SnapshotId, SnapshotFile>,
+    files: SortedMap<SnapshotId, SnapshotFile>,
     /// Corrupt files, kept until it is clear that nothing is lost with them.
     corrupt: Vec<SnapshotId>,
     /// A snapshot that is to replace the image once the log is ready for it.

@@ -1,17 +1,17 @@
 //! How much of each limit is in use, on a running broker or in logs on disk.
 
 use crate::broker::view::View;
+use crate::collections::SortedMap;
 use crate::config::limits::{Limit, Limits, Usage};
 use crate::controller::Image;
 use crate::coordinator::Coordinator;
 use crate::partition::{OFFSETS_TOPIC, Partition, TRANSACTIONS_TOPIC};
 use crate::transaction::TransactionCoordinator;
 use crate::wire::batch::Batch;
-use std::collections::BTreeMap;
 
 /// Adds up what the replicas of a node use of the limits.
 #[derive(Clone, Debug, Default)]
-pub struct UsageCounter(BTreeMap<Limit, usize>);
+pub struct UsageCounter(SortedMap<Limit, usize>);
 
 impl UsageCounter {
     /// Adds the producer ids and aborted transactions of one replica.

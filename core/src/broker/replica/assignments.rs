@@ -13,6 +13,7 @@ use super::roles::min_isr;
 use super::{Call, METADATA, ReplicaManager, Timer};
 use crate::broker::context::{CallOutcome, Context, Phase};
 use crate::broker::io::Lane;
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::{Image, directory};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Uuid};
@@ -21,7 +22,6 @@ use crate::protocol::Response;
 use crate::time::Instant;
 use crate::wire::api::assign_replicas_to_dirs::{AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData};
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_millis(500);
@@ -36,13 +36,13 @@ const REPLICAS_MAX: usize = 2250;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Assignments {
     /// Replicas whose assignment may have to be reported.
-    queued: BTreeSet<PartitionId>,
+    queued: SortedSet<PartitionId>,
     /// The directory ids in the request in flight.
-    in_flight: BTreeMap<PartitionId, Uuid>,
+    in_flight: SortedMap<PartitionId, Uuid>,
     /// Corrupt leaders that `min.insync.replicas` needs, and that have offered their leadership.
-    offers: BTreeMap<PartitionId, Offer>,
+    offers: SortedMap<PartitionId, Offer>,
     /// The corrupt replicas, each with the last time since the discovery that a replica which could take over was seen.
-    corrupt: BTreeMap<PartitionId, Option<Instant>>,
+    corrupt: SortedMap<PartitionId, Option<Instant>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -171,7 +171,7 @@ impl ReplicaManager {
         if !self.assignments.in_flight.is_empty() {
             return;
         }
-        let mut reports = BTreeMap::new();
+        let mut reports = SortedMap::new();
         while reports.len() < REPLICAS_MAX
             && let Some(id) = self.assignments.queued.pop_first()
         {
@@ -197,8 +197,8 @@ impl ReplicaManager {
         self.assignments.in_flight = reports;
     }
 
-    fn group_by_dir(&self, cx: &Context, reports: &BTreeMap<PartitionId, Uuid>) -> Vec<DirectoryData> {
-        let mut dirs: BTreeMap<Uuid, BTreeMap<Uuid, Vec<PartitionData>>> = BTreeMap::new();
+    fn group_by_dir(&self, cx: &Context, reports: &SortedMap<PartitionId, Uuid>) -> Vec<DirectoryData> {
+        let mut dirs: SortedMap<Uuid, SortedMap<Uuid, Vec<PartitionData>>> = SortedMap::new();
         for (id, dir) in reports {
             let partition = &self.table[id];
             let yields_to_any_replica = partition.config.unclean_election && matches!(partition.role, Role::Offline { .. });
@@ -213,7 +213,7 @@ impl ReplicaManager {
     }
 
     pub(super) fn on_assignments_response(&mut self, cx: &mut Context, image: &Image, outcome: CallOutcome) {
-        let accepted: BTreeSet<PartitionId> = match outcome {
+        let accepted: SortedSet<PartitionId> = match outcome {
             Ok(Response::AssignReplicasToDirs(response)) if response.error_code == ErrorCode::NONE => {
                 let topics = response.directories.into_iter().flat_map(|dir| dir.topics);
                 let partitions = topics.flat_map(|topic| topic.partitions.into_iter().map(move |p| (topic.topic_id, p)));
@@ -222,7 +222,7 @@ impl ReplicaManager {
                     .map(|(topic, p)| PartitionId { topic, index: p.partition_index })
                     .collect()
             }
-            Ok(_) | Err(_) => BTreeSet::new(),
+            Ok(_) | Err(_) => SortedSet::new(),
         };
         let (accepted, rejected): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.assignments.in_flight).into_iter().partition(|(id, _)| accepted.contains(id));

@@ -9,12 +9,12 @@ use super::{METADATA, ReplicaManager, Timer};
 use crate::broker::config::period;
 use crate::broker::context::Context;
 use crate::broker::storage::{CheckpointFile, start_to_checkpoint};
+use crate::collections::SortedSet;
 use crate::controller::Image;
 use crate::id::{DirId, Offset};
 use crate::log::Log;
 use crate::partition::Partition;
 use crate::store::StoreOp;
-use std::collections::BTreeSet;
 
 impl ReplicaManager {
     /// The periodic task: writes what has changed, and repeats failed writes.
@@ -44,7 +44,7 @@ impl ReplicaManager {
                 cx.store(StoreOp::Save { dir, name, bytes });
             }
         }
-        let dirs: BTreeSet<DirId> = self.table.values().map(|partition| partition.dir).collect();
+        let dirs: SortedSet<DirId> = self.table.values().map(|partition| partition.dir).collect();
         dirs.into_iter().for_each(|dir| self.write_checkpoint(cx, dir, CheckpointFile::LogStarts));
         self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
         self.save_pending_moves(cx);

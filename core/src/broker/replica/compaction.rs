@@ -5,21 +5,21 @@
 
 use super::{ReplicaEvent, ReplicaManager};
 use crate::broker::context::Context;
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::id::{LeaderEpoch, Offset};
 use crate::mutant;
 use crate::partition::leader::Leader;
 use crate::partition::{Partition, PartitionId};
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Compaction {
     /// The log that the store is compacting, and the offset below which it may remove tombstones and markers.
     running: Option<(PartitionId, Offset)>,
     /// The leader epoch in which each follower last began to fill an empty log, until it is in sync.
-    filled_in: BTreeMap<PartitionId, LeaderEpoch>,
+    filled_in: SortedMap<PartitionId, LeaderEpoch>,
     /// The highest log end offset from which each follower has truncated, until it is in sync.
-    truncated_from: BTreeMap<PartitionId, Offset>,
+    truncated_from: SortedMap<PartitionId, Offset>,
     /// The previous process may have lost unsynced records.
     has_lost_tails: bool,
 }

@@ -21,6 +21,7 @@ use super::{METADATA, Operation, ReplicaManager};
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::io::{Halt, Level};
 use crate::broker::storage::CheckpointFile;
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset};
@@ -30,7 +31,6 @@ use crate::partition::{Loss, Owner, Partition, PartitionId, Role, Shape};
 use crate::probe;
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::wire::batch::Batch;
-use std::collections::BTreeMap;
 
 const CORRUPTION_ADVICE: &str =
     "Its files are kept until another replica can replace them. If there is none, stop the partition's leader and run `klamm repair` there";
@@ -71,7 +71,7 @@ impl LogState {
 
 /// The state of every replica. Those that are `Online` have no entry.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LogStates(BTreeMap<PartitionId, LogState>);
+pub(super) struct LogStates(SortedMap<PartitionId, LogState>);
 
 impl LogStates {
     pub(super) fn get(&self, id: PartitionId) -> LogState {

@@ -10,15 +10,15 @@ use super::log_state::LogState;
 use super::roles::is_registered;
 use crate::broker::context::Context;
 use crate::broker::storage::{AfterSave, StaleLog};
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::id::DirId;
 use crate::partition::{Loss, PartitionId};
 use crate::{mutant, probe};
-use std::collections::BTreeMap;
 
 /// The replicas for which startup found no log after the loss of a directory, with their folder names.
 #[derive(Clone, Debug, Default)]
-pub(super) struct NotFound(BTreeMap<PartitionId, String>);
+pub(super) struct NotFound(SortedMap<PartitionId, String>);
 
 impl ReplicaManager {
     /// Notes that startup has no log for a replica. Returns whether its creation must wait for `record_lost_logs`.

@@ -15,6 +15,7 @@ use super::stale_logs::stale_entry;
 use super::{Operation, ReplicaManager, Timer};
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::storage::{AfterSave, CheckpointFile, StaleLog};
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::{Image, name};
 use crate::error::ErrorCode;
 use crate::id::{DirId, LogId, Offset, PartitionIndex};
@@ -23,7 +24,6 @@ use crate::partition::{Loss, Owner, Partition, PartitionId, Role};
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::wire::batch::Batch;
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Bytes per read.
@@ -85,11 +85,11 @@ struct Move {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Moves {
-    active: BTreeMap<PartitionId, Move>,
+    active: SortedMap<PartitionId, Move>,
     /// The moves with a read in flight.
-    reading: BTreeSet<PartitionId>,
+    reading: SortedSet<PartitionId>,
     is_paused: bool,
-    preferred_dirs: BTreeMap<(String, PartitionIndex), DirId>,
+    preferred_dirs: SortedMap<(String, PartitionIndex), DirId>,
     next_number: u64,
 }
 

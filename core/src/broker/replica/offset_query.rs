@@ -2,13 +2,13 @@
 
 use super::ReplicaManager;
 use crate::broker::context::{CallOutcome, Context};
+use crate::collections::SortedMap;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset};
 use crate::partition::PartitionId;
 use crate::protocol::Response;
 use crate::time::Timestamp;
 use crate::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use std::collections::BTreeMap;
 
 /// Which end of the leader's log is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl ReplicaManager {
             LogBound::Start => Timestamp(-2),
             LogBound::End => Timestamp(-1),
         };
-        let mut topics: BTreeMap<String, Vec<ListOffsetsPartition>> = BTreeMap::new();
+        let mut topics: SortedMap<String, Vec<ListOffsetsPartition>> = SortedMap::new();
         for (id, epoch) in partitions {
             let Some(partition) = self.get(*id) else { continue };
             let query = ListOffsetsPartition { partition_index: id.index, current_leader_epoch: *epoch, timestamp };
@@ -40,8 +40,8 @@ impl ReplicaManager {
     }
 
     /// The offsets in the response. Partitions with an error are left out.
-    pub(crate) fn listed_offsets(&self, outcome: &CallOutcome) -> BTreeMap<PartitionId, Offset> {
-        let Ok(Response::ListOffsets(response)) = outcome else { return BTreeMap::new() };
+    pub(crate) fn listed_offsets(&self, outcome: &CallOutcome) -> SortedMap<PartitionId, Offset> {
+        let Ok(Response::ListOffsets(response)) = outcome else { return SortedMap::new() };
         let topics = response.topics.iter().filter_map(|topic| Some((self.table.topic_id(&topic.name)?, &topic.partitions)));
         let partitions = topics.flat_map(|(topic, partitions)| partitions.iter().map(move |partition| (topic, partition)));
         let listed = partitions.filter(|(_, p)| p.error_code == ErrorCode::NONE && p.offset >= Offset::ZERO);

@@ -4,13 +4,13 @@
 
 use super::{ReplicaManager, Timer};
 use crate::broker::context::{Context, Phase};
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
 use crate::partition::PartitionId;
 use crate::probe;
 use crate::store::StoreOp;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// In the directory of the metadata log. Each line has a topic id, a partition and the id of the target directory.
@@ -18,7 +18,7 @@ pub const PENDING_MOVES_FILE: &str = "pending-moves";
 /// How often the file is brought up to date while there are moves.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-type Targets = BTreeMap<PartitionId, Uuid>;
+type Targets = SortedMap<PartitionId, Uuid>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingMoves {

@@ -5,6 +5,7 @@
 
 use super::ReplicaManager;
 use crate::broker::context::Context;
+use crate::collections::SortedMap;
 use crate::config::Properties;
 use crate::config::limits::{Limit, Limits};
 use crate::controller::Image;
@@ -14,7 +15,6 @@ use crate::mutant;
 use crate::partition::{Partition, PartitionId};
 use crate::time::{Instant, Throttle, Timestamp};
 use crate::wire::batch::BatchHeader;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A partition accepts this many producers even at the broker's limit, so that a flood on some partitions does not lock out the others.
@@ -45,9 +45,9 @@ pub(super) struct ProducerLimits {
     /// Producers added beyond the broker's limit since the last eviction.
     excess: usize,
     /// How many producers each log has forgotten that recovery may replay.
-    forgotten: BTreeMap<PartitionId, usize>,
+    forgotten: SortedMap<PartitionId, usize>,
     /// The first rejected batch of new producers, and until when its retry is awaited.
-    rejected: BTreeMap<(PartitionId, ProducerId, ProducerEpoch), (Sequence, Instant)>,
+    rejected: SortedMap<(PartitionId, ProducerId, ProducerEpoch), (Sequence, Instant)>,
     warnings: Throttle,
 }
 
@@ -60,8 +60,8 @@ impl ProducerLimits {
             recount_at: Instant::default(),
             expire_at: Instant::default(),
             excess: 0,
-            forgotten: BTreeMap::new(),
-            rejected: BTreeMap::new(),
+            forgotten: SortedMap::new(),
+            rejected: SortedMap::new(),
             warnings: Throttle::default(),
         }
     }

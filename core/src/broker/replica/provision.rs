@@ -10,6 +10,7 @@ use super::roles::min_isr;
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::Context;
 use crate::broker::storage::{AfterSave, StaleLog};
+use crate::collections::{SortedMap, SortedSet};
 use crate::config::TopicConfig;
 use crate::controller::image::{Resource, ResourceKind, Topic};
 use crate::controller::{Change, Image};
@@ -20,7 +21,7 @@ use crate::partition::leader::Leader;
 use crate::partition::{Loss, METADATA_TOPIC, PartitionId, Role, Shape};
 use crate::time::Timestamp;
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// What is needed to add a replica.
@@ -47,15 +48,15 @@ impl ReplicaSpec {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Provisioning {
     /// Replicas that wait for their folder name.
-    blocked: BTreeMap<String, PartitionId>,
+    blocked: SortedMap<String, PartitionId>,
     /// Folder names that a checkpoint file may still list for a deleted log.
     in_checkpoints: BTreeSet<String>,
     /// Replicas whose folder holds the log of another topic, or whose log may have been lost with a directory.
-    unresolved: BTreeMap<String, PartitionId>,
+    unresolved: SortedMap<String, PartitionId>,
     /// Replicas with a log in more than one directory.
-    duplicates: BTreeMap<PartitionId, Vec<LogId>>,
+    duplicates: SortedMap<PartitionId, Vec<LogId>>,
     /// Topics whose deletion was replayed at startup. A crash may have left their logs behind.
-    deleted_topics: BTreeSet<Uuid>,
+    deleted_topics: SortedSet<Uuid>,
     /// The config of the replica that was added last.
     last_config: Option<Arc<TopicConfig>>,
 }
@@ -81,8 +82,8 @@ impl ReplicaManager {
     }
 
     /// Applies committed changes, all of which `image` already contains. Returns the partitions whose logs are being created.
-    pub(crate) fn apply_changes(&mut self, cx: &mut Context, image: &Image, changes: &[Change]) -> BTreeSet<PartitionId> {
-        let (mut creating, mut configured) = (BTreeSet::new(), BTreeSet::new());
+    pub(crate) fn apply_changes(&mut self, cx: &mut Context, image: &Image, changes: &[Change]) -> SortedSet<PartitionId> {
+        let (mut creating, mut configured) = (SortedSet::new(), SortedSet::new());
         // Computing a topic's config costs more than everything else about a leader or ISR change, so known ones are reused.
         let mut previous: Option<(Uuid, Arc<TopicConfig>)> = None;
         let are_configs_unchanged = !changes.iter().any(|change| matches!(change, Change::Configured { .. }));
@@ -117,7 +118,7 @@ impl ReplicaManager {
         image: &Image,
         id: PartitionId,
         config: Option<Arc<TopicConfig>>,
-        creating: &mut BTreeSet<PartitionId>,
+        creating: &mut SortedSet<PartitionId>,
     ) -> Option<Arc<TopicConfig>> {
         image.topic_by_id(id.topic)?;
         let Some(mut spec) = ReplicaSpec::assigned(cx, image, id, config.clone()) else {

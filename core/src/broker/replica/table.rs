@@ -1,14 +1,14 @@
 //! The replicas on this broker, by partition. The table records which of them were borrowed mutably, so that neither fetch sessions nor the invariant
 //! checks after each input need to visit all of them.
 
+use crate::collections::ValuesMut;
+use crate::collections::{SortedMap, SortedSet};
 use crate::id::{PartitionIndex, Uuid};
 use crate::log::Log;
 use crate::partition::follower::Follower;
 use crate::partition::isr::Isr;
 use crate::partition::leader::Leader;
 use crate::partition::{Owner, Partition, PartitionId};
-use std::collections::btree_map::{Values, ValuesMut};
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -17,11 +17,11 @@ const TRACKED_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaTable {
-    all: BTreeMap<PartitionId, Partition>,
+    all: SortedMap<PartitionId, Partition>,
     /// The ids of the topics that have a replica here, without the metadata log.
-    names: BTreeMap<Arc<str>, Uuid>,
+    names: SortedMap<Arc<str>, Uuid>,
     /// Replicas that may have changed, until `poll_changed` reports them.
-    changed: BTreeSet<PartitionId>,
+    changed: SortedSet<PartitionId>,
     touched: Tracked,
     /// Replicas that became leader since `forget_touched`.
     elected: Tracked,
@@ -54,7 +54,7 @@ impl Tracked {
 }
 
 impl Deref for ReplicaTable {
-    type Target = BTreeMap<PartitionId, Partition>;
+    type Target = SortedMap<PartitionId, Partition>;
 
     fn deref(&self) -> &Self::Target {
         &self.all
@@ -136,7 +136,7 @@ impl ReplicaTable {
 
     /// The replicas that may have changed since `forget_touched`, each once.
     pub(crate) fn touched(&self) -> impl Iterator<Item = &Partition> {
-        let all = if self.touched.all { self.all.values() } else { Values::default() };
+        let all = self.all.values().take(if self.touched.all { usize::MAX } else { 0 });
         all.chain(self.touched.some.iter().filter_map(|id| self.all.get(id)))
     }
 

@@ -2,10 +2,10 @@
 
 use super::ReplicaManager;
 use crate::broker::context::Context;
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::id::{BrokerId, Uuid};
 use crate::partition::PartitionId;
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// The traffic of a topic's local partitions since startup.
@@ -25,7 +25,7 @@ pub struct Traffic {
 
 #[derive(Clone, Default)]
 pub(super) struct Counters {
-    topics: BTreeMap<Uuid, Traffic>,
+    topics: SortedMap<Uuid, Traffic>,
     isr_shrinks: u64,
     isr_expands: u64,
 }
@@ -53,7 +53,7 @@ impl Counters {
 }
 
 impl ReplicaManager {
-    pub(crate) fn traffic(&self) -> &BTreeMap<Uuid, Traffic> {
+    pub(crate) fn traffic(&self) -> &SortedMap<Uuid, Traffic> {
         &self.counters.topics
     }
 

@@ -2,22 +2,22 @@
 
 use super::{LogManager, Operation};
 use crate::broker::context::Context;
+use crate::collections::SortedMap;
 use crate::id::{DirId, LogId, Offset, Uuid};
 use crate::log::FoundLog;
 use crate::store::StoreOp;
 use crate::time::Timestamp;
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Folders {
     /// Logs recovered at startup that no replica has claimed yet.
-    unclaimed: BTreeMap<String, Vec<(DirId, FoundLog)>>,
+    unclaimed: SortedMap<String, Vec<(DirId, FoundLog)>>,
     /// File times of recovered segments whose records have no timestamps, by base offset.
-    write_times: BTreeMap<LogId, Vec<(Offset, Timestamp)>>,
+    write_times: SortedMap<LogId, Vec<(Offset, Timestamp)>>,
     /// Names that a new log cannot use yet, with the number of deletions and file updates that hold each.
-    held: BTreeMap<String, u32>,
+    held: SortedMap<String, u32>,
     /// Logs that belong to no topic and were left in place.
-    strays: BTreeMap<String, DirId>,
+    strays: SortedMap<String, DirId>,
 }
 
 impl LogManager {

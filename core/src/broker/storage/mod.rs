@@ -14,12 +14,12 @@ pub(crate) use stale_logs::{AfterSave, STALE_LOGS_FILE, StaleLog, StaleLogs};
 
 use super::config::{RecoveredNode, SmallFiles};
 use super::context::{Context, Deadline, Operations, StoreOutcome, Timers};
+use crate::collections::SortedSet;
 use crate::id::{DirId, LogId, Ticket, Uuid};
 use crate::partition::PartitionId;
 use crate::probe;
 use crate::store::{StoreFault, Stored};
 use bytes::Bytes;
-use std::collections::BTreeSet;
 
 /// The result of a storage operation, for the owner of the `LogManager`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub(crate) struct LogManager {
     folders: folders::Folders,
     stale: StaleLogs,
     /// Checkpoint files to write at the end of the current input. Each covers a whole directory, so changes are batched.
-    outdated_checkpoints: BTreeSet<(DirId, CheckpointFile)>,
+    outdated_checkpoints: SortedSet<(DirId, CheckpointFile)>,
     /// The contents of `DIR_IDS_FILE` at startup.
     dir_ids_on_disk: Option<Bytes>,
     /// A directory was replaced or removed, and the logs that were lost with it are not recorded yet.
@@ -95,7 +95,7 @@ impl LogManager {
             dirs,
             folders: folders::Folders::default(),
             stale: files.get(STALE_LOGS_FILE).map(|bytes| StaleLogs::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default(),
-            outdated_checkpoints: BTreeSet::new(),
+            outdated_checkpoints: SortedSet::new(),
             dir_ids_on_disk: files.get(DIR_IDS_FILE).cloned(),
             has_lost_dir: dir_ids::has_lost_dir(&cx.config().dirs, files),
             next_log: recovered.dirs.iter().flat_map(|dir| &dir.logs).map(|found| found.log.0 + 1).max().unwrap_or(0),

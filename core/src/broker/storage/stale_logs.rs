@@ -7,12 +7,12 @@
 
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::{Context, StoreOutcome};
+use crate::collections::{SortedMap, SortedSet};
 use crate::id::{DirId, LogId, Uuid};
 use crate::log::FoundDir;
 use crate::partition::PartitionId;
 use crate::store::{StoreFault, StoreOp};
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 /// In the directory of the metadata log.
@@ -45,15 +45,15 @@ pub(crate) enum AfterSave {
 /// The entries, including changes that are not durable yet.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StaleLogs {
-    entries: BTreeSet<StaleLog>,
+    entries: SortedSet<StaleLog>,
     /// For logs replaced by a future log: the directory id of the replacement.
-    moved_to: BTreeMap<StaleLog, Uuid>,
+    moved_to: SortedMap<StaleLog, Uuid>,
     /// Entries whose logs are deleted, kept until the controller knows the replica's new directory.
-    retained: BTreeSet<StaleLog>,
+    retained: SortedSet<StaleLog>,
     /// Stale logs that startup did not delete, because the current log may be in a missing directory.
     spared: Vec<(StaleLog, LogId)>,
     /// Deletions in flight. A restarted move reuses the entry of the previous attempt.
-    deleting: BTreeMap<StaleLog, usize>,
+    deleting: SortedMap<StaleLog, usize>,
     /// The steps that wait for the write in flight.
     writing: Option<Vec<AfterSave>>,
     /// The steps that wait for the next write.
@@ -179,7 +179,7 @@ impl LogManager {
 
     /// Deletes the recovered logs that are stale, and offers the others to be claimed.
     pub(super) fn classify_recovered_logs(&mut self, cx: &mut Context, dirs: Vec<FoundDir>) {
-        let opened: BTreeSet<Uuid> = dirs.iter().map(|dir| dir.id).collect();
+        let opened: SortedSet<Uuid> = dirs.iter().map(|dir| dir.id).collect();
         let mut on_disk: Vec<(StaleLog, LogId)> = Vec::new();
         for dir in dirs {
             for found in dir.logs {

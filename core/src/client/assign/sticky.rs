@@ -1,8 +1,9 @@
 //! Logic shared by both sticky assignors: resolving ownership claims, choosing the algorithm, and withholding partitions that their
 //! previous owner has not yet revoked.
 
+use crate::collections::{SortedMap, SortedSet};
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::{Assignment, Member, MemberId, Topic, TopicPartition, partition, sticky_equal, sticky_mixed};
 
@@ -17,26 +18,26 @@ pub(super) struct Problem {
     /// How many partitions each topic has. Only topics that somebody wants.
     pub(super) counts: Vec<u32>,
     /// The topics each member wants.
-    pub(super) wants: Vec<BTreeSet<usize>>,
+    pub(super) wants: Vec<SortedSet<usize>>,
     /// What each member had, after conflicting claims are settled. It may no longer want it.
     pub(super) owned: Vec<Vec<Part>>,
     /// Partitions that two members of one generation claim: nobody owns them.
-    pub(super) disputed: BTreeSet<Part>,
+    pub(super) disputed: SortedSet<Part>,
     /// Claims of an older generation than the newest: where a partition should go back to if somebody must give.
-    pub(super) previous: BTreeMap<Part, Who>,
+    pub(super) previous: SortedMap<Part, Who>,
 }
 
 /// The answer, before anything is withheld.
 pub(super) struct Answer {
     pub(super) assignment: Assignment,
     /// The partitions that change hands, and to whom.
-    transferring: BTreeMap<TopicPartition, MemberId>,
+    transferring: SortedMap<TopicPartition, MemberId>,
 }
 
 /// What an algorithm finds: parts by member, and the parts that change hands, if it kept count.
 pub(super) struct Solution {
     pub(super) parts: Vec<Vec<Part>>,
-    pub(super) transferring: Option<BTreeMap<Part, Who>>,
+    pub(super) transferring: Option<SortedMap<Part, Who>>,
 }
 
 pub(super) fn assign(topics: &BTreeMap<Topic, u32>, members: &BTreeMap<MemberId, Member>) -> Answer {
@@ -79,8 +80,8 @@ impl Problem {
     }
 
     /// The partitions that somebody gets while another one, whose claim holds, has them; and those that are disputed.
-    fn transferring(&self, parts: &[Vec<Part>]) -> BTreeMap<Part, Who> {
-        let by_part = |parts: &[Vec<Part>]| -> BTreeMap<Part, Who> {
+    fn transferring(&self, parts: &[Vec<Part>]) -> SortedMap<Part, Who> {
+        let by_part = |parts: &[Vec<Part>]| -> SortedMap<Part, Who> {
             parts.iter().enumerate().flat_map(|(who, parts)| parts.iter().map(move |part| (*part, who))).collect()
         };
         let (owners, mut moves) = (by_part(&self.owned), by_part(parts));
@@ -95,10 +96,10 @@ impl Problem {
 }
 
 /// Gives each partition to the newest generation that claims it. Two claims of one generation cancel each other.
-fn settle(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, BTreeSet<Part>) {
-    let mut owner: BTreeMap<Part, Who> = BTreeMap::new();
+fn settle(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Part>) {
+    let mut owner: SortedMap<Part, Who> = SortedMap::new();
     let mut owned: Vec<Vec<Part>> = vec![Vec::new(); claims.len()];
-    let mut disputed = BTreeSet::new();
+    let mut disputed = SortedSet::new();
     for (who, (generation, parts)) in claims.iter().enumerate() {
         for part in parts {
             let Some(other) = owner.insert(*part, who) else {
@@ -126,9 +127,9 @@ fn settle(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, BTreeSet<Part>) {
 }
 
 /// Who claimed what in the newest generation below the group's newest one.
-fn older_claims(claims: &[(i32, Vec<Part>)]) -> BTreeMap<Part, Who> {
+fn older_claims(claims: &[(i32, Vec<Part>)]) -> SortedMap<Part, Who> {
     let newest = claims.iter().map(|(generation, _)| *generation).max().unwrap_or(-1);
-    let mut older: BTreeMap<Part, (i32, Who)> = BTreeMap::new();
+    let mut older: SortedMap<Part, (i32, Who)> = SortedMap::new();
     for (who, (generation, parts)) in claims.iter().enumerate().filter(|(_, (generation, _))| *generation < newest) {
         for part in parts {
             let seen = older.entry(*part).or_insert((*generation, who));

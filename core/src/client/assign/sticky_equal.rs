@@ -1,7 +1,8 @@
 //! The sticky algorithm for members with identical subscriptions. Each gets `n / m` partitions or one more, and keeps as many of its
 //! current ones as possible.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::collections::{SortedMap, SortedSet};
+use std::collections::VecDeque;
 
 use super::sticky::{Part, Problem, Solution, Who};
 use crate::probe;
@@ -16,10 +17,10 @@ struct Builder<'a> {
     extras_left: usize,
     parts: Vec<Vec<Part>>,
     /// What a member had beyond its share.
-    given_up: BTreeMap<Part, Who>,
+    given_up: SortedMap<Part, Who>,
     below_least: Vec<Who>,
     at_least: VecDeque<Who>,
-    transferring: BTreeMap<Part, Who>,
+    transferring: SortedMap<Part, Who>,
 }
 
 pub(super) fn solve(problem: &Problem) -> Solution {
@@ -31,10 +32,10 @@ pub(super) fn solve(problem: &Problem) -> Solution {
         most: total.div_ceil(members),
         extras_left: total % members,
         parts: vec![Vec::new(); members],
-        given_up: BTreeMap::new(),
+        given_up: SortedMap::new(),
         below_least: Vec::new(),
         at_least: VecDeque::new(),
-        transferring: BTreeMap::new(),
+        transferring: SortedMap::new(),
     };
     for who in 0..members {
         builder.keep(who);
@@ -71,7 +72,7 @@ impl Builder<'_> {
         if self.extras_left == 0 {
             self.at_least.clear();
         }
-        let kept: BTreeSet<Part> = self.parts.iter().flatten().copied().collect();
+        let kept: SortedSet<Part> = self.parts.iter().flatten().copied().collect();
         let rest: Vec<Part> = self.problem.all_parts().filter(|part| !kept.contains(part)).collect();
         let mut turn = 0;
         for part in rest {

@@ -1,7 +1,7 @@
 //! The sticky algorithm for members with different subscriptions. It keeps valid assignments, gives the remaining partitions to the least
 //! loaded subscribers, then moves partitions while that improves the balance.
 
-use std::collections::{BTreeMap, BTreeSet};
+use crate::collections::{SortedMap, SortedSet};
 
 use super::sticky::{Part, Problem, Solution, Who};
 use crate::probe;
@@ -11,9 +11,9 @@ struct Builder<'a> {
     /// Who wants each topic, in order.
     wanted_by: Vec<Vec<Who>>,
     parts: Vec<Vec<Part>>,
-    owner: BTreeMap<Part, Who>,
+    owner: SortedMap<Part, Who>,
     /// The members who take part in balancing, poorest first.
-    poorest: BTreeSet<(usize, Who)>,
+    poorest: SortedSet<(usize, Who)>,
     moves: Moves,
     /// The last member and partition that showed an imbalance. They mostly still do after a move, which saves a search of all partitions.
     imbalance: Option<(Who, Part)>,
@@ -37,8 +37,8 @@ impl<'a> Builder<'a> {
             problem,
             wanted_by: (0..problem.counts.len()).map(subscribers).collect(),
             parts: vec![Vec::new(); problem.wants.len()],
-            owner: BTreeMap::new(),
-            poorest: BTreeSet::new(),
+            owner: SortedMap::new(),
+            poorest: SortedSet::new(),
             moves: Moves::default(),
             imbalance: None,
         }
@@ -103,7 +103,7 @@ impl<'a> Builder<'a> {
     }
 
     /// A move that was made in the place of another one may be for the worse. As Kafka's, this assignor does not rely on the others to make up for it.
-    fn keep_if_better(&mut self, before: (Vec<Vec<Part>>, BTreeMap<Part, Who>, usize)) {
+    fn keep_if_better(&mut self, before: (Vec<Vec<Part>>, SortedMap<Part, Who>, usize)) {
         if self.score() >= before.2 {
             probe!("sticky: moves that did not improve the balance are taken back");
             (self.parts, self.owner, _) = before;
@@ -198,8 +198,8 @@ impl<'a> Builder<'a> {
 /// Which partitions were moved from whom to whom, so that a move back undoes one of the same topic instead of adding a third.
 #[derive(Default)]
 struct Moves {
-    of: BTreeMap<Part, (Who, Who)>,
-    between: BTreeMap<(usize, Who, Who), BTreeSet<Part>>,
+    of: SortedMap<Part, (Who, Who)>,
+    between: SortedMap<(usize, Who, Who), SortedSet<Part>>,
 }
 
 impl Moves {
@@ -237,7 +237,8 @@ mod tests {
     /// What two members have who had so many of four partitions, when the first has given the second one.
     fn after_a_move(of_first: u32) -> [usize; 2] {
         let owned = [0..of_first, of_first..4].map(|numbers| numbers.map(|number| (0, number)).collect()).into();
-        let problem = Problem { counts: vec![4], wants: vec![[0].into(); 2], owned, disputed: BTreeSet::new(), previous: BTreeMap::new() };
+        let problem =
+            Problem { counts: vec![4], wants: vec![[0].into(); 2], owned, disputed: SortedSet::new(), previous: SortedMap::new() };
         let mut builder = Builder::new(&problem);
         builder.keep();
         builder.poorest = (0..2).map(|who| (builder.parts[who].len(), who)).collect();

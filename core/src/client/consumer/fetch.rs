@@ -3,6 +3,7 @@
 //!
 //! Every fetch is a full fetch; fetch sessions (KIP-227) are not used.
 
+use crate::collections::SortedMap;
 use std::collections::BTreeMap;
 
 use super::group::Group;
@@ -20,13 +21,13 @@ use crate::wire::batch::Batch;
 use crate::wire::record::Record;
 
 /// What to ask one replica for.
-type Asked = BTreeMap<TopicPartition, (Offset, LeaderEpoch)>;
+type Asked = SortedMap<TopicPartition, (Offset, LeaderEpoch)>;
 
 impl Consumer {
     /// Sends a fetch to each leader, or preferred replica, that has something we want and is not answering one already.
     pub(super) fn fetch(&mut self, now: Instant) {
         let enough = usize::try_from(self.config.partition_max_bytes).unwrap_or(0) / 2;
-        let mut by_replica: BTreeMap<BrokerId, Asked> = BTreeMap::new();
+        let mut by_replica: SortedMap<BrokerId, Asked> = SortedMap::new();
         // Somebody leads nothing, or a preferred replica is not known any more: look again.
         let (mut leaderless, mut strayed) = (false, false);
         for (part, state) in &self.parts {

@@ -3,6 +3,7 @@
 //! A rebalance never revokes partitions while the application is processing their records. It waits for the next `Poll`, for at most
 //! `max.poll.interval.ms`.
 
+use crate::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -63,7 +64,7 @@ struct Commit {
     by_hand: bool,
     /// Of which membership: in the classic protocol each generation is one, so that no offset is said again when others have gone on from there.
     life: u32,
-    offsets: BTreeMap<TopicPartition, Committable>,
+    offsets: SortedMap<TopicPartition, Committable>,
     from: Instant,
     until: Instant,
     failures: u32,
@@ -138,7 +139,7 @@ impl Group {
     }
 
     /// Whether somebody waits for the coordinator.
-    fn needs_coordinator(&self, parts: &BTreeMap<TopicPartition, Part>) -> bool {
+    fn needs_coordinator(&self, parts: &SortedMap<TopicPartition, Part>) -> bool {
         let placing = parts.values().any(|part| matches!(part.place, Place::Committed { .. }));
         placing || !self.commits.is_empty() || !matches!(self.member.phase, Phase::Out)
     }
@@ -206,7 +207,7 @@ impl Consumer {
     pub(super) fn commit(&mut self, now: Instant, token: Token, offsets: Option<BTreeMap<TopicPartition, Offset>>) {
         let delivered = || self.parts.iter().filter_map(|(part, state)| Some((part.clone(), state.delivered?))).collect();
         let offsets = offsets.unwrap_or_else(delivered);
-        let offsets: BTreeMap<TopicPartition, Committable> =
+        let offsets: SortedMap<TopicPartition, Committable> =
             offsets.into_iter().map(|(part, offset)| self.committable(part, offset)).collect();
         let until = now.after(self.config.common.request_timeout * 2);
         match &mut self.group {
@@ -232,7 +233,7 @@ impl Consumer {
         let Some(interval) = group.member.config.auto_commit else { return };
         group.auto_at = now.after(interval);
         let dirty = self.parts.iter().filter(|(_, state)| state.processed != state.committed);
-        let offsets: BTreeMap<TopicPartition, Committable> =
+        let offsets: SortedMap<TopicPartition, Committable> =
             dirty.filter_map(|(part, state)| Some(self.committable(part.clone(), state.processed?))).collect();
         let Some(group) = &mut self.group else { return };
         // A newer one says more than an older one that has not been sent.
@@ -497,7 +498,7 @@ impl Consumer {
 
     fn committed_answered(&mut self, now: Instant, parts: BTreeSet<TopicPartition>, response: Option<&OffsetFetchResponse>) {
         let whole = response.map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.error_code);
-        let mut answers: BTreeMap<TopicPartition, (ErrorCode, Committable)> = BTreeMap::new();
+        let mut answers: SortedMap<TopicPartition, (ErrorCode, Committable)> = SortedMap::new();
         for topic in response.into_iter().flat_map(|response| &response.topics) {
             let part = |number: PartitionIndex| TopicPartition { topic: topic.name.as_str().into(), partition: number };
             let told = |p: &OffsetFetchResponsePartition| Committable { offset: p.committed_offset, epoch: p.committed_leader_epoch };
@@ -711,7 +712,7 @@ impl Consumer {
     }
 }
 
-fn commit_request(member: &Member, by_hand: bool, offsets: &BTreeMap<TopicPartition, Committable>) -> OffsetCommitRequest {
+fn commit_request(member: &Member, by_hand: bool, offsets: &SortedMap<TopicPartition, Committable>) -> OffsetCommitRequest {
     let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
     for (part, Committable { offset, epoch }) in offsets {
         if topics.last().is_none_or(|topic| *topic.name != *part.topic) {

@@ -4,6 +4,7 @@
 //! `search.rs` looks up offsets by time, `group.rs` talks to the coordinator, `member.rs` is the classic protocol and `modern.rs` is
 //! KIP-848.
 
+use crate::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -265,7 +266,7 @@ pub enum Event {
 #[derive(Clone, Debug)]
 enum Note {
     Fetch { broker: BrokerId, asked: BTreeMap<TopicPartition, Offset> },
-    Search { asked: BTreeMap<TopicPartition, Target> },
+    Search { asked: SortedMap<TopicPartition, Target> },
     Group(group::Ask),
 }
 
@@ -274,7 +275,7 @@ enum Note {
 pub struct Consumer {
     config: Config,
     cluster: Cluster<Note>,
-    parts: BTreeMap<TopicPartition, Part>,
+    parts: SortedMap<TopicPartition, Part>,
     /// Brokers with a fetch under way.
     fetching: BTreeSet<BrokerId>,
     /// How many records the application waits for.
@@ -299,7 +300,7 @@ impl Consumer {
         Self {
             config,
             cluster,
-            parts: BTreeMap::new(),
+            parts: SortedMap::new(),
             fetching: BTreeSet::new(),
             demand: None,
             busy: None,

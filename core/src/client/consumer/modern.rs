@@ -11,6 +11,7 @@
 //! The member commits a partition's offset before it reports the partition as revoked. Source: Kafka's `AbstractMembershipManager` and
 //! `ConsumerHeartbeatRequestManager`.
 
+use crate::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ pub(super) struct Modern {
     /// What its coordinator wants it to have, until it has all of that.
     target: Option<Parts>,
     /// The ids of the topics that it has partitions of.
-    ids: BTreeMap<Topic, Uuid>,
+    ids: SortedMap<Topic, Uuid>,
     /// `None`: it is to say everything.
     told: Option<Told>,
     /// Grows whenever a membership ends: what was said and asked for in it ends with it.
@@ -66,7 +67,7 @@ impl Modern {
         let Protocol::Consumer { assignor } = protocol else { return None };
         let rack = Some(rack.to_owned()).filter(|rack| !rack.is_empty());
         let rng = stream(seed, "member id");
-        Some(Self { rng, rack, assignor: assignor.clone(), target: None, ids: BTreeMap::new(), told: None, life: 0 })
+        Some(Self { rng, rack, assignor: assignor.clone(), target: None, ids: SortedMap::new(), told: None, life: 0 })
     }
 
     /// A new id, as Kafka's clients make them.
@@ -238,7 +239,7 @@ impl Member {
         let modern = self.modern.as_mut()?;
         let target = modern.target.as_ref()?;
         let known = |id: &Uuid| modern.ids.iter().find(|(_, of)| *of == id).map(|(topic, _)| Topic::clone(topic));
-        let mut wanted: BTreeMap<TopicPartition, Uuid> = BTreeMap::new();
+        let mut wanted: SortedMap<TopicPartition, Uuid> = SortedMap::new();
         let mut is_partial = false;
         for (id, indexes) in target {
             let Some(topic) = known(id).or_else(|| name(*id)) else {

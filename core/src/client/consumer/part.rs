@@ -1,5 +1,6 @@
 //! The state of one assigned partition: fetch position, buffered records, and the application's position.
 
+use crate::collections::SortedSet;
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Isolation, Target};
@@ -51,7 +52,7 @@ pub(super) struct Part {
     /// What cannot be read, behind records that were handed on.
     bad: Option<BadRecords>,
     /// Aborted transactions that begin further on. Brokers tell of some more than once: of all up to the end, whatever they send.
-    aborted: BTreeSet<(Offset, ProducerId)>,
+    aborted: SortedSet<(Offset, ProducerId)>,
     /// Producers whose open transaction will turn out aborted.
     doomed: BTreeSet<ProducerId>,
 }
@@ -73,7 +74,7 @@ impl Part {
             bytes: 0,
             reading: None,
             bad: None,
-            aborted: BTreeSet::new(),
+            aborted: SortedSet::new(),
             doomed: BTreeSet::new(),
         }
     }

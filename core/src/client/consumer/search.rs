@@ -1,6 +1,6 @@
 //! Looks up offsets by timestamp, or the earliest and latest offsets, with one request per leader.
 
-use std::collections::BTreeMap;
+use crate::collections::SortedMap;
 use std::time::Duration;
 
 use super::{Consumer, Isolation, Note, Place, Target};
@@ -16,7 +16,7 @@ use crate::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionR
 
 impl Consumer {
     pub(super) fn search(&mut self, now: Instant) {
-        let mut by_leader: BTreeMap<BrokerId, BTreeMap<TopicPartition, (Target, LeaderEpoch)>> = BTreeMap::new();
+        let mut by_leader: SortedMap<BrokerId, SortedMap<TopicPartition, (Target, LeaderEpoch)>> = SortedMap::new();
         let mut leaderless = false;
         for (part, state) in &self.parts {
             let Place::Search { target, asked: false, from, .. } = state.place else { continue };
@@ -38,7 +38,7 @@ impl Consumer {
         }
     }
 
-    fn search_at(&mut self, now: Instant, leader: BrokerId, wanted: &BTreeMap<TopicPartition, (Target, LeaderEpoch)>) {
+    fn search_at(&mut self, now: Instant, leader: BrokerId, wanted: &SortedMap<TopicPartition, (Target, LeaderEpoch)>) {
         let peer = Peer::Broker(leader);
         let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::LIST_OFFSETS) else { return };
         let mut topics: Vec<ListOffsetsTopic> = Vec::new();
@@ -64,8 +64,8 @@ impl Consumer {
         self.cluster.send(now, peer, version, Request::ListOffsets(request), Duration::ZERO, Note::Search { asked });
     }
 
-    pub(super) fn found(&mut self, now: Instant, asked: &BTreeMap<TopicPartition, Target>, response: Option<&Response>) {
-        let mut answers: BTreeMap<TopicPartition, &ListOffsetsPartitionResponse> = BTreeMap::new();
+    pub(super) fn found(&mut self, now: Instant, asked: &SortedMap<TopicPartition, Target>, response: Option<&Response>) {
+        let mut answers: SortedMap<TopicPartition, &ListOffsetsPartitionResponse> = SortedMap::new();
         if let Some(Response::ListOffsets(response)) = response {
             for topic in &response.topics {
                 let part =

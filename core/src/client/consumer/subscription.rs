@@ -1,6 +1,7 @@
 //! The encoding of subscriptions and assignments in the classic protocol, including the sticky assignors' user data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use crate::collections::SortedMap;
+use std::collections::BTreeSet;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
@@ -73,7 +74,7 @@ pub(super) fn decode_assignment(bytes: Bytes) -> Option<BTreeSet<TopicPartition>
 }
 
 fn by_topic(parts: &BTreeSet<TopicPartition>) -> Vec<consumer::TopicPartition> {
-    let mut topics: BTreeMap<&Topic, Vec<PartitionIndex>> = BTreeMap::new();
+    let mut topics: SortedMap<&Topic, Vec<PartitionIndex>> = SortedMap::new();
     for part in parts {
         topics.entry(&part.topic).or_default().push(part.partition);
     }

@@ -1,6 +1,7 @@
 //! A fake cluster for client tests: topics, leaders, logs, producer state and a group coordinator.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::collections::{SortedMap, SortedSet};
+use std::collections::VecDeque;
 
 use super::Ticket;
 use super::consumers::{Consumers, id_of};
@@ -41,9 +42,9 @@ pub(crate) struct Log {
     /// A follower that clients with a rack are sent to, and how many batches it has.
     pub(crate) near: Option<(i32, usize)>,
     /// Fetches that were answered with records, by broker.
-    pub(crate) read_from: BTreeMap<i32, u32>,
+    pub(crate) read_from: SortedMap<i32, u32>,
     /// By producer: its epoch, and its last five batches.
-    producers: BTreeMap<ProducerId, (ProducerEpoch, VecDeque<Remembered>)>,
+    producers: SortedMap<ProducerId, (ProducerEpoch, VecDeque<Remembered>)>,
 }
 
 impl Log {
@@ -86,12 +87,12 @@ impl Log {
 }
 
 pub(crate) struct Fake {
-    up: BTreeSet<i32>,
-    pub(crate) logs: BTreeMap<TopicPartition, Log>,
+    up: SortedSet<i32>,
+    pub(crate) logs: SortedMap<TopicPartition, Log>,
     /// What to answer to the next produced batches instead of appending them; `NOT_ENOUGH_REPLICAS_AFTER_APPEND`: after they are appended.
     pub(crate) refuse: VecDeque<ErrorCode>,
     /// APIs left out of what the brokers say they speak, or cut to a highest version.
-    pub(crate) highest: BTreeMap<ApiKey, i16>,
+    pub(crate) highest: SortedMap<ApiKey, i16>,
     pub(crate) group: Group,
     /// Coordinates instead of `group`, if it is there.
     pub(crate) consumers: Option<Consumers>,
@@ -109,7 +110,7 @@ pub(crate) struct Fake {
 impl Fake {
     /// Brokers 1 to `brokers`, and topics with so many partitions, led in turn.
     pub(crate) fn new(brokers: i32, topics: &[(&str, i32)]) -> Self {
-        let mut logs = BTreeMap::new();
+        let mut logs = SortedMap::new();
         for (topic, partitions) in topics {
             for partition in 0..*partitions {
                 let log = Log { leader: partition % brokers + 1, ..Log::default() };
@@ -118,7 +119,7 @@ impl Fake {
         }
         let group = Group::new(1);
         let up = (1..=brokers).collect();
-        let (refuse, highest) = (VecDeque::new(), BTreeMap::new());
+        let (refuse, highest) = (VecDeque::new(), SortedMap::new());
         Self {
             up,
             logs,

@@ -1,5 +1,6 @@
 //! The real coordinator for the consumer group protocol, on a log that commits immediately.
 
+use crate::collections::SortedMap;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub(super) fn id_of(name: &str) -> Uuid {
 struct Catalog(BTreeMap<String, i32>);
 
 impl Catalog {
-    fn of(logs: &BTreeMap<TopicPartition, Log>) -> Self {
+    fn of(logs: &SortedMap<TopicPartition, Log>) -> Self {
         let mut counts = BTreeMap::new();
         logs.keys().for_each(|part| *counts.entry(part.topic.to_string()).or_insert(0) += 1);
         Self(counts)
@@ -67,12 +68,12 @@ impl Consumers {
         self.coordinator.deadline().map(|at| at.0)
     }
 
-    pub(super) fn tick(&mut self, now: u64, logs: &BTreeMap<TopicPartition, Log>) {
+    pub(super) fn tick(&mut self, now: u64, logs: &SortedMap<TopicPartition, Log>) {
         self.coordinator.tick(at(now), &Catalog::of(logs));
         assert_eq!(self.carry_out(), None, "nobody waits");
     }
 
-    pub(super) fn serve(&mut self, now: u64, version: i16, request: Request, logs: &BTreeMap<TopicPartition, Log>) -> Response {
+    pub(super) fn serve(&mut self, now: u64, version: i16, request: Request, logs: &SortedMap<TopicPartition, Log>) -> Response {
         self.asked += 1;
         let token = Token { conn: ConnId(0), seq: self.asked };
         let caller = Caller { token, version, client: Client::default() };

@@ -1,5 +1,6 @@
 //! A fake coordinator for one classic group.
 
+use crate::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -44,14 +45,14 @@ pub(crate) struct Group {
     pub(crate) session_ms: u64,
     pub(crate) generation: i32,
     pub(crate) offsets: BTreeMap<TopicPartition, Offset>,
-    epochs: BTreeMap<TopicPartition, LeaderEpoch>,
+    epochs: SortedMap<TopicPartition, LeaderEpoch>,
     /// A topic of which no offsets are taken, since it was deleted.
     pub(crate) gone: Option<&'static str>,
     /// Parked requests that are answered now.
     pub(crate) ready: Vec<(Ticket, Response)>,
     state: State,
     leader: String,
-    members: BTreeMap<String, Member>,
+    members: SortedMap<String, Member>,
     promised: BTreeSet<String>,
     next_id: u32,
 }
@@ -63,12 +64,12 @@ impl Group {
             session_ms: 45_000,
             generation: 0,
             offsets: BTreeMap::new(),
-            epochs: BTreeMap::new(),
+            epochs: SortedMap::new(),
             gone: None,
             ready: Vec::new(),
             state: State::Empty,
             leader: String::new(),
-            members: BTreeMap::new(),
+            members: SortedMap::new(),
             promised: BTreeSet::new(),
             next_id: 0,
         }

@@ -2,7 +2,7 @@
 //!
 //! Every request and response goes through the codec in the negotiated version, as it would on a socket.
 
-use std::collections::BTreeMap;
+use crate::collections::SortedMap;
 
 use rand::Rng as _;
 
@@ -90,8 +90,8 @@ pub(crate) struct World<M: Machine> {
     pub(crate) dialled: Vec<Address>,
     rng: Rng,
     /// Open connections: to which broker, and when the last thing on it arrives, since TCP keeps order.
-    conns: BTreeMap<Wire, (i32, u64)>,
-    arrivals: BTreeMap<(u64, u64), Arrival>,
+    conns: SortedMap<Wire, (i32, u64)>,
+    arrivals: SortedMap<(u64, u64), Arrival>,
     next: u64,
 }
 
@@ -106,8 +106,8 @@ impl<M: Machine> World<M> {
             seen: Vec::new(),
             dialled: Vec::new(),
             rng: stream(seed, "world"),
-            conns: BTreeMap::new(),
-            arrivals: BTreeMap::new(),
+            conns: SortedMap::new(),
+            arrivals: SortedMap::new(),
             next: 0,
         }
     }

@@ -4,7 +4,8 @@
 //! sequence numbers must be reset, a record that may already be written fails with an indeterminate outcome. The producer never blocks: it
 //! rejects records when its buffer is full. See `queue.rs` for batching, `place.rs` for partitioning and `send.rs` for requests.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::collections::SortedMap;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::cluster::Cluster;
@@ -243,15 +244,15 @@ struct Flush {
 pub struct Producer {
     config: Config,
     cluster: Cluster<Note>,
-    queues: BTreeMap<TopicPartition, Queue>,
-    topics: BTreeMap<Topic, Chooser>,
+    queues: SortedMap<TopicPartition, Queue>,
+    topics: SortedMap<Topic, Chooser>,
     identity: Identity,
     scope: Option<Scope>,
     /// Bytes that count against the buffer.
     buffered: usize,
-    in_flight: BTreeMap<BrokerId, usize>,
+    in_flight: SortedMap<BrokerId, usize>,
     /// Since when a broker with something to send to it has taken nothing.
-    stalled: BTreeMap<BrokerId, Instant>,
+    stalled: SortedMap<BrokerId, Instant>,
     /// The partition after which to go on filling requests, so that none starves.
     turn: Option<TopicPartition>,
     flushes: VecDeque<Flush>,
@@ -271,13 +272,13 @@ impl Producer {
         Self {
             config,
             cluster,
-            queues: BTreeMap::new(),
-            topics: BTreeMap::new(),
+            queues: SortedMap::new(),
+            topics: SortedMap::new(),
             identity,
             scope: None,
             buffered: 0,
-            in_flight: BTreeMap::new(),
-            stalled: BTreeMap::new(),
+            in_flight: SortedMap::new(),
+            stalled: SortedMap::new(),
             turn: None,
             flushes: VecDeque::new(),
             events: VecDeque::new(),

@@ -1,6 +1,6 @@
 //! Builds produce requests, with one batch per partition, and handles their responses.
 
-use std::collections::BTreeMap;
+use crate::collections::SortedMap;
 use std::time::Duration;
 
 use super::queue::{BatchNo, Line};
@@ -96,9 +96,9 @@ impl Producer {
     }
 
     /// The partitions that have a batch due, by leader.
-    fn sendable(&mut self, now: Instant) -> BTreeMap<BrokerId, Vec<TopicPartition>> {
+    fn sendable(&mut self, now: Instant) -> SortedMap<BrokerId, Vec<TopicPartition>> {
         let (linger, overlap) = (self.linger(), self.config.idempotent);
-        let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
+        let mut by_leader: SortedMap<BrokerId, Vec<TopicPartition>> = SortedMap::new();
         let mut leaderless = false;
         for (part, queue) in &self.queues {
             let is_in_scope = self.scope.as_ref().is_none_or(|scope| scope.is_v2 || scope.added.contains(part));
@@ -193,7 +193,7 @@ impl Producer {
 
     fn request(&self, chosen: Vec<Chosen>) -> ProduceRequest {
         let mut topic_data: Vec<TopicProduceData> = Vec::new();
-        let mut by_part: BTreeMap<TopicPartition, Batch> = chosen.into_iter().map(|(part, _, batch)| (part, batch)).collect();
+        let mut by_part: SortedMap<TopicPartition, Batch> = chosen.into_iter().map(|(part, _, batch)| (part, batch)).collect();
         while let Some((part, batch)) = by_part.pop_first() {
             if topic_data.last().is_none_or(|topic| *topic.name != *part.topic) {
                 topic_data.push(TopicProduceData { name: part.topic.to_string(), ..Default::default() });
@@ -246,7 +246,7 @@ impl Producer {
 
     fn produced(&mut self, now: Instant, broker: BrokerId, batches: Vec<(TopicPartition, BatchNo)>, response: &ProduceResponse) {
         self.landed(broker);
-        let mut answers: BTreeMap<(&str, i32), &PartitionProduceResponse> = BTreeMap::new();
+        let mut answers: SortedMap<(&str, i32), &PartitionProduceResponse> = SortedMap::new();
         for topic in &response.responses {
             answers.extend(topic.partition_responses.iter().map(|answer| ((topic.name.as_str(), answer.index.0), answer)));
         }

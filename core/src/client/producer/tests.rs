@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use crate::collections::{SortedMap, SortedSet};
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -43,7 +43,7 @@ fn record(token: u64, topic: &str, partition: Option<i32>, value: &str) -> Comma
     })
 }
 
-type Told = BTreeMap<u64, Result<(TopicPartition, Option<Offset>), (Why, bool)>>;
+type Told = SortedMap<u64, Result<(TopicPartition, Option<Offset>), (Why, bool)>>;
 
 /// What was told of each record. No record may be told of twice.
 fn told(world: &World<Producer>) -> Told {
@@ -590,7 +590,7 @@ proptest! {
                 prop_assert!(last < Some(n), "{} after {:?} in {:?}", n, last, values);
                 last = Some(n);
             }
-            let unique: BTreeSet<&String> = values.iter().collect();
+            let unique: SortedSet<&String> = values.iter().collect();
             prop_assert_eq!(unique.len(), values.len());
         }
         for i in 0..60 {

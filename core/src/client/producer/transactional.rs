@@ -16,7 +16,8 @@ use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, ProducerEpoch, ProducerId};
 use crate::protocol::ApiKey;
 use crate::time::{Instant, Now};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// How a transactional producer behaves. Names and defaults are Kafka's.

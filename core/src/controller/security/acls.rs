@@ -1,6 +1,7 @@
 //! `CreateAcls`, `DeleteAcls` and `DescribeAcls`.
 
 use super::{Planned, RECORDS_MAX, invalid, within_limits};
+use crate::collections::SortedSet;
 use crate::controller::plan::outcome;
 use crate::controller::{Image, Planner, Refusal};
 use crate::error::ErrorCode;
@@ -14,7 +15,6 @@ use crate::wire::api::describe_acls::{AclDescription, DescribeAclsRequest, Descr
 use crate::wire::records::metadata::SecurityRecord;
 use crate::wire::records::security::RemoveAccessControlEntryRecord;
 use rand::Rng as _;
-use std::collections::BTreeSet;
 
 /// ACLs that the filters of one request are compared with, together.
 const COMPARISONS_MAX: usize = 5_000_000;
@@ -39,7 +39,7 @@ macro_rules! filter_of {
 impl Planner<'_> {
     /// An ACL that exists already succeeds without a record.
     pub(crate) fn create_acls(&mut self, request: &CreateAclsRequest) -> Planned {
-        let (existing, mut created, mut records) = (self.image.security().acls(), BTreeSet::new(), Vec::new());
+        let (existing, mut created, mut records) = (self.image.security().acls(), SortedSet::new(), Vec::new());
         let mut result = |creation| match validate(creation) {
             Ok(acl) => {
                 if !existing.contains(&acl) && created.insert(acl.clone()) {
@@ -56,7 +56,7 @@ impl Planner<'_> {
 
     /// Every filter sees the ACLs as they were before the request.
     pub(crate) fn delete_acls(&self, request: &DeleteAclsRequest) -> Planned {
-        let (mut removed, mut filter_results) = (BTreeSet::new(), Vec::new());
+        let (mut removed, mut filter_results) = (SortedSet::new(), Vec::new());
         let (mut comparisons, mut matches, mut bytes) = (0, 0, 0);
         for filter in &request.filters {
             let (error_code, error_message) = outcome(check_filter(filter));

@@ -1,6 +1,7 @@
 //! `AlterUserScramCredentials` and `DescribeUserScramCredentials`.
 
 use super::{Planned, check_length, within_limits};
+use crate::collections::SortedMap;
 use crate::controller::plan::outcome;
 use crate::controller::{Image, Planner, Refusal};
 use crate::error::ErrorCode;
@@ -15,7 +16,6 @@ use crate::wire::api::describe_user_scram_credentials::{
 };
 use crate::wire::records::metadata::SecurityRecord;
 use crate::wire::records::security::RemoveUserScramCredentialRecord;
-use std::collections::BTreeMap;
 
 /// The longest salt or salted password.
 const SECRET_BYTES_MAX: usize = 1024;
@@ -24,7 +24,7 @@ impl Planner<'_> {
     /// A request can make one change for each user.
     pub(crate) fn alter_credentials(&self, request: &AlterUserScramCredentialsRequest) -> Planned {
         let deletions = request.deletions.iter().map(|deletion| (&deletion.name, delete(self.image, deletion)));
-        let mut changes = BTreeMap::<&String, Result<SecurityRecord, Refusal>>::new();
+        let mut changes = SortedMap::<&String, Result<SecurityRecord, Refusal>>::new();
         for (user, change) in deletions.chain(request.upsertions.iter().map(|upsertion| (&upsertion.name, upsert(upsertion)))) {
             let twice = || Refusal::new(ErrorCode::DUPLICATE_RESOURCE, "A user credential cannot be altered twice in the same request");
             let earlier = changes.remove(user);
@@ -72,7 +72,7 @@ fn unacceptable(message: &str) -> Refusal {
 }
 
 pub(crate) fn describe(image: &Image, request: &DescribeUserScramCredentialsRequest) -> DescribeUserScramCredentialsResponse {
-    let (security, mut mentions) = (image.security(), BTreeMap::<&str, usize>::new());
+    let (security, mut mentions) = (image.security(), SortedMap::<&str, usize>::new());
     request.users.iter().flatten().for_each(|user| *mentions.entry(&user.name).or_default() += 1);
     if mentions.is_empty() {
         mentions.extend(security.credentials().map(|(user, _)| (user, 1)));

@@ -1,6 +1,7 @@
 //! `AlterClientQuotas` and `DescribeClientQuotas`.
 
 use super::{Planned, check_length, invalid, within_limits};
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::plan::outcome;
 use crate::controller::{Image, Planner, Refusal};
 use crate::error::ErrorCode;
@@ -14,7 +15,6 @@ use crate::wire::api::describe_client_quotas::{
 };
 use crate::wire::records::metadata::SecurityRecord;
 use crate::wire::records::security::ClientQuotaRecord;
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 const MATCH_EXACT: i8 = 0;
@@ -25,9 +25,9 @@ const KEYS: [&str; 5] = [PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE, REQUEST_PERCENT
 impl Planner<'_> {
     /// The changes to one entity are made together or not at all.
     pub(crate) fn alter_quotas(&self, request: &AlterClientQuotasRequest) -> Planned {
-        let (mut records, mut results) = (Vec::new(), BTreeMap::new());
+        let (mut records, mut results) = (Vec::new(), SortedMap::new());
         for entry in &request.entries {
-            let (entity, mut keys) = (Entity::of(&entry.entity), BTreeSet::new());
+            let (entity, mut keys) = (Entity::of(&entry.entity), SortedSet::new());
             let result = if results.contains_key(&entity) || !entry.ops.iter().all(|op| keys.insert(&op.key)) {
                 let parts: Vec<_> = entity.0.iter().map(|(kind, name)| format!("{kind}={}", name.as_deref().unwrap_or("null"))).collect();
                 Err(invalid(format!("Ignoring duplicate entity ClientQuotaEntity(entries={{{}}})", parts.join(", "))))
@@ -113,7 +113,7 @@ pub(crate) fn describe(image: &Image, request: &DescribeClientQuotasRequest) -> 
 }
 
 fn check_filter(components: &[ComponentData]) -> Result<(), Refusal> {
-    let mut kinds = BTreeSet::new();
+    let mut kinds = SortedSet::new();
     for ComponentData { entity_type: kind, match_type, match_name } in components {
         let why = match (*match_type, match_name) {
             _ if kind.is_empty() => "Invalid empty entity type.".to_owned(),

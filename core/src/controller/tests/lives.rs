@@ -1,6 +1,7 @@
 //! Tests of one node's metadata across leader changes: truncated proposals are discarded, waiters learn the outcome of their proposals, and
 //! a snapshot replaces the log that it covers.
 
+use crate::collections::SortedMap;
 use crate::controller::image::Image;
 use crate::controller::snapshot::{Contents, decode, encode};
 use crate::controller::{CommitId, Controller, Record, record};
@@ -12,7 +13,6 @@ use crate::wire::records::control::{ControlRecord, QuorumOf};
 use crate::wire::records::metadata::{ConfigRecord, ProducerIdsRecord};
 use crate::wire::records::raft::LeaderChangeMessage;
 use rand::Rng as _;
-use std::collections::BTreeMap;
 
 /// The log as it is on this node, and what of it is committed.
 struct Life {
@@ -21,7 +21,7 @@ struct Life {
     committed: usize,
     epoch: i32,
     /// What was proposed and of which nothing was told, and the batch that it waits for.
-    waiting: BTreeMap<CommitId, Batch>,
+    waiting: SortedMap<CommitId, Batch>,
     rng: Rng,
 }
 
@@ -32,7 +32,7 @@ impl Life {
             log: Vec::new(),
             committed: 0,
             epoch: 0,
-            waiting: BTreeMap::new(),
+            waiting: SortedMap::new(),
             rng: rng::stream(seed, "lives"),
         }
     }

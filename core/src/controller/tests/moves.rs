@@ -1,4 +1,5 @@
 use super::cluster::{Cluster, SESSION, ids};
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::{directory, lists, place};
 use crate::error::ErrorCode as E;
 use crate::id::{BrokerId, PartitionIndex, ProducerId};
@@ -9,7 +10,6 @@ use crate::wire::api::alter_partition_reassignments::{AlterPartitionReassignment
 use crate::wire::api::list_partition_reassignments::ListPartitionReassignmentsRequest;
 use crate::wire::api::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
 
 #[test]
 fn a_move_completes_when_all_that_stay_are_in_sync() {
@@ -193,13 +193,13 @@ proptest! {
         let factor = usize::try_from(factor).expect("positive");
         prop_assert_eq!(placed.is_err(), active.is_empty() || factor > racks.len());
         let Ok(placed) = placed else { return Ok(()) };
-        let mut leads: BTreeMap<BrokerId, usize> = active.iter().map(|id| (*id, 0)).collect();
-        let all: BTreeSet<_> = image.brokers().values().map(|b| b.rack.clone()).collect();
+        let mut leads: SortedMap<BrokerId, usize> = active.iter().map(|id| (*id, 0)).collect();
+        let all: SortedSet<_> = image.brokers().values().map(|b| b.rack.clone()).collect();
         for replicas in &placed {
             prop_assert_eq!(replicas.len(), factor);
-            prop_assert_eq!(replicas.iter().collect::<BTreeSet<_>>().len(), factor);
+            prop_assert_eq!(replicas.iter().collect::<SortedSet<_>>().len(), factor);
             *leads.get_mut(&replicas[0]).expect("an active broker leads") += 1;
-            let used: BTreeSet<_> = replicas.iter().map(|id| image.brokers()[id].rack.clone()).collect();
+            let used: SortedSet<_> = replicas.iter().map(|id| image.brokers()[id].rack.clone()).collect();
             prop_assert_eq!(used.len(), all.len().min(factor));
             if all.len() == 1 && factor <= active.len() {
                 prop_assert!(replicas.iter().all(|id| active.contains(id)), "a fenced broker before an active one");

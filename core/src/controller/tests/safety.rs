@@ -5,6 +5,7 @@
 //! hold the invariants checked after every record and every plan.
 
 use super::cluster::{Cluster, SESSION, ids};
+use crate::collections::SortedMap;
 use crate::controller::image::{Image, Partition};
 use crate::controller::{Controller, Liveness, Record};
 use crate::error::ErrorCode;
@@ -15,7 +16,7 @@ use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use crate::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use crate::wire::api::unregister_broker::UnregisterBrokerRequest;
 use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const BROKERS: i32 = 4;
@@ -61,9 +62,9 @@ struct Fetched {
 /// One partition's records, on each broker.
 #[derive(Default)]
 struct Logs {
-    held: BTreeMap<BrokerId, Vec<u32>>,
+    held: SortedMap<BrokerId, Vec<u32>>,
     acknowledged: Vec<u32>,
-    fetched: BTreeMap<BrokerId, Fetched>,
+    fetched: SortedMap<BrokerId, Fetched>,
     /// Who joins when the leader's request is confirmed, under which leader epoch.
     joining: Option<(LeaderEpoch, BTreeSet<BrokerId>)>,
     next: u32,
@@ -78,9 +79,9 @@ struct Late {
 
 struct Model {
     c: Cluster,
-    lives: BTreeMap<BrokerId, Life>,
-    logs: BTreeMap<PartitionId, Logs>,
-    names: BTreeMap<PartitionId, &'static str>,
+    lives: SortedMap<BrokerId, Life>,
+    logs: SortedMap<PartitionId, Logs>,
+    names: SortedMap<PartitionId, &'static str>,
     late: Vec<Late>,
     /// What every record so far makes of nothing.
     image: Image,
@@ -92,7 +93,7 @@ type Outcome = Result<(), String>;
 impl Model {
     fn new() -> Self {
         let mut c = Cluster::of(BROKERS);
-        let mut names = BTreeMap::new();
+        let mut names = SortedMap::new();
         names.insert(c.topic(TOPICS[0], &[1, 2, 3], &[("min.insync.replicas", "2")]), TOPICS[0]);
         names.insert(c.topic(TOPICS[1], &[2, 3, 4], &[("min.insync.replicas", "1")]), TOPICS[1]);
         let loose = [("min.insync.replicas", "2"), ("unclean.leader.election.enable", "true")];

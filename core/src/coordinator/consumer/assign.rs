@@ -4,10 +4,11 @@ use super::member::{Parts, Subscription};
 use super::wanted::Matches;
 use crate::client::assign::{Assignor as Algorithm, Member};
 use crate::client::{Topic, TopicPartition};
+use crate::collections::{SortedMap, SortedSet};
 use crate::coordinator::Topics;
 use crate::coordinator::group::MemberId;
 use crate::id::Uuid;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A server-side assignor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,9 +47,9 @@ impl Assignor {
     ) -> BTreeMap<MemberId, Parts> {
         let members: Vec<_> = members.into_iter().collect();
         let matches = Matches::of(members.iter().map(|(_, subscription, _)| *subscription), topics);
-        let wants: Vec<BTreeSet<&str>> = members.iter().map(|(_, subscription, _)| matches.wanted(subscription)).collect();
+        let wants: Vec<SortedSet<&str>> = members.iter().map(|(_, subscription, _)| matches.wanted(subscription)).collect();
         let known = Known::of(wants.iter().flatten().copied(), topics);
-        let ask = |((id, subscription, before), wants): (&(&MemberId, &Subscription, Option<&Parts>), &BTreeSet<&str>)| {
+        let ask = |((id, subscription, before), wants): (&(&MemberId, &Subscription, Option<&Parts>), &SortedSet<&str>)| {
             (id.to_string(), known.member(subscription, wants, *before))
         };
         let asked = members.iter().zip(&wants).map(ask).collect();
@@ -65,14 +66,14 @@ impl Assignor {
 /// The topics that members want and that are there.
 struct Known {
     counts: BTreeMap<Topic, u32>,
-    ids: BTreeMap<Topic, Uuid>,
-    names: BTreeMap<Uuid, Topic>,
+    ids: SortedMap<Topic, Uuid>,
+    names: SortedMap<Uuid, Topic>,
 }
 
 impl Known {
     fn of<'a>(wanted: impl Iterator<Item = &'a str>, topics: &dyn Topics) -> Self {
-        let mut known = Self { counts: BTreeMap::new(), ids: BTreeMap::new(), names: BTreeMap::new() };
-        for name in wanted.collect::<BTreeSet<_>>() {
+        let mut known = Self { counts: BTreeMap::new(), ids: SortedMap::new(), names: SortedMap::new() };
+        for name in wanted.collect::<SortedSet<_>>() {
             let Some((id, count)) = topics.by_name(name) else { continue };
             let topic = Topic::from(name);
             known.counts.insert(Topic::clone(&topic), u32::try_from(count).unwrap_or(0));
@@ -82,7 +83,7 @@ impl Known {
         known
     }
 
-    fn member(&self, subscription: &Subscription, wants: &BTreeSet<&str>, before: Option<&Parts>) -> Member {
+    fn member(&self, subscription: &Subscription, wants: &SortedSet<&str>, before: Option<&Parts>) -> Member {
         let wanted = wants.iter().filter_map(|name| self.ids.get_key_value(*name));
         // A topic that was deleted and made again is another one: nobody has had anything of it.
         let had = before.into_iter().flatten().filter_map(|(id, indexes)| self.names.get(id).map(|topic| (topic, indexes)));
@@ -109,7 +110,7 @@ impl Known {
 /// none. Kafka has another function here; all that counts is that it changes when they do.
 #[must_use]
 pub(super) fn metadata_hash<'a>(wanted: impl IntoIterator<Item = &'a str>, topics: &dyn Topics) -> i64 {
-    let wanted: BTreeSet<&str> = wanted.into_iter().collect();
+    let wanted: SortedSet<&str> = wanted.into_iter().collect();
     let found: Vec<_> = wanted.into_iter().filter_map(|name| topics.by_name(name).map(|topic| (name, topic))).collect();
     if found.is_empty() {
         return 0;

@@ -3,9 +3,9 @@
 use super::Group;
 use super::member::{Current, Parts, Subscription};
 use super::size::target_bytes;
+use crate::collections::SortedMap;
 use crate::coordinator::group::MemberId;
 use crate::id::{PartitionIndex, Uuid};
-use std::collections::BTreeMap;
 
 /// One record of a consumer group. `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,7 +122,7 @@ impl Group {
 
 /// How many members hold each partition. More than one is a mistake of whoever wrote the log; it must not make the partition free too early.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Holders(BTreeMap<(Uuid, PartitionIndex), usize>);
+pub(super) struct Holders(SortedMap<(Uuid, PartitionIndex), usize>);
 
 impl Holders {
     /// Whether nobody holds it.

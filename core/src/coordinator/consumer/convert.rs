@@ -5,6 +5,7 @@ use super::assign::metadata_hash;
 use super::heartbeat::removal;
 use super::member::{Classic, Current, Holding, Member, Parts, Progress, Subscription, parts};
 use super::{Change, Epoch, Group};
+use crate::collections::SortedSet;
 use crate::coordinator::Topics;
 use crate::coordinator::group::{CONSUMER, Group as ClassicGroup, Member as ClassicMember, MemberId, Snapshot, SnapshotMember};
 use crate::id::{PartitionIndex, Uuid};
@@ -24,8 +25,8 @@ pub fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<Vec<Cha
         members.push((id.clone(), subscription(member, said), assigned(member, topics)?, owned));
     }
     // What a cooperative member had when it joined, and was given no more, it may have still: until it joins again without it.
-    let mut taken: BTreeSet<(Uuid, PartitionIndex)> = members.iter().flat_map(|(_, _, assigned, _)| flat(assigned)).collect();
-    let wanted: BTreeSet<&str> = members.iter().flat_map(|(_, subscription, ..)| subscription.topics.iter().map(String::as_str)).collect();
+    let mut taken: SortedSet<(Uuid, PartitionIndex)> = members.iter().flat_map(|(_, _, assigned, _)| flat(assigned)).collect();
+    let wanted: SortedSet<&str> = members.iter().flat_map(|(_, subscription, ..)| subscription.topics.iter().map(String::as_str)).collect();
     let mut changes =
         vec![Change::Epoch(Some(Epoch { epoch, metadata_hash: metadata_hash(wanted, topics) })), Change::AssignmentEpoch(Some(epoch))];
     for (id, subscription, parts, owned) in members {

@@ -5,10 +5,10 @@ use super::heartbeat::removal;
 use super::member::{AWAY, Current, Holding};
 use super::wanted::wanted;
 use super::{Change, Epoch, Group, Refused, Turn};
+use crate::collections::SortedSet;
 use crate::coordinator::group::MemberId;
 use crate::error::ErrorCode;
 use crate::probe;
-use std::collections::BTreeSet;
 
 /// A member says that it goes.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ impl Group {
         {
             self.epoch.metadata_hash
         } else {
-            let gone: BTreeSet<&MemberId> = gone.iter().collect();
+            let gone: SortedSet<&MemberId> = gone.iter().collect();
             let left = self.subscriptions(None, None).filter(|(id, _)| !gone.contains(id));
             metadata_hash(wanted(left.map(|(_, subscription)| subscription), turn.topics), turn.topics)
         };

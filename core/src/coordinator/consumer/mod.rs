@@ -37,6 +37,7 @@ pub(crate) use wanted::Matcher;
 
 use super::group::{MemberId, Sessions};
 use super::{GroupConfig, Topics};
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
 use crate::time::Now;
@@ -110,7 +111,7 @@ pub struct Group {
     assignment_epoch: i32,
     members: BTreeMap<MemberId, Member>,
     /// By instance id.
-    statics: BTreeMap<String, MemberId>,
+    statics: SortedMap<String, MemberId>,
     targets: BTreeMap<MemberId, Parts>,
     holders: Holders,
     /// Estimated memory of members and targets, without the group id.
@@ -188,11 +189,11 @@ impl Group {
     /// Whether a member wants `topic`.
     #[must_use]
     pub fn reads(&self, topic: &str) -> bool {
-        !self.read_among(&BTreeSet::from([topic])).is_empty()
+        !self.read_among(&SortedSet::from([topic])).is_empty()
     }
 
     /// Those of `topics` that a member wants.
-    pub(super) fn read_among<'a>(&self, topics: &BTreeSet<&'a str>) -> BTreeSet<&'a str> {
+    pub(super) fn read_among<'a>(&self, topics: &SortedSet<&'a str>) -> SortedSet<&'a str> {
         wanted::covered(self.members.values().map(|member| &member.subscription), topics)
     }
 
@@ -286,7 +287,7 @@ impl Group {
 }
 
 fn preferred<'a>(subscriptions: impl Iterator<Item = &'a Subscription>, config: &GroupConfig) -> Assignor {
-    let mut wishes: BTreeMap<Assignor, usize> = BTreeMap::new();
+    let mut wishes: SortedMap<Assignor, usize> = SortedMap::new();
     for wish in subscriptions.filter_map(|subscription| Assignor::named(subscription.assignor.as_deref()?)) {
         *wishes.entry(wish).or_default() += 1;
     }

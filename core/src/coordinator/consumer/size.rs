@@ -2,6 +2,7 @@
 
 use super::member::{Current, Parts, Subscription};
 use super::{Change, Group};
+use crate::collections::SortedMap;
 use crate::coordinator::capacity::{ENTRY_BYTES, Growth, MEMBER_BYTES};
 use crate::coordinator::group::{MemberId, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ impl Group {
     pub(in crate::coordinator) fn growth(&self, group: &str, changes: &[Change]) -> Growth {
         let member = |id: &MemberId, subscription: &Subscription| member_bytes(id, subscription) + RECORDS * group.len();
         // Bytes before and after, by member: the last change of each counts.
-        let (mut members, mut targets) = (BTreeMap::new(), BTreeMap::new());
+        let (mut members, mut targets) = (SortedMap::new(), SortedMap::new());
         for change in changes {
             if let Change::Member(id, new) = change {
                 let old = self.members.get(id).map_or(0, |old| member(id, &old.subscription));
@@ -34,7 +35,7 @@ impl Group {
                 targets.insert(id, (self.targets.get(id).map_or(0, target_bytes), new.as_ref().map_or(0, target_bytes)));
             }
         }
-        let net = |sizes: BTreeMap<&MemberId, (usize, usize)>| {
+        let net = |sizes: SortedMap<&MemberId, (usize, usize)>| {
             let (old, new) = sizes.into_values().fold((0, 0), |sums, (old, new)| (sums.0 + old, sums.1 + new));
             usize::saturating_sub(new, old)
         };

@@ -4,12 +4,12 @@
 //! of bounded size, so a name takes one step per character whatever the expression. Matches are not cached: the caller passes the current topics.
 
 use super::member::Subscription;
+use crate::collections::{SortedMap, SortedSet};
 use crate::coordinator::Topics;
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_automata::{Anchored, Input};
 use regex_syntax::hir::{Hir, Look};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes of DFA states that the different expressions of one group share equally. Building states is all the work that is not linear in the names.
 const STATE_BYTES: usize = 4 << 20;
@@ -53,7 +53,7 @@ impl Matcher {
 /// # Errors
 /// Why not.
 pub(super) fn validate<'a>(expression: &'a str, others: impl Iterator<Item = &'a Subscription>, topics: &dyn Topics) -> Result<(), String> {
-    let mut all = BTreeSet::from([expression]);
+    let mut all = SortedSet::from([expression]);
     for other in others.filter_map(|subscription| subscription.regex.as_deref()) {
         if other == expression {
             return Ok(());
@@ -69,7 +69,7 @@ pub(super) fn validate<'a>(expression: &'a str, others: impl Iterator<Item = &'a
     if fits(Matcher::new(expression, all.len())?) && all.iter().all(other_fits) { Ok(()) } else { Err(TOO_COMPLEX.to_owned()) }
 }
 
-fn expressions<'a>(subscriptions: impl Iterator<Item = &'a Subscription>) -> BTreeSet<&'a str> {
+fn expressions<'a>(subscriptions: impl Iterator<Item = &'a Subscription>) -> SortedSet<&'a str> {
     subscriptions.filter_map(|subscription| subscription.regex.as_deref()).collect()
 }
 
@@ -104,10 +104,10 @@ fn unquoted(expression: &str) -> String {
 /// Those of `topics` that any of the subscriptions covers.
 pub(super) fn covered<'a, 't>(
     subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
-    topics: &BTreeSet<&'t str>,
-) -> BTreeSet<&'t str> {
+    topics: &SortedSet<&'t str>,
+) -> SortedSet<&'t str> {
     if topics.is_empty() {
-        return BTreeSet::new();
+        return SortedSet::new();
     }
     let all = expressions(subscriptions.clone());
     let named = subscriptions.flat_map(|subscription| &subscription.topics).filter_map(|name| topics.get(name.as_str()).copied());
@@ -115,7 +115,7 @@ pub(super) fn covered<'a, 't>(
 }
 
 /// The topics that match each expression of some subscriptions.
-pub(super) struct Matches<'a>(BTreeMap<&'a str, Vec<&'a str>>);
+pub(super) struct Matches<'a>(SortedMap<&'a str, Vec<&'a str>>);
 
 impl<'a> Matches<'a> {
     pub(super) fn of(subscriptions: impl Iterator<Item = &'a Subscription>, topics: &'a dyn Topics) -> Self {
@@ -124,14 +124,14 @@ impl<'a> Matches<'a> {
     }
 
     /// What one member wants, whether it is there or not.
-    pub(super) fn wanted(&self, subscription: &'a Subscription) -> BTreeSet<&'a str> {
+    pub(super) fn wanted(&self, subscription: &'a Subscription) -> SortedSet<&'a str> {
         let matching = subscription.regex.as_deref().and_then(|regex| self.0.get(regex)).into_iter().flatten().copied();
         subscription.topics.iter().map(String::as_str).chain(matching).collect()
     }
 }
 
 /// What any of them wants.
-pub(super) fn wanted<'a>(subscriptions: impl Iterator<Item = &'a Subscription> + Clone, topics: &'a dyn Topics) -> BTreeSet<&'a str> {
+pub(super) fn wanted<'a>(subscriptions: impl Iterator<Item = &'a Subscription> + Clone, topics: &'a dyn Topics) -> SortedSet<&'a str> {
     let matches = Matches::of(subscriptions.clone(), topics);
     let named = subscriptions.flat_map(|subscription| &subscription.topics).map(String::as_str);
     named.chain(matches.0.into_values().flatten()).collect()

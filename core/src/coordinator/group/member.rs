@@ -1,6 +1,7 @@
 //! One member of a classic group, and all members with what is counted over them. Never decides when a rebalance begins or ends.
 
 use super::size::Size;
+use crate::collections::{SortedMap, SortedSet};
 use crate::coordinator::Client;
 use crate::coordinator::group::SnapshotMember;
 use crate::request::Token;
@@ -81,7 +82,7 @@ impl Member {
         !self.new && (self.joining.is_some() || self.syncing.is_some())
     }
 
-    fn names(&self) -> BTreeSet<&str> {
+    fn names(&self) -> SortedSet<&str> {
         self.protocols.iter().map(|p| p.name.as_str()).collect()
     }
 }
@@ -91,14 +92,14 @@ impl Member {
 pub struct Members {
     all: BTreeMap<MemberId, Member>,
     /// By instance id.
-    statics: BTreeMap<String, MemberId>,
+    statics: SortedMap<String, MemberId>,
     /// How many members support each protocol; none is zero.
     support: BTreeMap<String, usize>,
     /// How many have a join waiting.
     joining: usize,
     size: Size,
     /// How many ids have each length; none is zero.
-    id_lengths: BTreeMap<usize, usize>,
+    id_lengths: SortedMap<usize, usize>,
 }
 
 impl Members {
@@ -210,7 +211,7 @@ impl Members {
     /// If the members have nothing in common: they would not have been accepted.
     #[must_use]
     pub fn elect_protocol(&self) -> String {
-        let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut votes: SortedMap<&str, usize> = SortedMap::new();
         for member in self.all.values() {
             let vote = member.protocols.iter().find(|p| self.all_support(&p.name));
             *votes.entry(&vote.expect("each member was accepted for a protocol that all support").name).or_default() += 1;

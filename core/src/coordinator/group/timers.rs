@@ -2,17 +2,18 @@
 
 use super::rebalance::NEW_MEMBER_JOIN;
 use super::{Group, MemberId, State, Turn};
+use crate::collections::{SortedMap, SortedSet};
 use crate::coordinator::capacity::ENTRY_BYTES;
 use crate::probe;
 use crate::time::Instant;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// When each member, or pending member id, is given up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::coordinator) struct Sessions {
-    by_member: BTreeMap<MemberId, Instant>,
-    by_time: BTreeSet<(Instant, MemberId)>,
+    by_member: SortedMap<MemberId, Instant>,
+    by_time: SortedSet<(Instant, MemberId)>,
     id_bytes: usize,
 }
 

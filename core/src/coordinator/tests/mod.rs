@@ -8,6 +8,7 @@ mod shards;
 
 use super::decision::Decision;
 use super::*;
+use crate::collections::SortedMap;
 use crate::id::Offset;
 use crate::id::{ConnId, LeaderEpoch};
 use crate::time::Timestamp;
@@ -24,7 +25,7 @@ use bytes::Bytes;
 
 /// Topics `t` (3 partitions) and `u` (1), and whatever a test adds.
 #[derive(Clone, Debug)]
-struct Catalog(BTreeMap<String, (Uuid, i32)>);
+struct Catalog(SortedMap<String, (Uuid, i32)>);
 
 impl Catalog {
     fn new() -> Self {
@@ -63,7 +64,7 @@ struct Bench {
     coordinator: Coordinator,
     catalog: Catalog,
     now: Now,
-    logs: BTreeMap<PartitionIndex, MemoryLog>,
+    logs: SortedMap<PartitionIndex, MemoryLog>,
     /// The high watermark follows the log at once.
     safe_at_once: bool,
     /// The next appends are refused by the log.
@@ -72,7 +73,7 @@ struct Bench {
     loads_wait: bool,
     loads: VecDeque<(PartitionIndex, u64, Offset, Offset)>,
     asked: u64,
-    answers: BTreeMap<Token, Response>,
+    answers: SortedMap<Token, Response>,
     warnings: Vec<String>,
 }
 
@@ -90,7 +91,7 @@ impl Bench {
             loads_wait: false,
             loads: VecDeque::new(),
             asked: 0,
-            answers: BTreeMap::new(),
+            answers: SortedMap::new(),
             warnings: Vec::new(),
         };
         (0..3).for_each(|index| bench.elect(PartitionIndex(index)));

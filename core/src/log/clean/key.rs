@@ -65,6 +65,7 @@ impl Key {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::collections::SortedSet;
 
     fn reduced(key: &[u8], piece_bytes: usize) -> Vec<u8> {
         let mut collected = Key::default();
@@ -74,7 +75,7 @@ mod tests {
 
     #[test]
     fn long_keys_are_bounded_and_stay_distinct_however_they_are_split() {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = SortedSet::new();
         for len in [1, PREFIX_BYTES, PREFIX_BYTES + 1, PREFIX_BYTES + BLOCK_BYTES, 10_000] {
             for last in [0, 1] {
                 let mut key = vec![0; len];

@@ -1,9 +1,9 @@
 //! Which transactions of the dirty section were aborted. The cleaner must know that before it reads their keys, and their markers may be far ahead.
 
+use crate::collections::SortedMap;
 use crate::id::{Offset, ProducerId};
 use crate::wire::batch::{Batch, BatchHeader};
 use crate::wire::records::marker::Marker;
-use std::collections::BTreeMap;
 
 /// The outcomes of the transactions in a part of a log.
 #[derive(Clone, Debug, Default)]
@@ -11,9 +11,9 @@ pub struct Outcomes {
     /// Transactions that begin at or above this offset are of no interest.
     until: Offset,
     /// The first offset of each transaction whose marker has not been read.
-    open: BTreeMap<ProducerId, Offset>,
+    open: SortedMap<ProducerId, Offset>,
     /// The first offset of each aborted transaction, by producer and marker offset.
-    aborted: BTreeMap<(ProducerId, Offset), Offset>,
+    aborted: SortedMap<(ProducerId, Offset), Offset>,
     /// The offset after the last batch that was read.
     end: Offset,
 }

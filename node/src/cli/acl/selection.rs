@@ -2,8 +2,8 @@
 
 use crate::cli::ask::name;
 use clap::{ArgGroup, Args};
+use klamm_core::collections::SortedSet;
 use klamm_core::security::acl::{Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD};
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 #[derive(Debug, Args)]
@@ -74,7 +74,7 @@ impl Selection {
         ];
         let allowed = self.allow.iter().map(|principal| (principal, Permission::ALLOW));
         let principals: Vec<_> = allowed.chain(self.deny.iter().map(|principal| (principal, Permission::DENY))).collect();
-        let mut acls = BTreeSet::new();
+        let mut acls = SortedSet::new();
         for (resource, pattern, name) in
             resources.iter().flat_map(|(kind, pattern, names)| names.iter().map(|name| (*kind, *pattern, name)))
         {

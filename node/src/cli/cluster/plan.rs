@@ -1,11 +1,11 @@
 //! Decides which brokers hold each partition, with few moves. It balances the numbers of replicas and leaders, not their sizes.
 
+use klamm_core::collections::SortedMap;
 use klamm_core::id::BrokerId;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// The brokers that may hold replicas, with their racks.
-pub(super) type Racks = BTreeMap<BrokerId, Option<String>>;
+pub(super) type Racks = SortedMap<BrokerId, Option<String>>;
 
 #[derive(Debug)]
 pub(super) struct Plan<'a> {
@@ -13,7 +13,7 @@ pub(super) struct Plan<'a> {
     /// The replicas of each partition, the preferred leader first. Earlier partitions are moved first.
     assignments: Vec<Vec<BrokerId>>,
     /// The number of replicas on each broker.
-    load: BTreeMap<BrokerId, usize>,
+    load: SortedMap<BrokerId, usize>,
 }
 
 impl<'a> Plan<'a> {
@@ -78,7 +78,7 @@ impl<'a> Plan<'a> {
 
     /// Reorders replicas, which copies no data.
     fn balance_leaders(&mut self) {
-        let mut leaders: BTreeMap<BrokerId, usize> = self.load.keys().map(|id| (*id, 0)).collect();
+        let mut leaders: SortedMap<BrokerId, usize> = self.load.keys().map(|id| (*id, 0)).collect();
         for replicas in &self.assignments {
             leaders.entry(replicas[0]).and_modify(|count| *count += 1);
         }
@@ -99,7 +99,7 @@ impl<'a> Plan<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
+    use klamm_core::collections::SortedSet;
 
     type Assignments = Vec<Vec<BrokerId>>;
 
@@ -144,7 +144,7 @@ mod tests {
     fn racks_come_before_an_even_load() {
         let racks = racks("aaabc");
         let after = balanced(&racks, &round_robin(30, 3, 3));
-        assert!(after.iter().all(|replicas| replicas.iter().map(|id| &racks[id]).collect::<BTreeSet<_>>().len() == 3));
+        assert!(after.iter().all(|replicas| replicas.iter().map(|id| &racks[id]).collect::<SortedSet<_>>().len() == 3));
         assert_eq!(loads(&racks, &after), [10, 10, 10, 30, 30]);
         let leaders: Vec<usize> = racks.keys().map(|id| after.iter().filter(|replicas| replicas[0] == *id).count()).collect();
         assert!(leaders.iter().all(|count| (5..=7).contains(count)), "{leaders:?}");

@@ -9,6 +9,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::client::TopicPartition;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::BrokerId;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
@@ -17,7 +18,7 @@ use klamm_core::wire::api::list_partition_reassignments::ListPartitionReassignme
 use klamm_core::wire::api::metadata::MetadataResponse;
 use klamm_core::wire::api::unregister_broker::UnregisterBrokerRequest;
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Partitions or topics in one request.
@@ -188,7 +189,7 @@ impl Layout {
 }
 
 /// The target replicas of each partition that is being reassigned.
-async fn reassignments(admin: &mut Admin) -> Result<BTreeMap<TopicPartition, Vec<BrokerId>>, String> {
+async fn reassignments(admin: &mut Admin) -> Result<SortedMap<TopicPartition, Vec<BrokerId>>, String> {
     let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
     let response = admin.send(Request::ListPartitionReassignments(request), 0).await?;
     let Response::ListPartitionReassignments(response) = response else { return Err(unexpected_response(&response)) };
@@ -266,7 +267,7 @@ async fn set_throttle(admin: &mut Admin, topics: BTreeSet<String>, rate: Option<
 
 /// A partition whose preferred leader cannot take over now keeps its leader.
 async fn elect_preferred_leaders(admin: &mut Admin, layout: &Layout) -> Result<(), String> {
-    let sorted: BTreeSet<&TopicPartition> = layout.partitions.iter().map(|(part, _)| part).collect();
+    let sorted: SortedSet<&TopicPartition> = layout.partitions.iter().map(|(part, _)| part).collect();
     for batch in Vec::from_iter(sorted).chunks(BATCH) {
         let topics = batch.chunk_by(|a, b| a.topic == b.topic).map(|parts| TopicPartitions {
             topic: parts[0].topic.to_string(),

@@ -3,13 +3,13 @@
 use crate::cli::ask::{accept, address};
 use crate::cli::output::{Output, Table, ids, outln};
 use klamm::client::admin::{Admin, unexpected_response};
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::partition::OFFSETS_TOPIC;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, ReplicaState, TopicData};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
 use serde_json::json;
-use std::collections::BTreeMap;
 
 /// A voter is behind if it has not had the whole metadata log for this long.
 const VOTER_LAG_MAX_MS: i64 = 5_000;
@@ -102,7 +102,7 @@ impl State {
 
     /// An offline broker is listed, without an address, if it has replicas.
     fn brokers(&self) -> Table {
-        let mut counts: BTreeMap<BrokerId, (usize, usize)> = self.metadata.brokers.iter().map(|it| (it.node_id, (0, 0))).collect();
+        let mut counts: SortedMap<BrokerId, (usize, usize)> = self.metadata.brokers.iter().map(|it| (it.node_id, (0, 0))).collect();
         for (_, partition) in partitions(&self.metadata) {
             for id in &partition.replica_nodes {
                 let (replicas, leaders) = counts.entry(*id).or_default();

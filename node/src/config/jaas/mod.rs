@@ -8,8 +8,8 @@ mod tokens;
 use super::jvm::{LOGIN_CONFIG, SystemProperties};
 use super::scope::Scope;
 use super::{encoding, secrets};
+use klamm_core::collections::SortedMap;
 use klamm_core::security::sasl::Mechanism;
-use std::collections::BTreeMap;
 use std::path::Path;
 use syntax::Entry;
 use tokens::Dialect;
@@ -91,7 +91,7 @@ impl Options {
     }
 
     /// The password of each user of PLAIN. Only the entries of its own module count, and the first one that lists a user decides.
-    pub(crate) fn plain_users(&self) -> BTreeMap<&str, &str> {
+    pub(crate) fn plain_users(&self) -> SortedMap<&str, &str> {
         let options = self.entries.iter().rev().filter(|entry| entry.module == module(Mechanism::Plain)).flat_map(|entry| &entry.options);
         options.filter_map(|(name, password)| Some((name.strip_prefix("user_")?, password.as_str()))).collect()
     }

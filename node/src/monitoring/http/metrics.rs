@@ -5,7 +5,7 @@
 
 use super::{Answer, StatusCode};
 use crate::telemetry::latency::{BOUNDS_US, Counted};
-use std::collections::BTreeMap;
+use klamm_core::collections::SortedMap;
 use std::fmt::{Display, Write as _};
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
 /// A page of metrics, in the making. Families stand in the order of their names.
 #[derive(Debug, Default)]
-pub struct Page(BTreeMap<&'static str, String>);
+pub struct Page(SortedMap<&'static str, String>);
 
 impl Page {
     /// Adds a number.

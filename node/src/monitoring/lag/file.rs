@@ -11,6 +11,7 @@ use crate::client::Connector;
 use crate::monitoring::http::Protection;
 use crate::sys::clock::Clock;
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::lag::Settings;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -35,18 +36,18 @@ pub struct ConfigFile {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Details {
     /// As `/v3/config/consumer/NAME` shows them.
-    pub(super) consumers: BTreeMap<String, Value>,
-    pub(super) notifiers: BTreeMap<String, Security>,
+    pub(super) consumers: SortedMap<String, Value>,
+    pub(super) notifiers: SortedMap<String, Security>,
     /// How to connect to each cluster.
-    pub(super) connectors: BTreeMap<String, Connector>,
+    pub(super) connectors: SortedMap<String, Connector>,
     /// How to read the commits of a cluster whose `[consumer.NAME]` has a secured profile of its own.
-    pub(super) commit_connectors: BTreeMap<String, Connector>,
-    pub(super) protections: BTreeMap<String, Protection>,
+    pub(super) commit_connectors: SortedMap<String, Connector>,
+    pub(super) protections: SortedMap<String, Protection>,
 }
 
 /// The `[client-profile.NAME]` sections by lowercase name.
 struct Profiles {
-    profiles: BTreeMap<String, Profile>,
+    profiles: SortedMap<String, Profile>,
     secured: Secured,
 }
 
@@ -173,7 +174,7 @@ fn read_sections(mut file: Section<'_>) -> Result<(Config, Details), String> {
 
 impl Profiles {
     fn read(file: &mut Section<'_>) -> Result<Self, String> {
-        let mut profiles = BTreeMap::new();
+        let mut profiles = SortedMap::new();
         for (name, mut section) in file.modules("client-profile")? {
             let (tls, sasl, has_iam) = (section.text("tls")?, section.text("sasl")?, section.text("iam")?.is_some());
             if tls.is_none() && sasl.is_none() {
@@ -230,7 +231,7 @@ fn read_consumer(
     mut section: Section<'_>,
     profiles: &Profiles,
     clusters: &mut BTreeMap<String, Watched>,
-    connectors: &mut BTreeMap<String, Connector>,
+    connectors: &mut SortedMap<String, Connector>,
 ) -> Result<Value, String> {
     let class = section.text("class-name")?.unwrap_or_else(|| "kafka".to_owned());
     let cluster = section.text("cluster")?.ok_or_else(|| section.error("`cluster` is missing"))?;
@@ -299,7 +300,7 @@ fn read_settings(file: &mut Section<'_>, clusters: &mut BTreeMap<String, Watched
 fn read_listeners(
     file: &mut Section<'_>,
     secured: &Secured,
-    protections: &mut BTreeMap<String, Protection>,
+    protections: &mut SortedMap<String, Protection>,
 ) -> Result<BTreeMap<String, String>, String> {
     let mut listen = BTreeMap::new();
     for (name, mut section) in file.modules("httpserver")? {

@@ -8,6 +8,7 @@ use super::watch::Monitor;
 use crate::monitoring::http::Method;
 use crate::monitoring::http::client::{Client, Question, origin};
 use crate::security::tls::Trust;
+use klamm_core::collections::SortedMap;
 use klamm_core::lag::Status;
 use klamm_core::lag::notify::{Notice, Notifier};
 use serde_json::{Value, json};
@@ -38,7 +39,7 @@ pub struct Bell {
     sender: AssertUnwindSafe<Sender>,
     monitor: Arc<Monitor>,
     /// By cluster.
-    told: BTreeMap<String, Notifier>,
+    told: SortedMap<String, Notifier>,
 }
 
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Reads sections of a TOML file the way Burrow does: keys in any case, numbers and booleans also in quotes, and environment variables such as
 //! `BURROW_NOTIFIER_MAIL_PASSWORD` taking precedence. Errors name keys, never values, which may be secrets.
 
+use klamm_core::collections::SortedMap;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -25,7 +26,7 @@ pub(super) struct Context {
 pub(super) struct Section<'a> {
     /// Like `notifier.mail`; empty for the file itself.
     path: String,
-    values: BTreeMap<String, Value>,
+    values: SortedMap<String, Value>,
     known: Vec<&'static str>,
     context: &'a Context,
 }
@@ -46,7 +47,7 @@ impl Context {
 
 impl<'a> Section<'a> {
     pub(super) fn new(path: String, table: Table, context: &'a Context) -> Result<Self, String> {
-        let mut section = Self { path, values: BTreeMap::new(), known: Vec::new(), context };
+        let mut section = Self { path, values: SortedMap::new(), known: Vec::new(), context };
         for (key, value) in table {
             let key = key.to_lowercase();
             // `[Cluster.a]` and `[cluster.b]` are one table.

@@ -3,15 +3,15 @@
 use super::section::Section;
 use crate::security::connector::Credentials;
 use crate::security::tls::{Settings, Source, Store, Tls, Verify};
+use klamm_core::collections::SortedMap;
 use klamm_core::security::Secret;
 use klamm_core::security::sasl::{Login, Mechanism};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 /// The sections by lowercase name.
 pub(super) struct Secured {
-    tls: BTreeMap<String, TlsSection>,
-    sasl: BTreeMap<String, SaslSection>,
+    tls: SortedMap<String, TlsSection>,
+    sasl: SortedMap<String, SaslSection>,
 }
 
 struct TlsSection {
@@ -29,7 +29,7 @@ struct SaslSection {
 
 impl Secured {
     pub(super) fn read(file: &mut Section<'_>) -> Result<Self, String> {
-        let mut secured = Self { tls: BTreeMap::new(), sasl: BTreeMap::new() };
+        let mut secured = Self { tls: SortedMap::new(), sasl: SortedMap::new() };
         for (name, mut section) in file.modules("tls")? {
             let (ca, certificate, key) = (section.text("cafile")?, section.text("certfile")?, section.text("keyfile")?);
             secured.tls.insert(name.to_lowercase(), TlsSection { ca, certificate, key, noverify: section.flag("noverify")? });

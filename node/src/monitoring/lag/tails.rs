@@ -6,12 +6,12 @@
 use crate::client::admin::Admin;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::Offset;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_core::wire::batch::Batch;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Enough for a marker, which takes 78 bytes. So a partition without transactions costs at most this much per poll.
@@ -28,9 +28,9 @@ const FETCH_VERSION: i16 = 12;
 /// The tails of one cluster's partitions.
 #[derive(Debug, Default)]
 pub(super) struct Tails {
-    tails: BTreeMap<TopicPartition, Tail>,
+    tails: SortedMap<TopicPartition, Tail>,
     /// The topics that could not be read for lack of an ACL, and when to try again.
-    denied: BTreeMap<String, tokio::time::Instant>,
+    denied: SortedMap<String, tokio::time::Instant>,
 }
 
 #[derive(Debug)]

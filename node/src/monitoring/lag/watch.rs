@@ -6,10 +6,10 @@ use super::file::Details;
 use super::look::{Looked, Looker};
 use crate::client::Connector;
 use crate::sys::clock::Clock;
+use klamm_core::collections::SortedMap;
 use klamm_core::lag::{Cluster, Look};
 use klamm_core::partition::OFFSETS_TOPIC;
 use klamm_core::time::{Instant, Timestamp};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tracing::{info, warn};
@@ -29,7 +29,7 @@ pub struct Monitor {
     pub(super) host: String,
     this: Weak<Self>,
     clock: Clock,
-    clusters: BTreeMap<String, Mutex<Seen>>,
+    clusters: SortedMap<String, Mutex<Seen>>,
 }
 
 /// What has been seen of one cluster.

@@ -13,12 +13,13 @@ use crate::security::connector::Connector;
 use klamm_core::broker::io::{Peer, Unreachable};
 use klamm_core::broker::{Input, is_for_controller};
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::config::broker;
 use klamm_core::id::{BrokerId, CallId};
 use klamm_core::protocol::Request;
 use klamm_core::time::Instant;
 use link::{Way, What};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -98,12 +99,12 @@ pub(crate) struct Peers {
     setup_timeout: SetupTimeout,
     to_brokers: Connector,
     to_controllers: Connector,
-    links: BTreeMap<LinkId, Link>,
-    by_peer: BTreeMap<Peer, LinkId>,
-    calls: BTreeMap<CallId, LinkId>,
-    failures: BTreeMap<Peer, Failures>,
+    links: SortedMap<LinkId, Link>,
+    by_peer: SortedMap<Peer, LinkId>,
+    calls: SortedMap<CallId, LinkId>,
+    failures: SortedMap<Peer, Failures>,
     /// Where nobody was reached when it was last tried, as the log says once, until somebody answers there, on whatever lane.
-    unreached: BTreeMap<Address, Instant>,
+    unreached: SortedMap<Address, Instant>,
     next_link: u64,
     room: Arc<Semaphore>,
     news: mpsc::UnboundedSender<News>,
@@ -118,11 +119,11 @@ impl Peers {
             setup_timeout,
             to_brokers: Connector::default(),
             to_controllers: Connector::default(),
-            links: BTreeMap::new(),
-            by_peer: BTreeMap::new(),
-            calls: BTreeMap::new(),
-            failures: BTreeMap::new(),
-            unreached: BTreeMap::new(),
+            links: SortedMap::new(),
+            by_peer: SortedMap::new(),
+            calls: SortedMap::new(),
+            failures: SortedMap::new(),
+            unreached: SortedMap::new(),
             next_link: 0,
             room: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
             news,

@@ -1,10 +1,10 @@
 //! Checks the claims of a token whose signature is valid. Source: Kafka's `BrokerJwtValidator` and jose4j's validators.
 
 use crate::config::scope::Scope;
+use klamm_core::collections::SortedSet;
 use klamm_core::security::sasl::Verified;
 use klamm_core::time::Timestamp;
 use serde_json::Value;
-use std::collections::BTreeSet;
 
 /// What a listener requires of the claims.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Expected {
             return Err("invalid token: InvalidAudience".to_owned());
         }
         if let Value::String(_) | Value::Array(_) = claims[&self.scope_claim] {
-            let mut seen = BTreeSet::from([""]);
+            let mut seen = SortedSet::from([""]);
             if !required(claims, &self.scope_claim, strings)?.into_iter().all(|scope| seen.insert(trim(scope))) {
                 return Err("invalid token: a scope is empty or repeated".to_owned());
             }

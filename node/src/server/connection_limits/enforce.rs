@@ -1,9 +1,9 @@
 //! Counts open connections, in total and per IP address, and enforces the limits on them.
 
 use super::Limits;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::config::connections::{MAX, MAX_PER_IP, OVERRIDES};
 use klamm_core::id::{ConnId, ListenerId};
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -29,22 +29,22 @@ pub(crate) struct Limiter {
 /// The open connections per address, the limits in effect, and which warnings were logged.
 #[derive(Debug)]
 struct Open {
-    from: BTreeMap<IpAddr, usize>,
+    from: SortedMap<IpAddr, usize>,
     limits: Limits,
     /// `max.connections.per.ip.overrides`, resolved.
-    overrides: BTreeMap<IpAddr, usize>,
+    overrides: SortedMap<IpAddr, usize>,
     /// When the connections accepted so far would all have been accepted at exactly the creation rate.
     rate_paid_until: Option<Instant>,
     /// The `connection_creation_rate` quotas; `None` is the default.
-    address_rates: BTreeMap<Option<IpAddr>, f64>,
+    address_rates: SortedMap<Option<IpAddr>, f64>,
     /// Like `rate_paid_until`, for the addresses that have a quota.
-    address_paid_until: BTreeMap<IpAddr, Instant>,
+    address_paid_until: SortedMap<IpAddr, Instant>,
     /// The size at which that map is pruned next.
     prune_at: usize,
     /// The warning about the total limit was logged. Reset at half the limit, so that a count near the limit does not flood the log.
     is_warned: bool,
     /// The same for the per-address limits.
-    warned: BTreeSet<IpAddr>,
+    warned: SortedSet<IpAddr>,
 }
 
 /// Why a connection was rejected.
@@ -79,15 +79,15 @@ impl Limiter {
     /// `ConnectionQuotas.protectedListener`). The per-address limits still apply to it.
     pub(crate) fn new(protected: Option<ListenerId>) -> Self {
         let open = Open {
-            from: BTreeMap::new(),
+            from: SortedMap::new(),
             limits: Limits::NONE,
-            overrides: BTreeMap::new(),
+            overrides: SortedMap::new(),
             rate_paid_until: None,
-            address_rates: BTreeMap::new(),
-            address_paid_until: BTreeMap::new(),
+            address_rates: SortedMap::new(),
+            address_paid_until: SortedMap::new(),
             prune_at: RATED_MIN,
             is_warned: false,
-            warned: BTreeSet::new(),
+            warned: SortedSet::new(),
         };
         Self { protected, open: Mutex::new(open), next: Arc::default() }
     }
@@ -102,11 +102,11 @@ impl Limiter {
         self.open().limits = limits;
     }
 
-    pub(crate) fn set_overrides(&self, overrides: BTreeMap<IpAddr, usize>) {
+    pub(crate) fn set_overrides(&self, overrides: SortedMap<IpAddr, usize>) {
         self.open().overrides = overrides;
     }
 
-    pub(crate) fn set_address_rates(&self, rates: BTreeMap<Option<IpAddr>, f64>) {
+    pub(crate) fn set_address_rates(&self, rates: SortedMap<Option<IpAddr>, f64>) {
         self.open().address_rates = rates;
     }
 

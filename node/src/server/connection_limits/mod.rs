@@ -6,10 +6,10 @@ use crate::config::Config;
 use crate::sys::net;
 pub(crate) use enforce::{Limiter, Refusal};
 use klamm_core::broker::View;
+use klamm_core::collections::SortedMap;
 use klamm_core::config::connections::{self, CREATION_RATE, MAX, MAX_PER_IP, OVERRIDES};
 use klamm_core::controller::image::Resource;
 use klamm_core::id::Offset;
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -51,8 +51,8 @@ impl Limits {
     }
 
     /// The overrides by IP address. A host that cannot be resolved is logged and left out.
-    pub(crate) async fn resolve_overrides(&self) -> BTreeMap<IpAddr, usize> {
-        let mut resolved = BTreeMap::new();
+    pub(crate) async fn resolve_overrides(&self) -> SortedMap<IpAddr, usize> {
+        let mut resolved = SortedMap::new();
         for (host, max) in &self.overrides {
             let addresses = match host.parse::<IpAddr>() {
                 Ok(ip) => Ok(vec![ip]),

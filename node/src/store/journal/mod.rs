@@ -28,11 +28,11 @@ use crate::sys::fs::{File as _, Fs, Open, is_full};
 use crate::sys::limiter::Limiter;
 use bytes::Bytes;
 use frame::Entry;
+use klamm_core::collections::SortedMap;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LogId, Offset};
 use klamm_core::store::StoreFault;
 use klamm_core::{mutant, probe};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
@@ -68,7 +68,7 @@ struct State<F: Fs> {
     /// Where the next frame goes.
     position: u64,
     /// The logs with entries in this generation.
-    logs: BTreeMap<LogId, Arc<Log<F>>>,
+    logs: SortedMap<LogId, Arc<Log<F>>>,
     /// The oldest generation whose file is valid. While it is below `generation`, a checkpoint is running.
     oldest: u64,
     is_checkpoint_wanted: bool,
@@ -91,7 +91,7 @@ impl<F: Fs> Journal<F> {
             is_space_low: false,
             generation: 0,
             position: 0,
-            logs: BTreeMap::new(),
+            logs: SortedMap::new(),
             oldest: 0,
             is_checkpoint_wanted: false,
             age_seconds: 0,

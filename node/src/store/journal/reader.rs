@@ -2,8 +2,8 @@
 
 use super::frame::{self, Entry, HEADER_BYTES};
 use crate::sys::fs::{File, Fs, Open};
+use klamm_core::collections::SortedMap;
 use klamm_core::id::Offset;
-use std::collections::BTreeMap;
 use std::io;
 
 /// The journal is read in parts of this size, or of one larger frame.
@@ -11,7 +11,7 @@ const PART_BYTES: usize = 8 << 20;
 
 /// A log's folder and a base offset.
 pub(super) type SegmentName = (String, Offset);
-pub(super) type Entries = BTreeMap<SegmentName, Vec<Entry>>;
+pub(super) type Entries = SortedMap<SegmentName, Vec<Entry>>;
 
 /// What a file holds besides its valid frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,8 +11,9 @@ use super::leftovers::{Leftovers, PENDING, UNREAD, journal_files, set_aside, unu
 use super::reader::{Reader, Rest, SegmentName, read_all};
 use crate::sys::fs::{File, Fs, is_full};
 use bytes::Bytes;
+use klamm_core::collections::SortedMap;
 use klamm_core::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use tracing::{info, warn};
@@ -33,12 +34,12 @@ enum Found {
 
 /// Does nothing if there is no journal. If it fails or is interrupted, the journal is still there for the next attempt.
 pub(crate) async fn replay<F: Fs>(fs: &F) -> io::Result<Leftovers> {
-    let (mut leftovers, mut touched, mut replayed) = (Leftovers::default(), BTreeMap::new(), BTreeMap::new());
+    let (mut leftovers, mut touched, mut replayed) = (Leftovers::default(), SortedMap::new(), SortedMap::new());
     for name in journal_files(fs).await? {
         if name.ends_with(UNREAD) {
             leftovers.add(name, None);
         } else if name.ends_with(PENDING) {
-            let mut of_log = BTreeMap::new();
+            let mut of_log = SortedMap::new();
             replay_file(fs, &name, &mut of_log).await?;
             sync_segments(fs, &of_log).await?;
             leftovers.add(name, of_log.into_keys().next().map(|(folder, _)| folder));
@@ -71,7 +72,7 @@ pub(crate) async fn replay<F: Fs>(fs: &F) -> io::Result<Leftovers> {
 }
 
 /// Also returns the file's generation id.
-async fn replay_file<F: Fs>(fs: &F, name: &str, touched: &mut BTreeMap<SegmentName, Found>) -> io::Result<(Rest, Option<u64>)> {
+async fn replay_file<F: Fs>(fs: &F, name: &str, touched: &mut SortedMap<SegmentName, Found>) -> io::Result<(Rest, Option<u64>)> {
     let Some(mut reader) = Reader::open(fs, name).await? else { return Ok((Rest::Zeros, None)) };
     let mut count = 0;
     while let Some(part) = reader.next_part().await?.filter(|_| !mutant!(JournalNotReplayed)) {
@@ -94,7 +95,7 @@ async fn replay_file<F: Fs>(fs: &F, name: &str, touched: &mut BTreeMap<SegmentNa
     Ok((reader.rest(), reader.generation()))
 }
 
-async fn sync_segments<F: Fs>(fs: &F, touched: &BTreeMap<SegmentName, Found>) -> io::Result<()> {
+async fn sync_segments<F: Fs>(fs: &F, touched: &SortedMap<SegmentName, Found>) -> io::Result<()> {
     let names: BTreeSet<String> = fs.list("").await?.into_iter().map(|entry| entry.name).collect();
     let segments: Vec<SegmentName> = touched.keys().filter(|(folder, _)| names.contains(folder)).cloned().collect();
     let syncing = segments
@@ -104,7 +105,7 @@ async fn sync_segments<F: Fs>(fs: &F, touched: &BTreeMap<SegmentName, Found>) ->
 }
 
 /// The logs whose folders lack something that was durable before their entries were written. Their real files may be on a disk that is not mounted.
-async fn incomplete_logs<F: Fs>(fs: &F, mut touched: BTreeMap<SegmentName, Found>) -> io::Result<BTreeSet<String>> {
+async fn incomplete_logs<F: Fs>(fs: &F, mut touched: SortedMap<SegmentName, Found>) -> io::Result<BTreeSet<String>> {
     touched.retain(|_, found| match found {
         Found::Compacted => false,
         Found::Missing => true,
@@ -131,7 +132,7 @@ async fn save_pending<F: Fs>(fs: &F, folders: &BTreeSet<String>, generation: u64
     if folders.is_empty() {
         return Ok(());
     }
-    let mut by_log: BTreeMap<String, Vec<Entry>> = BTreeMap::new();
+    let mut by_log: SortedMap<String, Vec<Entry>> = SortedMap::new();
     for ((folder, _), entries) in read_all(fs, &JOURNAL_FILES.map(str::to_owned), |(folder, _)| folders.contains(folder)).await? {
         by_log.entry(folder).or_default().extend(entries);
     }

@@ -6,11 +6,11 @@ use crate::store::meta::{LARGE_BYTES, read_at_most, replace};
 use crate::store::replay::Replay;
 use crate::store::walk::Walk;
 use crate::sys::fs::{Fs, is_full};
+use klamm_core::collections::SortedSet;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::{Aborted, index_path};
 use klamm_core::store::StoreFault;
 use klamm_core::{mutant, probe};
-use std::collections::BTreeSet;
 use tracing::info;
 
 impl<F: Fs> Loader<'_, F> {
@@ -39,7 +39,7 @@ impl<F: Fs> Loader<'_, F> {
             *aborted = std::mem::take(replay.producers.aborted_mut());
         }
         aborted.forget_below(floor);
-        let mut needed: BTreeSet<Offset> = aborted.files().collect();
+        let mut needed: SortedSet<Offset> = aborted.files().collect();
         // The next roll writes these too, but Kafka may take over before that, and it trusts the indexes of sealed segments.
         for (base, bytes) in aborted.unlisted_files(walks.windows(2).map(|pair| (pair[0].segment.base, pair[1].segment.base))) {
             let path = index_path(self.folder, base);

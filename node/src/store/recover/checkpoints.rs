@@ -9,11 +9,11 @@ use crate::store::meta::read_small;
 use crate::store::swap::{COMPACTED_FILE, Compacted, save_compacted};
 use crate::sys::fs::{Fs, is_full};
 use bytes::Bytes;
+use klamm_core::collections::SortedSet;
 use klamm_core::id::Offset;
 use klamm_core::log::epochs::Epochs;
 use klamm_core::store::StoreFault;
 use klamm_core::wire::batch::BatchHeader;
-use std::collections::BTreeSet;
 use tracing::{info, warn};
 
 impl<F: Fs> Loader<'_, F> {
@@ -65,7 +65,7 @@ impl<F: Fs> Loader<'_, F> {
         let agrees = |it: &BatchHeader| it.base_offset < start || epochs.at(it.base_offset) == Some(it.leader_epoch);
         for (_, first) in epochs.entries() {
             let before = inventory.logs.range(..*first).rfind(|(_, bytes)| **bytes > 0);
-            let segments: BTreeSet<_> = before.into_iter().chain(inventory.logs.get_key_value(first)).collect();
+            let segments: SortedSet<_> = before.into_iter().chain(inventory.logs.get_key_value(first)).collect();
             for (base, bytes) in segments {
                 let mut cursor = self.cursor(inventory, *base, *bytes, LOOKUP_BYTES).await?;
                 if let Some(index) = self.open_index(Kind::Offsets, *base).await?

@@ -3,15 +3,15 @@
 //! Their markers may be among what is lost. A replay would then join such a transaction to its producer's next one, and serve aborted records if that one
 //! commits. So a repair drops their earlier batches too.
 
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{Offset, ProducerId};
 use klamm_core::wire::batch::BatchHeader;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 #[derive(Debug, Default)]
 pub(super) struct Interrupted {
     /// The batches of each open transaction.
-    open: BTreeMap<ProducerId, Vec<Range<Offset>>>,
+    open: SortedMap<ProducerId, Vec<Range<Offset>>>,
     /// The batches of each transaction that was open at a loss.
     pub(super) transactions: Vec<(ProducerId, Vec<Range<Offset>>)>,
     /// Whether the log has any transactions.

@@ -1,9 +1,9 @@
 //! The lock on a log directory. It excludes both Kafka, which takes an `fcntl` record lock, and klamm, whose first release takes only `flock`.
 //! On a local Linux file system the two kinds do not conflict with each other, so both are taken.
 
+use klamm_core::collections::SortedSet;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
-use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Device and inode of the files that this process has locked. Closing any descriptor of a file releases the process's record lock on it, so
 /// such a file must not be opened a second time.
-static HELD: Mutex<BTreeSet<(u64, u64)>> = Mutex::new(BTreeSet::new());
+static HELD: Mutex<SortedSet<(u64, u64)>> = Mutex::new(SortedSet::new());
 
 /// A held lock; dropping it unlocks.
 #[derive(Debug)]

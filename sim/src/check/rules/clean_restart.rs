@@ -2,15 +2,15 @@
 
 use super::facts::Facts;
 use super::{Exchange, Rule};
+use klamm_core::collections::SortedMap;
 use klamm_core::id::BrokerId;
 use klamm_core::invariant::Verdict;
 use klamm_core::protocol::{Request, Response};
-use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct CleanRestart {
     /// The broker epochs when the cluster became idle.
-    epochs: BTreeMap<BrokerId, i64>,
+    epochs: SortedMap<BrokerId, i64>,
 }
 
 impl Rule for CleanRestart {

@@ -5,10 +5,10 @@ use crate::operation::Operations;
 use crate::plan::bounds::Bounds;
 use crate::plan::current::Plan;
 use klamm_core::broker::View;
+use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_core::protocol::{ApiKey, Request, RequestHeader};
-use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(in crate::check) struct Run {
     /// The voters, as the active controller knows them.
     pub(in crate::check) voters: Vec<u32>,
     /// How far each node has applied the metadata log.
-    pub(super) applied: BTreeMap<u32, Offset>,
+    pub(super) applied: SortedMap<u32, Offset>,
     /// When an operator last asked to change the voters, and to move replicas between directories.
     pub(super) voters_changed: u64,
     pub(super) directories_changed: u64,
@@ -42,7 +42,7 @@ impl Run {
     pub(in crate::check) fn new(plan: &Plan, operations: Operations) -> Self {
         let mut health = Health::default();
         plan.nodes().for_each(|node| health.set_serving(0, node, false));
-        let (bounds, voters, plan, applied) = (plan.bounds(), plan.first_voters(), plan.clone(), BTreeMap::new());
+        let (bounds, voters, plan, applied) = (plan.bounds(), plan.first_voters(), plan.clone(), SortedMap::new());
         Self { health, controller: None, now: 0, plan, bounds, operations, voters, applied, voters_changed: 0, directories_changed: 0 }
     }
 

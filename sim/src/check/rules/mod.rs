@@ -14,11 +14,12 @@ mod timeouts;
 pub(super) use facts::Run;
 
 use facts::{Facts, Leadership};
+use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
 use klamm_core::id::{ConnId, CorrelationId};
 use klamm_core::invariant::Verdict;
 use klamm_core::protocol::{Request, RequestHeader, Response};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
 /// The time between two calls of [`Rule::on_tick`], in ns.
@@ -84,14 +85,14 @@ struct Exchange {
 pub(super) struct Rules {
     pub(super) run: Run,
     rules: Vec<(&'static str, Box<dyn Rule>)>,
-    waiting: BTreeMap<(u32, ConnId), VecDeque<Exchange>>,
+    waiting: SortedMap<(u32, ConnId), VecDeque<Exchange>>,
     next_tick: u64,
     pub(super) found: Vec<String>,
 }
 
 impl Rules {
     pub(super) fn new(run: Run) -> Self {
-        Self { run, rules: all(), waiting: BTreeMap::new(), next_tick: 0, found: Vec::new() }
+        Self { run, rules: all(), waiting: SortedMap::new(), next_tick: 0, found: Vec::new() }
     }
 
     fn each(&mut self, image: &Image, mut call: impl FnMut(&mut dyn Rule, Facts<'_>) -> Verdict) {

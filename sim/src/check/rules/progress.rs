@@ -7,10 +7,10 @@ use super::Rule;
 use super::facts::{Facts, node_of, ns};
 use crate::health::Outage;
 use crate::operation::{Needs, Operation};
+use klamm_core::collections::SortedMap;
 use klamm_core::controller::image::Partition;
 use klamm_core::id::{Offset, PartitionIndex};
 use klamm_core::invariant::Verdict;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// What the load of other clients may add to an operation.
@@ -24,8 +24,8 @@ type Name = (&'static str, i32);
 
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    canaries: BTreeMap<&'static str, Canary>,
-    partitions: BTreeMap<Name, Settling>,
+    canaries: SortedMap<&'static str, Canary>,
+    partitions: SortedMap<Name, Settling>,
 }
 
 #[derive(Debug, Default)]

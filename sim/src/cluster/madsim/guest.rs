@@ -7,17 +7,17 @@ use crate::stage::Player;
 use klamm::client::driver::{Client, Machine};
 use klamm::clock::Clock;
 use klamm_core::client::{Effect, Input};
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::{Instant, Now};
 use madsim::runtime::Handle;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 
 // madsim wants `Send` of what starts a node, though all of it runs on this thread; actors share their book without locks.
 thread_local! {
-    static WINGS: RefCell<BTreeMap<ClientId, Player>> = const { RefCell::new(BTreeMap::new()) };
+    static WINGS: RefCell<SortedMap<ClientId, Player>> = const { RefCell::new(SortedMap::new()) };
 }
 
 /// Makes the client's machine, and lets it begin.
@@ -26,7 +26,7 @@ pub(super) fn build(madsim: &Handle, id: ClientId, actor: Player, clock: &Clock,
     let (clock, log) = (clock.clone(), log.clone());
     let live = move || {
         let actor = WINGS.with_borrow_mut(|wings| wings.remove(&id)).expect("a client has one life");
-        let puppet = Puppet { id, actor, log: log.clone(), now: Now::default(), nodes: BTreeMap::new(), questions: BTreeMap::new() };
+        let puppet = Puppet { id, actor, log: log.clone(), now: Now::default(), nodes: SortedMap::new(), questions: SortedMap::new() };
         let clock = clock.clone();
         async move {
             let mut client = Client::new(puppet, clock, &format!("client-{}", id.0));
@@ -49,9 +49,9 @@ struct Puppet {
     /// Of the last input.
     now: Now,
     /// The node at the other end of each connection.
-    nodes: BTreeMap<ConnId, u32>,
+    nodes: SortedMap<ConnId, u32>,
     /// For the reference model: the unanswered requests, with their connections.
-    questions: BTreeMap<CallId, (ConnId, Question)>,
+    questions: SortedMap<CallId, (ConnId, Question)>,
 }
 
 impl Puppet {

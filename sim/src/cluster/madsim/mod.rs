@@ -33,6 +33,7 @@ use klamm::clock::Clock;
 use klamm::net::weather;
 use klamm::store::MetaProperties;
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::Uuid;
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::Instant;
@@ -137,8 +138,8 @@ struct Runner {
     log: SharedTrace,
     news: mpsc::UnboundedReceiver<News>,
     /// By node.
-    stations: BTreeMap<u32, Station>,
-    clients: BTreeMap<ClientId, Party>,
+    stations: SortedMap<u32, Station>,
+    clients: SortedMap<ClientId, Party>,
     book: Book,
     /// What producers that are not idempotent do: judged by the broker's own invariants only.
     side: Book,
@@ -183,8 +184,8 @@ impl Runner {
             clock,
             log,
             news,
-            stations: BTreeMap::new(),
-            clients: BTreeMap::new(),
+            stations: SortedMap::new(),
+            clients: SortedMap::new(),
             book: Book::default(),
             side: Book::default(),
             alarms: BTreeMap::new(),

@@ -2,9 +2,9 @@
 
 use klamm::clock::Clock;
 use klamm_core::broker::io::Level;
+use klamm_core::collections::SortedMap;
 use madsim::plugin;
 use madsim::task::NodeId;
-use std::collections::BTreeMap;
 use std::fmt::{Debug, Write as _};
 use std::sync::{Arc, Mutex, OnceLock};
 use tracing::field::{Field, Visit};
@@ -21,7 +21,7 @@ pub(super) struct Notes(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     clock: OnceLock<Clock>,
-    nodes: Mutex<BTreeMap<NodeId, u32>>,
+    nodes: Mutex<SortedMap<NodeId, u32>>,
     lines: Mutex<Vec<Line>>,
 }
 

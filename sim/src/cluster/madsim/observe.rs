@@ -6,14 +6,14 @@ use crate::cluster::mesh::Swaps;
 use klamm::clock::Clock;
 use klamm::observer::{self, Activity};
 use klamm_core::broker::{Effect, Input, View};
+use klamm_core::collections::SortedMap;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 struct Observed {
     oracle: Oracle,
     clock: Clock,
-    nodes: BTreeMap<u32, Node>,
+    nodes: SortedMap<u32, Node>,
     swaps: Option<Swaps>,
     /// How often `swaps` has struck.
     swapped: u64,
@@ -37,7 +37,7 @@ fn observed<T>(with: impl FnOnce(&mut Observed) -> T) -> T {
 }
 
 pub(super) fn start(oracle: Oracle, clock: Clock, swaps: Option<Swaps>) {
-    OBSERVED.set(Some(Observed { oracle, clock, nodes: BTreeMap::new(), swaps, swapped: 0 }));
+    OBSERVED.set(Some(Observed { oracle, clock, nodes: SortedMap::new(), swaps, swapped: 0 }));
     observer::install(Some(Box::new(|view, step| observed(|observed| observed.on_step(view, step)))));
 }
 

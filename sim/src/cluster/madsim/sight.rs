@@ -2,6 +2,7 @@
 
 use crate::check::is_at_hand;
 use klamm_core::broker::View;
+use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::id::{BrokerId, DirId, Offset, PartitionIndex, Uuid};
@@ -16,7 +17,7 @@ pub(super) struct Sight {
     image: Image,
     voters: BTreeSet<Replica>,
     /// Of the logs that are open.
-    ends: BTreeMap<PartitionId, Offset>,
+    ends: SortedMap<PartitionId, Offset>,
     on_second_disk: BTreeSet<PartitionId>,
 }
 
@@ -36,7 +37,7 @@ impl Sight {
 
 /// What the nodes show that run.
 #[derive(Default)]
-pub(super) struct Sights(pub(super) BTreeMap<BrokerId, Sight>);
+pub(super) struct Sights(pub(super) SortedMap<BrokerId, Sight>);
 
 impl Sights {
     pub(super) fn on_second_disk(&self, node: BrokerId) -> BTreeSet<PartitionId> {

@@ -10,11 +10,12 @@ use crate::report::End;
 use klamm_core::broker::Input;
 use klamm_core::broker::io::Lane;
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{CallId, ConnId, CorrelationId, ListenerId};
 use klamm_core::protocol::{Request, RequestHeader};
 use klamm_core::rng::Rng;
 use rand::Rng as _;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 /// How the network behaves.
@@ -43,15 +44,15 @@ pub(super) struct Net {
     pub(super) weather: Weather,
     chance: Chance,
     /// Nothing passes this way before.
-    cuts: BTreeMap<Way, u64>,
+    cuts: SortedMap<Way, u64>,
     /// Until when, and by how much at most, it takes longer.
-    slow: BTreeMap<Way, (u64, u64)>,
+    slow: SortedMap<Way, (u64, u64)>,
     /// Until when a node refuses connections.
-    refusing: BTreeMap<u32, u64>,
+    refusing: SortedMap<u32, u64>,
     /// When what a node fetches of the metadata log does not come.
-    late: BTreeMap<u32, Range<u64>>,
+    late: SortedMap<u32, Range<u64>>,
     /// By leader and follower, until when the records that are fetched do not come.
-    starved: BTreeMap<(u32, u32), u64>,
+    starved: SortedMap<(u32, u32), u64>,
 }
 
 impl Net {
@@ -59,11 +60,11 @@ impl Net {
         Self {
             weather,
             chance,
-            cuts: BTreeMap::new(),
-            slow: BTreeMap::new(),
-            refusing: BTreeMap::new(),
-            late: BTreeMap::new(),
-            starved: BTreeMap::new(),
+            cuts: SortedMap::new(),
+            slow: SortedMap::new(),
+            refusing: SortedMap::new(),
+            late: SortedMap::new(),
+            starved: SortedMap::new(),
         }
     }
 
@@ -285,7 +286,7 @@ impl Mesh {
             last_to_client: 0,
             stalled_until: 0,
             open: false,
-            awaited: BTreeMap::new(),
+            awaited: SortedMap::new(),
             outgoing: VecDeque::new(),
             to_node: VecDeque::new(),
             to_client: VecDeque::new(),
@@ -341,7 +342,7 @@ impl Mesh {
         }
         // The client's end stays as a link of its own, so that the news takes its time.
         let (to_node, to_client) = (VecDeque::new(), VecDeque::new());
-        let ended = self.links.add(Link { open: false, outgoing: VecDeque::new(), awaited: BTreeMap::new(), to_node, to_client, ..*link });
+        let ended = self.links.add(Link { open: false, outgoing: VecDeque::new(), awaited: SortedMap::new(), to_node, to_client, ..*link });
         self.send_to_client(ended, BackToClient::Closed);
         if tell_node && was_open {
             let now = self.now_at(node);

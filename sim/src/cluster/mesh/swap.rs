@@ -3,11 +3,11 @@
 
 use crate::chance::{Chance, Matter};
 use crate::plan::current::Plan;
+use klamm_core::collections::SortedMap;
 use klamm_core::config::Durability;
 use klamm_core::log::snapshot::CHECKPOINT;
 use klamm_core::store::StoreOp;
 use rand::Rng;
-use std::collections::BTreeMap;
 
 /// The branch that a node passes as it begins the last of them.
 pub(super) const CLEANED: &str = "a cleaned segment takes the place of others";
@@ -22,7 +22,7 @@ pub struct Swaps {
     of_cleaned: bool,
     power: bool,
     /// How often each node has put a cleaned segment in its place.
-    cleaned: BTreeMap<u32, u32>,
+    cleaned: SortedMap<u32, u32>,
 }
 
 impl Swaps {
@@ -32,7 +32,7 @@ impl Swaps {
         let of_metadata = plan.metadata.is_some_and(|knobs| knobs.deadly);
         let of_cleaned = plan.compaction.is_some_and(|knobs| knobs.deadly);
         let power = plan.durability == Durability::Fsync;
-        (of_metadata || of_cleaned).then_some(Self { chance, of_metadata, of_cleaned, power, cleaned: BTreeMap::new() })
+        (of_metadata || of_cleaned).then_some(Self { chance, of_metadata, of_cleaned, power, cleaned: SortedMap::new() })
     }
 
     /// Whether a node dies that has just asked its store for `op`: after so many more effects, and perhaps with its machine's power.

@@ -4,6 +4,7 @@ use crate::model::canon::{Digest, Take, Word};
 use crate::model::memo::{Machine, Memo};
 use bytes::Bytes;
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::id::{BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::segments::Segment;
@@ -13,7 +14,7 @@ use klamm_core::store::{Located, Region, StoreFault, StoreOp, Stored};
 use klamm_core::time::Instant;
 use klamm_core::wire::batch::Batch;
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::Hash as _;
 use std::rc::Rc;
 
@@ -79,16 +80,16 @@ pub(super) struct Node {
     /// Each node has a time of its own, which passes only by choice.
     pub(super) clock: Instant,
     pub(super) life: u64,
-    logs: BTreeMap<LogId, Rc<Log>>,
+    logs: SortedMap<LogId, Rc<Log>>,
     saved: Rc<BTreeMap<String, Bytes>>,
     /// Syncs of the partition's log under way, and how many batches each covers.
     pub(super) syncs: VecDeque<(Ticket, LogId, usize)>,
     /// Its calls that nobody has answered.
-    pub(super) open: BTreeSet<CallId>,
+    pub(super) open: SortedSet<CallId>,
     /// Its fetch of the metadata log, and from where.
     pub(super) metadata: Option<(CallId, Offset)>,
     /// Calls of others that it owes an answer: by whom, in which of its lives.
-    pub(super) owed: BTreeMap<(ConnId, CorrelationId), (usize, u64, CallId)>,
+    pub(super) owed: SortedMap<(ConnId, CorrelationId), (usize, u64, CallId)>,
     /// What it counted as committed last in this life.
     pub(super) high: Offset,
     /// Whoever changes it takes this away.
@@ -120,12 +121,12 @@ impl Node {
             broker: Memo::new(born(i, 0, vec![found(i, Vec::new(), BTreeMap::new())]), Instant(1)),
             clock: Instant(1),
             life: 0,
-            logs: BTreeMap::new(),
+            logs: SortedMap::new(),
             saved: Rc::default(),
             syncs: VecDeque::new(),
-            open: BTreeSet::new(),
+            open: SortedSet::new(),
             metadata: None,
-            owed: BTreeMap::new(),
+            owed: SortedMap::new(),
             high: Offset::ZERO,
             form: OnceCell::new(),
         }

@@ -1,6 +1,7 @@
 //! The controller by a script: it registers brokers, decides who leads and who is in sync, and writes that into a metadata log which each broker reads when
 //! it is its turn.
 
+use klamm_core::collections::SortedMap;
 use klamm_core::controller::Record;
 use klamm_core::controller::record::batch;
 use klamm_core::error::ErrorCode;
@@ -10,7 +11,7 @@ use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, AlterPartiti
 use klamm_core::wire::api::broker_registration::BrokerRegistrationRequest;
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::records::metadata::{BrokerEndpoint, PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 pub(super) const TOPIC: Uuid = Uuid([9; 16]);
 pub(super) const NAME: &str = "t";
@@ -26,7 +27,7 @@ pub(super) struct Script {
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) isr: BTreeSet<BrokerId>,
     partition_epoch: i32,
-    brokers: BTreeMap<BrokerId, i64>,
+    brokers: SortedMap<BrokerId, i64>,
 }
 
 impl Script {
@@ -38,7 +39,7 @@ impl Script {
             leader_epoch: LeaderEpoch(0),
             isr: BTreeSet::new(),
             partition_epoch: 0,
-            brokers: BTreeMap::new(),
+            brokers: SortedMap::new(),
         }
     }
 

@@ -4,11 +4,12 @@ use super::node::{Log, Node, id};
 use super::script::TOPIC;
 use super::{BROKERS, State};
 use crate::show;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_core::invariant::{self, Given, Verdict};
 use klamm_core::partition::Partition;
 use klamm_core::wire::batch::Batch;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// A batch by what it holds and who wrote it.
 type Mark = (LeaderEpoch, u32);
@@ -26,9 +27,9 @@ pub(super) struct Truth {
     /// What is durable somewhere in an epoch at an offset.
     batches: Given<(LeaderEpoch, Offset), u32>,
     /// What clients sent, by number.
-    sent: BTreeMap<u8, u32>,
+    sent: SortedMap<u8, u32>,
     /// Where each is that was acknowledged.
-    acknowledged: BTreeMap<Offset, u32>,
+    acknowledged: SortedMap<Offset, u32>,
 }
 
 fn mark(batch: &Batch) -> Mark {
@@ -45,7 +46,7 @@ fn offset(at: usize) -> Offset {
 
 impl Truth {
     pub(super) fn new() -> Self {
-        Self { committed: Vec::new(), batches: Given::new("the batch of"), sent: BTreeMap::new(), acknowledged: BTreeMap::new() }
+        Self { committed: Vec::new(), batches: Given::new("the batch of"), sent: SortedMap::new(), acknowledged: SortedMap::new() }
     }
 
     pub(super) fn sent(&mut self, number: u8, batch: &Batch) {

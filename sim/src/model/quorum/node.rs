@@ -3,13 +3,14 @@
 use crate::model::canon::{Digest, Form, Take, Word};
 use crate::model::memo::{Machine, Memo, chance};
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedSet;
 use klamm_core::id::{BrokerId, CallId, LeaderEpoch, Offset, Uuid};
 use klamm_core::quorum::io::Action;
 use klamm_core::quorum::{Config, Election, Quorum, Replica, Tail, Voter, Voters};
 use klamm_core::rng::Rng;
 use klamm_core::time::Instant;
 use std::cell::OnceCell;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::hash::Hash;
 use std::time::Duration;
@@ -104,7 +105,7 @@ pub(super) struct Node {
     /// How often it crashed, so that what was meant for a former life is known.
     pub(super) life: u64,
     /// Its calls that nobody has answered.
-    pub(super) open: BTreeSet<CallId>,
+    pub(super) open: SortedSet<CallId>,
     /// Its fetch.
     pub(super) waiting: Option<Waiting>,
     /// Fetches of others that wait for something to be told.
@@ -168,7 +169,7 @@ impl Node {
             last_save: 0,
             clock,
             life: 0,
-            open: BTreeSet::new(),
+            open: SortedSet::new(),
             waiting: None,
             parked: Vec::new(),
             high: Offset::ZERO,

@@ -3,10 +3,11 @@
 use super::State;
 use super::node::{Disk, Entry, offset, place};
 use crate::show;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_core::invariant::{self, Given, Verdict};
 use klamm_core::quorum::Replica;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What was decided for ever.
 #[derive(Clone, Debug, Hash)]
@@ -15,12 +16,12 @@ pub(super) struct Truth {
     votes: Given<(Replica, LeaderEpoch), Replica>,
     committed: Vec<Entry>,
     /// How much of it the leader of each epoch has committed.
-    by: BTreeMap<LeaderEpoch, usize>,
+    by: SortedMap<LeaderEpoch, usize>,
 }
 
 impl Truth {
     pub(super) fn new() -> Self {
-        Self { leaders: Given::new("the leadership of epoch"), votes: Given::new("the vote"), committed: Vec::new(), by: BTreeMap::new() }
+        Self { leaders: Given::new("the leadership of epoch"), votes: Given::new("the vote"), committed: Vec::new(), by: SortedMap::new() }
     }
 
     /// `voter` tells that it votes, or has it on its disk.

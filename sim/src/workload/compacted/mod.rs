@@ -7,6 +7,7 @@ pub mod writer;
 
 use crate::plan::CompactionKnobs;
 use crate::show;
+use klamm_core::collections::SortedMap;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -37,7 +38,7 @@ impl fmt::Display for Written {
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     /// By offset, everything that was acknowledged or seen.
-    records: BTreeMap<i64, Written>,
+    records: SortedMap<i64, Written>,
     /// What is sent and not acknowledged, and where it was seen.
     open: Vec<Written>,
     open_at: Option<i64>,

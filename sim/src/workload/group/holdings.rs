@@ -4,8 +4,9 @@
 //! A member that its coordinator does not hear of, or that does not give up in time what it must, may read on while another one has its partitions:
 //! no protocol prevents that, but its commits must be refused.
 
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{PartitionIndex, Uuid};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// A partition, by the id of its topic.
 pub type Part = (Uuid, PartitionIndex);
@@ -37,7 +38,7 @@ struct Holder {
     owner: String,
     is_classic: bool,
     /// By partition, the epoch in which it was told of it.
-    holds: BTreeMap<Part, i32>,
+    holds: SortedMap<Part, i32>,
     /// The node that answered last, and until when that one will not take it for dead.
     lives: (String, u64),
     rebalance: u64,
@@ -79,10 +80,10 @@ struct Gift {
 pub struct Holdings {
     /// How long a silent member stays in, in ns.
     session: u64,
-    holders: BTreeMap<u64, Holder>,
+    holders: SortedMap<u64, Holder>,
     /// By partition, and by the epoch in which it was given.
-    given: BTreeMap<Part, BTreeMap<i32, Gift>>,
-    ids: BTreeMap<String, Uuid>,
+    given: SortedMap<Part, SortedMap<i32, Gift>>,
+    ids: SortedMap<String, Uuid>,
 }
 
 impl Holdings {

@@ -7,6 +7,7 @@ use super::holdings::Holdings;
 use super::spans::Spans;
 use crate::show;
 use klamm_core::client::TopicPartition;
+use klamm_core::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -54,7 +55,7 @@ struct Commit {
     /// Why it must be refused, if it must: known before it was sent.
     fenced: Option<String>,
     /// The same, of some of its partitions.
-    fenced_of: BTreeMap<TopicPartition, String>,
+    fenced_of: SortedMap<TopicPartition, String>,
     sent: u64,
 }
 
@@ -93,17 +94,17 @@ pub struct Claim {
 pub struct Ledger {
     /// Instances that once subscribed to something else than others of their group.
     pub changed: BTreeSet<String>,
-    owners: BTreeMap<(i32, TopicPartition), String>,
+    owners: SortedMap<(i32, TopicPartition), String>,
     /// What members said to have when they joined a generation of the cooperative protocol, by that generation and member; as often as there was one of that
     /// number: who coordinates it may be deposed before it is written down.
-    claims: BTreeMap<i32, Vec<BTreeMap<String, Claim>>>,
+    claims: SortedMap<i32, Vec<BTreeMap<String, Claim>>>,
     newest: i32,
-    holders: BTreeMap<String, Holder>,
+    holders: SortedMap<String, Holder>,
     /// Those whose instance another process has taken over.
-    replaced: BTreeMap<(String, u64), String>,
+    replaced: SortedMap<(String, u64), String>,
     commits: Vec<Commit>,
-    written: BTreeMap<TopicPartition, Vec<Written>>,
-    processed: BTreeMap<TopicPartition, Spans>,
+    written: SortedMap<TopicPartition, Vec<Written>>,
+    processed: SortedMap<TopicPartition, Spans>,
     /// A coordinator that was deposed and has not heard of it may still answer: what it shows was true once.
     pub may_be_behind: bool,
     /// The node that took the newest commit of those that were taken, when that was sent, and when it was known.
@@ -193,7 +194,7 @@ impl Ledger {
     /// A commit is sent.
     pub fn commit(&mut self, now: u64, who: Who, offsets: impl IntoIterator<Item = (TopicPartition, i64)>) -> CommitNo {
         let no = CommitNo(self.commits.len());
-        let mut fenced_of = BTreeMap::new();
+        let mut fenced_of = SortedMap::new();
         for (part, offset) in offsets {
             let holdings = self.holdings.as_ref();
             if let Some(why) = holdings.and_then(|holdings| holdings.why_fenced(who.process, &part.topic, part.partition)) {

@@ -9,6 +9,7 @@ use klamm_core::client::consumer::{Command, Config, Consumer, Event, GroupConfig
 use klamm_core::client::io::Common;
 use klamm_core::client::producer::Token;
 use klamm_core::client::{Effect, Input, Topic, TopicPartition};
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{CallId, ConnId, Offset};
 use klamm_core::protocol::Response;
@@ -63,7 +64,7 @@ struct Here {
     hangs: Option<Instant>,
     waiting: VecDeque<ToClient>,
     /// Its connections, each with the node that it leads to.
-    conns: BTreeMap<ConnId, String>,
+    conns: SortedMap<ConnId, String>,
     closing: bool,
     /// It left a topic out when it last subscribed.
     is_partial: bool,
@@ -96,7 +97,7 @@ pub struct MemberActor {
     /// Changes of its assignment since its last poll ended.
     changes: Vec<Vec<Key>>,
     /// What each of its partitions must go on with.
-    next: BTreeMap<TopicPartition, i64>,
+    next: SortedMap<TopicPartition, i64>,
     /// Of which it was told where its group is.
     told: BTreeSet<TopicPartition>,
     out: VecDeque<FromClient>,
@@ -131,7 +132,7 @@ impl MemberActor {
             process,
             is_polling: false,
             changes: Vec::new(),
-            next: BTreeMap::new(),
+            next: SortedMap::new(),
             told: BTreeSet::new(),
             out: VecDeque::new(),
         }
@@ -179,7 +180,7 @@ impl MemberActor {
             commits: now.at,
             hangs: None,
             waiting: VecDeque::new(),
-            conns: BTreeMap::new(),
+            conns: SortedMap::new(),
             closing: false,
             is_partial: false,
             is_classic,

@@ -5,6 +5,7 @@ use super::holdings::{Beat, Part};
 use super::ledger::{Claim, CommitNo, Fate, Ledger, Who};
 use klamm_core::client::assign::Assignor;
 use klamm_core::client::{Topic, TopicPartition};
+use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{CallId, PartitionIndex, Uuid};
 use klamm_core::protocol::{Request, Response};
@@ -15,7 +16,7 @@ use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResp
 use klamm_core::wire::api::offset_fetch::OffsetFetchResponse;
 use klamm_core::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use klamm_core::wire::records::consumer::{ConsumerProtocolAssignment, ConsumerProtocolSubscription};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// A question whose answer is of interest.
 #[derive(Clone, Debug)]
@@ -31,7 +32,7 @@ enum Asked {
 #[derive(Clone, Debug, Default)]
 pub struct Tap {
     process: u64,
-    asked: BTreeMap<CallId, Asked>,
+    asked: SortedMap<CallId, Asked>,
 }
 
 fn part(topic: &str, partition: PartitionIndex) -> TopicPartition {
@@ -42,7 +43,7 @@ impl Tap {
     /// The line of the process of that number.
     #[must_use]
     pub fn of(process: u64) -> Self {
-        Self { process, asked: BTreeMap::new() }
+        Self { process, asked: SortedMap::new() }
     }
 
     /// The number of the process.

@@ -12,6 +12,7 @@ use crate::workload::connection::{Heard, Line, is_elsewhere};
 use crate::workload::{Book, place};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, CallId, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
@@ -23,7 +24,7 @@ use klamm_core::wire::api::list_groups::ListGroupsRequest;
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic};
 use klamm_core::wire::api::offset_fetch::OffsetFetchResponse;
 use klamm_jepsen::history::Key;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Between two rounds.
@@ -47,10 +48,10 @@ pub struct Watch {
     book: Book,
     groups: Vec<String>,
     keys: Vec<Key>,
-    ends: BTreeMap<TopicPartition, i64>,
+    ends: SortedMap<TopicPartition, i64>,
     question: Question,
     /// Groups that are stable and have committed everything.
-    settled: BTreeSet<usize>,
+    settled: SortedSet<usize>,
     /// So far in this round everything was as it must be.
     good: bool,
     pause: Option<Instant>,
@@ -69,9 +70,9 @@ impl Watch {
             taps: vec![Tap::default(); groups.len()],
             groups,
             keys,
-            ends: BTreeMap::new(),
+            ends: SortedMap::new(),
             question: Question::Ends,
-            settled: BTreeSet::new(),
+            settled: SortedSet::new(),
             good: true,
             pause: None,
             calls: 0,

@@ -11,11 +11,12 @@ pub(crate) use steps::{batch, produce_request, require, require_ok};
 use super::Book;
 use crate::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::protocol::Response;
 use klamm_core::time::{Instant, Now, Timestamp};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -37,8 +38,8 @@ struct Io {
     out: VecDeque<FromClient>,
     last_id: u64,
     /// Whether each connection is established. Closed ones are removed.
-    connections: BTreeMap<ConnId, bool>,
-    responses: BTreeMap<CallId, Response>,
+    connections: SortedMap<ConnId, bool>,
+    responses: SortedMap<CallId, Response>,
 }
 
 impl Io {
@@ -52,7 +53,7 @@ impl Io {
 pub(crate) struct Script {
     io: Rc<RefCell<Io>>,
     book: Book,
-    connections: RefCell<BTreeMap<(u32, u16), ConnId>>,
+    connections: RefCell<SortedMap<(u32, u16), ConnId>>,
     timeout: Duration,
 }
 

@@ -1,6 +1,7 @@
 //! What writers know of their transactions, and the rules for what `read_committed` readers see of them.
 
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
+use klamm_core::collections::{SortedMap, SortedSet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -45,17 +46,17 @@ struct Transaction {
 /// What one reader has read, from the beginning of the topics.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
-    input: BTreeSet<RecordId>,
-    output: BTreeSet<RecordId>,
+    input: SortedSet<RecordId>,
+    output: SortedSet<RecordId>,
     /// The offset of each key's last record.
-    keyed: BTreeMap<u32, i64>,
+    keyed: SortedMap<u32, i64>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     transactions: Vec<Transaction>,
     /// The highest offset at which any reader has seen each key of `KEYED`.
-    keyed: BTreeMap<u32, i64>,
+    keyed: SortedMap<u32, i64>,
     /// Counts the starts of producers, to order them.
     clock: u64,
     /// For each transactional id, the producers that were ready before this time are fenced.

@@ -2,6 +2,7 @@
 
 use super::Access;
 use super::rules::TOPIC;
+use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, Uuid};
 use crate::protocol::{ApiKey, Request, Response};
@@ -100,7 +101,7 @@ impl Redaction {
 
 fn consumer_group(access: &mut Access<'_>, group: &mut DescribedGroup) {
     let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
-    let topics: BTreeSet<&str> =
+    let topics: SortedSet<&str> =
         assignments.flat_map(|assignment| &assignment.topic_partitions).map(|topic| topic.topic_name.as_str()).collect();
     if topics.into_iter().all(|topic| access.topic(Op::DESCRIBE, topic)) {
         group.authorized_operations = access.operations(group.authorized_operations, ResourceType::GROUP, &group.group_id);

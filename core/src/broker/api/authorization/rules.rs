@@ -5,6 +5,7 @@ use crate::broker::api::Origin;
 use crate::broker::api::connections::QueuedRequest;
 use crate::broker::api::errors::{Rejected, standard_message};
 use crate::broker::api::produce;
+use crate::collections::SortedSet;
 use crate::controller::image::ResourceKind;
 use crate::controller::name;
 use crate::error::ErrorCode;
@@ -226,7 +227,7 @@ fn find_coordinator(access: &mut Access<'_>, version: i16, body: &mut FindCoordi
 
 fn create_topics(access: &mut Access<'_>, body: &mut CreateTopicsRequest, rejected: &mut Rejected) {
     // These errors come before a denial, once for each name.
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     let repeated: BTreeSet<String> = body.topics.extract_if(.., |topic| !seen.insert(topic.name.clone())).map(|topic| topic.name).collect();
     reject_unless!(rejected, body.topics, ErrorCode::INVALID_REQUEST, Some("Duplicate topic name."), |topic| !repeated
         .contains(&topic.name));

@@ -8,6 +8,7 @@ use crate::broker::api::throttling::Throttling;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::collections::SortedMap;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, ConnId, Offset, Ticket};
 use crate::log::Log;
@@ -17,7 +18,6 @@ use crate::store::{Region, StoreFault, StoreOp, Stored};
 use crate::wire::api::fetch::{AbortedTransaction, PartitionData};
 use crate::wire::{Chunk, Records};
 use crate::{mutant, probe};
-use std::collections::BTreeMap;
 
 /// A follower that lacks more segments than this gets several per response. Kafka sends one per round trip, so a log with small segments can grow faster
 /// than it is fetched. Below this a follower catches up soon anyway, and the other partitions wait for one lookup only.
@@ -49,7 +49,7 @@ struct PendingRead {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
-    pending: BTreeMap<Token, PendingRead>,
+    pending: SortedMap<Token, PendingRead>,
     locates: Operations<Locate>,
 }
 

@@ -1,6 +1,7 @@
 //! Fetch sessions (KIP-227): the broker caches a client's partitions, so that requests and responses carry only what has changed.
 
 use super::Sender;
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::name::LENGTH_MAX;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
@@ -12,7 +13,6 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::api::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use rand::Rng as _;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ impl SessionContext {
 
 type Key = (Uuid, Arc<str>, PartitionIndex);
 /// The idle partitions of all sessions, by session id, each with its turn.
-type IdleIndex = BTreeMap<(PartitionId, i32), u64>;
+type IdleIndex = SortedMap<(PartitionId, i32), u64>;
 
 /// What the last response said about a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,10 +117,10 @@ struct Session {
     /// The first request from then on examines all partitions.
     review_at: Instant,
     /// In serving order. A partition that returned records moves to the end, so that none starves.
-    cached: BTreeMap<u64, Cached>,
-    turns: BTreeMap<Key, u64>,
+    cached: SortedMap<u64, Cached>,
+    turns: SortedMap<Key, u64>,
     /// The turns of the partitions that are not idle.
-    active: BTreeSet<u64>,
+    active: SortedSet<u64>,
     next_turn: u64,
 }
 
@@ -128,13 +128,13 @@ struct Session {
 #[derive(Clone, Debug)]
 pub(super) struct Sessions {
     limit: usize,
-    sessions: BTreeMap<i32, Session>,
+    sessions: SortedMap<i32, Session>,
     idle: IdleIndex,
 }
 
 impl Sessions {
     pub(super) fn new(limit: usize) -> Self {
-        Self { limit, sessions: BTreeMap::new(), idle: IdleIndex::new() }
+        Self { limit, sessions: SortedMap::new(), idle: IdleIndex::new() }
     }
 
     /// Opens or continues a session. Returns the partitions to read, including the active ones that are cached in the session.
@@ -442,7 +442,7 @@ fn is_cacheable(sender: &Sender, entries: &[PartitionRequest]) -> bool {
 /// As in Kafka, a partition that is named twice is read once: at its first position, with its last values.
 fn partitions_of(request: &FetchRequest) -> Vec<PartitionRequest> {
     let mut entries = Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
-    let (mut topics, mut positions) = (BTreeMap::new(), Vec::with_capacity(entries.capacity()));
+    let (mut topics, mut positions) = (SortedMap::new(), Vec::with_capacity(entries.capacity()));
     for (at, topic) in request.topics.iter().enumerate() {
         let first = *topics.entry((topic.topic_id, topic.topic.as_str())).or_insert(at);
         let name: Arc<str> = topic.topic.as_str().into();

@@ -7,10 +7,11 @@ use super::validate::Rules;
 use crate::broker::api::connections::{Connections, QueuedRequest};
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
+use crate::collections::SortedSet;
 use crate::controller::Image;
 use crate::id::ConnId;
 use crate::protocol::Request;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// What the broker tells a driver about the requests given as [`Input::Produce`](crate::broker::Input::Produce).
 #[derive(Clone, Debug)]
@@ -32,8 +33,8 @@ pub enum ProduceEvent {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProduceGate {
     /// Connections whose driver polls for `ProduceEvent`s. For the others, records are checked within `Broker::handle_input`.
-    offloading: BTreeSet<ConnId>,
-    checking: BTreeSet<ConnId>,
+    offloading: SortedSet<ConnId>,
+    checking: SortedSet<ConnId>,
     events: VecDeque<ProduceEvent>,
 }
 

@@ -15,6 +15,7 @@ use super::transactions::verify::Verifier;
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::{Appended, METADATA, ReplicaManager};
+use crate::collections::SortedSet;
 use crate::config::TopicConfig;
 use crate::controller::Image;
 use crate::error::ErrorCode;
@@ -29,7 +30,6 @@ use crate::wire::api::produce::{PartitionProduceResponse, ProduceRequest, Produc
 use crate::wire::batch::{Batch, Compression};
 use crate::{mutant, probe};
 use record_check::{Progress, Submitted};
-use std::collections::BTreeSet;
 use validate::{Faults, Refused, Rules, refused};
 
 /// A response under construction.
@@ -329,7 +329,7 @@ pub(super) fn remove_duplicate_partitions(body: &mut ProduceRequest, batches: &m
     if batches.len() < 2 {
         return;
     }
-    let (mut seen, mut is_last) = (BTreeSet::new(), Vec::with_capacity(batches.len()));
+    let (mut seen, mut is_last) = (SortedSet::new(), Vec::with_capacity(batches.len()));
     for topic in body.topic_data.iter().rev() {
         is_last.extend(topic.partition_data.iter().rev().map(|partition| seen.insert((topic.topic_id, &*topic.name, partition.index))));
     }

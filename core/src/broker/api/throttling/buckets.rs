@@ -1,7 +1,7 @@
 //! The usage of each quota, as the time until which its allowance is spent (the generic cell rate algorithm).
 
+use crate::collections::SortedMap;
 use crate::time::Instant;
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ impl Meter {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Buckets {
-    spent_until: BTreeMap<u64, Instant>,
+    spent_until: SortedMap<u64, Instant>,
     next_sweep: Instant,
 }
 

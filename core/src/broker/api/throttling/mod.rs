@@ -13,6 +13,7 @@ use super::errors::Rejected;
 use super::produce;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::id::ConnId;
 use crate::mutant;
@@ -22,7 +23,6 @@ use crate::security::Identity;
 use crate::security::quota::{CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE};
 use crate::time::Instant;
 use buckets::{Buckets, Meter};
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
@@ -50,11 +50,11 @@ struct Metered {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Throttling {
     buckets: Buckets,
-    requests: BTreeMap<Token, Metered>,
+    requests: SortedMap<Token, Metered>,
     /// The request time quota of each connection's last request.
-    time: BTreeMap<ConnId, Meter>,
+    time: SortedMap<ConnId, Meter>,
     /// The `PAUSING` quotas under which each connection has sent a request.
-    known: BTreeSet<(ConnId, &'static str)>,
+    known: SortedSet<(ConnId, &'static str)>,
 }
 
 impl Throttling {

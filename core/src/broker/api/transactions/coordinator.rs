@@ -4,6 +4,7 @@ use crate::broker::api::Origin;
 use crate::broker::context::Context;
 use crate::broker::coordination::{TransactionRuntime, is_transaction_v2, transaction_partition};
 use crate::broker::replica::ReplicaManager;
+use crate::collections::{SortedMap, SortedSet};
 use crate::controller::{Image, name};
 use crate::coordinator::{Topics as _, partition_for};
 use crate::error::ErrorCode;
@@ -21,7 +22,6 @@ use crate::wire::api::add_partitions_to_txn::{
 use crate::wire::api::describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState};
 use crate::wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
 use crate::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a client's operation waits for the previous transaction to complete.
@@ -57,7 +57,7 @@ impl CoordinatorRequest {
 
     /// An id is described once, however often it is named.
     pub(crate) fn describe(mut body: DescribeTransactionsRequest) -> Self {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         body.transactional_ids.retain(|id| seen.insert(id.clone()));
         Self::Describe(body.transactional_ids)
     }
@@ -134,7 +134,7 @@ impl CoordinatorRequest {
 /// The requests whose operations are in progress. The coordinator completes every operation, so they need no timeout.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CoordinatorHandler {
-    pending: BTreeMap<Token, Pending>,
+    pending: SortedMap<Token, Pending>,
 }
 
 #[derive(Clone, Debug)]

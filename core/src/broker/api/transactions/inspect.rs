@@ -2,6 +2,7 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
+use crate::collections::SortedSet;
 use crate::controller::{Image, name};
 use crate::coordinator::consumer::Matcher;
 use crate::error::ErrorCode;
@@ -33,7 +34,7 @@ fn try_list(
     }
     let pattern = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     let mut matcher = pattern.map(|pattern| Matcher::new(&pattern, 1)).transpose().map_err(|_| ErrorCode::INVALID_REGULAR_EXPRESSION)?;
-    let producers: BTreeSet<_> = body.producer_id_filters.into_iter().collect();
+    let producers: SortedSet<_> = body.producer_id_filters.into_iter().collect();
     let (states, unknown_state_filters): (BTreeSet<String>, BTreeSet<String>) =
         body.state_filters.iter().cloned().partition(|state| Status::NAMES.contains(&state.as_str()));
     let mut transaction_states = Vec::new();
@@ -57,7 +58,7 @@ fn try_list(
 
 /// Followers respond too. A partition is described once, however often it is named.
 pub(crate) fn describe_producers(image: &Image, replicas: &ReplicaManager, body: &DescribeProducersRequest) -> DescribeProducersResponse {
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     let topics = body.topics.iter().map(|topic| {
         let indexes = topic.partition_indexes.iter().filter(|index| seen.insert((topic.name.as_str(), **index)));
         let partitions = indexes.map(|&partition_index| match producers_of(image, replicas, &topic.name, partition_index) {

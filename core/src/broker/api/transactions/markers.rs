@@ -5,6 +5,7 @@ use crate::broker::api::delayed::Delayed;
 use crate::broker::context::{Context, Deadline, LOCAL};
 use crate::broker::coordination::{GroupRuntime, MARKER_WAIT};
 use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{ConnId, Offset, PartitionIndex};
@@ -19,7 +20,6 @@ use crate::wire::api::write_txn_markers::{
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use crate::wire::records::marker::Marker;
-use std::collections::BTreeMap;
 
 /// The components that a marker concerns.
 pub(crate) struct MarkerTargets<'a> {
@@ -41,7 +41,7 @@ struct PendingMarkers {
 pub(crate) struct MarkerHandler {
     delayed: Delayed<PendingMarkers>,
     /// The client id of each connection that has sent markers.
-    senders: BTreeMap<ConnId, String>,
+    senders: SortedMap<ConnId, String>,
 }
 
 impl MarkerHandler {

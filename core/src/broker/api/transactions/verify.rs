@@ -9,6 +9,7 @@ use crate::broker::context::{CallOutcome, Calls, Context, broker_peer};
 use crate::broker::coordination::transaction_partition;
 use crate::broker::io::Lane;
 use crate::broker::replica::ReplicaManager;
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch};
@@ -20,7 +21,7 @@ use crate::transaction::{COMMIT_TIMEOUT, Producer};
 use crate::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 use crate::wire::records::marker::Marker;
 use crate::{mutant, probe};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const CALL_TIMEOUT: Duration = COMMIT_TIMEOUT.saturating_add(Duration::from_secs(1));
@@ -54,14 +55,14 @@ struct Check {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Verifier {
-    checks: BTreeMap<ConnId, Check>,
+    checks: SortedMap<ConnId, Check>,
     next_check: u64,
     /// The checks to send, by coordinator.
-    queues: BTreeMap<BrokerId, Vec<(ConnId, u64)>>,
+    queues: SortedMap<BrokerId, Vec<(ConnId, u64)>>,
     busy: BTreeSet<BrokerId>,
     calls: Calls<(BrokerId, Vec<(ConnId, u64)>)>,
     /// The producer of each connection whose last check has failed.
-    failed: BTreeMap<ConnId, Producer>,
+    failed: SortedMap<ConnId, Producer>,
 }
 
 /// Whether a producer would open a transaction in a log, rather than continue one.
@@ -86,7 +87,7 @@ impl Verifier {
         partitions: impl Iterator<Item = PartitionId>,
     ) -> bool {
         let leaders = partitions.filter_map(|id| Some((id, replicas.leader(id)?)));
-        let opening: BTreeMap<_, _> = leaders.filter(|(_, leader)| opens_transaction(&leader.log, writer.producer) == Ok(true)).collect();
+        let opening: SortedMap<_, _> = leaders.filter(|(_, leader)| opens_transaction(&leader.log, writer.producer) == Ok(true)).collect();
         let partitions: Vec<(PartitionId, LeaderEpoch)> = opening.iter().map(|(id, leader)| (*id, leader.epoch)).collect();
         match self.checks.get(&conn) {
             Some(check) if check.codes.is_none() => return false,

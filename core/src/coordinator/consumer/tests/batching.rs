@@ -4,6 +4,7 @@ use super::super::batching::{INTERVAL, SMALL_GROUP_MAX};
 use super::*;
 use crate::coordinator::capacity::{ENTRY_BYTES, Growth};
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 /// Counts lookups by name. Every pass over all members, for the metadata hash or for an assignment, makes one.
 struct Counted<'a>(&'a Catalog, Cell<usize>);

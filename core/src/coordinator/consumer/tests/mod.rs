@@ -6,14 +6,16 @@ mod records;
 mod statics;
 
 use super::*;
+use crate::collections::SortedMap;
 use crate::coordinator::Client;
 use crate::passes;
 use crate::time::{Instant, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The topics that there are.
 #[derive(Clone, Debug)]
-struct Catalog(BTreeMap<String, (Uuid, i32)>);
+struct Catalog(SortedMap<String, (Uuid, i32)>);
 
 impl Topics for Catalog {
     fn by_name(&self, name: &str) -> Option<(Uuid, i32)> {

@@ -1,6 +1,7 @@
 //! What is written can be read, looks as Kafka's, and rebuilds the group in whatever order the cleaner left it.
 
 use super::*;
+use crate::collections::SortedMap;
 use crate::coordinator::consumer::records::{decode, encode};
 use crate::coordinator::group::Protocol;
 use crate::wire::records::coordinator::CoordinatorRecord;
@@ -107,7 +108,7 @@ pub(super) fn without_timers(group: &Group) -> Group {
 /// The last change of each key, in the order in which the cleaner leaves them.
 pub(super) fn compacted(log: &[Change]) -> Vec<Change> {
     let key = |change: &Change| encode("g".into(), change.clone()).encode().0;
-    let last: BTreeMap<_, usize> = log.iter().enumerate().map(|(at, change)| (key(change), at)).collect();
+    let last: SortedMap<_, usize> = log.iter().enumerate().map(|(at, change)| (key(change), at)).collect();
     log.iter().enumerate().filter(|(at, change)| last[&key(change)] == *at).map(|(_, change)| change.clone()).collect()
 }
 

@@ -5,6 +5,7 @@ mod rebalance;
 mod statics;
 
 use super::*;
+use crate::collections::SortedMap;
 use crate::coordinator::Client;
 use crate::id::ConnId;
 use crate::passes;
@@ -19,7 +20,7 @@ struct Table {
     now: Now,
     rng: Rng,
     asked: u64,
-    answers: BTreeMap<Token, Answer>,
+    answers: SortedMap<Token, Answer>,
     written: Vec<Snapshot>,
 }
 
@@ -36,7 +37,7 @@ impl Table {
             now,
             rng: rng::stream(7, "groups"),
             asked: 0,
-            answers: BTreeMap::new(),
+            answers: SortedMap::new(),
             written: Vec::new(),
         }
     }

@@ -1,7 +1,9 @@
 //! Members at random: whatever they do, a group keeps its promises, and its records rebuild it.
 
 use super::*;
+use crate::collections::SortedMap;
 use proptest::prelude::*;
+use std::collections::BTreeMap;
 
 /// What one of five clients, or time, does next.
 #[derive(Clone, Debug)]
@@ -45,13 +47,13 @@ struct World {
     table: Table,
     clients: Vec<Known>,
     /// Who was given a part, by generation and part: assignments are member ids, so a part has one owner.
-    owners: BTreeMap<i32, BTreeMap<String, usize>>,
+    owners: SortedMap<i32, BTreeMap<String, usize>>,
     newest: i32,
 }
 
 impl World {
     fn new() -> Self {
-        Self { table: Table::new(), clients: vec![Known::default(); 5], owners: BTreeMap::new(), newest: 0 }
+        Self { table: Table::new(), clients: vec![Known::default(); 5], owners: SortedMap::new(), newest: 0 }
     }
 
     fn instance(who: usize) -> Option<String> {

@@ -5,6 +5,7 @@ mod log;
 mod node;
 mod truth;
 
+use crate::collections::{SortedMap, SortedSet};
 use crate::id::{BrokerId, Uuid};
 use crate::net::Address;
 use crate::quorum::{Config, Quorum, Replica, Voter, Voters};
@@ -13,7 +14,6 @@ use crate::time::Instant;
 use fetch::{Fetch, Fetched};
 use node::Node;
 use rand::Rng as _;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use truth::Truth;
 
@@ -66,9 +66,9 @@ pub(super) struct World {
     pub(super) rng: Rng,
     pub(super) now: Instant,
     seq: u64,
-    queue: BTreeMap<(Instant, u64), (usize, u64, Event)>,
+    queue: SortedMap<(Instant, u64), (usize, u64, Event)>,
     pub(super) nodes: Vec<Node>,
-    cut: BTreeSet<(usize, usize)>,
+    cut: SortedSet<(usize, usize)>,
     unkind: Unkind,
     calm: bool,
     truth: Truth,
@@ -112,9 +112,9 @@ impl World {
         let mut world = Self {
             now: Instant(0),
             seq: 0,
-            queue: BTreeMap::new(),
+            queue: SortedMap::new(),
             nodes,
-            cut: BTreeSet::new(),
+            cut: SortedSet::new(),
             unkind,
             calm: false,
             truth: Truth::default(),

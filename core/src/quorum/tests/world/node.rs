@@ -3,6 +3,7 @@
 use super::fetch::{Parked, Waiting};
 use super::log::{Disk, Entry, Value};
 use super::{Event, Message, World, address, ms};
+use crate::collections::SortedMap;
 use crate::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, Uuid};
 use crate::protocol::{Request, Response};
 use crate::quorum::io::Action;
@@ -13,7 +14,6 @@ use crate::time::{Instant, Now};
 use crate::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use crate::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use rand::Rng as _;
-use std::collections::BTreeMap;
 
 /// A request under way: who waits, for which call, and whom a vote is asked for.
 type Asked = (usize, CallId, Option<(LeaderEpoch, Replica)>);
@@ -29,7 +29,7 @@ pub(in crate::quorum::tests) struct Node {
     pub(super) stopping: bool,
     /// The next tick that is on its way.
     tick: Option<Instant>,
-    asked: BTreeMap<Token, Asked>,
+    asked: SortedMap<Token, Asked>,
     pub(super) waiting: Option<Waiting>,
     pub(super) parked: Vec<Parked>,
     /// The newest epoch that it told anybody of.
@@ -50,7 +50,7 @@ impl Node {
             paused: Instant(0),
             stopping: false,
             tick: None,
-            asked: BTreeMap::new(),
+            asked: SortedMap::new(),
             waiting: None,
             parked: Vec::new(),
             told: LeaderEpoch(0),
@@ -109,7 +109,7 @@ impl World {
             disk.election = *election;
         }
         disk.saving.clear();
-        (node.waiting, node.asked, node.life) = (None, BTreeMap::new(), node.life + 1);
+        (node.waiting, node.asked, node.life) = (None, SortedMap::new(), node.life + 1);
         node.parked.clear();
         self.seen.crashes += 1;
         let delay = ms(self.rng.random_range(1..400));

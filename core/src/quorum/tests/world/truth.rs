@@ -2,21 +2,21 @@
 
 use super::World;
 use super::log::{Disk, Entry, offset, place};
+use crate::collections::SortedMap;
 use crate::id::{LeaderEpoch, Offset};
 use crate::quorum::{Replica, Voters};
-use std::collections::BTreeMap;
 
 /// What was decided for ever.
 #[derive(Debug, Default)]
 pub(super) struct Truth {
     /// Each epoch's leader, and which life of it.
-    leaders: BTreeMap<LeaderEpoch, (usize, u64)>,
+    leaders: SortedMap<LeaderEpoch, (usize, u64)>,
     /// Who gave which vote.
-    votes: BTreeMap<(Replica, LeaderEpoch), Replica>,
+    votes: SortedMap<(Replica, LeaderEpoch), Replica>,
     /// What any leader called committed.
     pub(super) committed: Vec<Entry>,
     /// How much of it the leaders up to each epoch had committed.
-    by: BTreeMap<LeaderEpoch, usize>,
+    by: SortedMap<LeaderEpoch, usize>,
     /// A disk that is lost, and what was durable on it.
     pub(super) ghost: Option<(Replica, Vec<Entry>)>,
 }

@@ -4,12 +4,12 @@ use super::ports::Ports;
 use crate::cli::ask::accept;
 use klamm::client::admin::{Admin, unexpected_response};
 use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
 use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +19,7 @@ const REQUEST_TIMEOUT_MS: i32 = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The new replica lists, each with its new leader first.
-type Moves = BTreeMap<String, BTreeMap<PartitionIndex, Vec<BrokerId>>>;
+type Moves = SortedMap<String, SortedMap<PartitionIndex, Vec<BrokerId>>>;
 
 /// A connection to each broker.
 pub(super) struct Leaders(Vec<Admin>);
@@ -46,7 +46,7 @@ impl Leaders {
             self.reassign(&moves).await?;
             self.elect(&moves).await?;
         }
-        Ok(moves.values().map(BTreeMap::len).sum())
+        Ok(moves.values().map(SortedMap::len).sum())
     }
 
     /// Waits until all brokers are online and all replicas are in sync.

@@ -2,11 +2,11 @@
 
 use super::{Certificate, Contents, Passwords, der};
 use bytes::Buf as _;
+use klamm_core::collections::SortedMap;
 use openssl::hash::{Hasher, MessageDigest};
 use openssl::pkey::{PKey, Private};
 use openssl::sha::sha1;
 use openssl::symm::{self, Cipher};
-use std::collections::BTreeMap;
 
 const MAGIC: [[u8; 4]; 2] = [[0xfe, 0xed, 0xfe, 0xed], [0xce; 4]];
 const KEY_ENTRY: u32 = 1;
@@ -32,7 +32,7 @@ pub(super) fn open(bytes: &[u8], passwords: Passwords<'_>, contents: &mut Conten
     if !(1..=2).contains(&version) {
         return Err(INVALID);
     }
-    let mut entries = BTreeMap::new();
+    let mut entries = SortedMap::new();
     for _ in 0..count {
         let (kind, alias, _created) = (reader.number()?, reader.text()?, reader.take(8)?);
         let (key, certificates) = match kind {

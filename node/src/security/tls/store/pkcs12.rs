@@ -2,9 +2,9 @@
 
 use super::{Certificate, Contents, Passwords, der, supply};
 use crate::security::tls::ffi;
+use klamm_core::collections::SortedMap;
 use openssl::pkcs12::Pkcs12;
 use openssl::pkey::{PKey, Private};
-use std::collections::BTreeMap;
 use std::ffi::CString;
 
 const KEY_BAG: &str = "1.2.840.113549.1.12.10.1.1";
@@ -62,7 +62,7 @@ fn decrypt(bytes: &[u8], password: Option<&[u8]>) -> Result<Vec<Vec<u8>>, &'stat
 struct Bag<'a> {
     kind: String,
     value: &'a [u8],
-    attributes: BTreeMap<String, &'a [u8]>,
+    attributes: SortedMap<String, &'a [u8]>,
 }
 
 impl<'a> Bag<'a> {

@@ -2,10 +2,11 @@
 //! thread-local, because each run has its own thread.
 
 pub use super::window::set_window;
+use klamm_core::collections::{SortedMap, SortedSet};
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::task::NodeId;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::time::Duration;
@@ -25,17 +26,17 @@ struct Weather {
     /// The next breaks: each after so many bytes more.
     tears: VecDeque<u64>,
     torn: u64,
-    barriers: BTreeMap<(NodeId, IpAddr), Barrier>,
-    dark: BTreeSet<IpAddr>,
-    losses: BTreeMap<IpAddr, u64>,
+    barriers: SortedMap<(NodeId, IpAddr), Barrier>,
+    dark: SortedSet<IpAddr>,
+    losses: SortedMap<IpAddr, u64>,
     /// Where somebody listened once.
-    shut: BTreeSet<SocketAddr>,
+    shut: SortedSet<SocketAddr>,
     /// Until when the next connection stands still by which a machine gets something.
-    stalls: BTreeMap<NodeId, Instant>,
+    stalls: SortedMap<NodeId, Instant>,
     /// By how much at most a machine gets late what comes from an address, and until when.
-    slow: BTreeMap<(NodeId, IpAddr), (Duration, Instant)>,
+    slow: SortedMap<(NodeId, IpAddr), (Duration, Instant)>,
     /// When a machine gets nothing of what it fetches from a listener.
-    fetches: BTreeMap<(NodeId, SocketAddr), Range<Instant>>,
+    fetches: SortedMap<(NodeId, SocketAddr), Range<Instant>>,
 }
 
 thread_local! {

@@ -1,7 +1,8 @@
 //! Backpressure: a writer waits while its peer has a window's worth of bytes unread, as with full socket buffers.
 
+use klamm_core::collections::SortedMap;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,7 +14,7 @@ type Backlog = VecDeque<(Window, Window)>;
 thread_local! {
     static BYTES: Cell<usize> = const { Cell::new(usize::MAX) };
     /// By the client's and the listener's address. A client may reuse its port while an earlier connection is still waiting, so there is a queue.
-    static BACKLOGS: RefCell<BTreeMap<(SocketAddr, SocketAddr), Backlog>> = const { RefCell::new(BTreeMap::new()) };
+    static BACKLOGS: RefCell<SortedMap<(SocketAddr, SocketAddr), Backlog>> = const { RefCell::new(SortedMap::new()) };
 }
 
 /// Sets the size of all windows on this thread. By default there is no limit.
