@@ -5,6 +5,9 @@
 #![deny(unsafe_code)]
 
 mod bootstrap;
+#[cfg(feature = "http")]
+#[doc(hidden)]
+pub mod cli;
 pub mod client;
 mod compat;
 pub mod config;

@@ -1,9 +1,7 @@
 //! The `klamm` binary: the node and its command line tools.
 
-mod cli;
-
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    cli::main()
+    klamm::cli::main()
 }

@@ -5,6 +5,8 @@ pub mod app;
 mod by_offset;
 pub mod chance;
 pub mod check;
+#[doc(hidden)]
+pub mod cli;
 pub mod cluster;
 mod compat;
 pub mod damage;

@@ -7,9 +7,9 @@ use crate::workload::gone::Gone;
 use crate::workload::{Shared, rewritten};
 use klamm_core::broker::io::Level;
 use klamm_core::collections::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 use klamm_jepsen::check::{self, Report, Verdict as Judgement};
 use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Process, Stage};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Counts of a run, for the proof that a seed has a size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl Outcome {
         violations.extend(side.violations);
         let mut witness = None;
         if violations.is_empty() {
-            let mut allow: SortedSet<check::Kind> = is_unread.then_some(check::Kind::Unseen).into_iter().collect();
+            let mut allow: BTreeSet<check::Kind> = is_unread.then_some(check::Kind::Unseen).into_iter().collect();
             // Nor does anybody say then how much of a log is deleted.
             allow.extend(Some(check::Kind::LostWrite).filter(|_| is_unread && book.gone.may_delete()));
             let judged = rewritten::told_apart(without_gone(&history, &book.gone), &restarts);
@@ -175,7 +175,7 @@ fn probes() -> BTreeMap<&'static str, u64> {
 
 #[cfg(not(feature = "sim"))]
 fn probes() -> BTreeMap<&'static str, u64> {
-    SortedMap::new()
+    BTreeMap::new()
 }
 
 /// A record that was deleted by right need not have been read by anyone: its send counts as if nobody knew what became of it.

@@ -6,7 +6,7 @@ use super::Failure;
 use super::ask::{Bootstrap, accept, ask_any, run};
 use super::output::{Output, Table, outln};
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected_response};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::protocol::Response;
 use klamm_core::security::acl::{self, Operation, PatternType, Permission, ResourceType};
 use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};

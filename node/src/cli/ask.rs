@@ -3,8 +3,8 @@
 use super::Failure;
 use super::output::printable;
 use clap::Args;
-use klamm::client::Connector;
-use klamm::client::admin::Admin;
+use crate::client::Connector;
+use crate::client::admin::Admin;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;

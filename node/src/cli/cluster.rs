@@ -9,7 +9,7 @@ use super::ask::{Bootstrap, address, run};
 use super::configs::{self, BROKER};
 use super::output::{Output, Table, outln};
 use clap::{Args, Subcommand};
-use klamm::client::admin::Admin;
+use crate::client::admin::Admin;
 use klamm_core::id::BrokerId;
 use serde_json::json;
 use std::time::Duration;
@@ -122,7 +122,7 @@ impl Config {
         let (at, name) = (self.broker.map(find).transpose()?, self.broker.map(|id| id.to_string()).unwrap_or_default());
         let changes = configs::changes(&self.set, &self.unset)?;
         if !changes.is_empty() {
-            for change in changes.iter().filter(|change| !klamm::config::judge::is_known(&change.name)) {
+            for change in changes.iter().filter(|change| !crate::config::judge::is_known(&change.name)) {
                 eprintln!("klamm: warning: {:?} is not a known key, and may have no effect", change.name);
             }
             configs::alter(admin, at.as_ref(), BROKER, std::slice::from_ref(&name), &changes).await?;

@@ -1,7 +1,7 @@
 //! Reads and changes the dynamic configs of topics and brokers.
 
 use super::ask::accept;
-use klamm::client::admin::{Admin, unexpected_response};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::client::io::Address;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult};

@@ -5,8 +5,8 @@ use super::format::Format;
 use super::logging::Logging;
 use super::serve::Serve;
 use clap::Args;
-use klamm::config::given::Given;
-use klamm::config::{self, environment};
+use crate::config::given::Given;
+use crate::config::{self, environment};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 

@@ -2,12 +2,12 @@
 
 use super::Failure;
 use clap::Args;
-use klamm::clock::Clock;
-use klamm::config::given::Given;
-use klamm::config::{self, Config, Loaded, environment};
-use klamm::founding::{self, Founders};
-use klamm::identity::{self, Plan};
-use klamm::preflight;
+use crate::clock::Clock;
+use crate::config::given::Given;
+use crate::config::{self, Config, Loaded, environment};
+use crate::founding::{self, Founders};
+use crate::identity::{self, Plan};
+use crate::preflight;
 use klamm_core::controller::security::bootstrap_checkpoint;
 use std::path::PathBuf;
 

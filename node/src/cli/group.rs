@@ -5,11 +5,12 @@ use super::ask::{Bootstrap, accept, address, run};
 use super::offsets;
 use super::output::{Output, Table, outln, printable};
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected_response};
-use klamm::lag::owners;
+use crate::client::admin::{Admin, unexpected_response};
+use crate::lag::owners;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::collections::{SortedMap, SortedSet};
+use std::collections::BTreeMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
@@ -20,7 +21,6 @@ use klamm_core::wire::api::list_groups::ListGroupsRequest;
 use klamm_core::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
 use serde_json::json;
-use std::collections::BTreeMap;
 
 /// List, describe and delete consumer groups, and reset their offsets
 #[derive(Debug, Args)]

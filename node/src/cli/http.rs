@@ -1,11 +1,11 @@
 //! Binds a node's HTTP port before the node starts.
 
-use klamm::config::Config;
-use klamm::fs::Disk;
-use klamm::http::Protection;
-use klamm::identity::NamedDisk;
-use klamm::status::Status;
-use klamm::{Node, http};
+use crate::config::Config;
+use crate::fs::Disk;
+use crate::http::Protection;
+use crate::identity::NamedDisk;
+use crate::status::Status;
+use crate::{Node, http};
 use klamm_core::client::io::Address;
 use klamm_core::security::AUTHORIZER;
 use std::net::SocketAddr;
@@ -47,7 +47,7 @@ impl Pages {
         let broker = bound.filter(|_| config.roles.broker).map(|bound| {
             // The certificate names the advertised host.
             let advertised = config.listeners.advertised.iter().find(|it| it.name == *name && viewer.security().to_brokers().has_tls());
-            let host = advertised.map(|it| if it.host.is_empty() { klamm::identity::host_name() } else { it.host.clone() });
+            let host = advertised.map(|it| if it.host.is_empty() { crate::identity::host_name() } else { it.host.clone() });
             let port = advertised.map(|it| it.port).filter(|port| *port != 0);
             Address { host: host.unwrap_or_else(|| bound.ip().to_string()), port: port.unwrap_or(bound.port()) }
         });

@@ -3,9 +3,9 @@
 use super::Failure;
 use super::logging::Logging;
 use clap::{Args, Subcommand};
-use klamm::clock::Clock;
-use klamm::http;
-use klamm::lag::{Bell, ConfigFile, Monitor};
+use crate::clock::Clock;
+use crate::http;
+use crate::lag::{Bell, ConfigFile, Monitor};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;

@@ -94,7 +94,7 @@ enum Command {
 /// An error that the operator can do something about: one or more lines.
 type Failure = Vec<String>;
 
-pub(crate) fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let done = match Cli::parse_from(command_first(std::env::args_os().collect())).command {
         Command::Serve(serve) => serve.run(),
         Command::Format(format) => format.run(),

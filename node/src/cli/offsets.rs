@@ -2,8 +2,8 @@
 
 use super::ask::{accept, leader};
 use super::time;
-use klamm::client::admin::{Admin, unexpected_response};
-use klamm::clock::Clock;
+use crate::client::admin::{Admin, unexpected_response};
+use crate::clock::Clock;
 use klamm_core::client::TopicPartition;
 use klamm_core::id::Offset;
 use klamm_core::protocol::{Request, Response};

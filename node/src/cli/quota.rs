@@ -5,7 +5,7 @@ use super::ask::{Bootstrap, accept, ask_any, name, run};
 use super::output::{Output, Table, outln, printable};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected_response};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::protocol::Response;
 use klamm_core::security::quota::{
     CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, IP, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,

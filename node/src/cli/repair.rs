@@ -3,11 +3,11 @@
 use super::Failure;
 use super::format::load;
 use clap::Args;
-use klamm::config::Config;
-use klamm::founding;
-use klamm::fs::Disk;
-use klamm::store::repair::{Damage, Directory};
-use klamm::store::takeover::CLEANER_FILE;
+use crate::config::Config;
+use crate::founding;
+use crate::fs::Disk;
+use crate::store::repair::{Damage, Directory};
+use crate::store::takeover::CLEANER_FILE;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ impl Repair {
                 given.fallback("log.dirs", self.data.as_deref().unwrap_or(Path::new("klamm-data")).display().to_string());
             }
         })?;
-        klamm::preflight::check(&loaded.config.log_dirs).map_err(|error| vec![error])?;
+        crate::preflight::check(&loaded.config.log_dirs).map_err(|error| vec![error])?;
         // Kafka does not update the layout files, bounds and compaction checkpoints, so intact batches could count as corrupt.
         if let Some(path) = loaded.config.log_dirs.iter().find(|path| path.join(CLEANER_FILE).exists()) {
             let advice = "start and stop klamm once to take it over, then run this command again";

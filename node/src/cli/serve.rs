@@ -7,17 +7,17 @@ use super::http::Pages;
 use super::logging::Logging;
 use super::signals::StopSignals;
 use clap::Args;
-use klamm::client::Connector;
-use klamm::client::admin::Admin;
-use klamm::clock::Clock;
-use klamm::config::{Config, Loaded, secrets};
-use klamm::founding::{self, Founders};
-use klamm::fs::Disk;
-use klamm::identity::{self, Found, NamedDisk};
-use klamm::preflight::{self, Inspection};
-use klamm::security::Security;
-use klamm::store::{CLEAN_FILE, Identity, takeover};
-use klamm::{Node, Sizes, Stopped, World};
+use crate::client::Connector;
+use crate::client::admin::Admin;
+use crate::clock::Clock;
+use crate::config::{Config, Loaded, secrets};
+use crate::founding::{self, Founders};
+use crate::fs::Disk;
+use crate::identity::{self, Found, NamedDisk};
+use crate::preflight::{self, Inspection};
+use crate::security::Security;
+use crate::store::{CLEAN_FILE, Identity, takeover};
+use crate::{Node, Sizes, Stopped, World};
 use klamm_core::client::io::Address;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::DirId;
@@ -313,7 +313,7 @@ pub(super) fn disks(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
 /// The environment of one of the `nodes` that run in this process.
 pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) -> World<Disk> {
     let mut sizes = Sizes::default();
-    sizes.store.open_files = klamm::descriptors::cached_files_max() / nodes;
+    sizes.store.open_files = crate::descriptors::cached_files_max() / nodes;
     let handle = tokio::runtime::Handle::current();
     let mut seed = [0; 8];
     getrandom::fill(&mut seed).expect("the system gives random bytes");

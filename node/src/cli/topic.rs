@@ -6,7 +6,7 @@ use super::configs::{self, TOPIC, pair};
 use super::offsets;
 use super::output::{Output, Table, ids, outln, printable};
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected_response};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::id::Uuid;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
@@ -198,7 +198,7 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
 }
 
 async fn trim(admin: &mut Admin, place: &str, before: &str, dry_run: bool) -> Result<(), String> {
-    if super::time::parse(before).is_some_and(|time| time > klamm::clock::Clock::new().now().wall) {
+    if super::time::parse(before).is_some_and(|time| time > crate::clock::Clock::new().now().wall) {
         return Err(format!("`--before {before}` is in the future; to delete all records, use `--before latest`"));
     }
     let parts = offsets::partitions(admin, place).await?;

@@ -6,7 +6,7 @@ use super::output::{Output, Table, outln, printable};
 use super::scram::{self, ITERATIONS_DEFAULT};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use klamm::client::admin::{Admin, unexpected_response};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::Response;
 use klamm_core::security::Secret;

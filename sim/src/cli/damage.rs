@@ -1,7 +1,7 @@
 //! The `damage` command.
 
 use super::seeds;
-use klamm_sim::damage::Trial;
+use crate::damage::Trial;
 use std::ops::Range;
 use std::process::ExitCode;
 

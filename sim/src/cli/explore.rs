@@ -4,9 +4,9 @@ use super::{mutant, switch};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use klamm_core::probe::Mutation;
-use klamm_sim::model::explore::{self, Count, End, Limits, Model};
-use klamm_sim::model::partition::{self, PartitionModel};
-use klamm_sim::model::quorum::{self, QuorumModel};
+use crate::model::explore::{self, Count, End, Limits, Model};
+use crate::model::partition::{self, PartitionModel};
+use crate::model::quorum::{self, QuorumModel};
 use std::process::ExitCode;
 use std::time::Instant;
 

@@ -1,9 +1,9 @@
 //! The `large` command.
 
 use super::{Job, Ran, Tier, caught, tell, timed};
-use klamm_sim::plan::NODES_MAX;
-use klamm_sim::plan::current::Plan;
-use klamm_sim::run::{Size, run_large};
+use crate::plan::NODES_MAX;
+use crate::plan::current::Plan;
+use crate::run::{Size, run_large};
 use std::process::ExitCode;
 use std::time::Instant;
 

@@ -3,7 +3,7 @@
 use super::{Job, Tier, failed};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use klamm_jepsen::history::{History, Mop, Polled, Record};
-use klamm_sim::plan::current::Plan;
+use crate::plan::current::Plan;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};

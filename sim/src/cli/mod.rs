@@ -17,13 +17,13 @@ mod tapes;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use klamm_core::probe::Mutation;
-use klamm_sim::chance::Chance;
-use klamm_sim::outcome::{Outcome, rule_of};
-use klamm_sim::plan::current::Plan;
-use klamm_sim::plan::{NODES_MAX, Profile, Traffic};
-use klamm_sim::report::Recorder;
-use klamm_sim::run;
-use klamm_sim::tape::current::Tape;
+use crate::chance::Chance;
+use crate::outcome::{Outcome, rule_of};
+use crate::plan::current::Plan;
+use crate::plan::{NODES_MAX, Profile, Traffic};
+use crate::report::Recorder;
+use crate::run;
+use crate::tape::current::Tape;
 use std::io::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -356,7 +356,7 @@ fn cpu_time() -> Option<Duration> {
 
 #[cfg(madsim)]
 fn madsim_tier(plan: Plan, recorder: &Recorder) -> Outcome {
-    klamm_sim::cluster::madsim::run_plan(plan, recorder)
+    crate::cluster::madsim::run_plan(plan, recorder)
 }
 
 #[cfg(not(madsim))]
@@ -378,7 +378,7 @@ fn switch(mutant: Option<Mutation>) {
     }
 }
 
-pub(super) fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     // Panics are verdicts here; the report names them.
     std::panic::set_hook(Box::new(|_| {}));
     match Cli::parse().command {

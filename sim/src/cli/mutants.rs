@@ -4,7 +4,7 @@ use super::sweep::{run_all, run_through};
 use super::{How, Job, Tier, replay_line, word};
 use klamm_core::collections::SortedMap;
 use klamm_core::probe::Mutation;
-use klamm_sim::plan::{Profile, Traffic};
+use crate::plan::{Profile, Traffic};
 use std::process::ExitCode;
 
 /// Trials begin so many seeds apart.

@@ -1,7 +1,7 @@
 //! The report of one run, as `--report` asks for it.
 
 use super::{Job, Ran};
-use klamm_sim::report::{self, Recorder, Told};
+use crate::report::{self, Recorder, Told};
 use std::path::Path;
 use std::process::Command;
 

@@ -1,7 +1,7 @@
 //! How fast the simulator is, on plans that stay the same: three brokers and six partitions, with all checks and the trace hash.
 
 use super::{Job, Tier};
-use klamm_sim::plan::current::Plan;
+use crate::plan::current::Plan;
 use std::process::ExitCode;
 
 /// The median of so many is told: the first run of a process waits for its memory, and any may share its core.

@@ -2,8 +2,8 @@
 
 use super::{How, Job, Keep, Ran, Tier, failed, mutant, run_and_tell};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use klamm_sim::shrink::{Tried, shrink_tape};
-use klamm_sim::tape::current::Tape;
+use crate::shrink::{Tried, shrink_tape};
+use crate::tape::current::Tape;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 

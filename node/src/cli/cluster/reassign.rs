@@ -7,9 +7,10 @@ use crate::cli::configs::{self, BROKER, TOPIC};
 use crate::cli::output::{Table, ids, outln};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use klamm::client::admin::{Admin, unexpected_response};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::client::TopicPartition;
 use klamm_core::collections::{SortedMap, SortedSet};
+use std::collections::BTreeSet;
 use klamm_core::id::BrokerId;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
@@ -18,7 +19,6 @@ use klamm_core::wire::api::list_partition_reassignments::ListPartitionReassignme
 use klamm_core::wire::api::metadata::MetadataResponse;
 use klamm_core::wire::api::unregister_broker::UnregisterBrokerRequest;
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Partitions or topics in one request.

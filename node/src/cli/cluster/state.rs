@@ -2,7 +2,7 @@
 
 use crate::cli::ask::{accept, address};
 use crate::cli::output::{Output, Table, ids, outln};
-use klamm::client::admin::{Admin, unexpected_response};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::partition::OFFSETS_TOPIC;

@@ -2,8 +2,8 @@
 
 use crate::cli::http::Pages;
 use crate::cli::serve::{disks, world};
-use klamm::config::Config;
-use klamm::{Node, Stopped};
+use crate::config::Config;
+use crate::{Node, Stopped};
 use std::future::poll_fn;
 use std::task::Poll;
 

@@ -3,8 +3,8 @@
 use crate::cli::scram::{self, random_bytes};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use klamm::clock::Clock;
-use klamm::config::properties::line;
+use crate::clock::Clock;
+use crate::config::properties::line;
 use klamm_core::security::STANDARD_AUTHORIZER;
 use klamm_core::security::scram::Scram;
 use klamm_core::wire::records::metadata::SecurityRecord;

@@ -3,7 +3,7 @@
 use crate::cli::ask::{accept, leader};
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::cli::time;
-use klamm::client::admin::{Admin, unexpected_response};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::id::{Offset, ProducerEpoch, ProducerId};

@@ -8,7 +8,7 @@ use axum::http::header::{HOST, ORIGIN};
 use axum::http::uri::Authority;
 use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse as _;
-use klamm::http::{Answer, Method, Request, Site, StatusCode};
+use crate::http::{Answer, Method, Request, Site, StatusCode};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};

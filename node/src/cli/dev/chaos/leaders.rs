@@ -2,7 +2,7 @@
 
 use super::ports::Ports;
 use crate::cli::ask::accept;
-use klamm::client::admin::{Admin, unexpected_response};
+use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::client::io::Address;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, PartitionIndex};

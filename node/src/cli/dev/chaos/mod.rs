@@ -73,7 +73,7 @@ impl Chaos {
         }
         let (timeline, (queue, triggered)) = (Arc::new(Timeline::new()), mpsc::channel(QUEUED_MAX));
         let control = Arc::new(Control { seed, brokers, timeline: Arc::clone(&timeline), queue });
-        tokio::spawn(klamm::http::serve(bind(ports.control()).await?, Arc::new(NoWebPages(control))));
+        tokio::spawn(crate::http::serve(bind(ports.control()).await?, Arc::new(NoWebPages(control))));
         Ok(Self { ports, brokers, seed, proxies, timeline, triggered })
     }
 
