@@ -7,7 +7,7 @@ ARG KLAMM_COMMIT
 RUN cargo build --release --locked --bin klamm
 
 FROM debian:bookworm-slim
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libssl3 && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 1000 --user-group klamm \
     && install -d -o klamm -g root -m 775 /var/lib/kafka/data
 COPY --from=build /src/target/release/klamm /usr/local/bin/klamm
