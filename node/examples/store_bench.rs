@@ -4,9 +4,9 @@
 
 use bytes::Bytes;
 use klamm::fs::Disk;
-use klamm::store::{Identity, MetaProperties, Options, Outcome, Store, contract, format, open};
+use klamm::store::{Identity, MetaProperties, Options, Store, contract, format, open};
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
-use klamm_core::store::{StoreOp, Stored};
+use klamm_core::store::op::{Outcome, StoreOp, Stored};
 use klamm_core::wire::batch::Batch;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ impl Bench {
     fn submit(&mut self, op: StoreOp) {
         self.tickets += 1;
         self.flying += 1;
-        self.store.submit(Ticket(self.tickets), op);
+        self.store.start(Ticket(self.tickets), op);
     }
 
     async fn ask(&mut self, op: StoreOp) -> Outcome {
@@ -42,7 +42,7 @@ impl Bench {
 
     async fn take(&mut self) -> Outcome {
         self.flying -= 1;
-        self.store.done().await.1
+        self.store.completion().await.1
     }
 
     async fn create(&mut self, name: &str) -> LogId {

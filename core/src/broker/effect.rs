@@ -6,7 +6,7 @@
 use super::io::{Halt, Lane, Level, Peer};
 use crate::id::{CallId, ConnId, CorrelationId, Ticket};
 use crate::protocol::{ApiKey, Request, Response};
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 
 /// An action that the driver performs for the broker.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use crate::broker::{Effect, Input};
 use crate::invariant::tests::panics;
 use crate::log::Recovered;
 use crate::passes;
-use crate::store::{StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
 use crate::time::Now;
 
 fn start(recovered: RecoveredNode) -> Broker {

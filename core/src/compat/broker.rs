@@ -3,11 +3,12 @@
 use super::codec::RequestHeader;
 use super::envelope;
 use super::messages::{ApiKey, Request, Response};
+use super::store::{StoreOp, Stored};
 use crate::broker::io::{Fetched, Halt, Lane, Level, Peer, Unreachable};
 use crate::broker::{self, Broker, ProduceBatches, RecordCheck};
 use crate::id::{CallId, ConnId, CorrelationId, ListenerId, Ticket};
 use crate::security::sasl::Verified;
-use crate::store::{StoreFault, StoreOp, Stored};
+use crate::store::StoreFault;
 use crate::time::Now;
 use crate::wire::api::produce::ProduceRequest;
 use crate::wire::batch::{BadBatch, Batch};
@@ -43,7 +44,7 @@ impl Input {
             Current::Answer { call, outcome, batches } => {
                 Self::Answer { call, outcome: outcome.map(|body| Response::from_current(None, body)), batches }
             }
-            Current::Stored { ticket, outcome } => Self::Stored { ticket, outcome },
+            Current::Stored { ticket, outcome } => Self::Stored { ticket, outcome: outcome.map(Stored::narrow).transpose()? },
             Current::Stop => Self::Stop,
             Current::Produce { conn, header, body, batches: _ } => {
                 Self::Request { conn, header: RequestHeader::from_current(header), body: body.into(), batches: Vec::new() }
@@ -91,7 +92,7 @@ impl Effect {
                 Self::Call { call, to, version, body }
             }
             Current::HangUp { call } => Self::HangUp { call },
-            Current::Store { ticket, op } => Self::Store { ticket, op },
+            Current::Store { ticket, op } => Self::Store { ticket, op: StoreOp::narrow(op)? },
             Current::Close { conn, why } => Self::Close { conn, why },
             Current::Note { level, text } => Self::Note { level, text },
             Current::Halt { why } => Self::Halt { why },
@@ -116,7 +117,7 @@ impl Effect {
                 Current::Call { call, to, version, body }
             }
             Self::HangUp { call } => Current::HangUp { call },
-            Self::Store { ticket, op } => Current::Store { ticket, op },
+            Self::Store { ticket, op } => Current::Store { ticket, op: op.widen() },
             Self::Close { conn, why } => Current::Close { conn, why },
             Self::Note { level, text } => Current::Note { level, text },
             Self::Halt { why } => Current::Halt { why },
@@ -143,7 +144,7 @@ impl Broker {
             Input::Answer { call, outcome, batches } => {
                 Current::Answer { call, outcome: outcome.map(|body| body.into_current(self.api_of_call(call))), batches }
             }
-            Input::Stored { ticket, outcome } => Current::Stored { ticket, outcome },
+            Input::Stored { ticket, outcome } => Current::Stored { ticket, outcome: outcome.map(Stored::widen) },
             Input::Stop => Current::Stop,
         };
         self.handle_input(now, input);

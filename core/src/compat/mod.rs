@@ -8,6 +8,8 @@ pub(crate) mod codec;
 pub(crate) mod coordinator;
 mod envelope;
 pub mod extension;
+pub(crate) mod log;
 pub(crate) mod messages;
 pub(crate) mod mutant;
 pub(crate) mod quorum;
+pub(crate) mod store;

@@ -3,9 +3,10 @@
 //! The copy derives its aborted transactions, their index files and its producer snapshots from its own batches, so they always describe its own
 //! segments. It takes from the source only what no batch says: the producers of deleted segments, and the leader epochs of removed batches.
 
-use super::{Log, Ops};
+use super::Log;
 use crate::config::TopicConfig;
 use crate::id::Offset;
+use crate::log::store_op::Ops;
 use crate::mutant;
 use crate::time::Timestamp;
 use crate::wire::batch::Batch;
@@ -22,13 +23,13 @@ impl Log {
     /// Appends the next batch of `source`.
     pub(crate) fn copy_batch(&mut self, source: &Self, batch: &Batch, config: &TopicConfig, wall: Timestamp, ops: &mut Ops) {
         self.copy_epochs(source, batch.header().base_offset, ops);
-        self.take_in(batch, config, wall, ops);
+        self.append_stamped(batch, config, wall, ops);
     }
 
     /// Completes a copy that has all batches of `source`.
     pub(crate) fn finish_copy(&mut self, source: &Self, ops: &mut Ops) {
         assert_eq!(self.end, source.end, "the copy of {} is incomplete", self.name);
-        self.advance_start(source.start, ops);
+        self.raise_start(source.start, ops);
         self.copy_epochs(source, self.end, ops);
         self.learn_producers(&source.producers);
     }

@@ -17,6 +17,7 @@ pub(crate) mod store_op;
 pub mod tail;
 pub mod transactions;
 
+pub use crate::compat::log::Ops;
 use crate::config::{Durability, TopicConfig};
 use crate::id::{DirId, LeaderEpoch, LogId, Offset, Uuid};
 use crate::time::Timestamp;
@@ -292,14 +293,21 @@ impl Log {
 
     /// Takes `batch` in at the end, under `epoch`, rolling first where it must. What the store has to do is pushed to `ops`, in order.
     /// Returns the stamped batch.
-    pub fn append(&mut self, batch: &Batch, epoch: LeaderEpoch, config: &TopicConfig, wall: Timestamp, ops: &mut Ops) -> Batch {
+    pub(crate) fn append_as_leader(
+        &mut self,
+        batch: &Batch,
+        epoch: LeaderEpoch,
+        config: &TopicConfig,
+        wall: Timestamp,
+        ops: &mut store_op::Ops,
+    ) -> Batch {
         let stamped = batch.stamp(self.end, epoch);
-        self.take_in(&stamped, config, wall, ops);
+        self.append_stamped(&stamped, config, wall, ops);
         stamped
     }
 
     /// Takes in a batch as its leader stamped it: it begins at the end, or behind it, where compaction has taken away what stood between.
-    pub fn take_in(&mut self, stamped: &Batch, config: &TopicConfig, wall: Timestamp, ops: &mut Ops) {
+    pub(crate) fn append_stamped(&mut self, stamped: &Batch, config: &TopicConfig, wall: Timestamp, ops: &mut store_op::Ops) {
         let header = *stamped.header();
         assert!(header.base_offset >= self.end, "a batch at {} at the end {} of {}", header.base_offset, self.end, self.name);
         // Behind a gap a new epoch is taken to begin with that: the one before may have ended anywhere in it.
@@ -316,7 +324,7 @@ impl Log {
         }
         let active = self.segments.active();
         if is_far(active.base) || active.must_roll(&header, config, wall) || self.segments.must_roll_untimed(config, wall) {
-            self.roll(ops);
+            self.roll_segment(ops);
         }
         let before = self.epochs.latest();
         self.epochs.assign(header.leader_epoch, gap);
@@ -335,7 +343,7 @@ impl Log {
     }
 
     /// Seals the active segment. The producers as of its end go to a snapshot.
-    pub fn roll(&mut self, ops: &mut Ops) {
+    pub(crate) fn roll_segment(&mut self, ops: &mut store_op::Ops) {
         self.segments.roll(self.end);
         ops.writes.push(StoreOp::Roll { log: self.id, at: self.end });
         let sealed = self.segments.all().windows(2).map(|pair| (pair[0].base, pair[1].base));
@@ -344,7 +352,7 @@ impl Log {
     }
 
     /// Recovery reads only what stands behind the newest snapshot: none is taken while the file of the epochs lacks some of those before.
-    fn save_producers(&mut self, ops: &mut Ops) {
+    fn save_producers(&mut self, ops: &mut store_op::Ops) {
         if mutant!(DiscardUnremembered) || self.epochs_unsaved {
             return;
         }
@@ -366,7 +374,7 @@ impl Log {
     }
 
     /// Saves the epochs, if they could not be saved before.
-    pub fn save_epochs_again(&mut self, ops: &mut Ops) {
+    pub(crate) fn retry_saving_epochs(&mut self, ops: &mut store_op::Ops) {
         if self.epochs_unsaved {
             ops.saves.push(self.epoch_checkpoint());
         }
@@ -436,7 +444,7 @@ impl Log {
     }
 
     /// Moves the start up to `to` (retention, `DeleteRecords`). The segments below stay until they are discarded.
-    pub fn advance_start(&mut self, to: Offset, ops: &mut Ops) {
+    pub(crate) fn raise_start(&mut self, to: Offset, ops: &mut store_op::Ops) {
         if to <= self.start {
             return;
         }
@@ -450,13 +458,13 @@ impl Log {
     /// Discards the segments below the start whose producers a durable snapshot holds: after a crash nothing else would tell what a producer's next
     /// batch is. Where none does, one is taken now, and the segments go another time. A snapshot that is not committed, or lies above what is durable
     /// here, may be cut off, and does not count.
-    pub fn discard(&mut self, high: Offset, ops: &mut Ops) {
+    pub(crate) fn discard_segments(&mut self, high: Offset, ops: &mut store_op::Ops) {
         let saved = self.snapshots.range(..=high.min(self.durable())).rev().find(|(_, is_saved)| **is_saved).map(|(at, _)| *at);
         if let Some(at) = saved {
-            self.discard_below(at, ops);
+            self.discard_segments_below(at, ops);
         }
         if mutant!(DiscardUnremembered) {
-            return self.discard_below(self.end, ops);
+            return self.discard_segments_below(self.end, ops);
         }
         let Some(base) = self.segments.all().get(1).map(|next| next.base).filter(|base| *base <= self.start) else { return };
         if self.snapshots.range(base..).next().is_none() {
@@ -466,7 +474,7 @@ impl Log {
     }
 
     /// Discards the segments below the start that end at or below `limit`.
-    pub fn discard_below(&mut self, limit: Offset, ops: &mut Ops) {
+    pub(crate) fn discard_segments_below(&mut self, limit: Offset, ops: &mut store_op::Ops) {
         let below = self.start.min(limit);
         if self.segments.discard(below) {
             let gone = if mutant!(SegmentsStay) { Offset::ZERO } else { below };
@@ -479,7 +487,7 @@ impl Log {
     }
 
     /// Forgets its leader epochs: it has no record of any.
-    pub fn forget_epochs(&mut self, ops: &mut Ops) {
+    pub(crate) fn clear_epochs(&mut self, ops: &mut store_op::Ops) {
         (self.epochs, self.file_epochs) = (Epochs::default(), Epochs::default());
         ops.saves.push(self.epoch_checkpoint());
     }
@@ -542,15 +550,6 @@ impl Log {
     }
 }
 
-/// What the store shall do: writes in order, and small files of the log's folder.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ops {
-    /// In this order.
-    pub writes: Vec<StoreOp>,
-    /// In any order.
-    pub saves: Vec<SmallFile>,
-}
-
 /// A small file of a log's folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SmallFile {
@@ -573,6 +572,7 @@ pub enum Holds {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use super::store_op::Ops;
     use super::*;
     use crate::config::Properties;
     use crate::config::layers::Layers;
@@ -607,11 +607,11 @@ pub(crate) mod tests {
         let none = Properties::new();
         let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
         let mut ops = Ops::default();
-        log.append(&numbered(0), LeaderEpoch(0), &config, Timestamp(1000), &mut ops);
-        log.roll(&mut ops);
+        log.append_as_leader(&numbered(0), LeaderEpoch(0), &config, Timestamp(1000), &mut ops);
+        log.roll_segment(&mut ops);
         log.wrote(Offset(1));
         log.synced_to(Offset(1));
-        log.advance_start(Offset(1), &mut ops);
+        log.raise_start(Offset(1), &mut ops);
         log
     }
 
@@ -658,12 +658,12 @@ pub(crate) mod tests {
         let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         for (base, bases) in [(3_000_000_000, vec![0, 3_000_000_000]), (3_000_000_009, vec![0, 3_000_000_000])] {
-            log.take_in(&numbered(0).stamp(Offset(base), LeaderEpoch(0)), &config, Timestamp(1000), &mut Ops::default());
+            log.append_stamped(&numbered(0).stamp(Offset(base), LeaderEpoch(0)), &config, Timestamp(1000), &mut Ops::default());
             assert_eq!(log.segments().all().iter().map(|segment| segment.base.0).collect::<Vec<_>>(), bases);
             assert_eq!(log.end(), Offset(base + 1));
         }
         let mut ops = Ops::default();
-        log.take_in(&numbered(0).stamp(Offset(9_000_000_000), LeaderEpoch(1)), &config, Timestamp(1000), &mut ops);
+        log.append_stamped(&numbered(0).stamp(Offset(9_000_000_000), LeaderEpoch(1)), &config, Timestamp(1000), &mut ops);
         assert_eq!(log.epochs().end_of(LeaderEpoch(0), log.end()), (LeaderEpoch(0), Offset(3_000_000_010)));
         assert!(matches!(
             ops.writes[..],
@@ -689,7 +689,7 @@ pub(crate) mod tests {
 
     fn discard(log: &mut Log, high: i64) -> Ops {
         let mut ops = Ops::default();
-        log.discard(Offset(high), &mut ops);
+        log.discard_segments(Offset(high), &mut ops);
         ops
     }
 
@@ -723,7 +723,7 @@ pub(crate) mod tests {
         let text = epochs.encode();
         let found = Recovered { end: Offset(5), epochs, ..Recovered::empty() };
         let mut log = Log::new(LogId(1), "t-0".into(), Durability::Fsync, found);
-        log.advance_start(Offset(4), &mut Ops::default());
+        log.raise_start(Offset(4), &mut Ops::default());
         assert_eq!(log.epochs().entries(), [(LeaderEpoch(12), Offset(4))]);
         assert_eq!(log.epoch_checkpoint().bytes, text);
     }
@@ -736,10 +736,10 @@ pub(crate) mod tests {
         let found = Recovered { end: Offset(3), epochs, epochs_saved: false, ..Recovered::empty() };
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, found);
         let mut ops = Ops::default();
-        log.roll(&mut ops);
+        log.roll_segment(&mut ops);
         assert!(ops.saves.is_empty(), "{ops:?}");
         assert_eq!(log.last_words().0, "t-0/leader-epoch-checkpoint");
-        log.save_epochs_again(&mut ops);
+        log.retry_saving_epochs(&mut ops);
         assert!(matches!(&ops.saves[..], [SmallFile { holds: Holds::Epochs, .. }]), "{ops:?}");
         log.epochs_saved(true);
         assert_eq!(log.last_words().0, "t-0/00000000000000000003.snapshot");

@@ -1,5 +1,6 @@
 //! The store operations that a log issues, and the results that it handles. Exported by [`crate::store`], which states their contract.
 
+use super::SmallFile;
 use super::clean::Terms;
 use super::segments::Segment;
 use crate::id::{DirId, LogId, Offset, Uuid};
@@ -9,6 +10,7 @@ use bytes::Bytes;
 
 /// One operation. Names are relative to a log directory and never contain `..`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum StoreOp {
     /// Makes the folder `name` (Kafka's `topic-partition`) with an empty segment at offset 0, durably.
     Create {
@@ -154,6 +156,15 @@ pub enum StoreOp {
         /// Which.
         dir: DirId,
     },
+}
+
+/// What the store shall do: writes in order, and small files of the log's folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ops {
+    /// In this order.
+    pub(crate) writes: Vec<StoreOp>,
+    /// In any order.
+    pub(crate) saves: Vec<SmallFile>,
 }
 
 /// A log that was cleaned.

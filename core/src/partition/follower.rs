@@ -94,9 +94,10 @@ mod tests {
     use crate::config::layers::Layers;
     use crate::config::{Properties, TopicConfig};
     use crate::id::LogId;
+    use crate::log::Recovered;
     use crate::log::segments::Segment;
+    use crate::log::store_op::Ops;
     use crate::log::tests::numbered;
-    use crate::log::{Ops, Recovered};
     use crate::time::Timestamp;
 
     fn out_of_range(log: Range<i64>, held: Range<i64>) -> Astray {
@@ -111,7 +112,7 @@ mod tests {
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         let none = Properties::new();
         let config = TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
-        log.append(&numbered(0), LeaderEpoch(1), &config, Timestamp(1000), &mut Ops::default());
+        log.append_as_leader(&numbered(0), LeaderEpoch(1), &config, Timestamp(1000), &mut Ops::default());
         let mut follower = Follower::new(LeaderEpoch(1), Some(BrokerId(2)), log, Offset(0));
         follower.told_high(Offset(1));
         follower.told_start(Offset(1));

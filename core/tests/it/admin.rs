@@ -5,7 +5,7 @@ use crate::bench::{Bench, CLIENT};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
 use klamm_core::passes;
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse};

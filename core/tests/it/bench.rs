@@ -9,7 +9,8 @@ use klamm_core::id::{BrokerId, ConnId, CorrelationId, DirId, ListenerId, LogId, 
 use klamm_core::log::producers::Producers;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
 use klamm_core::protocol::{Request, RequestHeader, Response};
-use klamm_core::store::{Cleaned, FoundTime, StoreFault, StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
+use klamm_core::store::{Cleaned, FoundTime, StoreFault};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use klamm_core::wire::batch::{BadBatch, Batch, Compression};
@@ -270,6 +271,7 @@ impl Bench {
         match op {
             StoreOp::Create { dir, .. } | StoreOp::Save { dir, .. } | StoreOp::Remove { dir, .. } | StoreOp::Read { dir, .. } => *dir,
             StoreOp::Space { dir } => *dir,
+            other => unreachable!("unhandled operation {other:?}"),
             StoreOp::Append { log, .. }
             | StoreOp::Sync { log }
             | StoreOp::Load { log, .. }
@@ -351,6 +353,7 @@ impl Bench {
                 (offset < until).then_some(FoundTime { offset, time, epoch: batch.header().leader_epoch })
             })),
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
+            other => unreachable!("unhandled operation {other:?}"),
             StoreOp::Truncate { log, .. } | StoreOp::Reopen { log } => Stored::Reopened(Box::new(self.logs[&log].recovered(None))),
         }
     }

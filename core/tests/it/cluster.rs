@@ -7,7 +7,7 @@ use klamm_core::controller::features::SUPPORTED;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
 use klamm_core::passes;
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::alter_partition::{AlterPartitionRequest, BrokerState, PartitionData, TopicData};
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};

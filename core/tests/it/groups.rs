@@ -8,7 +8,7 @@ use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_core::passes;
 use klamm_core::protocol::{Request, Response};
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;

@@ -5,7 +5,7 @@ use crate::bench::{Bench, CLIENT};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::passes;
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};

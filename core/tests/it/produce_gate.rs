@@ -7,7 +7,7 @@ use klamm_core::broker::{Input, ProduceBatches, ProduceEvent, RecordCheck};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{ConnId, CorrelationId, Offset};
 use klamm_core::protocol::{ApiKey, RequestHeader};
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};

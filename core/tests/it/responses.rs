@@ -6,7 +6,7 @@ use crate::trio::Trio;
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, ConnId, Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};

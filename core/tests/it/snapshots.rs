@@ -9,7 +9,7 @@ use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::log::snapshot::SnapshotId;
 use klamm_core::passes;
 use klamm_core::protocol::Response;
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::fetch_snapshot::{self as api, FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot};
 use klamm_core::wire::api::metadata::MetadataRequest;

@@ -12,7 +12,8 @@ use klamm_core::log::checkpoint::{SYNCED_METADATA, encode_tail};
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
 use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response};
-use klamm_core::store::{Located, Region, StoreFault, StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
+use klamm_core::store::{Located, Region, StoreFault};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -718,6 +719,7 @@ impl Member {
             | StoreOp::Read { dir, .. }
             | StoreOp::Remove { dir, .. }
             | StoreOp::Space { dir } => Some(*dir),
+            other => unreachable!("unhandled operation {other:?}"),
             StoreOp::Delete { log, .. }
             | StoreOp::Append { log, .. }
             | StoreOp::Roll { log, .. }
@@ -814,6 +816,7 @@ impl Member {
                 Stored::Read { size: size as u64, bytes: bytes.slice(from..size.min(from + max_bytes as usize)) }
             }
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: if is_full { 0 } else { self.free_bytes } },
+            other => unreachable!("unhandled operation {other:?}"),
         })
     }
 

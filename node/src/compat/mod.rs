@@ -6,3 +6,4 @@ pub(crate) mod admin;
 pub(crate) mod client;
 mod meter;
 pub(crate) mod observer;
+pub(crate) mod store;

@@ -17,7 +17,8 @@ use klamm_core::broker::{Broker, Effect, Input, ProduceEvent, RecordCheck, Secur
 use klamm_core::id::{ConnId, CorrelationId, ListenerId, Ticket};
 use klamm_core::mutant;
 use klamm_core::protocol::{Request, Response};
-use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{StoreOp, Stored};
 use klamm_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

@@ -21,7 +21,8 @@ use klamm_core::broker::io::Halt;
 use klamm_core::broker::{self, Broker, RecoveredNode, View};
 use klamm_core::id::{DirId, ListenerId, Offset, Ticket, Uuid};
 use klamm_core::log::FoundLog;
-use klamm_core::store::{StoreFault, StoreOp};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::StoreOp;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -437,8 +438,8 @@ async fn keep_store<F: Fs>(
         loop {
             // Operations first: what comes together is written together.
             let more = ops.poll_recv_many(cx, &mut taken, OPS_AT_ONCE);
-            taken.drain(..).for_each(|(ticket, op)| store.submit(ticket, op));
-            while let Poll::Ready(outcome) = store.poll(cx) {
+            taken.drain(..).for_each(|(ticket, op)| store.start(ticket, op));
+            while let Poll::Ready(outcome) = store.poll_completion(cx) {
                 drop(done.send(outcome));
             }
             match more {

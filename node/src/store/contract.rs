@@ -4,7 +4,7 @@
 
 mod clean;
 
-use super::{Identity, MetaProperties, Opened, Options, Outcome, Store, format, open};
+use super::{Identity, MetaProperties, Opened, Options, Store, format, open};
 use crate::sys::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerId, Ticket, Uuid};
@@ -12,7 +12,8 @@ use klamm_core::log::checkpoint::{self, STARTS_FILE};
 use klamm_core::log::producers::Producers;
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, Recovered};
-use klamm_core::store::{FoundTime, Located, StoreFault, StoreOp, Stored};
+use klamm_core::store::op::{Outcome, StoreOp, Stored};
+use klamm_core::store::{FoundTime, Located, StoreFault};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity as Producer, Payload};
@@ -73,14 +74,14 @@ impl<F: Fs + Clone> Subject<F> {
 
     fn issue(&mut self, op: StoreOp) -> Ticket {
         self.tickets += 1;
-        self.store.submit(Ticket(self.tickets), op);
+        self.store.start(Ticket(self.tickets), op);
         Ticket(self.tickets)
     }
 
     /// Issues one operation when nothing else is outstanding, and waits for it.
     async fn ask(&mut self, op: StoreOp) -> Outcome {
         let ticket = self.issue(op);
-        let (answered, outcome) = self.store.done().await;
+        let (answered, outcome) = self.store.completion().await;
         assert_eq!(answered, ticket);
         outcome
     }
@@ -236,7 +237,7 @@ async fn operations_may_be_issued_at_once<F: Fs + Clone>(fs: &F) {
     assert!(s.store.outstanding().bytes > 0);
     let mut got = Vec::new();
     for _ in &expected {
-        got.push(s.store.done().await);
+        got.push(s.store.completion().await);
     }
     let outcome = |at: usize| got.iter().find(|(ticket, _)| *ticket == expected[at]).map(|(_, outcome)| outcome.clone()).expect("answered");
     assert_eq!(outcome(0), Ok(Stored::Done));
@@ -405,7 +406,7 @@ async fn deleted_logs_free_their_name<F: Fs + Clone>(fs: &F) {
     ];
     let tickets: Vec<Ticket> = ops.into_iter().map(|op| s.issue(op)).collect();
     for _ in &tickets {
-        let (ticket, outcome) = s.store.done().await;
+        let (ticket, outcome) = s.store.completion().await;
         assert_eq!(outcome.is_ok(), ticket != tickets[2], "{ticket}: {outcome:?}");
     }
     assert!(!s.bases(&located).await.is_empty(), "what was located stays readable for a while");
@@ -479,7 +480,7 @@ async fn snapshots_of_segments_that_are_to_go_hold_nothing_up<F: Fs + Clone>(fs:
     let issued: Vec<(i64, Ticket)> = (1..=10).map(|at| (at * 2, s.issue(save(at * 2)))).collect();
     let mut saved = Vec::new();
     for (at, ticket) in issued {
-        let (answered, outcome) = s.store.done().await;
+        let (answered, outcome) = s.store.completion().await;
         assert_eq!(answered, ticket);
         match outcome {
             Ok(Stored::Done) => saved.push(at),
@@ -842,6 +843,6 @@ async fn a_directory_is_checked<F: Fs + Clone>(fs: &F) {
     drop(s);
     let Opened { mut store, dirs } = open(vec![(DIR, fs.clone())], &owner(2), OPTIONS).await;
     assert!(matches!(dirs[0].1, Err(super::OpenError::Foreign(_))));
-    store.submit(Ticket(1), StoreOp::Space { dir: DIR });
-    assert!(matches!(store.done().await, (Ticket(1), Err(StoreFault::Offline { .. }))));
+    store.start(Ticket(1), StoreOp::Space { dir: DIR });
+    assert!(matches!(store.completion().await, (Ticket(1), Err(StoreFault::Offline { .. }))));
 }

@@ -1,7 +1,7 @@
 //! Executes `StoreOp`s on files, with per-log ordering, group commit per disk, and reads that overtake writes. The contract is documented
 //! in `klamm_core::store`.
 //!
-//! The store is async but needs no runtime, threads or timers, only an `Fs`. The caller calls `submit` and polls `done`, and all work
+//! The store is async but needs no runtime, threads or timers, only an `Fs`. The caller calls `start` and polls `completion`, and all work
 //! happens inside that poll. The node polls it from a task; the simulator's mesh polls it on disk completions. The core decides what to
 //! truncate, roll or retain. The store owns the recovery points and the clean shutdown marker.
 //!
@@ -82,7 +82,8 @@ use crate::sys::fs::Fs;
 use clean::Order;
 use dir::Dir;
 use klamm_core::id::{DirId, LogId, Ticket, Uuid};
-use klamm_core::store::{StoreFault, StoreOp, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{self, StoreOp, Stored};
 use log::{Append, Job, Log};
 use read::Query;
 use side::Chore;
@@ -92,8 +93,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use tasks::{Spawner, Tasks, lock};
 
-/// How an operation ended.
-pub type Outcome = Result<Stored, StoreFault>;
+pub use crate::compat::store::Outcome;
 
 /// What an operator may set.
 #[derive(Clone, Copy, Debug)]
@@ -131,7 +131,7 @@ pub(crate) struct Slip {
 
 #[derive(Default)]
 struct Desk {
-    done: VecDeque<(Ticket, Outcome)>,
+    done: VecDeque<(Ticket, op::Outcome)>,
     outstanding: Outstanding,
 }
 
@@ -155,12 +155,12 @@ struct Logs<F: Fs> {
 
 impl<F: Fs> Shared<F> {
     /// Answers an operation. Nothing ends well any more once its directory is offline.
-    fn finish(&self, slip: Slip, dir: &Dir<F>, outcome: Outcome) {
+    fn finish(&self, slip: Slip, dir: &Dir<F>, outcome: op::Outcome) {
         let outcome = dir.offline().map_or(outcome, Err);
         self.answer(slip, outcome);
     }
 
-    fn answer(&self, slip: Slip, outcome: Outcome) {
+    fn answer(&self, slip: Slip, outcome: op::Outcome) {
         let mut desk = lock(&self.desk);
         desk.outstanding.ops -= 1;
         desk.outstanding.bytes -= slip.bytes;
@@ -194,8 +194,8 @@ impl<F: Fs> Store<F> {
         self.shared.dirs.values().for_each(|dir| dir.journal.configure(bytes, salt));
     }
 
-    /// Begins an operation. Its outcome comes from `done`, once, whatever happens.
-    pub fn submit(&mut self, ticket: Ticket, op: StoreOp) {
+    /// Begins an operation. Its outcome comes from `completion`, once, whatever happens.
+    pub fn start(&mut self, ticket: Ticket, op: StoreOp) {
         let bytes = bytes_of(&op);
         {
             let outstanding = &mut lock(&self.shared.desk).outstanding;
@@ -206,12 +206,12 @@ impl<F: Fs> Store<F> {
     }
 
     /// The next operation that has ended. Works on all of them while it is polled; pending for ever when nothing is outstanding.
-    pub fn done(&mut self) -> impl Future<Output = (Ticket, Outcome)> + Send {
-        poll_fn(|cx| self.poll(cx))
+    pub fn completion(&mut self) -> impl Future<Output = (Ticket, op::Outcome)> + Send {
+        poll_fn(|cx| self.poll_completion(cx))
     }
 
-    /// As `done`.
-    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(Ticket, Outcome)> {
+    /// As `completion`.
+    pub fn poll_completion(&mut self, cx: &mut Context<'_>) -> Poll<(Ticket, op::Outcome)> {
         if let Some(done) = self.take_done() {
             return Poll::Ready(done);
         }
@@ -219,7 +219,7 @@ impl<F: Fs> Store<F> {
         self.take_done().map_or(Poll::Pending, Poll::Ready)
     }
 
-    fn take_done(&self) -> Option<(Ticket, Outcome)> {
+    fn take_done(&self) -> Option<(Ticket, op::Outcome)> {
         lock(&self.shared.desk).done.pop_front()
     }
 
@@ -275,6 +275,7 @@ fn bytes_of(op: &StoreOp) -> u64 {
         | StoreOp::FindTime { .. }
         | StoreOp::Remove { .. }
         | StoreOp::Space { .. } => 0,
+        _ => 0,
     }
 }
 
@@ -299,6 +300,7 @@ fn route<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, op: StoreOp) {
         StoreOp::Remove { dir, name } => chore(shared, slip, dir, &name.clone(), |slip| Chore::Remove { slip, path: name }),
         StoreOp::Read { dir, name, from, max_bytes } => read_file(shared, slip, dir, name, from, max_bytes),
         StoreOp::Space { dir } => space(shared, slip, dir),
+        _ => unreachable!("the store handles every operation of its core"),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Every header of a result is verified, and a result ends before the first one that is corrupt. A read that overlaps a truncation is retried.
 
+use super::Shared;
 use super::cursor::{Cursor, Span};
 use super::decode::Decoder;
 use super::files::Kind;
@@ -11,12 +12,12 @@ use super::log::{Body, Log};
 use super::permits::Activity;
 use super::tasks::lock;
 use super::window::Unreadable;
-use super::{Outcome, Shared};
 use crate::sys::fs::{File, Fs};
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
 use klamm_core::probe;
-use klamm_core::store::{FoundTime, Located, Region, StoreFault, Stored};
+use klamm_core::store::op::{Outcome, Stored};
+use klamm_core::store::{FoundTime, Located, Region, StoreFault};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, BatchHeader, HEADER_BYTES};
 use klamm_core::wire::record::BadRecords;

@@ -1,9 +1,9 @@
 //! Free-space checks, and closing deleted segments so that their space is freed.
 
+use super::Files;
 use super::dir::Dir;
-use super::{Files, Outcome};
 use crate::sys::fs::{Fs, Space};
-use klamm_core::store::Stored;
+use klamm_core::store::op::{Outcome, Stored};
 
 /// When deleted segments are closed even though a response still refers to them.
 #[derive(Clone, Copy, Debug)]

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
 use klamm_core::probe;
-use klamm_core::store::{StoreFault, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::Stored;
 use std::io;
 use std::sync::Arc;
 

@@ -37,7 +37,7 @@ use klamm_core::partition::leader::Leader;
 use klamm_core::partition::{Owner, Partition, PartitionId, TRANSACTIONS_TOPIC};
 use klamm_core::protocol::{Request, Response};
 use klamm_core::quorum::{Election, Replica as Voter};
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::wire::api::fetch::PartitionData;
 use replica::{Kind, Replica, Voters};
 pub use settled::Progress;

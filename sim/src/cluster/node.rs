@@ -13,7 +13,8 @@ use klamm::store::{self, Identity, Opened, Options, Store};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, View};
 use klamm_core::controller::Image;
 use klamm_core::id::{ConnId, DirId, ListenerId, Ticket, Uuid};
-use klamm_core::store::{Region, StoreOp};
+use klamm_core::store::Region;
+use klamm_core::store::op::StoreOp;
 use klamm_core::time::Now;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -247,9 +248,9 @@ impl Node {
     }
 
     /// Gives the store something to do.
-    pub fn store(&mut self, ticket: Ticket, op: StoreOp) {
+    pub(crate) fn start_operation(&mut self, ticket: Ticket, op: StoreOp) {
         if let Life::Up(up) = &mut self.life {
-            up.store.submit(ticket, op);
+            up.store.start(ticket, op);
         }
     }
 
@@ -331,7 +332,7 @@ impl Node {
 
 impl Up {
     fn turn(&mut self, now: Now, cx: &mut Context<'_>, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
-        if let Poll::Ready((ticket, outcome)) = self.store.poll(cx) {
+        if let Poll::Ready((ticket, outcome)) = self.store.poll_completion(cx) {
             let is_ok = outcome.is_ok();
             if !is_ok {
                 last_look(self.broker.view());

@@ -4,6 +4,8 @@ use crate::check::Oracle;
 use crate::cluster::node::Node;
 use klamm_core::broker::View;
 use klamm_core::broker::io::{Effect, Input};
+use klamm_core::id::Ticket;
+use klamm_core::store::StoreOp;
 use klamm_core::time::Now;
 use klamm_core::wire::Response;
 
@@ -14,6 +16,12 @@ impl Node {
         if let Some(broker) = self.broker_mut() {
             broker.handle(now, input);
         }
+    }
+
+    /// Starts an operation of the store.
+    #[inline]
+    pub fn store(&mut self, ticket: Ticket, op: StoreOp) {
+        self.start_operation(ticket, op.widen());
     }
 
     /// The broker's next effect.

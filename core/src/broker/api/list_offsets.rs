@@ -11,7 +11,7 @@ use crate::id::{ConnId, LeaderEpoch, Offset, PartitionIndex, Ticket};
 use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
 use crate::request::Token;
-use crate::store::{StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
 use crate::time::Timestamp;
 use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse};
 use crate::wire::api::offset_for_leader_epoch::{

@@ -3,7 +3,8 @@
 use super::Context;
 use crate::broker::Effect;
 use crate::id::Ticket;
-use crate::store::{StoreFault, StoreOp, Stored};
+use crate::store::StoreFault;
+use crate::store::op::{StoreOp, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) type StoreOutcome = Result<Stored, StoreFault>;

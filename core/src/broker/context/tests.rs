@@ -3,7 +3,7 @@ use crate::broker::Effect;
 use crate::broker::fixture::{CONTROLLER, Fixture, ME, PEER, address, at_ms};
 use crate::broker::io::{Lane, Peer};
 use crate::id::{BrokerId, CallId, DirId, LogId};
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use crate::wire::api::api_versions::ApiVersionsRequest;
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use crate::id::{Offset, PartitionIndex};
 use crate::partition::OFFSETS_TOPIC;
 use crate::protocol::Response;
 use crate::request::Token;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use crate::time::Now;
 use crate::wire::api::heartbeat::HeartbeatResponse;
 use crate::wire::batch::Batch;

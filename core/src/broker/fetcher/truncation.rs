@@ -44,7 +44,7 @@ impl ReplicaFetchers {
         }
         if to >= end && is_electable {
             probe!("an empty log forgets its last leader epoch");
-            replicas.update_log(cx, id, Log::forget_epochs);
+            replicas.update_log(cx, id, Log::clear_epochs);
             return self.delay_partition(cx, leader, id);
         }
         // The records deleted here were committed, and the leader was elected without them. The two logs have nothing in common.

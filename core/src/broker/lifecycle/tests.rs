@@ -11,7 +11,7 @@ use crate::error::ErrorCode;
 use crate::id::{CallId, DirId};
 use crate::log::FoundDir;
 use crate::protocol::{Request, Response};
-use crate::store::{StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatResponse;
 use crate::wire::api::broker_registration::BrokerRegistrationResponse;
 use bytes::Bytes;

@@ -11,7 +11,7 @@ use crate::id::{Offset, Ticket};
 use crate::log::Log;
 use crate::log::clean::Dirt;
 use crate::partition::{Partition, PartitionId};
-use crate::store::{StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
 use crate::{mutant, probe};
 use std::collections::BTreeSet;
 use std::time::Duration;

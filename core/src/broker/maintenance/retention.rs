@@ -26,7 +26,7 @@ fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
         // Any larger `retention.bytes` keeps the newest segment.
         let retains_nothing = config.retention_bytes == Some(0) && log.segments().active().bytes > 0;
         if retains_nothing || log.segments().active_aged(&config, wall) {
-            log.roll(ops);
+            log.roll_segment(ops);
         }
         let limit = if mutant!(RetentionPastHw) { log.end() } else { high };
         let start = Some(log.segments().retained_from(log.start(), limit, &config, wall)).filter(|from| *from > log.start())?;

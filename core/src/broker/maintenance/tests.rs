@@ -8,9 +8,11 @@ use crate::config::{Durability, TopicConfig};
 use crate::id::{LeaderEpoch, LogId, Offset, Ticket};
 use crate::invariant::tests::panics;
 use crate::log::segments::Segment;
-use crate::log::{Log, Ops, Recovered};
+use crate::log::store_op::Ops;
+use crate::log::{Log, Recovered};
 use crate::partition::{OFFSETS_TOPIC, Partition};
-use crate::store::{Cleaned, StoreFault, StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
+use crate::store::{Cleaned, StoreFault};
 use crate::time::Timestamp;
 use crate::wire::batch::Compression;
 use crate::wire::record::{BatchBuilder, Identity, Payload};
@@ -203,7 +205,7 @@ fn segments_without_timestamps_roll_and_expire_by_their_write_time() {
     let open = |found| Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, found);
     let mut log = open(Recovered::empty());
     for wall in [100, 600, 601] {
-        log.append(&batch, LeaderEpoch(0), &config, Timestamp(wall), &mut Ops::default());
+        log.append_as_leader(&batch, LeaderEpoch(0), &config, Timestamp(wall), &mut Ops::default());
     }
     let expired = |log: &Log, wall| {
         let (segments, wall) = (log.segments(), Timestamp(wall));

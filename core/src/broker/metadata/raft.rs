@@ -8,7 +8,7 @@ use crate::log::Log;
 use crate::probe;
 use crate::quorum::io::Action;
 use crate::quorum::{Quorum, Tail, Voter, Voters};
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use crate::time::Now;
 use crate::wire::batch::{Batch, BatchHeader};
 use crate::wire::records::control::ControlRecord;

@@ -13,7 +13,7 @@ use crate::id::{LeaderEpoch, Offset};
 use crate::log::Log;
 use crate::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, encode_tail};
 use crate::probe;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 
 #[derive(Clone, Debug)]
 pub(super) struct Recovery {
@@ -105,7 +105,7 @@ impl MetadataManager {
         probe!("a snapshot replaces a corrupt part of the metadata log");
         cx.error(format!("the metadata log is corrupt at offset {at}: {why}; replacing it with a snapshot"));
         if log.segments().active().base < log.end() {
-            replicas.update_log(cx, METADATA, Log::roll);
+            replicas.update_log(cx, METADATA, Log::roll_segment);
         }
         self.delete_corrupt_segments(cx, replicas, self.snapshots.newest().map_or(Offset::ZERO, |id| id.end));
     }

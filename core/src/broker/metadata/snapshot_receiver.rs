@@ -14,7 +14,7 @@ use crate::log::snapshot::SnapshotId;
 use crate::partition::METADATA_TOPIC;
 use crate::protocol::Response;
 use crate::quorum::State;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use crate::wire::api::fetch_snapshot::{self as api, FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot};
 use crate::{mutant, probe};
 use bytes::{Bytes, BytesMut};

@@ -10,7 +10,8 @@ use crate::log::snapshot::{SnapshotId, Standing, standing};
 use crate::partition::METADATA_TOPIC;
 use crate::quorum::Quorum;
 use crate::request::Token;
-use crate::store::{StoreFault, StoreOp, Stored};
+use crate::store::StoreFault;
+use crate::store::op::{StoreOp, Stored};
 use crate::wire::api::fetch_snapshot::{
     self as api, FetchSnapshotRequest, FetchSnapshotResponse, NodeEndpoint, PartitionSnapshot, PartitionSnapshotResult, TopicSnapshot,
     TopicSnapshotResult,

@@ -14,7 +14,7 @@ use crate::log::Log;
 use crate::log::snapshot::SnapshotId;
 use crate::probe;
 use crate::quorum::Voters;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use crate::time::{Instant, Timestamp};
 use crate::wire::records::control::QuorumOf;
 use bytes::Bytes;

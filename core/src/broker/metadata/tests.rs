@@ -10,7 +10,7 @@ use crate::id::{LeaderEpoch, LogId, Offset};
 use crate::invariant::tests::panics;
 use crate::log::snapshot::SnapshotId;
 use crate::log::{Log, Recovered};
-use crate::store::{StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
 use crate::time::Timestamp;
 use bytes::Bytes;
 

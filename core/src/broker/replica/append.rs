@@ -9,10 +9,12 @@ use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::Offset;
 use crate::log::producers::Verdict;
-use crate::log::{Holds, Log, Ops, SmallFile};
+use crate::log::store_op::Ops;
+use crate::log::{Holds, Log, SmallFile};
 use crate::partition::leader::ProduceWait;
 use crate::partition::{Owner, Partition, PartitionId, Role};
-use crate::store::{Cleaned, StoreOp, Stored};
+use crate::store::Cleaned;
+use crate::store::op::{StoreOp, Stored};
 use crate::time::Timestamp;
 use crate::wire::batch::Batch;
 use crate::{mutant, probe};
@@ -54,7 +56,7 @@ impl ReplicaManager {
         let with_time = (config.timestamp_type == TimestampType::Append).then(|| batch.append_time(append_time));
         let mut ops = Ops::default();
         let producers = leader.log.producers().len();
-        let stamped = leader.log.append(with_time.as_ref().unwrap_or(batch), leader.epoch, config, cx.wall(), &mut ops);
+        let stamped = leader.log.append_as_leader(with_time.as_ref().unwrap_or(batch), leader.epoch, config, cx.wall(), &mut ops);
         let (header, is_new_producer) = (*stamped.header(), leader.log.producers().len() > producers);
         self.tails.push(leader.log.id(), stamped);
         let traffic = self.counters.topic(id.topic);
@@ -95,7 +97,7 @@ impl ReplicaManager {
         }
         let mut ops = Ops::default();
         let producers = follower.log.producers().len();
-        follower.log.take_in(batch, config, cx.wall(), &mut ops);
+        follower.log.append_stamped(batch, config, cx.wall(), &mut ops);
         let is_new_producer = follower.log.producers().len() > producers;
         // A follower of the metadata log serves no reads.
         if id != METADATA {
@@ -240,7 +242,7 @@ impl ReplicaManager {
     pub(crate) fn advance_log_start(&mut self, cx: &mut Context, id: PartitionId, to: Offset) {
         let Some((dir, high)) = self.get(id).filter(|p| p.open_log().is_some()).map(|p| (p.dir, p.high())) else { return };
         assert!(to <= high, "the log start offset {to} would pass the high watermark {high}");
-        self.update_log(cx, id, |log, ops| log.advance_start(to, ops));
+        self.update_log(cx, id, |log, ops| log.raise_start(to, ops));
         self.delete_old_segments(cx, id);
         self.storage.mark_checkpoint_outdated(dir, CheckpointFile::LogStarts);
     }
@@ -251,13 +253,13 @@ impl ReplicaManager {
         self.update_log(cx, id, |log, ops| {
             // The metadata log has no producers.
             if id == METADATA {
-                return log.discard_below(log.start(), ops);
+                return log.discard_segments_below(log.start(), ops);
             }
             // An active segment whose records are all deleted must be rolled before it can go.
             if log.start() == log.end() && log.segments().active().bytes > 0 {
-                log.roll(ops);
+                log.roll_segment(ops);
             }
-            log.discard(high, ops);
+            log.discard_segments(high, ops);
         });
     }
 

@@ -13,7 +13,7 @@ use crate::controller::Image;
 use crate::id::{DirId, Offset};
 use crate::log::Log;
 use crate::partition::Partition;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use std::collections::BTreeSet;
 
 impl ReplicaManager {
@@ -24,7 +24,7 @@ impl ReplicaManager {
         self.write_checkpoints(cx, CheckpointFile::LogStarts);
         let unsaved = self.table.values().filter(|partition| partition.open_log().is_some_and(Log::has_unsaved_epochs));
         for id in unsaved.map(|partition| partition.id).collect::<Vec<_>>() {
-            self.update_log(cx, id, Log::save_epochs_again);
+            self.update_log(cx, id, Log::retry_saving_epochs);
         }
         // The files of a directory that has gone offline no longer block a name.
         self.unblock_after_checkpoints(cx, image);

@@ -19,7 +19,8 @@ use crate::controller::Image;
 use crate::id::{BrokerId, LeaderEpoch, Offset};
 use crate::partition::{Damage, Loss, Partition, PartitionId, Role};
 use crate::probe;
-use crate::store::{StoreFault, Stored};
+use crate::store::StoreFault;
+use crate::store::op::Stored;
 use crate::wire::batch::Batch;
 use std::time::Duration;
 

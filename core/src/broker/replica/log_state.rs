@@ -28,7 +28,8 @@ use crate::log::{Log, Recovered};
 use crate::partition::follower::Follower;
 use crate::partition::{Loss, Owner, Partition, PartitionId, Role, Shape};
 use crate::probe;
-use crate::store::{StoreFault, StoreOp, Stored};
+use crate::store::StoreFault;
+use crate::store::op::{StoreOp, Stored};
 use crate::wire::batch::Batch;
 use std::collections::BTreeMap;
 

@@ -46,7 +46,7 @@ use crate::mutant;
 use crate::partition::follower::Follower;
 use crate::partition::leader::Leader;
 use crate::partition::{Partition, PartitionId, Role, Shape};
-use crate::store::Stored;
+use crate::store::op::Stored;
 use std::collections::VecDeque;
 
 /// The metadata log, with the topic id that Kafka gives it.

@@ -9,7 +9,7 @@ use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
 use crate::partition::PartitionId;
 use crate::probe;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -203,7 +203,7 @@ impl ReplicaManager {
         let due = state.forgotten.extract_if(.., |id, count| *count > PRODUCERS_RESERVED && !self.storage.is_full(self.table[id].dir));
         for id in due.map(|(id, _)| id).collect::<Vec<_>>() {
             if self.log(id).is_some_and(|log| log.segments().active().bytes > 0) {
-                self.update_log(cx, id, Log::roll);
+                self.update_log(cx, id, Log::roll_segment);
             }
         }
     }

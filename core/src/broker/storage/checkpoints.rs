@@ -8,7 +8,7 @@ use crate::id::{DirId, Offset};
 use crate::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use crate::log::{FoundDir, Log};
 use crate::probe;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

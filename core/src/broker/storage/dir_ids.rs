@@ -6,7 +6,7 @@ use crate::broker::config::{EPOCH_FILE, SmallFiles};
 use crate::broker::context::Context;
 use crate::config::LogDir;
 use crate::id::Uuid;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use bytes::Bytes;
 
 /// In the directory of the metadata log. Each line has an id and a path.

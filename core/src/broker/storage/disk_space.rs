@@ -8,7 +8,7 @@ use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::{Context, TimerKind};
 use crate::id::DirId;
 use crate::probe;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use std::time::Duration;
 
 /// How often free space is measured. The store counts the age of deleted segments in these intervals.

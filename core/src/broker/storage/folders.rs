@@ -4,7 +4,7 @@ use super::{LogManager, Operation};
 use crate::broker::context::Context;
 use crate::id::{DirId, LogId, Offset, Uuid};
 use crate::log::FoundLog;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
 

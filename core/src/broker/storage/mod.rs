@@ -17,7 +17,8 @@ use super::context::{Context, Deadline, Operations, StoreOutcome, Timers};
 use crate::id::{DirId, LogId, Ticket, Uuid};
 use crate::partition::PartitionId;
 use crate::probe;
-use crate::store::{StoreFault, Stored};
+use crate::store::StoreFault;
+use crate::store::op::Stored;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 

@@ -7,7 +7,7 @@ use crate::id::{DirId, LogId, Offset, Ticket};
 use crate::invariant::tests::panics;
 use crate::log::Recovered;
 use crate::log::checkpoint::HIGHS_FILE;
-use crate::store::{StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
 
 const DIR: DirId = DirId(0);
 

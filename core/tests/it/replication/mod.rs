@@ -11,7 +11,7 @@ use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
 use klamm_core::passes;
 use klamm_core::protocol::{ApiKey, Response};
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use klamm_core::wire::Records;
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};

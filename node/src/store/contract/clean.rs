@@ -5,7 +5,8 @@ use crate::sys::fs::{File, Fs, Open};
 use bytes::Bytes;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::clean::Terms;
-use klamm_core::store::{Cleaned, Located, StoreFault, StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
+use klamm_core::store::{Cleaned, Located, StoreFault};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity as Producer, Payload, Records};
@@ -163,7 +164,7 @@ pub(super) async fn whoever_cuts_or_deletes_waits_for_no_cleaning<F: Fs + Clone>
         let cleaning = s.issue(StoreOp::Clean { log, dirty: Offset(0), until: Offset(30), terms });
         let other = s.issue(if delete { StoreOp::Delete { log, aside: false } } else { StoreOp::Truncate { log, to: Offset(32) } });
         for _ in 0..2 {
-            match s.store.done().await {
+            match s.store.completion().await {
                 (ticket, Ok(Stored::Cleaned(cleaned))) if ticket == cleaning => assert!(cleaned.dirty <= Offset(30)),
                 (ticket, Err(StoreFault::Gone)) if ticket == cleaning => {}
                 (ticket, Ok(Stored::Reopened(found))) if ticket == other => assert_eq!(found.end, Offset(32)),

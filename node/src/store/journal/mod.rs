@@ -364,11 +364,11 @@ mod tests {
     use super::*;
     use crate::sys::fs::Disk;
     use klamm_core::id::{BrokerId, DirId, Ticket, Uuid};
-    use klamm_core::store::StoreOp;
+    use klamm_core::store::op::StoreOp;
 
     async fn run(store: &mut Store<Disk>, op: StoreOp) {
-        store.submit(Ticket(1), op);
-        store.done().await.1.unwrap();
+        store.start(Ticket(1), op);
+        store.completion().await.1.unwrap();
     }
 
     #[tokio::test]

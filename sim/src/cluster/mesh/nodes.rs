@@ -283,7 +283,7 @@ impl Mesh {
                     self.crash_after(id, after, power);
                     self.counts.swaps += 1;
                 }
-                self.hosts.get_mut(&id).expect("a node of this mesh").node.store(ticket, op);
+                self.hosts.get_mut(&id).expect("a node of this mesh").node.start_operation(ticket, op);
             }
             Effect::Close { conn, why } => {
                 self.trace.note(now, id, "close", &why);

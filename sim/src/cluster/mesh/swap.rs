@@ -5,7 +5,7 @@ use crate::chance::{Chance, Matter};
 use crate::plan::current::Plan;
 use klamm_core::config::Durability;
 use klamm_core::log::snapshot::CHECKPOINT;
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use rand::Rng;
 use std::collections::BTreeMap;
 

@@ -9,7 +9,8 @@ use klamm_core::id::{BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId,
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
 use klamm_core::rng::Rng;
-use klamm_core::store::{Located, Region, StoreFault, StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
+use klamm_core::store::{Located, Region, StoreFault};
 use klamm_core::time::Instant;
 use klamm_core::wire::batch::Batch;
 use std::cell::OnceCell;
@@ -232,6 +233,7 @@ impl Node {
             }
             StoreOp::Discard { .. } | StoreOp::Roll { .. } => Stored::Done,
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
+            other => unreachable!("unhandled operation {other:?}"),
         })
     }
 

@@ -4,7 +4,8 @@ use crate::id::{LeaderEpoch, LogId, Offset, PartitionIndex};
 use crate::log::segments::Segment;
 use crate::log::{FoundLog, Recovered};
 use crate::partition::PartitionId;
-use crate::store::{StoreFault, StoreOp, Stored};
+use crate::store::StoreFault;
+use crate::store::op::{StoreOp, Stored};
 use bytes::Bytes;
 
 /// Logs 1 and 2 have 20 batches each, and the scrubber reads one a second.
@@ -50,7 +51,7 @@ fn a_log_that_grows_does_not_keep_the_scrubber_from_the_next() {
         assert_eq!(test.tick(None), (1, offset));
         let (config, wall) = (test.f.cx.config().topic_defaults(), test.f.cx.wall());
         test.f.replicas.update_log(&mut test.f.cx, T0, |log, ops| {
-            log.append(&batch(0, 0), LeaderEpoch(0), &config, wall, ops);
+            log.append_as_leader(&batch(0, 0), LeaderEpoch(0), &config, wall, ops);
             log.wrote(log.end());
             log.synced_to(log.end());
         });

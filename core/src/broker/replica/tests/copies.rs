@@ -8,7 +8,7 @@ use crate::log::producers::Producers;
 use crate::log::segments::Segment;
 use crate::log::tests::numbered;
 use crate::log::{Log, Recovered};
-use crate::store::{StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
 use crate::time::Timestamp;
 use crate::wire::batch::Batch;
 use crate::wire::record::into_transaction;

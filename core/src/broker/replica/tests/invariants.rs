@@ -4,7 +4,7 @@ use crate::broker::fixture::{Fixture, ME, T0, batch, registration};
 use crate::broker::replica::Timer;
 use crate::id::{LeaderEpoch, Offset, Uuid};
 use crate::invariant::tests::panics;
-use crate::log::Ops;
+use crate::log::store_op::Ops;
 use crate::partition::Role;
 use crate::partition::leader::{Commit, Leader};
 use crate::store::Cleaned;
@@ -19,7 +19,7 @@ fn with_written_record() -> Fixture {
     let mut f = Fixture::hosting(&[ME], &[ME]);
     let config = f.cx.config().topic_defaults();
     let log = &mut leader(&mut f).log;
-    log.append(&batch(0, 0), LeaderEpoch(0), &config, Timestamp(1000), &mut Ops::default());
+    log.append_as_leader(&batch(0, 0), LeaderEpoch(0), &config, Timestamp(1000), &mut Ops::default());
     log.wrote(Offset(1));
     f.check();
     f

@@ -8,7 +8,8 @@ use crate::id::Offset;
 use crate::log::Recovered;
 use crate::log::tests::numbered;
 use crate::partition::leader::{Leader, ProduceWait};
-use crate::store::{StoreFault, StoreOp};
+use crate::store::StoreFault;
+use crate::store::op::StoreOp;
 use crate::wire::records::metadata::PartitionChangeRecord;
 use std::time::Duration;
 

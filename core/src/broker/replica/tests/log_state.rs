@@ -14,7 +14,8 @@ use crate::log::Recovered;
 use crate::log::checkpoint::STARTS_FILE;
 use crate::log::segments::Segment;
 use crate::partition::Loss;
-use crate::store::{StoreFault, StoreOp, Stored};
+use crate::store::StoreFault;
+use crate::store::op::{StoreOp, Stored};
 
 /// The state of `t-0`, after checking the invariants.
 fn state(f: &Fixture) -> LogState {

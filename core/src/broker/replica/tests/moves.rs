@@ -7,7 +7,8 @@ use crate::broker::storage::StaleLog;
 use crate::id::{DirId, Offset};
 use crate::invariant::tests::panics;
 use crate::protocol::Request;
-use crate::store::{StoreFault, StoreOp};
+use crate::store::StoreFault;
+use crate::store::op::StoreOp;
 
 /// The leader of `t-0`, which has one record, has begun to move it from directory 0 to directory 1.
 fn moving() -> Fixture {

@@ -4,7 +4,7 @@ use crate::broker::fixture::{Fixture, ME, PEER, T0, T1, TOPIC, config, found_log
 use crate::controller::Record;
 use crate::id::Offset;
 use crate::log::Recovered;
-use crate::store::{StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
 use crate::wire::records::metadata::RemoveTopicRecord;
 
 #[test]
