@@ -271,7 +271,6 @@ impl Bench {
         match op {
             StoreOp::Create { dir, .. } | StoreOp::Save { dir, .. } | StoreOp::Remove { dir, .. } | StoreOp::Read { dir, .. } => *dir,
             StoreOp::Space { dir } => *dir,
-            other => unreachable!("unhandled operation {other:?}"),
             StoreOp::Append { log, .. }
             | StoreOp::Sync { log }
             | StoreOp::Load { log, .. }
@@ -284,6 +283,7 @@ impl Bench {
             | StoreOp::Truncate { log, .. }
             | StoreOp::Reopen { log }
             | StoreOp::Delete { log, .. } => self.homes[log],
+            other => unreachable!("unhandled operation {other:?}"),
         }
     }
 
@@ -353,8 +353,8 @@ impl Bench {
                 (offset < until).then_some(FoundTime { offset, time, epoch: batch.header().leader_epoch })
             })),
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
-            other => unreachable!("unhandled operation {other:?}"),
             StoreOp::Truncate { log, .. } | StoreOp::Reopen { log } => Stored::Reopened(Box::new(self.logs[&log].recovered(None))),
+            other => unreachable!("unhandled operation {other:?}"),
         }
     }
 

@@ -719,7 +719,6 @@ impl Member {
             | StoreOp::Read { dir, .. }
             | StoreOp::Remove { dir, .. }
             | StoreOp::Space { dir } => Some(*dir),
-            other => unreachable!("unhandled operation {other:?}"),
             StoreOp::Delete { log, .. }
             | StoreOp::Append { log, .. }
             | StoreOp::Roll { log, .. }
@@ -732,6 +731,7 @@ impl Member {
             | StoreOp::Locate { log, .. }
             | StoreOp::Load { log, .. }
             | StoreOp::FindTime { log, .. } => self.logs.get(log).map(|log| log.dir),
+            other => unreachable!("unhandled operation {other:?}"),
         }
     }
 
