@@ -9,7 +9,8 @@ use klamm_core::id::{BrokerId, ConnId, CorrelationId, DirId, ListenerId, LogId, 
 use klamm_core::log::producers::Producers;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
 use klamm_core::protocol::{Request, RequestHeader, Response};
-use klamm_core::store::{Cleaned, FoundTime, StoreFault, StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
+use klamm_core::store::{Cleaned, FoundTime, StoreFault};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use klamm_core::wire::batch::{BadBatch, Batch, Compression};
@@ -282,6 +283,7 @@ impl Bench {
             | StoreOp::Truncate { log, .. }
             | StoreOp::Reopen { log }
             | StoreOp::Delete { log, .. } => self.homes[log],
+            other => unreachable!("unhandled operation {other:?}"),
         }
     }
 
@@ -352,6 +354,7 @@ impl Bench {
             })),
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
             StoreOp::Truncate { log, .. } | StoreOp::Reopen { log } => Stored::Reopened(Box::new(self.logs[&log].recovered(None))),
+            other => unreachable!("unhandled operation {other:?}"),
         }
     }
 

@@ -12,7 +12,8 @@ use klamm_core::log::checkpoint::{SYNCED_METADATA, encode_tail};
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
 use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response};
-use klamm_core::store::{Located, Region, StoreFault, StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
+use klamm_core::store::{Located, Region, StoreFault};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -730,6 +731,7 @@ impl Member {
             | StoreOp::Locate { log, .. }
             | StoreOp::Load { log, .. }
             | StoreOp::FindTime { log, .. } => self.logs.get(log).map(|log| log.dir),
+            other => unreachable!("unhandled operation {other:?}"),
         }
     }
 
@@ -814,6 +816,7 @@ impl Member {
                 Stored::Read { size: size as u64, bytes: bytes.slice(from..size.min(from + max_bytes as usize)) }
             }
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: if is_full { 0 } else { self.free_bytes } },
+            other => unreachable!("unhandled operation {other:?}"),
         })
     }
 

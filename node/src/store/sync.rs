@@ -3,18 +3,19 @@
 //! A log has at most one sync in progress, of either kind. Sealed segments are synced in the background, which advances the recovery point.
 
 use super::dir::Dir;
+use klamm_core::collections::{SortedMap, SortedSet};
 use super::files::Kind;
 use super::journal;
 use super::log::Log;
 use super::meta::{sync_dir, sync_file};
 use super::permits::Activity;
 use super::tasks::{at_most, lock};
-use super::{Outcome, Shared, Slip};
+use super::{Shared, Slip};
 use crate::sys::fs::Fs;
-use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{LeaderEpoch, LogId, Offset};
 use klamm_core::probe;
-use klamm_core::store::{StoreFault, Stored};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{Outcome, Stored};
 use std::io;
 use std::sync::Arc;
 

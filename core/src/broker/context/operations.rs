@@ -1,10 +1,11 @@
 //! Store operations in flight.
 
 use super::Context;
-use crate::broker::Effect;
 use crate::collections::{SortedMap, SortedSet};
+use crate::broker::Effect;
 use crate::id::Ticket;
-use crate::store::{StoreFault, StoreOp, Stored};
+use crate::store::StoreFault;
+use crate::store::op::{StoreOp, Stored};
 
 pub(crate) type StoreOutcome = Result<Stored, StoreFault>;
 

@@ -12,7 +12,7 @@ use crate::id::{Offset, Ticket};
 use crate::log::Log;
 use crate::log::clean::Dirt;
 use crate::partition::{Partition, PartitionId};
-use crate::store::{StoreOp, Stored};
+use crate::store::op::{StoreOp, Stored};
 use crate::{mutant, probe};
 use std::time::Duration;
 

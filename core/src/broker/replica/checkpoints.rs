@@ -4,17 +4,17 @@
 //! entry, because the quorum says what is committed. Log start offsets are written when one moves.
 
 use super::events::ReplicaEvent;
+use crate::collections::SortedSet;
 use super::log_state::LogState;
 use super::{METADATA, ReplicaManager, Timer};
 use crate::broker::config::period;
 use crate::broker::context::Context;
 use crate::broker::storage::{CheckpointFile, start_to_checkpoint};
-use crate::collections::SortedSet;
 use crate::controller::Image;
 use crate::id::{DirId, Offset};
 use crate::log::Log;
 use crate::partition::Partition;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 
 impl ReplicaManager {
     /// The periodic task: writes what has changed, and repeats failed writes.
@@ -24,7 +24,7 @@ impl ReplicaManager {
         self.write_checkpoints(cx, CheckpointFile::LogStarts);
         let unsaved = self.table.values().filter(|partition| partition.open_log().is_some_and(Log::has_unsaved_epochs));
         for id in unsaved.map(|partition| partition.id).collect::<Vec<_>>() {
-            self.update_log(cx, id, Log::save_epochs_again);
+            self.update_log(cx, id, Log::retry_saving_epochs);
         }
         // The files of a directory that has gone offline no longer block a name.
         self.unblock_after_checkpoints(cx, image);

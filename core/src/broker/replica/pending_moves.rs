@@ -3,14 +3,14 @@
 //! The file is only a reminder, so nothing waits for it: which log is current is decided by the stale log file.
 
 use super::{ReplicaManager, Timer};
-use crate::broker::context::{Context, Phase};
 use crate::collections::SortedMap;
+use crate::broker::context::{Context, Phase};
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
 use crate::partition::PartitionId;
 use crate::probe;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use std::time::Duration;
 
 /// In the directory of the metadata log. Each line has a topic id, a partition and the id of the target directory.

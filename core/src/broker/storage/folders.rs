@@ -5,7 +5,7 @@ use crate::broker::context::Context;
 use crate::collections::SortedMap;
 use crate::id::{DirId, LogId, Offset, Uuid};
 use crate::log::FoundLog;
-use crate::store::StoreOp;
+use crate::store::op::StoreOp;
 use crate::time::Timestamp;
 
 #[derive(Clone, Debug, Default)]

@@ -18,7 +18,8 @@ use crate::collections::SortedSet;
 use crate::id::{DirId, LogId, Ticket, Uuid};
 use crate::partition::PartitionId;
 use crate::probe;
-use crate::store::{StoreFault, Stored};
+use crate::store::StoreFault;
+use crate::store::op::Stored;
 use bytes::Bytes;
 
 /// The result of a storage operation, for the owner of the `LogManager`.

@@ -11,7 +11,8 @@ use crate::collections::{SortedMap, SortedSet};
 use crate::id::{DirId, LogId, Uuid};
 use crate::log::FoundDir;
 use crate::partition::PartitionId;
-use crate::store::{StoreFault, StoreOp};
+use crate::store::StoreFault;
+use crate::store::op::StoreOp;
 use crate::{mutant, probe};
 use std::fmt::Write as _;
 

@@ -6,7 +6,7 @@ use crate::plan::current::Plan;
 use klamm_core::collections::SortedMap;
 use klamm_core::config::Durability;
 use klamm_core::log::snapshot::CHECKPOINT;
-use klamm_core::store::StoreOp;
+use klamm_core::store::op::StoreOp;
 use rand::Rng;
 
 /// The branch that a node passes as it begins the last of them.

@@ -5,16 +5,17 @@ use crate::model::memo::{Machine, Memo};
 use bytes::Bytes;
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
 use klamm_core::collections::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, VecDeque};
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::id::{BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
 use klamm_core::rng::Rng;
-use klamm_core::store::{Located, Region, StoreFault, StoreOp, Stored};
+use klamm_core::store::op::{StoreOp, Stored};
+use klamm_core::store::{Located, Region, StoreFault};
 use klamm_core::time::Instant;
 use klamm_core::wire::batch::Batch;
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, VecDeque};
 use std::hash::Hash as _;
 use std::rc::Rc;
 
@@ -233,6 +234,7 @@ impl Node {
             }
             StoreOp::Discard { .. } | StoreOp::Roll { .. } => Stored::Done,
             StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
+            other => unreachable!("unhandled operation {other:?}"),
         })
     }
 
