@@ -441,6 +441,8 @@ mutants! {
     MoveWhileCompacting = "move-while-compacting",
     /// A follower continues its log although the leader may have removed tombstones and markers that it has not fetched.
     CatchUpMissesTombstones = "catch-up-misses-tombstones",
+    /// A restarted broker forgets which of its logs were truncated or partly copied.
+    CatchUpForgotten = "catch-up-forgotten",
 }
 
 #[cfg(feature = "sim")]

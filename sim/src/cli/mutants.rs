@@ -123,7 +123,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::EpochBumpKeepsSeq | M::AlterpartNoEpoch | M::LedForgotten => Profile::Network,
         M::StartForgotten | M::FormerLifeLeads | M::StoppedBrokerUnusable => Profile::Restarts,
         M::MoveForgetsAborts | M::MoveForgetsProducers | M::MoveWhileCompacting | M::CatchUpMissesTombstones => Profile::Moves,
-        M::MoveEndsEarly => Profile::Moves,
+        M::MoveEndsEarly | M::CatchUpForgotten => Profile::Moves,
         M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored | M::TimeIndexTrusted => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
