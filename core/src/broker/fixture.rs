@@ -131,12 +131,20 @@ pub(crate) fn partition(id: PartitionId, replicas: &[BrokerId], isr: &[BrokerId]
     })
 }
 
+/// Asserts that `test` fails while `mutation` is active.
+pub(crate) fn catches(mutation: crate::probe::Mutation, test: fn()) {
+    crate::probe::activate(Some(mutation));
+    let outcome = std::panic::catch_unwind(test);
+    crate::probe::activate(None);
+    assert!(outcome.is_err(), "{} was not caught", mutation.name());
+}
+
 #[derive(Clone)]
 pub(crate) struct Fixture {
     pub(crate) cx: Context,
     pub(crate) replicas: ReplicaManager,
     pub(crate) image: Image,
-    /// The small files that were recovered.
+    /// The small files of the first directory.
     pub(crate) files: SmallFiles,
     /// The effects that no test has taken yet.
     effects: Vec<Effect>,
@@ -263,6 +271,9 @@ impl Fixture {
             Stored::Synced { end: end(self.logs.entry(log).or_default()) }
         } else if let StoreOp::Load { log, from, until, .. } = op {
             Stored::Loaded(self.logs[&log].iter().filter(|batch| (from..until).contains(&batch.header().base_offset)).cloned().collect())
+        } else if let StoreOp::Save { dir: DirId(0), name, bytes } = op {
+            self.files.insert(name, bytes);
+            Stored::Done
         } else {
             Stored::Done
         })

@@ -105,9 +105,19 @@ impl Aborted {
         self.files.last().map_or(Offset::ZERO, |file| file.end)
     }
 
+    /// The marker of the first entry that is in no file.
+    pub(super) fn first_unsealed(&self) -> Option<Offset> {
+        self.entries.get(self.position(self.sealed_end())).map(|entry| entry.last)
+    }
+
+    /// Stops listing the file at `base` and all later ones, so that `seal` returns them again.
+    pub(super) fn unseal(&mut self, base: Offset) {
+        self.files.retain(|file| file.end <= base);
+    }
+
     /// Assigns the entries that are in no file yet to the segments that span `segments`. Returns the files to write.
     pub(super) fn seal(&mut self, segments: impl Iterator<Item = (Offset, Offset)>) -> Vec<(Offset, Bytes)> {
-        let Some(unsealed) = self.entries.get(self.position(self.sealed_end())).map(|entry| entry.last) else { return Vec::new() };
+        let Some(unsealed) = self.first_unsealed() else { return Vec::new() };
         let mut written = Vec::new();
         for (base, end) in segments.filter(|(_, end)| *end > unsealed) {
             // Compaction may have merged segments that already have files into this one.
@@ -150,6 +160,11 @@ impl Aborted {
     #[must_use]
     pub fn is_legacy(&self) -> bool {
         self.is_legacy
+    }
+
+    /// Makes a snapshot [legacy](Self::is_legacy), even if it has no transaction state and therefore no version.
+    pub fn mark_legacy(&mut self) {
+        self.is_legacy = true;
     }
 
     /// The base offsets of the files that a decoded snapshot refers to.

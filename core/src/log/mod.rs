@@ -268,9 +268,25 @@ impl Log {
         while self.unreplicated.pop_front_if(|(marker, _)| *marker < high).is_some() {}
     }
 
-    /// Takes the transaction indexes that are to be saved, with their paths. Nothing waits for that, since recovery rebuilds a missing one.
-    pub(crate) fn take_sealed_indexes(&mut self) -> Vec<(String, Bytes)> {
-        self.sealed_indexes.drain(..).map(|(base, bytes)| (aborted::index_path(&self.name, base), bytes)).collect()
+    /// Completes the transaction indexes that sealed segments lack.
+    pub(crate) fn seal_indexes(&mut self) {
+        let sealed = self.segments.all().windows(2).map(|pair| (pair[0].base, pair[1].base));
+        self.sealed_indexes.extend(self.producers.aborted_mut().seal(sealed));
+    }
+
+    /// Takes the transaction indexes that are to be saved, by base offset. Nothing waits for that, since recovery rebuilds a missing one.
+    pub(crate) fn take_sealed_indexes(&mut self) -> Vec<(Offset, Bytes)> {
+        std::mem::take(&mut self.sealed_indexes)
+    }
+
+    /// The store could not save the transaction index of the segment at `base`.
+    pub(crate) fn index_refused(&mut self, base: Offset) {
+        self.producers.aborted_mut().unseal(base);
+    }
+
+    /// Whether a sealed segment may lack its transaction index.
+    pub(crate) fn lacks_indexes(&self) -> bool {
+        self.producers.transactions().aborted().first_unsealed().is_some_and(|marker| marker < self.segments.active().base)
     }
 
     /// The transaction index of the active segment, if it has entries. It is saved at shutdown, for Kafka and its tools.
@@ -338,8 +354,7 @@ impl Log {
     pub fn roll(&mut self, ops: &mut Ops) {
         self.segments.roll(self.end);
         ops.writes.push(StoreOp::Roll { log: self.id, at: self.end });
-        let sealed = self.segments.all().windows(2).map(|pair| (pair[0].base, pair[1].base));
-        self.sealed_indexes.extend(self.producers.aborted_mut().seal(sealed));
+        self.seal_indexes();
         self.save_producers(ops);
     }
 

@@ -125,7 +125,7 @@ impl Transactions {
 
     /// Writes the end of a producer snapshot. That is nothing for a log without transactions.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        if self.is_empty() {
+        if self.is_empty() && !self.aborted.is_legacy() {
             return;
         }
         out.put_u64(self.producers.len() as u64);

@@ -100,6 +100,7 @@ impl ReplicaFetchers {
                     probe!("a follower restarts at its leader's log start offset");
                     replicas.restart_at(cx, id, at);
                 }
+                Astray::Cut(_) if !replicas.prepare_truncation(cx, image, id) => self.delay_partition(cx, leader, id),
                 Astray::Cut(to) => {
                     probe!("a follower's log ends above its leader's");
                     replicas.truncate(cx, id, to);

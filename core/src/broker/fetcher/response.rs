@@ -1,5 +1,6 @@
 //! Applies a leader's fetch response to the local replicas, and tracks whether the leader is reachable.
 
+use super::compacted::{self, Step};
 use super::{Fetcher, ReplicaFetchers, has_room_for};
 use crate::broker::context::{CallOutcome, Context};
 use crate::broker::io::{Fetched, Unreachable};
@@ -172,8 +173,10 @@ impl ReplicaFetchers {
             return self.on_partition_error(cx, replicas, leader, id, ErrorCode::CORRUPT_MESSAGE);
         }
         let batches = self.usable_batches(cx, replicas, leader, id, batches);
-        if super::compacted::restart_if_overtaken(cx, image, replicas, id, data, batches) {
-            return;
+        match compacted::next_step(cx, image, replicas, id, data, batches) {
+            Step::Append => {}
+            Step::Wait => return self.delay_partition(cx, leader, id),
+            Step::Restart => return replicas.restart_at(cx, id, data.log_start_offset),
         }
         if let Some(first) = batches.first().filter(|first| replicas.log(id).is_some_and(|log| log.begins_within(first))) {
             return replicas.restart_with(cx, id, first);

@@ -95,6 +95,24 @@ impl Follower {
         self.complete_fetch(Ok(FetchResponse { session_id: 0, responses, ..Default::default() }.into()), vec![Ok(batches)]);
     }
 
+    /// As `respond`, and again if the follower first has to save a file.
+    fn deliver(&mut self, data: PartitionData, batches: Vec<Batch>) {
+        self.respond(data.clone(), batches.clone());
+        if self.fetchers.fetchers[&PEER].delayed.contains(&T0) {
+            self.f.flush();
+            self.end_backoff();
+            self.respond(data, batches);
+        }
+    }
+
+    fn report_log_bounds(&mut self, start: i64, end: i64) {
+        for (call, offset) in std::mem::take(&mut self.list_offsets_in_flight).into_iter().zip([start, end]) {
+            let partitions = vec![ListOffsetsPartitionResponse { offset: Offset(offset), ..Default::default() }];
+            let topics = vec![ListOffsetsTopicResponse { name: "t".to_owned(), partitions }];
+            self.complete(call, Ok(ListOffsetsResponse { topics, ..Default::default() }.into()), Vec::new());
+        }
+    }
+
     fn end_backoff(&mut self) {
         self.f.advance_ms(100);
         self.fetchers.on_timer(&self.f.cx);
@@ -116,7 +134,7 @@ fn data() -> PartitionData {
 /// A follower of `t-0` whose first fetch returned batches with these base offsets and leader epochs.
 fn fetched(batches: impl IntoIterator<Item = (i64, i32)>) -> Follower {
     let mut follower = Follower::of(&[T0]);
-    follower.respond(data(), batches.into_iter().map(|(base, epoch)| batch(base, epoch)).collect());
+    follower.deliver(data(), batches.into_iter().map(|(base, epoch)| batch(base, epoch)).collect());
     follower
 }
 
@@ -131,7 +149,7 @@ fn diverged(end: i64, (epoch, epoch_end): (i32, i64), high: i64, prepare: impl F
     prepare(&mut f);
     let mut follower = Follower::on(f);
     let diverging_epoch = EpochEndOffset { epoch: LeaderEpoch(epoch), end_offset: Offset(epoch_end) };
-    follower.respond(PartitionData { diverging_epoch, high_watermark: Offset(high), log_start_offset: Offset(3), ..data() }, Vec::new());
+    follower.deliver(PartitionData { diverging_epoch, high_watermark: Offset(high), log_start_offset: Offset(3), ..data() }, Vec::new());
     follower.f.op(|op| !matches!(op, StoreOp::Save { .. })).expect("the log is changed").1
 }
 
@@ -167,7 +185,7 @@ fn a_compacted_log_is_restarted_instead_of_losing_committed_tombstones() {
 #[test]
 fn the_next_fetch_waits_for_a_flush_only_while_that_partition_is_followed() {
     let mut follower = Follower::of(&[T0, T1]);
-    follower.respond(data(), vec![batch(0, 1)]);
+    follower.deliver(data(), vec![batch(0, 1)]);
     assert_eq!(follower.sent(), None);
     follower.f.apply([partition(T0, &[ME, PEER], &[], 2)]);
     assert_eq!(follower.next_fetch(), (500, vec![1]));
@@ -190,11 +208,7 @@ fn a_restarting_follower_shortens_the_long_poll_of_other_partitions() {
     follower.respond(PartitionData { error_code: ErrorCode::OFFSET_OUT_OF_RANGE, ..data() }, Vec::new());
     assert_eq!(follower.next_fetch(), (10, vec![1]), "the leader is asked for its log start offset");
 
-    for (call, offset) in std::mem::take(&mut follower.list_offsets_in_flight).into_iter().zip([40, 50]) {
-        let partitions = vec![ListOffsetsPartitionResponse { offset: Offset(offset), ..Default::default() }];
-        let topics = vec![ListOffsetsTopicResponse { name: "t".to_owned(), partitions }];
-        follower.complete(call, Ok(ListOffsetsResponse { topics, ..Default::default() }.into()), Vec::new());
-    }
+    follower.report_log_bounds(40, 50);
     follower.respond_empty(0);
     assert_eq!(follower.next_fetch(), (10, vec![1]), "the store is emptying the log");
 

@@ -39,7 +39,9 @@ impl ReplicaFetchers {
             return replicas.restart_at(cx, id, data.log_start_offset);
         }
         if (start..end).contains(&to) {
-            replicas.note_truncation(id, end);
+            if !replicas.prepare_truncation(cx, image, id) {
+                return self.delay_partition(cx, leader, id);
+            }
             return replicas.truncate(cx, id, to);
         }
         if to >= end && is_electable {

@@ -140,6 +140,11 @@ fn a_log_is_never_compacted_and_moved_at_the_same_time() {
 }
 
 #[test]
+fn the_mutant_that_compacts_a_moving_log_is_caught() {
+    crate::broker::fixture::catches(crate::probe::Mutation::MoveWhileCompacting, a_log_is_never_compacted_and_moved_at_the_same_time);
+}
+
+#[test]
 fn a_leader_keeps_tombstones_for_a_follower_that_has_lost_its_log_but_is_still_in_the_isr() {
     for (offset, keeps) in [(40, false), (5, true)] {
         let mut test = Test::new("t", &[]);
@@ -147,6 +152,18 @@ fn a_leader_keeps_tombstones_for_a_follower_that_has_lost_its_log_but_is_still_i
         [40, offset].into_iter().for_each(|offset| test.f.peer_fetches(offset));
         test.fire(Timer::Clean, |_| false);
         assert!(test.f.op(|op| matches!(op, StoreOp::Clean { terms, .. } if terms.keeps_tombstones == keeps)).is_some(), "{offset}");
+    }
+}
+
+#[test]
+fn a_follower_keeps_tombstones_that_may_be_newer_than_its_metadata() {
+    for (retention, age, keeps) in [("5000", 4999, false), ("5000", 5000, true), ("0", 600, false), ("0", 1000, true)] {
+        let mut test = Test::follower("compact", 40);
+        test.f.apply([topic_config("t", "delete.retention.ms", retention)]);
+        test.f.replicas.note_metadata_confirmed(&test.f.cx);
+        test.f.advance_ms(age);
+        test.fire(Timer::Clean, |_| false);
+        assert!(test.f.op(|op| matches!(op, StoreOp::Clean { terms, .. } if terms.keeps_tombstones == keeps)).is_some(), "{age} ms");
     }
 }
 

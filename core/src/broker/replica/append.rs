@@ -8,6 +8,7 @@ use crate::config::topic::TimestampType;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::Offset;
+use crate::log::aborted::index_path;
 use crate::log::producers::Verdict;
 use crate::log::{Holds, Log, Ops, SmallFile};
 use crate::partition::leader::ProduceWait;
@@ -124,8 +125,9 @@ impl ReplicaManager {
         for op in ops.writes {
             self.operations.submit(cx, op, Operation::Write { id, life });
         }
-        for (name, bytes) in partition.open_log_mut().map(Log::take_sealed_indexes).unwrap_or_default() {
-            cx.store(StoreOp::Save { dir, name, bytes });
+        for (base, bytes) in partition.open_log_mut().map(Log::take_sealed_indexes).unwrap_or_default() {
+            let name = index_path(&partition.folder(), base);
+            self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, Operation::SaveIndex { id, life, base });
         }
         for SmallFile { name, bytes, holds } in ops.saves {
             let operation = match holds {

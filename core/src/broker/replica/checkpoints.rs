@@ -12,7 +12,7 @@ use crate::broker::storage::{CheckpointFile, start_to_checkpoint};
 use crate::controller::Image;
 use crate::id::{DirId, Offset};
 use crate::log::Log;
-use crate::partition::Partition;
+use crate::partition::{Partition, PartitionId};
 use crate::store::StoreOp;
 use std::collections::BTreeSet;
 
@@ -26,12 +26,25 @@ impl ReplicaManager {
         for id in unsaved.map(|partition| partition.id).collect::<Vec<_>>() {
             self.update_log(cx, id, Log::save_epochs_again);
         }
+        // A compaction rewrites the same files.
+        self.save_missing_indexes(cx, |replicas, id| !replicas.is_compacting(id));
+        self.prune_risks(cx, image);
+        self.storage.retry_risks();
         // The files of a directory that has gone offline no longer block a name.
         self.unblock_after_checkpoints(cx, image);
     }
 
+    /// Writes the transaction indexes that a full disk has refused. Without them, Kafka would serve the aborted records of their segments.
+    fn save_missing_indexes(&mut self, cx: &mut Context, is_due: impl Fn(&Self, PartitionId) -> bool) {
+        let lacking = self.table.values().filter(|p| p.open_log().is_some_and(Log::lacks_indexes) && is_due(self, p.id));
+        for id in lacking.map(|partition| partition.id).collect::<Vec<_>>() {
+            self.update_log(cx, id, |log, _| log.seal_indexes());
+        }
+    }
+
     /// Writes the files that the current input has outdated.
     pub(crate) fn flush_checkpoints(&mut self, cx: &mut Context) {
+        self.storage.write_risks(cx);
         while let Some((dir, file)) = self.storage.pop_outdated_checkpoint() {
             self.write_checkpoint(cx, dir, file);
         }
@@ -39,6 +52,7 @@ impl ReplicaManager {
 
     /// Writes producer snapshots and checkpoints, so that the next startup need not replay the logs.
     pub(crate) fn save_for_shutdown(&mut self, cx: &mut Context) {
+        self.save_missing_indexes(cx, |_, _| true);
         for (dir, log) in self.table.values().filter_map(|p| Some((p.dir, p.open_log()?))) {
             for (name, bytes) in log.active_index().into_iter().chain([log.last_words()]) {
                 cx.store(StoreOp::Save { dir, name, bytes });
@@ -48,6 +62,7 @@ impl ReplicaManager {
         dirs.into_iter().for_each(|dir| self.write_checkpoint(cx, dir, CheckpointFile::LogStarts));
         self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
         self.save_pending_moves(cx);
+        self.storage.retry_risks();
     }
 
     pub(super) fn write_checkpoints(&mut self, cx: &mut Context, file: CheckpointFile) {

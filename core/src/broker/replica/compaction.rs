@@ -3,32 +3,25 @@
 //! A copy must not get a record from before a compaction and miss its tombstone or transaction marker afterwards. So a log is not compacted while it
 //! moves to another directory, and keeps its tombstones and markers while a follower catches up. A copy that begins during a compaction waits for it.
 
-use super::{ReplicaEvent, ReplicaManager};
+use super::{METADATA, ReplicaEvent, ReplicaManager};
 use crate::broker::context::Context;
 use crate::controller::Image;
-use crate::id::{LeaderEpoch, Offset};
+use crate::id::Offset;
 use crate::mutant;
 use crate::partition::leader::Leader;
 use crate::partition::{Partition, PartitionId};
-use std::collections::BTreeMap;
+use crate::time::Instant;
+use std::time::Duration;
+
+/// An idle controller answers a metadata fetch within half of this.
+const METADATA_AGE_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Compaction {
     /// The log that the store is compacting, and the offset below which it may remove tombstones and markers.
     running: Option<(PartitionId, Offset)>,
-    /// The leader epoch in which each follower last began to fill an empty log, until it is in sync.
-    filled_in: BTreeMap<PartitionId, LeaderEpoch>,
-    /// The highest log end offset from which each follower has truncated, until it is in sync.
-    truncated_from: BTreeMap<PartitionId, Offset>,
-    /// The previous process may have lost unsynced records.
-    has_lost_tails: bool,
-}
-
-impl Compaction {
-    pub(super) fn remove_replica(&mut self, id: PartitionId) {
-        self.filled_in.remove(&id);
-        self.truncated_from.remove(&id);
-    }
+    /// When a fetch last showed that this node has applied all committed metadata.
+    metadata_confirmed: Option<Instant>,
 }
 
 impl ReplicaManager {
@@ -39,8 +32,20 @@ impl ReplicaManager {
     /// Whether a replica may still have to fetch offsets below `until`. A leader knows that before the metadata does.
     pub(crate) fn must_keep_tombstones(&self, cx: &Context, image: &Image, id: PartitionId, until: Offset) -> bool {
         let Some(state) = image.partition(id).filter(|state| state.isr.len() == state.replicas.len()) else { return true };
+        let Some(isr) = self.leader(id).and_then(Leader::isr) else { return self.is_metadata_too_old(cx, id) };
         let mut followers = state.replicas.iter().filter(|replica| **replica != cx.me());
-        self.leader(id).and_then(Leader::isr).is_some_and(|isr| followers.any(|follower| isr.end_of(*follower) < Some(until)))
+        followers.any(|follower| isr.end_of(*follower) < Some(until))
+    }
+
+    /// Whether a tombstone can have expired that was committed after an ISR change which this node has not seen.
+    fn is_metadata_too_old(&self, cx: &Context, id: PartitionId) -> bool {
+        let retention = Duration::from_millis(self.table[&id].config.delete_retention_ms.try_into().unwrap_or(0));
+        let is_recent = |at| cx.now().since(at) < retention.max(METADATA_AGE_MIN);
+        self.leader(METADATA).is_none() && !self.compaction.metadata_confirmed.is_some_and(is_recent)
+    }
+
+    pub(crate) fn note_metadata_confirmed(&mut self, cx: &Context) {
+        self.compaction.metadata_confirmed = Some(cx.now());
     }
 
     pub(crate) fn begin_compaction(&mut self, cx: &mut Context, id: PartitionId, until: Offset, keeps_tombstones: bool) {
@@ -63,33 +68,5 @@ impl ReplicaManager {
     /// Whether a follower's fetch at `offset` has to wait for the running compaction.
     pub(crate) fn is_removing_tombstones(&self, id: PartitionId, offset: Offset) -> bool {
         self.compaction.running.is_some_and(|(running, until)| running == id && offset < until)
-    }
-
-    /// A follower with an empty log has received its first batches from the leader of `epoch`.
-    pub(crate) fn begin_filling(&mut self, id: PartitionId, epoch: LeaderEpoch) {
-        self.compaction.filled_in.insert(id, epoch);
-    }
-
-    pub(crate) fn note_truncation(&mut self, id: PartitionId, end: Offset) {
-        let highest = self.compaction.truncated_from.entry(id).or_insert(end);
-        *highest = end.max(*highest);
-    }
-
-    pub(crate) fn note_lost_tails(&mut self) {
-        self.compaction.has_lost_tails = true;
-    }
-
-    /// From now on, the other replicas keep the tombstones and markers that this follower lacks.
-    pub(crate) fn note_in_sync(&mut self, id: PartitionId) {
-        self.compaction.remove_replica(id);
-    }
-
-    /// Whether the leader of `epoch` may have removed tombstones or markers at `offset` without waiting for this follower.
-    pub(crate) fn may_miss_tombstones(&self, id: PartitionId, epoch: LeaderEpoch, offset: Offset, is_being_added: bool) -> bool {
-        let Compaction { filled_in, truncated_from, has_lost_tails, .. } = &self.compaction;
-        match filled_in.get(&id) {
-            Some(filled_in) => *filled_in != epoch,
-            None => is_being_added || *has_lost_tails || truncated_from.get(&id).is_some_and(|end| offset < *end),
-        }
     }
 }

@@ -122,7 +122,6 @@ impl ReplicaManager {
 
     pub(super) fn remove_replica(&mut self, id: PartitionId) -> Option<Partition> {
         self.states.0.remove(&id);
-        self.compaction.remove_replica(id);
         self.table.remove(id)
     }
 

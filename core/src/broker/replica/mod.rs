@@ -7,6 +7,7 @@
 
 mod append;
 mod assignments;
+mod at_risk;
 mod catch_up;
 mod checkpoints;
 mod compaction;
@@ -28,6 +29,7 @@ mod table;
 mod traffic;
 
 pub(crate) use append::Appended;
+pub(crate) use at_risk::is_metadata_current;
 pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
 pub(crate) use isr::IsrResult;
 pub(crate) use offset_query::LogBound;
@@ -77,6 +79,11 @@ enum Operation {
     SaveEpochs {
         id: PartitionId,
         life: u32,
+    },
+    SaveIndex {
+        id: PartitionId,
+        life: u32,
+        base: Offset,
     },
     Move {
         id: PartitionId,
@@ -302,6 +309,7 @@ impl ReplicaManager {
             Operation::Write { id, life }
             | Operation::Sync { id, life }
             | Operation::SaveProducers { id, life, .. }
+            | Operation::SaveIndex { id, life, .. }
             | Operation::SaveEpochs { id, life }
                 if !self.is_current(id, life) => {}
             Operation::Write { id, .. } | Operation::Sync { id, .. } => match outcome {
@@ -311,6 +319,8 @@ impl ReplicaManager {
                 Err(fault) => self.on_write_failed(cx, image, id, &fault),
             },
             Operation::SaveProducers { id, at, .. } => self.on_producers_saved(cx, id, at, &outcome),
+            Operation::SaveIndex { .. } if outcome.is_ok() => {}
+            Operation::SaveIndex { id, base, .. } => self.table.log_mut(id).into_iter().for_each(|log| log.index_refused(base)),
             Operation::SaveEpochs { id, .. } => self.table.log_mut(id).into_iter().for_each(|log| log.epochs_saved(outcome.is_ok())),
         }
     }

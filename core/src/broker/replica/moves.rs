@@ -18,6 +18,7 @@ use crate::broker::storage::{AfterSave, CheckpointFile, StaleLog};
 use crate::controller::{Image, name};
 use crate::error::ErrorCode;
 use crate::id::{DirId, LogId, Offset, PartitionIndex};
+use crate::log::aborted::index_path;
 use crate::log::{Log, Ops, Recovered, SmallFile};
 use crate::partition::{Loss, Owner, Partition, PartitionId, Role};
 use crate::store::{StoreFault, StoreOp, Stored};
@@ -236,7 +237,8 @@ impl ReplicaManager {
     fn submit_future_log_ops(&mut self, cx: &mut Context, id: PartitionId, ops: Ops) {
         let attempt = self.moves.active.get_mut(&id).expect("the replica is being moved");
         let (number, dir, future) = (attempt.number, attempt.to, attempt.future.as_mut().expect("the future log is open"));
-        let mut indexes = future.take_sealed_indexes();
+        let mut indexes: Vec<_> =
+            future.take_sealed_indexes().into_iter().map(|(base, bytes)| (index_path(future.name(), base), bytes)).collect();
         // A shutdown during the switch does not save this one.
         indexes.extend((attempt.stage == Stage::SavingProducers).then(|| future.active_index()).flatten());
         if mutant!(MoveForgetsAborts) {

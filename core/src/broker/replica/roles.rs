@@ -18,6 +18,7 @@ use crate::{mutant, probe};
 impl ReplicaManager {
     /// Brings a replica's role in line with the metadata. Does nothing if it is up to date.
     pub(super) fn update_role(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
+        self.clear_risk_if_in_sync(cx, image, id);
         let (Some(state), Some(partition), me) = (image.partition(id), self.get(id), cx.me()) else { return };
         if state.directory(me) == Some(directory::LOST) && partition.holds_damage() && !mutant!(GivenUpFollows) {
             // The metadata can arrive before the controller's response. If the replica followed with its corrupt log, it would rejoin the ISR.

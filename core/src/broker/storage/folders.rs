@@ -35,6 +35,10 @@ impl LogManager {
         std::mem::take(&mut self.folders.unclaimed).into_values().flatten().collect()
     }
 
+    pub(super) fn unclaimed_folders(&self) -> impl Iterator<Item = &String> {
+        self.folders.unclaimed.keys()
+    }
+
     pub(super) fn is_unclaimed(&self, folder: &str) -> bool {
         self.folders.unclaimed.contains_key(folder)
     }

@@ -2,12 +2,15 @@
 //!
 //! It knows logs by folder name and handle only. Partitions, roles and cluster metadata belong to the layers above.
 
+mod catch_up;
 mod checkpoints;
 mod dir_ids;
 mod disk_space;
 mod folders;
 mod stale_logs;
 
+pub use catch_up::CATCH_UP_FILE;
+pub(crate) use catch_up::Risk;
 pub(crate) use checkpoints::{CheckpointFile, start_to_checkpoint};
 pub(crate) use dir_ids::{DIR_IDS_FILE, restore_dir_ids};
 pub(crate) use stale_logs::{AfterSave, STALE_LOGS_FILE, StaleLog, StaleLogs};
@@ -45,6 +48,7 @@ enum Operation {
         file: CheckpointFile,
     },
     SaveStaleLogs,
+    SaveRisks,
     Delete {
         folder: String,
     },
@@ -71,6 +75,7 @@ pub(crate) struct LogManager {
     dirs: Vec<Directory>,
     folders: folders::Folders,
     stale: StaleLogs,
+    catch_up: catch_up::CatchUpFile,
     /// Checkpoint files to write at the end of the current input. Each covers a whole directory, so changes are batched.
     outdated_checkpoints: BTreeSet<(DirId, CheckpointFile)>,
     /// The contents of `DIR_IDS_FILE` at startup.
@@ -95,6 +100,7 @@ impl LogManager {
             dirs,
             folders: folders::Folders::default(),
             stale: files.get(STALE_LOGS_FILE).map(|bytes| StaleLogs::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default(),
+            catch_up: catch_up::CatchUpFile::default(),
             outdated_checkpoints: BTreeSet::new(),
             dir_ids_on_disk: files.get(DIR_IDS_FILE).cloned(),
             has_lost_dir: dir_ids::has_lost_dir(&cx.config().dirs, files),
@@ -103,6 +109,7 @@ impl LogManager {
             timers: Timers::default(),
         };
         storage.classify_recovered_logs(cx, recovered.dirs);
+        storage.restore_risks(files);
         recovered.offline.into_iter().for_each(|(dir, why)| storage.mark_missing(cx, dir, why));
         storage
     }
@@ -181,6 +188,10 @@ impl LogManager {
         match self.operations.take(ticket)? {
             Operation::Checkpoint { dir, file } => Some(self.on_checkpoint_written(dir, file, outcome.is_ok())),
             Operation::SaveStaleLogs => Some(self.on_stale_logs_written(cx, outcome)),
+            Operation::SaveRisks => {
+                self.on_risks_written(outcome.is_ok());
+                None
+            }
             Operation::Delete { folder } => self.release_folder(&folder).then_some(StorageEvent::FolderReleased(folder)),
             Operation::DeleteStale(log) => Some(self.on_stale_log_deleted(log, &outcome)),
             Operation::MeasureSpace { dir, appended } => {

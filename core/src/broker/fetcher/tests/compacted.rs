@@ -1,14 +1,22 @@
 //! A follower whose leader has compacted offsets that it still has to fetch. Any of them may have held a tombstone or a transaction marker.
 
 use super::*;
+use crate::broker::fixture::catches;
+use crate::probe::Mutation;
 use crate::wire::batch::{BatchHeader, build};
 
 impl Follower {
     /// Whether the log is deleted after a response with these batches.
     fn restarts_on(&mut self, high: i64, batches: Vec<Batch>) -> bool {
         self.f.flush();
-        self.respond(PartitionData { high_watermark: Offset(high), log_start_offset: Offset(0), ..data() }, batches);
+        self.deliver(PartitionData { high_watermark: Offset(high), log_start_offset: Offset(0), ..data() }, batches);
         self.f.op(|op| matches!(op, StoreOp::Restart { at: Offset(0), .. })).is_some()
+    }
+
+    /// The next process, which finds `log` and the files whose writes have completed.
+    fn restarted(&self, log: Recovered) -> Self {
+        let files: Vec<(&str, &[u8])> = self.f.files.iter().map(|(name, bytes)| (&name[..], &bytes[..])).collect();
+        following(starting(log, &files), "compact")
     }
 }
 
@@ -18,17 +26,25 @@ fn ending_at(end: i64) -> Recovered {
     Recovered { end: Offset(end), epochs, ..Recovered::empty() }
 }
 
-/// Has restarted with `log` and without a high watermark, and follows in epoch 2.
-fn returning(log: Recovered, policy: &str) -> Follower {
-    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(log))], &[])).running();
+fn starting(log: Recovered, files: &[(&str, &[u8])]) -> Fixture {
+    Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(log))], files))
+}
+
+fn following(f: Fixture, policy: &str) -> Follower {
+    let mut f = f.running();
     f.apply([topic("t"), topic_config("t", "cleanup.policy", policy), partition(T0, &[ME, PEER], &[PEER], 2)]);
     Follower::on(f)
 }
 
+/// Has restarted with `log` and without a high watermark, and follows in epoch 2.
+fn returning(log: Recovered, policy: &str) -> Follower {
+    following(starting(log, &[]), policy)
+}
+
 fn after_power_loss(log: Recovered) -> Follower {
-    let mut follower = returning(log, "compact");
-    follower.f.replicas.note_lost_tails();
-    follower
+    let mut f = starting(log, &[]);
+    f.replicas.note_lost_tails();
+    following(f, "compact")
 }
 
 fn diverging_at(end: i64) -> PartitionData {
@@ -40,7 +56,7 @@ fn diverging_at(end: i64) -> PartitionData {
 fn a_key_does_not_survive_the_truncation_of_its_tombstone() {
     for (policy, high) in [("compact", 0), ("compact", 9), ("delete", 9)] {
         let mut follower = returning(ending_at(5), policy);
-        follower.respond(diverging_at(3), Vec::new());
+        follower.deliver(diverging_at(3), Vec::new());
         follower.f.complete(|op| matches!(op, StoreOp::Truncate { to: Offset(3), .. }), reopened(ending_at(3)));
         assert!(follower.restarts_on(high, vec![batch(8, 1)]), "{policy}, high watermark {high}");
     }
@@ -81,4 +97,107 @@ fn a_replica_that_may_be_in_sync_keeps_its_log() {
 #[test]
 fn a_follower_that_was_only_away_keeps_its_log() {
     assert!(!returning(ending_at(5), "compact").restarts_on(9, vec![batch(8, 1)]));
+}
+
+#[test]
+fn a_truncation_is_remembered_after_a_crash() {
+    let mut follower = returning(ending_at(5), "compact");
+    follower.deliver(diverging_at(3), Vec::new());
+    assert!(follower.f.op(|op| matches!(op, StoreOp::Truncate { .. })).is_some());
+    assert!(follower.restarted(ending_at(4)).restarts_on(9, vec![batch(8, 1)]));
+    assert!(!follower.restarted(ending_at(5)).restarts_on(9, vec![batch(8, 1)]), "it has fetched the truncated offsets again");
+}
+
+#[test]
+fn a_truncation_to_the_leaders_log_end_offset_is_remembered_too() {
+    let mut follower = returning(ending_at(5), "compact");
+    let is_truncated = (0..2).any(|_| {
+        follower.f.flush();
+        follower.end_backoff();
+        follower.respond(PartitionData { error_code: ErrorCode::OFFSET_OUT_OF_RANGE, ..data() }, Vec::new());
+        follower.sent();
+        follower.respond_empty(0);
+        follower.report_log_bounds(0, 3);
+        follower.f.op(|op| matches!(op, StoreOp::Truncate { to: Offset(3), .. })).is_some()
+    });
+    assert!(is_truncated);
+    assert!(follower.restarted(ending_at(3)).restarts_on(9, vec![batch(8, 1)]));
+}
+
+#[test]
+fn after_a_crash_a_partial_copy_is_continued_only_in_its_leader_epoch() {
+    let mut follower = returning(Recovered::empty(), "compact");
+    assert!(!follower.restarts_on(9, vec![batch(0, 0)]));
+    assert_eq!(follower.log_end(), 1);
+    for (epoch, restarts) in [(2, false), (3, true)] {
+        let mut follower = follower.restarted(ending_at(1));
+        follower.f.apply([partition(T0, &[ME, PEER], &[PEER], epoch)]);
+        assert_eq!(follower.restarts_on(9, vec![batch(8, 1)]), restarts, "epoch {epoch}");
+    }
+}
+
+#[test]
+fn a_power_loss_is_remembered_after_a_clean_restart() {
+    let mut follower = after_power_loss(ending_at(5));
+    follower.f.flush();
+    assert!(follower.restarted(ending_at(5)).restarts_on(9, vec![batch(8, 1)]));
+}
+
+#[test]
+fn a_power_loss_is_forgotten_once_the_replica_is_in_the_isr() {
+    let mut follower = after_power_loss(ending_at(5));
+    for isr in [&[PEER, ME][..], &[PEER]] {
+        follower.f.flush();
+        follower.f.apply([partition(T0, &[ME, PEER], isr, 2)]);
+    }
+    assert!(!follower.restarted(ending_at(5)).restarts_on(9, vec![batch(8, 1)]));
+    assert!(!follower.restarts_on(9, vec![batch(8, 1)]));
+}
+
+#[test]
+fn a_corrupt_checkpoint_puts_every_log_at_risk() {
+    for file in ["", "1\n", "0\nu-0 copied x\n"] {
+        let mut follower = following(starting(ending_at(5), &[("catch-up-checkpoint", file.as_bytes())]), "compact");
+        assert!(follower.restarts_on(9, vec![batch(8, 1)]), "{file:?}");
+    }
+}
+
+#[test]
+fn a_copy_does_not_begin_until_the_checkpoint_is_saved() {
+    let mut follower = returning(Recovered::empty(), "compact");
+    for outcome in [None, Some(Err(StoreFault::Full)), Some(Ok(crate::store::Stored::Done))] {
+        follower.respond(data(), vec![batch(0, 0)]);
+        assert_eq!(follower.log_end(), 0);
+        follower.f.replicas.flush_checkpoints(&mut follower.f.cx);
+        outcome.into_iter().for_each(|outcome| follower.f.complete(|op| matches!(op, StoreOp::Save { .. }), outcome));
+        follower.end_backoff();
+    }
+    follower.respond(data(), vec![batch(0, 0)]);
+    assert_eq!(follower.log_end(), 1);
+}
+
+#[test]
+fn a_member_of_the_isr_begins_and_truncates_its_log_without_a_checkpoint() {
+    let mut follower = Follower::on(Fixture::hosting(&[ME, PEER], &[PEER, ME]));
+    follower.respond(data(), vec![batch(0, 0), batch(1, 0)]);
+    follower.f.flush();
+    follower.respond(diverging_at(1), Vec::new());
+    follower.f.flush();
+    assert!(follower.f.op(|op| matches!(op, StoreOp::Truncate { to: Offset(1), .. })).is_some());
+    assert!(!follower.f.files.contains_key("catch-up-checkpoint"));
+}
+
+#[test]
+fn the_isr_of_an_earlier_incarnation_decides_nothing() {
+    let mut follower = after_power_loss(ending_at(5));
+    let earlier = crate::broker::fixture::registration(ME, TOPIC);
+    follower.f.apply([earlier, partition(T0, &[ME, PEER], &[PEER, ME], 2)]);
+    assert!(!follower.restarts_on(0, vec![batch(8, 1)]));
+    assert_eq!(follower.log_end(), 5);
+}
+
+#[test]
+fn the_mutants_are_caught() {
+    catches(Mutation::CatchUpForgotten, a_truncation_is_remembered_after_a_crash);
+    catches(Mutation::CatchUpMissesTombstones, a_key_does_not_survive_the_truncation_of_its_tombstone);
 }

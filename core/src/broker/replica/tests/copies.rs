@@ -1,6 +1,6 @@
-//! What a log keeps when it moves to another directory.
+//! What a log keeps when it is copied, by a follower or to another directory.
 
-use crate::broker::fixture::{Fixture, ME, PEER, T0, batch, config_with_dirs, found_log, partition, recovered, reopened, topic};
+use crate::broker::fixture::{Fixture, ME, PEER, T0, batch, catches, config_with_dirs, found_log, partition, recovered, reopened, topic};
 use crate::id::{DirId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::log::aborted::{ENTRY_BYTES, index_path};
 use crate::log::epochs::Epochs;
@@ -8,7 +8,8 @@ use crate::log::producers::Producers;
 use crate::log::segments::Segment;
 use crate::log::tests::numbered;
 use crate::log::{Log, Recovered};
-use crate::store::{StoreOp, Stored};
+use crate::probe::Mutation;
+use crate::store::{StoreFault, StoreOp, Stored};
 use crate::time::Timestamp;
 use crate::wire::batch::Batch;
 use crate::wire::record::into_transaction;
@@ -123,5 +124,32 @@ fn a_corrupt_header_fails_the_move_instead_of_leaving_a_gap() {
         let Moved { mut f, .. } = Moved::new(source, &[batch(0, 0), corrupt, batch(2, 0), batch(3, 0)]);
         assert_eq!((f.replicas.get(T0).unwrap().dir, f.replicas.moving().count()), (DirId(0), 0));
         assert_eq!(f.replicas.corrupt_replicas(), [T0]);
+    }
+}
+
+#[test]
+fn the_mutants_are_caught() {
+    catches(Mutation::MoveForgetsProducers, every_snapshot_of_the_copy_has_the_producers_of_deleted_segments);
+}
+
+/// Kafka takes a sealed segment without an index for one without aborted transactions.
+#[test]
+fn a_transaction_index_that_a_full_disk_refused_is_saved_later() {
+    let is_index = |op: &StoreOp| matches!(op, StoreOp::Save { name, .. } if *name == index_path("t-0", Offset(0)));
+    for is_stopping in [false, true] {
+        let mut f = Fixture::hosting(&[ME, PEER], &[PEER, ME]);
+        aborted().1.iter().for_each(|batch| assert!(f.replicas.append_as_follower(&mut f.cx, T0, batch, false)));
+        f.replicas.update_log(&mut f.cx, T0, Log::roll);
+        let (ticket, refused) = f.op(is_index).unwrap();
+        f.replicas.on_stored(&mut f.cx, &f.image, ticket, Err(StoreFault::Full));
+        f.flush();
+        for expected in [Some(refused), None] {
+            if is_stopping {
+                f.replicas.save_for_shutdown(&mut f.cx);
+            } else {
+                f.replicas.checkpoint_all(&mut f.cx, &f.image);
+            }
+            assert_eq!(f.op(is_index).map(|(_, op)| op), expected);
+        }
     }
 }

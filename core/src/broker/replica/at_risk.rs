@@ -1,0 +1,73 @@
+//! Tracks the logs that may lack a tombstone or transaction marker which other replicas have already removed (docs/adr/0007).
+//!
+//! Those are removed only after all replicas have fetched them. So a log is at risk from the moment that it begins empty or loses its end outside the
+//! ISR, until it is in the ISR again. The risk is durable before the log changes.
+
+use super::ReplicaManager;
+use super::roles::is_registered;
+use crate::broker::context::Context;
+use crate::broker::storage::Risk;
+use crate::controller::Image;
+use crate::id::Offset;
+use crate::partition::{Partition, PartitionId};
+
+/// Whether the ISRs in the metadata refer to this process, and not to an earlier one that may have had more records.
+pub(crate) fn is_metadata_current(cx: &Context, image: &Image) -> bool {
+    cx.status().has_caught_up() && is_registered(cx, image)
+}
+
+/// A member of the ISR has all committed records, and truncates none of them.
+fn is_in_sync(cx: &Context, image: &Image, id: PartitionId) -> bool {
+    image.partition(id).is_some_and(|state| state.isr.contains(&cx.me())) && is_metadata_current(cx, image)
+}
+
+impl ReplicaManager {
+    /// The previous process may have lost unsynced records.
+    pub(crate) fn note_lost_tails(&mut self) {
+        self.storage.put_recovered_logs_at_risk();
+    }
+
+    /// Returns whether a follower may append to its empty log now. If not, it has to ask again later.
+    #[must_use]
+    pub(crate) fn prepare_copy(&mut self, cx: &Context, image: &Image, id: PartitionId) -> bool {
+        let Some(follower) = self.table.get(&id).and_then(Partition::follower) else { return false };
+        is_in_sync(cx, image, id) || self.storage.set_risk(follower.log.name(), Risk::Copied(follower.epoch))
+    }
+
+    /// Returns whether a follower may truncate its log now. If not, it has to ask again later.
+    #[must_use]
+    pub(crate) fn prepare_truncation(&mut self, cx: &Context, image: &Image, id: PartitionId) -> bool {
+        let Some(log) = self.table.get(&id).and_then(Partition::open_log) else { return false };
+        let risk = match self.storage.risk(log.name()) {
+            None => Risk::Truncated(log.end()),
+            Some(Risk::Truncated(end)) => Risk::Truncated(end.max(log.end())),
+            Some(risk @ (Risk::Copied(_) | Risk::Unknown)) => risk,
+        };
+        is_in_sync(cx, image, id) || self.storage.set_risk(log.name(), risk)
+    }
+
+    /// Whether the leader may have removed tombstones or markers at `offset` without waiting for this follower.
+    pub(crate) fn may_miss_tombstones(&self, cx: &Context, image: &Image, id: PartitionId, offset: Offset) -> bool {
+        let Some(follower) = self.follower(id).filter(|_| !is_in_sync(cx, image, id)) else { return false };
+        match self.storage.risk(follower.log.name()) {
+            Some(Risk::Unknown) => true,
+            Some(Risk::Copied(epoch)) => epoch != follower.epoch,
+            Some(Risk::Truncated(end)) if offset < end => true,
+            // The log may be left over from an earlier assignment, whose end this broker has not seen.
+            Some(Risk::Truncated(_)) | None => image.partition(id).is_some_and(|state| state.adding.contains(&cx.me())),
+        }
+    }
+
+    pub(super) fn clear_risk_if_in_sync(&mut self, cx: &Context, image: &Image, id: PartitionId) {
+        if let Some(partition) = self.table.get(&id).filter(|_| self.storage.has_risks() && is_in_sync(cx, image, id)) {
+            self.storage.clear_risk(&partition.folder());
+        }
+    }
+
+    /// Removes the entries of deleted replicas, and of those that were in the ISR at startup.
+    pub(super) fn prune_risks(&mut self, cx: &Context, image: &Image) {
+        if self.storage.has_risks() {
+            self.storage.retain_risks(&self.table.values().filter(|p| !is_in_sync(cx, image, p.id)).map(Partition::folder).collect());
+        }
+    }
+}
