@@ -181,7 +181,10 @@ impl MetadataManager {
             let is_at_end = self.applied() == log.end() && self.last_epoch(log) == Some(epoch);
             is_at_end || log.epochs().entries().last().is_some_and(|(last, start)| *last == epoch && *start < self.applied())
         };
-        self.has_caught_up |= self.applied() >= leader_high && replicas.log(METADATA).is_some_and(has_applied_epoch);
+        if self.applied() >= leader_high && replicas.log(METADATA).is_some_and(has_applied_epoch) {
+            self.has_caught_up = true;
+            replicas.note_metadata_confirmed(cx);
+        }
     }
 
     fn log_corrupt_response(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
