@@ -314,6 +314,8 @@ impl Machine for Broker {
             "config" | "rng" | "now" | "images" | "groups" | "next_ticket" | "next_call" | "correlation" | "next" | "caught_up_wall" => {
                 Take::Skip
             }
+            // Only compaction reads it.
+            "metadata_confirmed" => Take::Skip,
             "Instant" => Take::Instant,
             "CallId" => Take::Open(0),
             "ConnId" => Take::Scope,
