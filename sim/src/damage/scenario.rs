@@ -138,6 +138,13 @@ impl Scenario {
                 self.cluster.call(VICTIM, AlterReplicaLogDirsRequest { dirs })?;
                 self.cluster.sleep(ATTEMPT / 10);
             }
+            Exists::DuringCatchUp => {
+                // Without its broker epoch, the node must assume that its logs have lost their tails.
+                self.cluster.mesh.crash(VICTIM, false);
+                self.cluster.mesh.node(VICTIM).disk().take_away("broker-epoch");
+                self.cluster.start(VICTIM);
+                self.kill_when_present(target.kind);
+            }
             Exists::DuringScrub => {
                 self.cluster.stop(VICTIM)?;
                 self.cluster.scrub_rate = 1;

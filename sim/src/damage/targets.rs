@@ -25,6 +25,7 @@ pub(super) enum Exists {
     DuringMetadataRecovery,
     DuringJournalReplay,
     DuringScrub,
+    DuringCatchUp,
 }
 
 /// The name and size of each field.
@@ -96,6 +97,7 @@ const KINDS: &[(&str, Exists, Format)] = &[
     (".pending.tmp", Exists::DuringJournalReplay, Format::Binary),
     (".unread.tmp", Exists::DuringJournalReplay, Format::Binary),
     ("scrub-position", Exists::DuringScrub, Format::Text),
+    ("catch-up-checkpoint", Exists::DuringCatchUp, Format::Text),
 ];
 
 /// The extension of a file that is named after an offset or is about to replace another file. Otherwise its name.
