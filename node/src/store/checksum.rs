@@ -5,12 +5,14 @@
 
 use super::meta::{MetaProperties, parent, read_small, remove_if_there};
 use crate::sys::fs::{Entry, Fs, Open, is_full};
+use klamm_core::broker::CATCH_UP_FILE;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::{mutant, probe};
 use std::io;
 
 /// Files that are rebuilt or ignored if they are corrupt.
-const REPLACEABLE: [&str; 7] = [
+const REPLACEABLE: [&str; 8] = [
+    CATCH_UP_FILE,
     "leader-epoch-checkpoint",
     "compaction-checkpoint",
     "recovery-point-offset-checkpoint",

@@ -51,6 +51,8 @@ pub(crate) struct DirState<F: Fs> {
     /// Small files of the directory itself that wait to be saved or removed, in order.
     pub(crate) chores: VecDeque<super::side::Chore>,
     pub(crate) chores_running: bool,
+    /// Before this start, the node has moved a log between any of its directories.
+    pub(crate) has_moved_logs: bool,
     names: Names,
 }
 
@@ -86,6 +88,7 @@ impl<F: Fs> Dir<F> {
             forgotten: BTreeSet::new(),
             chores: VecDeque::new(),
             chores_running: false,
+            has_moved_logs: false,
             names: Names::default(),
         };
         let (saved, named) = (Signal::default(), Signal::default());

@@ -9,7 +9,7 @@ use super::meta::{
     Identity, LARGE_BYTES, MetaProperties, SMALL_BYTES, is_log_folder, read_at_most, read_small, read_text, remove_if_there, replace,
     sync_dir,
 };
-use super::recover::{EPOCHS_FILE, How};
+use super::recover::{EPOCHS_FILE, How, STALE_LOGS_FILE};
 use super::repair::CORRUPT;
 use super::shape::{is_deleted_folder, remove_folder};
 use super::swap::{CLEANED, COMPACTED_FILE, SWAP};
@@ -17,7 +17,7 @@ use super::tasks::{Tasks, at_most, lock};
 use super::{Desk, Files, Logs, Options, Shared, Store, dir, journal, reconcile, sync, write};
 use crate::sys::fs::{Fs, is_full};
 use bytes::Bytes;
-use klamm_core::broker::{EPOCH_FILE, ran_with_fsync};
+use klamm_core::broker::{CATCH_UP_FILE, EPOCH_FILE, ran_with_fsync};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, LogId, Offset, Uuid};
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE, SYNCED_METADATA};
@@ -125,6 +125,10 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
         ready.push((id, enter(id, fs, identity).await));
     }
     infer_bounds(&mut ready);
+    let entered = || ready.iter().flat_map(|(_, ready)| ready);
+    if entered().any(|ready| ready.saved.contains_key(STALE_LOGS_FILE)) {
+        entered().for_each(|ready| lock(&ready.dir.state).has_moved_logs = true);
+    }
     recreate_missing(&mut ready).await;
     let mut work = Vec::new();
     for (at, (_, ready)) in ready.iter().enumerate() {
@@ -244,6 +248,9 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
             Err(error) if !is_full(&error) => return Err(disk(error)),
             Ok(()) | Err(_) => saved.insert(STARTS_FILE.to_owned(), rebuilt),
         };
+    }
+    if !checksums.of(CATCH_UP_FILE).is_empty() {
+        saved.entry(CATCH_UP_FILE.to_owned()).or_default();
     }
     let (points, starts) = (decode_offsets(saved.remove(dir::POINTS_FILE).as_ref()), decode_offsets(saved.get(STARTS_FILE)));
     let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO);

@@ -9,6 +9,8 @@ mod checkpoints;
 mod segments;
 mod snapshots;
 
+pub(crate) use snapshots::STALE_LOGS_FILE;
+
 use super::Options;
 use super::bound::Bound;
 use super::deletions::log_deletion;
@@ -119,6 +121,7 @@ impl<F: Fs> Loader<'_, F> {
         if inventory.has_compacted_file {
             self.compacted = Some(self.read_compacted(&inventory).await?);
         }
+        self.mark_legacy_snapshots(&inventory).await?;
         if inventory.has_epochs_file {
             self.saved_epochs = Some(self.read_epochs(&inventory, start).await?);
         }

@@ -1,19 +1,22 @@
 //! The cases in which the newest producer snapshot within a log is not enough.
 
-use super::Loader;
+use super::{EPOCHS_FILE, Loader, WALK_BYTES, snapshot_path};
 use crate::store::first_snapshot;
 use crate::store::inventory::Inventory;
+use crate::store::meta::replace;
 use crate::store::replay::Replay;
+use crate::store::tasks::lock;
 use crate::store::walk::Walk;
 use crate::sys::fs::{Fs, Open};
 use klamm_core::broker::EPOCH_FILE;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::Aborted;
+use klamm_core::log::transactions::Transactions;
 use klamm_core::store::StoreFault;
 use std::io;
 
 /// A broker writes this beside its [`EPOCH_FILE`] before its first move between log directories, and never removes it.
-const STALE_LOGS_FILE: &str = "void-logs";
+pub(crate) const STALE_LOGS_FILE: &str = "void-logs";
 
 impl<F: Fs> Loader<'_, F> {
     /// Adds the producers of deleted segments, if all snapshots are beyond the end of the log.
@@ -35,6 +38,38 @@ impl<F: Fs> Loader<'_, F> {
     /// Before format version 6, a log that was compacted while it moved lost aborted transactions from its snapshots.
     pub(super) async fn may_lack_aborts(&self, aborted: &Aborted) -> Result<bool, StoreFault> {
         Ok(aborted.is_legacy() && (self.has_file(STALE_LOGS_FILE).await? || !self.has_file(EPOCH_FILE).await?))
+    }
+
+    /// A snapshot without transaction state has no version, so `may_lack_aborts` cannot tell that it is old. This marks those that follow a
+    /// transaction. It runs once after an older release, and must finish before the epoch checkpoint gets its checksum.
+    pub(super) async fn mark_legacy_snapshots(&mut self, inventory: &Inventory) -> Result<(), StoreFault> {
+        let has_moved_logs = lock(&self.dir.state).has_moved_logs;
+        if !has_moved_logs || !inventory.checksums.of(EPOCHS_FILE).is_empty() {
+            return Ok(());
+        }
+        let Some(first) = self.first_transactional(inventory).await? else { return Ok(()) };
+        for at in inventory.snapshots.range(first.plus(1)..) {
+            let Some(mut producers) = self.read_snapshot(*at).await?.filter(|it| *it.transactions() == Transactions::default()) else {
+                continue;
+            };
+            producers.aborted_mut().mark_legacy();
+            let path = snapshot_path(self.folder, *at);
+            replace(&*self.dir.fs, &path, producers.encode()).await.map_err(|error| self.dir.fault("replacing", &path, &error))?;
+        }
+        Ok(())
+    }
+
+    async fn first_transactional(&self, inventory: &Inventory) -> Result<Option<Offset>, StoreFault> {
+        for (base, bytes) in &inventory.logs {
+            let mut cursor = self.cursor(inventory, *base, *bytes, WALK_BYTES).await?;
+            while let Ok(Some(header)) = cursor.peek().await {
+                if header.is_transactional() {
+                    return Ok(Some(header.base_offset));
+                }
+                cursor.skip(&header);
+            }
+        }
+        Ok(None)
     }
 
     async fn has_file(&self, path: &str) -> Result<bool, StoreFault> {

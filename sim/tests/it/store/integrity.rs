@@ -320,6 +320,22 @@ fn a_flipped_state_file_never_reaches_the_broker() {
 }
 
 #[test]
+fn a_flipped_or_lost_catch_up_checkpoint_reaches_the_broker_empty() {
+    use klamm_core::broker::CATCH_UP_FILE;
+    for is_lost in [false, true] {
+        let mut node = Node::empty();
+        node.save(CATCH_UP_FILE, "0\nt-0 unknown\n");
+        node.stop(Stop::Kill);
+        if is_lost {
+            node.disk.take_away(CATCH_UP_FILE);
+        } else {
+            node.flip(CATCH_UP_FILE, 4, 1);
+        }
+        assert!(node.open().expect("the file is not essential").saved[CATCH_UP_FILE].is_empty());
+    }
+}
+
+#[test]
 fn a_flipped_directory_id_is_refused() {
     let mut node = Node::filled(DENSE, Stop::Clean);
     node.flip(MetaProperties::FILE, node.disk.content(MetaProperties::FILE).expect("formatted").len() - 23, 2);

@@ -61,6 +61,16 @@ fn a_truncation_below_all_snapshots_keeps_the_producers_of_deleted_segments() {
 }
 
 #[test]
+fn a_truncation_without_space_for_the_first_snapshot_changes_nothing_and_can_be_repeated() {
+    let (mut store, truncate) = (without_first_snapshot(4), StoreOp::Truncate { log: LOG, to: Offset(3) });
+    store.refuses(truncate.clone());
+    let Ok(Stored::Reopened(log)) = store.ask_full(StoreOp::Reopen { log: LOG }) else { panic!("not reopened") };
+    assert_eq!((log.end, duplicates(&log.producers)), (Offset(4), vec![0, 1, 2, 3]));
+    store.done(truncate);
+    assert_eq!(duplicates(&store.found(true).state.expect("it is intact").producers), [0, 1, 2]);
+}
+
+#[test]
 fn a_log_that_lost_its_tail_keeps_the_producers_of_deleted_segments() {
     let mut store = without_first_snapshot(6);
     store.done(StoreOp::Reopen { log: LOG });
@@ -72,6 +82,20 @@ const SHORTENED: &[u8] = include_bytes!("shortened.snapshot");
 
 #[test]
 fn aborts_that_an_earlier_release_lost_in_a_move_are_found_again() {
+    assert_eq!(recovered_aborts(SHORTENED.into(), &[]), [(0, 1)]);
+}
+
+#[test]
+fn lost_aborts_are_found_again_after_their_producer_has_expired() {
+    let (moved, upgraded) = (("void-logs", ""), ("t-0/leader-epoch-checkpoint", "0\n1\n0 0\n"));
+    assert_eq!(recovered_aborts(Producers::default().encode(), &[moved]), [(0, 1)]);
+    for files in [&[][..], &[moved, upgraded]] {
+        assert_eq!(recovered_aborts(Producers::default().encode(), files), [], "the log is not searched with {files:?}");
+    }
+}
+
+/// What recovery finds in a log with one aborted transaction, this snapshot at its end, and these small files.
+fn recovered_aborts(snapshot: Bytes, files: &[(&str, &'static str)]) -> Vec<(i64, i64)> {
     let mut store = Full::new(1);
     store.done(create(LOG));
     let marker = Marker { producer: ProducerId(7), epoch: ProducerEpoch(0), is_commit: false, coordinator_epoch: 0 };
@@ -79,8 +103,9 @@ fn aborts_that_an_earlier_release_lost_in_a_move_are_found_again() {
     let batches = batches.iter().zip(0..).map(|(batch, at)| batch.stamp(Offset(at), LeaderEpoch(0))).collect();
     store.done(StoreOp::Append { log: LOG, at: Offset(0), batches });
     store.done(StoreOp::Sync { log: LOG });
-    save_snapshot(&mut store, 2, SHORTENED.into());
+    save_snapshot(&mut store, 2, snapshot);
+    files.iter().for_each(|(name, text)| store.done(StoreOp::Save { dir: DirId(0), name: (*name).to_owned(), bytes: (*text).into() }));
     let log = store.found(false).state.expect("it is intact");
     assert_eq!(log.snapshot, Some(Offset(2)));
-    assert_eq!(log.producers.transactions().aborted().iter().map(|entry| (entry.first.0, entry.last.0)).collect::<Vec<_>>(), [(0, 1)]);
+    log.producers.transactions().aborted().iter().map(|entry| (entry.first.0, entry.last.0)).collect()
 }
