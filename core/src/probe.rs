@@ -5,6 +5,7 @@
 #[cfg(feature = "sim")]
 pub use crate::compat::mutant::switch;
 pub use crate::compat::mutant::{Mutant, is_on};
+use std::collections::BTreeMap;
 
 /// Marks a rare branch. The text is its name in the coverage table, unique in the code.
 #[macro_export]
@@ -425,6 +426,8 @@ mutants! {
     MoveWhileCompacting = "move-while-compacting",
     /// A follower continues its log although the leader may have removed tombstones and markers that it has not fetched.
     CatchUpMissesTombstones = "catch-up-misses-tombstones",
+    /// A restarted broker forgets which of its logs were truncated or partly copied.
+    CatchUpForgotten = "catch-up-forgotten",
 }
 
 #[cfg(feature = "sim")]

@@ -7,9 +7,9 @@ use crate::workload::gone::Gone;
 use crate::workload::{Shared, rewritten};
 use klamm_core::broker::io::Level;
 use klamm_core::collections::{SortedMap, SortedSet};
-use std::collections::{BTreeMap, BTreeSet};
 use klamm_jepsen::check::{self, Report, Verdict as Judgement};
 use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Process, Stage};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Counts of a run, for the proof that a seed has a size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use super::Failure;
 use super::output::printable;
-use clap::Args;
 use crate::client::Connector;
 use crate::client::admin::Admin;
+use clap::Args;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;

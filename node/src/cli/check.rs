@@ -3,12 +3,12 @@
 use super::Failure;
 use super::format::load;
 use super::output::{Output, outln, printable};
-use clap::Args;
 use crate::clock::Clock;
 use crate::config::{Config, Loaded};
 use crate::preflight::Inspection;
 use crate::security::Security;
 use crate::store::MetaProperties;
+use clap::Args;
 use klamm_core::config::known::{self, Class};
 use klamm_core::config::limits::{Limit, Limits, MEMORY, Usage};
 use klamm_core::config::{ineffective, security, topic};

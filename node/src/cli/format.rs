@@ -1,13 +1,13 @@
 //! `klamm format`: writes the cluster, node and directory ids to the log directories before the first start.
 
 use super::Failure;
-use clap::Args;
 use crate::clock::Clock;
 use crate::config::given::Given;
 use crate::config::{self, Config, Loaded, environment};
 use crate::founding::{self, Founders};
 use crate::identity::{self, Plan};
 use crate::preflight;
+use clap::Args;
 use klamm_core::controller::security::bootstrap_checkpoint;
 use std::path::PathBuf;
 

@@ -3,9 +3,9 @@
 use super::Failure;
 use super::ask::{Bootstrap, accept, ask_any, name, run};
 use super::output::{Output, Table, outln, printable};
+use crate::client::admin::{Admin, unexpected_response};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::protocol::Response;
 use klamm_core::security::quota::{
     CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, IP, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,

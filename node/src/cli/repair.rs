@@ -2,12 +2,12 @@
 
 use super::Failure;
 use super::format::load;
-use clap::Args;
 use crate::config::Config;
 use crate::founding;
 use crate::fs::Disk;
 use crate::store::repair::{Damage, Directory};
 use crate::store::takeover::CLEANER_FILE;
+use clap::Args;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,6 @@
 //! A log has at most one sync in progress, of either kind. Sealed segments are synced in the background, which advances the recovery point.
 
 use super::dir::Dir;
-use klamm_core::collections::{SortedMap, SortedSet};
 use super::files::Kind;
 use super::journal;
 use super::log::Log;
@@ -12,6 +11,7 @@ use super::permits::Activity;
 use super::tasks::{at_most, lock};
 use super::{Shared, Slip};
 use crate::sys::fs::Fs;
+use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{LeaderEpoch, LogId, Offset};
 use klamm_core::probe;
 use klamm_core::store::StoreFault;

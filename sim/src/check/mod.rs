@@ -27,7 +27,6 @@ use klamm_core::broker::io::Halt;
 use klamm_core::broker::{Effect, Input, View};
 use klamm_core::client::TopicPartition;
 use klamm_core::collections::{SortedMap, SortedSet};
-use std::collections::BTreeSet;
 use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::controller::image::{Resource, ResourceKind};
@@ -43,6 +42,7 @@ use klamm_core::store::op::StoreOp;
 use klamm_core::wire::api::fetch::PartitionData;
 use replica::{Kind, Replica, Voters};
 pub use settled::Progress;
+use std::collections::BTreeSet;
 use std::hash::{Hash as _, Hasher as _};
 use truth::Truth;
 

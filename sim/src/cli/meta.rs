@@ -1,9 +1,9 @@
 //! Tests of the simulator itself: a seed is the same run each time, and both tiers mean the same.
 
 use super::{Job, Tier, failed};
+use crate::plan::current::Plan;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use klamm_jepsen::history::{History, Mop, Polled, Record};
-use crate::plan::current::Plan;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};

@@ -15,8 +15,6 @@ mod summary;
 mod sweep;
 mod tapes;
 
-use clap::{Parser, Subcommand, ValueEnum};
-use klamm_core::probe::Mutation;
 use crate::chance::Chance;
 use crate::outcome::{Outcome, rule_of};
 use crate::plan::current::Plan;
@@ -24,6 +22,8 @@ use crate::plan::{NODES_MAX, Profile, Traffic};
 use crate::report::Recorder;
 use crate::run;
 use crate::tape::current::Tape;
+use clap::{Parser, Subcommand, ValueEnum};
+use klamm_core::probe::Mutation;
 use std::io::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

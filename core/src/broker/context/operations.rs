@@ -1,8 +1,8 @@
 //! Store operations in flight.
 
 use super::Context;
-use crate::collections::{SortedMap, SortedSet};
 use crate::broker::Effect;
+use crate::collections::{SortedMap, SortedSet};
 use crate::id::Ticket;
 use crate::store::StoreFault;
 use crate::store::op::{StoreOp, Stored};

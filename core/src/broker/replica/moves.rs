@@ -19,6 +19,7 @@ use crate::collections::{SortedMap, SortedSet};
 use crate::controller::{Image, name};
 use crate::error::ErrorCode;
 use crate::id::{DirId, LogId, Offset, PartitionIndex};
+use crate::log::aborted::index_path;
 use crate::log::store_op::Ops;
 use crate::log::{Log, Recovered, SmallFile};
 use crate::partition::{Loss, Owner, Partition, PartitionId, Role};
@@ -238,7 +239,8 @@ impl ReplicaManager {
     fn submit_future_log_ops(&mut self, cx: &mut Context, id: PartitionId, ops: Ops) {
         let attempt = self.moves.active.get_mut(&id).expect("the replica is being moved");
         let (number, dir, future) = (attempt.number, attempt.to, attempt.future.as_mut().expect("the future log is open"));
-        let mut indexes = future.take_sealed_indexes();
+        let mut indexes: Vec<_> =
+            future.take_sealed_indexes().into_iter().map(|(base, bytes)| (index_path(future.name(), base), bytes)).collect();
         // A shutdown during the switch does not save this one.
         indexes.extend((attempt.stage == Stage::SavingProducers).then(|| future.active_index()).flatten());
         if mutant!(MoveForgetsAborts) {

@@ -3,8 +3,8 @@
 //! The file is only a reminder, so nothing waits for it: which log is current is decided by the stale log file.
 
 use super::{ReplicaManager, Timer};
-use crate::collections::SortedMap;
 use crate::broker::context::{Context, Phase};
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};

@@ -1,10 +1,10 @@
 //! The files of `klamm dev --secure`: a certificate authority, a certificate for the nodes, passwords, and configurations for clients.
 
 use crate::cli::scram::{self, random_bytes};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use crate::clock::Clock;
 use crate::config::properties::line;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use klamm_core::security::STANDARD_AUTHORIZER;
 use klamm_core::security::scram::Scram;
 use klamm_core::wire::records::metadata::SecurityRecord;

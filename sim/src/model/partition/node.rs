@@ -5,7 +5,6 @@ use crate::model::memo::{Machine, Memo};
 use bytes::Bytes;
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
 use klamm_core::collections::{SortedMap, SortedSet};
-use std::collections::{BTreeMap, VecDeque};
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::id::{BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::segments::Segment;
@@ -16,6 +15,7 @@ use klamm_core::store::{Located, Region, StoreFault};
 use klamm_core::time::Instant;
 use klamm_core::wire::batch::Batch;
 use std::cell::OnceCell;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::Hash as _;
 use std::rc::Rc;
 
@@ -316,6 +316,8 @@ impl Machine for Broker {
             "config" | "rng" | "now" | "images" | "groups" | "next_ticket" | "next_call" | "correlation" | "next" | "caught_up_wall" => {
                 Take::Skip
             }
+            // Only compaction reads it.
+            "metadata_confirmed" => Take::Skip,
             "Instant" => Take::Instant,
             "CallId" => Take::Open(0),
             "ConnId" => Take::Scope,

@@ -2,13 +2,13 @@
 
 use super::fault::Fault;
 use super::timeline::{Event, State, Timeline};
+use crate::http::{Answer, Method, Request, Site, StatusCode};
 use axum::Router;
 use axum::http::HeaderMap;
 use axum::http::header::{HOST, ORIGIN};
 use axum::http::uri::Authority;
 use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse as _;
-use crate::http::{Answer, Method, Request, Site, StatusCode};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
