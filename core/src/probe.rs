@@ -441,6 +441,14 @@ mutants! {
     MoveWhileCompacting = "move-while-compacting",
     /// A follower continues its log although the leader may have removed tombstones and markers that it has not fetched.
     CatchUpMissesTombstones = "catch-up-misses-tombstones",
+    /// The active controller sends batches of the metadata log from its disk without comparing their checksums.
+    CorruptMetadataSent = "corrupt-metadata-sent",
+    /// The scrubber reads only the first segment of each log.
+    ScrubEndsEarly = "scrub-ends-early",
+    /// A corrupt journal frame is replayed, and overwrites intact records.
+    JournalChecksumIgnored = "journal-checksum-ignored",
+    /// Recovery reports a torn write as corruption, so an intact replica is deleted and re-replicated.
+    TornTakenForCorruption = "torn-taken-for-corruption",
 }
 
 #[cfg(feature = "sim")]

@@ -292,7 +292,7 @@ impl<F: Fs> Loader<'_, F> {
             drop(cursor);
             next = walk.next;
             if let Some(stop) = &walk.stopped {
-                if next < synced || stop.unreadable {
+                if next < synced || stop.unreadable || mutant!(TornTakenForCorruption) {
                     probe!("recovery found damage below the recovery point");
                     return Err(damaged(next, &stop.why));
                 }

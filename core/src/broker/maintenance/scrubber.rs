@@ -11,9 +11,9 @@ use crate::controller::Image;
 use crate::id::{Offset, PartitionIndex, Ticket, Uuid};
 use crate::log::Log;
 use crate::partition::{Partition, PartitionId, Role};
-use crate::probe;
 use crate::store::{StoreFault, StoreOp, Stored};
 use crate::time::{Instant, Timestamp};
+use crate::{mutant, probe};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -187,7 +187,7 @@ impl Scrubber {
                     replicas.on_read_fault(cx, image, id, &fault);
                 }
                 // A corrupt base offset must not lead back to the same batch.
-                next = batches.last().map(|batch| batch.header().next_offset()).filter(|next| *next > from);
+                next = batches.last().map(|batch| batch.header().next_offset()).filter(|next| *next > from && !mutant!(ScrubEndsEarly));
             }
             Err(fault @ StoreFault::Damaged { .. }) if is_current => {
                 probe!("a scrub finds corruption");

@@ -3,6 +3,7 @@
 use super::super::meta::is_log_folder;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_core::id::Offset;
+use klamm_core::mutant;
 
 /// The two files, which generations use in turn. A release without a journal removes `.tmp` files at startup, so a downgrade leaves no stale entries.
 pub const JOURNAL_FILES: [&str; 2] = ["journal-0.tmp", "journal-1.tmp"];
@@ -75,7 +76,7 @@ pub(super) fn peek(bytes: &[u8]) -> Option<(u64, usize)> {
 
 /// The entries of a whole frame. `None` if it is torn or corrupt.
 pub(super) fn decode(mut frame: Bytes) -> Option<Vec<Entry>> {
-    if peek(&frame)?.1 != frame.len() || frame.get_u32() != crc32c::crc32c(&frame) {
+    if peek(&frame)?.1 != frame.len() || (frame.get_u32() != crc32c::crc32c(&frame) && !mutant!(JournalChecksumIgnored)) {
         return None;
     }
     frame.advance(HEADER_BYTES - CRC_BYTES);

@@ -62,6 +62,7 @@ pub(crate) async fn replay<F: Fs>(fs: &F) -> io::Result<Leftovers> {
                 leftovers.add(unread, None);
             }
             Rest::Corrupt => {
+                probe!("a journal has a corrupt frame");
                 warn!("{name} has a corrupt frame; the frames before and after it were replayed");
                 set_aside(fs, &name).await?;
             }

@@ -318,6 +318,7 @@ fn a_corrupt_journal_is_kept_whichever_byte_is_wrong() {
 
 #[test]
 fn the_frames_after_a_corrupt_one_are_replayed() {
+    passes!("a journal has a corrupt frame");
     for frame in 0..2 {
         let mut node = Node::new(1, 1);
         (0..3).for_each(|_| node.commit(1000));
