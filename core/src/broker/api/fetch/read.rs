@@ -1,4 +1,5 @@
 //! Builds a fetch response. Recent batches come from memory. For older ones the store locates file regions, which the driver sends without copying.
+//! The metadata log is loaded instead, which verifies its checksums: a corrupt batch would keep other nodes from starting.
 
 use super::lookup::{Logs, Lookup};
 use super::session::PartitionRequest;
@@ -9,12 +10,13 @@ use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, ConnId, Offset, Ticket};
+use crate::id::{BrokerId, ConnId, LogId, Offset, Ticket};
 use crate::log::Log;
 use crate::partition::PartitionId;
 use crate::request::Token;
 use crate::store::{Region, StoreFault, StoreOp, Stored};
 use crate::wire::api::fetch::{AbortedTransaction, PartitionData};
+use crate::wire::batch::Batch;
 use crate::wire::{Chunk, Records};
 use crate::{mutant, probe};
 use std::collections::BTreeMap;
@@ -24,6 +26,8 @@ use std::collections::BTreeMap;
 const FAR_BEHIND: usize = 256;
 /// Segments per partition and response.
 const SEGMENTS_MAX: usize = 32;
+/// Bytes of the metadata log that are loaded for one response.
+const LOADED_BYTES_MAX: u32 = 1 << 20;
 
 /// The store's lookup for one partition of a response.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +39,15 @@ struct Locate {
     max_bytes: u32,
     /// KIP-74: the first batch of a response is sent however large it is.
     may_exceed: bool,
+    /// The batches are read into memory.
+    loads: bool,
+}
+
+impl Locate {
+    fn op(self, log: LogId, from: Offset, until: Offset) -> StoreOp {
+        let max_bytes = self.max_bytes;
+        if self.loads { StoreOp::Load { log, from, until, max_bytes } } else { StoreOp::Locate { log, from, until, max_bytes } }
+    }
 }
 
 /// A response that waits for the store.
@@ -94,11 +107,10 @@ impl FetchHandler {
                     }
                     None => {
                         budget -= limit;
-                        let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX);
-                        locates.push((
-                            StoreOp::Locate { log, from, until, max_bytes },
-                            Locate { token, at, id, max_bytes, may_exceed: is_first },
-                        ));
+                        let loads = id == METADATA && is_first && !mutant!(CorruptMetadataSent);
+                        let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX).min(if loads { LOADED_BYTES_MAX } else { u32::MAX });
+                        let locate = Locate { token, at, id, max_bytes, may_exceed: is_first, loads };
+                        locates.push((locate.op(log, from, until), locate));
                         is_first = false;
                     }
                 }
@@ -196,6 +208,13 @@ impl PendingRead {
                 data.aborted_transactions.iter_mut().for_each(|aborted| aborted.retain(|txn| txn.first_offset < located.next));
                 return self.next_segment(logs.replicas, next, located.next).map(|op| (op, next));
             }
+            Ok(Stored::Loaded(batches)) if batches.first().is_some_and(|it| locate.may_exceed || it.header().bytes <= locate.max_bytes) => {
+                let len = batches.iter().map(|batch| batch.header().bytes).sum();
+                let next = Locate { max_bytes: locate.max_bytes.saturating_sub(len), may_exceed: false, ..locate };
+                let pieces: Vec<&[u8]> = batches.iter().flat_map(Batch::pieces).map(|piece| &piece[..]).collect();
+                data.records.get_or_insert_default().0.push(Chunk::Bytes(pieces.concat().into()));
+                return self.next_segment(logs.replicas, next, batches.last()?.header().next_offset()).map(|op| (op, next));
+            }
             // The earlier segments are sent, and the next fetch runs into the problem.
             Ok(_) | Err(StoreFault::Damaged { .. }) if has_records(data) => {}
             // Retention or a truncation came first, so the offsets taken earlier may belong to a log that no longer exists.
@@ -221,7 +240,7 @@ impl PendingRead {
             return None;
         }
         probe!("a follower that is far behind is sent several segments at once");
-        Some(StoreOp::Locate { log: log.id(), from, until: log.written(), max_bytes: locate.max_bytes })
+        Some(locate.op(log.id(), from, log.written()))
     }
 }
 
