@@ -16,7 +16,7 @@ use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use klamm_core::wire::batch::{Batch, Compression};
+use klamm_core::wire::batch::{Batch, BatchHeader, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::{ApiKey, Chunk, Records, Request, RequestHeader, Response};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -82,6 +82,8 @@ struct Member {
     owed: BTreeMap<(ConnId, CorrelationId), (i32, CallId)>,
     /// Reads that fail, by log.
     rotten: BTreeMap<LogId, Offset>,
+    /// The batch that fails its checksum. Its header is intact, so only a load notices.
+    corrupt_batch: Option<(LogId, BatchHeader)>,
     /// Which operations take long.
     slow: Option<Slow>,
     /// Those of them that are under way.
@@ -159,6 +161,7 @@ impl Trio {
             seed: u64::try_from(node).expect("positive"),
             owed: BTreeMap::new(),
             rotten: BTreeMap::new(),
+            corrupt_batch: None,
             tail_bytes: None,
             slow: None,
             held: Vec::new(),
@@ -422,7 +425,13 @@ impl Trio {
                     Chunk::Region(region) => {
                         let first = Offset(i64::try_from(region.position).expect("small"));
                         let batches = self.members[&node].logs[&region.log].inside(first, Offset(i64::MAX)).take(region.len as usize);
-                        pieces.extend(batches.flat_map(Batch::pieces).cloned().map(Chunk::Bytes));
+                        for batch in batches {
+                            let mut sent = Records(batch.pieces().cloned().map(Chunk::Bytes).collect());
+                            if self.members[&node].corrupt_batch == Some((region.log, *batch.header())) {
+                                flip(&mut sent);
+                            }
+                            pieces.extend(sent.0);
+                        }
                     }
                 }
             }
@@ -603,6 +612,21 @@ impl Trio {
             log.damage = Some(Offset(at));
         }
         member.rotten.insert(*id, Offset(at));
+    }
+
+    /// A bit flips in the records of a batch of a node's replica.
+    pub(crate) fn corrupt_records(&mut self, node: i32, topic: &str, at: i64) {
+        let (log, member) = (self.log(node, topic), self.member(node));
+        member.corrupt_batch = member.logs[&log].inside(Offset(at), Offset(i64::MAX)).next().map(|batch| (log, *batch.header()));
+    }
+
+    /// A bit flips in each of a node's small files with this suffix.
+    pub(crate) fn corrupt_files(&mut self, node: i32, suffix: &str) {
+        for (_, file) in self.member(node).saved.iter_mut().filter(|((_, name), _)| name.ends_with(suffix)) {
+            let mut records = file.clone().into();
+            flip(&mut records);
+            *file = records.bytes().expect("in memory");
+        }
     }
 
     /// The offset of a batch of a node's replica rots, which no checksum covers.
@@ -789,8 +813,10 @@ impl Member {
             }
             StoreOp::Load { log, from, until, .. } => {
                 let batches: Vec<Batch> = of(log)?.inside(from, until).take(20).cloned().collect();
-                if let Some(at) = self.rotten.get(&log).filter(|at| batches.iter().any(|batch| batch.header().base_offset == **at)) {
-                    return Err(StoreFault::Damaged { at: *at, why: "a bit has rotted".to_owned() });
+                let is_corrupt =
+                    |it: &&BatchHeader| self.rotten.get(&log) == Some(&it.base_offset) || self.corrupt_batch == Some((log, **it));
+                if let Some(header) = batches.iter().map(Batch::header).find(is_corrupt) {
+                    return Err(StoreFault::Damaged { at: header.base_offset, why: "a bit has rotted".to_owned() });
                 }
                 Stored::Loaded(batches)
             }

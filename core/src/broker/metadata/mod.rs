@@ -68,6 +68,10 @@ enum Operation {
         id: SnapshotId,
         from: u64,
     },
+    /// Reads a whole snapshot to compare its checksum.
+    VerifySnapshot {
+        id: SnapshotId,
+    },
     /// Saves the recovery floor of a corrupt log, which then restarts at `at`.
     SaveRecoveryFloor {
         at: Offset,
@@ -312,6 +316,7 @@ impl MetadataManager {
                 self.install_snapshot(cx, replicas, id, epoch, file, contents)
             }
             Some(Operation::ReadSnapshot { token, id, from }) => self.on_snapshot_read(cx, token, id, from, outcome),
+            Some(Operation::VerifySnapshot { id }) => self.on_snapshot_read_back(cx, replicas, id, outcome),
             Some(Operation::SaveRecoveryFloor { at }) => self.on_recovery_floor_saved(cx, replicas, at, &outcome),
             None => {}
         }

@@ -51,6 +51,9 @@ impl MetadataManager {
             max_bytes: body.max_bytes.clamp(1, CHUNK_BYTES_MAX).unsigned_abs(),
         };
         self.operations.submit(cx, read, Operation::ReadSnapshot { token, id, from });
+        if from == 0 {
+            self.verify_snapshot(cx, id);
+        }
     }
 
     fn requested_snapshot(&self, topic: &str, request: &PartitionSnapshot) -> Result<SnapshotId, ErrorCode> {

@@ -5,7 +5,7 @@
 use super::load::voters_of;
 use super::{MetadataEvent, MetadataManager, Operation};
 use crate::broker::config::SmallFiles;
-use crate::broker::context::{Context, Phase};
+use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::controller::Image;
 use crate::controller::snapshot::{self, Contents};
@@ -14,7 +14,7 @@ use crate::log::Log;
 use crate::log::snapshot::SnapshotId;
 use crate::probe;
 use crate::quorum::Voters;
-use crate::store::StoreOp;
+use crate::store::{StoreOp, Stored};
 use crate::time::{Instant, Timestamp};
 use crate::wire::records::control::QuorumOf;
 use bytes::Bytes;
@@ -28,6 +28,9 @@ const LEASE: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotFile {
     bytes: u64,
+    crc: u32,
+    /// The file has changed since this process wrote or decoded it.
+    is_corrupt: bool,
     /// The timestamp of its last record.
     time: Timestamp,
     last_fetched: Option<Instant>,
@@ -37,7 +40,7 @@ pub(super) struct SnapshotFile {
 
 impl SnapshotFile {
     pub(super) fn new(cx: &Context, bytes: &Bytes, time: Timestamp) -> Self {
-        Self { bytes: bytes.len() as u64, time, last_fetched: None, since: cx.now() }
+        Self { bytes: bytes.len() as u64, crc: crc32c::crc32c(bytes), is_corrupt: false, time, last_fetched: None, since: cx.now() }
     }
 }
 
@@ -49,6 +52,7 @@ pub(super) struct Snapshots {
     /// A snapshot that is to replace the image once the log is ready for it.
     to_restore: Option<(SnapshotId, Box<Contents>)>,
     is_writing: bool,
+    is_verifying: bool,
     /// Committed bytes since the last snapshot.
     new_bytes: u64,
     /// When the last snapshot was taken or restored.
@@ -91,6 +95,10 @@ impl Snapshots {
 
     pub(super) fn newest_including_corrupt(&self) -> Option<SnapshotId> {
         self.corrupt.iter().copied().chain(self.newest()).max()
+    }
+
+    fn is_newest_corrupt(&self) -> bool {
+        self.files.last_key_value().is_some_and(|(_, file)| file.is_corrupt)
     }
 
     pub(super) fn contains(&self, id: SnapshotId) -> bool {
@@ -157,7 +165,8 @@ impl MetadataManager {
         self.snapshots.new_bytes += new_bytes;
         let (config, bytes) = (&cx.quorum_config().log, self.snapshots.new_bytes);
         let is_old = config.snapshot_interval.is_some_and(|interval| cx.now() >= self.snapshots.last_taken.after(interval));
-        let is_due = bytes >= config.snapshot_bytes || self.recovery.wants_snapshot() || (is_old && bytes > 0);
+        let is_repair = self.recovery.wants_snapshot() || self.snapshots.is_newest_corrupt();
+        let is_due = bytes >= config.snapshot_bytes || is_repair || (is_old && bytes > 0);
         // After a crash, only the record of its deletion shows that a half-deleted log has to go. A snapshot would hide that record.
         let is_allowed =
             !self.snapshots.is_writing && !replicas.storage().is_deleting() && matches!(cx.phase(), Phase::Joining | Phase::Running);
@@ -168,12 +177,13 @@ impl MetadataManager {
 
     fn write_snapshot(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
         let (image, end) = self.images.snapshot();
-        let Some(log) =
-            replicas.log(METADATA).filter(|log| end > log.start() && self.snapshots.newest().is_none_or(|newest| newest.end < end))
-        else {
-            return;
+        let Some(log) = replicas.log(METADATA) else { return };
+        let epoch = match self.snapshots.newest() {
+            Some(newest) if newest.end == end && self.snapshots.is_newest_corrupt() => Some(newest.epoch),
+            newest if end > log.start() && newest.is_none_or(|newest| newest.end < end) => log.epochs().at(end.plus(-1)),
+            Some(_) | None => return,
         };
-        let (Some(epoch), Some(quorum)) = (log.epochs().at(end.plus(-1)), self.quorum_state_at(cx, end)) else { return };
+        let (Some(epoch), Some(quorum)) = (epoch, self.quorum_state_at(cx, end)) else { return };
         let (id, time) = (SnapshotId { end, epoch }, self.images.applied_time());
         let bytes = snapshot::encode(image, &quorum, epoch, time);
         (self.snapshots.new_bytes, self.snapshots.last_taken, self.snapshots.is_writing) = (0, cx.now(), true);
@@ -207,6 +217,27 @@ impl MetadataManager {
         self.snapshots.insert(id, file);
         self.enforce_retention(cx, replicas);
         self.delete_corrupt_segments(cx, replicas, id.end);
+    }
+
+    /// Reads back a snapshot that another node has begun to fetch. If it is corrupt, that node would otherwise reject it again and again.
+    pub(super) fn verify_snapshot(&mut self, cx: &mut Context, id: SnapshotId) {
+        if !std::mem::replace(&mut self.snapshots.is_verifying, true) {
+            let read = StoreOp::Read { dir: cx.quorum_config().dir, name: id.file(), from: 0, max_bytes: u32::MAX };
+            self.operations.submit(cx, read, Operation::VerifySnapshot { id });
+        }
+    }
+
+    pub(super) fn on_snapshot_read_back(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: SnapshotId, outcome: StoreOutcome) {
+        self.snapshots.is_verifying = false;
+        let (Ok(Stored::Read { bytes, .. }), Some(file)) = (outcome, self.snapshots.files.get_mut(&id)) else { return };
+        if crc32c::crc32c(&bytes) == file.crc {
+            return;
+        }
+        if !std::mem::replace(&mut file.is_corrupt, true) {
+            probe!("a metadata snapshot is found corrupt while it is sent");
+            cx.error(format!("the metadata snapshot {} is corrupt; replacing it with a new one", id.file()));
+        }
+        self.snapshot_if_due(cx, replicas, 0);
     }
 
     /// Deletes the oldest snapshot, and the log up to the next one, while they are too old or too large (Kafka's `KafkaRaftLog.maybeClean`).

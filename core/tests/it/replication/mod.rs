@@ -1,5 +1,6 @@
 //! What followers do: where their logs begin and end, and how they get on after they were away.
 
+mod corrupt_controller;
 mod damage;
 mod directories;
 mod recovery;
