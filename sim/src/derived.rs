@@ -1,7 +1,7 @@
 //! What a log's indexes and producer snapshots say must follow from the log: compared on the disks, when a run has ended. Source: FAULTS, "derived state ≡ replay of the log".
 
 use crate::disk::Disk;
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use klamm_core::id::Offset;
 use klamm_core::log::producers::{Producers, Remembered};
 use klamm_core::wire::batch::{Batch, BatchHeader};
@@ -19,7 +19,7 @@ pub fn wrong(disk: &Disk) -> Vec<String> {
     let stays = |path: &&String| path.strip_suffix(".log").is_some_and(|stem| !replaced.contains(&stem));
     let (mut wrong, mut logs) = (Vec::new(), BTreeMap::<&str, Vec<BatchHeader>>::new());
     for path in paths.iter().filter(stays) {
-        let Some(Ok(batches)) = disk.content(path).map(|bytes| Batch::all(&bytes)) else { continue };
+        let Some(Ok(batches)) = disk.written_content(path).map(|bytes| Batch::all(&bytes)) else { continue };
         wrong.extend(wrong_index(disk, path, &batches));
         let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
         logs.entry(folder).or_default().extend(batches.iter().map(|batch| *batch.header()));
@@ -69,11 +69,8 @@ fn wrong_index(disk: &Disk, path: &str, batches: &[Batch]) -> Option<String> {
         }
         position += i64::from(header.bytes);
     }
-    // A node skips a flipped entry when it meets it, and need not rewrite the file.
-    let content = |path: String| disk.content(&path).filter(|_| !disk.is_spoilt(&path)).unwrap_or_default();
-    let (offsets, dates) = (content(format!("{stem}.index")), content(format!("{stem}.timeindex")));
-    let offset = entries(&offsets, OFFSET_ENTRY, |entry| (entry.get_u32().into(), entry.get_u32().into()));
-    let time = entries(&dates, TIME_ENTRY, |entry| {
+    let offset = entries(disk, &format!("{stem}.index"), OFFSET_ENTRY, |entry| (entry.get_u32().into(), entry.get_u32().into()));
+    let time = entries(disk, &format!("{stem}.timeindex"), TIME_ENTRY, |entry| {
         let time = entry.get_i64();
         (entry.get_u32().into(), time)
     });
@@ -83,8 +80,11 @@ fn wrong_index(disk: &Disk, path: &str, batches: &[Batch]) -> Option<String> {
 /// Offset, less the base, and what stands with it.
 type Entry = (i64, i64);
 
-fn entries(bytes: &Bytes, size: usize, decode: impl Fn(&mut &[u8]) -> Entry) -> Vec<Entry> {
-    bytes.chunks_exact(size).map(|mut entry| decode(&mut entry)).collect()
+/// Leaves out the entries in which a bit was flipped. A node skips such an entry when it meets it, and need not rewrite the file.
+fn entries(disk: &Disk, path: &str, size: usize, decode: impl Fn(&mut &[u8]) -> Entry) -> Vec<Entry> {
+    let (bytes, flipped) = (disk.content(path).unwrap_or_default(), disk.spoilt_bytes(path));
+    let intact = bytes.chunks_exact(size).enumerate().filter(|(index, _)| flipped.iter().all(|at| at / size != *index));
+    intact.map(|(_, mut entry)| decode(&mut entry)).collect()
 }
 
 /// An entry that no batch of the log explains, or that does not rise.

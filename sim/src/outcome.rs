@@ -120,6 +120,7 @@ impl Outcome {
         }
         let (acknowledged, trace, events) = (book.acknowledged, trace.digest(), trace.events());
         let probes = probes();
+        violations.extend(crate::check::corruption::unexplained(&probes, &faults));
         Self { seed, violations, witness, trace, events, virtual_ns, failover_ns, counts, acknowledged, faults, probes, history, notes }
     }
 

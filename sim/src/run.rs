@@ -570,11 +570,7 @@ impl Runner {
         folders(one).intersection(&folders(two)).map(|folder| format!("{folder} exists in both log directories of node {node}")).collect()
     }
 
-    /// Of a batch that has rotted nobody knows what its indexes ought to say.
     fn compare_derived(&mut self) {
-        if self.plan.rots() {
-            return;
-        }
         for node in self.plan.brokers().filter(|node| self.mesh.node(*node).broker().is_some()).collect::<Vec<_>>() {
             let wrong: Vec<String> = self.mesh.node(node).disks().iter().flat_map(crate::derived::wrong).collect();
             self.violations.extend(wrong.into_iter().map(|what| format!("node {node}: {what}")));
@@ -686,8 +682,8 @@ impl Runner {
         if why == "stopped" {
             return;
         }
-        let bites = self.mesh.node(node).bites();
-        match self.station(node).ledger.halted(why, bites) {
+        let (bites, is_restored) = (self.mesh.node(node).bites(), stage::restore_state_file(self.mesh.node(node).disk(), why));
+        match if is_restored { Ok(false) } else { self.station(node).ledger.halted(why, bites) } {
             Err(violation) => self.violations.push(format!("node {node}: {violation}")),
             Ok(power) => {
                 self.station(node).down = stage::HALTED_DOWN;

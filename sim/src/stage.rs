@@ -33,7 +33,7 @@ pub(crate) use nodes::{
 };
 use rand::Rng as _;
 pub(crate) use rot::{delete_corrupt_files, rot};
-pub(crate) use spoil::spoil;
+pub(crate) use spoil::{SpoilBounds, restore_state_file, spoil};
 use std::time::Duration;
 
 /// The node's number.

@@ -2,9 +2,10 @@
 
 use super::Oracle;
 use crate::reference::{Answerer, Moment, Question};
-use klamm_core::id::{LeaderEpoch, PartitionIndex, Uuid};
+use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_core::partition::PartitionId;
 use klamm_core::wire::{Request, Response};
+use std::ops::Range;
 
 impl Oracle {
     /// A client sends a request.
@@ -12,9 +13,9 @@ impl Oracle {
         self.reference.ask(request)
     }
 
-    /// A client has the answer of a node; `is_rotten`: something has rotted on that one's disk.
-    pub(crate) fn answered(&mut self, node: u32, is_rotten: bool, question: &Question, response: &Response) {
-        let verdict = self.reference.judge(question, response, &Node { oracle: self, node, is_rotten, asked: question.asked });
+    /// A client has the answer of a node.
+    pub(crate) fn answered(&mut self, node: u32, question: &Question, response: &Response) {
+        let verdict = self.reference.judge(question, response, &Node { oracle: self, node, asked: question.asked });
         self.found.extend(verdict.err().map(|what| format!("model: node {node}: {what}")));
     }
 }
@@ -22,7 +23,6 @@ impl Oracle {
 struct Node<'a> {
     oracle: &'a Oracle,
     node: u32,
-    is_rotten: bool,
     asked: Moment,
 }
 
@@ -44,7 +44,7 @@ impl Answerer for Node<'_> {
         (led.since < self.asked && led.epoch == self.oracle.image().partition(id)?.leader_epoch).then_some(led.epoch)
     }
 
-    fn is_rotten(&self) -> bool {
-        self.is_rotten
+    fn is_corrupt(&self, folder: &str, offsets: Range<Offset>) -> bool {
+        self.oracle.is_corrupt(self.node, folder, offsets)
     }
 }

@@ -241,8 +241,8 @@ impl Oracle {
         let is_meant = |partition: &&Partition| partition.config.cleanup.compact && only.is_none_or(|log| partition.log == log);
         for partition in view.partitions().filter(is_meant) {
             let disk = &disks[usize::from(partition.dir.0)];
-            // What rots is found out, and filled anew. Of what may be lost nobody says what must be there.
-            if disk.is_rotten() || self.may_lose(view.image(), partition.id) {
+            // Of what may be lost nobody says what must be there.
+            if self.may_lose(view.image(), partition.id) {
                 continue;
             }
             let verdict = on_disk(disk, &partition.folder()).and_then(|found| {
@@ -312,10 +312,10 @@ impl Oracle {
     }
 }
 
-/// The batches of a log, as its files have them.
+/// The batches of a log, as they were written to its files.
 fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
     let mut found = Content::default();
-    let files = disk.contents(folder);
+    let files = disk.written_contents(folder);
     // Once a cleaned segment is `BASE.END.swap`, those that it stands for go one by one.
     let swap = files.iter().find_map(|(path, _)| path.strip_suffix(".swap")?.rsplit('/').next()?.split_once('.'));
     let is_replaced = |stem: &str| swap.zip(stem.rsplit('/').next()).is_some_and(|((base, end), name)| (base..end).contains(&name));

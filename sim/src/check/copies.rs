@@ -35,9 +35,9 @@ impl Oracle {
     pub(crate) fn see_copy(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
         let Some(Switch { folder, dirs, offsets }) = self.seen(node).switches.remove(&ticket).filter(|_| is_ok) else { return };
         let disks = dirs.map(|dir| &disks[usize::from(dir.0)]);
-        let [source, copy] = disks.map(|disk| Folder(disk.contents(&folder)));
+        let [source, copy] = disks.map(|disk| Folder(disk.written_contents(&folder)));
         // The replica may have been deleted meanwhile.
-        if !disks.iter().any(|disk| disk.is_rotten()) && !source.0.is_empty() && !copy.0.is_empty() {
+        if !source.0.is_empty() && !copy.0.is_empty() {
             let verdict = copy.has_batches_of(&source, &offsets).and(copy.has_indexes(offsets.end)).and(copy.has_old_producers());
             self.judge(node, verdict.map_err(|what| format!("{folder}: the copy in another log directory {what}")));
         }

@@ -8,6 +8,7 @@ mod claims;
 mod clients;
 mod compacted;
 mod copies;
+pub(crate) mod corruption;
 mod epochs;
 mod following;
 mod producer_ids;
@@ -105,6 +106,7 @@ struct Seen {
     /// Its disk refused something in this life.
     has_failed: bool,
     has_exited: bool,
+    corruptions: Vec<corruption::Corruption>,
 }
 
 /// Sees everything.
@@ -273,6 +275,7 @@ impl Oracle {
         }
         match effect {
             Effect::Close { conn, .. } => self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn)),
+            Effect::Note { text, .. } => self.see_note(node, text),
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
                 clients::fetched(view, fetch).for_each(|verdict| self.judge(node, verdict));
@@ -374,6 +377,8 @@ impl Oracle {
 
     /// A node has recovered from this disk. A vote counts that is durable there, though the process that saved it did not live to hear of that.
     pub fn opened(&mut self, node: u32, disk: &Disk) {
+        let corrupt = corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_spoilt(path));
+        self.judge(node, corrupt.map_or(Ok(()), |path| Err(format!("started with a corrupt state file [{path}]"))));
         if let Some(Ok(election)) = disk.durable_content(ELECTION_FILE).map(|file| Election::decode(&String::from_utf8_lossy(&file))) {
             self.see_election(node, election);
         }

@@ -1,6 +1,7 @@
 //! The `damage` command.
 
 use super::seeds;
+use klamm_core::probe::Mutation;
 use klamm_sim::damage::Trial;
 use std::ops::Range;
 use std::process::ExitCode;
@@ -16,14 +17,19 @@ pub(super) struct Damage {
     /// Print every flip and the nodes' logs.
     #[arg(long)]
     log: bool,
+    /// Switch on this mutant.
+    #[arg(long, value_parser = super::mutant)]
+    mutant: Option<Mutation>,
 }
 
-pub(super) fn damage(Damage { seeds, only, log }: &Damage) -> ExitCode {
+pub(super) fn damage(Damage { seeds, only, log, mutant }: &Damage) -> ExitCode {
     let names: Vec<String> = Trial::all(seeds.start).iter().map(|trial| trial.name().to_owned()).collect();
     if let Some(unknown) = only.iter().find(|name| !names.contains(name)) {
         eprintln!("unknown trial `{unknown}`; valid names: {}", names.join(", "));
         return ExitCode::from(2);
     }
+    super::switch(*mutant);
+    let option = mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
     let (mut trials, mut flips, mut failed) = (0, 0, 0);
     for seed in seeds.clone() {
         for trial in Trial::all(seed).iter().filter(|trial| only.is_empty() || only.iter().any(|name| name == trial.name())) {
@@ -32,7 +38,7 @@ pub(super) fn damage(Damage { seeds, only, log }: &Damage) -> ExitCode {
             findings.flips.iter().chain(&findings.log).filter(|_| *log).for_each(|line| println!("{line}"));
             if !findings.failures.is_empty() {
                 failed += 1;
-                println!("FAILED: cargo sim damage --seeds {seed}..{} --only {} --log", seed + 1, trial.name());
+                println!("FAILED: cargo sim damage --seeds {seed}..{} --only {}{option} --log", seed + 1, trial.name());
                 findings.failures.iter().for_each(|line| println!("  {line}"));
             }
         }

@@ -3,6 +3,7 @@
 use super::sweep::{run_all, run_through};
 use super::{How, Job, Tier, replay_line, word};
 use klamm_core::probe::Mutation;
+use klamm_sim::damage::Trial;
 use klamm_sim::plan::{Profile, Traffic};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -25,6 +26,16 @@ const IN_THE_DRIVER: [Mutation; 6] = [
     Mutation::WindowLeaks,
     Mutation::TimerNotAdvanced,
     Mutation::IdleNeverClosed,
+];
+
+/// Bugs that need a certain bit to flip. They are searched for in the trials of the damage matrix whose names contain the text.
+const IN_THE_MATRIX: [(Mutation, &str); 6] = [
+    (Mutation::GapUnverified, "running-leader"),
+    (Mutation::RottenEpochTaken, "running-leader"),
+    (Mutation::TimeIndexTrusted, "stopped-leader"),
+    (Mutation::ScrubEndsEarly, "running-follower"),
+    (Mutation::CorruptMetadataSent, ".log-"),
+    (Mutation::JournalChecksumIgnored, "journal-after-kill"),
 ];
 
 /// How a bug was found.
@@ -64,7 +75,12 @@ pub(super) fn mutants(search: &Search) -> ExitCode {
     println!("{:26} nodes {:11}   found  seeds: median   95th  virtual s: median   95th  violation", "mutant", "profile");
     for mutant in chosen {
         let how = search.how(*mutant);
-        let found: Vec<Found> = (0..*trials).filter_map(|trial| try_once(how, trial * APART, *seeds, search.jobs)).collect();
+        let in_matrix = IN_THE_MATRIX.iter().find(|(it, _)| it == mutant && !search.full);
+        let find = |trial| match in_matrix {
+            Some((_, name)) => try_matrix(*mutant, name, trial * APART, *seeds),
+            None => try_once(how, trial * APART, *seeds, search.jobs),
+        };
+        let found: Vec<Found> = (0..*trials).filter_map(find).collect();
         missed += usize::from((found.len() as u64) < *trials);
         took.extend(found.iter().map(|found| found.seeds));
         let spread = |of: fn(&Found) -> u64| {
@@ -72,8 +88,8 @@ pub(super) fn mutants(search: &Search) -> ExitCode {
                 [50, 95].map(|percent| quantile(found.iter().map(of).collect(), percent).map_or("-".to_owned(), |at| at.to_string()));
             format!("{median} {most:>6}")
         };
-        let (name, profile, seeds, seconds) =
-            (mutant.name(), word(&how.profile), spread(|found| found.seeds), spread(|found| found.virtual_s));
+        let profile = if in_matrix.is_some() { "damage".to_owned() } else { word(&how.profile) };
+        let (name, seeds, seconds) = (mutant.name(), spread(|found| found.seeds), spread(|found| found.virtual_s));
         println!("{name:26} {:>5} {profile:11} {:>3} / {trials} {seeds:>21} {seconds:>25}  {}", how.nodes, found.len(), causes(&found));
     }
     let is_silent = !search.only.is_empty() || is_silent(SILENT_FOR * quantile(took, 50).unwrap_or(1), search.jobs);
@@ -104,11 +120,11 @@ fn profile_of(mutant: Mutation) -> Profile {
     use Mutation as M;
     match mutant {
         M::TornTailKept | M::FsyncErrorIgnored | M::RenameNoDirsync | M::RenameNoSync | M::DiscardUnremembered => Profile::Disks,
-        M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly => Profile::Disks,
+        M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly | M::TornTakenForCorruption => Profile::Disks,
         M::JournalOutlivesTruncation => Profile::Elections,
         M::EpochsTakenForSaved => Profile::FullDisks,
         M::OfflineLogCounts => Profile::Returns,
-        M::GivenUpInNeed | M::GivenUpFollows | M::RottenEpochTaken | M::GapUnverified => Profile::Rot,
+        M::GivenUpInNeed | M::GivenUpFollows => Profile::Rot,
         M::SameEpochLeader | M::IsrJoinBelowEpochStart | M::EpochUnknownFallback | M::EpochCacheNotCut => Profile::Elections,
         M::RenounceNoSnapshot | M::SnapshotAboveHigh | M::CommitOldEpoch | M::VoteForgotten | M::FencedInIsr => Profile::Elections,
         M::IsrStaleBroker | M::ProposalNamesNewest => Profile::Rejoins,
@@ -124,7 +140,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::StartForgotten | M::FormerLifeLeads | M::StoppedBrokerUnusable => Profile::Restarts,
         M::MoveForgetsAborts | M::MoveForgetsProducers | M::MoveWhileCompacting | M::CatchUpMissesTombstones => Profile::Moves,
         M::MoveEndsEarly => Profile::Moves,
-        M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored | M::TimeIndexTrusted => Profile::Spoilt,
+        M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
         M::AbortIndexTrusted => Profile::Spoilt,
@@ -179,6 +195,22 @@ fn try_once(how: How, first: u64, seeds: u64, jobs: Option<usize>) -> Option<Fou
         }
         from = number + 1;
     }
+}
+
+fn try_matrix(mutant: Mutation, name: &str, first: u64, seeds: u64) -> Option<Found> {
+    let mut virtual_ns = 0;
+    for seed in first..first.saturating_add(seeds) {
+        for trial in Trial::all(seed).iter().filter(|trial| trial.name().contains(name)) {
+            super::switch(Some(mutant));
+            let findings = trial.run();
+            super::switch(None);
+            virtual_ns += findings.virtual_ns;
+            if let Some(failure) = findings.failures.last().filter(|_| trial.run().failures.is_empty()) {
+                return Some(Found { seeds: seed - first + 1, virtual_s: virtual_ns / 1_000_000_000, rule: failure.trim().to_owned() });
+            }
+        }
+    }
+    None
 }
 
 /// A seed that fails anyway has not found the mutant, but something else.

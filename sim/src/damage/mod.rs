@@ -45,6 +45,8 @@ pub struct Findings {
     pub flips: Vec<String>,
     /// The log lines of all nodes.
     pub log: Vec<String>,
+    /// How long it ran in virtual time.
+    pub virtual_ns: u64,
 }
 
 impl Trial {
@@ -125,6 +127,7 @@ impl Findings {
         let notes = scenario.cluster.mesh.notes().iter();
         Self {
             failures,
+            virtual_ns: scenario.cluster.mesh.now(),
             flips: flips.map(|flip| flip.description.clone()).collect(),
             log: notes.map(|(at, node, level, text)| format!("{:>6} ms node {node} {level:?}: {text}", at / 1_000_000)).collect(),
         }

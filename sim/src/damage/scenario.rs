@@ -3,6 +3,7 @@
 use super::clients::{Case, Clients, HOUR_MS, INTACT, LAGGING, VICTIM, configure_topics, consume, throttle_moves};
 use super::cluster::{Cluster, NODES, TIMEOUT};
 use super::targets::{Exists, Flip, Target, is_known, kind_of};
+use crate::check::corruption::{names_log, reports_corruption};
 use crate::disk::Disk;
 use crate::stage::LOG_DIRS;
 use crate::workload::script::{Outcome, require};
@@ -29,7 +30,10 @@ const FIRST_FRESH: Offset = Offset(2);
 pub(super) enum State {
     Running,
     Stopped,
+    /// It has lost power.
     Crashed,
+    /// Only its process has died.
+    Killed,
 }
 
 /// What uses the damaged replica first. That may find the damage, and so hide it from the others.
@@ -57,7 +61,8 @@ impl Scenario {
         self.damage()?;
         self.use_damaged_replicas()?;
         self.scrub()?;
-        self.verify(&mut clients)
+        self.verify(&mut clients)?;
+        self.check_reports()
     }
 
     /// Leaves logs with a deleted part, a compacted part, a dirty part and several leader epochs, most of which one follower lacks.
@@ -99,7 +104,7 @@ impl Scenario {
         match self.state {
             State::Running => {}
             State::Stopped => self.cluster.stop(VICTIM)?,
-            State::Crashed => self.cluster.mesh.crash(VICTIM, true),
+            State::Crashed | State::Killed => self.cluster.mesh.crash(VICTIM, self.state == State::Crashed),
         }
         self.check_kinds()?;
         let (node, rng) = (self.cluster.mesh.node(VICTIM), &mut self.rng);
@@ -127,6 +132,7 @@ impl Scenario {
             Exists::InEveryLog | Exists::InCompactedLogs | Exists::InTransactionalLogs | Exists::Always => {}
             Exists::AfterShutdown => self.state = State::Stopped,
             Exists::AfterCrash => self.state = State::Crashed,
+            Exists::AfterKill => self.state = State::Killed,
             Exists::DuringMove => {
                 throttle_moves(&mut self.cluster, 1)?;
                 self.cluster.sleep(ATTEMPT / 10);
@@ -177,9 +183,10 @@ impl Scenario {
     }
 
     fn kill_when_present(&mut self, kind: &str) {
-        self.cluster.step_until(TIMEOUT, |cluster| paths(cluster, VICTIM).any(|path| kind_of(&path) == kind));
+        let has_kind = |disk: &Disk| disk.has_file(|path| path.ends_with(kind) && kind_of(path) == kind);
+        self.cluster.step_until(TIMEOUT, |cluster| cluster.mesh.node(VICTIM).disks().iter().any(has_kind));
         self.cluster.mesh.crash(VICTIM, false);
-        self.state = State::Crashed;
+        self.state = State::Killed;
     }
 
     /// A node may refuse a directory in which one of the node's own files is corrupt. Its operator then restores that file.
@@ -207,7 +214,8 @@ impl Scenario {
         } else if self.first == First::Cleanup && has_quorum {
             self.clean_up()?;
         }
-        self.start_lagging()?;
+        self.cluster.start(LAGGING);
+        self.await_serving(&[LAGGING])?;
         self.attempt(&NODES, is_in_sync);
         self.consume(LAGGING, "after the catch-up");
         self.clean_up()?;
@@ -220,20 +228,6 @@ impl Scenario {
         self.cluster.start(INTACT);
         self.await_serving(&[INTACT])?;
         self.attempt(&[INTACT], is_in_sync);
-        Ok(())
-    }
-
-    /// An active controller sends a corrupt metadata batch until its scrubber finds it. The follower's log then tells the operator to stop it.
-    fn start_lagging(&mut self) -> Outcome {
-        self.cluster.start(LAGGING);
-        let started = self.await_serving(&[LAGGING]);
-        let advice = format!("stop node {VICTIM} so that another controller takes over");
-        if started.is_ok() || !self.cluster.mesh.notes().iter().any(|(.., text)| text.contains(&advice)) {
-            return started;
-        }
-        self.cluster.stop(VICTIM)?;
-        self.await_serving(&[LAGGING])?;
-        self.start_victim();
         Ok(())
     }
 
@@ -289,6 +283,20 @@ impl Scenario {
             })
         })?;
         self.check_kinds()
+    }
+
+    /// A log may be reported as corrupt only if its records were damaged.
+    fn check_reports(&self) -> Outcome {
+        let flips = self.cases.iter().filter_map(|case| case.flip.as_ref()).chain(&self.shared_flips);
+        let mut damaged: Vec<&str> = flips.filter_map(Flip::damaged_log).collect();
+        let exists = self.shared.as_ref().map(|target| target.exists);
+        damaged.extend((exists == Some(Exists::DuringJournalReplay)).then_some("plain-0"));
+        damaged.extend((exists == Some(Exists::DuringMetadataRecovery)).then_some(METADATA_FOLDER));
+        // After a power loss, the journal can have the only copy of any log's newest records.
+        let is_damaged = |text: &str| exists == Some(Exists::AfterCrash) || damaged.iter().any(|folder| names_log(text, folder));
+        let mut reports = self.cluster.mesh.notes().iter().filter(|(.., text)| reports_corruption(text));
+        let wrong = reports.find(|(_, node, _, text)| *node != VICTIM || !is_damaged(text));
+        wrong.map_or(Ok(()), |(_, node, _, text)| Err(format!("a log with intact records is reported as corrupt [node {node}: {text}]")))
     }
 
     /// Small fetches start in the middle of segments, and so depend on the indexes.

@@ -20,6 +20,7 @@ pub(super) enum Exists {
     Always,
     AfterShutdown,
     AfterCrash,
+    AfterKill,
     DuringMove,
     DuringCompaction,
     DuringMetadataRecovery,
@@ -96,6 +97,7 @@ const KINDS: &[(&str, Exists, Format)] = &[
     (".pending.tmp", Exists::DuringJournalReplay, Format::Binary),
     (".unread.tmp", Exists::DuringJournalReplay, Format::Binary),
     ("scrub-position", Exists::DuringScrub, Format::Text),
+    ("journal", Exists::AfterKill, Format::Binary),
 ];
 
 /// The extension of a file that is named after an offset or is about to replace another file. Otherwise its name.
@@ -141,6 +143,11 @@ pub(super) struct Flip {
 }
 
 impl Flip {
+    /// The log's folder, if the bit is in a segment.
+    pub(super) fn damaged_log(&self) -> Option<&str> {
+        [".log", ".swap"].contains(&kind_of(&self.path)).then_some(self.path.split_once('/')?.0)
+    }
+
     pub(super) fn undo(&self, node: &Node) {
         match &self.renamed {
             Some(renamed) => rename(node, self.disk, renamed, &self.path),
@@ -160,6 +167,7 @@ impl Target {
             let fields = match format {
                 Format::Batches => BATCH,
                 Format::Entries(fields) => fields,
+                Format::Binary if exists == Exists::AfterKill => &[("after kill", 0)],
                 Format::Text | Format::Binary | Format::Name => &[("", 0)],
             };
             let mut at = 0;

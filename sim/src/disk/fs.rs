@@ -107,6 +107,11 @@ impl Disk {
         state.names.iter().filter_map(file).collect()
     }
 
+    /// Whether the path of some file satisfies `is_wanted`.
+    pub(crate) fn has_file(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
+        self.lock_state().names.iter().any(|(path, ino)| ino.is_some() && is_wanted(path))
+    }
+
     /// Whether of the logs in that folder bytes are not durable yet.
     #[must_use]
     pub fn has_unsynced(&self, folder: &str) -> bool {
@@ -147,6 +152,18 @@ impl Disk {
         below(&state.names, folder).filter_map(file).collect()
     }
 
+    /// A file's bytes as they would be without rot.
+    pub(crate) fn written_content(&self, path: &str) -> Option<Bytes> {
+        let state = self.lock_state();
+        Some(state.inodes[&state.file(path).ok()?].written_bytes().into())
+    }
+
+    /// The same for the files of a folder.
+    pub(crate) fn written_contents(&self, folder: &str) -> Vec<(String, Bytes)> {
+        let state = self.lock_state();
+        below(&state.names, folder).filter_map(|(path, ino)| Some((path.clone(), state.inodes[&(*ino)?].written_bytes().into()))).collect()
+    }
+
     /// One bit of the file flips, durably.
     pub fn rot(&self, path: &str, at: u64) {
         self.rot_bit(path, at, 4);
@@ -162,13 +179,27 @@ impl Disk {
         self.edit(path, |bytes| bytes[at] ^= 1 << bit);
         let mut state = self.lock_state();
         let ino = state.file(path).expect("it was just edited");
-        state.change_file(ino, |inode| inode.is_spoilt = true);
+        state.change_file(ino, |inode| inode.spoilt.push((at, 1 << bit)));
     }
 
     /// Whether `spoil_bit` has changed the file.
     pub(crate) fn is_spoilt(&self, path: &str) -> bool {
+        !self.spoilt_bytes(path).is_empty()
+    }
+
+    /// The positions that `spoil_bit` has changed.
+    pub(crate) fn spoilt_bytes(&self, path: &str) -> Vec<usize> {
         let state = self.lock_state();
-        state.file(path).is_ok_and(|ino| state.inodes[&ino].is_spoilt)
+        state.file(path).iter().flat_map(|ino| &state.inodes[ino].spoilt).map(|(at, _)| *at).collect()
+    }
+
+    /// Undoes `spoil_bit` in a file that has not been written since.
+    pub(crate) fn unspoil(&self, path: &str) {
+        let mut state = self.lock_state();
+        let ino = state.file(path).expect("a file that is there");
+        state.change_file(ino, |inode| {
+            std::mem::take(&mut inode.spoilt).into_iter().for_each(|(at, mask)| inode.edit(|bytes| bytes[at] ^= mask))
+        });
     }
 
     /// Somebody changes a file while no process runs, durably. That does not count as rot, which excuses something.

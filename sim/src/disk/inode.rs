@@ -26,8 +26,8 @@ pub(super) struct Inode {
     changes: u64,
     /// The position and mask of each flipped bit.
     rotten: Vec<(u64, u8)>,
-    /// A bit was flipped while no process ran.
-    pub(super) is_spoilt: bool,
+    /// The same for the bits that were flipped while no process ran. They stay listed when they are overwritten, since a node may write back what it read.
+    pub(super) spoilt: Vec<(usize, u8)>,
     /// So many more reads go astray, if any ever was to.
     pub(super) misreads: Option<u32>,
 }
@@ -59,6 +59,13 @@ impl Inode {
 
     pub(super) fn bytes(&self) -> &[u8] {
         &self.seen
+    }
+
+    /// The bytes without the bits that have rotted.
+    pub(super) fn written_bytes(&self) -> Vec<u8> {
+        let mut bytes = self.seen.clone();
+        self.rotten.iter().filter(|(at, _)| *at < self.size()).for_each(|(at, mask)| bytes[*at as usize] ^= mask);
+        bytes
     }
 
     pub(super) fn synced_bytes(&self) -> &[u8] {

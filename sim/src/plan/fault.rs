@@ -359,8 +359,7 @@ pub(super) fn with_rot(mut faults: Vec<(u64, Fault)>, durability: Durability, no
     if durability == Durability::PageCache || rng.random_ratio(1, 2) {
         return faults;
     }
-    // Without the epoch checkpoint a corrupt leader epoch cannot be detected.
-    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_) | Fault::Spoil { what: Spoilt::Epochs, .. }));
+    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_)));
     for _ in 0..rng.random_range(1..=4) {
         faults.push((rng.random_range(8 * SECOND..LOAD - 2 * SECOND), Fault::Rot { node, pick: rng.random(), misreads: 0 }));
     }

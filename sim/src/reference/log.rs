@@ -13,8 +13,9 @@ use klamm_core::wire::Records;
 use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
 use klamm_core::wire::api::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
-use klamm_core::wire::batch::{Batch, BatchHeader};
+use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// The time by which `ListOffsets` asks for the end.
 const LATEST: Timestamp = Timestamp(-1);
@@ -53,10 +54,15 @@ impl<'a> Log<'a> {
     }
 
     /// Whether these are its batches, one after the other from the one that holds `from`; `is_compacted`: or parts of some of them.
-    fn reads(self, mut from: Option<Offset>, answer: &PartitionData, is_compacted: bool, is_rotten: bool) -> Verdict {
-        // A corrupt disk may send a batch that fails its checksum, where a client stops. All before it must be right.
-        let readable = || Batch::readable(&answer.records.as_ref().and_then(Records::bytes).unwrap_or_default()).0;
-        for batch in if is_rotten { readable() } else { batches_of(answer.records.as_ref())? } {
+    fn reads(
+        self,
+        mut from: Option<Offset>,
+        answer: &PartitionData,
+        is_compacted: bool,
+        is_corrupt: impl Fn(Range<Offset>) -> bool,
+    ) -> Verdict {
+        let (batches, rest) = Batch::readable(&answer.records.as_ref().and_then(Records::bytes).unwrap_or_default());
+        for batch in batches {
             let (base, next) = (batch.header().base_offset, batch.header().next_offset());
             if let Some(from) = from.replace(next).filter(|from| next <= *from || (base > *from && !is_compacted)) {
                 return Err(format!("a fetch from offset {from} returned the batch {base}..{next}"));
@@ -69,7 +75,9 @@ impl<'a> Log<'a> {
                 ));
             }
         }
-        Ok(())
+        // Records are sent unchecked. A client stops at a batch that fails its checksum.
+        let next = from.unwrap_or_default()..from.filter(|_| !is_compacted).map_or(answer.high_watermark, |from| from.plus(1));
+        if rest == BadBatch::Short || is_corrupt(next) { Ok(()) } else { Err(format!("a corrupt batch was sent [{rest}]")) }
     }
 }
 
@@ -126,7 +134,8 @@ impl Logs {
                 log.ends(known.map_or(Offset::ZERO, BatchHeader::next_offset), answer.high_watermark).map_err(words)?;
                 // Within a fetch session an offset is named only when it changes.
                 let from = wanted.clone().find(|wanted| wanted.partition == id.index).map(|wanted| wanted.fetch_offset);
-                log.reads(from, answer, name.ends_with(compacted::TOPIC) || name == KEYED, by.is_rotten()).map_err(words)?;
+                let is_corrupt = |offsets| by.is_corrupt(&format!("{name}-{}", id.index), offsets);
+                log.reads(from, answer, name.ends_with(compacted::TOPIC) || name == KEYED, is_corrupt).map_err(words)?;
             }
         }
         Ok(())

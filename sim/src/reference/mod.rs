@@ -9,13 +9,14 @@ mod log;
 mod tests;
 
 use groups::Groups;
-use klamm_core::id::{LeaderEpoch, PartitionIndex, Uuid};
+use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::{Owner, PartitionId};
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::{Record, Records};
 use klamm_core::wire::{ApiKey, Request, Response};
 use log::Logs;
+use std::ops::Range;
 
 /// More than any batch of a run holds.
 const RECORDS_BYTES_MAX: usize = 64 << 20;
@@ -31,8 +32,8 @@ pub(crate) trait Answerer {
     fn name<'a>(&'a self, name: &'a str, id: Uuid) -> &'a str;
     /// The newest epoch of a partition, if it has led in that since before the question. Whoever else may be behind: Kafka has no leases.
     fn leads(&self, id: PartitionId) -> Option<LeaderEpoch>;
-    /// Whether it may send from its disk what has rotted there.
-    fn is_rotten(&self) -> bool;
+    /// Whether corruption was injected into its replica at one of these offsets.
+    fn is_corrupt(&self, folder: &str, offsets: Range<Offset>) -> bool;
 }
 
 /// A client's request that waits for its answer.

@@ -30,7 +30,7 @@ impl Answerer for Node {
         self.0
     }
 
-    fn is_rotten(&self) -> bool {
+    fn is_corrupt(&self, _: &str, _: Range<Offset>) -> bool {
         false
     }
 }

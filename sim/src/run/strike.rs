@@ -98,7 +98,10 @@ impl Runner {
             Fault::FillSecondDisk { lasts } => self.fill_disks(node, fault, 1, now + lasts, |faults, _| faults.capacity = Some(0)),
             Fault::Rot { pick, misreads, .. } => {
                 let disk = self.mesh.node(node).disk().clone();
-                if self.may_take_copies(node) && stage::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node)) {
+                if self.may_take_copies(node)
+                    && let Some(corruption) = stage::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node))
+                {
+                    self.mesh.oracle().on_corrupted(node, corruption);
                     self.has_taken_copies = true;
                     self.station(node).ledger.bit(fault.name());
                 }
@@ -243,7 +246,7 @@ impl Runner {
     pub(super) fn strike_start(&mut self, node: u32) {
         for fault in std::mem::take(&mut self.at_start) {
             if let Fault::Spoil { what, pick } = fault {
-                if !stage::spoil(self.mesh.node(node).disks(), what, pick) {
+                if !stage::spoil(self.mesh.node(node).disks(), what, pick, stage::SpoilBounds::of(&self.plan, node)) {
                     continue;
                 }
             } else {

@@ -1,42 +1,45 @@
 //! Where a disk rots.
 
+use crate::check::corruption::Corruption;
 use crate::disk::Disk;
 use bytes::Bytes;
 use klamm::store::repair::CORRUPT;
 use klamm::store::{BOUNDS_FILE, synced_ends};
 use klamm_core::id::Offset;
-use klamm_core::wire::batch::Batch;
+use klamm_core::wire::batch::{Batch, BatchHeader};
 
 /// Where the checksum stands in a batch.
 const CRC_AT: u64 = 17;
 /// The least significant bytes of the base offset and the leader epoch.
 const LOW_BYTES: [u64; 2] = [7, 15];
 
-/// Flips a bit of a synced batch, or misdirects so many reads of its segment; returns whether there was one. `below` tells up to which offset the log in
+/// Flips a bit of a synced batch, or misdirects so many reads of its segment; `None` if there is none. `below` tells up to which offset the log in
 /// a folder has a good copy elsewhere.
-pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str) -> Offset) -> bool {
+pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str) -> Offset) -> Option<Corruption> {
     let logs = targets(disk, below);
-    let Some(segments) = logs.get((pick % logs.len().max(1) as u64) as usize) else { return false };
+    let segments = logs.get((pick % logs.len().max(1) as u64) as usize)?;
     // Half of the time the newest segment, where corruption is hardest to tell from a torn write.
     let back = if pick >> 62 & 1 == 1 { 0 } else { usize::from((pick >> 8) as u8) % segments.len() };
     let (path, len) = &segments[segments.len() - 1 - back];
+    let (folder, at) = (path.split_once('/')?.0.to_owned(), (pick >> 16) % len);
+    let segment = disk.written_content(path)?;
+    let (begins, header) = batch_around(&segment, if misreads > 0 { 0 } else { at })?;
     if misreads > 0 {
         disk.misdirect(path, misreads);
-        return true;
+        return Some(Corruption { folder, offsets: header.base_offset..Offset(i64::MAX) });
     }
-    let at = (pick >> 16) % len;
-    let (at, bit) = match batch_around(&disk.content(path).unwrap_or_default(), at) {
+    let (at, bit) = match (pick >> 63, pick >> 61 & 1) {
         // Chance alone would seldom hit the bytes that no checksum covers, or their low bits, which leave plausible values.
-        Some(begins) if pick >> 63 == 1 && pick >> 61 & 1 == 1 => (begins + LOW_BYTES[(at % 2) as usize], (pick >> 56) % 2),
-        Some(begins) if pick >> 63 == 1 => (begins + at % CRC_AT, (pick >> 56) % 8),
-        Some(_) | None => (at, (pick >> 56) % 8),
+        (1, 1) => (begins + LOW_BYTES[(at % 2) as usize], (pick >> 56) % 2),
+        (1, _) => (begins + at % CRC_AT, (pick >> 56) % 8),
+        _ => (at, (pick >> 56) % 8),
     };
     disk.rot_bit(path, at, bit);
-    true
+    Some(Corruption { folder, offsets: header.base_offset..header.next_offset() })
 }
 
 /// For each log, its segments that may be struck, with the length of the part that may be. That ends at the durable bound that would survive a power
-/// loss (docs/adr/0008). The offsets topic is spared, because the group model does not allow for its failed reads.
+/// loss (docs/adr/0008).
 fn targets(disk: &Disk, mut below: impl FnMut(&str) -> Offset) -> Vec<Vec<(String, u64)>> {
     let synced = synced_ends(&disk.synced_content(BOUNDS_FILE).unwrap_or_default());
     let of_log = |(folder, end): (String, Offset)| {
@@ -56,13 +59,13 @@ pub(crate) fn delete_corrupt_files(disk: &Disk) {
     disk.files().iter().filter(|(path, _)| path.ends_with(CORRUPT)).for_each(|(path, _)| disk.take_away(path));
 }
 
-/// Where the batch begins that holds the byte `at`, if the segment can be read.
-fn batch_around(log: &Bytes, at: u64) -> Option<u64> {
+/// The position and header of the batch that holds the byte `at`, if the segment can be read.
+fn batch_around(log: &Bytes, at: u64) -> Option<(u64, BatchHeader)> {
     let mut begins = 0;
     for batch in Batch::readable(log).0 {
         let ends = begins + u64::from(batch.header().bytes);
         if at < ends {
-            return Some(begins);
+            return Some((begins, *batch.header()));
         }
         begins = ends;
     }

@@ -1,13 +1,84 @@
-//! What a node finds of the files beside its logs when it starts: each of them can be made again from something else.
+//! Damages the files beside a node's logs before it starts (docs/simulation/fault-bounds.md).
 
+use crate::check::corruption::ESSENTIAL_FILES;
 use crate::disk::Disk;
-use crate::plan::Spoilt;
+use crate::plan::{Fault, Plan, Spoilt};
+use klamm::store::{BOUNDS_FILE, MetaProperties};
+use klamm_core::broker::EPOCH_FILE;
+use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::snapshot;
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use klamm_core::log::snapshot::{CHECKPOINT, SnapshotId};
 use klamm_core::wire::batch::CRC_FROM;
+
+const TOPIC_FILE: &str = "partition.metadata";
+/// The state files that a node can start without.
+const STATE_FILES: [&str; 6] = [EPOCH_FILE, BOUNDS_FILE, TOPIC_FILE, "directory-ids", "pending-moves", "scrub-position"];
+/// These are restored from the durable bounds.
+const BOUNDED_FILES: [&str; 3] = [STARTS_FILE, TOPIC_FILE, "compaction-checkpoint"];
+
+/// What the other faults of a plan mean for one node. A file is spared only if one of them can destroy the other source of its content.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpoilBounds {
+    /// Its segments are corrupted, and verified against the leader epoch checkpoints and the durable bounds.
+    rots: bool,
+    /// Replicas are lost, so an unclean start could take the last complete one out of the ISR and ELR.
+    loses_replicas: bool,
+    /// A start that is refused makes the next one unclean.
+    is_cached: bool,
+    /// It can drop its metadata log and fetch it again.
+    may_lose_metadata: bool,
+}
+
+impl SpoilBounds {
+    pub(crate) fn of(plan: &Plan, node: u32) -> Self {
+        let rots = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Rot { node: victim, .. } if *victim == node));
+        Self {
+            rots,
+            loses_replicas: plan.loses_a_copy() || plan.fills_anew(),
+            is_cached: plan.durability == Durability::PageCache,
+            may_lose_metadata: rots && (plan.controllers > 0 || (plan.quorum.is_none() && plan.nodes >= 3)),
+        }
+    }
+
+    fn spare(self, disk: &Disk, path: &str) -> bool {
+        let is_bounded = |path: &str| BOUNDED_FILES.iter().any(|name| path.ends_with(name));
+        match path {
+            EPOCH_FILE | "directory-ids" => self.loses_replicas,
+            BOUNDS_FILE => self.rots || disk.files().iter().any(|(path, _)| is_bounded(path) && disk.is_spoilt(path)),
+            _ if is_bounded(path) => disk.is_spoilt(BOUNDS_FILE),
+            _ if ESSENTIAL_FILES.contains(&path) => self.loses_replicas && self.is_cached,
+            _ => self.rots && path.ends_with(ending(Spoilt::Epochs)),
+        }
+    }
+}
+
+/// Damages files of one kind, and half of the time a state file too. Returns whether there was a file.
+pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64, bounds: SpoilBounds) -> bool {
+    spoil_kind(disks, what, pick, bounds) | (pick & 0x100 != 0 && spoil_state_file(&disks[0], pick, bounds))
+}
+
+fn spoil_state_file(disk: &Disk, pick: u64, bounds: SpoilBounds) -> bool {
+    let (files, at) = (disk.files(), (pick >> 32) as usize);
+    let one_of_kind = |name: &&str| {
+        let is_hit = |(path, len): &&(String, u64)| path.ends_with(name) && *len > 0 && !disk.is_spoilt(path) && !bounds.spare(disk, path);
+        let all: Vec<_> = files.iter().filter(is_hit).collect();
+        Some(all[at.checked_rem(all.len())?])
+    };
+    let candidates: Vec<_> = STATE_FILES.iter().chain(&ESSENTIAL_FILES).filter_map(one_of_kind).collect();
+    let Some((path, len)) = usize::from((pick >> 9) as u8).checked_rem(candidates.len()).map(|at| candidates[at]) else { return false };
+    // `meta.properties` ends with the directory id. A flip elsewhere in it may change nothing.
+    let from_end = if path == MetaProperties::FILE { 2 + at % 21 } else { at % *len as usize };
+    disk.spoil_bit(path, *len as usize - 1 - from_end, (pick >> 4) % 3);
+    true
+}
+
+/// A node has exited with this message. If that names a corrupt state file, the operator restores the file. Returns whether it does.
+pub(crate) fn restore_state_file(disk: &Disk, why: &str) -> bool {
+    ESSENTIAL_FILES.into_iter().find(|path| why.contains(path) && disk.is_spoilt(path)).inspect(|path| disk.unspoil(path)).is_some()
+}
 
 /// How the names of those files end.
 fn ending(what: Spoilt) -> &'static str {
@@ -32,14 +103,16 @@ fn related(what: Spoilt) -> &'static [&'static str] {
 }
 
 /// Flips a bit in one file of that kind on these disks, or in each one; or makes it malformed, or removes it. Returns whether there was one.
-pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64) -> bool {
+fn spoil_kind(disks: &[Disk], what: Spoilt, pick: u64, bounds: SpoilBounds) -> bool {
     let is_flipped = pick & 4 == 4 && what != Spoilt::Metadata;
     let is_hit = move |path: &str| path.ends_with(ending(what)) || (is_flipped && related(what).iter().any(|end| path.ends_with(end)));
     let of_disk = |disk: &Disk| disk.files().into_iter().filter(move |(path, len)| is_hit(path) && *len > 0);
     let mut files: Vec<(&Disk, String)> = disks.iter().flat_map(|disk| of_disk(disk).map(move |(path, _)| (disk, path))).collect();
     let (is_each, is_taken, at) = (pick & 1 == 1, pick & 2 == 2, (pick >> 32) as usize);
+    files.retain(|(disk, path)| !bounds.spare(disk, path));
     if what == Spoilt::Metadata {
         let needed = needed_snapshot(&disks[0]).filter(|_| !disks[0].is_spoilt(STARTS_FILE));
+        let needed = if bounds.may_lose_metadata { Some(Offset::ZERO) } else { needed };
         files.retain(|(_, path)| SnapshotId::of_file(path).zip(needed).is_some_and(|(id, needed)| id.end > needed));
     }
     if !is_each && !files.is_empty() {

@@ -431,8 +431,6 @@ impl ReaderActor {
         let from = position.next;
         let Some(bytes) = answer.records.as_ref().and_then(|records| records.bytes()) else { return Vec::new() };
         let batches = match Batch::all(&bytes) {
-            // No checksum covers where a batch stands, but in a log of which nothing was deleted each begins where the one before ends.
-            Ok(batches) if self.book.borrow().rots && !follow_each_other(from, &batches) => return Vec::new(),
             Ok(batches) => batches,
             // It is asked for again, until another replica leads.
             Err(_) if self.book.borrow().rots => return Vec::new(),
@@ -441,9 +439,9 @@ impl ReaderActor {
                 return Vec::new();
             }
         };
-        // Who named an epoch is answered in that one, and nothing newer is in a log then. No checksum covers the epoch.
+        // Who named an epoch is answered in that one, and nothing newer is in a log then.
         let newer = batches.iter().find(|batch| self.epoch().0 >= 0 && batch.header().leader_epoch > self.epoch());
-        if let Some(batch) = newer.filter(|_| !self.book.borrow().rots) {
+        if let Some(batch) = newer {
             let (named, epoch) = (self.epoch(), batch.header().leader_epoch);
             self.violation(format!("{}: a fetch in leader epoch {named} returned a batch of epoch {epoch}", partition_name(key)));
         }
@@ -471,11 +469,6 @@ impl ReaderActor {
     fn violation(&self, what: String) {
         self.book.borrow_mut().violations.push(what);
     }
-}
-
-fn follow_each_other(from: i64, batches: &[Batch]) -> bool {
-    let bounds: Vec<(i64, i64)> = batches.iter().map(|batch| (batch.header().base_offset.0, batch.header().next_offset().0)).collect();
-    bounds.first().is_none_or(|(base, next)| (*base..*next).contains(&from)) && bounds.windows(2).all(|pair| pair[0].1 == pair[1].0)
 }
 
 fn starts_wanted(keys: &BTreeSet<Key>) -> ListOffsetsRequest {

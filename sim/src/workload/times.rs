@@ -114,8 +114,6 @@ impl Times {
         let below = if found >= 0 { found } else { known };
         let earlier = times.range(..below).find(|(offset, seen)| **seen >= time && !book.may_be_gone(key, **offset));
         match earlier {
-            // A look-up passes over batches by the times in their headers: where a bit of those rots, no checksum is looked at until the scrub comes by.
-            Some(_) if book.rots => Ok(()),
             Some((offset, seen)) => Err(format!(
                 "{}: ListOffsets for timestamp {time} returned offset {found}, but offset {offset} already has timestamp {seen}",
                 partition_name(key)

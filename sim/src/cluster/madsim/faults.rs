@@ -149,7 +149,10 @@ impl Runner {
             Fault::Rot { pick, misreads, .. } => {
                 let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
                 let highs = file.and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
-                return stage::rot(&disk, pick, misreads, |folder| highs.get(folder).copied().unwrap_or_default());
+                let corruption = stage::rot(&disk, pick, misreads, |folder| highs.get(folder).copied().unwrap_or_default());
+                let Some(corruption) = corruption else { return false };
+                observe::oracle(|oracle| oracle.on_corrupted(node, corruption));
+                return true;
             }
             Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } if station.host.disks().len() < 2 => return false,
             Fault::BreakDisk { lasts } => {

@@ -86,8 +86,7 @@ impl Machine for Puppet {
             Input::Answer { call, response } => {
                 self.note("answer", &*response);
                 if let Some((node, question)) = self.questions.remove(&call).and_then(|(conn, it)| Some((*self.nodes.get(&conn)?, it))) {
-                    let is_rotten = observe::is_rotten(node);
-                    observe::oracle(|oracle| oracle.answered(node, is_rotten, &question, &response));
+                    observe::oracle(|oracle| oracle.answered(node, &question, &response));
                 }
                 ToClient::Answer { call, response }
             }

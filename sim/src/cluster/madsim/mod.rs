@@ -418,7 +418,7 @@ impl Runner {
             }
         }
         self.violations.extend(observe::oracle(|oracle| oracle.replayed()).err());
-        for node in brokers.iter().filter(|_| !self.plan.rots()) {
+        for node in &brokers {
             let wrong: Vec<String> = self.stations[node].host.disks().iter().flat_map(crate::derived::wrong).collect();
             self.violations.extend(wrong.into_iter().map(|what| format!("node {node}: {what}")));
         }
@@ -474,10 +474,10 @@ impl Runner {
     // --- the nodes' lives -----------------------------------------------------------------------------------------------------------------
 
     fn start(&mut self, node: u32) {
-        let spoils = std::mem::take(&mut self.at_start);
+        let (spoils, bounds) = (std::mem::take(&mut self.at_start), stage::SpoilBounds::of(&self.plan, node));
         let station = self.station(node);
         for (what, pick) in spoils {
-            if stage::spoil(&station.host.disks(), what, pick) {
+            if stage::spoil(&station.host.disks(), what, pick, bounds) {
                 station.ledger.bit("spoil");
             }
         }
@@ -529,8 +529,8 @@ impl Runner {
             News::Ended { node, outcome: Ok(()), .. } => self.go_down(node, End::Exit),
             News::Ended { node, outcome: Err(why), .. } => {
                 let station = self.station(node);
-                let bites = station.host.bites();
-                match station.ledger.halted(&why, bites) {
+                let (bites, is_restored) = (station.host.bites(), stage::restore_state_file(&station.host.disks()[0], &why));
+                match if is_restored { Ok(false) } else { station.ledger.halted(&why, bites) } {
                     Ok(power) => {
                         station.down = stage::HALTED_DOWN;
                         self.go_down(node, if power { End::PowerLoss } else { End::Exit });

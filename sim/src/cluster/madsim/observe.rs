@@ -69,11 +69,6 @@ pub(super) fn on_crash(node: u32) {
     observed(|observed| observed.oracle.on_crash(node, observed.nodes.get_mut(&node).and_then(|known| known.broker_epoch.take())));
 }
 
-/// Whether a bit has flipped on one of the node's disks.
-pub(super) fn is_rotten(node: u32) -> bool {
-    observed(|observed| observed.nodes[&node].host.bites().rotten > 0)
-}
-
 pub(super) fn driver_connections(node: u32) -> usize {
     observed(|observed| observed.nodes[&node].connections)
 }

@@ -37,7 +37,7 @@ impl Mesh {
                 let Some(awaited) = link.awaited.remove(&correlation) else { return Step::Event };
                 self.trace.note(now, client.0, "answer", &*body);
                 if let Some(question) = &awaited.question {
-                    self.oracle.answered(link.node, self.hosts[&link.node].node.bites().rotten > 0, question, &body);
+                    self.oracle.answered(link.node, question, &body);
                 }
                 ToClient::Answer { call: awaited.call, response: body }
             }

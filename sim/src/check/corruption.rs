@@ -1,0 +1,94 @@
+//! A node reports or sends corruption only where some was injected. A false report costs a replica, and its repair would hide the bug.
+
+use super::{ELECTION_FILE, Oracle};
+use klamm::store::MetaProperties;
+use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::id::Offset;
+use klamm_core::log::checkpoint::RECOVERY_FLOOR_FILE;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// A node must refuse to start if one of these is corrupt in the directory of its metadata log.
+pub(crate) const ESSENTIAL_FILES: [&str; 4] = [ELECTION_FILE, RECOVERY_FLOOR_FILE, "void-logs", MetaProperties::FILE];
+
+/// Reports that name no log, and the faults that can cause each. No crash can: files are replaced atomically, and frames are synced in order.
+const CAUSES: [(&str, &[&str]); 8] = [
+    ("a checkpoint file was no good", &["spoil"]),
+    ("a producer snapshot was no good", &["spoil"]),
+    ("a metadata snapshot is corrupt at startup", &["spoil"]),
+    ("a metadata snapshot is found corrupt while it is sent", &["spoil"]),
+    ("a journal has a corrupt frame", &[]),
+    ("a fetched snapshot is corrupt", &["garble"]),
+    ("a fetched batch of the metadata log is corrupt", &["garble"]),
+    ("a fetched batch is corrupt", &["garble", "rot", "misdirected-read"]),
+];
+
+/// Injected corruption of one replica.
+#[derive(Debug)]
+pub(crate) struct Corruption {
+    pub(crate) folder: String,
+    /// The offsets of the batches that can be read wrongly.
+    pub(crate) offsets: Range<Offset>,
+}
+
+/// Whether a log message says that some log of its node is corrupt.
+pub(crate) fn reports_corruption(text: &str) -> bool {
+    text.contains("is corrupt at offset")
+}
+
+/// Whether a log message is about the log in this folder.
+pub(crate) fn names_log(text: &str, folder: &str) -> bool {
+    text.split([' ', ':']).any(|word| word == folder) || (folder == METADATA_FOLDER && text.starts_with("the metadata log"))
+}
+
+/// A report among a run's probes that none of its faults explains. `faults` says how often each was planned and took effect.
+pub(crate) fn unexplained(probes: &BTreeMap<&str, u64>, faults: &BTreeMap<&str, (u64, u64)>) -> Option<String> {
+    let took_effect = |fault: &&str| faults.get(fault).is_some_and(|(_, count)| *count > 0);
+    let (report, _) = CAUSES.iter().find(|(report, causes)| probes.contains_key(report) && !causes.iter().any(took_effect))?;
+    Some(format!("corruption was reported although none was injected: {report}"))
+}
+
+impl Oracle {
+    pub(crate) fn on_corrupted(&mut self, node: u32, corruption: Corruption) {
+        self.seen(node).corruptions.push(corruption);
+    }
+
+    /// Whether corruption was injected at one of these offsets.
+    pub(super) fn is_corrupt(&self, node: u32, folder: &str, offsets: Range<Offset>) -> bool {
+        let mut all = self.nodes.get(&node).into_iter().flat_map(|seen| &seen.corruptions);
+        all.any(|it| it.folder == folder && it.offsets.start < offsets.end && offsets.start < it.offsets.end)
+    }
+
+    /// A log that cannot be read counts as corrupt too.
+    pub(super) fn see_note(&mut self, node: u32, text: &str) {
+        if reports_corruption(text)
+            && !text.contains("injected I/O error")
+            && !self.seen(node).corruptions.iter().any(|it| names_log(text, &it.folder))
+        {
+            self.judge(node, Err(format!("corruption was reported although none was injected [{text}]")));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_core::config::Durability;
+
+    #[test]
+    fn injected_corruption_explains_only_its_own_replica_and_offsets() {
+        let mut oracle = Oracle::new([].into(), Durability::Fsync);
+        oracle.on_corrupted(1, Corruption { folder: "t-1".to_owned(), offsets: Offset(3)..Offset(5) });
+        for (node, log, violations) in [(1, "t-1", 0), (2, "t-1", 1), (1, "t-10", 1), (1, "the metadata log", 1)] {
+            oracle.see_note(node, &format!("{log} is corrupt at offset 3: bad checksum"));
+            assert_eq!(oracle.found().len(), violations, "{log} on node {node}");
+        }
+        assert_eq!([2, 3, 5].map(|from| oracle.is_corrupt(1, "t-1", Offset(from)..Offset(from + 1))), [false, true, false]);
+    }
+
+    #[test]
+    fn a_corrupt_file_needs_a_fault_that_took_effect() {
+        let is_violation = |fault| unexplained(&[(CAUSES[0].0, 1)].into(), &[fault].into()).is_some();
+        assert_eq!([("spoil", (1, 1)), ("spoil", (1, 0)), ("rot", (1, 1))].map(is_violation), [false, true, true]);
+    }
+}
