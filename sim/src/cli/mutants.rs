@@ -34,7 +34,7 @@ const IN_THE_MATRIX: [(Mutation, &str); 6] = [
     (Mutation::RottenEpochTaken, "running-leader"),
     (Mutation::TimeIndexTrusted, "stopped-leader"),
     (Mutation::ScrubEndsEarly, "running-follower"),
-    (Mutation::CorruptMetadataSent, ".log-"),
+    (Mutation::CorruptMetadataSent, ".log-attributes"),
     (Mutation::JournalChecksumIgnored, "journal-after-kill"),
 ];
 
@@ -121,7 +121,7 @@ fn profile_of(mutant: Mutation) -> Profile {
     match mutant {
         M::TornTailKept | M::FsyncErrorIgnored | M::RenameNoDirsync | M::RenameNoSync | M::DiscardUnremembered => Profile::Disks,
         M::JournalNotSynced | M::JournalNotReplayed | M::JournalCheckpointEarly | M::TornTakenForCorruption => Profile::Disks,
-        M::JournalOutlivesTruncation => Profile::Elections,
+        M::JournalOutlivesTruncation | M::TimeIndexStale => Profile::Elections,
         M::EpochsTakenForSaved => Profile::FullDisks,
         M::OfflineLogCounts => Profile::Returns,
         M::GivenUpInNeed | M::GivenUpFollows => Profile::Rot,
@@ -156,7 +156,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
     use Mutation as M;
     match mutant {
         M::TornTailKept | M::FlushAckNone | M::WindowOne | M::SnapshotLostNoReplay | M::FsyncErrorIgnored | M::RenameNoDirsync => 1,
-        M::DupWrongOffset | M::FetchMixedState | M::TimeIndexStale | M::EpochBumpKeepsSeq | M::RetentionPastHw => 1,
+        M::DupWrongOffset | M::FetchMixedState | M::EpochBumpKeepsSeq | M::RetentionPastHw => 1,
         M::StaleGenerationCommit | M::StaticNotFenced | M::OwnedOfOldGeneration | M::OffsetsExpireLive | M::LoadNotFinished => 1,
         M::StaleEpochCommit | M::RevokedUnheard | M::UnreleasedReplaced | M::HoldingUnwritten => 1,
         M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => 1,
