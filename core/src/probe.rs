@@ -5,7 +5,6 @@
 #[cfg(feature = "sim")]
 pub use crate::compat::mutant::switch;
 pub use crate::compat::mutant::{Mutant, is_on};
-use std::collections::BTreeMap;
 
 /// Marks a rare branch. The text is its name in the coverage table, unique in the code.
 #[macro_export]
@@ -428,6 +427,14 @@ mutants! {
     CatchUpMissesTombstones = "catch-up-misses-tombstones",
     /// A restarted broker forgets which of its logs were truncated or partly copied.
     CatchUpForgotten = "catch-up-forgotten",
+    /// The active controller sends batches of the metadata log from its disk without comparing their checksums.
+    CorruptMetadataSent = "corrupt-metadata-sent",
+    /// The scrubber reads only the first segment of each log.
+    ScrubEndsEarly = "scrub-ends-early",
+    /// A corrupt journal frame is replayed, and overwrites intact records.
+    JournalChecksumIgnored = "journal-checksum-ignored",
+    /// Recovery reports a torn write as corruption, so an intact replica is deleted and re-replicated.
+    TornTakenForCorruption = "torn-taken-for-corruption",
 }
 
 #[cfg(feature = "sim")]

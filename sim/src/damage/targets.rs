@@ -20,6 +20,7 @@ pub(super) enum Exists {
     Always,
     AfterShutdown,
     AfterCrash,
+    AfterKill,
     DuringMove,
     DuringCompaction,
     DuringMetadataRecovery,
@@ -98,6 +99,7 @@ const KINDS: &[(&str, Exists, Format)] = &[
     (".unread.tmp", Exists::DuringJournalReplay, Format::Binary),
     ("scrub-position", Exists::DuringScrub, Format::Text),
     ("catch-up-checkpoint", Exists::DuringCatchUp, Format::Text),
+    ("journal", Exists::AfterKill, Format::Binary),
 ];
 
 /// The extension of a file that is named after an offset or is about to replace another file. Otherwise its name.
@@ -143,6 +145,11 @@ pub(super) struct Flip {
 }
 
 impl Flip {
+    /// The log's folder, if the bit is in a segment.
+    pub(super) fn damaged_log(&self) -> Option<&str> {
+        [".log", ".swap"].contains(&kind_of(&self.path)).then_some(self.path.split_once('/')?.0)
+    }
+
     pub(super) fn undo(&self, node: &Node) {
         match &self.renamed {
             Some(renamed) => rename(node, self.disk, renamed, &self.path),
@@ -162,6 +169,7 @@ impl Target {
             let fields = match format {
                 Format::Batches => BATCH,
                 Format::Entries(fields) => fields,
+                Format::Binary if exists == Exists::AfterKill => &[("after kill", 0)],
                 Format::Text | Format::Binary | Format::Name => &[("", 0)],
             };
             let mut at = 0;
