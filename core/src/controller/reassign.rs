@@ -86,7 +86,10 @@ fn judge_factor(partition: &Partition, wanted: usize) -> Result<(), Refusal> {
 /// All that come and all that go are replicas until the move is complete; those that go are last, so that they are elected last.
 fn towards(partition: &Partition, wanted: &[BrokerId]) -> Target {
     let original = original(partition);
-    let mut removing: Vec<BrokerId> = partition.replicas.iter().copied().filter(|id| !wanted.contains(id)).collect();
+    // An adding replica that is no longer wanted goes at once, unless it is electable. As a removing one it would pass for an original replica,
+    // for which the others have kept tombstones and transaction markers (docs/adr/0007).
+    let counts = |id: &BrokerId| [&original, &partition.isr, &partition.elr, &partition.last_known_elr].iter().any(|ids| ids.contains(id));
+    let mut removing: Vec<BrokerId> = partition.replicas.iter().copied().filter(|id| !wanted.contains(id) && counts(id)).collect();
     removing.sort_unstable();
     // A replica that comes by the move under way still has to come.
     let mut adding: Vec<BrokerId> = wanted.iter().copied().filter(|id| !original.contains(id)).collect();

@@ -53,6 +53,20 @@ fn a_move_can_be_given_up_or_turned() {
 }
 
 #[test]
+fn a_new_target_drops_the_adding_replicas_that_have_not_caught_up() {
+    let mut c = Cluster::of(4);
+    let t = c.topic("t", &[1], &[]);
+    c.reassign("t", Some(&[1, 2, 3]));
+    assert_eq!(c.isr(t, &[1, 2]), E::NONE);
+    c.reassign("t", Some(&[1, 4]));
+    let p = c.partition(t);
+    assert_eq!((&p.replicas, &p.adding, &p.removing), (&ids(&[1, 4, 2]), &ids(&[4]), &ids(&[2])));
+    assert_eq!(c.epoch(t).0.0, 1, "a partial copy on broker 3 must not be continued later");
+    assert_eq!(c.reassign("t", None), (E::NONE, None));
+    assert_eq!(c.partition(t).replicas, ids(&[1, 2]));
+}
+
+#[test]
 fn a_move_is_not_given_up_when_only_new_replicas_have_the_records() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1], &[]);
