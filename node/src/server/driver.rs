@@ -340,9 +340,9 @@ impl Driver {
                 Effect::Call { call, to, version, body } => self.peers.call(self.clock.now().at, call, to, version, body),
                 Effect::HangUp { call } => self.peers.hang_up(self.clock.now().at, call),
                 Effect::Note { level, text } => match level {
-                    Level::Info => info!("{text}"),
-                    Level::Warn => warn!("{text}"),
-                    Level::Error => error!("{text}"),
+                    Level::Info => info!(target: LOG_TARGET, "{text}"),
+                    Level::Warn => warn!(target: LOG_TARGET, "{text}"),
+                    Level::Error => error!(target: LOG_TARGET, "{text}"),
                 },
                 Effect::Halt { why } => return Some(why),
                 _ => unreachable!("the driver handles every effect of its core"),

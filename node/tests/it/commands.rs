@@ -134,3 +134,11 @@ fn a_closed_pipe_ends_a_command_quietly_and_commits_nothing_unprinted() {
     assert_eq!(parse(run("group describe g --json"))["members"], 0);
     assert_eq!(run("consume t -g g --from-beginning -e").unwrap(), "a\nb\n");
 }
+
+#[test]
+fn the_brokers_log_lines_keep_their_released_target() {
+    let site = Site::new("log-target", PLAIN);
+    site.format().unwrap();
+    let mut node = site.spawn(site.command("serve").args(["--log-level", "klamm::driver=info"]));
+    node.line_after("this broker is unfenced");
+}
