@@ -120,7 +120,8 @@ impl Checksums {
         let mut earlier = Self::find(fs, path, old.as_ref().ok().and_then(Option::as_deref)).await?;
         earlier.0.retain(|name| subject(name) == Some(name_of(path)));
         // Unchecked content must stay so until it is replaced: it may be wrong, and the new checksum alone would make it corrupt.
-        if !earlier.0.is_empty() || matches!(old, Ok(None)) {
+        // The first catch-up checkpoint gets its checksum afterwards too: after a crash, the checksum alone would mean that the file was lost.
+        if !earlier.0.is_empty() || (matches!(old, Ok(None)) && path != CATCH_UP_FILE) {
             fs.open(&path_for(path, content), Open::Empty).await?;
         }
         Ok(earlier)
@@ -153,5 +154,22 @@ pub(crate) async fn adopt<F: Fs>(fs: &F, path: &str, content: &[u8]) -> io::Resu
     match fs.open(&path_for(path, content), Open::Empty).await {
         Err(error) if !is_full(&error) => Err(error),
         Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sys::fs::Disk;
+
+    #[tokio::test]
+    async fn an_interrupted_first_catch_up_checkpoint_does_not_look_lost() {
+        let root = std::env::temp_dir().join(format!("klamm-checksum-{}", std::process::id()));
+        let disk = Disk::new(&root).unwrap();
+        let earlier = Checksums::add(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
+        assert_eq!(disk.list("").await.unwrap().len(), 0);
+        earlier.commit(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
+        assert_eq!(Checksums::among(&disk.list("").await.unwrap()).compare(CATCH_UP_FILE, b"0\n"), Verdict::Valid);
+        std::fs::remove_dir_all(root).unwrap();
     }
 }
