@@ -435,6 +435,8 @@ mutants! {
     JournalChecksumIgnored = "journal-checksum-ignored",
     /// Recovery reports a torn write as corruption, so an intact replica is deleted and re-replicated.
     TornTakenForCorruption = "torn-taken-for-corruption",
+    /// A follower deletes its log to copy it again, without reading the only other copy first.
+    SourceUnchecked = "source-unchecked",
 }
 
 #[cfg(feature = "sim")]

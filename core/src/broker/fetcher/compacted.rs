@@ -23,7 +23,7 @@ pub(super) enum Step {
 }
 
 pub(super) fn next_step(
-    cx: &mut Context,
+    cx: &Context,
     image: &Image,
     replicas: &mut ReplicaManager,
     id: PartitionId,
@@ -46,9 +46,14 @@ pub(super) fn next_step(
     if !is_out_of_sync || !replicas.may_miss_tombstones(cx, image, id, offset) || mutant!(CatchUpMissesTombstones) {
         return Step::Append;
     }
+    Step::Restart
+}
+
+pub(super) fn restart(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, at: Offset) {
+    let Some(log) = replicas.log(id) else { return };
     probe!("a follower restarts because its leader has compacted what it lacks");
     cx.info(format!("{}: re-replicating the log: the leader has compacted beyond the local log end offset {}", log.name(), log.end()));
-    Step::Restart
+    replicas.restart_at(cx, id, at);
 }
 
 /// The first batch that lacks records or follows a gap, with the end of its predecessor.

@@ -6,6 +6,7 @@ mod compacted;
 mod out_of_range;
 mod request;
 mod response;
+mod source_check;
 mod truncation;
 
 use super::config::ms;
@@ -31,6 +32,8 @@ const BACKOFF: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Position {
     offset: Offset,
+    /// The fetch offset, while the leader's log is being checked.
+    checking: Option<Offset>,
     leader_epoch: LeaderEpoch,
     last_fetched_epoch: LeaderEpoch,
     log_start: Offset,
@@ -56,6 +59,7 @@ struct Fetcher {
     /// Partitions left out until the backoff timer expires.
     delayed: SortedSet<PartitionId>,
     out_of_range: out_of_range::OutOfRange,
+    source_checks: SortedMap<PartitionId, source_check::SourceCheck>,
     session_id: i32,
     session_epoch: i32,
     /// Without a session: the first partition that got records last time. The next request starts after it, so that none starves.
@@ -112,6 +116,7 @@ impl ReplicaFetchers {
         fetcher.partitions.insert(id, None);
         fetcher.outdated.insert(id);
         fetcher.delayed.remove(&id);
+        fetcher.source_checks.remove(&id);
         if replicas.log(id).is_some_and(|log| log.durable() < log.end()) {
             probe!("a follower changes its leader epoch before its log is durable");
             fetcher.flushing.insert(id);
@@ -132,6 +137,7 @@ impl ReplicaFetchers {
         fetcher.flushing.remove(&id);
         fetcher.awaiting_space.remove(&id);
         fetcher.out_of_range.remove(id);
+        fetcher.source_checks.remove(&id);
         if fetcher.partitions.is_empty() {
             self.fetchers.remove(&leader);
             for call in [Call::Fetch(leader), Call::ListOffsets(leader, LogBound::Start), Call::ListOffsets(leader, LogBound::End)] {

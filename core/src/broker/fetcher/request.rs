@@ -1,5 +1,6 @@
 //! Builds and sends a follower's fetch requests.
 
+use super::source_check::SourceCheck;
 use super::{Call, Fetcher, Position, ReplicaFetchers, is_out_of_space, timeout};
 use crate::broker::context::{Context, Phase, broker_peer};
 use crate::broker::io::Lane;
@@ -111,8 +112,9 @@ impl Fetcher {
                 self.awaiting_space.remove(id);
             }
             let is_full = self.awaiting_space.contains(id);
-            let last_fetched_epoch = log.epochs().latest().unwrap_or(LeaderEpoch(-1));
-            let position = Position { offset: log.end(), leader_epoch: follower.epoch, last_fetched_epoch, log_start, is_full };
+            let checking = self.source_checks.get(id).and_then(SourceCheck::fetch_offset);
+            let last_fetched_epoch = log.epochs().latest().filter(|_| checking.is_none()).unwrap_or(LeaderEpoch(-1));
+            let position = Position { offset: log.end(), checking, leader_epoch: follower.epoch, last_fetched_epoch, log_start, is_full };
             if self.delayed.contains(id) || self.out_of_range.contains(*id) {
                 return true;
             }
@@ -124,7 +126,7 @@ impl Fetcher {
             let partition = FetchPartition {
                 partition: id.index,
                 current_leader_epoch: follower.epoch,
-                fetch_offset: log.end(),
+                fetch_offset: checking.unwrap_or(log.end()),
                 last_fetched_epoch,
                 log_start_offset: log_start,
                 partition_max_bytes: if is_full { 0 } else { cx.config().replica_fetch_max_bytes.max(1) },

@@ -1,6 +1,7 @@
 //! Applies a leader's fetch response to the local replicas, and tracks whether the leader is reachable.
 
 use super::compacted::{self, Step};
+use super::source_check::SourceCheck;
 use super::{Fetcher, ReplicaFetchers, has_room_for};
 use crate::broker::context::{CallOutcome, Context};
 use crate::broker::io::{Fetched, Unreachable};
@@ -129,13 +130,21 @@ impl ReplicaFetchers {
         self.back_off(cx, leader);
     }
 
-    fn on_partition_error(&mut self, cx: &mut Context, replicas: &ReplicaManager, leader: BrokerId, id: PartitionId, code: ErrorCode) {
+    pub(super) fn on_partition_error(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        leader: BrokerId,
+        id: PartitionId,
+        code: ErrorCode,
+    ) {
         if let (Some(fetcher), Some(partition)) = (self.fetchers.get_mut(&leader), replicas.get(id))
             && !TRANSIENT.contains(&code)
             && fetcher.health.logged_errors.insert(code)
         {
             cx.warn(format!("{}: cannot fetch from leader broker {leader}: {code}; retrying", partition.folder()));
         }
+        self.on_source_error(cx, replicas, leader, id, code);
         self.delay_partition(cx, leader, id);
     }
 
@@ -156,11 +165,16 @@ impl ReplicaFetchers {
             // The response is out of date. The session must not assume that its offsets have arrived.
             return fetcher.remove_from_session(id);
         }
-        if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
+        let is_checking = requested.is_some_and(|at| at.checking.is_some());
+        if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE && !is_checking {
             return fetcher.on_out_of_range(id);
         }
         if data.error_code != ErrorCode::NONE {
             return self.on_partition_error(cx, replicas, leader, id, data.error_code);
+        }
+        if is_checking {
+            replicas.count_fetched(cx, image, id, size_of_all(batches));
+            return self.on_source_read(cx, replicas, leader, id, batches);
         }
         if data.diverging_epoch.epoch.0 >= 0 {
             return self.on_divergence(cx, image, replicas, leader, id, data);
@@ -172,17 +186,22 @@ impl ReplicaFetchers {
         if !is_in_order(follower, batches) {
             return self.on_partition_error(cx, replicas, leader, id, ErrorCode::CORRUPT_MESSAGE);
         }
+        let shared_start = data.log_start_offset.clamp(follower.log.start(), follower.log.end());
         let batches = self.usable_batches(cx, replicas, leader, id, batches);
         match compacted::next_step(cx, image, replicas, id, data, batches) {
             Step::Append => {}
             Step::Wait => return self.delay_partition(cx, leader, id),
-            Step::Restart => return replicas.restart_at(cx, id, data.log_start_offset),
+            Step::Restart => match self.check_source(image, leader, id, shared_start) {
+                SourceCheck::Reading { .. } => return,
+                SourceCheck::Intact => return compacted::restart(cx, replicas, id, data.log_start_offset),
+                SourceCheck::Corrupt => {}
+            },
         }
         if let Some(first) = batches.first().filter(|first| replicas.log(id).is_some_and(|log| log.begins_within(first))) {
             return replicas.restart_with(cx, id, first);
         }
         append_batches(cx, replicas, id, batches);
-        replicas.count_fetched(cx, image, id, batches.iter().map(|batch| u64::from(batch.header().bytes)).sum());
+        replicas.count_fetched(cx, image, id, size_of_all(batches));
         replicas.follow_high_watermark(id, data.high_watermark);
         replicas.follow_log_start(cx, id, data.log_start_offset);
         if replicas.log(id).is_some_and(|log| log.durable() < log.end())
@@ -240,6 +259,10 @@ impl Fetcher {
             cx.info(format!("resumed fetching from leader broker {leader}"));
         }
     }
+}
+
+fn size_of_all(batches: &[Batch]) -> u64 {
+    batches.iter().map(|batch| u64::from(batch.header().bytes)).sum()
 }
 
 /// Whether the base offsets and leader epochs of a response, which no checksum covers, can continue the log. If two batches contradict each

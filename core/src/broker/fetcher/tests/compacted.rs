@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::broker::fixture::catches;
+use crate::id::{ProducerEpoch, ProducerId, Sequence};
 use crate::probe::Mutation;
 use crate::wire::batch::{BatchHeader, build};
 
@@ -9,8 +10,30 @@ impl Follower {
     /// Whether the log is deleted after a response with these batches.
     fn restarts_on(&mut self, high: i64, batches: Vec<Batch>) -> bool {
         self.f.flush();
-        self.deliver(PartitionData { high_watermark: Offset(high), log_start_offset: Offset(0), ..data() }, batches);
+        let data = PartitionData { high_watermark: Offset(high), log_start_offset: Offset(0), ..data() };
+        self.deliver(data.clone(), batches.clone());
+        if self.fetchers.fetchers[&PEER].source_checks.get(&T0).is_some_and(|check| check.fetch_offset().is_some()) {
+            // The leader has nothing before these batches.
+            self.respond(data.clone(), batches.clone());
+            self.respond(data, batches);
+        }
+        self.is_restarting()
+    }
+
+    fn is_restarting(&mut self) -> bool {
         self.f.op(|op| matches!(op, StoreOp::Restart { at: Offset(0), .. })).is_some()
+    }
+
+    /// Expects a fetch at `offset`, and answers it with a batch at this base offset or with an error.
+    #[track_caller]
+    fn serve(&mut self, offset: i64, outcome: Result<i64, ErrorCode>) {
+        assert!(!self.is_restarting());
+        self.f.flush();
+        self.end_backoff();
+        assert_eq!(self.sent().expect("a fetch").topics[0].partitions[0].fetch_offset, Offset(offset));
+        let error_code = outcome.err().unwrap_or(ErrorCode::NONE);
+        let data = PartitionData { error_code, high_watermark: Offset(9), log_start_offset: Offset(0), ..data() };
+        self.respond(data, outcome.iter().map(|base| batch(*base, 0)).collect());
     }
 
     /// The next process, which finds `log` and the files whose writes have completed.
@@ -197,7 +220,43 @@ fn the_isr_of_an_earlier_incarnation_decides_nothing() {
 }
 
 #[test]
+fn a_log_is_deleted_only_after_the_sole_other_copy_was_read() {
+    let mut follower = after_power_loss(ending_at(5));
+    let (transient, deleted) = (Err(ErrorCode::KAFKA_STORAGE_ERROR), Err(ErrorCode::OFFSET_OUT_OF_RANGE));
+    for (offset, outcome) in [(5, Ok(8)), (0, deleted), (5, Ok(8)), (0, Ok(1)), (2, transient), (2, Ok(4)), (5, Ok(8))] {
+        follower.serve(offset, outcome);
+    }
+    assert!(follower.is_restarting());
+}
+
+#[test]
+fn a_log_is_kept_if_the_sole_other_copy_is_corrupt() {
+    passes!("a follower keeps its log because the leader's is corrupt");
+    for outcome in [Err(ErrorCode::KAFKA_STORAGE_ERROR), Err(ErrorCode::CORRUPT_MESSAGE), Ok(0)] {
+        let mut follower = after_power_loss(ending_at(5));
+        follower.serve(5, Ok(8));
+        follower.serve(0, Ok(1));
+        (0..10).for_each(|_| follower.serve(2, outcome));
+        follower.serve(5, Ok(8));
+        assert_eq!((follower.log_end(), follower.count_notes("keeping the local log")), (9, 1));
+    }
+}
+
+#[test]
+fn a_kept_log_is_not_continued_past_a_possibly_removed_marker() {
+    let mut follower = after_power_loss(ending_at(4));
+    let (producer_id, producer_epoch, transactional) = (ProducerId(7), ProducerEpoch(0), 0x10);
+    let header =
+        BatchHeader { attributes: transactional, producer_id, producer_epoch, base_sequence: Sequence(0), ..*batch(4, 0).header() };
+    assert!(!follower.restarts_on(9, vec![build(header, b"one").stamp(Offset(4), LeaderEpoch(0))]));
+    follower.serve(5, Ok(8));
+    (0..30).for_each(|_| follower.serve(0, Err(ErrorCode::CORRUPT_MESSAGE)));
+    assert_eq!((follower.log_end(), follower.count_notes("It stays out of sync")), (5, 1));
+}
+
+#[test]
 fn the_mutants_are_caught() {
+    catches(Mutation::SourceUnchecked, a_log_is_kept_if_the_sole_other_copy_is_corrupt);
     catches(Mutation::CatchUpForgotten, a_truncation_is_remembered_after_a_crash);
     catches(Mutation::CatchUpMissesTombstones, a_key_does_not_survive_the_truncation_of_its_tombstone);
 }
