@@ -261,7 +261,6 @@ fn minimal<T: Clone>(mut all: Vec<T>, is_enough: &mut dyn FnMut(&[T]) -> bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_core::collections::SortedSet;
 
     fn tried(breaks: bool) -> Tried {
         Tried { breaks: breaks.then(|| "a rule".to_owned()), virtual_ns: 40_000_000_000, inputs: 1, decisions: Decisions::new() }
@@ -288,7 +287,7 @@ mod tests {
         let small = shrink_tape(tape, 500, &|tape| tried(needs(tape)), &mut |_, _| {}).expect("it breaks a rule");
         assert_eq!((&small.plan.faults[..], small.plan.nodes, small.plan.groups.len()), (&needed[..], 2, 0));
         assert_eq!((small.breaks.as_deref(), small.usual.len()), (Some("a rule"), USUAL.len()));
-        assert_eq!(players(&small.plan), SortedSet::from([ADMIN]));
+        assert_eq!(players(&small.plan), BTreeSet::from([ADMIN]));
     }
 
     #[test]

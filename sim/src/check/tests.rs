@@ -7,7 +7,7 @@ use super::settled::Progress;
 use super::truth::Truth;
 use bytes::Bytes;
 use klamm_core::broker::{Broker, Config, Effect, RecoveredNode, View};
-use klamm_core::collections::SortedSet;
+use std::collections::BTreeSet;
 use klamm_core::config::quorum::{METADATA_FOLDER, voter};
 use klamm_core::config::{BrokerConfig, Durability, LogDir, Properties};
 use klamm_core::controller::image::ResourceKind;
@@ -211,7 +211,7 @@ fn a_tombstone_may_go_when_a_cleaner_had_found_it_for_long_enough() {
         wall: Timestamp(wall),
         delete_retention_ms: 100,
         keeps_tombstones: false,
-        producers: SortedSet::new(),
+        producers: BTreeSet::new(),
         segment_bytes: 0,
         key_bytes: 0,
     };
@@ -237,7 +237,7 @@ fn what_a_voter_had_on_a_disk_that_is_lost_counts() {
 #[test]
 fn a_follower_may_not_keep_what_its_leader_has_deleted() {
     let (mut oracle, id) =
-        (Oracle::new(SortedSet::new(), Durability::Fsync), PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) });
+        (Oracle::new(BTreeSet::new(), Durability::Fsync), PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) });
     for node in [1, 2] {
         oracle.seen(node).replicas.insert(id, replica());
     }
@@ -256,7 +256,7 @@ fn a_follower_may_not_keep_what_its_leader_has_deleted() {
 /// A process may die while its registration is on the way, and its disk be lost before that is decided.
 #[test]
 fn only_a_process_that_began_since_then_tells_of_a_loss() {
-    let mut oracle = Oracle::new(SortedSet::new(), Durability::Fsync);
+    let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
     let registers = |oracle: &mut Oracle, process: u8, epoch| {
         let record =
             RegisterBrokerRecord { broker_id: BrokerId(2), incarnation_id: Uuid([process; 16]), broker_epoch: epoch, ..Default::default() };
@@ -278,7 +278,7 @@ fn only_a_process_that_began_since_then_tells_of_a_loss() {
 #[test]
 fn only_a_process_that_could_not_open_the_new_disk_may_name_the_lost_one() {
     let [first, lost, new] = [7, 8, 9].map(|number| Uuid([number; 16]));
-    let mut oracle = Oracle::new(SortedSet::new(), Durability::Fsync);
+    let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
     oracle.lost(2, lost, [View::METADATA].into());
     oracle.seen(2).mistaken.insert(Uuid([1; 16]));
     for (process, second, is_untold) in [(1, lost, true), (1, new, false), (2, lost, false), (2, new, false)] {

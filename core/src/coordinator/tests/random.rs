@@ -187,7 +187,7 @@ impl World {
 
 /// What the cleaner leaves of a log, tombstones not among it.
 fn cleaned_twice(batches: &[Batch]) -> Vec<Batch> {
-    let producers = BTreeSet::new();
+    let producers = Default::default();
     let terms =
         Terms { wall: Timestamp(0), delete_retention_ms: 0, keeps_tombstones: false, producers, segment_bytes: 0, key_bytes: u64::MAX };
     let mut left = batches.to_vec();

@@ -140,7 +140,7 @@ fn a_transaction_index_that_a_full_disk_refused_is_saved_later() {
     for is_stopping in [false, true] {
         let mut f = Fixture::hosting(&[ME, PEER], &[PEER, ME]);
         aborted().1.iter().for_each(|batch| assert!(f.replicas.append_as_follower(&mut f.cx, T0, batch, false)));
-        f.replicas.update_log(&mut f.cx, T0, Log::roll);
+        f.replicas.update_log(&mut f.cx, T0, Log::roll_segment);
         let (ticket, refused) = f.op(is_index).unwrap();
         f.replicas.on_stored(&mut f.cx, &f.image, ticket, Err(StoreFault::Full));
         f.flush();
