@@ -142,3 +142,19 @@ fn the_brokers_log_lines_keep_their_released_target() {
     let mut node = site.spawn(site.command("serve").args(["--log-level", "klamm::driver=info"]));
     node.line_after("this broker is unfenced");
 }
+
+#[test]
+fn segment_deletions_are_logged_with_their_reasons() {
+    let site = Site::new("deletions", format!("{PLAIN}log.retention.check.interval.ms=100\nlog.initial.task.delay.ms=0\n"));
+    site.format().unwrap();
+    let mut node = site.serve();
+    let address = node.address();
+    let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "a\n").unwrap();
+    for line in ["topic create aged -c retention.ms=1", "produce aged", "produce trimmed", "topic trim trimmed --before 1"] {
+        run(line);
+    }
+    assert_eq!(node.line_after("aged-0: deleting the segments from offset 0 to 1: "), "retention.ms (1) exceeded");
+    assert_eq!(node.line_after("trimmed-0: deleting segment 0: "), "the log start offset is 1");
+    run("topic delete trimmed");
+    assert_eq!(node.line_after("trimmed-0: deleting all segments: "), "the topic was deleted");
+}

@@ -7,7 +7,6 @@ use super::settled::Progress;
 use super::truth::Truth;
 use bytes::Bytes;
 use klamm_core::broker::{Broker, Config, Effect, RecoveredNode, View};
-use std::collections::BTreeSet;
 use klamm_core::config::quorum::{METADATA_FOLDER, voter};
 use klamm_core::config::{BrokerConfig, Durability, LogDir, Properties};
 use klamm_core::controller::image::ResourceKind;
@@ -29,6 +28,7 @@ use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::records::control::{self, QuorumOf};
 use klamm_core::wire::records::metadata::{ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord};
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 fn held(next: i64, crc: u32) -> Held {
