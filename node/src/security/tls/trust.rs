@@ -8,7 +8,7 @@ use super::{ffi, host};
 use openssl::error::ErrorStack;
 use openssl::stack::Stack;
 use openssl::x509::store::{X509Store, X509StoreBuilder};
-use openssl::x509::verify::{X509VerifyFlags, X509VerifyParam};
+use openssl::x509::verify::{X509CheckFlags, X509VerifyFlags, X509VerifyParam};
 use openssl::x509::{X509Crl, X509PurposeId, X509StoreContext, X509StoreContextRef, X509VerifyResult};
 use openssl_sys as sys;
 use std::ffi::c_int;
@@ -141,6 +141,8 @@ impl Trust {
         parameters.set_flags(X509VerifyFlags::PARTIAL_CHAIN | X509VerifyFlags::TRUSTED_FIRST | X509VerifyFlags::POLICY_CHECK)?;
         parameters.set_auth_level(SECURITY_LEVEL);
         parameters.set_depth(INTERMEDIATES_MAX);
+        // Versions of OpenSSL differ in whether name constraints apply to the common name. `profile.rs` applies them as Java does.
+        parameters.set_hostflags(X509CheckFlags::NEVER_CHECK_SUBJECT);
         ffi::accept_any_policy(&mut parameters)?;
         match origin {
             Origin::Listed => ffi::exempt_anchor(&mut store),
