@@ -119,7 +119,15 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
     let mut written = Ok(());
     let bar = ProgressBar::with_draw_target(Some(u64::from(tries)), ProgressDrawTarget::stderr());
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} runs {per_sec} {msg}").expect("a template of ours"));
-    let small = shrink_tape(tape, tries, &|tape| tried(tape, tier, mutant), &mut |progress, smallest| {
+    // A tape that fails without its mutant too, as one with too few operations to judge does, could not confirm a fix.
+    let is_clean = |tape: &Tape| tried(tape, tier, None).breaks.is_none();
+    let must_stay_clean = mutant.is_some() && is_clean(&tape);
+    let run = |candidate: &Tape| {
+        let mut result = tried(candidate, tier, mutant);
+        result.breaks.take_if(|_| must_stay_clean && *candidate != tape && !is_clean(&candidate.clone().with(result.decisions.clone())));
+        result
+    };
+    let small = shrink_tape(tape.clone(), tries, &run, &mut |progress, smallest| {
         // Whoever has waited long enough has the smallest one so far.
         if let Some(tape) = smallest {
             written = write(tape, out);
