@@ -64,7 +64,7 @@ pub enum Effect<E> {
         version: i16,
         /// What to write.
         request: Box<Request>,
-        /// Whether a response will come. `Produce` with acks=0 has none: `Written` is told instead.
+        /// Whether a response will come. `Produce` with acks=0 has none, and the driver reports `Written` instead.
         answered: bool,
     },
     /// Close a connection; nothing about it is wanted any more.

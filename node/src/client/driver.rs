@@ -20,14 +20,14 @@ const NEWS_AT_ONCE: usize = 64;
 
 /// A client machine of the core.
 pub trait Machine {
-    /// What an application may ask.
+    /// A command from the application.
     type Command;
-    /// What an application is told.
+    /// An event for the application.
     type Event;
 
-    /// Takes in what happened.
+    /// Handles an input.
     fn handle(&mut self, now: Now, input: Input<Self::Command>);
-    /// The next thing to do.
+    /// Returns the next effect.
     fn poll(&mut self) -> Option<Effect<Self::Event>>;
     /// When to send `Input::Tick`.
     fn deadline(&self) -> Option<Instant>;
@@ -120,7 +120,7 @@ impl<M: Machine> Client<M> {
         self.input(Input::App(command));
     }
 
-    /// What the machine has told and nobody has taken yet.
+    /// Events that the application has not taken yet.
     pub fn take_event(&mut self) -> Option<M::Event> {
         self.events.pop_front()
     }

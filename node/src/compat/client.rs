@@ -15,14 +15,14 @@ use std::fmt::{self, Debug};
 
 /// The released form of [`driver::Machine`].
 pub trait Machine {
-    /// What an application may ask.
+    /// A command from the application.
     type Command;
-    /// What an application is told.
+    /// An event for the application.
     type Event;
 
-    /// Takes in what happened.
+    /// Handles an input.
     fn handle(&mut self, now: Now, input: Input<Self::Command>);
-    /// The next thing to do.
+    /// Returns the next effect.
     fn poll(&mut self) -> Option<Effect<Self::Event>>;
     /// When to send `Input::Tick`.
     fn deadline(&self) -> Option<Instant>;
