@@ -3,7 +3,7 @@
 //! The store implements the file format. Source: Kafka's `MetaPropertiesEnsemble` and `Formatter`.
 
 use crate::store::{self, Identity, MetaProperties, OpenError};
-use crate::sys::fs::Fs;
+use crate::sys::fs::{AnyFs, Fs};
 pub use crate::sys::host::host_name;
 use bytes::Bytes;
 use klamm_core::client::io::Address;
@@ -214,7 +214,7 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
     }
     let mut locks = Vec::new();
     for (path, fs, ..) in &todo {
-        locks.push(store::lock_dir(*fs).await.map_err(|why| format!("cannot format {}: {why}", path.display()))?);
+        locks.push(store::lock_dir(&AnyFs::new(F::clone(fs))).await.map_err(|why| format!("cannot format {}: {why}", path.display()))?);
         if meta(path, *fs).await?.is_some() {
             return Err(format!("cannot format {}: another process has just formatted it", path.display()));
         }
@@ -228,7 +228,9 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
             store::put_checkpoint(fs, checkpoint).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         }
         if let Some(bootstrap) = bootstrap.clone().filter(|_| *path == disks[usize::from(plan.metadata_dir.0)].0) {
-            store::replace(fs, BOOTSTRAP_FILE, bootstrap).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
+            store::replace(&AnyFs::new(fs.clone()), BOOTSTRAP_FILE, bootstrap)
+                .await
+                .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         }
         let meta = MetaProperties { owner: plan.owner.clone(), directory: id };
         store::format(fs, &meta).await.map_err(|e| format!("cannot format {}: {e}", path.display()))?;

@@ -12,7 +12,7 @@ use crate::server::driver::{Driver, EVENTS_MAX, Event, Inbox, Look, StoreDone};
 use crate::server::slow_lane::SlowLane;
 use crate::store::{self, OpenError, SpacePolicy, Store};
 use crate::sys::clock::Clock;
-use crate::sys::fs::Fs;
+use crate::sys::fs::{AnyFs, Fs};
 use crate::sys::net::{self, Listener, Sendable};
 use crate::sys::random;
 use crate::telemetry::latency::Meter;
@@ -164,16 +164,16 @@ impl Node {
         drop(config.broker(&world.cluster, &nameless, &nowhere)?);
         let limiter = Arc::new(Limiter::new(config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&limiter)).await;
-        let fs = world.disks[0].clone();
-        let (mut store, recovered) = open(config, &world.cluster, world.disks.clone(), world.sizes.store).await?;
-        let write_times = store::write_times(&world.disks, &recovered.dirs).await;
+        let disks: Vec<AnyFs> = world.disks.iter().cloned().map(AnyFs::new).collect();
+        let (mut store, recovered) = open(config, &world.cluster, world.disks, world.sizes.store).await?;
+        let write_times = store::write_times(&disks, &recovered.dirs).await;
         let (listeners, addresses) = bind(config).await?;
         let ports = listeners.iter().map(|l| l.local_addr().map(|a| a.port())).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
         let told = config.broker(&world.cluster, &directory_ids(config, &recovered), &ports)?;
         let Sizes { tail_bytes: tail_bytes_max, reserve_bytes, store: _ } = world.sizes;
         let told = broker::Config { tail_bytes_max, reserve_bytes, ..broker::Config::of(told, config.metadata_dir, &recovered.dirs)? };
         let remedy = metadata_remedy(config, &world.cluster, told.quorum.dir);
-        store.files().set_policy(SpacePolicy::new(reserve_bytes, told.broker.topic_defaults().file_delete_delay_ms));
+        store.set_space_policy(SpacePolicy::new(reserve_bytes, told.broker.topic_defaults().file_delete_delay_ms));
         let mut salt = [0; 8];
         random::fill(&mut salt);
         store.use_journal(told.broker.journal_bytes(), u64::from_le_bytes(salt));
@@ -210,7 +210,7 @@ impl Node {
                 slow_lane: SlowLane::new(),
                 pool: pool.clone(),
                 offload: offload.clone(),
-                fs: fs.clone(),
+                fs: disks[0].clone(),
                 cold: Arc::clone(&cold),
                 frame_bytes_max: config.frame_bytes_max,
                 idle_max: config.idle_max,
@@ -293,7 +293,7 @@ impl Node {
 async fn open<F: Fs>(config: &Config, cluster: &str, disks: Vec<F>, options: store::Options) -> Result<(Store<F>, RecoveredNode), String> {
     // Opening a directory changes it, so none is opened while another one is in use.
     for (disk, path) in disks.iter().zip(&config.log_dirs).filter(|_| config.log_dirs.len() > 1) {
-        if let Err(why @ OpenError::Locked) = store::lock_dir(disk).await {
+        if let Err(why @ OpenError::Locked) = store::lock_dir(&AnyFs::new(disk.clone())).await {
             return Err(format!("cannot use {}: {why}{}", path.display(), remedy(&why)));
         }
     }

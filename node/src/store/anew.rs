@@ -16,7 +16,7 @@ use super::recover::{EPOCHS_FILE, snapshot_path};
 use super::repair::set_aside;
 use super::side::unlink;
 use super::swap::{Compacted, read_compacted, save_compacted};
-use crate::sys::fs::{File as _, Fs, Open};
+use crate::sys::fs::Open;
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::RECOVERY_FLOOR_FILE;
 use klamm_core::probe;
@@ -27,8 +27,8 @@ use std::io;
 pub(crate) const ANEW: &str = ".anew";
 
 /// Takes the files of a log away, and makes an empty segment at `at`.
-pub(crate) async fn begin<F: Fs>(dir: &Dir<F>, folder: &str, at: Offset) -> Result<(), StoreFault> {
-    let fs = &*dir.fs;
+pub(crate) async fn begin(dir: &Dir, folder: &str, at: Offset) -> Result<(), StoreFault> {
+    let fs = &dir.fs;
     let failed = |error: io::Error| dir.take_offline(format!("emptying {folder}: {error}"));
     let mark = |at: Offset| format!("{folder}/{:020}{ANEW}", at.0);
     let entries = fs.list(folder).await.map_err(failed)?;

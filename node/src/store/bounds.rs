@@ -7,14 +7,14 @@
 use super::bound::{Bound, SLOT_BYTES};
 use super::meta::{LARGE_BYTES, read_at_most, sync_dir, sync_file};
 use super::tasks::lock;
-use crate::sys::fs::{File as _, Fs, Open, is_full};
+use crate::sys::fs::{AnyFile, AnyFs, Open, is_full};
 use bytes::Bytes;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::Offset;
 use klamm_core::probe;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use tokio::sync::Semaphore;
 
 /// The file with the synced range of each log. A release that does not maintain it removes `.tmp` files at start, so a downgrade leaves no stale bounds.
@@ -29,18 +29,18 @@ pub fn synced_ends(file: &[u8]) -> BTreeMap<String, Offset> {
 }
 
 /// The bounds of all logs in one directory.
-pub(crate) struct Bounds<F: Fs> {
-    fs: Arc<F>,
-    state: Mutex<State<F>>,
+pub(crate) struct Bounds {
+    fs: AnyFs,
+    state: Mutex<State>,
     /// Held while the file is changed, so that writes reach it in the order in which they were encoded.
     writing: Semaphore,
     /// Held while the file is synced; callers that wait meanwhile share the next sync.
     flushing: Semaphore,
 }
 
-struct State<F: Fs> {
+struct State {
     /// `None` until the first write, or while a full disk has no room for it.
-    file: Option<F::File>,
+    file: Option<AnyFile>,
     bounds: SortedMap<String, Bound>,
     /// The position of each log's record, in slots. A log has none before its first write.
     slots: SortedMap<String, u64>,
@@ -51,10 +51,10 @@ struct State<F: Fs> {
     flushed: u64,
 }
 
-impl<F: Fs> Bounds<F> {
+impl Bounds {
     /// Reads the directory's file, if there is one.
-    pub(crate) async fn read(fs: Arc<F>) -> io::Result<Self> {
-        let content = read_at_most(&*fs, BOUNDS_FILE, LARGE_BYTES).await?.unwrap_or_default();
+    pub(crate) async fn read(fs: AnyFs) -> io::Result<Self> {
+        let content = read_at_most(&fs, BOUNDS_FILE, LARGE_BYTES).await?.unwrap_or_default();
         let (bounds, slots, free) = Default::default();
         let mut state = State { file: None, bounds, slots, free, length: 0, writes: 0, flushed: 0 };
         for slot in content.chunks_exact(SLOT_BYTES) {
@@ -207,7 +207,7 @@ impl<F: Fs> Bounds<F> {
         self.flush().await
     }
 
-    async fn file(&self) -> io::Result<F::File> {
+    async fn file(&self) -> io::Result<AnyFile> {
         if let Some(file) = lock(&self.state).file.clone() {
             return Ok(file);
         }
@@ -215,7 +215,7 @@ impl<F: Fs> Bounds<F> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.fs.open(BOUNDS_FILE, Open::New).await?,
             outcome => outcome?,
         };
-        sync_dir(&*self.fs, "").await?;
+        sync_dir(&self.fs, "").await?;
         lock(&self.state).file = Some(file.clone());
         Ok(file)
     }

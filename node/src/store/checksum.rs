@@ -4,7 +4,7 @@
 //! removed afterwards, so the directory sync of the replacement covers both. Releases that do not maintain these files delete them at startup.
 
 use super::meta::{MetaProperties, parent, read_small, remove_if_there};
-use crate::sys::fs::{Entry, Fs, Open, is_full};
+use crate::sys::fs::{AnyFs, Entry, Open, is_full};
 use klamm_core::broker::CATCH_UP_FILE;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::{mutant, probe};
@@ -67,7 +67,7 @@ impl Checksums {
     }
 
     /// Finds those of one file. The folder is listed only if `content` has no matching checksum.
-    pub(crate) async fn find<F: Fs>(fs: &F, path: &str, content: Option<&[u8]>) -> io::Result<Self> {
+    pub(crate) async fn find(fs: &AnyFs, path: &str, content: Option<&[u8]>) -> io::Result<Self> {
         if let Some(expected) = content.map(|content| path_for(path, content))
             && fs.open(&expected, Open::Existing).await.is_ok()
         {
@@ -94,7 +94,7 @@ impl Checksums {
     ///
     /// # Errors
     /// As the disk reports, or an essential file is corrupt.
-    pub(crate) async fn verify<F: Fs>(&self, fs: &F, path: &str, content: &[u8]) -> io::Result<Verdict> {
+    pub(crate) async fn verify(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<Verdict> {
         let verdict = self.compare(path, content);
         match verdict {
             Verdict::Valid => self.remove_outdated(fs, path, content).await?,
@@ -115,7 +115,7 @@ impl Checksums {
     }
 
     /// Before a replacement: makes `content` valid too. Returns the earlier checksums.
-    pub(crate) async fn add<F: Fs>(fs: &F, path: &str, content: &[u8]) -> io::Result<Self> {
+    pub(crate) async fn add(fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<Self> {
         let old = read_small(fs, path).await;
         let mut earlier = Self::find(fs, path, old.as_ref().ok().and_then(Option::as_deref)).await?;
         earlier.0.retain(|name| subject(name) == Some(name_of(path)));
@@ -128,18 +128,18 @@ impl Checksums {
     }
 
     /// After a replacement: leaves only the checksum of `content`.
-    pub(crate) async fn commit<F: Fs>(&self, fs: &F, path: &str, content: &[u8]) -> io::Result<()> {
+    pub(crate) async fn commit(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<()> {
         if self.0.is_empty() { adopt(fs, path, content).await } else { self.remove_outdated(fs, path, content).await }
     }
 
     /// Undoes `add` after a failed write.
-    pub(crate) async fn withdraw<F: Fs>(&self, fs: &F, path: &str, content: &[u8]) -> io::Result<()> {
+    pub(crate) async fn withdraw(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<()> {
         let added = path_for(path, content);
         if self.of(path).contains(&added) { Ok(()) } else { remove_if_there(fs, &added).await }
     }
 
     /// Removes the checksums of a file that are not that of `content`.
-    async fn remove_outdated<F: Fs>(&self, fs: &F, path: &str, content: &[u8]) -> io::Result<()> {
+    async fn remove_outdated(&self, fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<()> {
         for checksum in self.of(path) {
             if checksum != path_for(path, content) {
                 remove_if_there(fs, &checksum).await?;
@@ -150,7 +150,7 @@ impl Checksums {
 }
 
 /// Gives an unchecked file its checksum. On a full disk the next start tries again.
-pub(crate) async fn adopt<F: Fs>(fs: &F, path: &str, content: &[u8]) -> io::Result<()> {
+pub(crate) async fn adopt(fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<()> {
     match fs.open(&path_for(path, content), Open::Empty).await {
         Err(error) if !is_full(&error) => Err(error),
         Ok(_) | Err(_) => Ok(()),
@@ -165,7 +165,7 @@ mod tests {
     #[tokio::test]
     async fn an_interrupted_first_catch_up_checkpoint_does_not_look_lost() {
         let root = std::env::temp_dir().join(format!("klamm-checksum-{}", std::process::id()));
-        let disk = Disk::new(&root).unwrap();
+        let disk = AnyFs::new(Disk::new(&root).unwrap());
         let earlier = Checksums::add(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
         assert_eq!(disk.list("").await.unwrap().len(), 0);
         earlier.commit(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();

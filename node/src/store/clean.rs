@@ -19,7 +19,7 @@ use super::swap::{self, Compacted, cleaned_path};
 use super::tasks::lock;
 use super::window::Unreadable;
 use super::{Shared, Slip, space};
-use crate::sys::fs::{File, Fs, Open, is_full};
+use crate::sys::fs::{AnyFile, Open, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::clean::{Left, Newest, Outcomes, Terms};
@@ -86,7 +86,7 @@ impl Group {
 }
 
 /// Begins a cleaning, unless one is under way.
-pub(crate) fn clean<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, order: Order) {
+pub(crate) fn clean(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, order: Order) {
     let refused = {
         let mut state = lock(&log.state);
         if state.body.is_none() {
@@ -112,16 +112,16 @@ pub(crate) fn clean<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Sli
     });
 }
 
-struct Cleaner<'a, F: Fs> {
-    shared: &'a Arc<Shared<F>>,
-    log: &'a Arc<Log<F>>,
+struct Cleaner<'a> {
+    shared: &'a Arc<Shared>,
+    log: &'a Arc<Log>,
     order: &'a Order,
     /// Read and written so far.
     bytes: u64,
-    decoder: Decoder<'a, F>,
+    decoder: Decoder<'a>,
 }
 
-impl<F: Fs> Cleaner<'_, F> {
+impl Cleaner<'_> {
     /// What was done is told whatever ends it: the core must know its segments.
     async fn run(&mut self) -> Outcome {
         let segments = self.durable();
@@ -231,7 +231,7 @@ impl<F: Fs> Cleaner<'_, F> {
         let Err(fault) = outcome else { return Ok(()) };
         for kind in Kind::ALL {
             let path = cleaned_path(kind, &self.log.folder, group.base());
-            remove_if_there(&*self.log.dir.fs, &path).await.map_err(|error| self.failed("removing", &path, &error))?;
+            remove_if_there(&self.log.dir.fs, &path).await.map_err(|error| self.failed("removing", &path, &error))?;
         }
         fault.map_or(Ok(()), Err)
     }
@@ -271,7 +271,7 @@ impl<F: Fs> Cleaner<'_, F> {
             self.note_gaps(end).await?;
         }
         self.log.dir.relax_bound(&self.log.folder, |bound| bound.cleaned = CleanedSize::default()).await?;
-        let (fs, folder) = (&*self.log.dir.fs, &self.log.folder);
+        let (fs, folder) = (&self.log.dir.fs, &self.log.folder);
         let failed = |error| self.failed("updating the transaction indexes of", folder, &error);
         let indexes = aborted::remove_below(fs, folder, &group.bases(), self.order.dirty).await.map_err(failed)?;
         enqueue(self.shared, self.log, Job::Swap(Arc::clone(&swap)));
@@ -308,16 +308,16 @@ impl<F: Fs> Cleaner<'_, F> {
         note_compacted(self.log, Compacted { gaps_below: end, ..before.unwrap_or_default() }).await
     }
 
-    async fn source(&self, segment: &Segment, end: Offset) -> Result<Cursor<F::File>, StoreFault> {
+    async fn source(&self, segment: &Segment, end: Offset) -> Result<Cursor, StoreFault> {
         let (base, folder) = (segment.base, &self.log.folder);
-        let layout = Layout::open(&*self.log.dir.fs, folder, base).await;
+        let layout = Layout::open(&self.log.dir.fs, folder, base).await;
         let layout = layout.map_err(|error| self.failed("opening", &Kind::Layout.path(folder, base), &error))?;
         let span = lock(&self.log.state).body.as_ref().ok_or(StoreFault::Gone)?.span(segment, end);
         Ok(Cursor::new(self.open(base).await?, layout, span, CHUNK_BYTES))
     }
 
     /// The next batch of a segment, verified: nothing corrupt is copied.
-    async fn next(&mut self, source: &mut Cursor<F::File>) -> Result<Option<Batch>, StoreFault> {
+    async fn next(&mut self, source: &mut Cursor) -> Result<Option<Batch>, StoreFault> {
         if is_over(self.log) {
             probe!("a cleaning is ended early");
             return Err(StoreFault::Gone);
@@ -332,7 +332,7 @@ impl<F: Fs> Cleaner<'_, F> {
         Ok(batch)
     }
 
-    async fn open(&self, base: Offset) -> Result<F::File, StoreFault> {
+    async fn open(&self, base: Offset) -> Result<AnyFile, StoreFault> {
         let outcome = self.shared.files.get(self.log.id, base, Kind::Log).await;
         outcome.map_err(|error| {
             if error.kind() == io::ErrorKind::NotFound && !lock(&self.log.state).holds(base) {
@@ -349,13 +349,13 @@ impl<F: Fs> Cleaner<'_, F> {
 }
 
 /// Whether a cleaning shall end.
-fn is_over<F: Fs>(log: &Log<F>) -> bool {
+fn is_over(log: &Log) -> bool {
     lock(&log.state).cleaning.as_ref().is_none_or(|running| running.is_over)
 }
 
 /// Notes durably what compaction has done, or is about to do.
-pub(crate) async fn note_compacted<F: Fs>(log: &Log<F>, compacted: Compacted) -> Result<(), StoreFault> {
-    let saved = swap::save_compacted(&*log.dir.fs, &log.folder, compacted).await;
+pub(crate) async fn note_compacted(log: &Log, compacted: Compacted) -> Result<(), StoreFault> {
+    let saved = swap::save_compacted(&log.dir.fs, &log.folder, compacted).await;
     saved.map_err(|error| log.dir.fault("recording the compaction gaps of", &log.folder, &error))?;
     if let Some(body) = &mut lock(&log.state).body {
         body.compacted = Some(compacted);
@@ -364,7 +364,7 @@ pub(crate) async fn note_compacted<F: Fs>(log: &Log<F>, compacted: Compacted) ->
 }
 
 /// Records the size of the cleaned segments in the log's durable bound.
-async fn record_cleaned_size<F: Fs>(log: &Log<F>) -> Result<(), StoreFault> {
+async fn record_cleaned_size(log: &Log) -> Result<(), StoreFault> {
     let cleaned = lock(&log.state).body.as_ref().map(Body::cleaned_size).unwrap_or_default();
     log.dir.bounds.update(&log.folder, |bound| bound.cleaned = cleaned).await.map_err(|error| log.dir.bounds_failed(&error))
 }
@@ -386,21 +386,21 @@ fn groups(segments: impl IntoIterator<Item = (Segment, Offset)>, segment_bytes: 
 }
 
 /// A segment that is being made.
-struct Output<F: Fs> {
+struct Output {
     base: Offset,
-    file: F::File,
+    file: AnyFile,
     segment: Segment,
     tail: Tail,
     /// The offset after its last batch.
     end: Offset,
     layout: Entries,
-    layout_file: Option<F::File>,
+    layout_file: Option<AnyFile>,
     written: u64,
     pieces: Vec<Bytes>,
 }
 
-impl<F: Fs> Output<F> {
-    async fn begin(cleaner: &Cleaner<'_, F>, base: Offset) -> Result<Self, StoreFault> {
+impl Output {
+    async fn begin(cleaner: &Cleaner<'_>, base: Offset) -> Result<Self, StoreFault> {
         let path = cleaned_path(Kind::Log, &cleaner.log.folder, base);
         let file = cleaner.log.dir.fs.open(&path, Open::Empty).await.map_err(|error| cleaner.failed("creating", &path, &error))?;
         Ok(Self {
@@ -416,7 +416,7 @@ impl<F: Fs> Output<F> {
         })
     }
 
-    async fn push(&mut self, cleaner: &mut Cleaner<'_, F>, batch: Batch) -> Result<(), StoreFault> {
+    async fn push(&mut self, cleaner: &mut Cleaner<'_>, batch: Batch) -> Result<(), StoreFault> {
         let position = self.segment.bytes;
         self.layout.note_batch(self.base, position, self.end, batch.header().base_offset);
         self.end = batch.header().next_offset();
@@ -429,7 +429,7 @@ impl<F: Fs> Output<F> {
         Ok(())
     }
 
-    async fn flush(&mut self, cleaner: &Cleaner<'_, F>) -> Result<(), StoreFault> {
+    async fn flush(&mut self, cleaner: &Cleaner<'_>) -> Result<(), StoreFault> {
         let pieces = std::mem::take(&mut self.pieces);
         if !pieces.is_empty() {
             let written = self.file.write_at(self.written, &pieces).await;
@@ -449,7 +449,7 @@ impl<F: Fs> Output<F> {
     }
 
     /// Makes it durable, and its indexes.
-    async fn finish(mut self, cleaner: &Cleaner<'_, F>) -> Result<Segment, StoreFault> {
+    async fn finish(mut self, cleaner: &Cleaner<'_>) -> Result<Segment, StoreFault> {
         self.flush(cleaner).await?;
         self.tail.note_time(&self.segment);
         let mut files = vec![(Kind::Log, self.file.clone())];
@@ -472,7 +472,7 @@ impl<F: Fs> Output<F> {
 }
 
 /// The writer's part: puts a copy in the place of what it was made of, unless that has changed since.
-pub(crate) async fn swap_in<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, swap: &Swap) {
+pub(crate) async fn swap_in(shared: &Arc<Shared>, log: &Arc<Log>, swap: &Swap) {
     {
         let state = &mut *lock(&swap.state);
         if matches!(state, State::Withdrawn) {
@@ -489,7 +489,7 @@ pub(crate) async fn swap_in<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, s
 }
 
 /// Whether all that is replaced is there yet. If so, reads wait from now on.
-fn may_swap<F: Fs>(log: &Log<F>, group: &Group) -> Result<(), StoreFault> {
+fn may_swap(log: &Log, group: &Group) -> Result<(), StoreFault> {
     log.dir.offline().map_or(Ok(()), Err)?;
     let mut state = lock(&log.state);
     let body = state.body.as_ref().ok_or(StoreFault::Gone)?;
@@ -502,10 +502,10 @@ fn may_swap<F: Fs>(log: &Log<F>, group: &Group) -> Result<(), StoreFault> {
     Ok(())
 }
 
-async fn put_in_place<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, swap: &Swap) -> Result<(), StoreFault> {
+async fn put_in_place(shared: &Arc<Shared>, log: &Arc<Log>, swap: &Swap) -> Result<(), StoreFault> {
     let group = &swap.group;
     let (base, end, bases) = (group.base(), group.end, group.bases());
-    let (fs, folder) = (&*log.dir.fs, &log.folder);
+    let (fs, folder) = (&log.dir.fs, &log.folder);
     probe!("a cleaned segment takes the place of others");
     let decided = async {
         // Thousands of small segments may be joined: no more are opened than stay so, and the first is among them, whose name goes on.
@@ -540,7 +540,7 @@ async fn put_in_place<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, swap: &
 }
 
 /// Nobody knows how far it got: the next recovery finds out.
-fn lost<F: Fs>(log: &Log<F>, error: &io::Error) -> StoreFault {
+fn lost(log: &Log, error: &io::Error) -> StoreFault {
     log.dir.take_offline(format!("replacing segments of {}: {error}", log.folder))
 }
 

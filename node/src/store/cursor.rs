@@ -7,7 +7,7 @@
 use super::index::{FLOORS, OFFSET_ENTRY, OffsetEntry, search};
 use super::layout::{Boundary, Layout};
 use super::window::{Unreadable, Window};
-use crate::sys::fs::File;
+use crate::sys::fs::AnyFile;
 use klamm_core::id::Offset;
 use klamm_core::log::epochs::Epochs;
 use klamm_core::wire::batch::{Batch, BatchHeader};
@@ -32,9 +32,9 @@ pub(crate) struct Span {
 }
 
 /// A position between two batches.
-pub(crate) struct Cursor<F> {
-    window: Window<F>,
-    layout: Layout<F>,
+pub(crate) struct Cursor {
+    window: Window,
+    layout: Layout,
     span: Span,
     position: u64,
     offset: Offset,
@@ -42,9 +42,9 @@ pub(crate) struct Cursor<F> {
     unchecked: Option<u64>,
 }
 
-impl<F: File> Cursor<F> {
+impl Cursor {
     /// At the start of the segment. It reads `chunk` bytes at a time.
-    pub(crate) fn new(file: F, layout: Layout<F>, span: Span, chunk: usize) -> Self {
+    pub(crate) fn new(file: AnyFile, layout: Layout, span: Span, chunk: usize) -> Self {
         Self { window: Window::new(file, span.bytes, chunk), layout, position: 0, offset: span.base, span, unchecked: None }
     }
 
@@ -57,7 +57,7 @@ impl<F: File> Cursor<F> {
         self.offset
     }
 
-    pub(crate) fn window(&mut self) -> &mut Window<F> {
+    pub(crate) fn window(&mut self) -> &mut Window {
         &mut self.window
     }
 
@@ -86,7 +86,7 @@ impl<F: File> Cursor<F> {
     }
 
     /// Jumps to the last usable entry of an offset index that `holds`.
-    pub(crate) async fn seek(&mut self, index: &F, holds: impl Fn(OffsetEntry) -> bool) -> Result<Option<BatchHeader>, Unreadable> {
+    pub(crate) async fn seek(&mut self, index: &AnyFile, holds: impl Fn(OffsetEntry) -> bool) -> Result<Option<BatchHeader>, Unreadable> {
         let mut below = u32::MAX;
         for _ in 0..FLOORS {
             let is_candidate = |entry: &[u8]| Some(OffsetEntry::decode(entry)).is_some_and(|it| it.relative < below && holds(it));

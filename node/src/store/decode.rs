@@ -3,7 +3,7 @@
 
 use super::Shared;
 use super::log::Log;
-use crate::sys::fs::Fs;
+use crate::sys::fs::AnyFs;
 use crate::sys::limiter::{Charge, Limiter};
 use crate::sys::offload::{INLINE_WORK, Lane, Offload, Step};
 use klamm_core::id::Offset;
@@ -45,24 +45,24 @@ impl Decoding {
 }
 
 /// Decodes batches of one log, one after the other.
-pub(super) struct Decoder<'a, F: Fs> {
+pub(super) struct Decoder<'a> {
     offload: &'a Offload,
-    fs: &'a F,
+    fs: &'a AnyFs,
     /// What the store's thread may still spend. Renewed by each hand-over, during which that thread does other work.
     inline: Work,
     units: u64,
 }
 
-impl<'a, F: Fs> Decoder<'a, F> {
-    pub(super) fn for_cleaning(shared: &'a Shared<F>, log: &'a Log<F>) -> Self {
+impl<'a> Decoder<'a> {
+    pub(super) fn for_cleaning(shared: &'a Shared, log: &'a Log) -> Self {
         Self::new(shared, log, INLINE_WORK)
     }
 
-    pub(super) fn for_search(shared: &'a Shared<F>, log: &'a Log<F>) -> Self {
+    pub(super) fn for_search(shared: &'a Shared, log: &'a Log) -> Self {
         Self::new(shared, log, SEARCH_WORK)
     }
 
-    fn new(shared: &'a Shared<F>, log: &'a Log<F>, units: u64) -> Self {
+    fn new(shared: &'a Shared, log: &'a Log, units: u64) -> Self {
         Self { offload: &shared.decoding.offload, fs: &log.dir.fs, inline: Work::new(units), units }
     }
 

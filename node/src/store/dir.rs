@@ -6,7 +6,7 @@ use super::journal::Journal;
 use super::meta::{replace, sync_dir};
 use super::sync::Queues;
 use super::tasks::{Signal, lock};
-use crate::sys::fs::{Fs, is_full};
+use crate::sys::fs::{AnyFile, AnyFs, is_full};
 use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, LeaderEpoch, Offset};
@@ -15,7 +15,7 @@ use klamm_core::probe;
 use klamm_core::store::StoreFault;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use tokio::sync::Semaphore;
 
 /// The file of the recovery points.
@@ -24,24 +24,24 @@ pub(crate) const POINTS_FILE: &str = "recovery-point-offset-checkpoint";
 const FOLDERS_AT_ONCE: usize = 16;
 
 /// One log directory.
-pub(crate) struct Dir<F: Fs> {
+pub(crate) struct Dir {
     pub(crate) id: DirId,
-    pub(crate) fs: Arc<F>,
-    pub(crate) state: Mutex<DirState<F>>,
-    pub(crate) bounds: Bounds<F>,
-    pub(crate) journal: Journal<F>,
-    pub(crate) syncs: Mutex<Queues<F>>,
+    pub(crate) fs: AnyFs,
+    pub(crate) state: Mutex<DirState>,
+    pub(crate) bounds: Bounds,
+    pub(crate) journal: Journal,
+    pub(crate) syncs: Mutex<Queues>,
     saved: Signal,
     named: Signal,
     /// Turns to make a folder.
     pub(crate) turns: Semaphore,
 }
 
-pub(crate) struct DirState<F: Fs> {
+pub(crate) struct DirState {
     /// Why the directory is offline.
     offline: Option<String>,
     /// Held as long as the store lives.
-    held: Option<F::File>,
+    held: Option<AnyFile>,
     /// Up to where each log is known to be durable and whole, as far as the checkpoint shall tell.
     points: BTreeMap<String, Offset>,
     /// And as it does.
@@ -78,8 +78,8 @@ impl Names {
     }
 }
 
-impl<F: Fs> Dir<F> {
-    pub(crate) fn new(id: DirId, fs: Arc<F>, held: Option<F::File>, points: BTreeMap<String, Offset>, bounds: Bounds<F>) -> Self {
+impl Dir {
+    pub(crate) fn new(id: DirId, fs: AnyFs, held: Option<AnyFile>, points: BTreeMap<String, Offset>, bounds: Bounds) -> Self {
         let state = DirState {
             offline: None,
             held,
@@ -197,7 +197,7 @@ impl<F: Fs> Dir<F> {
             let names = &lock(&self.state).names;
             (names.durable, names.asked)
         };
-        let outcome = sync_dir(&*self.fs, "").await;
+        let outcome = sync_dir(&self.fs, "").await;
         {
             let names = &mut lock(&self.state).names;
             names.running = false;
@@ -242,7 +242,7 @@ impl<F: Fs> Dir<F> {
             let state = lock(&self.state);
             (state.points.clone(), state.forgotten.clone())
         };
-        let outcome = replace(&*self.fs, POINTS_FILE, checkpoint::encode(&points).into()).await;
+        let outcome = replace(&self.fs, POINTS_FILE, checkpoint::encode(&points).into()).await;
         {
             let state = &mut *lock(&self.state);
             state.points_saving = false;

@@ -5,12 +5,13 @@ use super::retired::{Retired, SegmentId, segment_of};
 use super::space::SpacePolicy;
 use super::tasks::lock;
 use crate::sys::descriptors::{self, FileCache};
-use crate::sys::fs::{Fs, Open};
+use crate::sys::fs::{AnyFile, AnyFs, Fs, Open};
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{LogId, Offset};
 use klamm_core::probe;
 use klamm_core::store::Region;
 use std::io;
+use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use tokio::sync::OwnedSemaphorePermit;
@@ -51,16 +52,16 @@ impl Kind {
 
 type Key = (LogId, Offset, Kind);
 
-struct Place<F: Fs> {
-    fs: Arc<F>,
+struct Place {
+    fs: AnyFs,
     folder: String,
     /// Segments below are being deleted. They are not cached, since that would keep their disk space in use.
     first: Offset,
 }
 
-struct Inner<F: Fs> {
-    places: SortedMap<LogId, Place<F>>,
-    open: SortedMap<Key, (F::File, u64)>,
+struct Inner {
+    places: SortedMap<LogId, Place>,
+    open: SortedMap<Key, (AnyFile, u64)>,
     by_use: SortedMap<u64, Key>,
     uses: u64,
     limit: usize,
@@ -68,18 +69,18 @@ struct Inner<F: Fs> {
     versions: SortedMap<(LogId, Offset), u32>,
     /// The last version that was given.
     newest: u32,
-    retired: Retired<F>,
+    retired: Retired,
     permits: Permits,
     policy: SpacePolicy,
 }
 
 /// Marks segments as awaited by a slow reader, until it is dropped: if one is deleted, it stays open for the whole delete delay.
-pub(crate) struct Awaited<F: Fs> {
-    files: Files<F>,
+pub(crate) struct Awaited {
+    files: OpenFiles,
     segments: Vec<SegmentId>,
 }
 
-impl<F: Fs> Drop for Awaited<F> {
+impl Drop for Awaited {
     fn drop(&mut self) {
         if let Ok(mut inner) = self.files.0.lock() {
             inner.retired.remove_awaited(&self.segments);
@@ -90,15 +91,38 @@ impl<F: Fs> Drop for Awaited<F> {
 /// Resolves segments to open files; the least recently used are closed beyond the limit. A file that is closed before its sync is reopened
 /// for it: Linux reports a write-back error that nobody has seen yet on a new descriptor too, as long as the inode stays cached.
 /// Handles are cheap clones of one cache; connections hold one to send regions.
-pub struct Files<F: Fs>(Arc<Mutex<Inner<F>>>);
+#[derive(Clone)]
+pub struct Files<F: Fs>(OpenFiles, PhantomData<fn() -> F>);
 
-impl<F: Fs> Clone for Files<F> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
+impl<F: Fs> Files<F> {
+    pub(super) fn new(files: OpenFiles) -> Self {
+        Self(files, PhantomData)
+    }
+
+    /// The file that holds a region. Stays readable while the handle lives, even when the segment is removed.
+    ///
+    /// # Errors
+    /// `NotFound` where log or segment is gone; what the disk says.
+    pub async fn resolve(&self, region: &Region) -> io::Result<F::File> {
+        Ok(self.0.resolve(region).await?.downcast::<F>().clone())
+    }
+
+    /// How many files the cache holds open.
+    #[must_use]
+    pub fn open(&self) -> usize {
+        self.0.count()
+    }
+
+    pub(crate) fn await_regions(&self, regions: impl Iterator<Item = Region>) -> Awaited {
+        self.0.await_regions(regions)
     }
 }
 
-impl<F: Fs> Files<F> {
+/// The store's own handle of the cache behind [`Files`].
+#[derive(Clone)]
+pub(crate) struct OpenFiles(Arc<Mutex<Inner>>);
+
+impl OpenFiles {
     pub(crate) fn new(limit: usize) -> Self {
         let inner = Inner {
             places: SortedMap::new(),
@@ -113,15 +137,11 @@ impl<F: Fs> Files<F> {
             policy: SpacePolicy::default(),
         };
         let inner = Arc::new(Mutex::new(inner));
-        descriptors::register(Arc::<Mutex<Inner<F>>>::downgrade(&inner));
+        descriptors::register(Arc::<Mutex<Inner>>::downgrade(&inner));
         Self(inner)
     }
 
-    /// The file that holds a region. Stays readable while the handle lives, even when the segment is removed.
-    ///
-    /// # Errors
-    /// `NotFound` where log or segment is gone; what the disk says.
-    pub async fn resolve(&self, region: &Region) -> io::Result<F::File> {
+    pub(super) async fn resolve(&self, region: &Region) -> io::Result<AnyFile> {
         let former = segment_of(region);
         if let Some(file) = lock(&self.0).retired.get(former) {
             return Ok(file);
@@ -136,14 +156,14 @@ impl<F: Fs> Files<F> {
     }
 
     /// Notes that a response with these regions waits for its reader.
-    pub(crate) fn await_regions(&self, regions: impl Iterator<Item = Region>) -> Awaited<F> {
+    pub(crate) fn await_regions(&self, regions: impl Iterator<Item = Region>) -> Awaited {
         let segments: Vec<SegmentId> = regions.map(|region| segment_of(&region)).collect();
         lock(&self.0).retired.add_awaited(&segments);
         Awaited { files: self.clone(), segments }
     }
 
     /// Waits until one more operation of that kind may hold files open.
-    pub(crate) fn permit(&self, activity: Activity) -> impl Future<Output = OwnedSemaphorePermit> + Send + use<F> {
+    pub(crate) fn permit(&self, activity: Activity) -> impl Future<Output = OwnedSemaphorePermit> + Send + use<> {
         lock(&self.0).permits.acquire(activity)
     }
 
@@ -155,12 +175,12 @@ impl<F: Fs> Files<F> {
         lock(&self.0).policy
     }
 
-    pub(super) fn has_retired(&self, fs: &Arc<F>) -> bool {
+    pub(super) fn has_retired(&self, fs: &AnyFs) -> bool {
         lock(&self.0).retired.has_any_in(fs)
     }
 
     /// See [`Retired::expire`].
-    pub(super) fn expire_retired(&self, fs: &Arc<F>, max_checks: u64) -> Vec<F::File> {
+    pub(super) fn expire_retired(&self, fs: &AnyFs, max_checks: u64) -> Vec<AnyFile> {
         lock(&self.0).retired.expire(fs, max_checks)
     }
 
@@ -185,8 +205,8 @@ impl<F: Fs> Files<F> {
         Kind::ALL.into_iter().for_each(|kind| inner.remove((log, base, kind)));
     }
 
-    pub(crate) fn place(&self, log: LogId, fs: &Arc<F>, folder: &str) {
-        lock(&self.0).places.insert(log, Place { fs: Arc::clone(fs), folder: folder.to_owned(), first: Offset::ZERO });
+    pub(crate) fn place(&self, log: LogId, fs: &AnyFs, folder: &str) {
+        lock(&self.0).places.insert(log, Place { fs: fs.clone(), folder: folder.to_owned(), first: Offset::ZERO });
     }
 
     /// Notes the base offset of a log's first segment.
@@ -197,7 +217,7 @@ impl<F: Fs> Files<F> {
     }
 
     /// Opens an existing file, or takes it from the cache.
-    pub(crate) async fn get(&self, log: LogId, base: Offset, kind: Kind) -> io::Result<F::File> {
+    pub(crate) async fn get(&self, log: LogId, base: Offset, kind: Kind) -> io::Result<AnyFile> {
         loop {
             let (fs, path, version) = {
                 let mut inner = lock(&self.0);
@@ -205,7 +225,7 @@ impl<F: Fs> Files<F> {
                     return Ok(file);
                 }
                 let place = inner.places.get(&log).ok_or(io::ErrorKind::NotFound)?;
-                (Arc::clone(&place.fs), kind.path(&place.folder, base), inner.version(log, base))
+                (place.fs.clone(), kind.path(&place.folder, base), inner.version(log, base))
             };
             let _permit = self.permit(Activity::Open).await;
             let file = fs.open(&path, Open::Existing).await?;
@@ -219,11 +239,11 @@ impl<F: Fs> Files<F> {
     }
 
     /// Creates a file that must not exist yet, and caches it.
-    pub(crate) async fn create(&self, log: LogId, base: Offset, kind: Kind) -> io::Result<F::File> {
+    pub(crate) async fn create(&self, log: LogId, base: Offset, kind: Kind) -> io::Result<AnyFile> {
         let (fs, path) = {
             let inner = lock(&self.0);
             let place = inner.places.get(&log).ok_or(io::ErrorKind::NotFound)?;
-            (Arc::clone(&place.fs), kind.path(&place.folder, base))
+            (place.fs.clone(), kind.path(&place.folder, base))
         };
         let _permit = self.permit(Activity::Open).await;
         let file = fs.open(&path, Open::New).await?;
@@ -241,12 +261,12 @@ impl<F: Fs> Files<F> {
     }
 
     /// The same, where the file is at hand, whether it is kept open or not.
-    pub(crate) fn retire_as(&self, log: LogId, base: Offset, file: F::File) {
+    pub(crate) fn retire_as(&self, log: LogId, base: Offset, file: AnyFile) {
         {
             let inner = &mut *lock(&self.0);
             let version = inner.version(log, base);
             if let Some(place) = inner.places.get(&log) {
-                inner.retired.push((log, base, version), file, Arc::clone(&place.fs));
+                inner.retired.push((log, base, version), file, place.fs.clone());
             }
         }
         self.forget(log, base);
@@ -273,14 +293,12 @@ impl<F: Fs> Files<F> {
         inner.versions.retain(|(of, _), _| *of != log);
     }
 
-    /// How many files the cache holds open.
-    #[must_use]
-    pub fn open(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         lock(&self.0).open.len()
     }
 }
 
-impl<F: Fs> FileCache for Mutex<Inner<F>> {
+impl FileCache for Mutex<Inner> {
     fn close_all(&self) -> usize {
         let (open, retired) = {
             let mut inner = lock(self);
@@ -296,7 +314,7 @@ impl<F: Fs> FileCache for Mutex<Inner<F>> {
     }
 }
 
-impl<F: Fs> Inner<F> {
+impl Inner {
     fn keys_of(&self, log: LogId) -> Vec<Key> {
         self.open.range((log, Offset(i64::MIN), Kind::Log)..).map(|(key, _)| *key).take_while(|key| key.0 == log).collect()
     }
@@ -305,7 +323,7 @@ impl<F: Fs> Inner<F> {
         self.versions.range(..=(log, base)).next_back().filter(|((of, _), _)| *of == log).map_or(0, |(_, version)| *version)
     }
 
-    fn touch(&mut self, key: Key) -> Option<F::File> {
+    fn touch(&mut self, key: Key) -> Option<AnyFile> {
         let (file, used) = self.open.get_mut(&key)?;
         if *used != self.uses {
             self.by_use.remove(used);
@@ -316,7 +334,7 @@ impl<F: Fs> Inner<F> {
         Some(file.clone())
     }
 
-    fn insert(&mut self, key: Key, file: F::File) {
+    fn insert(&mut self, key: Key, file: AnyFile) {
         // The log or the segment may have been deleted while the file was being opened.
         if self.places.get(&key.0).is_none_or(|place| key.1 < place.first) {
             return;

@@ -3,7 +3,7 @@
 //! An offset entry is (last offset of a batch, position where that batch begins); a time entry is (largest time so far, last offset of the batch that brought it).
 //! The active segment's indexes live in memory and are written in steps; those of sealed segments are searched in their files.
 
-use crate::sys::fs::File;
+use crate::sys::fs::AnyFile;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
@@ -187,7 +187,7 @@ fn note_times(segment: &mut Segment, header: &BatchHeader, position: u64) {
 }
 
 /// How many entries of `size` bytes at the beginning of an index file satisfy `holds`, which holds up to some entry and not behind it; and the last that does.
-pub(crate) async fn search<F: File>(file: &F, size: usize, holds: impl Fn(&[u8]) -> bool) -> io::Result<(u64, Option<Bytes>)> {
+pub(crate) async fn search(file: &AnyFile, size: usize, holds: impl Fn(&[u8]) -> bool) -> io::Result<(u64, Option<Bytes>)> {
     let (mut low, mut high) = (0, file.size().await? / size as u64);
     let mut last = None;
     while high - low > BLOCK_ENTRIES {

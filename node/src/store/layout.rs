@@ -5,7 +5,7 @@
 
 use super::files::Kind;
 use super::index::{Tail, relative, search};
-use crate::sys::fs::{File, Fs, Open};
+use crate::sys::fs::{AnyFile, AnyFs, Open};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
@@ -80,27 +80,27 @@ impl Entries {
     }
 
     /// Moves the entries to the end of a layout file.
-    pub(crate) async fn append_to<F: File>(&mut self, file: &F) -> io::Result<()> {
+    pub(crate) async fn append_to(&mut self, file: &AnyFile) -> io::Result<()> {
         let size = file.size().await?;
         file.write_at(size - size % ENTRY_BYTES as u64, &[self.take()]).await
     }
 }
 
 /// Reads a layout file, fastest in the order of positions.
-pub(crate) struct Layout<F> {
+pub(crate) struct Layout {
     base: Offset,
-    file: Option<F>,
+    file: Option<AnyFile>,
     /// The entries that were read last. No others lie in `covered`.
     block: Vec<Boundary>,
     covered: std::ops::Range<u64>,
 }
 
-impl<F: File> Layout<F> {
-    pub(crate) fn new(base: Offset, file: Option<F>) -> Self {
+impl Layout {
+    pub(crate) fn new(base: Offset, file: Option<AnyFile>) -> Self {
         Self { base, file, block: Vec::new(), covered: 0..0 }
     }
 
-    pub(crate) async fn open(fs: &impl Fs<File = F>, folder: &str, base: Offset) -> io::Result<Self> {
+    pub(crate) async fn open(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<Self> {
         Ok(Self::new(base, if_found(fs.open(&Kind::Layout.path(folder, base), Open::Existing).await)?))
     }
 

@@ -13,7 +13,6 @@ use super::swap::Compacted;
 use super::sync::Round;
 use super::tasks::{Signal, lock};
 use super::{Shared, Slip, clean, shape, write};
-use crate::sys::fs::Fs;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{LeaderEpoch, LogId, Offset, Uuid};
 use klamm_core::log::epochs::Epochs;
@@ -24,17 +23,17 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 /// One log.
-pub(crate) struct Log<F: Fs> {
+pub(crate) struct Log {
     pub(crate) id: LogId,
-    pub(crate) dir: Arc<Dir<F>>,
+    pub(crate) dir: Arc<Dir>,
     /// `topic-partition`
     pub(crate) folder: String,
-    pub(crate) state: Mutex<State<F>>,
+    pub(crate) state: Mutex<State>,
     /// Rung when a sync, a chore or a change of shape has ended.
     pub(crate) idle: Signal,
 }
 
-pub(crate) struct State<F: Fs> {
+pub(crate) struct State {
     queue: VecDeque<Job>,
     writing: bool,
     /// Small files of this log and segments to unlink, in order.
@@ -47,7 +46,7 @@ pub(crate) struct State<F: Fs> {
     /// Whether its deletion has given the folder's name free.
     pub(crate) gone: bool,
     /// The log of the same name whose deletion was issued before this one was: its creation waits for that.
-    pub(crate) predecessor: Option<Arc<Log<F>>>,
+    pub(crate) predecessor: Option<Arc<Log>>,
     /// Syncs asked for and not yet answered.
     pub(crate) syncs: usize,
     /// Those that no sync has begun to cover. The journal's own requests have no slip.
@@ -153,8 +152,8 @@ pub(crate) struct Append {
     pub(crate) batches: Vec<Batch>,
 }
 
-impl<F: Fs> Log<F> {
-    pub(crate) fn new(id: LogId, dir: Arc<Dir<F>>, folder: String, body: Option<Body>, fault: Option<StoreFault>) -> Self {
+impl Log {
+    pub(crate) fn new(id: LogId, dir: Arc<Dir>, folder: String, body: Option<Body>, fault: Option<StoreFault>) -> Self {
         let state = State {
             queue: VecDeque::new(),
             writing: false,
@@ -227,7 +226,7 @@ enum Next {
     Job(Job),
 }
 
-impl<F: Fs> State<F> {
+impl State {
     /// The fault of an operation on a log that has no body.
     pub(crate) fn refusal(&self) -> StoreFault {
         self.fault.clone().unwrap_or(StoreFault::Gone)
@@ -288,7 +287,7 @@ impl<F: Fs> State<F> {
 }
 
 /// Puts a write behind the others of its log.
-pub(crate) fn enqueue<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, job: Job) {
+pub(crate) fn enqueue(shared: &Arc<Shared>, log: &Arc<Log>, job: Job) {
     let start = {
         let mut state = lock(&log.state);
         state.queue.push_back(job);
@@ -302,7 +301,7 @@ pub(crate) fn enqueue<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, job: Jo
 }
 
 /// Executes the log's writes, one after the other, until none is left.
-async fn drain<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+async fn drain(shared: &Arc<Shared>, log: &Arc<Log>) {
     while let Some(next) = log.take_next() {
         match next {
             Next::Run(run) => write::append(shared, log, run).await,
@@ -311,7 +310,7 @@ async fn drain<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
     }
 }
 
-async fn execute<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, job: Job) {
+async fn execute(shared: &Arc<Shared>, log: &Arc<Log>, job: Job) {
     match job {
         Job::Append(append) => write::append(shared, log, vec![append]).await,
         Job::Sync { slip } => write::sync(shared, log, slip),

@@ -1,7 +1,7 @@
 //! The small text files of a log directory, in Kafka's formats, and their atomic replacement.
 
 use super::checksum::{self, Checksums};
-use crate::sys::fs::{File, Fs, Open};
+use crate::sys::fs::{AnyFile, AnyFs, Open};
 use bytes::Bytes;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, Uuid};
@@ -93,7 +93,7 @@ pub(crate) fn parent(path: &str) -> &str {
 }
 
 /// Makes a folder's names durable.
-pub(crate) async fn sync_dir<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
+pub(crate) async fn sync_dir(fs: &AnyFs, folder: &str) -> io::Result<()> {
     if mutant!(RenameNoDirsync) {
         return Ok(());
     }
@@ -101,7 +101,7 @@ pub(crate) async fn sync_dir<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
 }
 
 /// Makes a file durable. A failure is final: the kernel may have dropped the dirty pages, so that another try would lie.
-pub(crate) async fn sync_file<F: File>(file: &F) -> io::Result<()> {
+pub(crate) async fn sync_file(file: &AnyFile) -> io::Result<()> {
     match file.sync().await {
         Err(_) if mutant!(FsyncErrorIgnored) => Ok(()),
         // Its kind is hidden: a sync that finds the disk full has lost data, which a write that finds it full has not.
@@ -110,12 +110,12 @@ pub(crate) async fn sync_file<F: File>(file: &F) -> io::Result<()> {
 }
 
 /// Replaces a small file, and its checksum if it has one, atomically and durably. What a failure leaves behind is a `.tmp`, which the next recovery removes.
-pub(crate) async fn replace<F: Fs>(fs: &F, path: &str, bytes: Bytes) -> io::Result<()> {
+pub(crate) async fn replace(fs: &AnyFs, path: &str, bytes: Bytes) -> io::Result<()> {
     let path = path.to_owned();
     fs.together(|fs| async move { put(&fs, &path, bytes).await }).await
 }
 
-async fn put<F: Fs>(fs: &F, path: &str, bytes: Bytes) -> io::Result<()> {
+async fn put(fs: &AnyFs, path: &str, bytes: Bytes) -> io::Result<()> {
     let temporary = format!("{path}.tmp");
     let checksums = if checksum::covers(path) { Some(Checksums::add(fs, path, &bytes).await?) } else { None };
     let write = async {
@@ -146,12 +146,12 @@ async fn put<F: Fs>(fs: &F, path: &str, bytes: Bytes) -> io::Result<()> {
 }
 
 /// A small file's content; `None` if it is not there.
-pub(crate) async fn read_small<F: Fs>(fs: &F, path: &str) -> io::Result<Option<Bytes>> {
+pub(crate) async fn read_small(fs: &AnyFs, path: &str) -> io::Result<Option<Bytes>> {
     read_at_most(fs, path, SMALL_BYTES).await
 }
 
 /// The content of a file of at most so many bytes; `None` if it is not there.
-pub(crate) async fn read_at_most<F: Fs>(fs: &F, path: &str, most: u64) -> io::Result<Option<Bytes>> {
+pub(crate) async fn read_at_most(fs: &AnyFs, path: &str, most: u64) -> io::Result<Option<Bytes>> {
     let file = match fs.open(path, Open::Existing).await {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -165,12 +165,12 @@ pub(crate) async fn read_at_most<F: Fs>(fs: &F, path: &str, most: u64) -> io::Re
 }
 
 /// A small text file; `None` if it is not there or is no text.
-pub(crate) async fn read_text<F: Fs>(fs: &F, path: &str) -> io::Result<Option<String>> {
+pub(crate) async fn read_text(fs: &AnyFs, path: &str) -> io::Result<Option<String>> {
     Ok(read_small(fs, path).await?.and_then(|bytes| String::from_utf8(bytes.to_vec()).ok()))
 }
 
 /// Removes a file; fine if it is not there.
-pub(crate) async fn remove_if_there<F: Fs>(fs: &F, path: &str) -> io::Result<()> {
+pub(crate) async fn remove_if_there(fs: &AnyFs, path: &str) -> io::Result<()> {
     match fs.remove_file(path).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,

@@ -5,6 +5,8 @@
 //! happens inside that poll. The node polls it from a task; the simulator's mesh polls it on disk completions. The core decides what to
 //! truncate, roll or retain. The store owns the recovery points and the clean shutdown marker.
 //!
+//! Only the public items are generic over `Fs`. All others use `AnyFs`, and are compiled once.
+//!
 //! | File | Holds |
 //! |---|---|
 //! | `tasks` | the executor within the store |
@@ -81,6 +83,7 @@ pub(crate) use write_times::write_times;
 use crate::sys::fs::Fs;
 use clean::Order;
 use dir::Dir;
+use files::OpenFiles;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{DirId, LogId, Ticket, Uuid};
 use klamm_core::store::StoreFault;
@@ -90,6 +93,7 @@ use read::Query;
 use side::Chore;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
+use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use tasks::{Spawner, Tasks, lock};
@@ -137,26 +141,26 @@ struct Desk {
 }
 
 /// What all tasks of the store share.
-pub(crate) struct Shared<F: Fs> {
-    dirs: SortedMap<DirId, Arc<Dir<F>>>,
-    logs: Mutex<Logs<F>>,
-    files: Files<F>,
+pub(crate) struct Shared {
+    dirs: SortedMap<DirId, Arc<Dir>>,
+    logs: Mutex<Logs>,
+    files: OpenFiles,
     desk: Mutex<Desk>,
     spawner: Spawner,
     options: Options,
     decoding: decode::Decoding,
 }
 
-struct Logs<F: Fs> {
-    by_id: SortedMap<LogId, Arc<Log<F>>>,
+struct Logs {
+    by_id: SortedMap<LogId, Arc<Log>>,
     by_name: SortedMap<(DirId, String), LogId>,
     /// Logs whose deletion was issued and has not yet given their names free.
-    leaving: SortedMap<(DirId, String), Arc<Log<F>>>,
+    leaving: SortedMap<(DirId, String), Arc<Log>>,
 }
 
-impl<F: Fs> Shared<F> {
+impl Shared {
     /// Answers an operation. Nothing ends well any more once its directory is offline.
-    fn finish(&self, slip: Slip, dir: &Dir<F>, outcome: op::Outcome) {
+    fn finish(&self, slip: Slip, dir: &Dir, outcome: op::Outcome) {
         let outcome = dir.offline().map_or(outcome, Err);
         self.answer(slip, outcome);
     }
@@ -168,11 +172,11 @@ impl<F: Fs> Shared<F> {
         desk.done.push_back((slip.ticket, outcome));
     }
 
-    fn log(&self, id: LogId) -> Option<Arc<Log<F>>> {
+    fn log(&self, id: LogId) -> Option<Arc<Log>> {
         lock(&self.logs).by_id.get(&id).cloned()
     }
 
-    fn forget(&self, log: &Log<F>) {
+    fn forget(&self, log: &Log) {
         {
             let mut logs = lock(&self.logs);
             logs.by_id.remove(&log.id);
@@ -184,8 +188,9 @@ impl<F: Fs> Shared<F> {
 
 /// A store over one or more log directories; see the file header.
 pub struct Store<F: Fs> {
-    shared: Arc<Shared<F>>,
+    shared: Arc<Shared>,
     tasks: Tasks,
+    fs: PhantomData<fn() -> F>,
 }
 
 impl<F: Fs> Store<F> {
@@ -233,7 +238,11 @@ impl<F: Fs> Store<F> {
     /// Resolves regions to files; connections hold a clone.
     #[must_use]
     pub fn files(&self) -> Files<F> {
-        self.shared.files.clone()
+        Files::new(self.shared.files.clone())
+    }
+
+    pub(crate) fn set_space_policy(&self, policy: SpacePolicy) {
+        self.shared.files.set_policy(policy);
     }
 
     /// The lanes for decompression, which connections share with the store.
@@ -280,7 +289,7 @@ fn bytes_of(op: &StoreOp) -> u64 {
     }
 }
 
-fn route<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, op: StoreOp) {
+fn route(shared: &Arc<Shared>, slip: Slip, op: StoreOp) {
     match op {
         StoreOp::Create { log, dir, name, topic } => create(shared, slip, log, dir, name, topic),
         StoreOp::Append { log, at, batches } => write(shared, log, slip, |slip| Job::Append(Append { slip, at, batches })),
@@ -305,7 +314,7 @@ fn route<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, op: StoreOp) {
     }
 }
 
-fn write<F: Fs>(shared: &Arc<Shared<F>>, log: LogId, slip: Slip, job: impl FnOnce(Slip) -> Job) {
+fn write(shared: &Arc<Shared>, log: LogId, slip: Slip, job: impl FnOnce(Slip) -> Job) {
     match shared.log(log) {
         Some(log) if lock(&shared.logs).by_name.get(&(log.dir.id, log.folder.clone())) == Some(&log.id) => {
             log::enqueue(shared, &log, job(slip))
@@ -315,7 +324,7 @@ fn write<F: Fs>(shared: &Arc<Shared<F>>, log: LogId, slip: Slip, job: impl FnOnc
     }
 }
 
-fn create<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, id: LogId, dir: DirId, name: String, topic: Uuid) {
+fn create(shared: &Arc<Shared>, slip: Slip, id: LogId, dir: DirId, name: String, topic: Uuid) {
     let Some(dir) = shared.dirs.get(&dir) else { return shared.answer(slip, Err(no_dir(dir))) };
     assert!(meta::is_log_folder(&name), "{name:?} is not topic-partition");
     let log = Arc::new(Log::new(id, Arc::clone(dir), name.clone(), None, None));
@@ -329,7 +338,7 @@ fn create<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, id: LogId, dir: DirId, nam
     log::enqueue(shared, &log, Job::Create { slip, topic });
 }
 
-fn delete<F: Fs>(shared: &Arc<Shared<F>>, id: LogId, slip: Slip, aside: bool) {
+fn delete(shared: &Arc<Shared>, id: LogId, slip: Slip, aside: bool) {
     let Some(log) = shared.log(id) else { return shared.answer(slip, Err(StoreFault::Gone)) };
     // From now on the name is free, and everything else that is issued for the old log finds it gone.
     let name = (log.dir.id, log.folder.clone());
@@ -344,7 +353,7 @@ fn delete<F: Fs>(shared: &Arc<Shared<F>>, id: LogId, slip: Slip, aside: bool) {
     log::enqueue(shared, &log, Job::Delete { slip, aside });
 }
 
-fn read<F: Fs>(shared: &Arc<Shared<F>>, log: LogId, slip: Slip, query: Query) {
+fn read(shared: &Arc<Shared>, log: LogId, slip: Slip, query: Query) {
     let Some(log) = shared.log(log) else { return shared.answer(slip, Err(StoreFault::Gone)) };
     let shared = Arc::clone(shared);
     let spawner = shared.spawner.clone();
@@ -354,7 +363,7 @@ fn read<F: Fs>(shared: &Arc<Shared<F>>, log: LogId, slip: Slip, query: Query) {
     });
 }
 
-fn chore<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId, path: &str, chore: impl FnOnce(Slip) -> Chore) {
+fn chore(shared: &Arc<Shared>, slip: Slip, dir: DirId, path: &str, chore: impl FnOnce(Slip) -> Chore) {
     let Some(dir) = shared.dirs.get(&dir) else { return shared.answer(slip, Err(no_dir(dir))) };
     let Some((folder, _)) = path.split_once('/') else { return side::enqueue_for_dir(shared, dir, chore(slip)) };
     let log = {
@@ -368,7 +377,7 @@ fn chore<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId, path: &str, cho
     }
 }
 
-fn read_file<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId, path: String, from: u64, max_bytes: u32) {
+fn read_file(shared: &Arc<Shared>, slip: Slip, dir: DirId, path: String, from: u64, max_bytes: u32) {
     let Some(dir) = shared.dirs.get(&dir).cloned() else { return shared.answer(slip, Err(no_dir(dir))) };
     let shared = Arc::clone(shared);
     let spawner = shared.spawner.clone();
@@ -378,7 +387,7 @@ fn read_file<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId, path: Strin
     });
 }
 
-fn space<F: Fs>(shared: &Arc<Shared<F>>, slip: Slip, dir: DirId) {
+fn space(shared: &Arc<Shared>, slip: Slip, dir: DirId) {
     let Some(dir) = shared.dirs.get(&dir).cloned() else { return shared.answer(slip, Err(no_dir(dir))) };
     let shared = Arc::clone(shared);
     let spawner = shared.spawner.clone();

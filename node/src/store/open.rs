@@ -14,8 +14,8 @@ use super::repair::CORRUPT;
 use super::shape::{is_deleted_folder, remove_folder};
 use super::swap::{CLEANED, COMPACTED_FILE, SWAP};
 use super::tasks::{Tasks, at_most, lock};
-use super::{Desk, Files, Logs, Options, Shared, Store, dir, journal, reconcile, sync, write};
-use crate::sys::fs::{Fs, is_full};
+use super::{Desk, Logs, OpenFiles, Options, Shared, Store, dir, journal, reconcile, sync, write};
+use crate::sys::fs::{AnyFile, AnyFs, Boxed, Fs, is_full};
 use bytes::Bytes;
 use klamm_core::broker::{CATCH_UP_FILE, EPOCH_FILE, ran_with_fsync};
 use klamm_core::collections::{SortedMap, SortedSet};
@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
+use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
@@ -74,6 +75,7 @@ pub struct Opened<F: Fs> {
 /// # Errors
 /// As the disk says.
 pub async fn format<F: Fs>(fs: &F, properties: &MetaProperties) -> io::Result<()> {
+    let fs = &AnyFs::new(fs.clone());
     replace(fs, MetaProperties::FILE, properties.encode().into()).await
 }
 
@@ -82,6 +84,7 @@ pub async fn format<F: Fs>(fs: &F, properties: &MetaProperties) -> io::Result<()
 /// # Errors
 /// `AlreadyExists` if it does; else as the disk says.
 pub async fn put_checkpoint<F: Fs>(fs: &F, bytes: Bytes) -> io::Result<()> {
+    let fs = &AnyFs::new(fs.clone());
     match fs.create_dir(METADATA_FOLDER).await {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         outcome => outcome?,
@@ -100,6 +103,10 @@ pub async fn put_checkpoint<F: Fs>(fs: &F, bytes: Bytes) -> io::Result<()> {
 /// # Errors
 /// `Foreign` or `Disk`.
 pub async fn properties<F: Fs>(fs: &F) -> Result<Option<MetaProperties>, OpenError> {
+    read_properties(&AnyFs::new(fs.clone())).await
+}
+
+async fn read_properties(fs: &AnyFs) -> Result<Option<MetaProperties>, OpenError> {
     let text = read_text(fs, MetaProperties::FILE).await.map_err(disk)?;
     text.map(|text| MetaProperties::decode(&text)).transpose().map_err(OpenError::Foreign)
 }
@@ -109,8 +116,8 @@ fn disk(error: impl fmt::Display) -> OpenError {
 }
 
 /// A directory that is open, its logs not yet recovered.
-struct Ready<F: Fs> {
-    dir: Arc<Dir<F>>,
+struct Ready {
+    dir: Arc<Dir>,
     properties: MetaProperties,
     clean: Option<Bytes>,
     saved: BTreeMap<String, Bytes>,
@@ -121,6 +128,20 @@ struct Ready<F: Fs> {
 
 /// Opens the directories and recovers all of their logs.
 pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Options) -> Opened<F> {
+    let dirs = dirs.into_iter().map(|(id, fs)| (id, AnyFs::new(fs))).collect();
+    let (shared, tasks, dirs) = open_boxed(dirs, identity, options).await;
+    Opened { store: Store { shared, tasks, fs: PhantomData }, dirs }
+}
+
+type Parts = (Arc<Shared>, Tasks, Vec<(DirId, Result<FoundDir, OpenError>)>);
+
+/// An unboxed future is compiled by each crate that polls it.
+#[inline(never)]
+fn open_boxed(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Options) -> Boxed<'_, Parts> {
+    Box::pin(open_dirs(dirs, identity, options))
+}
+
+async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Options) -> Parts {
     let mut ready = Vec::new();
     for (id, fs) in dirs {
         ready.push((id, enter(id, fs, identity).await));
@@ -143,8 +164,8 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
     });
     let recovered = at_most(options.recoveries, recovering).await;
     let mut logs = Logs { by_id: SortedMap::new(), by_name: SortedMap::new(), leaving: SortedMap::new() };
-    let files = Files::new(options.open_files);
-    let mut found: Vec<Vec<(Arc<Log<F>>, FoundLog)>> = ready.iter().map(|_| Vec::new()).collect();
+    let files = OpenFiles::new(options.open_files);
+    let mut found: Vec<Vec<(Arc<Log>, FoundLog)>> = ready.iter().map(|_| Vec::new()).collect();
     for (at, recovered) in recovered {
         found[at].push(recovered);
     }
@@ -171,16 +192,16 @@ pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Op
     let spawner = tasks.spawner();
     let decoding = super::decode::Decoding::default();
     let shared = Shared { dirs: store_dirs, logs: Mutex::new(logs), files, desk: Mutex::new(Desk::default()), spawner, options, decoding };
-    Opened { store: Store { shared: Arc::new(shared), tasks }, dirs: reports }
+    (Arc::new(shared), tasks, reports)
 }
 
 /// Locks a directory until the handle is dropped.
-pub(crate) async fn lock_dir<F: Fs>(fs: &F) -> Result<F::File, OpenError> {
+pub(crate) async fn lock_dir(fs: &AnyFs) -> Result<AnyFile, OpenError> {
     fs.lock(LOCK_FILE).await.map_err(|error| if error.kind() == io::ErrorKind::WouldBlock { OpenError::Locked } else { disk(error) })
 }
 
 /// A node that has no bounds, as after an upgrade, takes them from its checkpointed high watermarks. Under fsync those records were synced.
-fn infer_bounds<F: Fs>(all: &mut [(DirId, Result<Ready<F>, OpenError>)]) {
+fn infer_bounds(all: &mut [(DirId, Result<Ready, OpenError>)]) {
     let dirs = || all.iter().flat_map(|(_, ready)| ready);
     if !dirs().any(|ready| ran_with_fsync(&ready.saved) && ready.dir.bounds.all().is_empty()) {
         return;
@@ -203,7 +224,7 @@ fn infer_bounds<F: Fs>(all: &mut [(DirId, Result<Ready<F>, OpenError>)]) {
 }
 
 /// Adds the logs whose folders have disappeared. A folder that was moved to another directory of this node has not.
-async fn recreate_missing<F: Fs>(dirs: &mut [(DirId, Result<Ready<F>, OpenError>)]) {
+async fn recreate_missing(dirs: &mut [(DirId, Result<Ready, OpenError>)]) {
     let present: BTreeSet<String> = dirs.iter().flat_map(|(_, ready)| ready.iter().flat_map(|ready| ready.logs.clone())).collect();
     for (_, outcome) in dirs {
         let Ok(ready) = outcome else { continue };
@@ -215,9 +236,9 @@ async fn recreate_missing<F: Fs>(dirs: &mut [(DirId, Result<Ready<F>, OpenError>
 }
 
 /// Locks a directory and reads its small files.
-async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>, OpenError> {
+async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenError> {
     let held = lock_dir(&fs).await?;
-    let properties = properties(&fs).await?.ok_or(OpenError::Unformatted)?;
+    let properties = read_properties(&fs).await?.ok_or(OpenError::Unformatted)?;
     check(&properties, identity)?;
     let checksums = Checksums::among(&fs.list("").await.map_err(disk)?);
     is_usable(&fs, &checksums, MetaProperties::FILE, properties.encode().as_bytes()).await.map_err(disk)?;
@@ -241,11 +262,10 @@ async fn enter<F: Fs>(id: DirId, fs: F, identity: &Identity) -> Result<Ready<F>,
     }
     let folders = ready_logs.clone();
     saved.extend(fs.together(|fs| other_files(fs, folders)).await.map_err(disk)?);
-    let fs = Arc::new(fs);
-    let bounds = Bounds::read(Arc::clone(&fs)).await.map_err(disk)?;
+    let bounds = Bounds::read(fs.clone()).await.map_err(disk)?;
     if !saved.contains_key(STARTS_FILE) && !checksums.of(STARTS_FILE).is_empty() {
         let rebuilt = reconcile::starts_file(bounds.all());
-        match replace(&*fs, STARTS_FILE, rebuilt.clone()).await {
+        match replace(&fs, STARTS_FILE, rebuilt.clone()).await {
             Err(error) if !is_full(&error) => return Err(disk(error)),
             Ok(()) | Err(_) => saved.insert(STARTS_FILE.to_owned(), rebuilt),
         };
@@ -268,7 +288,7 @@ fn check(properties: &MetaProperties, identity: &Identity) -> Result<(), OpenErr
 }
 
 /// The mark of a clean shutdown, which is gone before anything else is done: it must not outlive a crash.
-async fn take_mark<F: Fs>(fs: &F) -> io::Result<Option<Bytes>> {
+async fn take_mark(fs: &AnyFs) -> io::Result<Option<Bytes>> {
     let mark = read_small(fs, CLEAN_FILE).await?;
     if mark.is_some() {
         remove_if_there(fs, CLEAN_FILE).await?;
@@ -277,7 +297,7 @@ async fn take_mark<F: Fs>(fs: &F) -> io::Result<Option<Bytes>> {
     Ok(mark)
 }
 
-async fn other_files<F: Fs>(fs: F, folders: Vec<String>) -> io::Result<BTreeMap<String, Bytes>> {
+async fn other_files(fs: AnyFs, folders: Vec<String>) -> io::Result<BTreeMap<String, Bytes>> {
     let mut saved = BTreeMap::new();
     for folder in &folders {
         save_others(&fs, folder, &mut saved).await?;
@@ -286,7 +306,7 @@ async fn other_files<F: Fs>(fs: F, folders: Vec<String>) -> io::Result<BTreeMap<
 }
 
 /// Small files in a log's folder that are not the store's own.
-async fn save_others<F: Fs>(fs: &F, folder: &str, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
+async fn save_others(fs: &AnyFs, folder: &str, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
     // Kafka's `.part` is a snapshot that was not fetched to its end.
     const OWN: [&str; 9] = [".log", ".index", ".timeindex", ".snapshot", ".tmp", ".deleted", ".part", EPOCHS_FILE, "partition.metadata"];
     const RESHAPING: [&str; 5] = [super::anew::ANEW, SWAP, CLEANED, COMPACTED_FILE, CORRUPT];
@@ -304,7 +324,7 @@ async fn save_others<F: Fs>(fs: &F, folder: &str, saved: &mut BTreeMap<String, B
 }
 
 /// Reads a file that the core may have saved. What cannot be one of its own may be anything: a log of the node's output, a backup, a core dump.
-async fn save_other<F: Fs>(fs: &F, checksums: &Checksums, path: String, most: u64, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
+async fn save_other(fs: &AnyFs, checksums: &Checksums, path: String, most: u64, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
     let is_foreign = !path.starts_with(METADATA_FOLDER) && !klamm_core::broker::FILES.contains(&&*path) && !checksum::covers(&path);
     match read_at_most(fs, &path, most).await {
         Err(error) if is_foreign && [io::ErrorKind::InvalidData, io::ErrorKind::PermissionDenied].contains(&error.kind()) => {
@@ -322,7 +342,7 @@ async fn save_other<F: Fs>(fs: &F, checksums: &Checksums, path: String, most: u6
 }
 
 /// Whether a small file matches its checksum. One that has none gets it now.
-async fn is_usable<F: Fs>(fs: &F, checksums: &Checksums, path: &str, content: &[u8]) -> io::Result<bool> {
+async fn is_usable(fs: &AnyFs, checksums: &Checksums, path: &str, content: &[u8]) -> io::Result<bool> {
     let verdict = checksums.verify(fs, path, content).await?;
     if verdict == Verdict::Unchecked {
         checksum::adopt(fs, path, content).await?;
@@ -334,7 +354,7 @@ fn decode_offsets(file: Option<&Bytes>) -> BTreeMap<String, Offset> {
     file.and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default()
 }
 
-async fn recover_log<F: Fs>(ready: &Ready<F>, id: LogId, folder: String, options: &Options) -> (Arc<Log<F>>, FoundLog) {
+async fn recover_log(ready: &Ready, id: LogId, folder: String, options: &Options) -> (Arc<Log>, FoundLog) {
     let dir = &ready.dir;
     let point = dir.point(&folder).unwrap_or_default();
     let start = reconcile::start(dir, &folder, ready.starts.get(&folder).copied().unwrap_or_default());
@@ -350,7 +370,7 @@ async fn recover_log<F: Fs>(ready: &Ready<F>, id: LogId, folder: String, options
 }
 
 /// Writes the recovery points that were reached.
-async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>, opened: &[Arc<Log<F>>]) -> Result<FoundDir, OpenError> {
+async fn settle(ready: Ready, logs: Vec<FoundLog>, opened: &[Arc<Log>]) -> Result<FoundDir, OpenError> {
     let dir = ready.dir;
     dir.keep_points(&ready.logs);
     for found in &logs {
@@ -359,7 +379,7 @@ async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>, opened: &[Arc<Log<F
         }
     }
     if dir.offline().is_none() {
-        dir.journal.set_pending(ready.leftovers.settle(&*dir.fs, &logs).await.map_err(disk)?);
+        dir.journal.set_pending(ready.leftovers.settle(&dir.fs, &logs).await.map_err(disk)?);
         dir.bounds.reset(reconcile::bounds_after(&dir, &logs, opened)).await.map_err(|error| disk(why(dir.bounds_failed(&error))))?;
     }
     match dir.save_points().await {
@@ -367,7 +387,7 @@ async fn settle<F: Fs>(ready: Ready<F>, logs: Vec<FoundLog>, opened: &[Arc<Log<F
         Err(StoreFault::Full) => {
             probe!("the recovery points could not be saved on a full disk");
             // Saving them makes durable the names that the process before has left, on which this one acts.
-            sync_dir(&*dir.fs, "").await.map_err(disk)?;
+            sync_dir(&dir.fs, "").await.map_err(disk)?;
         }
         Err(fault) => return Err(disk(why(fault))),
     }
@@ -397,33 +417,36 @@ impl<F: Fs> Store<F> {
             }
             if !started && self.outstanding().ops == 0 {
                 started = true;
-                let (shared, mark, slot) = (Arc::clone(&self.shared), mark.clone(), Arc::clone(&outcomes));
-                self.shared.spawner.spawn(async move {
-                    let mut done = Vec::new();
-                    for (id, dir) in &shared.dirs {
-                        done.push((*id, close_dir(&shared, dir, mark.clone()).await));
-                    }
-                    *lock(&slot) = Some(done);
-                });
+                close_dirs(Arc::clone(&self.shared), mark.clone(), Arc::clone(&outcomes));
                 self.tasks.turn(cx);
             }
             lock(&outcomes).take().map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
-}
 
-impl<F: Fs> Store<F> {
     /// Nobody waits for a cleaning: the next start takes it up again.
     fn end_cleanings(&self) {
-        let logs: Vec<Arc<Log<F>>> = lock(&self.shared.logs).by_id.values().cloned().collect();
+        let logs: Vec<Arc<Log>> = lock(&self.shared.logs).by_id.values().cloned().collect();
         logs.iter().filter(|log| lock(&log.state).cleaning.is_some()).for_each(|log| log.end_cleaning());
     }
 }
 
-async fn close_dir<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, mark: Bytes) -> Result<(), StoreFault> {
+type Closed = Vec<(DirId, Result<(), StoreFault>)>;
+
+fn close_dirs(shared: Arc<Shared>, mark: Bytes, outcomes: Arc<Mutex<Option<Closed>>>) {
+    shared.spawner.clone().spawn(async move {
+        let mut done = Vec::new();
+        for (id, dir) in &shared.dirs {
+            done.push((*id, close_dir(&shared, dir, mark.clone()).await));
+        }
+        *lock(&outcomes) = Some(done);
+    });
+}
+
+async fn close_dir(shared: &Arc<Shared>, dir: &Arc<Dir>, mark: Bytes) -> Result<(), StoreFault> {
     journal::close(shared, dir).await?;
-    let logs: Vec<Arc<Log<F>>> = lock(&shared.logs).by_id.values().filter(|log| log.dir.id == dir.id).cloned().collect();
+    let logs: Vec<Arc<Log>> = lock(&shared.logs).by_id.values().filter(|log| log.dir.id == dir.id).cloned().collect();
     let closed = at_most(shared.options.recoveries, logs.into_iter().map(|log| close_log(Arc::clone(shared), log))).await;
     if let Some(fault) = dir.offline() {
         return Err(fault);
@@ -433,12 +456,12 @@ async fn close_dir<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, mark: Byte
     if let Some(fault) = closed.into_iter().find_map(Result::err) {
         return Err(fault);
     }
-    replace(&*dir.fs, CLEAN_FILE, mark)
+    replace(&dir.fs, CLEAN_FILE, mark)
         .await
         .map_err(|error| if is_full(&error) { StoreFault::Full } else { dir.fault("replacing", CLEAN_FILE, &error) })
 }
 
-async fn close_log<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>) -> Result<(), StoreFault> {
+async fn close_log(shared: Arc<Shared>, log: Arc<Log>) -> Result<(), StoreFault> {
     log.alone().await;
     write::seal(&shared, &log, None).await.map_err(|fault| if fault == StoreFault::Gone { lock(&log.state).refusal() } else { fault })?;
     let Some(round) = lock(&log.state).begin_sync() else { return Err(StoreFault::Gone) };

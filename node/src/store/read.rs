@@ -12,7 +12,7 @@ use super::log::{Body, Log};
 use super::permits::Activity;
 use super::tasks::lock;
 use super::window::Unreadable;
-use crate::sys::fs::{File, Fs};
+use crate::sys::fs::AnyFile;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
 use klamm_core::probe;
@@ -63,7 +63,7 @@ pub(crate) enum Query {
 }
 
 /// Answers a query; begins again while what it finds unreadable may be the work of a cut.
-pub(crate) async fn read<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, query: Query) -> Outcome {
+pub(crate) async fn read(shared: &Arc<Shared>, log: &Arc<Log>, query: Query) -> Outcome {
     loop {
         log.idle.until(|| !lock(&log.state).reshaping).await;
         let _permit = shared.files.permit(Activity::Read).await;
@@ -95,12 +95,12 @@ pub(crate) async fn read<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, quer
 }
 
 /// Whether the log, or the segment that held `offset`, was deleted during a read.
-fn is_deleted<F: Fs>(shared: &Shared<F>, log: &Log<F>, offset: Offset) -> bool {
+fn is_deleted(shared: &Shared, log: &Log, offset: Offset) -> bool {
     let is_listed = lock(&shared.logs).by_name.get(&(log.dir.id, log.folder.clone())) == Some(&log.id);
     !is_listed || lock(&log.state).body.as_ref().is_some_and(|body| view_of(shared, log, body, offset).is_none())
 }
 
-async fn read_once<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, query: Query) -> Result<Stored, Failed> {
+async fn read_once(shared: &Arc<Shared>, log: &Arc<Log>, query: Query) -> Result<Stored, Failed> {
     match query {
         Query::Locate { from, until, max_bytes } => Ok(Stored::Located(locate(shared, log, from, until, max_bytes).await?)),
         Query::Load { from, until, max_bytes } => match locate(shared, log, from, until, max_bytes).await? {
@@ -111,9 +111,9 @@ async fn read_once<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, query: Que
     }
 }
 
-async fn find_time<F: Fs>(
-    shared: &Arc<Shared<F>>,
-    log: &Arc<Log<F>>,
+async fn find_time(
+    shared: &Arc<Shared>,
+    log: &Arc<Log>,
     time: Timestamp,
     from: Offset,
     until: Offset,
@@ -129,7 +129,7 @@ async fn find_time<F: Fs>(
     Ok(None)
 }
 
-fn views<F: Fs>(shared: &Shared<F>, log: &Log<F>) -> Result<Vec<View>, StoreFault> {
+fn views(shared: &Shared, log: &Log) -> Result<Vec<View>, StoreFault> {
     let state = lock(&log.state);
     let body = state.body.as_ref().ok_or_else(|| state.refusal())?;
     let bases = body.sealed.keys().chain([&body.active.base]);
@@ -137,7 +137,7 @@ fn views<F: Fs>(shared: &Shared<F>, log: &Log<F>) -> Result<Vec<View>, StoreFaul
 }
 
 /// The segment that may hold `offset`: the last one that begins at or below it.
-fn view_of<F: Fs>(shared: &Shared<F>, log: &Log<F>, body: &Body, offset: Offset) -> Option<View> {
+fn view_of(shared: &Shared, log: &Log, body: &Body, offset: Offset) -> Option<View> {
     let (segment, end, active) = if offset >= body.active.base {
         (body.active, body.end, true)
     } else {
@@ -149,13 +149,7 @@ fn view_of<F: Fs>(shared: &Shared<F>, log: &Log<F>, body: &Body, offset: Offset)
     Some(View { segment, version, span: body.span(&segment, end), active })
 }
 
-async fn locate<F: Fs>(
-    shared: &Arc<Shared<F>>,
-    log: &Arc<Log<F>>,
-    from: Offset,
-    until: Offset,
-    max_bytes: u32,
-) -> Result<Option<Located>, Failed> {
+async fn locate(shared: &Arc<Shared>, log: &Arc<Log>, from: Offset, until: Offset, max_bytes: u32) -> Result<Option<Located>, Failed> {
     let mut want = from;
     loop {
         let view = {
@@ -191,7 +185,7 @@ async fn locate<F: Fs>(
 }
 
 /// A cursor shortly before the batch that holds `offset`.
-async fn open<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, offset: Offset) -> Result<Cursor<F::File>, Unreadable> {
+async fn open(shared: &Shared, log: &Log, view: &View, offset: Offset) -> Result<Cursor, Unreadable> {
     let base = view.segment.base;
     let file = shared.files.get(log.id, base, Kind::Log).await.map_err(Unreadable::Io)?;
     let layout = if view.span.has_gaps { open_index(shared, log, view, Kind::Layout).await? } else { None };
@@ -211,12 +205,12 @@ async fn open<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, offset: Offs
 }
 
 /// An index is missing if it did not fit a full disk.
-async fn open_index<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, kind: Kind) -> Result<Option<F::File>, Unreadable> {
+async fn open_index(shared: &Shared, log: &Log, view: &View, kind: Kind) -> Result<Option<AnyFile>, Unreadable> {
     if_found(shared.files.get(log.id, view.segment.base, kind).await).map_err(Unreadable::Io)
 }
 
 /// The byte position and the offset at which the segment that holds `offset` ends after a truncation there. Only the writer may call it.
-pub(crate) async fn boundary_below<F: Fs>(shared: &Shared<F>, log: &Log<F>, offset: Offset) -> Result<(u64, Offset), StoreFault> {
+pub(crate) async fn boundary_below(shared: &Shared, log: &Log, offset: Offset) -> Result<(u64, Offset), StoreFault> {
     let view = lock(&log.state).body.as_ref().and_then(|body| view_of(shared, log, body, offset)).ok_or(StoreFault::Gone)?;
     let find = async {
         let mut cursor = open(shared, log, &view, offset).await?;
@@ -239,13 +233,7 @@ pub(crate) async fn boundary_below<F: Fs>(shared: &Shared<F>, log: &Log<F>, offs
 }
 
 /// Moves the cursor past `header` and the batches that fit into the same region. Returns the offset at which the next read continues.
-async fn extend<F: File>(
-    cursor: &mut Cursor<F>,
-    view: &View,
-    mut header: BatchHeader,
-    until: Offset,
-    max_bytes: u32,
-) -> Result<Offset, Unreadable> {
+async fn extend(cursor: &mut Cursor, view: &View, mut header: BatchHeader, until: Offset, max_bytes: u32) -> Result<Offset, Unreadable> {
     let start = cursor.position();
     let limit = (start + u64::from(max_bytes)).min(view.segment.bytes);
     let (file, len) = (cursor.window().file(), usize::try_from(limit - start).expect("at most max_bytes"));
@@ -268,13 +256,13 @@ async fn extend<F: File>(
 }
 
 /// Asks the indexes in memory, if the segment is still the active one.
-fn in_tail<F: Fs, T>(log: &Log<F>, view: &View, ask: impl FnOnce(&Body) -> T) -> Option<T> {
+fn in_tail<T>(log: &Log, view: &View, ask: impl FnOnce(&Body) -> T) -> Option<T> {
     let state = lock(&log.state);
     let body = state.body.as_ref()?;
     (body.active.base == view.segment.base).then(|| ask(body))
 }
 
-async fn load_region<F: Fs>(shared: &Shared<F>, located: &Located) -> Result<Vec<Batch>, Failed> {
+async fn load_region(shared: &Shared, located: &Located) -> Result<Vec<Batch>, Failed> {
     let at = located.first;
     let io = |error| Failed::Unreadable { at, why: Unreadable::Io(error) };
     let file = shared.files.resolve(&located.region).await.map_err(io)?;
@@ -290,9 +278,9 @@ async fn load_region<F: Fs>(shared: &Shared<F>, located: &Located) -> Result<Vec
     Ok(batches)
 }
 
-async fn find_time_in<F: Fs>(
-    shared: &Arc<Shared<F>>,
-    log: &Arc<Log<F>>,
+async fn find_time_in(
+    shared: &Arc<Shared>,
+    log: &Arc<Log>,
     view: &View,
     time: Timestamp,
     from: Offset,
@@ -322,7 +310,7 @@ async fn find_time_in<F: Fs>(
 
 /// An offset below which every record of the segment is older than `time`. It comes from the time index if the batch there and the
 /// next entry confirm it.
-async fn floor_time<F: Fs>(shared: &Shared<F>, log: &Log<F>, view: &View, time: Timestamp) -> Result<Offset, Unreadable> {
+async fn floor_time(shared: &Shared, log: &Log, view: &View, time: Timestamp) -> Result<Offset, Unreadable> {
     let base = view.segment.base;
     let entry = match in_tail(log, view, |body| body.tail.floor_time(time)) {
         Some(entry) => entry,

@@ -7,7 +7,6 @@ use super::log::{Body, Log};
 use super::meta::{decode_topic, encode_topic, read_text, remove_if_there, replace};
 use super::recover::{self, EPOCHS_FILE, How, Loaded};
 use super::tasks::lock;
-use crate::sys::fs::Fs;
 use bytes::Bytes;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
@@ -20,7 +19,7 @@ use tracing::warn;
 
 /// Recreates, empty, the folders of logs that had synced records and are in none of the node's directories. Recovery then reports them as corrupt;
 /// otherwise a new empty log would pass for a complete replica.
-pub(crate) async fn recreate_missing<F: Fs>(dir: &Dir<F>, present: &BTreeSet<String>) -> io::Result<Vec<String>> {
+pub(crate) async fn recreate_missing(dir: &Dir, present: &BTreeSet<String>) -> io::Result<Vec<String>> {
     let mut missing = dir.bounds.all();
     missing.retain(|folder, bound| bound.start < bound.end && !present.contains(folder));
     for (folder, bound) in &missing {
@@ -32,12 +31,12 @@ pub(crate) async fn recreate_missing<F: Fs>(dir: &Dir<F>, present: &BTreeSet<Str
 }
 
 /// The topic id of a log; zero if unknown. Rewrites a `partition.metadata` that contradicts the bound.
-pub(crate) async fn topic<F: Fs>(dir: &Dir<F>, folder: &str) -> Uuid {
+pub(crate) async fn topic(dir: &Dir, folder: &str) -> Uuid {
     let path = format!("{folder}/partition.metadata");
-    let stored = read_text(&*dir.fs, &path).await.ok().flatten().and_then(|text| decode_topic(&text)).unwrap_or(Uuid::ZERO);
+    let stored = read_text(&dir.fs, &path).await.ok().flatten().and_then(|text| decode_topic(&text)).unwrap_or(Uuid::ZERO);
     let Some(bound) = dir.bounds.get(folder).filter(|bound| bound.topic != stored && bound.topic != Uuid::ZERO) else { return stored };
     warn!("{path} is missing or corrupt; restoring topic id {}", bound.topic);
-    if let Err(error) = replace(&*dir.fs, &path, encode_topic(bound.topic).into()).await {
+    if let Err(error) = replace(&dir.fs, &path, encode_topic(bound.topic).into()).await {
         // On a full disk the next start tries again; any other error has taken the directory offline.
         dir.fault("replacing", &path, &error);
     }
@@ -45,7 +44,7 @@ pub(crate) async fn topic<F: Fs>(dir: &Dir<F>, folder: &str) -> Uuid {
 }
 
 /// The log start offset, given what its checkpoint says. A corrupt checkpoint must not delete records.
-pub(crate) fn start<F: Fs>(dir: &Dir<F>, folder: &str, checkpointed: Offset) -> Offset {
+pub(crate) fn start(dir: &Dir, folder: &str, checkpointed: Offset) -> Offset {
     let Some(bound) = dir.bounds.get(folder).filter(|bound| bound.start < checkpointed) else { return checkpointed };
     warn!("{folder}: ignoring checkpointed log start offset {checkpointed}; the log was only deleted up to offset {}", bound.start);
     bound.start
@@ -58,7 +57,7 @@ pub(crate) fn starts_file(bounds: SortedMap<String, Bound>) -> Bytes {
 }
 
 /// Recovers a log. If the result contradicts the bound in a way that a corrupt index or epoch checkpoint explains, derives those from the batches.
-pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
+pub(crate) async fn load(dir: &Dir, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
     let loaded = recover::load(dir, folder, how, start, options).await;
     let Some(bound) = dir.bounds.get(folder) else { return loaded };
     let point = how.point();
@@ -67,7 +66,7 @@ pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Off
         Ok(it) if has_wrong_epoch(&it.recovered, &bound) => {
             let path = format!("{folder}/{EPOCHS_FILE}");
             warn!("{path} does not end with leader epoch {}; rebuilding it from the log", bound.epoch);
-            remove_if_there(&*dir.fs, &path).await.map_err(|error| dir.take_offline(format!("removing {path}: {error}")))?;
+            remove_if_there(&dir.fs, &path).await.map_err(|error| dir.take_offline(format!("removing {path}: {error}")))?;
         }
         Ok(it) if is_trusted && it.recovered.end > bound.end.max(start) => {}
         Err(StoreFault::Damaged { .. }) if is_trusted => {}
@@ -81,8 +80,8 @@ fn has_wrong_epoch(log: &Recovered, bound: &Bound) -> bool {
 }
 
 /// The bounds after recovery, which has synced all that it found. A log that did not open keeps its bound.
-pub(crate) fn bounds_after<F: Fs>(dir: &Dir<F>, logs: &[FoundLog], opened: &[Arc<Log<F>>]) -> SortedMap<String, Bound> {
-    let bound_of = |found: &FoundLog, opened: &Log<F>| {
+pub(crate) fn bounds_after(dir: &Dir, logs: &[FoundLog], opened: &[Arc<Log>]) -> SortedMap<String, Bound> {
+    let bound_of = |found: &FoundLog, opened: &Log| {
         let before = dir.bounds.get(&found.name);
         let Ok(log) = &found.state else {
             // Nothing is known about its start until it is emptied.

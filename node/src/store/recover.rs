@@ -25,7 +25,7 @@ use super::side::unlink;
 use super::swap::{self, Compacted};
 use super::walk::{Rules, Walk, walk};
 use super::window::Unreadable;
-use crate::sys::fs::{File, Fs, Open};
+use crate::sys::fs::{AnyFile, Open};
 use klamm_core::collections::SortedSet;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{LeaderEpoch, Offset};
@@ -89,7 +89,7 @@ pub(crate) struct Loaded {
 ///
 /// # Errors
 /// `Damaged`; `Offline` where the directory cannot be worked with; `Full` where the log has no segment, and there is no room for one.
-pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
+pub(crate) async fn load(dir: &Dir, folder: &str, how: How, start: Offset, options: &Options) -> Result<Loaded, StoreFault> {
     let how = match how {
         How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
         how @ (How::Scan { .. } | How::Trust { .. } | How::Truncated) => how,
@@ -100,8 +100,8 @@ pub(crate) async fn load<F: Fs>(dir: &Dir<F>, folder: &str, how: How, start: Off
     loader.run(start).await
 }
 
-struct Loader<'a, F: Fs> {
-    dir: &'a Dir<F>,
+struct Loader<'a> {
+    dir: &'a Dir,
     folder: &'a str,
     how: How,
     interval: u64,
@@ -111,12 +111,12 @@ struct Loader<'a, F: Fs> {
     /// The content of the leader epoch checkpoint.
     saved_epochs: Option<String>,
     /// Files that must be synced before the log is reported.
-    unsynced: Vec<F::File>,
+    unsynced: Vec<AnyFile>,
     /// Whether names in the folder changed.
     changed: bool,
 }
 
-impl<F: Fs> Loader<'_, F> {
+impl Loader<'_> {
     async fn run(&mut self, start: Offset) -> Result<Loaded, StoreFault> {
         let mut inventory = self.inventory().await?;
         if inventory.has_compacted_file {
@@ -218,7 +218,7 @@ impl<F: Fs> Loader<'_, F> {
             let indexes = inventory.indexes.range((*base, Kind::Log)..(*end, Kind::Log)).map(|(base, _)| *base);
             let sources: SortedSet<Offset> = logs.chain(indexes).collect();
             let sources: Vec<Offset> = sources.into_iter().collect();
-            let done = swap::carry_out(&*self.dir.fs, self.folder, *base, *end, &sources).await;
+            let done = swap::carry_out(&self.dir.fs, self.folder, *base, *end, &sources).await;
             done.map_err(|error| self.offline("replacing segments of", self.folder, &error))?;
         }
         Ok(())
@@ -462,7 +462,7 @@ impl<F: Fs> Loader<'_, F> {
     async fn read_snapshot(&mut self, offset: Offset) -> Result<Option<Producers>, StoreFault> {
         let path = snapshot_path(self.folder, offset);
         // As large as its log has producers; and it may be all that remembers them, so that none is too large.
-        let bytes = read_at_most(&*self.dir.fs, &path, LARGE_BYTES).await.map_err(|error| self.offline("reading", &path, &error))?;
+        let bytes = read_at_most(&self.dir.fs, &path, LARGE_BYTES).await.map_err(|error| self.offline("reading", &path, &error))?;
         if let Some(Ok(producers)) = bytes.map(Producers::decode) {
             return Ok(Some(producers));
         }
@@ -542,7 +542,7 @@ impl<F: Fs> Loader<'_, F> {
         let epochs_saved = self.save_epochs(&epochs).await?;
         self.sync_files().await?;
         if self.changed {
-            sync_dir(&*self.dir.fs, self.folder).await.map_err(|error| self.offline("syncing directory", self.folder, &error))?;
+            sync_dir(&self.dir.fs, self.folder).await.map_err(|error| self.offline("syncing directory", self.folder, &error))?;
         }
         let segments: Vec<Segment> = walks.iter().map(|walk| walk.segment).collect();
         let tail = walks.into_iter().next_back().expect("a log has a segment").tail;
@@ -582,7 +582,7 @@ impl<F: Fs> Loader<'_, F> {
         if old.as_ref() == Some(&text) || (old.is_none() && epochs.entries().is_empty()) {
             return Ok(true);
         }
-        match replace(&*self.dir.fs, &path, text.into()).await {
+        match replace(&self.dir.fs, &path, text.into()).await {
             Err(error) if crate::sys::fs::is_full(&error) => {
                 probe!("the epochs could not be saved on a full disk");
                 Ok(false)
@@ -591,20 +591,20 @@ impl<F: Fs> Loader<'_, F> {
         }
     }
 
-    async fn open(&self, kind: Kind, base: Offset) -> Result<F::File, StoreFault> {
+    async fn open(&self, kind: Kind, base: Offset) -> Result<AnyFile, StoreFault> {
         let path = kind.path(self.folder, base);
         self.dir.fs.open(&path, Open::Existing).await.map_err(|error| self.offline("opening", &path, &error))
     }
 
     async fn remove(&mut self, path: &str) -> Result<(), StoreFault> {
         self.changed = true;
-        remove_if_there(&*self.dir.fs, path).await.map_err(|error| self.offline("removing", path, &error))
+        remove_if_there(&self.dir.fs, path).await.map_err(|error| self.offline("removing", path, &error))
     }
 
     async fn unlink(&mut self, inventory: &mut Inventory, base: Offset) -> Result<(), StoreFault> {
         inventory.logs.remove(&base);
         inventory.snapshots.remove(&base);
-        unlink(&*self.dir.fs, self.folder, &[base]).await.map_err(|error| self.offline("deleting segments of", self.folder, &error))
+        unlink(&self.dir.fs, self.folder, &[base]).await.map_err(|error| self.offline("deleting segments of", self.folder, &error))
     }
 
     fn offline(&self, doing: &str, path: &str, error: &io::Error) -> StoreFault {

@@ -16,7 +16,7 @@ use super::recover::EPOCHS_FILE;
 use super::salvage::{Salvaged, Skipped, salvage};
 use super::swap::{Compacted, read_compacted, save_compacted};
 use super::tasks::lock;
-use crate::sys::fs::{File as _, Fs, Open};
+use crate::sys::fs::{AnyFile, AnyFs, Fs, Open};
 use bytes::Bytes;
 use interrupted::Interrupted;
 use klamm_core::broker::EPOCH_FILE;
@@ -32,8 +32,9 @@ use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::reduce::reduce;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::marker::PhantomData;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 /// The suffix of a segment that was set aside. The node never reads or removes such a file.
 pub const CORRUPT: &str = ".corrupt";
@@ -42,12 +43,13 @@ const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
 
 /// A locked log directory.
 pub struct Directory<F: Fs> {
-    fs: Arc<F>,
-    bounds: Bounds<F>,
+    fs: AnyFs,
+    bounds: Bounds,
     /// Empty once the journal has been replayed.
     journal: Mutex<Overlay>,
     /// `None` if there is no lock file, and nothing has been written yet.
-    lock: Mutex<Option<F::File>>,
+    lock: Mutex<Option<AnyFile>>,
+    fs_type: PhantomData<fn() -> F>,
 }
 
 /// What is wrong with one log.
@@ -84,11 +86,12 @@ impl<F: Fs> Directory<F> {
     /// # Errors
     /// `WouldBlock` if a node is running on it; otherwise as the disk reports.
     pub async fn lock(fs: F) -> io::Result<Self> {
+        let fs = AnyFs::new(fs);
         // A node creates the file, so without it none is running.
         let has_lock_file = fs.list("").await?.iter().any(|entry| entry.name == LOCK_FILE);
         let lock = Mutex::new(if has_lock_file { Some(fs.lock(LOCK_FILE).await?) } else { None });
-        let (journal, fs) = (Mutex::new(Overlay::read(&fs).await?), Arc::new(fs));
-        Ok(Self { bounds: Bounds::read(Arc::clone(&fs)).await?, fs, journal, lock })
+        let journal = Mutex::new(Overlay::read(&fs).await?);
+        Ok(Self { bounds: Bounds::read(fs.clone()).await?, fs, journal, lock, fs_type: PhantomData })
     }
 
     /// Must precede every change.
@@ -97,7 +100,7 @@ impl<F: Fs> Directory<F> {
             let held = self.fs.lock(LOCK_FILE).await?;
             *lock(&self.lock) = Some(held);
         }
-        let leftovers = journal::replay(&*self.fs).await?;
+        let leftovers = journal::replay(&self.fs).await?;
         *lock(&self.journal) = Overlay::default();
         Ok(leftovers)
     }
@@ -125,7 +128,7 @@ impl<F: Fs> Directory<F> {
         let checkpointed = self.offsets(STARTS_FILE).await?.get(folder).copied().unwrap_or_default();
         let bound = self.bounds.get(folder).unwrap_or(Bound::up_to(Uuid::ZERO, point));
         let start = bound.start.min(first.unwrap_or(checkpointed));
-        let compacted = read_compacted(&*self.fs, folder).await;
+        let compacted = read_compacted(&self.fs, folder).await;
         let has_gaps = !matches!(compacted, Ok(None));
         let is_cleaned_part_whole = bound.cleaned.missing_from(&inventory.logs) == 0;
         let (lost, interrupted, segments) = Default::default();
@@ -177,7 +180,7 @@ impl<F: Fs> Directory<F> {
     /// # Errors
     /// As the disk reports.
     pub async fn repair(&self, damage: &Damage) -> io::Result<Vec<String>> {
-        let (fs, folder) = (&*self.fs, &*damage.folder);
+        let (fs, folder) = (&self.fs, &*damage.folder);
         // Entries that are still pending would not match the repaired log.
         let mut kept = self.prepare_to_write().await?.take(folder).set_aside(fs).await?;
         match fs.create_dir(folder).await {
@@ -195,7 +198,7 @@ impl<F: Fs> Directory<F> {
     /// As the disk reports.
     pub async fn reset_derived_files(&self, folder: &str) -> io::Result<()> {
         self.prepare_to_write().await?;
-        let fs = &*self.fs;
+        let fs = &self.fs;
         remove_if_there(fs, CLEAN_FILE).await?;
         let mut points = self.offsets(POINTS_FILE).await?;
         points.remove(folder);
@@ -209,13 +212,13 @@ impl<F: Fs> Directory<F> {
     /// As the disk reports.
     pub async fn forget_broker_epoch(&self) -> io::Result<()> {
         self.prepare_to_write().await?;
-        remove_if_there(&*self.fs, EPOCH_FILE).await?;
-        sync_dir(&*self.fs, "").await
+        remove_if_there(&self.fs, EPOCH_FILE).await?;
+        sync_dir(&self.fs, "").await
     }
 
     /// Removes the corrupt batches of a partition, and marks the log as one with gaps, like a compacted log.
     async fn close_gaps(&self, damage: &Damage) -> io::Result<Vec<String>> {
-        let (fs, folder, Range { start, end }) = (&*self.fs, &*damage.folder, damage.offsets.clone());
+        let (fs, folder, Range { start, end }) = (&self.fs, &*damage.folder, damage.offsets.clone());
         let before = read_compacted(fs, folder).await.ok().flatten().unwrap_or_default();
         save_compacted(fs, folder, Compacted { gaps_below: end.max(before.gaps_below), ..before }).await?;
         let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
@@ -252,7 +255,7 @@ impl<F: Fs> Directory<F> {
 
     /// The metadata log cannot have gaps: it is reduced to the unbroken run of batches that follows its newest valid snapshot.
     async fn restart_metadata(&self, damage: &Damage) -> io::Result<Vec<String>> {
-        let (fs, folder) = (&*self.fs, METADATA_FOLDER);
+        let (fs, folder) = (&self.fs, METADATA_FOLDER);
         let offsets = self.usable_metadata(damage).await?;
         let bases: Vec<Offset> = self.inventory(folder).await?.logs.into_keys().collect();
         let mut batches = Vec::new();
@@ -282,7 +285,7 @@ impl<F: Fs> Directory<F> {
         for entry in self.fs.list(METADATA_FOLDER).await? {
             let path = format!("{METADATA_FOLDER}/{}", entry.name);
             let Some(id) = SnapshotId::of_file(&path) else { continue };
-            if read_at_most(&*self.fs, &path, SEGMENT_BYTES_MAX).await?.is_some_and(|bytes| snapshot::decode(&bytes).is_ok()) {
+            if read_at_most(&self.fs, &path, SEGMENT_BYTES_MAX).await?.is_some_and(|bytes| snapshot::decode(&bytes).is_ok()) {
                 start = start.max(id.end);
             }
         }
@@ -301,7 +304,7 @@ impl<F: Fs> Directory<F> {
     }
 
     async fn salvage(&self, folder: &str, offsets: Range<Offset>, epoch: LeaderEpoch) -> io::Result<Salvaged> {
-        let (fs, base) = (&*self.fs, offsets.start);
+        let (fs, base) = (&self.fs, offsets.start);
         let stored = read_at_most(fs, &Kind::Log.path(folder, base), SEGMENT_BYTES_MAX).await?.unwrap_or_default();
         let bytes = lock(&self.journal).apply(folder, base, stored);
         salvage(&bytes, offsets, epoch, Layout::open(fs, folder, base).await?).await
@@ -324,8 +327,8 @@ impl<F: Fs> Directory<F> {
     }
 
     async fn offsets(&self, name: &str) -> io::Result<BTreeMap<String, Offset>> {
-        let Some(text) = read_text(&*self.fs, name).await? else { return Ok(BTreeMap::new()) };
-        let verdict = Checksums::find(&*self.fs, name, Some(text.as_bytes())).await?.compare(name, text.as_bytes());
+        let Some(text) = read_text(&self.fs, name).await? else { return Ok(BTreeMap::new()) };
+        let verdict = Checksums::find(&self.fs, name, Some(text.as_bytes())).await?.compare(name, text.as_bytes());
         Ok(checkpoint::decode(&text).filter(|_| verdict != Verdict::Corrupt).unwrap_or_default())
     }
 }
@@ -351,7 +354,7 @@ fn empty_batch(offset: Offset, epoch: LeaderEpoch) -> Batch {
 }
 
 /// Renames a segment to an unused name that ends in [`CORRUPT`], removes its indexes, and returns the new path.
-pub(crate) async fn set_aside<F: Fs>(fs: &F, folder: &str, base: Offset) -> io::Result<String> {
+pub(crate) async fn set_aside(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<String> {
     let taken: BTreeSet<String> = fs.list(folder).await?.into_iter().map(|entry| format!("{folder}/{}", entry.name)).collect();
     let segment = Kind::Log.path(folder, base);
     let aside = (1_u32..).map(|n| format!("{segment}.{n}{CORRUPT}")).find(|path| !taken.contains(path)).expect("some number is free");

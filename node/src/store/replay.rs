@@ -1,7 +1,6 @@
 //! Rebuilds leader epochs and producer state from the checkpoint, the snapshots and the batch headers after them.
 
 use super::window::{Unreadable, Window};
-use crate::sys::fs::File;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::epochs::Epochs;
 use klamm_core::log::producers::Producers;
@@ -34,7 +33,7 @@ pub(crate) struct Replay {
 
 impl Replay {
     /// Takes in the next batch, which is at `position`. Only a transaction marker is read beyond its header.
-    pub(crate) async fn visit<F: File>(&mut self, window: &mut Window<F>, position: u64, header: &BatchHeader) -> Result<(), Unreadable> {
+    pub(crate) async fn visit(&mut self, window: &mut Window, position: u64, header: &BatchHeader) -> Result<(), Unreadable> {
         let marker = if header.is_control() && header.is_transactional() { Some(window.batch(position).await?) } else { None };
         self.visit_header(header);
         marker.iter().for_each(|marker| self.producers.replay_batch(marker));

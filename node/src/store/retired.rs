@@ -2,13 +2,12 @@
 //!
 //! The store has no clock: age is counted in free-space checks, which the core requests once a second.
 
-use crate::sys::fs::Fs;
+use crate::sys::fs::{AnyFile, AnyFs};
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{LogId, Offset};
 use klamm_core::mutant;
 use klamm_core::store::Region;
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// How many stay open.
 pub(crate) const RETIRED_FILES: usize = 16;
@@ -22,27 +21,27 @@ pub(super) fn segment_of(region: &Region) -> SegmentId {
     (region.log, region.segment, region.version)
 }
 
-struct Entry<F: Fs> {
+struct Entry {
     segment: SegmentId,
-    file: F::File,
+    file: AnyFile,
     /// Identifies its log directory.
-    fs: Arc<F>,
+    fs: AnyFs,
     checks: u64,
 }
 
 /// The files, oldest first.
-pub(super) struct Retired<F: Fs> {
-    entries: VecDeque<Entry<F>>,
+pub(super) struct Retired {
+    entries: VecDeque<Entry>,
     /// How many regions of each segment, retired or not, are in responses that wait for a slow reader.
     awaited: SortedMap<SegmentId, usize>,
 }
 
-impl<F: Fs> Retired<F> {
+impl Retired {
     pub(super) fn new() -> Self {
         Self { entries: VecDeque::new(), awaited: SortedMap::new() }
     }
 
-    pub(super) fn push(&mut self, segment: SegmentId, file: F::File, fs: Arc<F>) {
+    pub(super) fn push(&mut self, segment: SegmentId, file: AnyFile, fs: AnyFs) {
         self.entries.push_back(Entry { segment, file, fs, checks: 0 });
         if self.entries.len() > RETIRED_FILES {
             let unused = self.entries.iter().position(|entry| !self.awaited.contains_key(&entry.segment));
@@ -50,20 +49,20 @@ impl<F: Fs> Retired<F> {
         }
     }
 
-    pub(super) fn get(&self, segment: SegmentId) -> Option<F::File> {
+    pub(super) fn get(&self, segment: SegmentId) -> Option<AnyFile> {
         self.entries.iter().rev().find(|entry| entry.segment == segment).map(|entry| entry.file.clone())
     }
 
-    pub(super) fn has_any_in(&self, fs: &Arc<F>) -> bool {
-        self.entries.iter().any(|entry| Arc::ptr_eq(&entry.fs, fs))
+    pub(super) fn has_any_in(&self, fs: &AnyFs) -> bool {
+        self.entries.iter().any(|entry| entry.fs.is_same(fs))
     }
 
     /// Counts one free-space check of a directory, and takes out its files that are unused or have reached `max_checks`.
-    pub(super) fn expire(&mut self, fs: &Arc<F>, max_checks: u64) -> Vec<F::File> {
+    pub(super) fn expire(&mut self, fs: &AnyFs, max_checks: u64) -> Vec<AnyFile> {
         let mut expired = Vec::new();
         for mut entry in std::mem::take(&mut self.entries) {
             let max = if self.awaited.contains_key(&entry.segment) { max_checks } else { max_checks.min(UNUSED_CHECKS) };
-            let is_here = Arc::ptr_eq(&entry.fs, fs);
+            let is_here = entry.fs.is_same(fs);
             entry.checks += u64::from(is_here);
             if is_here && entry.checks >= max && !mutant!(DeletedFilesStayOpen) {
                 expired.push(entry.file);
@@ -75,7 +74,7 @@ impl<F: Fs> Retired<F> {
     }
 
     /// Takes out all files.
-    pub(super) fn take_all(&mut self) -> Vec<F::File> {
+    pub(super) fn take_all(&mut self) -> Vec<AnyFile> {
         self.entries.drain(..).map(|entry| entry.file).collect()
     }
 

@@ -1,7 +1,6 @@
 //! Finds the intact batches in the bytes of a corrupt segment.
 
 use super::layout::Layout;
-use crate::sys::fs::File;
 use bytes::{Buf as _, Bytes};
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::wire::batch::{Batch, BatchHeader, CRC_FROM};
@@ -46,12 +45,7 @@ pub(crate) struct Salvaged {
 }
 
 /// Finds the batches of `bytes` with a valid checksum that fit `offsets` and `layout`, and follow `epoch`.
-pub(crate) async fn salvage<F: File>(
-    bytes: &Bytes,
-    offsets: Range<Offset>,
-    mut epoch: LeaderEpoch,
-    mut layout: Layout<F>,
-) -> io::Result<Salvaged> {
+pub(crate) async fn salvage(bytes: &Bytes, offsets: Range<Offset>, mut epoch: LeaderEpoch, mut layout: Layout) -> io::Result<Salvaged> {
     let mut found = Vec::new();
     for (place, batch) in with_valid_checksum(bytes) {
         let (before, after) = (layout.at(place.start as u64).await?, layout.at(place.end as u64).await?);

@@ -15,7 +15,7 @@ use super::recover::{self, How};
 use super::side::{self, Chore};
 use super::tasks::lock;
 use super::{Shared, Slip};
-use crate::sys::fs::{File, Fs, Open};
+use crate::sys::fs::{AnyFs, Open};
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::segments::Segment;
@@ -40,7 +40,7 @@ fn hidden_name(folder: &str, mark: &str, why: &str) -> String {
 }
 
 /// Makes the folder, complete under another name before it gets its own.
-pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, topic: Uuid) {
+pub(crate) async fn create(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, topic: Uuid) {
     let predecessor = lock(&log.state).predecessor.take();
     if let Some(predecessor) = predecessor {
         predecessor.idle.until(|| lock(&predecessor.state).gone).await;
@@ -56,7 +56,7 @@ pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
         if fault == StoreFault::Full {
             probe!("there was no room for a new log");
             // What stays behind is removed by the next recovery.
-            let _ = remove_folder(&*log.dir.fs, &hidden).await;
+            let _ = remove_folder(&log.dir.fs, &hidden).await;
         }
         let mut logs = lock(&shared.logs);
         logs.by_id.remove(&log.id);
@@ -90,7 +90,7 @@ pub(crate) async fn create<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
     shared.finish(slip, &log.dir, Ok(Stored::Done));
 }
 
-async fn make_folder<F: Fs>(dir: &Dir<F>, folder: &str, hidden: &str, topic: Uuid) -> Result<(), StoreFault> {
+async fn make_folder(dir: &Dir, folder: &str, hidden: &str, topic: Uuid) -> Result<(), StoreFault> {
     dir.free_point(folder).await?;
     let (name, hidden) = (folder.to_owned(), hidden.to_owned());
     let made = dir.fs.together(move |fs| async move { fill_folder(&fs, &name, &hidden, topic).await });
@@ -99,7 +99,7 @@ async fn make_folder<F: Fs>(dir: &Dir<F>, folder: &str, hidden: &str, topic: Uui
     dir.sync_names().await.map_err(|error| dir.take_offline(format!("creating {folder}: {error}")))
 }
 
-async fn fill_folder<F: Fs>(fs: &F, folder: &str, hidden: &str, topic: Uuid) -> io::Result<()> {
+async fn fill_folder(fs: &AnyFs, folder: &str, hidden: &str, topic: Uuid) -> io::Result<()> {
     fs.create_dir(hidden).await?;
     let metadata = fs.open(&format!("{hidden}/partition.metadata"), Open::New).await?;
     metadata.write_at(0, &[encode_topic(topic).into()]).await?;
@@ -118,12 +118,12 @@ pub(crate) fn is_deleted_folder(name: &str) -> bool {
 }
 
 /// Removes a folder of files. Subfolders, such as `lost+found`, are not ours: they stay, and the folder with them.
-pub(crate) async fn remove_folder<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
+pub(crate) async fn remove_folder(fs: &AnyFs, folder: &str) -> io::Result<()> {
     let folder = folder.to_owned();
     fs.together(|fs| async move { empty_folder(&fs, &folder).await }).await
 }
 
-async fn empty_folder<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
+async fn empty_folder(fs: &AnyFs, folder: &str) -> io::Result<()> {
     let entries = match fs.list(folder).await {
         // A broken symbolic link.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -139,7 +139,7 @@ async fn empty_folder<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
 }
 
 /// Takes the folder's name away, durably; then unlinks what is in it, unless it is only put aside.
-pub(crate) async fn delete<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, aside: bool) {
+pub(crate) async fn delete(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, aside: bool) {
     journal::release(shared, log).await;
     let hidden = if aside { free_stray_name(log).await } else { hidden_name(&log.folder, &format!("{:032x}", log.id.0), "delete") };
     let outcome = match log.dir.offline() {
@@ -157,22 +157,22 @@ pub(crate) async fn delete<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
     shared.finish(slip, &log.dir, outcome);
     if renamed
         && !aside
-        && let Err(error) = remove_folder(&*log.dir.fs, &hidden).await
+        && let Err(error) = remove_folder(&log.dir.fs, &hidden).await
     {
         log.dir.take_offline(format!("removing {hidden}: {error}"));
     }
 }
 
 /// A name under which nothing was put aside yet, as far as can be seen.
-async fn free_stray_name<F: Fs>(log: &Log<F>) -> String {
+async fn free_stray_name(log: &Log) -> String {
     let there = log.dir.fs.list("").await.unwrap_or_default();
     let names = (0_u32..).map(|number| hidden_name(&log.folder, &format!("{number:032x}"), "stray"));
     let mut free = names.filter(|name| !there.iter().any(|entry| entry.name == *name));
     free.next().expect("some number is free")
 }
 
-async fn take_name<F: Fs>(log: &Arc<Log<F>>, hidden: &str) -> Outcome {
-    let fs = &*log.dir.fs;
+async fn take_name(log: &Arc<Log>, hidden: &str) -> Outcome {
+    let fs = &log.dir.fs;
     log.dir.bounds.remove(&log.folder).await.map_err(|error| log.dir.bounds_failed(&error))?;
     let renamed = async {
         fs.rename(&log.folder, hidden).await?;
@@ -184,7 +184,7 @@ async fn take_name<F: Fs>(log: &Arc<Log<F>>, hidden: &str) -> Outcome {
 }
 
 /// Takes segments out of the log; their files are unlinked beside later writes.
-pub(crate) async fn discard<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, start: Offset, below: Offset) {
+pub(crate) async fn discard(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, start: Offset, below: Offset) {
     // No checkpoint syncs a discarded segment, and a crash may still leave its file.
     let first_kept = lock(&log.state).base_of(below);
     journal::flush_below(shared, log, first_kept).await;
@@ -215,7 +215,7 @@ pub(crate) async fn discard<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, s
 }
 
 /// Recovers the log from its files.
-pub(crate) async fn reopen<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip) {
+pub(crate) async fn reopen(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip) {
     journal::release(shared, log).await;
     let outcome = reshape(shared, log, async {
         let point = log.dir.point(&log.folder).unwrap_or(Offset::ZERO);
@@ -226,7 +226,7 @@ pub(crate) async fn reopen<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
 }
 
 /// Cuts the log so that it ends at `to`.
-pub(crate) async fn truncate<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, to: Offset) {
+pub(crate) async fn truncate(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, to: Offset) {
     let refused = {
         let state = lock(&log.state);
         match &state.fault {
@@ -248,7 +248,7 @@ pub(crate) async fn truncate<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, 
 }
 
 /// Drops everything, and begins at `at`.
-pub(crate) async fn restart<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, at: Offset) {
+pub(crate) async fn restart(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, at: Offset) {
     journal::release(shared, log).await;
     let refused = {
         let state = lock(&log.state);
@@ -275,7 +275,7 @@ pub(crate) async fn restart<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, s
 }
 
 /// Holds reads back while `work` changes the files, and takes over what it finds.
-async fn reshape<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, work: impl Future<Output = Outcome> + Send) -> Outcome {
+async fn reshape(shared: &Arc<Shared>, log: &Arc<Log>, work: impl Future<Output = Outcome> + Send) -> Outcome {
     let _permit = shared.files.permit(Activity::Recover).await;
     {
         let mut state = lock(&log.state);
@@ -300,7 +300,7 @@ async fn reshape<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, work: impl F
 }
 
 /// Reads the log from its files into memory.
-async fn recovered<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, how: How) -> Outcome {
+async fn recovered(shared: &Arc<Shared>, log: &Arc<Log>, how: How) -> Outcome {
     shared.files.forget_files(log.id);
     let start = lock(&log.state).start;
     let loaded = async {
@@ -326,7 +326,7 @@ async fn recovered<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, how: How) 
 }
 
 /// Cuts the files, newest first, each durably before the next: a crash leaves a log that is too long, never one with a hole.
-async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFault> {
+async fn cut(shared: &Arc<Shared>, log: &Arc<Log>, to: Offset) -> Result<(), StoreFault> {
     let (segments, dirty, end) = {
         let mut state = lock(&log.state);
         state.start = state.start.min(to);
@@ -334,7 +334,7 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
         let segments: Vec<Segment> = body.sealed.values().copied().chain([body.active]).collect();
         (segments, std::mem::take(&mut body.dirty), body.end)
     };
-    let fs = &*log.dir.fs;
+    let fs = &log.dir.fs;
     let failed = |doing: &str, error: &io::Error| log.dir.take_offline(format!("{doing} {}: {error}", log.folder));
     let mut kept = segments[0].base;
     if to < end {
@@ -379,7 +379,7 @@ async fn cut<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, to: Offset) -> R
 }
 
 /// The recovery point goes back before the log does: else the next recovery would take the cut for damage.
-async fn lower_point<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFault> {
+async fn lower_point(log: &Arc<Log>, to: Offset) -> Result<(), StoreFault> {
     if log.dir.point(&log.folder).is_some_and(|point| point > to) {
         probe!("a truncation went below the recovery point");
         // The batch that holds `to` goes whole, so the end may come to lie anywhere in its segment.
@@ -390,7 +390,7 @@ async fn lower_point<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFa
 }
 
 /// What compaction is said to have done goes back before the log does: what is appended then it has not seen.
-async fn lower_compacted<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), StoreFault> {
+async fn lower_compacted(log: &Arc<Log>, to: Offset) -> Result<(), StoreFault> {
     let (base, before) = {
         let state = lock(&log.state);
         (state.base_of(to), state.body.as_ref().and_then(|body| body.compacted))
@@ -400,13 +400,7 @@ async fn lower_compacted<F: Fs>(log: &Arc<Log<F>>, to: Offset) -> Result<(), Sto
     note_compacted(log, before.cut(base)).await
 }
 
-async fn cut_segment<F: Fs>(
-    shared: &Arc<Shared<F>>,
-    log: &Arc<Log<F>>,
-    segment: &Segment,
-    position: u64,
-    to: Offset,
-) -> Result<(), StoreFault> {
+async fn cut_segment(shared: &Arc<Shared>, log: &Arc<Log>, segment: &Segment, position: u64, to: Offset) -> Result<(), StoreFault> {
     let path = Kind::Log.path(&log.folder, segment.base);
     let failed = |error: io::Error| log.dir.take_offline(format!("truncating {path}: {error}"));
     for (kind, size) in [(Kind::Times, TIME_ENTRY), (Kind::Offsets, OFFSET_ENTRY)] {

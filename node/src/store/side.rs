@@ -9,7 +9,7 @@ use super::meta::{parent, remove_if_there, replace, sync_dir};
 use super::recover::{EPOCHS_FILE, snapshot_path};
 use super::tasks::lock;
 use super::{Shared, Slip};
-use crate::sys::fs::{File, Fs, Open};
+use crate::sys::fs::{AnyFs, Open};
 use bytes::Bytes;
 use klamm_core::collections::SortedSet;
 use klamm_core::id::Offset;
@@ -44,13 +44,13 @@ fn snapshot_at(path: &str) -> Option<Offset> {
 }
 
 /// Whose chores.
-enum Owner<F: Fs> {
-    Dir(Arc<Dir<F>>),
-    Log(Arc<Log<F>>),
+enum Owner {
+    Dir(Arc<Dir>),
+    Log(Arc<Log>),
 }
 
 /// Puts a chore of the directory itself behind its others.
-pub(crate) fn enqueue_for_dir<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, chore: Chore) {
+pub(crate) fn enqueue_for_dir(shared: &Arc<Shared>, dir: &Arc<Dir>, chore: Chore) {
     let start = {
         let mut state = lock(&dir.state);
         state.chores.push_back(chore);
@@ -62,7 +62,7 @@ pub(crate) fn enqueue_for_dir<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>,
 }
 
 /// Puts a chore of a log behind its others.
-pub(crate) fn enqueue_for_log<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, chore: Chore) {
+pub(crate) fn enqueue_for_log(shared: &Arc<Shared>, log: &Arc<Log>, chore: Chore) {
     let start = {
         let mut state = lock(&log.state);
         if !state.exists {
@@ -78,7 +78,7 @@ pub(crate) fn enqueue_for_log<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>,
     }
 }
 
-fn spawn<F: Fs>(shared: &Arc<Shared<F>>, owner: Owner<F>) {
+fn spawn(shared: &Arc<Shared>, owner: Owner) {
     let shared = Arc::clone(shared);
     let spawner = shared.spawner.clone();
     spawner.spawn(async move {
@@ -91,8 +91,8 @@ fn spawn<F: Fs>(shared: &Arc<Shared<F>>, owner: Owner<F>) {
     });
 }
 
-impl<F: Fs> Owner<F> {
-    fn dir(&self) -> &Arc<Dir<F>> {
+impl Owner {
+    fn dir(&self) -> &Arc<Dir> {
         match self {
             Self::Dir(dir) => dir,
             Self::Log(log) => &log.dir,
@@ -121,7 +121,7 @@ impl<F: Fs> Owner<F> {
         if path == STARTS_FILE {
             raise_starts(self.dir(), checkpoint::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_default()).await?;
         }
-        let saved = outcome(self.dir(), "replacing", path, replace(&*self.dir().fs, path, bytes).await);
+        let saved = outcome(self.dir(), "replacing", path, replace(&self.dir().fs, path, bytes).await);
         if let Self::Log(log) = self
             && path.ends_with(EPOCHS_FILE)
         {
@@ -157,7 +157,7 @@ impl<F: Fs> Owner<F> {
     }
 }
 
-async fn run<F: Fs>(shared: &Arc<Shared<F>>, owner: &Owner<F>, chore: Chore) {
+async fn run(shared: &Arc<Shared>, owner: &Owner, chore: Chore) {
     let dir = owner.dir();
     let online = dir.offline().map_or(Ok(()), Err);
     match chore {
@@ -170,7 +170,7 @@ async fn run<F: Fs>(shared: &Arc<Shared<F>>, owner: &Owner<F>, chore: Chore) {
         }
         Chore::Remove { slip, path } => {
             let outcome = match online {
-                Ok(()) => outcome(dir, "removing", &path, remove(&*dir.fs, &path).await),
+                Ok(()) => outcome(dir, "removing", &path, remove(&dir.fs, &path).await),
                 Err(fault) => Err(fault),
             };
             shared.finish(slip, dir, outcome);
@@ -179,7 +179,7 @@ async fn run<F: Fs>(shared: &Arc<Shared<F>>, owner: &Owner<F>, chore: Chore) {
             let snapshots = owner.take_snapshots_below(first);
             let online = if online.is_ok() { raise_starts(dir, [(folder.clone(), first)].into()).await } else { online };
             let outcome = match online {
-                Ok(()) => outcome(dir, "deleting segments of", &folder, discard(&*dir.fs, &folder, &bases, snapshots).await),
+                Ok(()) => outcome(dir, "deleting segments of", &folder, discard(&dir.fs, &folder, &bases, snapshots).await),
                 Err(fault) => Err(fault),
             };
             shared.finish(slip, dir, outcome);
@@ -188,14 +188,14 @@ async fn run<F: Fs>(shared: &Arc<Shared<F>>, owner: &Owner<F>, chore: Chore) {
 }
 
 /// Durably records that these logs may start at these offsets, before a checkpoint or a deleted segment says so.
-async fn raise_starts<F: Fs>(dir: &Dir<F>, starts: BTreeMap<String, Offset>) -> Result<(), StoreFault> {
+async fn raise_starts(dir: &Dir, starts: BTreeMap<String, Offset>) -> Result<(), StoreFault> {
     for (folder, start) in starts {
         dir.bounds.update(&folder, |bound| bound.start = bound.start.max(start)).await.map_err(|error| dir.bounds_failed(&error))?;
     }
     dir.flush_bounds().await
 }
 
-fn outcome<F: Fs>(dir: &Dir<F>, doing: &str, path: &str, result: io::Result<()>) -> Outcome {
+fn outcome(dir: &Dir, doing: &str, path: &str, result: io::Result<()>) -> Outcome {
     match result {
         Ok(()) => Ok(Stored::Done),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -207,7 +207,7 @@ fn outcome<F: Fs>(dir: &Dir<F>, doing: &str, path: &str, result: io::Result<()>)
 }
 
 /// A part of a small file.
-pub(crate) async fn read_part<F: Fs>(dir: &Dir<F>, path: &str, from: u64, max_bytes: u32) -> Outcome {
+pub(crate) async fn read_part(dir: &Dir, path: &str, from: u64, max_bytes: u32) -> Outcome {
     let read = async {
         let file = dir.fs.open(path, Open::Existing).await?;
         let size = file.size().await?;
@@ -220,12 +220,12 @@ pub(crate) async fn read_part<F: Fs>(dir: &Dir<F>, path: &str, from: u64, max_by
     })
 }
 
-async fn remove<F: Fs>(fs: &F, path: &str) -> io::Result<()> {
+async fn remove(fs: &AnyFs, path: &str) -> io::Result<()> {
     remove_if_there(fs, path).await?;
     sync_dir(fs, parent(path)).await
 }
 
-async fn discard<F: Fs>(fs: &F, folder: &str, bases: &[Offset], snapshots: SortedSet<Offset>) -> io::Result<()> {
+async fn discard(fs: &AnyFs, folder: &str, bases: &[Offset], snapshots: SortedSet<Offset>) -> io::Result<()> {
     unlink(fs, folder, bases).await?;
     // Those of clean stops do not begin a segment.
     for snapshot in snapshots.into_iter().filter(|snapshot| bases.binary_search(snapshot).is_err()) {
@@ -235,7 +235,7 @@ async fn discard<F: Fs>(fs: &F, folder: &str, bases: &[Offset], snapshots: Sorte
 }
 
 /// Removes segments one by one, each durably before the next: a crash leaves no hole in the middle of a log.
-pub(crate) async fn unlink<F: Fs>(fs: &F, folder: &str, bases: &[Offset]) -> io::Result<()> {
+pub(crate) async fn unlink(fs: &AnyFs, folder: &str, bases: &[Offset]) -> io::Result<()> {
     for base in bases {
         for kind in Kind::ALL {
             remove_if_there(fs, &kind.path(folder, *base)).await?;

@@ -1,8 +1,8 @@
 //! Free-space checks, and closing deleted segments so that their space is freed.
 
-use super::Files;
+use super::OpenFiles;
 use super::dir::Dir;
-use crate::sys::fs::{Fs, Space};
+use crate::sys::fs::{AnyFile, Space};
 use klamm_core::store::op::{Outcome, Stored};
 
 /// When deleted segments are closed even though a response still refers to them.
@@ -32,7 +32,7 @@ impl Default for SpacePolicy {
 }
 
 /// Executes `StoreOp::Space`.
-pub(super) async fn check<F: Fs>(files: &Files<F>, dir: &Dir<F>) -> Outcome {
+pub(super) async fn check(files: &OpenFiles, dir: &Dir) -> Outcome {
     let policy = files.policy();
     close(dir, files.expire_retired(&dir.fs, policy.delay_checks)).await;
     let Space { total, free } = dir.fs.space().await.map_err(|error| dir.take_offline(format!("querying free space: {error}")))?;
@@ -44,7 +44,7 @@ pub(super) async fn check<F: Fs>(files: &Files<F>, dir: &Dir<F>) -> Outcome {
 }
 
 /// Closes the directory's deleted segments if writing `bytes` would otherwise reach into the reserve.
-pub(super) async fn make_room<F: Fs>(files: &Files<F>, dir: &Dir<F>, bytes: u64) {
+pub(super) async fn make_room(files: &OpenFiles, dir: &Dir, bytes: u64) {
     let reserve = files.policy().reserve_bytes;
     if reserve > 0 && files.has_retired(&dir.fs) && dir.fs.space().await.is_ok_and(|space| space.free < reserve.saturating_add(bytes)) {
         close(dir, files.expire_retired(&dir.fs, 0)).await;
@@ -52,7 +52,7 @@ pub(super) async fn make_room<F: Fs>(files: &Files<F>, dir: &Dir<F>, bytes: u64)
 }
 
 /// The last close of a deleted file frees its blocks, which can take long: it must not run on the store's thread.
-async fn close<F: Fs>(dir: &Dir<F>, files: Vec<F::File>) {
+async fn close(dir: &Dir, files: Vec<AnyFile>) {
     if !files.is_empty() {
         let closing = dir.fs.together(|_| async move {
             drop(files);
@@ -68,18 +68,17 @@ mod tests {
     use super::super::bounds::Bounds;
     use super::super::files::Kind;
     use super::*;
-    use crate::sys::fs::Disk;
+    use crate::sys::fs::{AnyFs, Disk};
     use klamm_core::id::{DirId, LogId, Offset};
     use klamm_core::store::Region;
     use std::collections::BTreeMap;
-    use std::sync::Arc;
 
     /// How many checks it takes until a deleted segment is closed.
     async fn checks_until_closed(policy: SpacePolicy, is_awaited: bool) -> u32 {
         let root = std::env::temp_dir().join(format!("klamm-retired-{}", std::process::id()));
-        let fs = Arc::new(Disk::new(&root).unwrap());
-        let dir = Dir::new(DirId(0), Arc::clone(&fs), None, BTreeMap::new(), Bounds::read(fs).await.unwrap());
-        let (files, region) = (Files::new(8), Region { log: LogId(0), segment: Offset::ZERO, version: 0, position: 0, len: 0 });
+        let fs = AnyFs::new(Disk::new(&root).unwrap());
+        let dir = Dir::new(DirId(0), fs.clone(), None, BTreeMap::new(), Bounds::read(fs).await.unwrap());
+        let (files, region) = (OpenFiles::new(8), Region { log: LogId(0), segment: Offset::ZERO, version: 0, position: 0, len: 0 });
         dir.fs.create_dir("t-0").await.unwrap();
         files.set_policy(policy);
         files.place(region.log, &dir.fs, "t-0");
@@ -88,7 +87,7 @@ mod tests {
         files.retire(region.log, region.segment);
         files.set_first(region.log, Offset(1));
         files.get(region.log, region.segment, Kind::Log).await.unwrap();
-        assert_eq!(files.open(), 0, "a file that is opened just before its unlink is not cached");
+        assert_eq!(files.count(), 0, "a file that is opened just before its unlink is not cached");
         dir.fs.remove_file(&Kind::Log.path("t-0", region.segment)).await.unwrap();
         let mut checks = 0;
         while files.resolve(&region).await.is_ok() {

@@ -17,7 +17,7 @@ use super::checksum::{Checksums, Verdict};
 use super::deletions::log_deletion;
 use super::files::Kind;
 use super::meta::{read_small, remove_if_there, replace, sync_dir};
-use crate::sys::fs::Fs;
+use crate::sys::fs::AnyFs;
 use klamm_core::id::Offset;
 use klamm_core::mutant;
 use std::io;
@@ -39,7 +39,7 @@ fn swap_path(folder: &str, base: Offset, end: Offset) -> String {
 }
 
 /// Decides that the cleaned segment at `base`, whose files are durable, takes the place of all up to `end`.
-pub(crate) async fn decide<F: Fs>(fs: &F, folder: &str, base: Offset, end: Offset) -> io::Result<()> {
+pub(crate) async fn decide(fs: &AnyFs, folder: &str, base: Offset, end: Offset) -> io::Result<()> {
     if mutant!(SwapUnsure) {
         return Ok(());
     }
@@ -49,7 +49,7 @@ pub(crate) async fn decide<F: Fs>(fs: &F, folder: &str, base: Offset, end: Offse
 }
 
 /// Carries out what was decided, or what is left of it. `sources` are the segments from `base` up to `end`, as far as they are there.
-pub(crate) async fn carry_out<F: Fs>(fs: &F, folder: &str, base: Offset, end: Offset, sources: &[Offset]) -> io::Result<()> {
+pub(crate) async fn carry_out(fs: &AnyFs, folder: &str, base: Offset, end: Offset, sources: &[Offset]) -> io::Result<()> {
     log_deletion(folder, sources.iter().copied(), format_args!("compaction has copied the retained records to a new segment {base}"));
     for source in sources.iter().rev() {
         for kind in Kind::ALL {
@@ -76,7 +76,7 @@ pub(crate) async fn carry_out<F: Fs>(fs: &F, folder: &str, base: Offset, end: Of
 ///
 /// # Errors
 /// As the disk says; `InvalidData` where the file is no good.
-pub(crate) async fn read_compacted<F: Fs>(fs: &F, folder: &str) -> io::Result<Option<Compacted>> {
+pub(crate) async fn read_compacted(fs: &AnyFs, folder: &str) -> io::Result<Option<Compacted>> {
     let path = format!("{folder}/{COMPACTED_FILE}");
     let Some(bytes) = read_small(fs, &path).await? else { return Ok(None) };
     let verdict = Checksums::find(fs, &path, Some(&bytes)).await?.compare(&path, &bytes);
@@ -84,7 +84,7 @@ pub(crate) async fn read_compacted<F: Fs>(fs: &F, folder: &str) -> io::Result<Op
 }
 
 /// Says that durably.
-pub(crate) async fn save_compacted<F: Fs>(fs: &F, folder: &str, compacted: Compacted) -> io::Result<()> {
+pub(crate) async fn save_compacted(fs: &AnyFs, folder: &str, compacted: Compacted) -> io::Result<()> {
     replace(fs, &format!("{folder}/{COMPACTED_FILE}"), compacted.encode().into()).await
 }
 

@@ -10,7 +10,6 @@ use super::meta::{sync_dir, sync_file};
 use super::permits::Activity;
 use super::tasks::{at_most, lock};
 use super::{Shared, Slip};
-use crate::sys::fs::Fs;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::{LeaderEpoch, LogId, Offset};
 use klamm_core::probe;
@@ -27,23 +26,23 @@ const FILES_AT_ONCE: usize = 8;
 const SEGMENTS_AHEAD: usize = 2;
 
 /// The logs of one directory whose files are to be synced.
-pub(crate) struct Queues<F: Fs> {
+pub(crate) struct Queues {
     /// For the next round.
-    waiting: SortedMap<LogId, Arc<Log<F>>>,
+    waiting: SortedMap<LogId, Arc<Log>>,
     in_round: bool,
     /// Logs with sealed segments to sync in the background.
-    sealed: SortedMap<LogId, Arc<Log<F>>>,
+    sealed: SortedMap<LogId, Arc<Log>>,
     sealed_running: bool,
 }
 
-impl<F: Fs> Default for Queues<F> {
+impl Default for Queues {
     fn default() -> Self {
         Self { waiting: SortedMap::new(), in_round: false, sealed: SortedMap::new(), sealed_running: false }
     }
 }
 
 /// Makes everything written to `log` so far durable, and then completes `slip`.
-pub(crate) fn request_sync<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Option<Slip>) {
+pub(crate) fn request_sync(shared: &Arc<Shared>, log: &Arc<Log>, slip: Option<Slip>) {
     let is_next = {
         let mut state = lock(&log.state);
         state.syncs += 1;
@@ -55,13 +54,13 @@ pub(crate) fn request_sync<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, sl
     }
 }
 
-fn schedule<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+fn schedule(shared: &Arc<Shared>, log: &Arc<Log>) {
     let is_staged = lock(&log.state).staging.staged_bytes().is_some();
     if is_staged { journal::request_commit(shared, log) } else { request_round(shared, log) }
 }
 
 /// Adds a log whose sync is scheduled to the next round.
-pub(crate) fn request_round<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+pub(crate) fn request_round(shared: &Arc<Shared>, log: &Arc<Log>) {
     let start = {
         let mut dir = lock(&log.dir.syncs);
         dir.waiting.insert(log.id, Arc::clone(log));
@@ -74,7 +73,7 @@ pub(crate) fn request_round<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
 }
 
 /// Group commit: one round after the other, each syncing all logs that asked before it began.
-async fn rounds<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
+async fn rounds(shared: &Arc<Shared>, dir: &Arc<Dir>) {
     loop {
         let logs = {
             let mut state = lock(&dir.syncs);
@@ -89,7 +88,7 @@ async fn rounds<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
 }
 
 /// Syncs the sealed segments of `log` in the background and advances its recovery point, so that no acknowledgement waits for a whole segment.
-pub(crate) fn request_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+pub(crate) fn request_sealed(shared: &Arc<Shared>, log: &Arc<Log>) {
     let start = {
         let mut dir = lock(&log.dir.syncs);
         if dir.sealed.insert(log.id, Arc::clone(log)).is_none() {
@@ -111,7 +110,7 @@ pub(crate) fn request_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) 
     });
 }
 
-fn next_sealed<F: Fs>(dir: &Dir<F>) -> Option<Arc<Log<F>>> {
+fn next_sealed(dir: &Dir) -> Option<Arc<Log>> {
     let mut state = lock(&dir.syncs);
     let next = state.sealed.pop_first();
     state.sealed_running = next.is_some();
@@ -119,7 +118,7 @@ fn next_sealed<F: Fs>(dir: &Dir<F>) -> Option<Arc<Log<F>>> {
 }
 
 /// Before a roll, waits for the recovery point to catch up. A full disk does not block the roll.
-pub(crate) async fn keep_point_up<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> Result<(), StoreFault> {
+pub(crate) async fn keep_point_up(shared: &Arc<Shared>, log: &Arc<Log>) -> Result<(), StoreFault> {
     let synced = lock(&log.state).body.as_ref().map(|body| body.synced);
     if synced.is_some_and(|synced| is_point_behind(log, synced)) {
         probe!("a new segment waits for the recovery point");
@@ -131,13 +130,13 @@ pub(crate) async fn keep_point_up<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<
 }
 
 /// Whether recovery would treat corruption just below `synced` as a torn tail, although the log has rolled [`SEGMENTS_AHEAD`] times since.
-fn is_point_behind<F: Fs>(log: &Log<F>, synced: Offset) -> bool {
+fn is_point_behind(log: &Log, synced: Offset) -> bool {
     let has_gone_on = lock(&log.state).has_segments_from(synced, SEGMENTS_AHEAD);
     has_gone_on && log.dir.saved_point(&log.folder) < synced
 }
 
 /// Waits until no other sync of the log is running, then calls [`pass_sealed`].
-async fn sync_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+async fn sync_sealed(shared: &Arc<Shared>, log: &Arc<Log>) {
     // A round that has taken some of them moves the recovery point itself, when it ends.
     let is_free = || {
         let state = lock(&log.state);
@@ -148,7 +147,7 @@ async fn sync_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
 }
 
 /// Syncs the sealed segments of one log, and moves its recovery point past them. No other sync of it may be under way.
-async fn pass_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+async fn pass_sealed(shared: &Arc<Shared>, log: &Arc<Log>) {
     let Some(round) = lock(&log.state).begin_sealed() else { return };
     if make_durable(shared, log, &round).await.is_ok() {
         advance_point(log, &round);
@@ -158,14 +157,14 @@ async fn pass_sealed<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
 }
 
 /// Moves the recovery point to the active segment, when all sealed ones are durable.
-fn advance_point<F: Fs>(log: &Log<F>, round: &Round) {
+fn advance_point(log: &Log, round: &Round) {
     if round.sealed && log.dir.point(&log.folder).is_none_or(|point| point < round.active) {
         log.dir.set_point(&log.folder, round.active);
     }
 }
 
 /// Syncs the files of one log.
-async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
+async fn sync_log(shared: &Arc<Shared>, log: Arc<Log>) {
     let (slips, round) = {
         let mut state = lock(&log.state);
         (std::mem::take(&mut state.sync_slips), state.begin_sync())
@@ -183,15 +182,15 @@ async fn sync_log<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>) {
 }
 
 /// A sync of one log that is part of a commit of the journal.
-pub(crate) struct Journaled<F: Fs> {
-    log: Arc<Log<F>>,
+pub(crate) struct Journaled {
+    log: Arc<Log>,
     slips: Vec<Option<Slip>>,
     round: Round,
 }
 
-impl<F: Fs> Journaled<F> {
+impl Journaled {
     /// The commit covers all that was appended to `log` so far.
-    pub(crate) fn begin(log: Arc<Log<F>>) -> Self {
+    pub(crate) fn begin(log: Arc<Log>) -> Self {
         let mut state = lock(&log.state);
         let body = state.body.as_ref().expect("a log with staged appends is open");
         let round =
@@ -203,7 +202,7 @@ impl<F: Fs> Journaled<F> {
     }
 
     /// Takes the outcome of the commit.
-    pub(crate) fn finish(self, shared: &Arc<Shared<F>>, outcome: Result<(), StoreFault>) {
+    pub(crate) fn finish(self, shared: &Arc<Shared>, outcome: Result<(), StoreFault>) {
         let Self { log, slips, round } = self;
         if outcome == Err(StoreFault::Full) {
             probe!("a commit of the journal does not fit the disk");
@@ -220,7 +219,7 @@ impl<F: Fs> Journaled<F> {
 }
 
 /// The result of a sync, given the outcome of its I/O.
-async fn acknowledge<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round, outcome: Result<(), StoreFault>) -> Outcome {
+async fn acknowledge(shared: &Arc<Shared>, log: &Arc<Log>, round: &Round, outcome: Result<(), StoreFault>) -> Outcome {
     // The records may be in segments that were sealed meanwhile and are being synced in the background.
     log.idle.until(|| !lock(&log.state).is_sealing).await;
     outcome.and(log.dir.offline().map_or(Ok(()), Err))?;
@@ -229,7 +228,7 @@ async fn acknowledge<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &
 }
 
 /// Answers the requests that a sync has covered, and schedules the next one if more have arrived.
-fn complete<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slips: Vec<Option<Slip>>, outcome: Outcome) {
+fn complete(shared: &Arc<Shared>, log: &Arc<Log>, slips: Vec<Option<Slip>>, outcome: Outcome) {
     let has_more = {
         let mut state = lock(&log.state);
         state.syncs -= slips.len();
@@ -245,7 +244,7 @@ fn complete<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slips: Vec<Option
 }
 
 /// Advances the durable bound and the recovery point before a sync is acknowledged. Above both, recovery takes corruption for a torn tail.
-async fn conclude<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round) -> Result<(), StoreFault> {
+async fn conclude(shared: &Arc<Shared>, log: &Arc<Log>, round: &Round) -> Result<(), StoreFault> {
     log.dir.advance_bound(&log.folder, round.end, round.epoch).await?;
     advance_point(log, round);
     // Once for each segment.
@@ -279,14 +278,14 @@ pub(crate) struct Round {
     pub(crate) names: bool,
 }
 
-pub(crate) async fn make_durable<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, round: &Round) -> Result<(), StoreFault> {
+pub(crate) async fn make_durable(shared: &Arc<Shared>, log: &Arc<Log>, round: &Round) -> Result<(), StoreFault> {
     if let Some(fault) = log.dir.offline() {
         return Err(fault);
     }
     let syncing = round.files.clone().into_iter().map(|(base, kind)| sync_one(Arc::clone(shared), Arc::clone(log), base, kind));
     at_most(FILES_AT_ONCE, syncing).await.into_iter().collect::<Result<Vec<()>, StoreFault>>()?;
     if round.names
-        && let Err(error) = sync_dir(&*log.dir.fs, &log.folder).await
+        && let Err(error) = sync_dir(&log.dir.fs, &log.folder).await
     {
         return Err(log.dir.take_offline(format!("syncing directory {}: {error}", log.folder)));
     }
@@ -294,7 +293,7 @@ pub(crate) async fn make_durable<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F
 }
 
 /// Syncs one file of a log. A failed sync is never retried, because the kernel may have dropped the dirty pages.
-async fn sync_one<F: Fs>(shared: Arc<Shared<F>>, log: Arc<Log<F>>, base: Offset, kind: Kind) -> Result<(), StoreFault> {
+async fn sync_one(shared: Arc<Shared>, log: Arc<Log>, base: Offset, kind: Kind) -> Result<(), StoreFault> {
     let cuts = lock(&log.state).cuts;
     let _permit = shared.files.permit(Activity::Sync).await;
     let synced = match shared.files.get(log.id, base, kind).await {

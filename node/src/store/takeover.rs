@@ -16,7 +16,7 @@ use super::open::{CLEAN_FILE, LOCK_FILE};
 use super::recover::snapshot_path;
 use super::swap::{Compacted, read_compacted, save_compacted};
 use super::tasks::at_most;
-use crate::sys::fs::Fs;
+use crate::sys::fs::{AnyFs, Fs};
 use klamm_core::broker::{EPOCH_FILE, FILES, PENDING_MOVES_FILE, encode_epoch};
 use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;
@@ -48,7 +48,8 @@ pub async fn take_over<F: Fs>(
     metadata_dir: DirId,
     is_compacted: &(dyn Fn(&str) -> bool + Sync),
 ) -> Result<(), (DirId, io::Error)> {
-    let each = || (0..).map(DirId).zip(dirs);
+    let dirs: Vec<AnyFs> = dirs.iter().cloned().map(AnyFs::new).collect();
+    let each = || (0..).map(DirId).zip(&dirs);
     let mut locks = Vec::new();
     for (id, fs) in each() {
         locks.push(fs.lock(LOCK_FILE).await.map_err(|error| (id, error))?);
@@ -66,7 +67,7 @@ pub async fn take_over<F: Fs>(
 }
 
 /// For a directory with partitions, returns the broker epoch with which Kafka shut it down cleanly, if it did.
-async fn prepare_dir<F: Fs>(fs: &F, is_compacted: &(dyn Fn(&str) -> bool + Sync)) -> io::Result<Option<Option<i64>>> {
+async fn prepare_dir(fs: &AnyFs, is_compacted: &(dyn Fn(&str) -> bool + Sync)) -> io::Result<Option<Option<i64>>> {
     let folders = fs.list("").await?.into_iter().filter(|entry| entry.is_dir && is_log_folder(&entry.name));
     let (metadata, partitions): (Vec<String>, Vec<String>) = folders.map(|entry| entry.name).partition(|name| name == METADATA_FOLDER);
     for folder in metadata.into_iter().chain([String::new()]) {
@@ -92,19 +93,19 @@ async fn prepare_dir<F: Fs>(fs: &F, is_compacted: &(dyn Fn(&str) -> bool + Sync)
 }
 
 /// Removes the checksums and layout files of an earlier run of klamm, which Kafka has not kept up to date.
-async fn remove_checksums<F: Fs>(fs: &F, folder: &str) -> io::Result<()> {
+async fn remove_checksums(fs: &AnyFs, folder: &str) -> io::Result<()> {
     let names = fs.list(folder).await?.into_iter().map(|entry| entry.name);
     let outdated = names.filter(|name| checksum::subject(name).is_some() || name.ends_with(Kind::Layout.suffix()));
     let paths: Vec<String> = outdated.map(|name| if folder.is_empty() { name } else { format!("{folder}/{name}") }).collect();
     remove_durably(fs, folder, paths).await
 }
 
-async fn read_offsets<F: Fs>(fs: &F, name: &str) -> io::Result<BTreeMap<String, Offset>> {
+async fn read_offsets(fs: &AnyFs, name: &str) -> io::Result<BTreeMap<String, Offset>> {
     Ok(read_text(fs, name).await?.and_then(|text| checkpoint::decode(&text)).unwrap_or_default())
 }
 
 /// Kafka has synced the log and its indexes below `flushed`.
-async fn prepare_log<F: Fs>(fs: &F, folder: &str, flushed: Offset, has_gaps: bool) -> io::Result<()> {
+async fn prepare_log(fs: &AnyFs, folder: &str, flushed: Offset, has_gaps: bool) -> io::Result<()> {
     remove_checksums(fs, folder).await?;
     let inventory = Inventory::of(fs.list(folder).await?);
     let (Some(first), Some(active)) = (inventory.logs.keys().next(), inventory.logs.keys().next_back()) else { return Ok(()) };
@@ -139,7 +140,7 @@ async fn prepare_log<F: Fs>(fs: &F, folder: &str, flushed: Offset, has_gaps: boo
 }
 
 /// Kafka keeps aborted transactions only in index files, and klamm lists them in the producer snapshots.
-async fn add_to_snapshot<F: Fs>(fs: &F, path: &str, aborted: Aborted) -> io::Result<()> {
+async fn add_to_snapshot(fs: &AnyFs, path: &str, aborted: Aborted) -> io::Result<()> {
     if aborted.is_empty() {
         return Ok(());
     }
@@ -154,7 +155,7 @@ async fn add_to_snapshot<F: Fs>(fs: &F, path: &str, aborted: Aborted) -> io::Res
 }
 
 /// Removes what an earlier run of klamm recorded about the node. With the epoch of a clean shutdown, the broker stays eligible as a leader (KIP-966).
-async fn replace_node_files<F: Fs>(fs: &F, epoch: Option<i64>) -> io::Result<()> {
+async fn replace_node_files(fs: &AnyFs, epoch: Option<i64>) -> io::Result<()> {
     let own = FILES.into_iter().filter(|name| ![HIGHS_FILE, STARTS_FILE].contains(name));
     remove_durably(fs, "", own.chain([PENDING_MOVES_FILE]).map(str::to_owned)).await?;
     match epoch {
@@ -163,7 +164,7 @@ async fn replace_node_files<F: Fs>(fs: &F, epoch: Option<i64>) -> io::Result<()>
     }
 }
 
-async fn remove_durably<F: Fs>(fs: &F, folder: &str, paths: impl IntoIterator<Item = String>) -> io::Result<()> {
+async fn remove_durably(fs: &AnyFs, folder: &str, paths: impl IntoIterator<Item = String>) -> io::Result<()> {
     let paths: Vec<String> = paths.into_iter().collect();
     for path in &paths {
         remove_if_there(fs, path).await?;

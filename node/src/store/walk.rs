@@ -5,7 +5,6 @@ use super::index::Tail;
 use super::layout::Entries;
 use super::replay::Replay;
 use super::window::Unreadable;
-use crate::sys::fs::File;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
 use klamm_core::wire::batch::BatchHeader;
@@ -49,7 +48,7 @@ pub(crate) struct Rules {
 }
 
 /// Continues a walk to the end of the segment, taking each batch into its indexes. The cursor is where the walk has got to.
-pub(crate) async fn walk<F: File>(mut walk: Walk, cursor: &mut Cursor<F>, rules: Rules, mut replay: Option<&mut Replay>) -> Walk {
+pub(crate) async fn walk(mut walk: Walk, cursor: &mut Cursor, rules: Rules, mut replay: Option<&mut Replay>) -> Walk {
     loop {
         let (base, position) = (walk.segment.base, walk.segment.bytes);
         match step(cursor, rules, replay.as_deref_mut()).await {
@@ -67,7 +66,7 @@ pub(crate) async fn walk<F: File>(mut walk: Walk, cursor: &mut Cursor<F>, rules:
     }
 }
 
-async fn step<F: File>(cursor: &mut Cursor<F>, rules: Rules, replay: Option<&mut Replay>) -> Result<Option<BatchHeader>, Unreadable> {
+async fn step(cursor: &mut Cursor, rules: Rules, replay: Option<&mut Replay>) -> Result<Option<BatchHeader>, Unreadable> {
     let (position, Some(header)) = (cursor.position(), cursor.peek().await?) else { return Ok(None) };
     if rules.check {
         cursor.skip_checked().await?;

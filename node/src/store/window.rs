@@ -1,6 +1,6 @@
 //! Iterates over the batch headers of a segment file, reading in chunks. Records are read only to verify a checksum.
 
-use crate::sys::fs::File;
+use crate::sys::fs::AnyFile;
 use bytes::Bytes;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader, CRC_FROM, HEADER_BYTES};
@@ -43,21 +43,21 @@ impl fmt::Display for Unreadable {
 }
 
 /// A view of a file's bytes `0..limit` that moves forward.
-pub(crate) struct Window<F> {
-    file: F,
+pub(crate) struct Window {
+    file: AnyFile,
     chunk: usize,
     limit: u64,
     at: u64,
     bytes: Bytes,
 }
 
-impl<F: File> Window<F> {
+impl Window {
     /// Over the first `limit` bytes, reading `chunk` bytes at a time.
-    pub(crate) fn new(file: F, limit: u64, chunk: usize) -> Self {
+    pub(crate) fn new(file: AnyFile, limit: u64, chunk: usize) -> Self {
         Self { file, chunk, limit, at: 0, bytes: Bytes::new() }
     }
 
-    pub(crate) fn file(&self) -> &F {
+    pub(crate) fn file(&self) -> &AnyFile {
         &self.file
     }
 

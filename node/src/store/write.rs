@@ -10,7 +10,7 @@ use super::swap::Compacted;
 use super::sync::{keep_point_up, make_durable, request_sealed, request_sync};
 use super::tasks::lock;
 use super::{Shared, Slip};
-use crate::sys::fs::{File, Fs, is_full};
+use crate::sys::fs::{AnyFile, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
@@ -26,7 +26,7 @@ pub(crate) const RUN_BATCHES: usize = 512;
 pub(crate) const RUN_BYTES: u64 = 4 << 20;
 
 /// Writes a run of appends, at once if it can be.
-pub(crate) async fn append<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, run: Vec<Append>) {
+pub(crate) async fn append(shared: &Arc<Shared>, log: &Arc<Log>, run: Vec<Append>) {
     match write_run(shared, log, &run).await {
         Ok(ends) => {
             for (append, end) in run.into_iter().zip(ends) {
@@ -56,12 +56,12 @@ pub(crate) async fn append<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, ru
 }
 
 /// Refuses later appends with the same fault.
-fn close<F: Fs>(log: &Log<F>, fault: StoreFault) -> StoreFault {
+fn close(log: &Log, fault: StoreFault) -> StoreFault {
     lock(&log.state).fault.get_or_insert(fault).clone()
 }
 
 /// Writes the run with one call; the ends of its appends. After a failure nothing of it is there.
-async fn write_run<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, run: &[Append]) -> Result<Vec<Offset>, StoreFault> {
+async fn write_run(shared: &Arc<Shared>, log: &Arc<Log>, run: &[Append]) -> Result<Vec<Offset>, StoreFault> {
     let (base, position, ends, is_first_gap) = {
         let state = lock(&log.state);
         if let Some(fault) = &state.fault {
@@ -140,7 +140,7 @@ fn gaps(base: Offset, mut position: u64, run: &[Append]) -> Entries {
 }
 
 /// Adds entries to the active segment's layout file. The next sync covers them; the journal does not record them.
-async fn extend_layout<F: Fs>(shared: &Shared<F>, log: &Log<F>, base: Offset, entries: &mut Entries) -> io::Result<()> {
+async fn extend_layout(shared: &Shared, log: &Log, base: Offset, entries: &mut Entries) -> io::Result<()> {
     entries.append_to(&open_index(shared, log, base, Kind::Layout).await?).await?;
     mark_dirty(log, base, Kind::Layout);
     lock(&log.state).staging.bypass();
@@ -148,7 +148,7 @@ async fn extend_layout<F: Fs>(shared: &Shared<F>, log: &Log<F>, base: Offset, en
 }
 
 /// Takes what was written into segment and indexes: from now on it is readable.
-fn note<F: Fs>(shared: &Shared<F>, log: &Log<F>, run: &[Append], end: Offset) {
+fn note(shared: &Shared, log: &Log, run: &[Append], end: Offset) {
     let mut state = lock(&log.state);
     let body = state.body.as_mut().expect("only the writer takes it away");
     for batch in run.iter().flat_map(|append| &append.batches) {
@@ -160,12 +160,12 @@ fn note<F: Fs>(shared: &Shared<F>, log: &Log<F>, run: &[Append], end: Offset) {
 }
 
 /// Notes that a file has bytes which no sync has covered.
-fn mark_dirty<F: Fs>(log: &Log<F>, base: Offset, kind: Kind) {
+fn mark_dirty(log: &Log, base: Offset, kind: Kind) {
     lock(&log.state).body.as_mut().expect("only the writer takes it away").dirty.insert((base, kind));
 }
 
 /// Requests a sync, unless the log has failed.
-pub(crate) fn sync<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip) {
+pub(crate) fn sync(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip) {
     let refused = {
         let state = lock(&log.state);
         match &state.fault {
@@ -182,7 +182,7 @@ pub(crate) fn sync<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip
 }
 
 /// Seals the active segment and begins the next.
-pub(crate) async fn roll<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip: Slip, at: Offset) {
+pub(crate) async fn roll(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, at: Offset) {
     let outcome = begin_segment(shared, log, at).await;
     if let Err(fault) = &outcome {
         close(log, fault.clone());
@@ -191,7 +191,7 @@ pub(crate) async fn roll<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, slip
 }
 
 /// Notes that what stood below `at` may be gone. First all that is there must be durable: else a crash could take some of it, and nobody would miss it.
-async fn note_gap<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Offset) -> Result<(), StoreFault> {
+async fn note_gap(shared: &Arc<Shared>, log: &Arc<Log>, at: Offset) -> Result<(), StoreFault> {
     log.alone().await;
     seal(shared, log, Some(at)).await?;
     let Some(round) = lock(&log.state).begin_sync() else { return Err(StoreFault::Gone) };
@@ -203,7 +203,7 @@ async fn note_gap<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Offset)
     note_compacted(log, Compacted { gaps_below: at.max(before.gaps_below), ..before }).await
 }
 
-async fn begin_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Offset) -> Result<(), StoreFault> {
+async fn begin_segment(shared: &Arc<Shared>, log: &Arc<Log>, at: Offset) -> Result<(), StoreFault> {
     let has_gap = {
         let state = lock(&log.state);
         if let Some(fault) = &state.fault {
@@ -244,7 +244,7 @@ async fn begin_segment<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, at: Of
 }
 
 /// Completes the active segment's index files, and has all its files covered by the next sync. The next segment begins at `next_base`.
-pub(crate) async fn seal<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, next_base: Option<Offset>) -> Result<(), StoreFault> {
+pub(crate) async fn seal(shared: &Arc<Shared>, log: &Arc<Log>, next_base: Option<Offset>) -> Result<(), StoreFault> {
     let mut last = Entries::default();
     let base = {
         let mut state = lock(&log.state);
@@ -266,7 +266,7 @@ pub(crate) async fn seal<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, next
 }
 
 /// Writes the index entries that are not yet in the files. Times first: a walk from the last offset entry then misses none of them.
-async fn write_indexes<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> Result<(), StoreFault> {
+async fn write_indexes(shared: &Arc<Shared>, log: &Arc<Log>) -> Result<(), StoreFault> {
     let (base, times, offsets) = {
         let state = lock(&log.state);
         let body = state.body.as_ref().ok_or(StoreFault::Gone)?;
@@ -298,7 +298,7 @@ async fn write_indexes<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) -> Res
 }
 
 /// Opens one of the active segment's files; an index is made if it is not there yet.
-async fn open_index<F: Fs>(shared: &Shared<F>, log: &Log<F>, base: Offset, kind: Kind) -> io::Result<F::File> {
+async fn open_index(shared: &Shared, log: &Log, base: Offset, kind: Kind) -> io::Result<AnyFile> {
     match shared.files.get(log.id, base, kind).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound && kind != Kind::Log => {
             let file = shared.files.create(log.id, base, kind).await?;

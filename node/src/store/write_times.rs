@@ -1,13 +1,13 @@
 //! The file times of segments whose records have no timestamps: retention has nothing else to go by after a restart.
 
 use super::files::Kind;
-use crate::sys::fs::Fs;
+use crate::sys::fs::AnyFs;
 use klamm_core::id::{LogId, Offset};
 use klamm_core::log::FoundDir;
 use klamm_core::time::Timestamp;
 
 /// Log, base offset and modification time of each such segment. `disks` are in the order of `log.dirs`.
-pub(crate) async fn write_times<F: Fs>(disks: &[F], dirs: &[FoundDir]) -> Vec<(LogId, Offset, Timestamp)> {
+pub(crate) async fn write_times(disks: &[AnyFs], dirs: &[FoundDir]) -> Vec<(LogId, Offset, Timestamp)> {
     let mut times = Vec::new();
     for dir in dirs {
         for log in &dir.logs {

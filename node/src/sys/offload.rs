@@ -3,9 +3,9 @@
 //! There are two lanes, each with bounded concurrency. A task in the short lane has a CPU budget; one that exceeds it continues in the long lane.
 //! So cheap tasks never queue behind expensive ones, and few tasks hold a large decompression window at once.
 //!
-//! The threads are those of [`Fs::together`]. The simulator's disks run such work in place, which keeps simulations deterministic.
+//! The threads are those of [`AnyFs::together`]. The simulator's disks run such work in place, which keeps simulations deterministic.
 
-use crate::sys::fs::Fs;
+use crate::sys::fs::AnyFs;
 use crate::sys::limiter::Limiter;
 use klamm_core::wire::work::{OverBudget, Work};
 use std::io;
@@ -46,12 +46,7 @@ impl Offload {
     ///
     /// # Errors
     /// The runtime is shutting down, or the task panicked.
-    pub(crate) async fn run<T: Send + 'static>(
-        &self,
-        fs: &impl Fs,
-        lane: Lane,
-        task: impl FnOnce() -> T + Send + 'static,
-    ) -> io::Result<T> {
+    pub(crate) async fn run<T: Send + 'static>(&self, fs: &AnyFs, lane: Lane, task: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let place = if lane == Lane::Short { &self.short } else { &self.long }.take(1).await;
         fs.together(move |_| {
             let outcome = task();
@@ -67,7 +62,7 @@ impl Offload {
     /// As `run`.
     pub(crate) async fn complete<S: Send + 'static, T: Send + 'static>(
         &self,
-        fs: &impl Fs,
+        fs: &AnyFs,
         mut lane: Lane,
         mut state: S,
         step: Step<S, T>,
@@ -94,7 +89,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_short_task_does_not_wait_for_the_long_lane() {
-        let (offload, fs) = (Offload::default(), Disk::as_is("unused"));
+        let (offload, fs) = (Offload::default(), AnyFs::new(Disk::as_is("unused")));
         let mut busy = offload.long.charge();
         busy.add(usize::MAX / 2);
         let needs_long_lane: Step<bool, ()> = |tried, _| if std::mem::replace(tried, true) { Ok(()) } else { Err(OverBudget) };

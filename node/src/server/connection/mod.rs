@@ -17,7 +17,7 @@ use crate::server::driver::{Event, Link, Out};
 use crate::server::slow_lane::{Admission, SlowLane};
 use crate::store::Files;
 use crate::sys::clock::Clock;
-use crate::sys::fs::Fs;
+use crate::sys::fs::{AnyFs, Fs};
 use crate::sys::net::{Reader, Sendable, Writer};
 use crate::sys::offload::{INLINE_WORK, Lane, Offload, SHORT_WORK};
 use crate::telemetry::latency::Meter;
@@ -66,7 +66,7 @@ pub(crate) struct Shared<F: Fs> {
     pub(crate) pool: Pool,
     pub(crate) offload: Offload,
     /// Provides the threads for `offload`.
-    pub(crate) fs: F,
+    pub(crate) fs: AnyFs,
     /// Places to wait for the disk while sending: the other threads that may wait are for the store.
     pub(crate) cold: Arc<Semaphore>,
     pub(crate) frame_bytes_max: usize,

@@ -53,7 +53,7 @@ impl<F: Fs<File: Sendable>> Sender<F> {
         region: Region,
         flow: &Flow,
         unsent: &VecDeque<Chunk>,
-        awaited: &mut Option<Awaited<F>>,
+        awaited: &mut Option<Awaited>,
     ) -> io::Result<()> {
         let mut file = self.files.resolve(&region).await?;
         let mut at = region.position;

@@ -4,14 +4,14 @@
 //! aborted, and its cleaner deletes them.
 
 use crate::store::meta::{LARGE_BYTES, read_at_most, remove_if_there, replace, sync_dir};
-use crate::sys::fs::Fs;
+use crate::sys::fs::AnyFs;
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::{entries_from, index_path};
 use std::io;
 
 /// Before a swap: durably removes the entries below `clean`, whose records are gone and whose markers may go now. Returns what is left of each file.
-pub(super) async fn remove_below<F: Fs>(fs: &F, folder: &str, bases: &[Offset], clean: Offset) -> io::Result<Vec<(Offset, Bytes)>> {
+pub(super) async fn remove_below(fs: &AnyFs, folder: &str, bases: &[Offset], clean: Offset) -> io::Result<Vec<(Offset, Bytes)>> {
     let mut left = Vec::new();
     for base in bases {
         let path = index_path(folder, *base);
@@ -31,7 +31,7 @@ pub(super) async fn remove_below<F: Fs>(fs: &F, folder: &str, bases: &[Offset], 
 }
 
 /// After a swap: moves the entries of joined segments into the file of the segment at `base`.
-pub(super) async fn join<F: Fs>(fs: &F, folder: &str, base: Offset, indexes: &[(Offset, Bytes)]) -> io::Result<()> {
+pub(super) async fn join(fs: &AnyFs, folder: &str, base: Offset, indexes: &[(Offset, Bytes)]) -> io::Result<()> {
     if indexes.iter().all(|(source, _)| *source == base) {
         return Ok(());
     }

@@ -8,7 +8,7 @@
 
 use super::super::meta::{remove_if_there, sync_dir};
 use super::frame::JOURNAL_FILES;
-use crate::sys::fs::Fs;
+use crate::sys::fs::AnyFs;
 use klamm_core::log::FoundLog;
 use klamm_core::store::StoreFault;
 use std::collections::BTreeSet;
@@ -24,17 +24,17 @@ pub(crate) fn is_journal_file(name: &str) -> bool {
 }
 
 /// The names of all such files.
-pub(crate) async fn journal_files<F: Fs>(fs: &F) -> io::Result<Vec<String>> {
+pub(crate) async fn journal_files(fs: &AnyFs) -> io::Result<Vec<String>> {
     Ok(fs.list("").await?.into_iter().map(|entry| entry.name).filter(|name| is_journal_file(name)).collect())
 }
 
-pub(super) async fn unused_name<F: Fs>(fs: &F, suffix: &str) -> io::Result<String> {
+pub(super) async fn unused_name(fs: &AnyFs, suffix: &str) -> io::Result<String> {
     let taken: BTreeSet<String> = fs.list("").await?.into_iter().map(|entry| entry.name).collect();
     Ok((0_u32..).map(|n| format!("journal-{n}{suffix}")).find(|name| !taken.contains(name)).expect("some number is free"))
 }
 
 /// Durably gives a file a name under which it is neither replayed nor deleted, and returns that.
-pub(super) async fn set_aside<F: Fs>(fs: &F, name: &str) -> io::Result<String> {
+pub(super) async fn set_aside(fs: &AnyFs, name: &str) -> io::Result<String> {
     let aside = unused_name(fs, ".corrupt").await?;
     fs.rename(name, &aside).await?;
     sync_dir(fs, "").await?;
@@ -52,7 +52,7 @@ impl Leftovers {
     }
 
     /// After recovery, and before any log is written to. Returns the files that wait for a log that has not opened.
-    pub(crate) async fn settle<F: Fs>(self, fs: &F, logs: &[FoundLog]) -> io::Result<Self> {
+    pub(crate) async fn settle(self, fs: &AnyFs, logs: &[FoundLog]) -> io::Result<Self> {
         let is_any_corrupt = logs.iter().any(|log| matches!(log.state, Err(StoreFault::Damaged { .. })));
         let (mut waiting, mut obsolete) = (Self::default(), Self::default());
         for (name, folder) in self.0 {
@@ -74,7 +74,7 @@ impl Leftovers {
     }
 
     /// Durably deletes the files.
-    pub(super) async fn remove<F: Fs>(self, fs: &F) -> io::Result<()> {
+    pub(super) async fn remove(self, fs: &AnyFs) -> io::Result<()> {
         for (name, _) in &self.0 {
             remove_if_there(fs, name).await?;
         }
@@ -82,7 +82,7 @@ impl Leftovers {
     }
 
     /// Returns their new names.
-    pub(crate) async fn set_aside<F: Fs>(self, fs: &F) -> io::Result<Vec<String>> {
+    pub(crate) async fn set_aside(self, fs: &AnyFs) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for (name, _) in &self.0 {
             names.push(set_aside(fs, name).await?);

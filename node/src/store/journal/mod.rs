@@ -24,7 +24,7 @@ use super::log::{Job, Log, enqueue};
 use super::meta::sync_file;
 use super::sync;
 use super::tasks::{Signal, at_most, lock};
-use crate::sys::fs::{File as _, Fs, Open, is_full};
+use crate::sys::fs::{AnyFile, Open, is_full};
 use crate::sys::limiter::Limiter;
 use bytes::Bytes;
 use frame::Entry;
@@ -47,19 +47,19 @@ const AGE_SECONDS_MAX: u32 = 60;
 /// The segments that a checkpoint syncs at once. More would delay commits.
 const FLUSHES_AT_ONCE: usize = 8;
 
-pub(crate) struct Journal<F: Fs> {
-    state: Mutex<State<F>>,
+pub(crate) struct Journal {
+    state: Mutex<State>,
     memory: Limiter,
     checkpointed: Signal,
 }
 
-struct State<F: Fs> {
+struct State {
     /// The size limit of each file. 0 turns the journal off.
     file_bytes: u64,
     /// Added to a generation's number on disk. It is secret, so that no record's content can pass for a frame when a file is reused.
     salt: u64,
     /// The files that exist.
-    files: [Option<F::File>; 2],
+    files: [Option<AnyFile>; 2],
     /// How far each file has been written.
     lengths: [u64; 2],
     /// Whether the directory is below its reserve of free space. A checkpoint then empties its file.
@@ -68,20 +68,20 @@ struct State<F: Fs> {
     /// Where the next frame goes.
     position: u64,
     /// The logs with entries in this generation.
-    logs: SortedMap<LogId, Arc<Log<F>>>,
+    logs: SortedMap<LogId, Arc<Log>>,
     /// The oldest generation whose file is valid. While it is below `generation`, a checkpoint is running.
     oldest: u64,
     is_checkpoint_wanted: bool,
     /// For how long this generation has had entries.
     age_seconds: u32,
     /// The logs for the next commit.
-    waiting: Vec<Arc<Log<F>>>,
+    waiting: Vec<Arc<Log>>,
     is_committing: bool,
     /// The entries from before the start that wait for logs which have not opened.
     pending: Leftovers,
 }
 
-impl<F: Fs> Journal<F> {
+impl Journal {
     pub(crate) fn new() -> Self {
         let state = State {
             file_bytes: 0,
@@ -122,7 +122,7 @@ impl<F: Fs> Journal<F> {
 }
 
 /// Records that `pieces` were appended to a segment at a position. The metadata log is always synced itself, since tools read it while the node is down.
-pub(crate) fn stage<F: Fs>(log: &Log<F>, at: (Offset, u64), pieces: &[Bytes]) {
+pub(crate) fn stage(log: &Log, at: (Offset, u64), pieces: &[Bytes]) {
     let journal = &log.dir.journal;
     let bytes_max = if log.folder == METADATA_FOLDER { 0 } else { LOG_BYTES_MAX.min(lock(&journal.state).file_bytes / 4) };
     let state = &mut *lock(&log.state);
@@ -134,13 +134,13 @@ pub(crate) fn stage<F: Fs>(log: &Log<F>, at: (Offset, u64), pieces: &[Bytes]) {
 }
 
 /// Adds a log to the next commit.
-pub(crate) fn request_commit<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+pub(crate) fn request_commit(shared: &Arc<Shared>, log: &Arc<Log>) {
     lock(&log.dir.journal.state).waiting.push(Arc::clone(log));
     start(shared, &log.dir);
 }
 
 /// Called once a second.
-pub(crate) fn tick<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
+pub(crate) fn tick(shared: &Arc<Shared>, dir: &Arc<Dir>) {
     if !lock(&dir.journal.state).logs.is_empty() {
         lock(&dir.journal.state).age_seconds += 1;
         start(shared, dir);
@@ -148,7 +148,7 @@ pub(crate) fn tick<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
 }
 
 /// While space is low, checkpoints follow each other until both files are small.
-pub(crate) fn set_space_low<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, is_low: bool) {
+pub(crate) fn set_space_low(shared: &Arc<Shared>, dir: &Arc<Dir>, is_low: bool) {
     let mut state = lock(&dir.journal.state);
     state.is_space_low = is_low;
     if is_low && state.lengths.iter().any(|len| *len > state.file_bytes / 64) {
@@ -159,7 +159,7 @@ pub(crate) fn set_space_low<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, i
 }
 
 /// Starts the task that writes frames and begins checkpoints, unless it is running.
-fn start<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
+fn start(shared: &Arc<Shared>, dir: &Arc<Dir>) {
     if std::mem::replace(&mut lock(&dir.journal.state).is_committing, true) {
         return;
     }
@@ -177,7 +177,7 @@ fn start<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
 }
 
 /// Writes and syncs one frame. A log that it cannot take syncs its own files.
-async fn commit<F: Fs>(shared: &Arc<Shared<F>>, dir: &Dir<F>, logs: Vec<Arc<Log<F>>>) {
+async fn commit(shared: &Arc<Shared>, dir: &Dir, logs: Vec<Arc<Log>>) {
     let (generation, id, mut room) = {
         let state = lock(&dir.journal.state);
         let room = state.file_bytes.saturating_sub(state.position + frame::HEADER_BYTES as u64);
@@ -204,7 +204,7 @@ async fn commit<F: Fs>(shared: &Arc<Shared<F>>, dir: &Dir<F>, logs: Vec<Arc<Log<
 }
 
 /// After `StoreFault::Full` the frame may or may not be valid, and the next one overwrites it.
-async fn write_frame<F: Fs>(dir: &Dir<F>, generation: u64, mut frame: Vec<Bytes>) -> Result<(), StoreFault> {
+async fn write_frame(dir: &Dir, generation: u64, mut frame: Vec<Bytes>) -> Result<(), StoreFault> {
     dir.offline().map_or(Ok(()), Err)?;
     let (slot, name) = file_of(generation);
     let (file, position, file_bytes) = {
@@ -239,7 +239,7 @@ fn file_of(generation: u64) -> (usize, &'static str) {
 }
 
 /// A generation ends when its file is three quarters full. The rest is for commits while the previous checkpoint is still running.
-fn begin_checkpoint_if_due<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
+fn begin_checkpoint_if_due(shared: &Arc<Shared>, dir: &Arc<Dir>) {
     let (generation, logs) = {
         let state = &mut *lock(&dir.journal.state);
         let is_due = state.is_checkpoint_wanted || state.age_seconds >= AGE_SECONDS_MAX || state.position > state.file_bytes / 4 * 3;
@@ -265,7 +265,7 @@ fn begin_checkpoint_if_due<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) {
     });
 }
 
-async fn flush_for_checkpoint<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>, generation: u64) {
+async fn flush_for_checkpoint(shared: &Arc<Shared>, log: Arc<Log>, generation: u64) {
     let is_done = || lock(&log.state).staging.unflushed().is_none_or(|(oldest, _)| oldest > generation) || log.dir.offline().is_some();
     if !is_done() {
         // Like any sync, it must not begin during a truncation.
@@ -275,7 +275,7 @@ async fn flush_for_checkpoint<F: Fs>(shared: &Arc<Shared<F>>, log: Arc<Log<F>>, 
 }
 
 /// Durably erases the first frame's header, without which no frame of the file counts.
-async fn invalidate<F: Fs>(dir: &Dir<F>, generation: u64) -> io::Result<()> {
+async fn invalidate(dir: &Dir, generation: u64) -> io::Result<()> {
     let (slot, _) = file_of(generation);
     let Some(file) = lock(&dir.journal.state).files[slot].clone() else { return Ok(()) };
     match file.write_at(0, &[Bytes::from_static(&PAGE[..frame::HEADER_BYTES])]).await {
@@ -298,7 +298,7 @@ async fn invalidate<F: Fs>(dir: &Dir<F>, generation: u64) -> io::Result<()> {
 }
 
 /// Executes `Job::Flush`: starts a sync of the log's files, if it depends on the journal.
-pub(crate) fn begin_flush<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+pub(crate) fn begin_flush(shared: &Arc<Shared>, log: &Arc<Log>) {
     if lock(&log.state).staging.unflushed().is_some() {
         lock(&log.state).staging.bypass();
         sync::request_sync(shared, log, None);
@@ -306,7 +306,7 @@ pub(crate) fn begin_flush<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
 }
 
 /// Waits until no segment below `offset` depends on the journal. Only the log's writer may call it.
-pub(crate) async fn flush_below<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>, offset: Offset) {
+pub(crate) async fn flush_below(shared: &Arc<Shared>, log: &Arc<Log>, offset: Offset) {
     let is_done = || lock(&log.state).staging.unflushed().is_none_or(|(_, oldest)| oldest >= offset) || log.dir.offline().is_some();
     if !is_done() {
         begin_flush(shared, log);
@@ -316,7 +316,7 @@ pub(crate) async fn flush_below<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>
 
 /// Waits until nothing but the caller works on the log's files, and the journal has no entry for them, or the directory is offline. Only the log's
 /// writer may call it, and must before bytes or names of segments can be reused.
-pub(crate) async fn release<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
+pub(crate) async fn release(shared: &Arc<Shared>, log: &Arc<Log>) {
     log.alone().await;
     // The checkpoint's own `Job::Flush` would be queued behind the caller.
     flush_below(shared, log, Offset(i64::MAX)).await;
@@ -326,14 +326,14 @@ pub(crate) async fn release<F: Fs>(shared: &Arc<Shared<F>>, log: &Arc<Log<F>>) {
         checkpoint(shared, &log.dir, newest).await;
     }
     let pending = lock(&log.dir.journal.state).pending.take(&log.folder);
-    if let Err(error) = pending.remove(&*log.dir.fs).await {
+    if let Err(error) = pending.remove(&log.dir.fs).await {
         log.dir.take_offline(format!("removing the pending journal entries of {}: {error}", log.folder));
     }
     lock(&log.state).staging.bypass();
 }
 
 /// Waits for the checkpoint of `generation`, and starts it if that is the current one.
-async fn checkpoint<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, generation: u64) {
+async fn checkpoint(shared: &Arc<Shared>, dir: &Arc<Dir>, generation: u64) {
     let journal = &dir.journal;
     if lock(&journal.state).generation == generation {
         probe!("an operation waits for a checkpoint of the journal");
@@ -344,7 +344,7 @@ async fn checkpoint<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>, generatio
 }
 
 /// At a clean shutdown, after the last operation: syncs all segments that depend on the journal, and removes it.
-pub(crate) async fn close<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) -> Result<(), StoreFault> {
+pub(crate) async fn close(shared: &Arc<Shared>, dir: &Arc<Dir>) -> Result<(), StoreFault> {
     let generation = {
         let state = lock(&dir.journal.state);
         if state.generation == 0 && state.logs.is_empty() {
@@ -354,7 +354,7 @@ pub(crate) async fn close<F: Fs>(shared: &Arc<Shared<F>>, dir: &Arc<Dir<F>>) -> 
     };
     checkpoint(shared, dir, generation).await;
     dir.offline().map_or(Ok(()), Err)?;
-    replay::remove(&*dir.fs).await.map_err(|error| dir.take_offline(format!("removing the journal: {error}")))
+    replay::remove(&dir.fs).await.map_err(|error| dir.take_offline(format!("removing the journal: {error}")))
 }
 
 #[cfg(test)]
@@ -388,7 +388,7 @@ mod tests {
         let lengths = || JOURNAL_FILES.map(|name| std::fs::metadata(root.join(name)).unwrap().len());
         assert!(!lengths().contains(&0), "{:?}", lengths());
 
-        store.files().set_policy(SpacePolicy::new(u64::MAX, 0));
+        store.set_space_policy(SpacePolicy::new(u64::MAX, 0));
         for _ in 0..6000 {
             if lengths() != [0, 0] {
                 run(&mut store, StoreOp::Space { dir }).await;

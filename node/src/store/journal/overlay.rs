@@ -3,7 +3,7 @@
 use super::leftovers::{UNREAD, journal_files};
 use super::reader::{Entries, read_all};
 use super::replay::may_be_compacted;
-use crate::sys::fs::Fs;
+use crate::sys::fs::AnyFs;
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use std::io;
@@ -13,7 +13,7 @@ use std::io;
 pub(crate) struct Overlay(Entries);
 
 impl Overlay {
-    pub(crate) async fn read<F: Fs>(fs: &F) -> io::Result<Self> {
+    pub(crate) async fn read(fs: &AnyFs) -> io::Result<Self> {
         let mut names = journal_files(fs).await?;
         names.retain(|name| !name.ends_with(UNREAD));
         let mut kept = Entries::new();

@@ -1,7 +1,7 @@
 //! Reads the valid frames of one journal file.
 
 use super::frame::{self, Entry, HEADER_BYTES};
-use crate::sys::fs::{File, Fs, Open};
+use crate::sys::fs::{AnyFile, AnyFs, Open};
 use klamm_core::collections::SortedMap;
 use klamm_core::id::Offset;
 use std::io;
@@ -23,8 +23,8 @@ pub(super) enum Rest {
     Corrupt,
 }
 
-pub(super) struct Reader<F> {
-    file: F,
+pub(super) struct Reader {
+    file: AnyFile,
     size: u64,
     position: u64,
     /// The id in the first frame, once a checksum has confirmed it. Frames with another are left from an earlier use of the file.
@@ -32,9 +32,9 @@ pub(super) struct Reader<F> {
     rest: Rest,
 }
 
-impl<F: File> Reader<F> {
+impl Reader {
     /// `None` if there is no such file.
-    pub(super) async fn open(fs: &impl Fs<File = F>, name: &str) -> io::Result<Option<Self>> {
+    pub(super) async fn open(fs: &AnyFs, name: &str) -> io::Result<Option<Self>> {
         let file = match fs.open(name, Open::Existing).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
@@ -106,7 +106,7 @@ impl<F: File> Reader<F> {
 }
 
 /// The entries in these files that `is_wanted` selects.
-pub(super) async fn read_all<F: Fs>(fs: &F, names: &[String], is_wanted: impl Fn(&SegmentName) -> bool) -> io::Result<Entries> {
+pub(super) async fn read_all(fs: &AnyFs, names: &[String], is_wanted: impl Fn(&SegmentName) -> bool) -> io::Result<Entries> {
     let mut all = Entries::new();
     for name in names {
         let Some(mut reader) = Reader::open(fs, name).await? else { continue };

@@ -9,13 +9,12 @@ use super::super::tasks::at_most;
 use super::frame::{self, Entry, JOURNAL_FILES};
 use super::leftovers::{Leftovers, PENDING, UNREAD, journal_files, set_aside, unused_name};
 use super::reader::{Reader, Rest, SegmentName, read_all};
-use crate::sys::fs::{File, Fs, is_full};
+use crate::sys::fs::{AnyFile, AnyFs, is_full};
 use bytes::Bytes;
 use klamm_core::collections::SortedMap;
 use klamm_core::{mutant, probe};
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 use tracing::{info, warn};
 
 const SEGMENTS_AT_ONCE: usize = 16;
@@ -33,7 +32,7 @@ enum Found {
 }
 
 /// Does nothing if there is no journal. If it fails or is interrupted, the journal is still there for the next attempt.
-pub(crate) async fn replay<F: Fs>(fs: &F) -> io::Result<Leftovers> {
+pub(crate) async fn replay(fs: &AnyFs) -> io::Result<Leftovers> {
     let (mut leftovers, mut touched, mut replayed) = (Leftovers::default(), SortedMap::new(), SortedMap::new());
     for name in journal_files(fs).await? {
         if name.ends_with(UNREAD) {
@@ -73,7 +72,7 @@ pub(crate) async fn replay<F: Fs>(fs: &F) -> io::Result<Leftovers> {
 }
 
 /// Also returns the file's generation id.
-async fn replay_file<F: Fs>(fs: &F, name: &str, touched: &mut SortedMap<SegmentName, Found>) -> io::Result<(Rest, Option<u64>)> {
+async fn replay_file(fs: &AnyFs, name: &str, touched: &mut SortedMap<SegmentName, Found>) -> io::Result<(Rest, Option<u64>)> {
     let Some(mut reader) = Reader::open(fs, name).await? else { return Ok((Rest::Zeros, None)) };
     let mut count = 0;
     while let Some(part) = reader.next_part().await?.filter(|_| !mutant!(JournalNotReplayed)) {
@@ -96,7 +95,7 @@ async fn replay_file<F: Fs>(fs: &F, name: &str, touched: &mut SortedMap<SegmentN
     Ok((reader.rest(), reader.generation()))
 }
 
-async fn sync_segments<F: Fs>(fs: &F, touched: &SortedMap<SegmentName, Found>) -> io::Result<()> {
+async fn sync_segments(fs: &AnyFs, touched: &SortedMap<SegmentName, Found>) -> io::Result<()> {
     let names: BTreeSet<String> = fs.list("").await?.into_iter().map(|entry| entry.name).collect();
     let segments: Vec<SegmentName> = touched.keys().filter(|(folder, _)| names.contains(folder)).cloned().collect();
     let syncing = segments
@@ -106,7 +105,7 @@ async fn sync_segments<F: Fs>(fs: &F, touched: &SortedMap<SegmentName, Found>) -
 }
 
 /// The logs whose folders lack something that was durable before their entries were written. Their real files may be on a disk that is not mounted.
-async fn incomplete_logs<F: Fs>(fs: &F, mut touched: SortedMap<SegmentName, Found>) -> io::Result<BTreeSet<String>> {
+async fn incomplete_logs(fs: &AnyFs, mut touched: SortedMap<SegmentName, Found>) -> io::Result<BTreeSet<String>> {
     touched.retain(|_, found| match found {
         Found::Compacted => false,
         Found::Missing => true,
@@ -116,7 +115,7 @@ async fn incomplete_logs<F: Fs>(fs: &F, mut touched: SortedMap<SegmentName, Foun
     if touched.is_empty() {
         return Ok(folders);
     }
-    let bounds = Bounds::read(Arc::new(fs.clone())).await?;
+    let bounds = Bounds::read(fs.clone()).await?;
     for (folder, base) in touched.into_keys() {
         let oldest = match fs.list(&folder).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -129,7 +128,7 @@ async fn incomplete_logs<F: Fs>(fs: &F, mut touched: SortedMap<SegmentName, Foun
 }
 
 /// Copies the entries of each of these logs to a file of its own.
-async fn save_pending<F: Fs>(fs: &F, folders: &BTreeSet<String>, generation: u64, leftovers: &mut Leftovers) -> io::Result<()> {
+async fn save_pending(fs: &AnyFs, folders: &BTreeSet<String>, generation: u64, leftovers: &mut Leftovers) -> io::Result<()> {
     if folders.is_empty() {
         return Ok(());
     }
@@ -152,7 +151,7 @@ fn explain((folder, base): &SegmentName, error: &io::Error) -> io::Error {
 }
 
 /// Durably removes the journal's files.
-pub(super) async fn remove<F: Fs>(fs: &F) -> io::Result<()> {
+pub(super) async fn remove(fs: &AnyFs) -> io::Result<()> {
     for name in JOURNAL_FILES {
         remove_if_there(fs, name).await?;
     }
@@ -160,7 +159,7 @@ pub(super) async fn remove<F: Fs>(fs: &F) -> io::Result<()> {
 }
 
 /// `None` if the segment is gone. Retention may have deleted it; if it was lost instead, the log's durable bound shows that.
-async fn open<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<Option<F::File>> {
+async fn open(fs: &AnyFs, (folder, base): &SegmentName) -> io::Result<Option<AnyFile>> {
     match fs.open_to_restore(&Kind::Log.path(folder, *base)).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         file => file.map(Some),
@@ -168,7 +167,7 @@ async fn open<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<Option<
 }
 
 /// Compaction replaces only synced segments, never the newest one, and records their range first.
-pub(super) async fn may_be_compacted<F: Fs>(fs: &F, (folder, base): &SegmentName) -> io::Result<bool> {
+pub(super) async fn may_be_compacted(fs: &AnyFs, (folder, base): &SegmentName) -> io::Result<bool> {
     match read_compacted(fs, folder).await {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             Ok(Inventory::of(fs.list(folder).await?).logs.keys().any(|other| other > base))
@@ -177,7 +176,7 @@ pub(super) async fn may_be_compacted<F: Fs>(fs: &F, (folder, base): &SegmentName
     }
 }
 
-async fn restore<F: Fs>(fs: F, segment: &SegmentName, entries: Vec<Entry>) -> io::Result<Found> {
+async fn restore(fs: AnyFs, segment: &SegmentName, entries: Vec<Entry>) -> io::Result<Found> {
     if may_be_compacted(&fs, segment).await? && !mutant!(JournalReplaysCompacted) {
         probe!("the journal has entries of a compacted segment");
         return Ok(Found::Compacted);
@@ -196,7 +195,7 @@ async fn restore<F: Fs>(fs: F, segment: &SegmentName, entries: Vec<Entry>) -> io
     Ok(found)
 }
 
-async fn sync_segment<F: Fs>(fs: F, segment: &SegmentName) -> io::Result<()> {
+async fn sync_segment(fs: AnyFs, segment: &SegmentName) -> io::Result<()> {
     if let Some(file) = open(&fs, segment).await? {
         return sync_file(&file).await;
     }

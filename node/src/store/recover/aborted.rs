@@ -5,7 +5,7 @@ use crate::store::inventory::Inventory;
 use crate::store::meta::{LARGE_BYTES, read_at_most, replace};
 use crate::store::replay::Replay;
 use crate::store::walk::Walk;
-use crate::sys::fs::{Fs, is_full};
+use crate::sys::fs::is_full;
 use klamm_core::collections::SortedSet;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::{Aborted, index_path};
@@ -13,7 +13,7 @@ use klamm_core::store::StoreFault;
 use klamm_core::{mutant, probe};
 use tracing::info;
 
-impl<F: Fs> Loader<'_, F> {
+impl Loader<'_> {
     /// Adds the entries of sealed segments to those that the replay has found, and removes the index files that nothing refers to.
     pub(super) async fn complete_aborted(
         &mut self,
@@ -28,7 +28,7 @@ impl<F: Fs> Loader<'_, F> {
         aborted.forget_below(floor);
         let mut contents = Vec::new();
         for path in aborted.files().map(|base| index_path(self.folder, base)) {
-            contents.extend(read_at_most(&*self.dir.fs, &path, LARGE_BYTES).await.map_err(|error| self.offline("reading", &path, &error))?);
+            contents.extend(read_at_most(&self.dir.fs, &path, LARGE_BYTES).await.map_err(|error| self.offline("reading", &path, &error))?);
         }
         if (self.may_lack_aborts(aborted).await? || !aborted.load(&contents)) && !mutant!(AbortIndexTrusted) {
             probe!("the transaction index of a log is rebuilt");
@@ -43,7 +43,7 @@ impl<F: Fs> Loader<'_, F> {
         // The next roll writes these too, but Kafka may take over before that, and it trusts the indexes of sealed segments.
         for (base, bytes) in aborted.unlisted_files(walks.windows(2).map(|pair| (pair[0].segment.base, pair[1].segment.base))) {
             let path = index_path(self.folder, base);
-            match replace(&*self.dir.fs, &path, bytes).await {
+            match replace(&self.dir.fs, &path, bytes).await {
                 Err(error) if !is_full(&error) => return Err(self.offline("replacing", &path, &error)),
                 outcome => needed.extend(outcome.is_ok().then_some(base)),
             }

@@ -7,7 +7,7 @@ use crate::store::files::Kind;
 use crate::store::inventory::Inventory;
 use crate::store::meta::read_small;
 use crate::store::swap::{COMPACTED_FILE, Compacted, save_compacted};
-use crate::sys::fs::{Fs, is_full};
+use crate::sys::fs::is_full;
 use bytes::Bytes;
 use klamm_core::collections::SortedSet;
 use klamm_core::id::Offset;
@@ -16,11 +16,11 @@ use klamm_core::store::StoreFault;
 use klamm_core::wire::batch::BatchHeader;
 use tracing::{info, warn};
 
-impl<F: Fs> Loader<'_, F> {
+impl Loader<'_> {
     async fn read_verified(&self, inventory: &Inventory, path: &str) -> Result<(Bytes, Verdict), StoreFault> {
         let read = async {
-            let bytes = read_small(&*self.dir.fs, path).await?.unwrap_or_default();
-            inventory.checksums.verify(&*self.dir.fs, path, &bytes).await.map(|verdict| (bytes, verdict))
+            let bytes = read_small(&self.dir.fs, path).await?.unwrap_or_default();
+            inventory.checksums.verify(&self.dir.fs, path, &bytes).await.map(|verdict| (bytes, verdict))
         };
         read.await.map_err(|error| self.offline("reading", path, &error))
     }
@@ -39,7 +39,7 @@ impl<F: Fs> Loader<'_, F> {
         info!("{path} has no valid checksum; the log will be compacted again from its start");
         let compacted =
             Compacted { gaps_below: gaps_below.max(cleaned_until).min(last_base_below(Offset(i64::MAX))), clean_below: Offset::ZERO };
-        match save_compacted(&*self.dir.fs, self.folder, compacted).await {
+        match save_compacted(&self.dir.fs, self.folder, compacted).await {
             Err(error) if !is_full(&error) => Err(self.offline("replacing", &path, &error)),
             Ok(()) | Err(_) => Ok(compacted),
         }
@@ -55,7 +55,7 @@ impl<F: Fs> Loader<'_, F> {
                 warn!("{path} does not match the batches; rebuilding it from the log");
                 return Ok(String::new());
             }
-            checksum::adopt(&*self.dir.fs, &path, &bytes).await.map_err(|error| self.offline("saving the checksum of", &path, &error))?;
+            checksum::adopt(&self.dir.fs, &path, &bytes).await.map_err(|error| self.offline("saving the checksum of", &path, &error))?;
         }
         Ok(text)
     }

@@ -9,7 +9,7 @@ use crate::store::layout::{Entries, Layout, NEWEST_WITHIN_BYTES, if_found};
 use crate::store::meta::{LARGE_BYTES, read_at_most, read_small};
 use crate::store::walk::{Walk, walk};
 use crate::store::window::Unreadable;
-use crate::sys::fs::{File, Fs, Open, is_full};
+use crate::sys::fs::{AnyFile, Open, is_full};
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
@@ -23,17 +23,11 @@ use tracing::warn;
 /// A lookup by index reads this much at a time.
 pub(super) const LOOKUP_BYTES: usize = 8 << 10;
 
-impl<F: Fs> Loader<'_, F> {
+impl Loader<'_> {
     /// A cursor over the first `bytes` bytes of a segment.
-    pub(super) async fn cursor(
-        &self,
-        inventory: &Inventory,
-        base: Offset,
-        bytes: u64,
-        chunk: usize,
-    ) -> Result<Cursor<F::File>, StoreFault> {
+    pub(super) async fn cursor(&self, inventory: &Inventory, base: Offset, bytes: u64, chunk: usize) -> Result<Cursor, StoreFault> {
         let layout = if inventory.indexes.contains(&(base, Kind::Layout)) {
-            let opened = Layout::open(&*self.dir.fs, self.folder, base).await;
+            let opened = Layout::open(&self.dir.fs, self.folder, base).await;
             opened.map_err(|error| self.offline("opening", &Kind::Layout.path(self.folder, base), &error))?
         } else {
             Layout::new(base, None)
@@ -44,7 +38,7 @@ impl<F: Fs> Loader<'_, F> {
         Ok(Cursor::new(self.open(Kind::Log, base).await?, layout, span, chunk))
     }
 
-    pub(super) async fn open_index(&self, kind: Kind, base: Offset) -> Result<Option<F::File>, StoreFault> {
+    pub(super) async fn open_index(&self, kind: Kind, base: Offset) -> Result<Option<AnyFile>, StoreFault> {
         let path = kind.path(self.folder, base);
         if_found(self.dir.fs.open(&path, Open::Existing).await).map_err(|error| self.offline("opening", &path, &error))
     }
@@ -114,7 +108,7 @@ impl<F: Fs> Loader<'_, F> {
     }
 
     /// The state of a walk after the last batch in the offset index; `None` if the batches contradict the indexes.
-    async fn resume(&self, cursor: &mut Cursor<F::File>, base: Offset, bytes: u64, mut tail: Tail) -> Result<Option<Walk>, StoreFault> {
+    async fn resume(&self, cursor: &mut Cursor, base: Offset, bytes: u64, mut tail: Tail) -> Result<Option<Walk>, StoreFault> {
         let (Some(entry), Some(time)) = (tail.offsets.last().copied(), tail.times.last().copied()) else {
             return Ok(Some(Walk::empty(base)));
         };
@@ -133,7 +127,7 @@ impl<F: Fs> Loader<'_, F> {
     /// Only the last `within` bytes are searched for a larger one: the layout file names it if it is further from the end.
     async fn confirm_newest(
         &self,
-        cursor: &mut Cursor<F::File>,
+        cursor: &mut Cursor,
         segment: &mut Segment,
         last_position: u64,
         within: u64,
@@ -195,7 +189,7 @@ impl<F: Fs> Loader<'_, F> {
 
     async fn read_index(&self, kind: Kind, base: Offset) -> Result<Bytes, StoreFault> {
         let path = kind.path(self.folder, base);
-        Ok(read_small(&*self.dir.fs, &path).await.map_err(|error| self.offline("reading", &path, &error))?.unwrap_or_default())
+        Ok(read_small(&self.dir.fs, &path).await.map_err(|error| self.offline("reading", &path, &error))?.unwrap_or_default())
     }
 
     /// Saves the layout that a walk over a whole segment has found. `next_base` is `None` for the active segment.
@@ -218,7 +212,7 @@ impl<F: Fs> Loader<'_, F> {
 
     /// Writes in place, so that the entries that stay survive a crash. They are written even if unchanged, since their sync may have failed.
     async fn update_layout(&mut self, inventory: &Inventory, base: Offset, update: impl FnOnce(&[u8]) -> Bytes) -> Result<(), StoreFault> {
-        let (fs, path) = (&*self.dir.fs, Kind::Layout.path(self.folder, base));
+        let (fs, path) = (&self.dir.fs, Kind::Layout.path(self.folder, base));
         let old = if inventory.indexes.contains(&(base, Kind::Layout)) { read_at_most(fs, &path, LARGE_BYTES).await } else { Ok(None) };
         let old = old.map_err(|error| self.offline("reading", &path, &error))?;
         let new = update(old.as_deref().unwrap_or_default());

@@ -7,7 +7,7 @@ use crate::store::meta::replace;
 use crate::store::replay::Replay;
 use crate::store::tasks::lock;
 use crate::store::walk::Walk;
-use crate::sys::fs::{Fs, Open};
+use crate::sys::fs::Open;
 use klamm_core::broker::EPOCH_FILE;
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::Aborted;
@@ -18,7 +18,7 @@ use std::io;
 /// A broker writes this beside its [`EPOCH_FILE`] before its first move between log directories, and never removes it.
 pub(crate) const STALE_LOGS_FILE: &str = "void-logs";
 
-impl<F: Fs> Loader<'_, F> {
+impl Loader<'_> {
     /// Adds the producers of deleted segments, if all snapshots are beyond the end of the log.
     pub(super) async fn complete_producers(
         &mut self,
@@ -54,7 +54,7 @@ impl<F: Fs> Loader<'_, F> {
             };
             producers.aborted_mut().mark_legacy();
             let path = snapshot_path(self.folder, *at);
-            replace(&*self.dir.fs, &path, producers.encode()).await.map_err(|error| self.dir.fault("replacing", &path, &error))?;
+            replace(&self.dir.fs, &path, producers.encode()).await.map_err(|error| self.dir.fault("replacing", &path, &error))?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use crate::store::cursor::{Cursor, Span};
 use crate::store::files::Kind;
 use crate::store::inventory::Inventory;
 use crate::store::layout::{Layout, if_found};
-use crate::sys::fs::{Fs, Open};
+use crate::sys::fs::{AnyFs, Open};
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::Aborted;
 use klamm_core::wire::batch::Batch;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 const READ_BYTES: usize = 8 << 10;
 
 /// Whether the log confirms every entry.
-pub(super) async fn is_confirmed<F: Fs>(fs: &F, folder: &str, inventory: &Inventory, aborted: &Aborted) -> io::Result<bool> {
+pub(super) async fn is_confirmed(fs: &AnyFs, folder: &str, inventory: &Inventory, aborted: &Aborted) -> io::Result<bool> {
     let mut stable = Offset::ZERO;
     for entry in aborted.iter() {
         let marker = batch_at(fs, folder, inventory, entry.last).await?.as_ref().and_then(Marker::of);
@@ -33,7 +33,7 @@ pub(super) async fn is_confirmed<F: Fs>(fs: &F, folder: &str, inventory: &Invent
 }
 
 /// The batch that holds `offset`, if it is there and intact.
-async fn batch_at<F: Fs>(fs: &F, folder: &str, inventory: &Inventory, offset: Offset) -> io::Result<Option<Batch>> {
+async fn batch_at(fs: &AnyFs, folder: &str, inventory: &Inventory, offset: Offset) -> io::Result<Option<Batch>> {
     let Some((&base, &bytes)) = inventory.logs.range(..=offset).next_back() else { return Ok(None) };
     let span = Span { base, bytes, end: Offset(i64::MAX), has_gaps: true, may_end_early: true, synced: None, epochs: Arc::default() };
     let mut cursor = Cursor::new(fs.open(&Kind::Log.path(folder, base), Open::Existing).await?, Layout::new(base, None), span, READ_BYTES);

@@ -6,12 +6,15 @@
 //! The real implementation retries two errors that are not disk failures: running out of file descriptors (`shortage`), and a full disk if
 //! the write may use the spare space (`spare`). It keeps no error state.
 
+mod erased;
 #[cfg(not(madsim))]
 mod lock;
 #[cfg(not(madsim))]
 mod shortage;
 #[cfg(not(madsim))]
 mod spare;
+
+pub(crate) use erased::{AnyFile, AnyFs, Boxed};
 
 use bytes::Bytes;
 use klamm_core::time::Timestamp;
