@@ -3,10 +3,10 @@
 //! is as written there; what is missing there is drawn as ever, and counted.
 
 use crate::actor::{self, ClientId};
+use crate::random::Random as _;
 use crate::trace::Trace;
 use klamm_core::rng::{self, Rng};
 use klamm_core::wire::ApiKey;
-use rand::Rng as _;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::hash::BuildHasherDefault;

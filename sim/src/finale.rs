@@ -9,13 +9,13 @@ use crate::check::Oracle;
 use crate::check::at_rest::Resources;
 use crate::health::Outage;
 use crate::plan::current::Plan;
+use crate::random::Random as _;
 use crate::stage::{FINALE, SCENARIOS, SECOND};
 use crate::workload::scenarios::{self, Scenario, Start};
 use crate::workload::{Book, canary};
 use klamm_core::config::Durability;
 use klamm_core::id::PartitionIndex;
 use klamm_core::rng::{self, Rng};
-use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 
 /// How often the finale looks at what it waits for.

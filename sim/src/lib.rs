@@ -19,6 +19,7 @@ mod operation;
 pub mod outcome;
 pub mod plan;
 mod process;
+mod random;
 mod reference;
 pub mod report;
 pub mod run;

@@ -20,9 +20,9 @@ mod traffic;
 pub(crate) mod transactions;
 mod words;
 
+use crate::random::Random as _;
 use klamm_core::rng::Rng;
 use klamm_core::wire::batch::Compression;
-use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -13,6 +13,7 @@ use crate::actor::{Actor, ClientId};
 use crate::plan::CompactionKnobs;
 use crate::plan::current::Plan;
 pub(crate) use crate::plan::{CLUSTER, LOG_DIRS, controller_endpoint};
+use crate::random::Random as _;
 use crate::show;
 use crate::workload::compacted::reader::Reader as KeyReader;
 use crate::workload::group::watch::Watch;
@@ -32,7 +33,6 @@ pub(crate) use ledger::{Ledger, struck};
 pub(crate) use nodes::{
     directories, directory, first_checkpoint, first_voters, meta, metadata_directory, owner, properties, seed_of, store_options,
 };
-use rand::Rng as _;
 pub(crate) use rot::{delete_corrupt_files, rot};
 pub(crate) use spoil::{SpoilBounds, restore_state_file, spoil};
 use std::time::Duration;

@@ -11,6 +11,7 @@
 
 use super::draft::directory::LOST;
 use super::image::Partition;
+use crate::collections::SharedSort as _;
 use crate::id::{BrokerId, Uuid};
 use crate::partition::PartitionId;
 use crate::wire::records::metadata::PartitionChangeRecord;
@@ -157,7 +158,7 @@ fn eligible(partition: &Partition, next: &Partition, lost: Option<BrokerId>, rul
     }
     let mut elr: Vec<BrokerId> = partition.elr.iter().chain(&partition.isr).copied().collect();
     elr.retain(|id| !next.isr.contains(id) && Some(*id) != lost && next.replicas.contains(id));
-    elr.sort_unstable();
+    elr.shared_sort();
     elr.dedup();
     elr
 }

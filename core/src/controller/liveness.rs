@@ -15,7 +15,7 @@
 use super::draft::Draft;
 use super::image::{Image, Registration};
 use super::plan::{Plan, Planner};
-use crate::collections::SortedMap;
+use crate::collections::{SharedSort as _, SortedMap};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Offset};
 use crate::time::Instant;
@@ -194,7 +194,7 @@ impl Liveness {
     /// one that is merely slow to find its successor. Here they go together, unless the cluster keeps no ELR: then one must stay in the ISR.
     pub fn expire(&mut self, now: Instant, planner: &mut Planner<'_>) -> Plan<Vec<BrokerId>> {
         let mut silent: Vec<_> = self.watched(planner.image).filter(|(heard, _)| now.since(*heard) >= self.session).collect();
-        silent.sort_unstable();
+        silent.shared_sort();
         let most = if planner.image.has_elr() { silent.len() } else { 1 };
         let silent: Vec<BrokerId> = silent.into_iter().map(|(_, id)| id).take(most).collect();
         Plan { records: planner.fence_brokers(&silent), response: silent }

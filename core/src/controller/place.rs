@@ -9,7 +9,7 @@
 
 use super::image::Image;
 use super::plan::Refusal;
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::mutant;
@@ -86,7 +86,7 @@ pub fn judge(image: &Image, replicas: &[BrokerId], factor: Option<usize>) -> Res
         return no("The manual partition assignment includes an empty replica list.".to_owned());
     }
     let mut sorted = replicas.to_vec();
-    sorted.sort_unstable();
+    sorted.shared_sort();
     for (at, id) in sorted.iter().enumerate() {
         if !image.brokers().contains_key(id) {
             return no(format!("The manual partition assignment includes broker {id}, but no such broker is registered."));

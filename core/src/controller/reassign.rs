@@ -13,6 +13,7 @@ use super::draft::Draft;
 use super::image::Partition;
 use super::place;
 use super::plan::{Plan, Planner, Refusal, outcome};
+use crate::collections::SharedSort as _;
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::partition::PartitionId;
@@ -90,10 +91,10 @@ fn towards(partition: &Partition, wanted: &[BrokerId]) -> Target {
     // for which the others have kept tombstones and transaction markers (docs/adr/0007).
     let counts = |id: &BrokerId| [&original, &partition.isr, &partition.elr, &partition.last_known_elr].iter().any(|ids| ids.contains(id));
     let mut removing: Vec<BrokerId> = partition.replicas.iter().copied().filter(|id| !wanted.contains(id) && counts(id)).collect();
-    removing.sort_unstable();
+    removing.shared_sort();
     // A replica that comes by the move under way still has to come.
     let mut adding: Vec<BrokerId> = wanted.iter().copied().filter(|id| !original.contains(id)).collect();
-    adding.sort_unstable();
+    adding.shared_sort();
     let replicas = wanted.iter().chain(&removing).copied().collect();
     Target { replicas, removing, adding, ..Target::of(partition) }
 }

@@ -5,6 +5,7 @@
 use super::image::{Change, Contradiction, Image, Registration, Resource, Topic};
 use super::record::{self, Entry, Record};
 use super::registration::ControllerRegistration;
+use crate::collections::SharedSort as _;
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex};
 use crate::mutant;
 use crate::time::Timestamp;
@@ -110,7 +111,7 @@ impl Image {
         }
         let unlike = |resource: &&Resource| self.properties(resource) != next.properties(resource);
         let mut unlike: Vec<&Resource> = self.configured().chain(next.configured()).filter(unlike).collect();
-        unlike.sort_unstable();
+        unlike.shared_sort();
         unlike.dedup();
         changes.extend(unlike.into_iter().map(|resource| Change::Configured { resource: resource.clone() }));
         // Something else may differ, for which it is enough to know that.

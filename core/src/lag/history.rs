@@ -3,6 +3,7 @@
 //! It holds at most [`POINTS_MAX`] points per group, in time order. Older points are further apart: the resolution is about a twentieth of
 //! a point's age.
 
+use crate::collections::SharedSort as _;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
 
@@ -45,7 +46,7 @@ impl History {
 
     /// Takes up what was remembered before a restart.
     pub(super) fn recall(&mut self, group: String, mut points: Vec<Point>) {
-        points.sort_unstable();
+        points.shared_sort();
         points.dedup_by_key(|(at, _)| *at);
         let excess = points.len().saturating_sub(POINTS_MAX);
         points.drain(..excess);

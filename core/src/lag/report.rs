@@ -5,6 +5,7 @@ use super::judge::judge;
 use super::window::{Commit, Window};
 use super::{Status, TimeLag, lag};
 use crate::client::TopicPartition;
+use crate::collections::SharedSort as _;
 use crate::time::Timestamp;
 use std::cmp::Reverse;
 
@@ -96,7 +97,7 @@ impl Cluster {
     fn judge_group(&self, group: &Group, now: Timestamp) -> GroupReport {
         let mut partitions = group.parts().map(|(part, consumed)| self.judge_partition(part, consumed, now)).collect::<Vec<_>>();
         // A stable sort: ties stay in the order of topics and partitions.
-        partitions.sort_by_key(|partition| Reverse((partition.status, partition.current_lag)));
+        partitions.shared_sort_by_key(|partition| Reverse((partition.status, partition.current_lag)));
         let full = partitions.iter().filter(|partition| partition.complete >= 1.0).count();
         GroupReport {
             status: partitions.first().map_or(Status::Ok, |worst| worst.status.min(Status::Err)),

@@ -4,7 +4,7 @@ use super::change::Change;
 use super::io::Tail;
 use super::round::Round;
 use super::voters::{Replica, Voter, Voters};
-use crate::collections::SortedMap;
+use crate::collections::{SharedSort as _, SortedMap};
 use crate::id::{BrokerId, Offset, Uuid};
 use crate::mutant;
 use crate::time::{Instant, Now, Timestamp};
@@ -91,7 +91,7 @@ impl Leader {
         } else {
             voters.iter().map(end).collect()
         };
-        ends.sort_unstable_by(|a, b| b.cmp(a));
+        ends.shared_sort_by(|a, b| b.cmp(a));
         ends.get(voters.majority() - 1).copied()
     }
 
@@ -117,7 +117,7 @@ impl Leader {
             self.progress(voter).map_or(since, |progress| progress.asked.at.max(since))
         };
         let mut times: Vec<Instant> = voters.iter().filter(|voter| !voter.is(me)).map(heard).collect();
-        times.sort_unstable_by(|a, b| b.cmp(a));
+        times.shared_sort_by(|a, b| b.cmp(a));
         let needed = voters.majority() - usize::from(voters.contains(me));
         needed.checked_sub(1).and_then(|last| times.get(last).copied())
     }
@@ -140,7 +140,7 @@ impl Leader {
     /// The voters but for this node, the most advanced first: who should lead next.
     pub(super) fn successors(&self, me: Replica, voters: &Voters) -> Vec<Replica> {
         let mut others: Vec<&Voter> = voters.iter().filter(|voter| !voter.is(me)).collect();
-        others.sort_by_key(|voter| std::cmp::Reverse(self.progress(voter).map(|progress| progress.end)));
+        others.shared_sort_by_key(|voter| std::cmp::Reverse(self.progress(voter).map(|progress| progress.end)));
         others.into_iter().map(Voter::replica).collect()
     }
 }

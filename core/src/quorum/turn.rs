@@ -5,6 +5,7 @@ use super::lead::Leader;
 use super::role::{Candidate, Follower, Known, Prospective, Resigned, Role, Unattached};
 use super::round::{Ask, Round};
 use super::{Election, Quorum, Replica, SOON};
+use crate::collections::SharedSort as _;
 use crate::id::{BrokerId, LeaderEpoch};
 use crate::probe;
 use crate::quorum::io::Action;
@@ -92,7 +93,7 @@ impl Quorum {
     fn lead(&mut self, now: Instant) -> bool {
         let Role::Candidate(candidate) = &self.role else { return false };
         let mut granting: Vec<BrokerId> = candidate.ballots.yes().chain([self.config.me]).collect();
-        granting.sort_unstable();
+        granting.shared_sort();
         let granting = granting.into_iter().filter_map(|id| self.voters().get(id).cloned()).collect();
         // On the disk before the first record is: so that a restart knows that this epoch was led (KAFKA-10527).
         self.save(Election { leader: Some(self.config.me), ..self.election });

@@ -7,6 +7,7 @@ use crate::sys::fs::{AnyFs, Fs};
 pub use crate::sys::host::host_name;
 use bytes::Bytes;
 use klamm_core::client::io::Address;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::config::quorum;
 use klamm_core::controller::security::BOOTSTRAP_FILE;
 use klamm_core::id::{BrokerId, DirId, Uuid};
@@ -220,7 +221,7 @@ pub async fn format_with<F: Fs>(plan: &Plan, bootstrap: Option<Bytes>, disks: &[
         }
     }
     // A format that is broken off may be made again as it was: as long as the metadata have no folder, no other one is this node's.
-    todo.sort_by_key(|(.., checkpoint)| checkpoint.is_none());
+    todo.shared_sort_by_key(|(.., checkpoint)| checkpoint.is_none());
     let mut done = Vec::new();
     for (path, fs, id, checkpoint) in todo {
         // Before the identity: what is formatted knows its voters.

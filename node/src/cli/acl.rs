@@ -7,6 +7,7 @@ use super::ask::{Bootstrap, accept, ask_any, run};
 use super::output::{Output, Table, outln};
 use crate::client::admin::{Admin, unexpected_response};
 use clap::{Args, Subcommand};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::protocol::Response;
 use klamm_core::security::acl::{self, Operation, PatternType, Permission, ResourceType};
 use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
@@ -154,7 +155,7 @@ fn print(title: &str, acls: Vec<acl::Acl>) {
 }
 
 fn table(mut acls: Vec<acl::Acl>) -> Table {
-    acls.sort();
+    acls.shared_sort();
     let rows = acls.iter().map(|it| {
         [it.resource.name(), &it.name, it.pattern.name(), &it.principal, &it.host, it.operation.name(), it.permission.name()]
             .map(Into::into)

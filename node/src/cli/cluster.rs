@@ -10,6 +10,7 @@ use super::configs::{self, BROKER};
 use super::output::{Output, Table, outln};
 use crate::client::admin::Admin;
 use clap::{Args, Subcommand};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::id::BrokerId;
 use serde_json::json;
 use std::time::Duration;
@@ -130,7 +131,7 @@ impl Config {
             return Ok(());
         }
         let mut found = configs::describe(admin, at.as_ref(), BROKER, &name).await?;
-        found.sort_by(|a, b| a.name.cmp(&b.name));
+        found.shared_sort_by(|a, b| a.name.cmp(&b.name));
         let rows = found.iter().filter_map(|config| {
             // `ConfigSource`
             let source = match config.config_source {

@@ -9,7 +9,7 @@ use crate::lag::owners;
 use clap::{Args, Subcommand};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
-use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::collections::{SharedSort as _, SortedMap, SortedSet};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{Offset, PartitionIndex};
 use klamm_core::protocol::{Request, Response};
@@ -106,7 +106,7 @@ async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
                 .map(|g| [g.group_id, g.group_state, if g.group_type.is_empty() { g.protocol_type } else { g.group_type }]),
         );
     }
-    rows.sort();
+    rows.shared_sort();
     let table = Table::new(["GROUP", "STATE", "TYPE"], rows.into_iter().map(|row| row.map(Into::into)));
     output.list(&table, "no groups yet; `klamm consume TOPIC --group NAME` creates one");
     Ok(())

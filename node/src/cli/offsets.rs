@@ -5,6 +5,7 @@ use super::time;
 use crate::client::admin::{Admin, unexpected_response};
 use crate::clock::Clock;
 use klamm_core::client::TopicPartition;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::id::Offset;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::time::Timestamp;
@@ -63,7 +64,7 @@ pub(super) async fn partitions(admin: &mut Admin, place: &str) -> Result<Vec<Top
         accept(&format!("`{place}`"), topic.error_code, None)?;
         parts.extend(topic.partitions.iter().map(|p| TopicPartition::new(place, p.partition_index.0)));
     }
-    parts.sort();
+    parts.shared_sort();
     Ok(parts)
 }
 

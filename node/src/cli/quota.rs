@@ -6,6 +6,7 @@ use super::output::{Output, Table, outln, printable};
 use crate::client::admin::{Admin, unexpected_response};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::protocol::Response;
 use klamm_core::security::quota::{
     CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, IP, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,
@@ -139,7 +140,7 @@ async fn describe(admin: &mut Admin) -> Result<Vec<describe_client_quotas::Entry
     let Response::DescribeClientQuotas(response) = response else { return Err(unexpected_response(&response)) };
     accept("cannot list quotas", response.error_code, response.error_message.as_deref())?;
     let mut entries = response.entries.unwrap_or_default();
-    entries.iter_mut().for_each(|entry| entry.entity.sort_by(|a, b| a.entity_type.cmp(&b.entity_type)));
+    entries.iter_mut().for_each(|entry| entry.entity.shared_sort_by(|a, b| a.entity_type.cmp(&b.entity_type)));
     Ok(entries)
 }
 
@@ -158,7 +159,7 @@ async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
     for entry in describe(admin).await? {
         quotas.extend(entry.values.iter().map(|it| (describe_entity(&entry.entity), it.key.clone(), it.value.get())));
     }
-    quotas.sort_by(|a, b| (&a.0, &a.1).cmp(&(&b.0, &b.1)));
+    quotas.shared_sort_by(|a, b| (&a.0, &a.1).cmp(&(&b.0, &b.1)));
     // A whole number is shown without `.0`.
     let rows = quotas.into_iter().map(|(entity, key, value)| [entity.into(), key.into(), value.to_string().parse().unwrap_or_default()]);
     output.list(&Table::new(["ENTITY", "QUOTA", "VALUE"], rows), "no quotas; set one with `klamm quota set`");

@@ -7,6 +7,7 @@ use super::offsets;
 use super::output::{Output, Table, ids, outln, printable};
 use crate::client::admin::{Admin, unexpected_response};
 use clap::{Args, Subcommand};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::id::Uuid;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
@@ -152,7 +153,7 @@ async fn create(admin: &mut Admin, name: String, num_partitions: i32, replicatio
 
 async fn list(admin: &mut Admin, internal: bool, output: Output) -> Result<(), String> {
     let mut topics = admin.metadata(None).await?.topics;
-    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    topics.shared_sort_by(|a, b| a.name.cmp(&b.name));
     let rows = topics.iter().filter(|topic| internal || !topic.is_internal).map(|topic| {
         [json!(topic.name), json!(topic.partitions.len()), json!(topic.partitions.first().map_or(0, |p| p.replica_nodes.len()))]
     });
@@ -165,7 +166,7 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
     for mut topic in admin.metadata(Some(names)).await?.topics {
         let name = topic.name.unwrap_or_default();
         accept(&format!("`{name}`"), topic.error_code, None)?;
-        topic.partitions.sort_by_key(|p| p.partition_index);
+        topic.partitions.shared_sort_by_key(|p| p.partition_index);
         let rows = topic.partitions.iter().map(|p| {
             let error = if output.json { Value::Null } else { json!(p.error_code.name()) };
             [

@@ -15,6 +15,7 @@ use klamm_core::client::TopicPartition;
 use klamm_core::client::io::{Address, Common};
 use klamm_core::client::producer;
 use klamm_core::client::producer::transactional::{Config, Event, TransactionalProducer};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::id::Offset;
 use klamm_core::protocol::Response;
 use klamm_core::wire::api::describe_transactions::{DescribeTransactionsRequest, TransactionState};
@@ -119,7 +120,7 @@ async fn find(admin: &mut Admin, request: ListTransactionsRequest) -> Result<Vec
 
 async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> Result<(), String> {
     let mut found = find(admin, ListTransactionsRequest { state_filters, ..Default::default() }).await?;
-    found.sort_by(|a, b| a.1.transactional_id.cmp(&b.1.transactional_id));
+    found.shared_sort_by(|a, b| a.1.transactional_id.cmp(&b.1.transactional_id));
     let rows = found
         .into_iter()
         .map(|(at, it)| [it.transactional_id.into(), it.transaction_state.into(), it.producer_id.0.into(), at.to_string().into()]);

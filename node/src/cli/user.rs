@@ -7,6 +7,7 @@ use super::scram::{self, ITERATIONS_DEFAULT};
 use crate::client::admin::{Admin, unexpected_response};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::Response;
 use klamm_core::security::Secret;
@@ -151,7 +152,7 @@ async fn describe(admin: &mut Admin, name: Option<&str>) -> Result<Vec<(String, 
             user.credential_infos.iter().filter_map(|info| Some((user.user.clone(), Scram::of_code(info.mechanism)?, info.iterations))),
         );
     }
-    found.sort();
+    found.shared_sort();
     Ok(found)
 }
 

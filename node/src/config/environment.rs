@@ -3,6 +3,7 @@
 use super::given::{CLIENT_VARIABLES, Given, Origin, key_of_variable};
 use super::jvm::SystemProperties;
 use super::{encoding, jaas, judge, properties};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::config::known;
 use std::path::Path;
 
@@ -35,7 +36,7 @@ pub fn read_kafka_image(given: &mut Given, secrets: &Path) -> Result<(), String>
     let secret_key = |name: &str| SECRET_FILES.iter().find(|(variable, _)| *variable == name).map(|(_, key)| *key);
     let mut variables = variables("KAFKA_")?;
     // A file overrides the variable that it stands for.
-    variables.sort_by_key(|variable| secret_key(&variable.name).is_some());
+    variables.shared_sort_by_key(|variable| secret_key(&variable.name).is_some());
     for Variable { name, key, value } in variables {
         let entries = match secret_key(&name) {
             None if key == "listeners" && value.is_empty() => continue,

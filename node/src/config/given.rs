@@ -3,6 +3,7 @@
 use super::jvm::SystemProperties;
 use super::secrets::{self, HIDDEN};
 use super::{encoding, properties};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::security::Secret;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -123,7 +124,7 @@ impl Given {
                 unknown.push(name);
             }
         }
-        unknown.sort();
+        unknown.shared_sort();
         unknown
     }
 

@@ -7,6 +7,7 @@ use super::files::Kind;
 use super::index::{Tail, relative, search};
 use crate::sys::fs::{AnyFile, AnyFs, Open};
 use bytes::{Buf as _, BufMut as _, Bytes};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::id::Offset;
 use klamm_core::log::segments::Segment;
 use std::io;
@@ -116,7 +117,7 @@ impl Layout {
             let (skipped, _) = search(file, ENTRY_BYTES, is_earlier).await?;
             let bytes = file.read_at(skipped * ENTRY_BYTES as u64, READ_BYTES).await?;
             self.block = bytes.chunks(ENTRY_BYTES).filter_map(|entry| Boundary::decode(base, entry)).collect();
-            self.block.sort_by_key(|it| it.position);
+            self.block.shared_sort_by_key(|it| it.position);
             self.covered = position..self.block.last().filter(|_| bytes.len() == READ_BYTES).map_or(u64::MAX, |last| last.position + 1);
         }
         Ok(self.block.binary_search_by_key(&position, |it| it.position).ok().map(|at| self.block[at]))

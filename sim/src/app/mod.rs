@@ -52,6 +52,7 @@ use crate::run::{Apps, run_apps};
 use crate::stage::{Player, SECOND};
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::{Book, topics_made};
+use klamm_core::collections::SharedSort as _;
 use std::future::Future;
 use std::ops::Range;
 use std::time::Duration;
@@ -171,7 +172,7 @@ impl World {
             plan.faults.retain(|(_, fault)| !fault.takes_a_disk());
         }
         plan.faults.extend(&self.faults);
-        plan.faults.sort_by_key(|(at, _)| *at);
+        plan.faults.shared_sort_by_key(|(at, _)| *at);
         plan
     }
 }

@@ -2,7 +2,7 @@
 
 use super::How;
 use super::sweep::run_through;
-use klamm_core::collections::SortedMap;
+use klamm_core::collections::{SharedSort as _, SortedMap};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -72,7 +72,7 @@ fn named(of_macro: &str, folders: &[&str]) -> Result<Named, String> {
 fn collect(root: &Path, folder: &Path, of_macro: &str, names: &mut Named) -> io::Result<()> {
     let mut paths =
         std::fs::read_dir(root.join(folder))?.map(|entry| Ok(folder.join(entry?.file_name()))).collect::<io::Result<Vec<_>>>()?;
-    paths.sort();
+    paths.shared_sort();
     for path in paths {
         if root.join(&path).is_dir() {
             collect(root, &path, of_macro, names)?;

@@ -4,7 +4,7 @@ use super::sweep::{run_all, run_through};
 use super::{How, Job, Tier, replay_line, word};
 use crate::damage::Trial;
 use crate::plan::{Profile, Traffic};
-use klamm_core::collections::SortedMap;
+use klamm_core::collections::{SharedSort as _, SortedMap};
 use klamm_core::probe::Mutation;
 use std::process::ExitCode;
 
@@ -223,7 +223,7 @@ fn is_clean_without(number: u64, how: How) -> bool {
 
 /// The value below which so many of a hundred lie.
 fn quantile(mut all: Vec<u64>, percent: usize) -> Option<u64> {
-    all.sort_unstable();
+    all.shared_sort();
     all.get((all.len() * percent).div_ceil(100).saturating_sub(1)).copied()
 }
 

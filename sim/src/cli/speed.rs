@@ -2,6 +2,7 @@
 
 use super::{Job, Tier};
 use crate::plan::current::Plan;
+use klamm_core::collections::SharedSort as _;
 use std::process::ExitCode;
 
 /// The median of so many is told: the first run of a process waits for its memory, and any may share its core.
@@ -13,7 +14,7 @@ pub(super) fn speed() -> ExitCode {
         for (name, plan) in [("busy", plain.clone()), ("quiet", plain.clone().quiet())] {
             let job = Job::of_plan(plan, tier);
             let mut runs: Vec<_> = (0..RUNS).map(|_| job.run_apart()).collect();
-            runs.sort_by_key(|ran| ran.cpu);
+            runs.shared_sort_by_key(|ran| ran.cpu);
             let ran = &runs[RUNS / 2];
             if let Some(violation) = ran.violations().first() {
                 println!("violation: {violation}");

@@ -1,6 +1,7 @@
 //! The totals of many runs, and their report.
 
 use super::{How, Ran};
+use klamm_core::collections::SharedSort as _;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +69,7 @@ impl Summary {
 }
 
 fn median(of: &mut [u64]) -> u64 {
-    of.sort_unstable();
+    of.shared_sort();
     of.get(of.len() / 2).copied().unwrap_or(0)
 }
 
@@ -84,7 +85,7 @@ impl Summary {
         for (name, (planned, bit)) in &self.faults {
             println!("fault {name:12} planned {planned:7} took effect {bit:7}");
         }
-        self.failed.sort();
+        self.failed.shared_sort();
         for (seed, violations) in self.failed.iter().take(20) {
             let more = violations.len().saturating_sub(WORDS_MAX);
             let and_more = if more > 0 { format!(" | and {more} more") } else { String::new() };

@@ -25,6 +25,7 @@ use crate::actor::Actor;
 use crate::chance::{Chance, Matter};
 use crate::check::Oracle;
 pub use crate::outcome::Counts;
+use crate::random::Random as _;
 use crate::report::{Recorder, State};
 use crate::trace::Trace;
 use clock::Clock;
@@ -35,7 +36,6 @@ use klamm_core::collections::SortedMap;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::Now;
 use net::Net;
-use rand::Rng as _;
 use std::collections::BTreeSet;
 
 /// Something that is to come.

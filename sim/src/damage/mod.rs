@@ -9,10 +9,10 @@ mod ledger;
 mod scenario;
 mod targets;
 
+use crate::random::Random as _;
 use clients::{Case, INTACT, TOPICS, Topic, VICTIM};
 use cluster::Cluster;
 use klamm_core::rng;
-use rand::Rng as _;
 use scenario::{First, Scenario, State};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use targets::{Exists, Target};

@@ -5,6 +5,7 @@ use super::cluster::{Cluster, NODES, TIMEOUT};
 use super::targets::{Exists, Flip, Target, is_known, kind_of};
 use crate::check::corruption::{names_log, reports_corruption};
 use crate::disk::Disk;
+use crate::random::Random as _;
 use crate::stage::LOG_DIRS;
 use crate::workload::script::{Outcome, require};
 use klamm_core::config::quorum::METADATA_FOLDER;
@@ -14,7 +15,6 @@ use klamm_core::partition::{OFFSETS_TOPIC, Partition, TRANSACTIONS_TOPIC};
 use klamm_core::rng::Rng;
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
 use klamm_core::wire::api::elect_leaders::ElectLeadersRequest;
-use rand::Rng as _;
 use std::time::Duration;
 
 /// How long a step gets that undetected damage may block. It has to be complete only after the scrubber has run.

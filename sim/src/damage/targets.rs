@@ -2,12 +2,12 @@
 
 use crate::cluster::node::Node;
 use crate::disk::Disk;
+use crate::random::Random as _;
 use crate::run::wait_for;
 use bytes::Bytes;
 use klamm::fs::Fs as _;
 use klamm_core::rng::Rng;
 use klamm_core::wire::batch::{Batch, CRC_FROM};
-use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 use std::ops::Range;
 

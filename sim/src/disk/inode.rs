@@ -1,7 +1,7 @@
 //! One file's bytes: what is durable, what the running process sees, and the writes between the two.
 
+use crate::random::Random as _;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
 use rand::seq::SliceRandom as _;
 
 /// A write is torn at multiples of this.

@@ -14,10 +14,10 @@ mod inode;
 pub use fs::{Disk, Handle};
 
 use crate::chance::Lot;
+use crate::random::Random as _;
 use inode::Inode;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::rng;
-use rand::Rng as _;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;

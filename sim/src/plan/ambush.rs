@@ -2,9 +2,10 @@
 
 use super::current::Fault;
 use super::{LOAD, MS, SECOND, TopicKnobs};
+use crate::random::Random as _;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::config::Durability;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
 
 /// In half of the runs one to four ambushes more.
 pub(super) fn with(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
@@ -23,7 +24,7 @@ pub(super) fn with(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &
         };
         faults.push((rng.random_range(2 * SECOND..LOAD - 2 * SECOND), ambush));
     }
-    faults.sort_unstable();
+    faults.shared_sort();
     faults
 }
 
@@ -33,7 +34,7 @@ pub(super) fn losing_one(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u
     faults.retain(|(_, fault)| !fault.may_end_badly());
     let (after, down) = (rng.random_range(0..200), rng.random_range(MS..SECOND));
     faults.push((rng.random_range(4 * SECOND..LOAD - 2 * SECOND), Fault::PowerLoss { after, down }));
-    faults.sort_unstable();
+    faults.shared_sort();
     faults
 }
 

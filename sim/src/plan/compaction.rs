@@ -1,8 +1,8 @@
 //! The compacted topic of a run, and how eagerly logs are cleaned: those of groups' offsets too.
 
 use super::pick;
+use crate::random::Random as _;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
 /// What the cleaner has to do.

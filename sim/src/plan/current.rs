@@ -7,9 +7,10 @@ use super::{
 };
 use super::{LOAD, PARTITIONS, SECOND, controllers_of, metadata, operator, pick, producer, refine, some_nodes, trim};
 use super::{ambush, compaction, fault, fetchers, group, quorum, topics, words};
+use crate::random::Random as _;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::config::Durability;
 use klamm_core::rng;
-use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -352,7 +353,7 @@ impl Plan {
         faults = fault::with_laggards(faults, lag_ms, &mut rng::stream(self.seed, "laggards"));
         faults = fault::with_relocations(faults, &mut rng::stream(self.seed, "relocations"));
         faults = fault::with_garbles(faults, &mut rng::stream(self.seed, "garbles"));
-        faults.sort_unstable();
+        faults.shared_sort();
         let metadata = self.metadata.map(|knobs| MetadataKnobs { deadly: knobs.deadly && !loses_one, ..knobs });
         let mut producers = self.producers;
         if self.trim.is_some() {

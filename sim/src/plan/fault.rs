@@ -1,9 +1,10 @@
 //! What goes wrong in a run, and when.
 
 use super::{LOAD, MS, SECOND, pick};
+use crate::random::Random as _;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::config::Durability;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
 use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -315,7 +316,7 @@ pub(super) fn faults(durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)>
             all.push((rng.random_range(2 * SECOND..LOAD - 2 * SECOND), fault(kind, rng)));
         }
     }
-    all.sort_unstable();
+    all.shared_sort();
     all
 }
 
@@ -327,7 +328,7 @@ pub(super) fn with_broken_disks(mut faults: Vec<(u64, Fault)>, durability: Durab
     for _ in 0..rng.random_range(1..=4) {
         faults.push((rng.random_range(2 * SECOND..LOAD - 2 * SECOND), Fault::BreakDisk { lasts: rng.random_range(50 * MS..6 * SECOND) }));
     }
-    faults.sort_unstable();
+    faults.shared_sort();
     faults
 }
 
@@ -349,7 +350,7 @@ pub(super) fn with_full_second_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rn
             let lasts = rng.random_range(SECOND..10 * SECOND);
             faults.push((rng.random_range(2 * SECOND..LOAD - 2 * SECOND), Fault::FillSecondDisk { lasts }));
         }
-        faults.sort_unstable();
+        faults.shared_sort();
     }
     faults
 }
@@ -443,7 +444,7 @@ fn at_starts(faults: &mut Vec<(u64, Fault)>, most: u32, rng: &mut Rng, mut fault
             faults.push((at + MS, Fault::Restart { down: rng.random_range(10 * MS..SECOND) }));
         }
     }
-    faults.sort_unstable();
+    faults.shared_sort();
 }
 
 /// In a quarter of the runs files are spoilt. Where records are `deleted`, a snapshot may be all that remembers a producer.

@@ -1,8 +1,8 @@
 //! How followers fetch from their leaders.
 
 use super::{MS, pick};
+use crate::random::Random as _;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
 /// How much a follower asks for, and how long it waits for that.

@@ -1,9 +1,9 @@
 //! The groups of a run, and how their members live.
 
 use super::{pick, words};
+use crate::random::Random as _;
 use klamm_core::client::assign::Assignor;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

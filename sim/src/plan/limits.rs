@@ -1,8 +1,8 @@
 //! The runs in which the limits on what clients can create are small enough for the `limits` scenario to reach. The workloads stay below them.
 
 use super::current::Plan;
+use crate::random::Random as _;
 use klamm_core::rng;
-use rand::Rng as _;
 
 pub(crate) const PRODUCERS_PER_PARTITION: usize = 150;
 pub(crate) const PRODUCERS_PER_BROKER: usize = 600;

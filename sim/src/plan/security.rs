@@ -1,9 +1,9 @@
 //! The runs that have an authorizer, SASL and quotas, and who is who in them.
 
 use super::current::Plan;
+use crate::random::Random as _;
 use klamm_core::rng;
 use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
-use rand::Rng as _;
 use std::time::Duration;
 
 /// The listener of brokers that needs a login.

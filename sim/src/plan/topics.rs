@@ -1,8 +1,8 @@
 //! The topics of a cluster's run: how many replicas each has, and how many of them must be in sync.
 
 use super::pick;
+use crate::random::Random as _;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
 /// One topic.

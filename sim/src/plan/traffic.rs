@@ -2,9 +2,9 @@
 //! second, and has what heavy traffic lacks, logs that rest and epochs without a record. Heavy traffic has long queues, and thousands of segments.
 
 use super::current::Plan;
+use crate::random::Random as _;
 use clap::ValueEnum;
 use klamm_core::rng;
-use rand::Rng as _;
 
 /// Of so many seeds one has heavy traffic: a sweep spends about as long on it as on the others together.
 const HEAVY_ONE_IN: u32 = 8;

@@ -2,8 +2,8 @@
 
 use super::current::Plan;
 use super::pick;
+use crate::random::Random as _;
 use klamm_core::rng;
-use rand::Rng as _;
 use std::time::Duration;
 
 /// The transactions' input, which a processor copies to `OUTPUT`.

@@ -8,12 +8,13 @@ pub use client::{Consumer, Producer, Received};
 pub use transactional::TransactionalProducer;
 
 use crate::actor::{Actor, FromClient, ToClient};
+use crate::random::Random as _;
 use klamm_core::client::consumer::{self, GroupConfig, Isolation, Reset};
 use klamm_core::client::io::{Address, Common};
 use klamm_core::client::producer;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::rng;
 use klamm_core::time::{Instant, Now, Timestamp};
-use rand::Rng as _;
 use shell::Shell;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -182,7 +183,7 @@ impl Supervisor {
         let count = if until == 0 { 0 } else { rng.random_range(0..=CRASHES_MAX) };
         let crash = |_| (Instant(rng.random_range(0..until)), Duration::from_millis(rng.random_range(1..5_000)));
         let mut crashes: Vec<(Instant, Duration)> = (0..count).map(crash).collect();
-        crashes.sort_unstable_by(|one, other| other.cmp(one));
+        crashes.shared_sort_by(|one, other| other.cmp(one));
         let process = Process { shell: Rc::default(), seed: rng.random(), at, life: 0 };
         let bell = Arc::new(Bell(AtomicBool::new(false)));
         Self { main, may_start, process, state: State::Down(Instant::default()), crashes, bell, out: VecDeque::new() }

@@ -1,6 +1,6 @@
 //! What clients did: each operation from its beginning to its end, in lanes, so that no two of one lane overlap.
 
-use klamm_core::collections::SortedMap;
+use klamm_core::collections::{SharedSort as _, SortedMap};
 use klamm_jepsen::history::{Action, History, Mop, Op, Process, Stage};
 use std::collections::BTreeSet;
 
@@ -56,7 +56,7 @@ impl Deeds {
             }
             deeds.add(deeds_of, &kinds);
         }
-        deeds.all.sort_by_key(|deed| deed.from);
+        deeds.all.shared_sort_by_key(|deed| deed.from);
         deeds
     }
 
@@ -68,7 +68,7 @@ impl Deeds {
             span.1 = span.1.max(deed.until.unwrap_or(deed.from));
         }
         let mut by_time: Vec<(u64, u64, u32)> = spans.into_iter().map(|(process, (from, until))| (from, until, process)).collect();
-        by_time.sort_unstable();
+        by_time.shared_sort();
         let mut taken: SortedMap<&str, Vec<(usize, u64)>> = SortedMap::new();
         let mut lane_of: SortedMap<u32, usize> = SortedMap::new();
         for (from, until, process) in by_time {

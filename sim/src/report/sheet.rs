@@ -7,6 +7,7 @@ use super::recording::{Band, Part, Point, Recording, State, Track};
 use super::story::{Line, story};
 use super::thin;
 use klamm_core::broker::io::Level;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::id::BrokerId;
 use klamm_jepsen::history::{History, Key, Mop, Stage};
 use serde::Serialize;
@@ -273,9 +274,9 @@ fn point_line(point: &Point) -> PointLine {
 fn deed_lines(deeds: &[Deed], focus: u64) -> (Vec<DeedLine>, usize) {
     let mut kept: Vec<&Deed> = deeds.iter().filter(|deed| !deed.is_empty()).collect();
     if kept.len() > DEEDS_MAX {
-        kept.sort_by_key(|deed| (deed.stage == Some(Stage::Ok), deed.from.abs_diff(focus)));
+        kept.shared_sort_by_key(|deed| (deed.stage == Some(Stage::Ok), deed.from.abs_diff(focus)));
         kept.truncate(DEEDS_MAX);
-        kept.sort_by_key(|deed| deed.from);
+        kept.shared_sort_by_key(|deed| deed.from);
     }
     let line = |deed: &&Deed| -> DeedLine {
         let touched = deed.touched.iter().map(|touched| (touched.key, touched.first, touched.last, touched.count)).collect();
@@ -293,12 +294,12 @@ fn message_lines(messages: &VecDeque<Message>, moments: &[u64]) -> (Vec<&'static
         let distance = |message: &Message| moments.iter().map(|moment| message.sent.abs_diff(*moment)).min().unwrap_or(message.sent);
         let is_common = |message: &Message| ["Fetch", "Produce", "BrokerHeartbeat", "Metadata", "Heartbeat"].contains(&message.api);
         let is_of_client = |message: &Message| matches!((message.from, message.to), (End::Client(_), _) | (_, End::Client(_)));
-        kept.sort_by_key(|message| {
+        kept.shared_sort_by_key(|message| {
             let is_rare = !is_common(message) && !is_of_client(message);
             (if is_rare { 0 } else { distance(message) << u32::from(is_of_client(message)) }, message.sent)
         });
         kept.truncate(MESSAGES_MAX);
-        kept.sort_by_key(|message| message.sent);
+        kept.shared_sort_by_key(|message| message.sent);
     }
     let names: BTreeSet<&'static str> = kept.iter().map(|message| message.api).collect();
     let names: Vec<&'static str> = names.into_iter().collect();

@@ -4,7 +4,7 @@ use super::finding::{self, Finding, Witness};
 use super::messages::{End, Message};
 use super::recording::{Band, Part, Point, Recording, State, Track};
 use super::thin;
-use klamm_core::collections::SortedSet;
+use klamm_core::collections::{SharedSort as _, SortedSet};
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::id::BrokerId;
 use klamm_jepsen::history::Stage;
@@ -72,7 +72,7 @@ pub(super) fn story(recording: &Recording, finding: &Finding, witness: Option<&W
         lines.extend(acknowledged(recording, number, finding.at));
     }
     lines.retain(|line| line.at <= finding.at);
-    lines.sort_by_key(|line| line.at);
+    lines.shared_sort_by_key(|line| line.at);
     keep_behind_loss(&mut lines);
     let others = lines.iter().filter(|line| !line.stays).count();
     let mut to_skip = others.saturating_sub(BEFORE_MAX);

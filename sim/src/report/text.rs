@@ -1,7 +1,7 @@
 //! The report as text: the same timeline, one line an event.
 
 use super::sheet::Sheet;
-use klamm_core::collections::SortedMap;
+use klamm_core::collections::{SharedSort as _, SortedMap};
 use std::fmt::Write as _;
 
 /// So many messages of a group are shown.
@@ -33,7 +33,7 @@ pub fn text(sheet: &Sheet) -> String {
     all.extend(sheet.notes.iter().map(|(at, node, level, what)| (*at, i64::from(*node), *level, what.as_str())));
     let ends = sheet.deeds.iter().filter(|deed| deed.5 != "ok").map(|deed| (deed.2, -1, deed.5, deed.7.as_str()));
     all.extend(ends);
-    all.sort_by_key(|(at, ..)| *at);
+    all.shared_sort_by_key(|(at, ..)| *at);
     for (at, node, kind, what) in all {
         line(&mut text, at, node, kind, what);
     }
@@ -48,7 +48,7 @@ fn groups_in(what: &str) -> Vec<&str> {
     let is_group =
         |word: &&str| word.strip_prefix('g').is_some_and(|number| !number.is_empty() && number.bytes().all(|it| it.is_ascii_digit()));
     let mut groups: Vec<&str> = what.split(|letter: char| !letter.is_alphanumeric()).filter(is_group).collect();
-    groups.sort_unstable();
+    groups.shared_sort();
     groups.dedup();
     groups
 }

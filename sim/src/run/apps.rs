@@ -4,9 +4,9 @@ use super::Runner;
 use crate::actor::ClientId;
 use crate::chance::Chance;
 use crate::plan::current::Plan;
+use crate::random::Random as _;
 use crate::report::Recorder;
 use crate::stage::{self, Player, SECOND};
-use rand::Rng as _;
 use std::time::Duration;
 
 /// Applications must be done within this, once all is healed.

@@ -10,13 +10,13 @@
 use super::{Alarm, Runner};
 use crate::cluster::mesh::Proposal;
 use crate::plan::current::Fault;
+use crate::random::Random as _;
 use crate::stage::SECOND;
 use klamm_core::id::{BrokerId, Offset};
 use klamm_core::partition::PartitionId;
 use klamm_core::partition::isr::Isr;
 use klamm_core::partition::leader::Leader;
 use klamm_core::wire::api::alter_partition::PartitionData;
-use rand::Rng as _;
 
 /// So often a broker stops and starts until such a moment comes, and so long it has for that.
 const TRIES: u32 = 4;

@@ -5,11 +5,11 @@ use crate::chance::Matter;
 use crate::cluster::mesh::{Ambush, Garble};
 use crate::disk::Bites;
 use crate::plan::current::Fault;
+use crate::random::Random as _;
 use crate::stage::{self, NODE, ROLLING_PAUSE, Relay, SECOND};
 use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, Offset};
-use rand::Rng as _;
 
 impl Runner {
     pub(super) fn strike(&mut self, at: usize) {

@@ -6,6 +6,7 @@ use crate::chance::{Chance, Matter};
 use crate::plan::current::{Fault, Plan};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::plan::{CompactionKnobs, DRIFT_MAX, GroupKnobs, ProducerKnobs, TopicKnobs};
+use crate::random::Random as _;
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::compacted::{self, reader::Reader as KeyReader, writer::Writer as KeyWriter};
 use crate::workload::dir_moves::DirMoves;
@@ -34,7 +35,6 @@ use klamm_core::client::producer::{Acks, Config as ProducerConfig};
 use klamm_core::id::BrokerId;
 use klamm_core::time::Instant;
 use klamm_jepsen::history::Key;
-use rand::Rng as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

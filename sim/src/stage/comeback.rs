@@ -3,8 +3,8 @@
 use super::SECOND;
 use crate::chance::{Chance, Matter};
 use crate::plan::current::Plan;
+use crate::random::Random as _;
 use klamm_core::config::Durability;
-use rand::Rng as _;
 
 /// Other nodes crash before the restarted one has caught up.
 pub(crate) struct Relay {

@@ -3,6 +3,7 @@
 use super::NODE;
 use crate::plan::current::Plan;
 use crate::plan::{CLUSTER, GROUP_BYTES_MAX, controller_endpoint, limits};
+use crate::random::Random as _;
 use bytes::Bytes;
 use klamm::store::{Identity, MetaProperties, Options as StoreOptions};
 use klamm_core::config::{Durability, quorum};
@@ -11,7 +12,6 @@ use klamm_core::quorum::Replica as Voter;
 use klamm_core::rng;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::records::control::first_checkpoint as first_checkpoint_of;
-use rand::Rng as _;
 use std::collections::BTreeSet;
 
 /// Kafka's selector that sends clients to replicas in their rack.

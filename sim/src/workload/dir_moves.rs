@@ -5,6 +5,7 @@ use super::{Book, PARTITIONS, compacted};
 use crate::plan::LOG_DIRS;
 use crate::plan::current::Plan;
 use crate::plan::transactions::KEYED;
+use crate::random::Random as _;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use klamm_core::collections::SortedSet;
@@ -15,7 +16,6 @@ use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::alter_replica_log_dirs::{AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest};
 use klamm_core::wire::api::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 use std::time::Duration;
 

@@ -3,6 +3,7 @@
 
 use super::partition_name;
 use super::{Book, key_of, place};
+use crate::random::Random as _;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use klamm_core::client::TopicPartition;
@@ -16,7 +17,6 @@ use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsParti
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use klamm_core::wire::api::offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic};
 use klamm_jepsen::history::Key;
-use rand::Rng as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! A topic that is made, filled, read and deleted over and over under one name: nothing of one incarnation may be seen in the next.
 
 use super::Book;
+use crate::random::Random as _;
 use crate::show;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
@@ -17,7 +18,6 @@ use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload, Records};
-use rand::Rng as _;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

@@ -5,15 +5,16 @@
 use super::Book;
 use crate::plan::TopicKnobs;
 use crate::plan::current::{Fault, Plan};
+use crate::random::Random as _;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::config::Durability;
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use rand::Rng as _;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ impl Minimum {
         };
         let fall = |(at, fault): &(u64, Fault)| matches!(fault, Fault::Laggards { .. }).then_some((Instant(*at), 1));
         let mut tides: Vec<(Instant, i16)> = plan.faults.iter().filter_map(&mut rise).chain(plan.faults.iter().filter_map(fall)).collect();
-        tides.sort_unstable_by(|one, other| other.cmp(one));
+        tides.shared_sort_by(|one, other| other.cmp(one));
         Self { topics, every, book, rng, next, tides }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Book, PARTITIONS, compacted, sequence};
 use crate::plan::current::Plan;
+use crate::random::Random as _;
 use crate::show;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
@@ -13,7 +14,6 @@ use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
 use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_core::wire::api::list_partition_reassignments::{ListPartitionReassignmentsRequest, OngoingPartitionReassignment};
-use rand::Rng as _;
 use rand::seq::SliceRandom as _;
 use std::time::Duration;
 

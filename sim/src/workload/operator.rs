@@ -1,6 +1,7 @@
 //! An operator at work while clients are: changes the settings of topics and looks whether they took, and gives a topic more partitions.
 
 use super::{Book, PARTITIONS};
+use crate::random::Random as _;
 use crate::show;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
@@ -11,7 +12,6 @@ use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use rand::Rng as _;
 use std::time::Duration;
 
 /// A topic, as the requests about settings number it.

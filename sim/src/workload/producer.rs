@@ -3,6 +3,7 @@
 use super::partition_name;
 use super::{Book, encode, place};
 use crate::actor::{Actor, FromClient, ToClient};
+use crate::random::Random as _;
 use crate::show;
 use klamm_core::client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};
 use klamm_core::client::{Effect, Input, TopicPartition};
@@ -14,7 +15,6 @@ use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::record::Payload;
 use klamm_jepsen::history::{Action, Completion, Key, Offset, Process, Value};
-use rand::Rng as _;
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The one duplicate that idempotence allows, in Kafka as here. A replica that begins anew where its leader's log does knows no producer of what was
 //! deleted before. When it leads, it takes a batch once more of which its producer was still in doubt.
 
-use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::collections::{SharedSort as _, SortedMap, SortedSet};
 use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Process, Stage, Value};
 
 /// The same history, in which such a record is two: the copy that was not acknowledged is sent at the same time, by a process of its own.
@@ -60,7 +60,7 @@ fn copies(history: &History, restarts: &SortedSet<(Key, Offset)>) -> SortedMap<(
         }
     }
     places.extend(&acknowledged);
-    places.sort_unstable();
+    places.shared_sort();
     places.dedup();
     let copy = |places: &[(Key, Value, Offset)]| {
         let &[(key, value, first), (.., second)] = places else { return None };

@@ -2,6 +2,7 @@
 //! answer is known beforehand, whatever the node has been through.
 
 use super::Book;
+use crate::random::Random as _;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
@@ -13,7 +14,6 @@ use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_core::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use rand::Rng as _;
 use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;

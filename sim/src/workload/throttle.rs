@@ -2,6 +2,7 @@
 
 use super::Book;
 use crate::plan::current::Plan;
+use crate::random::Random as _;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
@@ -9,7 +10,6 @@ use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
-use rand::Rng as _;
 use std::time::Duration;
 
 /// A broker, as the requests about settings number it; without a name, all of them.

@@ -5,6 +5,7 @@
 
 use super::partition_name;
 use super::{Book, place};
+use crate::random::Random as _;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
@@ -14,7 +15,6 @@ use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now, Timestamp};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_jepsen::history::Key;
-use rand::Rng as _;
 use std::time::Duration;
 
 /// Of the largest time, as `ListOffsets` names it.

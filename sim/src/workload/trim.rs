@@ -3,6 +3,7 @@
 
 use super::partition_name;
 use super::{Book, place};
+use crate::random::Random as _;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
 use klamm_core::error::ErrorCode;
@@ -12,7 +13,6 @@ use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use klamm_jepsen::history::Key;
-use rand::Rng as _;
 use std::time::Duration;
 
 /// In place of an offset: all that is committed.

@@ -7,6 +7,7 @@
 use super::Book;
 use crate::plan::current::Plan;
 use crate::plan::{CLUSTER, QuorumKnobs, controller_endpoint};
+use crate::random::Random as _;
 use crate::show;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
@@ -20,7 +21,6 @@ use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData};
 use klamm_core::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
-use rand::Rng as _;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;

@@ -8,6 +8,7 @@ use crate::broker::metadata::internal_topics;
 use crate::broker::replica::{METADATA, Traffic};
 use crate::broker::storage::LogManager;
 use crate::broker::view::View;
+use crate::collections::SharedSort as _;
 use crate::controller::Image;
 use crate::id::{BrokerId, DirId, LeaderEpoch, Offset, PartitionIndex};
 use crate::log::Log;
@@ -133,7 +134,7 @@ impl View<'_> {
         let image = metadata.image();
         let mut partitions: Vec<ReplicaGauges> =
             self.partitions().filter(|p| p.id != METADATA).map(|p| ReplicaGauges::of(cx, image, p)).collect();
-        partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+        partitions.shared_sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         let listeners = cx.config().endpoints.iter().chain(&cx.config().controllers);
         let mut connections: BTreeMap<String, usize> = listeners.map(|listener| (listener.name.clone(), 0)).collect();
         api.connections.listeners().for_each(|id| *connections.entry(cx.config().listener_name(id).to_owned()).or_default() += 1);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Topic, TopicPartition};
+use crate::collections::SharedSort as _;
 use crate::id::PartitionIndex;
 
 mod ranges;
@@ -92,7 +93,7 @@ pub struct Member {
 /// The members in Kafka's order: static ones by instance id, then the others by member id.
 fn in_order(members: &BTreeMap<MemberId, Member>) -> Vec<(&MemberId, &Member)> {
     let mut ordered: Vec<(&MemberId, &Member)> = members.iter().collect();
-    ordered.sort_by_key(|(id, member)| (member.instance.is_none(), member.instance.as_deref(), *id));
+    ordered.shared_sort_by_key(|(id, member)| (member.instance.is_none(), member.instance.as_deref(), *id));
     ordered
 }
 

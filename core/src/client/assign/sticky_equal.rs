@@ -1,7 +1,7 @@
 //! The sticky algorithm for members with identical subscriptions. Each gets `n / m` partitions or one more, and keeps as many of its
 //! current ones as possible.
 
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 use std::collections::VecDeque;
 
 use super::sticky::{Part, Problem, Solution, Who};
@@ -48,7 +48,7 @@ impl Builder<'_> {
     /// Lets one member keep what it had, up to its share. Of a surplus it keeps low partition numbers.
     fn keep(&mut self, who: Who) {
         let mut owned = self.problem.owned[who].clone();
-        owned.sort_by_key(|(topic, number)| (*number, *topic));
+        owned.shared_sort_by_key(|(topic, number)| (*number, *topic));
         owned.retain(|part| !self.problem.disputed.contains(part));
         let share = if owned.len() < self.least {
             self.below_least.push(who);

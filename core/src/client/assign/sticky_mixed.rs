@@ -1,7 +1,7 @@
 //! The sticky algorithm for members with different subscriptions. It keeps valid assignments, gives the remaining partitions to the least
 //! loaded subscribers, then moves partitions while that improves the balance.
 
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 
 use super::sticky::{Part, Problem, Solution, Who};
 use crate::probe;
@@ -63,7 +63,7 @@ impl<'a> Builder<'a> {
     /// All partitions, those of the topics with the fewest subscribers first.
     fn parts_scarcest_first(&self) -> Vec<Part> {
         let mut parts: Vec<Part> = self.problem.all_parts().collect();
-        parts.sort_by_key(|part| (self.wanted_by[part.0].len(), *part));
+        parts.shared_sort_by_key(|part| (self.wanted_by[part.0].len(), *part));
         parts
     }
 

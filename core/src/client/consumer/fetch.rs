@@ -3,7 +3,7 @@
 //!
 //! Every fetch is a full fetch; fetch sessions (KIP-227) are not used.
 
-use crate::collections::SortedMap;
+use crate::collections::{SharedSort as _, SortedMap};
 use std::collections::BTreeMap;
 
 use super::group::Group;
@@ -150,7 +150,7 @@ impl Consumer {
         let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
         let aborted = data.aborted_transactions.iter().flatten().map(|aborted| (aborted.first_offset, aborted.producer_id));
         let mut aborted: Vec<(Offset, ProducerId)> = aborted.collect();
-        aborted.sort_unstable();
+        aborted.shared_sort();
         let (mut batches, _) = Batch::readable(&bytes);
         batches.truncate(in_order(&batches));
         if batches.is_empty() && !bytes.is_empty() {

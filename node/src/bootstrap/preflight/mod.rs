@@ -10,6 +10,7 @@ mod usage;
 
 use crate::store::takeover::{CLEANER_FILE, kafka_shutdown_epoch};
 use crate::store::{BOUNDS_FILE, CLEAN_FILE, MetaProperties, synced_ends};
+use klamm_core::collections::SharedSort as _;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::Image;
 use klamm_core::id::Offset;
@@ -125,6 +126,6 @@ fn is_zookeeper_mode(dir: &Path) -> bool {
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).into_iter().flatten().map_while(Result::ok);
     let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    names.sort();
+    names.shared_sort();
     names
 }

@@ -9,7 +9,7 @@ use crate::client::admin::{Admin, unexpected_response};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use klamm_core::client::TopicPartition;
-use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::collections::{SharedSort as _, SortedMap, SortedSet};
 use klamm_core::id::BrokerId;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
@@ -151,7 +151,7 @@ impl Layout {
                 ranked.push((rank, part, target.unwrap_or_else(|| partition.replica_nodes.clone())));
             }
         }
-        ranked.sort();
+        ranked.shared_sort();
         Ok(Self { metadata, partitions: ranked.into_iter().map(|(_, part, replicas)| (part, replicas)).collect(), moving })
     }
 
@@ -183,7 +183,7 @@ impl Layout {
     fn moves(&self, plan: Plan<'_>) -> Vec<Move> {
         let changed = self.partitions.iter().zip(plan.into_assignments()).filter(|((_, from), to)| from != to);
         let mut moves: Vec<Move> = changed.map(|((part, from), to)| Move { part: part.clone(), from: from.clone(), to }).collect();
-        moves.sort_by(|a, b| a.part.cmp(&b.part));
+        moves.shared_sort_by(|a, b| a.part.cmp(&b.part));
         moves
     }
 }

@@ -6,6 +6,7 @@ use crate::cli::time;
 use crate::client::admin::{Admin, unexpected_response};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::id::{Offset, ProducerEpoch, ProducerId};
 use klamm_core::protocol::Response;
 use klamm_core::wire::api::describe_producers::{DescribeProducersRequest, ProducerState, TopicRequest};
@@ -28,7 +29,7 @@ async fn producers(admin: &mut Admin, part: &TopicPartition) -> Result<(Address,
         accept(&part.to_string(), answer.error_code, answer.error_message.as_deref())?;
         producers.extend(answer.active_producers);
     }
-    producers.sort_by_key(|producer| producer.producer_id);
+    producers.shared_sort_by_key(|producer| producer.producer_id);
     Ok((at, producers))
 }
 

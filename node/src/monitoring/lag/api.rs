@@ -10,6 +10,7 @@ use super::routes::Call;
 use super::watch::Monitor;
 use crate::monitoring::http::{Answer, LIFE_MAX, Site as _, StatusCode};
 use crate::telemetry::logging;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::lag::{Cluster, Commit, GroupReport, Owner};
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -144,7 +145,7 @@ impl Monitor {
             return self.not_found(request, "cluster or consumer not found");
         };
         let mut partitions = report.partitions;
-        partitions.sort_by(|a, b| a.part.cmp(&b.part));
+        partitions.shared_sort_by(|a, b| a.part.cmp(&b.part));
         let mut topics = BTreeMap::<String, Vec<PartitionDetail>>::new();
         for partition in partitions {
             let Owner { host, client_id } = partition.owner.unwrap_or_default();
@@ -236,7 +237,7 @@ impl Monitor {
             groups
                 .extend(committed.chain(silent).map(|(group, report, has)| (rank(&report), show(name, group, report, &seen.cluster, has))));
         }
-        groups.sort_by_key(|(rank, _)| *rank);
+        groups.shared_sort_by_key(|(rank, _)| *rank);
         Everything { clusters, groups: groups.into_iter().map(|(_, group)| group).collect() }
     }
 
@@ -260,7 +261,7 @@ impl Monitor {
             let seen = self.seen(cluster).expect("it is one of its names");
             groups.extend(seen.cluster.groups().map(|group| GroupCurve::new(cluster, group, seen.cluster.curve(group))));
         }
-        groups.sort_by_key(|curve| Reverse(curve.newest()));
+        groups.shared_sort_by_key(|curve| Reverse(curve.newest()));
         groups.truncate(CURVES_MAX);
         self.ok(request, "history returned", Curves { groups })
     }

@@ -4,7 +4,7 @@ use crate::monitoring::http::metrics::{Family, Page};
 use crate::security::Security;
 use crate::security::tls::Tls;
 use klamm_core::broker::SecurityCounts;
-use klamm_core::collections::SortedMap;
+use klamm_core::collections::{SharedSort as _, SortedMap};
 
 const EXPIRY: Family = Family::gauge(
     "klamm_tls_certificate_expiry_timestamp_seconds",
@@ -32,7 +32,7 @@ pub(super) fn add_stores(page: &mut Page, listener: &str, tls: &Tls) {
     let (mut expiries, has_failed) = tls.status();
     page.add(&RELOAD_FAILED, &[("listener", listener)], u8::from(has_failed));
     // A store may have an old and a renewed certificate of one subject. The later one counts.
-    expiries.sort_by_key(|expiry| expiry.at);
+    expiries.shared_sort_by_key(|expiry| expiry.at);
     for ((store, subject), at) in expiries.iter().map(|it| ((it.store, it.subject.as_str()), it.at)).collect::<SortedMap<_, _>>() {
         page.add(&EXPIRY, &[("listener", listener), ("store", store), ("subject", subject)], at);
     }

@@ -140,6 +140,7 @@ mod real {
     use crate::sys::syscalls;
     use crate::telemetry::latency::Histogram;
     use bytes::Bytes;
+    use klamm_core::collections::SharedSort as _;
     use klamm_core::time::Timestamp;
     use rustix::buffer::spare_capacity;
     use rustix::io::{pread, pwritev};
@@ -432,7 +433,7 @@ mod real {
                 Err(_) => entries.push(Entry { name, is_dir: is_root, len: 0 }),
             }
         }
-        entries.sort();
+        entries.shared_sort();
         Ok(entries)
     }
 

@@ -3,12 +3,12 @@
 use super::{Alarm, End, Party, Runner, Station, host, observe};
 use crate::plan::current::Fault;
 use crate::plan::security::SASL_PORT;
+use crate::random::Random as _;
 use crate::stage::{self, NODE, ROLLING_PAUSE, Relay};
 use klamm::net::weather::{self, Barrier};
 use klamm_core::log::checkpoint::{self, HIGHS_FILE};
 use madsim::net::NetSim;
 use madsim::task::NodeId;
-use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 use std::ops::Range;
 use std::time::Duration;

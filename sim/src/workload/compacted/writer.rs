@@ -2,6 +2,7 @@
 
 use super::{TOPIC, Written};
 use crate::plan::CompactionKnobs;
+use crate::random::Random as _;
 use crate::workload::Book;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
@@ -15,7 +16,6 @@ use klamm_core::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_core::wire::api::produce::{PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData};
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Header, Identity, Payload};
-use rand::Rng as _;
 use std::time::Duration;
 
 /// What is not acknowledged is sent again after this.

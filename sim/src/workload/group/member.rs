@@ -4,6 +4,7 @@ use super::ledger::Ledger;
 use super::quirks::{LateJoin, OldClaims, is_twin};
 use super::tap::Tap;
 use crate::actor::{Actor, FromClient, ToClient};
+use crate::random::Random as _;
 use crate::workload::{Book, decode, key_of, keys_of};
 use klamm_core::client::consumer::{Command, Config, Consumer, Event, GroupConfig, Protocol, Reset};
 use klamm_core::client::io::Common;
@@ -17,7 +18,6 @@ use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::record::Record;
 use klamm_jepsen::history::{self, Action, Completion, Key, Polled, Process};
-use rand::Rng as _;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 

@@ -2,6 +2,7 @@
 
 use super::ledger::Ledger;
 use super::tap::Tap;
+use crate::random::Random as _;
 use crate::workload::connection::{Line, is_elsewhere};
 use crate::workload::task::Task;
 use crate::workload::{Book, place};
@@ -11,7 +12,6 @@ use klamm_core::rng::{self, Rng};
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use klamm_jepsen::history::Key;
-use rand::Rng as _;
 use std::time::Duration;
 
 /// What a group has committed of these keys, as version 7 asks for it.

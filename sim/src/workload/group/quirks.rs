@@ -1,12 +1,12 @@
 //! What a group's coordinator and members must bear of clients and networks, and what our own client would not show them.
 
+use crate::random::Random as _;
 use klamm_core::client::assign::Assignor;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::Rng;
 use klamm_core::time::Instant;
 use klamm_core::wire::records::consumer::ConsumerProtocolSubscription;
-use rand::Rng as _;
 use std::time::Duration;
 
 pub use crate::compat::group::Twin;

@@ -2,6 +2,7 @@
 
 use super::{Outcome, Script, batch, produce_request, require_ok};
 use bytes::Bytes;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
 use klamm_core::wire::api::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
@@ -120,7 +121,7 @@ impl ConsumerMember {
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.iter();
             self.assigned = topics.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, index.0))).collect();
-            self.assigned.sort_unstable();
+            self.assigned.shared_sort();
         }
         if !self.is_stubborn {
             self.owned.clone_from(&self.assigned);

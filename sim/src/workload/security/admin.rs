@@ -3,6 +3,7 @@
 use super::{pick, salted_password};
 use crate::actor::first_error;
 use crate::plan::security::{SecurityKnobs, TOPICS, USERS};
+use crate::random::Random as _;
 use crate::workload::Book;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
@@ -20,7 +21,6 @@ use klamm_core::wire::api::alter_user_scram_credentials::{
 use klamm_core::wire::api::create_acls::{AclCreation, CreateAclsRequest};
 use klamm_core::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use klamm_core::wire::value::Float64;
-use rand::Rng as _;
 
 /// Create is never allowed.
 const OPERATIONS: [Operation; 5] =

@@ -10,12 +10,12 @@ use crate::actor::{Actor, ClientId};
 use crate::plan::controller_endpoint;
 use crate::plan::current::Plan;
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT, USERS};
+use crate::random::Random as _;
 use crate::workload::task::Soloist;
 use admin::Admin;
 use klamm_core::client::io::Address;
 use klamm_core::rng::Rng;
 use klamm_core::security::Secret;
-use rand::Rng as _;
 use user::User;
 
 /// Stands in for the hash of a password, which would take milliseconds. Each password has a salt of its own.

@@ -6,6 +6,7 @@
 use super::{pick, salted_password};
 use crate::actor::{Actor, FromClient, ToClient};
 use crate::plan::security::{FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
+use crate::random::Random as _;
 use crate::workload::Book;
 use crate::workload::connection::{Heard, Line};
 use klamm_core::client::io::Address;
@@ -26,7 +27,6 @@ use klamm_core::wire::api::sasl_authenticate::SaslAuthenticateRequest;
 use klamm_core::wire::api::sasl_handshake::SaslHandshakeRequest;
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
-use rand::Rng as _;
 use std::time::Duration;
 
 const MECHANISM: Mechanism = Mechanism::Scram(Scram::Sha256);

@@ -3,12 +3,12 @@
 //! In the original protocol a late `EndTxn` or `TxnOffsetCommit` is valid in the next transaction (KAFKA-17754), so only version 2 gets copies of those.
 
 use crate::actor::{Actor, FromClient, ToClient};
+use crate::random::Random as _;
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::protocol::{ApiKey, Request};
 use klamm_core::rng::Rng;
 use klamm_core::time::{Instant, Now};
-use rand::Rng as _;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

@@ -20,10 +20,10 @@ use crate::actor::{Actor, ClientId};
 use crate::plan::current::Plan;
 use crate::plan::transactions::TransactionKnobs;
 use crate::process::{Process, Supervisor};
+use crate::random::Random as _;
 use duplicates::Duplicator;
 use klamm_core::client::io::Address;
 use klamm_core::rng::{self, Rng};
-use rand::Rng as _;
 use std::time::Duration;
 
 /// The number of the first client.

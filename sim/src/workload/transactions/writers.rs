@@ -4,11 +4,11 @@ use super::ledger::{Fate, RecordId};
 use super::{Setting, pause};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::process::{Consumer, Process, TransactionalProducer};
+use crate::random::Random as _;
 use klamm_core::client::GroupOffsets;
 use klamm_core::client::consumer::{GroupConfig, Isolation, Protocol};
 use klamm_core::client::producer::transactional::TransactionError;
 use klamm_core::rng::Rng;
-use rand::Rng as _;
 use std::time::Duration;
 
 pub(super) const GROUP: &str = "txn-processors";

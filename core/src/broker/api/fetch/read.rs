@@ -9,7 +9,7 @@ use crate::broker::api::throttling::Throttling;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, ReplicaManager};
-use crate::collections::SortedMap;
+use crate::collections::{SharedSort as _, SortedMap};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, ConnId, LogId, Offset, Ticket};
 use crate::log::Log;
@@ -297,7 +297,7 @@ fn list_aborted(data: &mut PartitionData, log: &Log, from: Offset, until: Offset
     let Some(listed) = &mut data.aborted_transactions else { return until };
     let (aborted, until) = log.producers().transactions().aborted().within(from, until);
     listed.extend(aborted.into_iter().map(|txn| AbortedTransaction { producer_id: txn.producer, first_offset: txn.first }));
-    listed.sort_unstable_by_key(|txn| txn.first_offset);
+    listed.shared_sort_by_key(|txn| txn.first_offset);
     until
 }
 

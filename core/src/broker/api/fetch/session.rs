@@ -1,7 +1,7 @@
 //! Fetch sessions (KIP-227): the broker caches a client's partitions, so that requests and responses carry only what has changed.
 
 use super::Sender;
-use crate::collections::{SortedMap, SortedSet};
+use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 use crate::controller::name::LENGTH_MAX;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
@@ -195,7 +195,7 @@ impl Sessions {
         let is_idle = |session: &Session| now.since(session.used) >= EVICTION;
         let candidates = self.sessions.iter().filter(|(_, session)| is_idle(session) || (for_replica && !session.is_replicas));
         let mut evictable: Vec<_> = candidates.map(|(id, session)| (session.used, *id, session.cached.len())).collect();
-        evictable.sort_unstable();
+        evictable.shared_sort();
         let last = evictable.iter().position(|(_, _, cached)| {
             (sessions, total) = (sessions - 1, total - cached);
             fits(sessions, total)
@@ -468,7 +468,7 @@ fn partitions_of(request: &FetchRequest) -> Vec<PartitionRequest> {
         }
     }
     // This sort takes linear time for the ascending runs that clients send.
-    positions.sort();
+    positions.shared_sort();
     let mut repeated = Vec::new();
     for same in positions.chunk_by(|a, b| a.0 == b.0) {
         if let [(_, first), .., (_, last)] = same {
@@ -477,7 +477,7 @@ fn partitions_of(request: &FetchRequest) -> Vec<PartitionRequest> {
         }
     }
     if !repeated.is_empty() {
-        repeated.sort_unstable();
+        repeated.shared_sort();
         let mut positions = 0..;
         entries.retain(|_| positions.next().is_some_and(|position| repeated.binary_search(&position).is_err()));
     }

@@ -7,6 +7,7 @@ mod pkcs12;
 
 use super::certificate::Certificate;
 use super::identity::Identity;
+use klamm_core::collections::SharedSort as _;
 use klamm_core::security::Secret;
 use openssl::error::ErrorStack;
 use openssl::pkey::{PKey, Private};
@@ -203,7 +204,7 @@ fn read_directory(path: &Path) -> io::Result<Vec<u8>> {
         |(hash, number): (&str, &str)| hash.len() == 8 && u32::from_str_radix(hash, 16).is_ok() && number.parse::<u32>().is_ok();
     let mut files = path.read_dir()?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     files.retain(|file| file.is_file() && file.file_name().and_then(|name| name.to_str()?.split_once('.')).is_some_and(is_hashed));
-    files.sort();
+    files.shared_sort();
     if files.is_empty() {
         return Err(io::Error::other("it is a directory without hashed file names; run `openssl rehash` on it"));
     }
