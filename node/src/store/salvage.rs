@@ -87,7 +87,6 @@ fn with_valid_checksum(bytes: &Bytes) -> Vec<(Range<usize>, Batch)> {
 mod tests {
     use super::*;
     use crate::store::contract::batch;
-    use crate::sys::fs::DiskFile;
 
     #[tokio::test]
     async fn a_flipped_byte_costs_only_its_own_batch() {
@@ -98,10 +97,7 @@ mod tests {
         for at in (0..whole.len()).filter(|at| !(3 * size + 12..3 * size + 16).contains(at)) {
             let mut bytes = whole.clone();
             bytes[at] ^= 0x10;
-            let kept = salvage(&bytes.into(), Offset(0)..Offset(40), LeaderEpoch(0), Layout::<DiskFile>::new(Offset(0), None))
-                .await
-                .unwrap()
-                .batches;
+            let kept = salvage(&bytes.into(), Offset(0)..Offset(40), LeaderEpoch(0), Layout::new(Offset(0), None)).await.unwrap().batches;
             let bases: Vec<usize> = kept.iter().map(|(_, batch)| usize::try_from(batch.header().base_offset.0 / 10).unwrap()).collect();
             assert_eq!(bases, (0..4).filter(|n| *n != at / size).collect::<Vec<_>>(), "byte {at}");
         }
