@@ -1,0 +1,162 @@
+//! Reads the cluster's facts, and waits for metadata changes to reach every broker.
+
+use super::{Client, Failure, NAMESPACE, Outcome, To};
+use crate::model::cluster::{Cluster, Configs, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use klamm_core::error::ErrorCode;
+use klamm_core::id::BrokerId;
+use klamm_core::protocol::ApiKey;
+use klamm_core::wire::api::api_versions::ApiVersionsRequest;
+use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
+use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
+use klamm_core::wire::api::describe_client_quotas::DescribeClientQuotasRequest;
+use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_core::wire::api::list_groups::ListGroupsRequest;
+use klamm_core::wire::api::list_transactions::ListTransactionsRequest;
+use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
+use std::rc::Rc;
+
+const TOPIC_RESOURCE: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
+/// The config of the barrier topic that counts the barriers.
+const COUNTER: &str = "delete.retention.ms";
+
+fn succeeded(error: ErrorCode, action: &str) -> Outcome {
+    if error.is_none() { Ok(()) } else { Err(Failure::Undecided(format!("cannot {action}: {} ({})", error.message(), error.name()))) }
+}
+
+fn metadata_request(names: Vec<String>) -> MetadataRequest {
+    let topics = names.into_iter().map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() }).collect();
+    MetadataRequest { topics: Some(topics), allow_auto_topic_creation: false, ..Default::default() }
+}
+
+impl Client<'_> {
+    /// Reads the cluster's facts, creates the barrier topic, and waits until the coordinators have loaded.
+    pub(crate) async fn connect(&mut self) -> Outcome {
+        let hello = ApiVersionsRequest { client_software_name: "klamm-spec".into(), client_software_version: "1".into() };
+        let api_versions = self.unchecked(To::Any, 3, hello.clone()).await?;
+        self.set_cluster(Cluster { api_versions, ..Cluster::default() });
+        let api_versions = self.unchecked(To::Any, self.newest(ApiKey::ApiVersions), hello).await?;
+        self.find_coordinators().await?;
+
+        let topic = CreatableTopic { name: self.barrier_topic(), num_partitions: 1, replication_factor: -1, ..Default::default() };
+        let created = self.unchecked(To::Any, 4, CreateTopicsRequest { topics: vec![topic], ..Default::default() }).await?;
+        created.topics.iter().try_for_each(|it| succeeded(it.error_code, "create a topic"))?;
+        let first = self.brokers()[0];
+        let broker_configs = self.configs(first, BROKER_RESOURCE, first.to_string(), None).await?;
+        let topic_defaults = self.configs(first, TOPIC_RESOURCE, self.barrier_topic(), None).await?;
+        let quotas = self.unchecked(To::Any, 0, DescribeClientQuotasRequest::default()).await?;
+        let is_generated = |name: &Option<String>| name.as_ref().is_some_and(|name| name.starts_with(NAMESPACE));
+        let has_quotas = quotas.entries.is_none_or(|all| all.iter().any(|it| !it.entity.iter().any(|it| is_generated(&it.entity_name))));
+        self.set_cluster(Cluster { api_versions, broker_configs, topic_defaults, has_quotas, ..Cluster::clone(&self.model().cluster) });
+
+        self.barrier().await?;
+        let since = self.now().at;
+        for to in self.brokers().into_iter().map(To::Broker) {
+            let transactions = ListTransactionsRequest { state_filters: vec!["PrepareAbort".into()], ..Default::default() };
+            while !self.unchecked(to.clone(), 0, ListGroupsRequest::default()).await?.error_code.is_none()
+                || !self.unchecked(to.clone(), 0, transactions.clone()).await?.error_code.is_none()
+            {
+                self.back_off(since, "a coordinator is loading").await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the barrier topic.
+    pub(crate) async fn disconnect(&mut self) -> Outcome {
+        let request = DeleteTopicsRequest { topic_names: vec![self.barrier_topic()], timeout_ms: 30_000, ..Default::default() };
+        self.unchecked(To::Any, 4, request).await?.responses.iter().try_for_each(|it| succeeded(it.error_code, "delete a topic"))
+    }
+
+    pub(crate) fn brokers(&self) -> Vec<BrokerId> {
+        self.model().cluster.brokers.keys().copied().collect()
+    }
+
+    /// Waits until every broker has applied all metadata changes so far, and then shows the model the placement of its topics.
+    pub(crate) async fn settle(&mut self) -> Outcome {
+        self.propagate().await?;
+        let request = metadata_request(self.model().topics.keys().cloned().collect());
+        self.call(To::Any, self.newest(ApiKey::Metadata), request).await.map(drop)
+    }
+
+    /// Waits until every broker has applied all metadata changes so far.
+    pub(crate) async fn propagate(&mut self) -> Outcome {
+        // Kafka shows a batch of changes before its logs, coordinators and authorizer have applied it. The first barrier may be in the
+        // same batch as the change, but the second cannot.
+        self.barrier().await?;
+        self.barrier().await
+    }
+
+    /// Writes a metadata record, and waits until every broker shows it.
+    async fn barrier(&mut self) -> Outcome {
+        self.last_id += 1;
+        let value = Some(self.last_id.to_string());
+        let configs = vec![AlterableConfig { name: COUNTER.into(), config_operation: 0, value: value.clone() }];
+        let resources = vec![AlterConfigsResource { resource_type: TOPIC_RESOURCE, resource_name: self.barrier_topic(), configs }];
+        let altered = self.unchecked(To::Any, 0, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
+        altered.responses.iter().try_for_each(|it| succeeded(it.error_code, "alter a topic's config"))?;
+        let since = self.now().at;
+        for broker in self.brokers() {
+            while !self.configs(broker, TOPIC_RESOURCE, self.barrier_topic(), Some(COUNTER)).await?.values().any(|it| it.value == value) {
+                self.back_off(since, "a config change has not reached every broker").await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// It is outside the model's prefix, so that no generated request or ACL affects it.
+    fn barrier_topic(&self) -> String {
+        format!("{}barrier", self.model().prefix.trim_end_matches("x-"))
+    }
+
+    /// Reads the brokers and the leaders of the internal topics. The first lookup of a coordinator creates its topic.
+    async fn find_coordinators(&mut self) -> Outcome {
+        let since = self.now().at;
+        loop {
+            let metadata = self.unchecked(To::Any, 9, metadata_request(vec![OFFSETS_TOPIC.into(), TRANSACTIONS_TOPIC.into()])).await?;
+            let mut cluster = Cluster { id: metadata.cluster_id, ..Cluster::clone(&self.model().cluster) };
+            cluster.brokers.extend(metadata.brokers.into_iter().map(|it| (it.node_id, it)));
+            for topic in &metadata.topics {
+                if !topic.error_code.is_retriable() {
+                    succeeded(topic.error_code, "describe the internal topics")?;
+                }
+                let leaders: std::collections::BTreeMap<_, _> =
+                    topic.partitions.iter().map(|it| (it.partition_index, it.leader_id)).collect();
+                let is_offsets = topic.name.as_deref() == Some(OFFSETS_TOPIC);
+                *if is_offsets { &mut cluster.group_coordinators } else { &mut cluster.transaction_coordinators } =
+                    leaders.into_values().collect();
+            }
+            let is_ready = |leaders: &[BrokerId]| !leaders.is_empty() && leaders.iter().all(|id| cluster.brokers.contains_key(id));
+            if is_ready(&cluster.group_coordinators) && is_ready(&cluster.transaction_coordinators) {
+                self.set_cluster(cluster);
+                return Ok(());
+            }
+            for key_type in [0, 1] {
+                self.unchecked(To::Any, 2, FindCoordinatorRequest { key: self.barrier_topic(), key_type, ..Default::default() }).await?;
+            }
+            self.back_off(since, "an internal topic is missing or has no leader").await?;
+        }
+    }
+
+    async fn configs(&mut self, broker: BrokerId, resource_type: i8, resource_name: String, key: Option<&str>) -> Outcome<Configs> {
+        let resources = vec![DescribeConfigsResource { resource_type, resource_name, configuration_keys: key.map(|key| vec![key.into()]) }];
+        let request = DescribeConfigsRequest { resources, include_synonyms: key.is_none(), include_documentation: false };
+        let since = self.now().at;
+        loop {
+            let mut response = self.unchecked(To::Broker(broker), self.newest(ApiKey::DescribeConfigs), request.clone()).await?;
+            let result = response.results.pop().unwrap_or_default();
+            if result.error_code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
+                succeeded(result.error_code, "describe configs")?;
+                return Ok(result.configs.into_iter().map(|it| (it.name.clone(), it)).collect());
+            }
+            self.back_off(since, "a new topic has not reached every broker").await?;
+        }
+    }
+
+    fn set_cluster(&mut self, cluster: Cluster) {
+        let cluster = Rc::new(cluster);
+        self.update(|model| model.cluster = cluster.clone());
+    }
+}

@@ -1,0 +1,256 @@
+//! The client of one sequence: it routes requests, has their responses checked, and retries after transient errors.
+
+mod cluster;
+
+use crate::checker::{Checker, request_in};
+use crate::draw::Draw;
+use crate::model::Model;
+use crate::model::apis::rule;
+use crate::model::rule::{Api, Call, Rejection, Rule};
+use crate::transport::{LocalFuture, Transport};
+use klamm_core::id::{BrokerId, PartitionIndex};
+use klamm_core::protocol::{ApiKey, Request, Response};
+use klamm_core::time::{Instant, Now};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+/// The start of the names of all sequences' resources.
+pub(crate) const NAMESPACE: &str = "klamm-spec-";
+/// How long a transient cause may last without a fault.
+const TRANSIENT_MAX: Duration = Duration::from_secs(15);
+
+/// Why a sequence did not pass.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Failure {
+    /// The cluster did something that the model does not allow.
+    Violation(String),
+    /// The sequence could not be run to its end, for example because the client lacks a permission.
+    Undecided(String),
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Violation(why) | Self::Undecided(why)) = self;
+        f.write_str(why)
+    }
+}
+
+pub(crate) type Outcome<T = ()> = Result<T, Failure>;
+
+/// The destination of a request, which is resolved again for each attempt.
+#[derive(Clone, Debug)]
+pub(crate) enum To {
+    /// A broker that is drawn at random.
+    Any,
+    Broker(BrokerId),
+    /// Any broker if the partition does not exist.
+    Leader(String, PartitionIndex),
+    Group(String),
+    Transaction(String),
+}
+
+/// A checked request and its response.
+pub(crate) struct Exchange {
+    pub step: usize,
+    pub call: Call,
+    pub request: Request,
+    pub response: Result<Response, String>,
+}
+
+enum Reply<'a> {
+    Pending(LocalFuture<'a, Result<Response, String>>),
+    Received(Now, Result<Response, String>),
+}
+
+pub(crate) struct Client<'a> {
+    /// The random decisions of the current step.
+    pub draw: Draw,
+    transport: &'a dyn Transport,
+    checker: Checker,
+    began: Instant,
+    step: usize,
+    last_id: u64,
+    /// The requests whose responses have not been checked, by [`Call::id`].
+    in_flight: BTreeMap<u64, (Request, Call, Reply<'a>)>,
+    history: Vec<Exchange>,
+}
+
+impl<'a> Client<'a> {
+    pub(crate) fn new(transport: &'a dyn Transport, name: &str) -> Self {
+        let checker = Checker::new(Model { prefix: format!("{NAMESPACE}{name}-x-"), ..Model::default() });
+        let (draw, began) = (Draw::new(0, 0), transport.now().at);
+        Self { draw, transport, checker, began, step: 0, last_id: 0, in_flight: BTreeMap::new(), history: Vec::new() }
+    }
+
+    pub(crate) fn begin_step(&mut self, seed: u64, step: usize) {
+        (self.draw, self.step) = (Draw::new(seed, step as u64), step);
+    }
+
+    pub(crate) fn into_history(self) -> Vec<Exchange> {
+        self.history
+    }
+
+    pub(crate) fn model(&self) -> &Model {
+        self.checker.model()
+    }
+
+    /// Reports a fact to the model that no single response shows.
+    pub(crate) fn update(&mut self, change: impl Fn(&mut Model)) {
+        self.checker.update(&change);
+    }
+
+    pub(crate) fn now(&self) -> Now {
+        self.transport.now()
+    }
+
+    /// The newest version that the cluster supports.
+    pub(crate) fn newest(&self, api: ApiKey) -> i16 {
+        *self.model().cluster.versions(api).unwrap_or(api.versions()).end()
+    }
+
+    /// Draws a supported version, often the newest.
+    pub(crate) fn version(&self, api: ApiKey) -> i16 {
+        let (oldest, newest) = self.model().cluster.versions(api).unwrap_or(api.versions()).into_inner();
+        if self.draw.chance(30) { newest } else { self.draw.range(oldest.into()..=newest.into()) as i16 }
+    }
+
+    /// Sends a request and checks its response.
+    pub(crate) async fn call<R: Rule>(&mut self, to: To, version: i16, request: R) -> Outcome<R::Response> {
+        self.checked(to, version, request.into(), None).await.map(R::downcast)
+    }
+
+    /// Like `call`, in a drawn version.
+    pub(crate) async fn send<R: Rule>(&mut self, to: To, request: R) -> Outcome<R::Response> {
+        self.checked(to, self.version(R::KEY), request.into(), None).await.map(R::downcast)
+    }
+
+    /// Repeats a read until the model allows its response. `cause` names the reason why the broker may lag behind the model.
+    pub(crate) async fn eventually<R: Rule>(&mut self, cause: &'static str, to: To, version: i16, request: R) -> Outcome<R::Response> {
+        self.checked(to, version, request.into(), Some(cause)).await.map(R::downcast)
+    }
+
+    /// Sends a request without waiting for its response, and returns its [`Call::id`]. Later requests can overtake it.
+    pub(crate) fn start(&mut self, to: To, version: i16, request: impl Rule) -> u64 {
+        self.begin(&to, version, request.into())
+    }
+
+    /// Whether the response to a started request has arrived.
+    pub(crate) fn is_answered(&self, id: u64) -> bool {
+        matches!(self.in_flight.get(&id), Some((_, _, Reply::Received(..))))
+    }
+
+    /// Waits for the response to a started request, and checks it. The request is not retried.
+    pub(crate) async fn finish(&mut self, id: u64) -> Outcome<Response> {
+        self.receive(id).await?.map_err(|why| match why {
+            Rejection::Wrong(why) => Failure::Violation(why),
+            Rejection::Transient(cause) => Failure::Undecided(format!("a concurrent request failed: {cause}")),
+        })
+    }
+
+    /// Sends a request that the model does not see, to set up, wait or clean up.
+    pub(crate) async fn unchecked<R: Api>(&mut self, to: To, version: i16, request: R) -> Outcome<R::Response> {
+        self.exchange(to, version, request.into()).await.map(R::downcast)
+    }
+
+    pub(crate) async fn sleep(&mut self, duration: Duration) {
+        self.drive(self.transport.sleep(duration)).await;
+    }
+
+    /// Pauses in a loop that has been waiting since `since`. Fails if `cause` has lasted too long.
+    pub(crate) async fn back_off(&mut self, since: Instant, cause: &str) -> Outcome {
+        let waited = self.now().at.since(since);
+        if waited > TRANSIENT_MAX && !self.transport.had_fault(since.after(waited - TRANSIENT_MAX)) {
+            return Err(Failure::Violation(format!("still waiting after {TRANSIENT_MAX:?}: {cause}")));
+        }
+        self.sleep((waited / 2).clamp(Duration::from_millis(2), Duration::from_millis(500))).await;
+        Ok(())
+    }
+
+    async fn checked(&mut self, to: To, version: i16, request: Request, lag: Option<&'static str>) -> Outcome<Response> {
+        // Drawn once, so that retries do not shift the step's other decisions.
+        let to = if self.route(&to).is_some() { to } else { To::Broker(self.any_broker()) };
+        let since = self.now().at;
+        loop {
+            let before = self.checker.clone();
+            let id = self.begin(&to, version, request.clone());
+            let cause = match (self.receive(id).await?, lag) {
+                (Ok(response), _) => return Ok(response),
+                (Err(Rejection::Wrong(why)), None) => return Err(Failure::Violation(why)),
+                (Err(Rejection::Wrong(why)), Some(cause)) => format!("{cause}: {why}"),
+                (Err(Rejection::Transient(cause)), _) => cause.to_owned(),
+            };
+            self.checker = before;
+            self.back_off(since, &cause).await?;
+        }
+    }
+
+    async fn exchange(&mut self, to: To, version: i16, request: Request) -> Outcome<Response> {
+        self.drive(self.transmit(self.route(&to), version, request)).await.map_err(Failure::Undecided)
+    }
+
+    fn begin(&mut self, to: &To, version: i16, request: Request) -> u64 {
+        self.last_id += 1;
+        let (request, broker, now) = (request_in(version, request), self.route(to).unwrap_or_else(|| self.any_broker()), self.now());
+        let call = Call { id: self.last_id, broker, version, sent: now, received: now, after_fault: self.transport.had_fault(self.began) };
+        self.checker.update(&|model| rule(&request).begin(model, &call));
+        let reply = Reply::Pending(self.transmit(Some(broker), version, request.clone()));
+        self.in_flight.insert(call.id, (request, call, reply));
+        call.id
+    }
+
+    async fn receive(&mut self, id: u64) -> Outcome<Result<Response, Rejection>> {
+        let (request, mut call, reply) = self.in_flight.remove(&id).expect("a request is finished once");
+        let response;
+        (response, call.received) = match reply {
+            Reply::Pending(future) => (self.drive(future).await, self.now()),
+            Reply::Received(at, response) => (response, at),
+        };
+        call.after_fault = self.transport.had_fault(self.began);
+        let verdict = match &response {
+            Ok(response) => self.checker.check(&request, &call, response).map(|()| response.clone()),
+            Err(why) => Err(Rejection::Wrong(format!("{}: no response: {why}", request.api().name()))),
+        };
+        self.history.push(Exchange { step: self.step, call, request, response });
+        Ok(verdict)
+    }
+
+    fn route(&self, to: &To) -> Option<BrokerId> {
+        let model = self.model();
+        let broker = match to {
+            To::Any => return None,
+            To::Broker(id) => *id,
+            To::Leader(topic, index) => model.partition(topic, *index)?.leader,
+            To::Group(group) => model.cluster.group_coordinator(group),
+            To::Transaction(id) => model.cluster.transaction_coordinator(id),
+        };
+        model.cluster.brokers.contains_key(&broker).then_some(broker)
+    }
+
+    pub(crate) fn any_broker(&self) -> BrokerId {
+        *self.draw.any(self.model().cluster.brokers.keys()).expect("the cluster has a broker")
+    }
+
+    fn transmit(&self, to: Option<BrokerId>, version: i16, request: Request) -> LocalFuture<'a, Result<Response, String>> {
+        let broker = to.map(|id| &self.model().cluster.brokers[&id]);
+        self.transport.call(broker.map(|it| (it.host.clone(), it.port as u16)), version, request)
+    }
+
+    /// Awaits a future, and meanwhile polls the requests in flight.
+    async fn drive<T>(&mut self, mut future: LocalFuture<'a, T>) -> T {
+        poll_fn(|context| {
+            for (_, _, reply) in self.in_flight.values_mut() {
+                if let Reply::Pending(pending) = reply
+                    && let Poll::Ready(response) = pending.as_mut().poll(context)
+                {
+                    *reply = Reply::Received(self.transport.now(), response);
+                }
+            }
+            future.as_mut().poll(context)
+        })
+        .await
+    }
+}

@@ -1,0 +1,17 @@
+//! An executable specification of Kafka's client protocol.
+//!
+//! A seeded [`Sequence`] sends requests through a [`Transport`], and a model checks every field of every response. The model follows
+//! Apache Kafka's behavior, and shares only the codec with klamm's broker. This crate does no I/O and reads no clock.
+#![forbid(unsafe_code)]
+
+mod checker;
+mod client;
+mod draw;
+mod generate;
+mod model;
+mod sequence;
+mod transport;
+
+pub use client::Failure;
+pub use sequence::{Report, Sequence};
+pub use transport::{Endpoint, LocalFuture, Transport};

@@ -1,0 +1,155 @@
+//! The table of all APIs. An API of the codec that is missing here is a compile error.
+
+use super::Model;
+use super::rule::{Api, Call, Rule, Verdict};
+use klamm_core::protocol::{ApiKey, Request, Response};
+use klamm_core::wire::api;
+
+/// A [`Rule`] for a request of any type.
+pub(crate) trait AnyRule {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Response) -> Verdict<Response>;
+    fn begin(&self, model: &mut Model, call: &Call);
+    fn assume(&self, model: &mut Model, call: &Call);
+}
+
+impl<R: Rule> AnyRule for R {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Response) -> Verdict<Response> {
+        Rule::expect(self, model, call, &R::downcast(actual.clone())).map(Into::into)
+    }
+
+    fn begin(&self, model: &mut Model, call: &Call) {
+        Rule::begin(self, model, call);
+    }
+
+    fn assume(&self, model: &mut Model, call: &Call) {
+        Rule::assume(self, model, call);
+    }
+}
+
+macro_rules! apis {
+    (@rule $body:ident) => { $body };
+    (@unchecked $body:ident) => { unreachable!("no rule for {:?}", $body) };
+    ($($kind:ident $api:ident: $module:ident::{$request:ident, $response:ident};)*) => {
+        const WITH_RULE: &[ApiKey] = &[$(ApiKey::$api),*];
+
+        $(impl Api for api::$module::$request {
+            const KEY: ApiKey = ApiKey::$api;
+            type Response = api::$module::$response;
+
+            fn downcast(response: Response) -> Self::Response {
+                if let Response::$api(body) = response { body } else { unreachable!("a response is decoded for its request's API") }
+            }
+        })*
+
+        pub(crate) fn rule(request: &Request) -> &dyn AnyRule {
+            match request {
+                $(Request::$api(body) => apis!(@$kind body),)*
+                _ => unreachable!("only requests with a rule are checked"),
+            }
+        }
+
+        pub(crate) fn throttle_time(response: &mut Response) -> &mut i32 {
+            match response {
+                $(Response::$api(body) => &mut body.throttle_time_ms,)*
+                _ => unreachable!("only requests with a rule are checked"),
+            }
+        }
+    };
+}
+
+apis! {
+    // Logs and transactions.
+    unchecked Produce: produce::{ProduceRequest, ProduceResponse};
+    unchecked Fetch: fetch::{FetchRequest, FetchResponse};
+    unchecked ListOffsets: list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+    unchecked OffsetForLeaderEpoch: offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
+    unchecked DeleteRecords: delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
+    unchecked DescribeProducers: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
+    unchecked InitProducerId: init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+    unchecked AddPartitionsToTxn: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+    unchecked AddOffsetsToTxn: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+    unchecked EndTxn: end_txn::{EndTxnRequest, EndTxnResponse};
+    unchecked DescribeTransactions: describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+    unchecked ListTransactions: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
+
+    // Groups.
+    unchecked FindCoordinator: find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+    unchecked JoinGroup: join_group::{JoinGroupRequest, JoinGroupResponse};
+    unchecked SyncGroup: sync_group::{SyncGroupRequest, SyncGroupResponse};
+    unchecked Heartbeat: heartbeat::{HeartbeatRequest, HeartbeatResponse};
+    unchecked LeaveGroup: leave_group::{LeaveGroupRequest, LeaveGroupResponse};
+    unchecked ConsumerGroupHeartbeat: consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+    unchecked OffsetCommit: offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+    unchecked TxnOffsetCommit: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+    unchecked OffsetFetch: offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+    unchecked OffsetDelete: offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
+    unchecked DescribeGroups: describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
+    unchecked ConsumerGroupDescribe: consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
+    unchecked ListGroups: list_groups::{ListGroupsRequest, ListGroupsResponse};
+    unchecked DeleteGroups: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
+
+    // Administration.
+    unchecked ApiVersions: api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+    rule Metadata: metadata::{MetadataRequest, MetadataResponse};
+    unchecked DescribeTopicPartitions: describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
+    rule CreateTopics: create_topics::{CreateTopicsRequest, CreateTopicsResponse};
+    unchecked DeleteTopics: delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+    unchecked CreatePartitions: create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
+    unchecked DescribeConfigs: describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
+    unchecked AlterConfigs: alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
+    unchecked IncrementalAlterConfigs: incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
+    unchecked ListConfigResources: list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
+    unchecked DescribeAcls: describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+    unchecked CreateAcls: create_acls::{CreateAclsRequest, CreateAclsResponse};
+    unchecked DeleteAcls: delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
+    unchecked DescribeClientQuotas: describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
+    unchecked AlterClientQuotas: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
+    unchecked DescribeUserScramCredentials: describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
+    unchecked AlterUserScramCredentials: alter_user_scram_credentials::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
+    unchecked DescribeCluster: describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+    unchecked DescribeLogDirs: describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+    unchecked AlterReplicaLogDirs: alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
+    unchecked ElectLeaders: elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
+    unchecked AlterPartitionReassignments: alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
+    unchecked ListPartitionReassignments: list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
+}
+
+/// Client APIs without a rule. They belong to the login, or concern the whole cluster.
+const WITHOUT_RULE: &[ApiKey] = &[
+    ApiKey::SaslHandshake,
+    ApiKey::SaslAuthenticate,
+    ApiKey::DescribeQuorum,
+    ApiKey::UpdateFeatures,
+    ApiKey::UnregisterBroker,
+    ApiKey::AddRaftVoter,
+    ApiKey::RemoveRaftVoter,
+];
+
+/// APIs that nodes send to each other.
+const BETWEEN_NODES: &[ApiKey] = &[
+    ApiKey::WriteTxnMarkers,
+    ApiKey::Vote,
+    ApiKey::BeginQuorumEpoch,
+    ApiKey::EndQuorumEpoch,
+    ApiKey::AlterPartition,
+    ApiKey::Envelope,
+    ApiKey::FetchSnapshot,
+    ApiKey::BrokerRegistration,
+    ApiKey::BrokerHeartbeat,
+    ApiKey::AllocateProducerIds,
+    ApiKey::ControllerRegistration,
+    ApiKey::AssignReplicasToDirs,
+    ApiKey::UpdateRaftVoter,
+];
+
+const fn key_set(apis: &[ApiKey]) -> u128 {
+    match apis {
+        [] => 0,
+        [first, rest @ ..] => 1 << *first as u32 | key_set(rest),
+    }
+}
+
+const _: () = assert!(
+    key_set(WITH_RULE) ^ key_set(WITHOUT_RULE) ^ key_set(BETWEEN_NODES) == key_set(ApiKey::ALL),
+    "an API has no rule: write one, and add it to the table in this file"
+);

@@ -1,0 +1,92 @@
+//! The form of a rule, and helpers for the fields in which a broker has a choice.
+
+use super::Model;
+use klamm_core::error::ErrorCode;
+use klamm_core::id::BrokerId;
+use klamm_core::protocol::{ApiKey, Request, Response};
+use klamm_core::time::Now;
+
+/// Connects a request type with its response type. The table in `apis` implements it.
+pub(crate) trait Api: Into<Request> {
+    const KEY: ApiKey;
+    type Response: Default + Into<Response>;
+
+    fn downcast(response: Response) -> Self::Response;
+}
+
+/// The specification of one API. A request's fields that its version lacks have their defaults, as they do for the broker.
+pub(crate) trait Rule: Api {
+    /// Applies the request to the model, and returns the allowed response that is closest to `actual`.
+    ///
+    /// The caller compares the two in every field of this version, and handles `throttle_time_ms`. A rule reads `actual` only where the
+    /// broker has a choice, and must not panic for any value of it. Changes to the model are discarded unless the response is accepted.
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Verdict<Self::Response>;
+
+    /// Applies what the request does on arrival, for an API whose response can wait for other requests.
+    fn begin(&self, _model: &mut Model, _call: &Call) {}
+
+    /// Applies a request whose response was lost. The checker also keeps the state in which it had no effect.
+    fn assume(&self, model: &mut Model, call: &Call) {
+        drop(self.expect(model, call, &Self::Response::default()));
+    }
+}
+
+/// The circumstances of one request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Call {
+    /// Unique within the sequence.
+    pub id: u64,
+    pub broker: BrokerId,
+    pub version: i16,
+    pub sent: Now,
+    /// Equal to `sent` in [`Rule::begin`].
+    pub received: Now,
+    /// Whether the driver has reported a fault since the sequence began, so that leaders and coordinators may have moved.
+    pub after_fault: bool,
+}
+
+pub(crate) type Verdict<T = ()> = Result<T, Rejection>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    /// The response is not allowed.
+    Wrong(String),
+    /// The request had no effect, for the named cause. It is sent again, and the cause must end within a bound.
+    Transient(&'static str),
+}
+
+/// Rejects the response unless the condition holds.
+macro_rules! require {
+    ($condition:expr, $($message:tt)+) => {
+        if !$condition {
+            return Err($crate::model::rule::Rejection::Wrong(format!($($message)+)));
+        }
+    };
+}
+pub(crate) use require;
+
+/// `actual` if it is allowed, and otherwise the first allowed value.
+pub(crate) fn one_of<T: PartialEq + Clone>(actual: &T, allowed: &[T]) -> T {
+    if allowed.contains(actual) { actual.clone() } else { allowed[0].clone() }
+}
+
+/// An error may have any message. A success has a null or empty one.
+pub(crate) fn message(error: ErrorCode, actual: &Option<String>) -> Option<String> {
+    actual.clone().filter(|text| !error.is_none() || text.is_empty())
+}
+
+/// Puts a list whose order is unspecified into the order of `actual`.
+pub(crate) fn order_like<T, K: PartialEq>(expected: &mut [T], actual: &[T], key: impl Fn(&T) -> K) {
+    let mut placed = 0;
+    for wanted in actual.iter().map(&key) {
+        if let Some(found) = expected[placed..].iter().position(|it| key(it) == wanted) {
+            expected[placed..=placed + found].rotate_right(1);
+            placed += 1;
+        }
+    }
+}
+
+/// The matching entry of a response. If it is missing, the result is a default entry, and the comparison fails later.
+pub(crate) fn entry<T: Clone + Default>(actual: &[T], matches: impl Fn(&T) -> bool) -> T {
+    actual.iter().find(|it| matches(it)).cloned().unwrap_or_default()
+}

@@ -1,0 +1,147 @@
+//! Draws, runs and shrinks sequences of actions.
+
+use crate::client::{Client, Exchange, Failure, Outcome};
+use crate::draw::Draw;
+use crate::generate::{self, AREAS, Action};
+use crate::transport::Transport;
+use klamm_core::error::ErrorCode;
+use klamm_core::id::CorrelationId;
+use klamm_core::protocol::{ApiKey, encode_response};
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::time::Duration;
+
+const STEPS: usize = 120;
+
+/// The steps that a seed gives. Each step has its own random stream, so removing one does not change the decisions of the others.
+#[derive(Clone, Debug)]
+pub struct Sequence {
+    seed: u64,
+    steps: Vec<Step>,
+}
+
+#[derive(Clone, Debug)]
+struct Step {
+    number: usize,
+    area: &'static str,
+    action: &'static Action,
+}
+
+impl Sequence {
+    /// Draws a sequence. Each seed has its own frequencies of areas and actions.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        let draw = Draw::new(seed, u64::MAX);
+        let mut choices = Vec::new();
+        for (area, weight, actions) in AREAS {
+            let (share, total) = (100 * weight * draw.pick(&[1, 1, 4]), actions.iter().map(|it| it.weight).sum::<usize>());
+            for action in actions {
+                choices
+                    .extend(std::iter::repeat_n((area, action), (share * action.weight * draw.pick(&[0, 1, 1, 1, 1, 3])).div_ceil(total)));
+            }
+        }
+        let step = |number| {
+            let (area, action) = *choices.get(draw.below(choices.len().max(1)))?;
+            Some(Step { number, area, action })
+        };
+        Self { seed, steps: (1..=STEPS).filter_map(step).collect() }
+    }
+
+    /// Keeps the steps for whose number and area `keep` returns true.
+    pub fn retain(&mut self, keep: &dyn Fn(usize, &str) -> bool) {
+        self.steps.retain(|step| keep(step.number, step.area));
+    }
+
+    /// Runs the sequence and cleans up. Its resources are named `klamm-spec-{name}-…`, so `name` must be new to the cluster.
+    pub async fn run(&self, transport: &dyn Transport, name: &str) -> Report {
+        let mut client = Client::new(transport, name);
+        let mut outcome = client.connect().await;
+        if outcome.is_ok() {
+            outcome = self.run_steps(&mut client).await;
+            outcome = outcome.and(Box::pin(generate::clean_up(&mut client)).await);
+        }
+        let failure = outcome.and(client.disconnect().await).err();
+        Report { sequence: self.clone(), prefix: client.model().prefix.clone(), history: client.into_history(), failure }
+    }
+
+    async fn run_steps(&self, client: &mut Client<'_>) -> Outcome {
+        client.begin_step(self.seed, 0);
+        Box::pin(generate::set_up(client)).await?;
+        for step in &self.steps {
+            if client.model().cluster.versions(step.action.api).is_some() {
+                client.begin_step(self.seed, step.number);
+                (step.action.run)(client).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The result of one run of a sequence.
+pub struct Report {
+    sequence: Sequence,
+    prefix: String,
+    history: Vec<Exchange>,
+    failure: Option<Failure>,
+}
+
+impl Report {
+    /// Why the sequence did not pass.
+    #[must_use]
+    pub fn failure(&self) -> Option<&Failure> {
+        self.failure.as_ref()
+    }
+
+    /// The numbers of the steps that were run.
+    #[must_use]
+    pub fn steps(&self) -> Vec<usize> {
+        let last = self.history.last().map_or(0, |it| it.step);
+        self.sequence.steps.iter().map(|it| it.number).filter(|number| *number <= last).collect()
+    }
+
+    /// The API and the error codes of each checked response.
+    #[must_use]
+    pub fn responses(&self) -> Vec<(ApiKey, BTreeSet<ErrorCode>)> {
+        let errors = |it: &Exchange| Some(encode_response(CorrelationId(0), it.call.version, it.response.as_ref().ok()?).errors);
+        self.history.iter().filter_map(|it| Some((it.request.api(), errors(it)?.into_iter().collect()))).collect()
+    }
+
+    /// The checked requests and their responses, with the prefix removed from names.
+    #[must_use]
+    pub fn transcript(&self) -> String {
+        let mut text = String::new();
+        for Exchange { step, call, request, response } in &self.history {
+            let action = self.sequence.steps.iter().find(|it| it.number == *step).map_or("set_up", |it| it.action.name);
+            let response = response.as_ref().map_or_else(Clone::clone, |it| format!("{it:?}"));
+            let _ = writeln!(text, "step {step} ({action}), broker {}, v{}\n  > {request:?}\n  < {response}", call.broker, call.version);
+        }
+        text.replace(&self.prefix, "")
+    }
+
+    /// Removes steps as long as the same API's response is rejected, for at most `limit`. `name` is as for [`Sequence::run`].
+    pub async fn shrink(mut self, transport: &dyn Transport, name: &str, limit: Duration) -> Self {
+        let deadline = transport.now().at.after(limit);
+        let (mut size, mut runs) = (self.steps().len() / 2, 0);
+        while size > 0 && self.violated_api().is_some() {
+            let before = self.steps();
+            for removed in before[..before.len().saturating_sub(1)].rchunks(size) {
+                if transport.now().at >= deadline {
+                    return self;
+                }
+                let (mut shorter, kept) = (self.sequence.clone(), self.steps());
+                shorter.retain(&|number, _| kept.contains(&number) && !removed.contains(&number));
+                runs += 1;
+                let report = shorter.run(transport, &format!("{name}-{runs}")).await;
+                if report.violated_api() == self.violated_api() {
+                    self = report;
+                }
+            }
+            size = if size == 1 && self.steps().len() < before.len() { 1 } else { size / 2 };
+        }
+        self
+    }
+
+    fn violated_api(&self) -> Option<ApiKey> {
+        self.history.last().filter(|_| matches!(self.failure, Some(Failure::Violation(_)))).map(|it| it.request.api())
+    }
+}
