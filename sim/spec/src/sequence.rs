@@ -73,7 +73,8 @@ impl Sequence {
                 (step.action.run)(client).await?;
             }
         }
-        Ok(())
+        client.begin_step(self.seed, STEPS + 1);
+        Box::pin(generate::conclude(client)).await
     }
 }
 
@@ -111,7 +112,12 @@ impl Report {
     pub fn transcript(&self) -> String {
         let mut text = String::new();
         for Exchange { step, call, request, response } in &self.history {
-            let action = self.sequence.steps.iter().find(|it| it.number == *step).map_or("set_up", |it| it.action.name);
+            let action = self
+                .sequence
+                .steps
+                .iter()
+                .find(|it| it.number == *step)
+                .map_or(if *step == 0 { "set_up" } else { "conclude" }, |it| it.action.name);
             let response = response.as_ref().map_or_else(Clone::clone, |it| format!("{it:?}"));
             let _ = writeln!(text, "step {step} ({action}), broker {}, v{}\n  > {request:?}\n  < {response}", call.broker, call.version);
         }

@@ -1,10 +1,12 @@
 //! Reads the cluster's facts, and waits for metadata changes to reach every broker.
 
 use super::{Client, Failure, NAMESPACE, Outcome, To};
+use crate::model::TopicPartition;
 use crate::model::cluster::{Cluster, Configs, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::BrokerId;
 use klamm_core::protocol::ApiKey;
+use klamm_core::time::Timestamp;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
@@ -13,12 +15,14 @@ use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeCo
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use klamm_core::wire::api::list_groups::ListGroupsRequest;
+use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::api::list_transactions::ListTransactionsRequest;
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use std::rc::Rc;
 
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
+const CLUSTER_ACTION_BIT: i32 = 1 << 9;
 /// The config of the barrier topic that counts the barriers.
 const COUNTER: &str = "delete.retention.ms";
 
@@ -78,7 +82,20 @@ impl Client<'_> {
     pub(crate) async fn settle(&mut self) -> Outcome {
         self.propagate().await?;
         let request = metadata_request(self.model().topics.keys().cloned().collect());
-        self.call(To::Any, self.newest(ApiKey::Metadata), request).await.map(drop)
+        self.call(To::Any, self.newest(ApiKey::Metadata), request).await?;
+        let elected = self.model().used_partitions().into_iter().filter(|(_, it)| it.leader_epoch.0 > 0);
+        for partition in Vec::from_iter(elected.map(|(partition, _)| partition)) {
+            self.await_high_watermark(&partition).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the leader's high watermark has reached the end of the log.
+    pub(crate) async fn await_high_watermark(&mut self, (topic, index): &TopicPartition) -> Outcome {
+        let partitions = vec![ListOffsetsPartition { partition_index: *index, timestamp: Timestamp(-1), ..Default::default() }];
+        let topics = vec![ListOffsetsTopic { name: topic.clone(), partitions }];
+        let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
+        self.eventually("the followers are catching up", To::Leader(topic.clone(), *index), 5, request).await.map(drop)
     }
 
     /// Waits until every broker has applied all metadata changes so far.
@@ -115,8 +132,10 @@ impl Client<'_> {
     async fn find_coordinators(&mut self) -> Outcome {
         let since = self.now().at;
         loop {
-            let metadata = self.unchecked(To::Any, 9, metadata_request(vec![OFFSETS_TOPIC.into(), TRANSACTIONS_TOPIC.into()])).await?;
-            let mut cluster = Cluster { id: metadata.cluster_id, ..Cluster::clone(&self.model().cluster) };
+            let request = metadata_request(vec![OFFSETS_TOPIC.into(), TRANSACTIONS_TOPIC.into()]);
+            let metadata = self.unchecked(To::Any, 9, MetadataRequest { include_cluster_authorized_operations: true, ..request }).await?;
+            let allows_cluster_action = metadata.cluster_authorized_operations & CLUSTER_ACTION_BIT != 0;
+            let mut cluster = Cluster { id: metadata.cluster_id, allows_cluster_action, ..Cluster::clone(&self.model().cluster) };
             cluster.brokers.extend(metadata.brokers.into_iter().map(|it| (it.node_id, it)));
             for topic in &metadata.topics {
                 if !topic.error_code.is_retriable() {

@@ -194,7 +194,7 @@ impl<'a> Client<'a> {
 
     fn begin(&mut self, to: &To, version: i16, request: Request) -> u64 {
         self.last_id += 1;
-        let (request, broker, now) = (request_in(version, request), self.route(to).unwrap_or_else(|| self.any_broker()), self.now());
+        let (request, broker, now) = (request_in(version, request), self.resolve(to), self.now());
         let call = Call { id: self.last_id, broker, version, sent: now, received: now, after_fault: self.transport.had_fault(self.began) };
         self.checker.update(&|model| rule(&request).begin(model, &call));
         let reply = Reply::Pending(self.transmit(Some(broker), version, request.clone()));
@@ -216,6 +216,10 @@ impl<'a> Client<'a> {
         };
         self.history.push(Exchange { step: self.step, call, request, response });
         Ok(verdict)
+    }
+
+    pub(crate) fn resolve(&self, to: &To) -> BrokerId {
+        self.route(to).unwrap_or_else(|| self.any_broker())
     }
 
     fn route(&self, to: &To) -> Option<BrokerId> {

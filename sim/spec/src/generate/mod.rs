@@ -2,8 +2,10 @@
 //! shrinking removes the steps before it.
 
 mod admin;
+mod fetch;
 mod groups;
 mod logs;
+mod produce;
 mod transactions;
 
 use crate::client::{Client, Outcome, To};
@@ -43,12 +45,16 @@ pub(crate) async fn set_up(client: &mut Client<'_>) -> Outcome {
     admin::set_up(client).await
 }
 
+pub(crate) async fn conclude(client: &mut Client<'_>) -> Outcome {
+    fetch::read_all(client).await
+}
+
 /// Removes what the sequence created. After a failure, the model may not know all of it.
 pub(crate) async fn clean_up(client: &mut Client<'_>) -> Outcome {
     let acls = admin::remove_acls(client).await;
     let transactions = transactions::clean_up(client).await;
     let groups = groups::clean_up(client).await;
-    admin::clean_up(client).await.and(acls).and(transactions).and(groups)
+    admin::clean_up(client).await.and(acls).and(transactions).and(groups).and(fetch::close_sessions(client).await)
 }
 
 /// All areas draw from the same few names, so that their features meet.
@@ -92,4 +98,16 @@ impl Client<'_> {
     fn usually(&self, to: To) -> To {
         if self.draw.chance(95) { to } else { To::Any }
     }
+}
+
+/// Groups entries by topic, in the order of their first appearance.
+fn by_topic<P, T>(entries: impl IntoIterator<Item = (String, P)>, topic: impl Fn(String, Vec<P>) -> T) -> Vec<T> {
+    let mut topics: Vec<(String, Vec<P>)> = Vec::new();
+    for (name, entry) in entries {
+        match topics.iter_mut().find(|it| it.0 == name) {
+            Some(known) => known.1.push(entry),
+            None => topics.push((name, vec![entry])),
+        }
+    }
+    topics.into_iter().map(|(name, entries)| topic(name, entries)).collect()
 }

@@ -59,18 +59,18 @@ macro_rules! apis {
 
 apis! {
     // Logs and transactions.
-    unchecked Produce: produce::{ProduceRequest, ProduceResponse};
-    unchecked Fetch: fetch::{FetchRequest, FetchResponse};
-    unchecked ListOffsets: list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
-    unchecked OffsetForLeaderEpoch: offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
-    unchecked DeleteRecords: delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
-    unchecked DescribeProducers: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
-    unchecked InitProducerId: init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-    unchecked AddPartitionsToTxn: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
-    unchecked AddOffsetsToTxn: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-    unchecked EndTxn: end_txn::{EndTxnRequest, EndTxnResponse};
-    unchecked DescribeTransactions: describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
-    unchecked ListTransactions: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
+    rule Produce: produce::{ProduceRequest, ProduceResponse};
+    rule Fetch: fetch::{FetchRequest, FetchResponse};
+    rule ListOffsets: list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+    rule OffsetForLeaderEpoch: offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
+    rule DeleteRecords: delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
+    rule DescribeProducers: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
+    rule InitProducerId: init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+    rule AddPartitionsToTxn: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+    rule AddOffsetsToTxn: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+    rule EndTxn: end_txn::{EndTxnRequest, EndTxnResponse};
+    rule DescribeTransactions: describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+    rule ListTransactions: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 
     // Groups.
     unchecked FindCoordinator: find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};

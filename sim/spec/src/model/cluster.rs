@@ -27,6 +27,8 @@ pub(crate) struct Cluster {
     pub group_coordinators: Vec<BrokerId>,
     /// The leader of each partition of the transaction state topic.
     pub transaction_coordinators: Vec<BrokerId>,
+    /// Whether this client has the permission of a broker, which replaces the topic's ACLs for OffsetForLeaderEpoch.
+    pub allows_cluster_action: bool,
     /// Whether a quota may apply to this client. Otherwise no response may be throttled.
     pub has_quotas: bool,
 }

@@ -30,6 +30,7 @@ pub(crate) struct Model {
     pub admin: admin::Admin,
     pub groups: groups::Groups,
     pub transactions: transactions::Transactions,
+    pub sessions: log::Sessions,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -48,6 +49,8 @@ pub(crate) struct Partition {
     /// Empty until a response has shown the placement.
     pub replicas: Vec<BrokerId>,
     pub isr: Vec<BrokerId>,
+    /// Whether a replica was ever copied to another broker or log directory.
+    pub was_moved: bool,
     pub log: log::Log,
 }
 
@@ -66,6 +69,13 @@ impl Model {
 
     pub(crate) fn partition_mut(&mut self, topic: &str, index: PartitionIndex) -> Option<&mut Partition> {
         self.topics.get_mut(topic)?.partitions.get_mut(usize::try_from(index.0).ok()?)
+    }
+
+    /// The partitions that have been written to.
+    pub(crate) fn used_partitions(&self) -> BTreeMap<TopicPartition, &Partition> {
+        let all =
+            self.topics.iter().flat_map(|(name, topic)| (0..).map(|index| (name.clone(), PartitionIndex(index))).zip(&topic.partitions));
+        all.filter(|(_, it)| !it.log.is_unused()).collect()
     }
 
     /// The effective value of a topic's config, or "" if the broker has no such config.

@@ -4,7 +4,7 @@ use super::Model;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::BrokerId;
 use klamm_core::protocol::{ApiKey, Request, Response};
-use klamm_core::time::Now;
+use klamm_core::time::{Now, Timestamp};
 
 /// Connects a request type with its response type. The table in `apis` implements it.
 pub(crate) trait Api: Into<Request> {
@@ -89,4 +89,17 @@ pub(crate) fn order_like<T, K: PartialEq>(expected: &mut [T], actual: &[T], key:
 /// The matching entry of a response. If it is missing, the result is a default entry, and the comparison fails later.
 pub(crate) fn entry<T: Clone + Default>(actual: &[T], matches: impl Fn(&T) -> bool) -> T {
     actual.iter().find(|it| matches(it)).cloned().unwrap_or_default()
+}
+
+/// Fails a request with this error unless the condition holds.
+pub(crate) fn check(condition: bool, error: ErrorCode) -> Result<(), ErrorCode> {
+    if condition { Ok(()) } else { Err(error) }
+}
+
+/// How far a broker's clock may be from the client's.
+pub(crate) const CLOCK_SKEW_MS: i64 = 10 * 60_000;
+
+/// The time closest to `actual` that a broker's clock may have shown when the client's showed `about`.
+pub(crate) fn broker_time(about: Timestamp, actual: Timestamp) -> Timestamp {
+    Timestamp(actual.0.clamp(about.0 - CLOCK_SKEW_MS, about.0 + CLOCK_SKEW_MS))
 }

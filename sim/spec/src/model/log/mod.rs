@@ -1,11 +1,144 @@
-//! A partition's log.
+//! A partition's log: the list of all batches ever appended. Producer state, transactions and leader epochs are derived from that list.
+//!
+//! Actions wait until their writes are replicated, so the high watermark is the log end offset.
+
+mod fetch;
+mod offsets;
+mod produce;
+mod producers;
+mod read;
+
+pub(crate) use fetch::{LONG_POLL_MS, Sessions};
+
+use super::admin::{Operation, Resource};
+use super::rule::{Call, check};
+use super::{Model, Partition};
+use klamm_core::error::ErrorCode;
+use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
+use klamm_core::time::Timestamp;
+use klamm_core::wire::batch::{Batch, BatchHeader};
+use klamm_core::wire::record::{Record, Records};
+use klamm_core::wire::records::marker::Marker;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Log {}
+pub(crate) struct Log {
+    start: Offset,
+    entries: Vec<Rc<Entry>>,
+    verifications: BTreeMap<ProducerId, producers::Verification>,
+}
+
+/// One batch.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub header: BatchHeader,
+    pub records: Vec<Record>,
+    marker: Option<Marker>,
+    /// False until a response shows the time that the broker chose, and a marker's coordinator epoch.
+    is_time_known: bool,
+    /// False until a fetch shows the size of a batch that the broker recompressed.
+    is_size_known: bool,
+    /// Whether the batch may be the first of a segment. A fetch may end at a segment boundary.
+    may_roll: bool,
+}
+
+impl Entry {
+    fn decode(batch: &Batch) -> Option<Self> {
+        let records = Records::of(batch, 1 << 24).ok()?.collect::<Result<_, _>>().ok()?;
+        Some(Self {
+            header: *batch.header(),
+            records,
+            marker: Marker::of(batch),
+            is_time_known: true,
+            is_size_known: true,
+            may_roll: false,
+        })
+    }
+}
 
 impl Log {
     /// Whether nothing was ever appended.
     pub(crate) fn is_unused(&self) -> bool {
-        true
+        self.entries.is_empty()
+    }
+
+    pub(crate) fn start(&self) -> Offset {
+        self.start
+    }
+
+    pub(crate) fn end(&self) -> Offset {
+        self.entries.last().map_or(Offset::ZERO, |it| it.header.next_offset())
+    }
+
+    /// The batches from the one that holds `offset`, even if they are deleted.
+    pub(crate) fn entries_from(&self, offset: Offset) -> &[Rc<Entry>] {
+        &self.entries[self.entries.partition_point(|it| it.header.last_offset() < offset)..]
+    }
+
+    pub(crate) fn last_stable(&self) -> Offset {
+        self.transactions().iter().find(|it| it.end.is_none()).map_or(self.end(), |it| it.first.max(self.start))
+    }
+
+    /// The offset up to which a consumer with this isolation level can read.
+    pub(crate) fn readable_end(&self, isolation_level: i8) -> Offset {
+        if isolation_level == 1 { self.last_stable() } else { self.end() }
+    }
+}
+
+impl Partition {
+    /// The largest leader epoch up to `epoch`, and its end offset (KIP-279).
+    fn epoch_end(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        if epoch == NO_EPOCH || epoch >= self.leader_epoch {
+            return (epoch == self.leader_epoch).then(|| (epoch, self.log.end()));
+        }
+        let entries = self.log.entries_from(self.log.start);
+        let (older, newer) = entries.split_at(entries.partition_point(|it| it.header.leader_epoch <= epoch));
+        let end = newer.first().map_or(self.log.end(), |it| it.header.base_offset.max(self.log.start));
+        Some((older.last().map_or(epoch, |it| it.header.leader_epoch), end))
+    }
+
+    /// Checks that the broker has a replica, and that the client knows the current leader epoch or gives none.
+    fn on_replica(&self, call: &Call, epoch: LeaderEpoch) -> Result<&Self, ErrorCode> {
+        check(self.replicas.contains(&call.broker), ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        check(epoch <= self.leader_epoch, ErrorCode::UNKNOWN_LEADER_EPOCH)?;
+        check(epoch == self.leader_epoch || epoch == NO_EPOCH, ErrorCode::FENCED_LEADER_EPOCH).map(|()| self)
+    }
+
+    fn on_leader(&self, call: &Call, epoch: LeaderEpoch) -> Result<&Self, ErrorCode> {
+        self.on_replica(call, epoch)?;
+        check(self.leader == call.broker, ErrorCode::NOT_LEADER_OR_FOLLOWER).map(|()| self)
+    }
+}
+
+impl Model {
+    /// Looks up a partition for a request. Authorization comes first, so that an error does not reveal whether the topic exists.
+    pub(crate) fn access(&self, operation: Operation, topic: &str, index: PartitionIndex) -> Result<&Partition, ErrorCode> {
+        check(self.allows(operation, Resource::Topic, topic), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
+        self.partition(topic, index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+    }
+
+    /// A topic config that is a limit.
+    pub(crate) fn topic_limit(&self, topic: &str, key: &str) -> i64 {
+        self.topic_config(topic, key).trim().parse().ok().filter(|limit| *limit >= 0).unwrap_or(i64::MAX)
+    }
+
+    /// Appends a transaction marker, if the partition still exists.
+    pub(super) fn append_marker(&mut self, topic: &str, index: PartitionIndex, marker: Marker, about: Timestamp) {
+        let entry = Entry::decode(&marker.batch(about)).expect("the codec decodes its markers");
+        self.append(topic, index, Entry { is_time_known: false, ..entry });
+    }
+
+    fn append(&mut self, topic: &str, index: PartitionIndex, mut entry: Entry) {
+        let large = [("segment.ms", 24 * 3_600_000), ("segment.bytes", 1 << 20), ("segment.index.bytes", 1 << 20)];
+        let may_roll = large.iter().any(|(key, large)| self.topic_limit(topic, key) < *large);
+        let Some(Partition { log, leader_epoch, .. }) = self.partition_mut(topic, index) else { return };
+        entry.may_roll = may_roll || log.entries.last().is_some_and(|it| it.may_roll);
+        (entry.header.base_offset, entry.header.leader_epoch) = (log.end(), *leader_epoch);
+        entry.records.iter_mut().zip(log.end().0..).for_each(|(record, offset)| record.offset = Offset(offset));
+        log.end_verification(&entry.header);
+        log.entries.push(Rc::new(entry));
     }
 }

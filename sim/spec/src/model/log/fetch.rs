@@ -1,0 +1,219 @@
+//! Fetch by consumers, and fetch sessions (KIP-227).
+
+use super::NO_EPOCH;
+use super::read::Limits;
+use crate::model::Model;
+use crate::model::admin::Operation;
+use crate::model::differences::{Difference, KafkaDefect};
+use crate::model::rule::{Call, Rejection, Rule, Verdict, check, order_like, require};
+use klamm_core::error::ErrorCode;
+use klamm_core::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_core::wire::Records;
+use klamm_core::wire::api::fetch::{
+    EpochEndOffset, FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
+};
+use std::collections::BTreeMap;
+
+/// A fetch that may wait this long must return early when records arrive.
+pub(crate) const LONG_POLL_MS: i32 = 10_000;
+
+/// The open sessions by broker and id.
+pub(crate) type Sessions = BTreeMap<(BrokerId, i32), Session>;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Session {
+    /// The epoch of the next request.
+    pub epoch: i32,
+    pub uses_topic_ids: bool,
+    /// In the order in which they get their share of the response.
+    pub partitions: Vec<Cached>,
+}
+
+/// A partition as it appears on the wire, with either the name or the id of its topic.
+type Key = (String, Uuid, PartitionIndex);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Cached {
+    pub key: Key,
+    /// The name that the topic had when the partition was added.
+    pub topic: Option<String>,
+    pub wanted: FetchPartition,
+    /// The high watermark and log start offset that the client has been told.
+    reported: Option<(Offset, Offset)>,
+}
+
+/// Takes the request's session out of the model, or starts one, and applies the request's changes to it.
+fn take_session(request: &FetchRequest, model: &mut Model, call: &Call) -> Result<Session, ErrorCode> {
+    let (id, uses_topic_ids) = ((call.broker, request.session_id), call.version >= 13);
+    if request.session_epoch > 0 {
+        let session = model.sessions.get(&id).ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
+        check(session.epoch == request.session_epoch, ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
+        check(session.uses_topic_ids == uses_topic_ids, ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR)?;
+    }
+    let mut partitions = model.sessions.remove(&id).filter(|_| request.session_epoch > 0).map_or(Vec::new(), |it| it.partitions);
+    for topic in &request.topics {
+        let name = if uses_topic_ids { model.topic_name(topic.topic_id) } else { Some(&topic.topic) };
+        for wanted in topic.partitions.iter().cloned() {
+            let key = (topic.topic.clone(), topic.topic_id, wanted.partition);
+            match partitions.iter_mut().find(|it| it.key == key) {
+                Some(cached) => cached.wanted = wanted,
+                None => partitions.push(Cached { key, topic: name.cloned(), wanted, reported: None }),
+            }
+        }
+    }
+    for topic in request.forgotten_topics_data.iter().filter(|_| request.session_epoch > 0) {
+        partitions.retain(|Cached { key, .. }| key.0 != topic.topic || key.1 != topic.topic_id || !topic.partitions.contains(&key.2));
+    }
+    Ok(Session { epoch: request.session_epoch + 1, uses_topic_ids, partitions })
+}
+
+/// Checks a fetch position. Returns the end of the last common epoch if the client's log has diverged.
+fn locate(model: &Model, call: &Call, Cached { key, topic, wanted, .. }: &Cached) -> Result<Option<EpochEndOffset>, ErrorCode> {
+    let topic = topic.as_ref().ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?;
+    let partition = model.access(Operation::Read, topic, wanted.partition)?.on_replica(call, NO_EPOCH)?;
+    check(key.1 == Uuid::ZERO || key.1 == model.topics[topic].id, ErrorCode::INCONSISTENT_TOPIC_ID)?;
+    partition.on_replica(call, wanted.current_leader_epoch)?;
+    check(call.version >= 11 || partition.leader == call.broker, ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    check(wanted.fetch_offset >= partition.log.start, ErrorCode::OFFSET_OUT_OF_RANGE)?;
+    if wanted.last_fetched_epoch != NO_EPOCH {
+        let (epoch, end_offset) = partition.epoch_end(wanted.last_fetched_epoch).ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
+        if epoch < wanted.last_fetched_epoch || end_offset < wanted.fetch_offset {
+            return Ok(Some(EpochEndOffset { epoch, end_offset }));
+        }
+    }
+    check(wanted.fetch_offset <= partition.log.end(), ErrorCode::OFFSET_OUT_OF_RANGE).map(|()| None)
+}
+
+/// The result for one partition, after `used` bytes of records for the partitions before it.
+fn read(
+    request: &FetchRequest,
+    model: &mut Model,
+    call: &Call,
+    cached: &Cached,
+    used: usize,
+    actual: &PartitionData,
+) -> Verdict<PartitionData> {
+    let (wanted, located) = (&cached.wanted, locate(model, call, cached));
+    let mut data = PartitionData {
+        partition_index: wanted.partition,
+        error_code: located.clone().err().unwrap_or_default(),
+        high_watermark: Offset::UNKNOWN,
+        // Clients treat a null list like an empty one.
+        aborted_transactions: actual.aborted_transactions.as_ref().map(|_| Vec::new()),
+        records: Some(Records::default()),
+        ..Default::default()
+    };
+    let bytes = (request.max_bytes as usize).saturating_sub(used).min(wanted.partition_max_bytes as usize);
+    let limits =
+        Limits { bytes, is_first: used == 0, may_cut: !model.differs(Difference::WholeBatches), may_have_rolled: call.after_fault };
+    let may_be_stale = request.max_wait_ms >= LONG_POLL_MS && model.tolerates(KafkaDefect::StaleWatermarks);
+    let Some(partition) = cached.topic.as_ref().and_then(|topic| model.partition_mut(topic, wanted.partition)) else { return Ok(data) };
+    if call.version >= 16 && [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&data.error_code) {
+        data.current_leader = LeaderIdAndEpoch { leader_id: partition.leader, leader_epoch: partition.leader_epoch };
+    }
+    let (Ok(diverging), log) = (located, &mut partition.log) else { return Ok(data) };
+    let watermark = |current: Offset, shown| if may_be_stale && (wanted.fetch_offset..current).contains(&shown) { shown } else { current };
+    data.high_watermark = watermark(log.end(), actual.high_watermark);
+    data.last_stable_offset = watermark(log.last_stable(), actual.last_stable_offset);
+    data.log_start_offset = log.start;
+    if diverging.is_some() || !actual.error_code.is_none() {
+        return Ok(PartitionData { diverging_epoch: diverging.unwrap_or_default(), ..data });
+    }
+    let records = actual.records.as_ref().and_then(Records::bytes).unwrap_or_default();
+    let next = log.check_read(wanted.fetch_offset..log.readable_end(request.isolation_level), &limits, &records)?;
+    let aborted = log.aborted(wanted.fetch_offset..next, actual.aborted_transactions.as_deref().unwrap_or_default());
+    if request.isolation_level == 1 && !aborted.is_empty() {
+        data.aborted_transactions = Some(aborted);
+    }
+    Ok(PartitionData { records: Some(records.into()), ..data })
+}
+
+impl Rule for FetchRequest {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &FetchResponse) -> Verdict<FetchResponse> {
+        if model.cluster.has_quotas && actual.throttle_time_ms > 0 && actual.responses.is_empty() && self.session_epoch <= 0 {
+            return Err(Rejection::Transient("the client is throttled"));
+        }
+        if call.after_fault && actual.error_code == ErrorCode::FETCH_SESSION_ID_NOT_FOUND {
+            model.sessions.remove(&(call.broker, self.session_id));
+        }
+        let mut session = match take_session(self, model, call) {
+            Ok(session) => session,
+            Err(error_code) => return Ok(FetchResponse { error_code, ..Default::default() }),
+        };
+        let keyed =
+            |topic: &FetchableTopicResponse, it: &PartitionData| ((topic.topic.clone(), topic.topic_id, it.partition_index), it.clone());
+        let shown: Vec<_> = actual.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| keyed(topic, it))).collect();
+        let (mut results, mut served, mut used, mut is_idle) = (Vec::new(), Vec::new(), 0, !session.partitions.is_empty());
+        for cached in &mut session.partitions {
+            let shown = shown.iter().find(|it| it.0 == cached.key).map(|it| it.1.clone());
+            let data = read(self, model, call, cached, used, &shown.clone().unwrap_or_default())?;
+            let size = data.records.as_ref().map_or(0, Records::len);
+            let has_news = size > 0 || !data.error_code.is_none() || data.diverging_epoch.epoch != NO_EPOCH;
+            let offsets = Some((data.high_watermark, data.log_start_offset));
+            if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED
+                && shown.is_none()
+                && cached.reported.is_some()
+                && model.differs(Difference::IdleSessionPartitions)
+            {
+                continue;
+            }
+            (used, is_idle) = (used + size, is_idle && !has_news && data.last_stable_offset >= cached.wanted.fetch_offset);
+            served.extend((size > 0).then(|| cached.key.clone()));
+            if std::mem::replace(&mut cached.reported, offsets) != offsets || has_news {
+                results.push((cached.key.clone(), data));
+            }
+        }
+        check_wait(self, call, used, is_idle)?;
+
+        let mut response = FetchResponse::default();
+        if self.session_epoch > 0 && !session.partitions.is_empty() {
+            // Partitions that returned records move to the end, so that none starves.
+            session.partitions.sort_by_key(|it| served.contains(&it.key));
+            response.session_id = self.session_id;
+        } else if self.session_epoch == 0 && !model.sessions.contains_key(&(call.broker, actual.session_id)) {
+            // A broker may decline to create a session. Partitions that did not reach their log come last in a new one.
+            let early = [ErrorCode::UNKNOWN_TOPIC_ID, ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
+            session.partitions.sort_by_key(|cached| results.iter().any(|(key, it)| *key == cached.key && early.contains(&it.error_code)));
+            response.session_id = actual.session_id;
+        }
+        if response.session_id != 0 {
+            model.sessions.insert((call.broker, response.session_id), session);
+        }
+        for it in
+            model.cluster.brokers.values().filter(|it| results.iter().any(|(_, data)| data.current_leader.leader_id == it.node_id)).cloned()
+        {
+            response.node_endpoints.push(NodeEndpoint { node_id: it.node_id, host: it.host, port: it.port, rack: it.rack });
+        }
+        order_like(&mut response.node_endpoints, &actual.node_endpoints, |it| it.node_id);
+        order_like(&mut results, &shown, |it| it.0.clone());
+        Ok(FetchResponse { responses: group_like(results, &actual.responses), ..response })
+    }
+
+    fn assume(&self, model: &mut Model, call: &Call) {
+        // Only the epoch matters: the retry is rejected, and the client then closes the session.
+        model.sessions.entry((call.broker, self.session_id)).and_modify(|it| it.epoch = -1);
+    }
+}
+
+/// A fetch waits while it has nothing to return, and no longer.
+fn check_wait(request: &FetchRequest, call: &Call, bytes: usize, is_idle: bool) -> Verdict {
+    let (waited, max_wait) = (call.received.at.since(call.sent.at).as_millis() as i32, request.max_wait_ms);
+    let must_wait = is_idle && request.min_bytes.min(request.max_bytes) > 0;
+    let must_wake = max_wait >= LONG_POLL_MS && bytes >= request.min_bytes as usize;
+    require!(call.after_fault || !must_wait || waited >= max_wait / 2, "Fetch: returned nothing after {waited} of {max_wait} ms");
+    require!(call.after_fault || !must_wake || waited < max_wait, "Fetch: waited for {waited} ms although records had arrived");
+    Ok(())
+}
+
+/// Groups consecutive partitions by topic. A topic may appear more than once.
+fn group_like(results: Vec<(Key, PartitionData)>, actual: &[FetchableTopicResponse]) -> Vec<FetchableTopicResponse> {
+    let mut topics: Vec<FetchableTopicResponse> = Vec::new();
+    for ((topic, topic_id, _), data) in results {
+        let size = actual.get(topics.len().wrapping_sub(1)).map_or(usize::MAX, |it| it.partitions.len());
+        match topics.last_mut().filter(|it| it.topic == topic && it.topic_id == topic_id && it.partitions.len() < size) {
+            Some(last) => last.partitions.push(data),
+            None => topics.push(FetchableTopicResponse { topic, topic_id, partitions: vec![data] }),
+        }
+    }
+    topics
+}

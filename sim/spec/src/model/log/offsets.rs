@@ -1,0 +1,165 @@
+//! ListOffsets, OffsetForLeaderEpoch and DeleteRecords.
+
+use super::{Log, NO_EPOCH};
+use crate::model::Model;
+use crate::model::admin::{Operation, Resource};
+use crate::model::differences::KafkaDefect;
+use crate::model::rule::{Call, Rule, Verdict, check, entry, one_of, order_like};
+use klamm_core::error::ErrorCode;
+use klamm_core::id::{LeaderEpoch, Offset};
+use klamm_core::time::Timestamp;
+use klamm_core::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
+};
+use klamm_core::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, ListOffsetsTopicResponse,
+};
+use klamm_core::wire::api::offset_for_leader_epoch::{
+    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
+};
+
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+/// Each special timestamp with the first version that has it. The last two concern tiered storage.
+const SPECIAL: [(i64, i16); 6] = [(LATEST, 0), (EARLIEST, 0), (MAX_TIMESTAMP, 7), (EARLIEST_LOCAL, 8), (-5, 9), (-6, 11)];
+
+type Position = (Offset, Timestamp, LeaderEpoch);
+const NOT_FOUND: Position = (Offset::UNKNOWN, Timestamp::NONE, NO_EPOCH);
+
+impl Log {
+    /// The first record from `from` that has at least the target time, or the largest time.
+    fn search(&self, from: Offset, end: Offset, target: i64, actual: Position) -> Position {
+        let mut all = Vec::new();
+        for entry in self.entries_from(from) {
+            for record in entry.records.iter().filter(|it| it.offset >= from) {
+                // A time that no response has shown yet is taken to be the one that best explains the result.
+                let otherwise = Timestamp(if actual == NOT_FOUND && record.offset >= end { i64::MAX } else { i64::MIN });
+                let time = entry.time(record.timestamp, if record.offset == actual.0 { actual.1 } else { otherwise });
+                all.push((record.offset, time, entry.header.leader_epoch));
+            }
+        }
+        let least = if target == MAX_TIMESTAMP { all.iter().map(|it| it.1.0).max().unwrap_or(0) } else { target };
+        all.into_iter().find(|it| it.1.0 >= least && it.0 < end).unwrap_or(NOT_FOUND)
+    }
+}
+
+fn list_offset(
+    model: &Model,
+    call: &Call,
+    isolation_level: i8,
+    topic: &ListOffsetsTopic,
+    wanted: &ListOffsetsPartition,
+    actual: Position,
+) -> Result<Position, ErrorCode> {
+    let (index, target) = (wanted.partition_index, wanted.timestamp.0);
+    check(model.allows(Operation::Describe, Resource::Topic, &topic.name), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
+    check(topic.partitions.iter().filter(|it| it.partition_index == index).count() == 1, ErrorCode::INVALID_REQUEST)?;
+    check(
+        target >= 0 || SPECIAL.iter().any(|(special, since)| *special == target && call.version >= *since),
+        ErrorCode::UNSUPPORTED_VERSION,
+    )?;
+    let partition = model.access(Operation::Describe, &topic.name, index)?.on_leader(call, wanted.current_leader_epoch)?;
+    let (log, end) = (&partition.log, partition.log.readable_end(isolation_level));
+    let deleted =
+        log.entries.iter().filter(|it| it.header.base_offset < log.start && model.tolerates(KafkaDefect::LookupSeesDeletedRecords));
+    let mut allowed = vec![match target {
+        LATEST => (end, Timestamp::NONE, partition.leader_epoch),
+        EARLIEST | EARLIEST_LOCAL => {
+            (log.start, Timestamp::NONE, log.entries_from(log.start).first().map_or(partition.leader_epoch, |it| it.header.leader_epoch))
+        }
+        MAX_TIMESTAMP | 0.. => log.search(log.start, end, target, actual),
+        _ => NOT_FOUND,
+    }];
+    for entry in deleted {
+        if target == MAX_TIMESTAMP {
+            allowed.push(log.search(entry.header.base_offset, end, target, actual));
+        } else if (0..=entry.time(entry.header.max_timestamp, wanted.timestamp).0).contains(&target)
+            && log.entries.iter().any(|it| it.may_roll)
+        {
+            allowed.push(NOT_FOUND);
+        }
+    }
+    Ok(one_of(&actual, &allowed))
+}
+
+impl Rule for ListOffsetsRequest {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &ListOffsetsResponse) -> Verdict<ListOffsetsResponse> {
+        let mut topics = Vec::new();
+        for topic in &self.topics {
+            let (shown, mut partitions) = (entry(&actual.topics, |it| it.name == topic.name).partitions, Vec::new());
+            for wanted @ &ListOffsetsPartition { partition_index, .. } in &topic.partitions {
+                let shown = entry(&shown, |it| it.partition_index == partition_index);
+                let found =
+                    list_offset(model, call, self.isolation_level, topic, wanted, (shown.offset, shown.timestamp, shown.leader_epoch));
+                let ((offset, timestamp, leader_epoch), error_code) = (found.unwrap_or(NOT_FOUND), found.err().unwrap_or_default());
+                let result = ListOffsetsPartitionResponse { partition_index, error_code, timestamp, offset, leader_epoch };
+                if error_code != ErrorCode::INVALID_REQUEST || !partitions.contains(&result) {
+                    partitions.push(result);
+                }
+            }
+            order_like(&mut partitions, &shown, |it| it.partition_index);
+            topics.push(ListOffsetsTopicResponse { name: topic.name.clone(), partitions });
+        }
+        order_like(&mut topics, &actual.topics, |it| it.name.clone());
+        Ok(ListOffsetsResponse { topics, ..Default::default() })
+    }
+}
+
+impl Rule for OffsetForLeaderEpochRequest {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &OffsetForLeaderEpochResponse) -> Verdict<OffsetForLeaderEpochResponse> {
+        let mut topics = Vec::new();
+        for topic in &self.topics {
+            let mut partitions = Vec::new();
+            for wanted in &topic.partitions {
+                let found = if model.cluster.allows_cluster_action {
+                    model.partition(&topic.topic, wanted.partition).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+                } else {
+                    model.access(Operation::Describe, &topic.topic, wanted.partition)
+                };
+                let found = found.and_then(|it| it.on_leader(call, wanted.current_leader_epoch));
+                let (leader_epoch, end_offset) =
+                    found.ok().and_then(|it| it.epoch_end(wanted.leader_epoch)).unwrap_or((NO_EPOCH, Offset::UNKNOWN));
+                partitions.push(EpochEndOffset {
+                    error_code: found.err().unwrap_or_default(),
+                    partition: wanted.partition,
+                    leader_epoch,
+                    end_offset,
+                });
+            }
+            topics.push(OffsetForLeaderTopicResult { topic: topic.topic.clone(), partitions });
+        }
+        order_like(&mut topics, &actual.topics, |it| it.topic.clone());
+        Ok(OffsetForLeaderEpochResponse { topics, ..Default::default() })
+    }
+}
+
+fn delete_records(model: &mut Model, call: &Call, topic: &str, wanted: &DeleteRecordsPartition) -> Result<Offset, ErrorCode> {
+    model.access(Operation::Delete, topic, wanted.partition_index)?.on_leader(call, NO_EPOCH)?;
+    let policy = model.topic_config(topic, "cleanup.policy");
+    check(policy.contains("delete") || !policy.contains("compact"), ErrorCode::POLICY_VIOLATION)?;
+    let log = &mut model.partition_mut(topic, wanted.partition_index).expect("it was found").log;
+    let offset = if wanted.offset.0 == LATEST { log.end() } else { wanted.offset };
+    check((Offset::ZERO..=log.end()).contains(&offset), ErrorCode::OFFSET_OUT_OF_RANGE)?;
+    log.start = log.start.max(offset);
+    Ok(log.start)
+}
+
+impl Rule for DeleteRecordsRequest {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &DeleteRecordsResponse) -> Verdict<DeleteRecordsResponse> {
+        let mut topics = Vec::new();
+        for topic in &self.topics {
+            let mut partitions = Vec::new();
+            for wanted in &topic.partitions {
+                let start = delete_records(model, call, &topic.name, wanted);
+                let (low_watermark, error_code) = (start.unwrap_or(Offset::UNKNOWN), start.err().unwrap_or_default());
+                partitions.push(DeleteRecordsPartitionResult { partition_index: wanted.partition_index, low_watermark, error_code });
+            }
+            order_like(&mut partitions, &entry(&actual.topics, |it| it.name == topic.name).partitions, |it| it.partition_index);
+            topics.push(DeleteRecordsTopicResult { name: topic.name.clone(), partitions });
+        }
+        order_like(&mut topics, &actual.topics, |it| it.name.clone());
+        Ok(DeleteRecordsResponse { topics, ..Default::default() })
+    }
+}

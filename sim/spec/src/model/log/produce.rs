@@ -1,0 +1,183 @@
+//! Produce.
+
+use super::{Entry, NO_EPOCH};
+use crate::model::Model;
+use crate::model::admin::{Operation, Resource};
+use crate::model::differences::Difference;
+use crate::model::rule::{CLOCK_SKEW_MS, Call, Rule, Verdict, broker_time, check, entry, message, one_of, order_like};
+use crate::model::transactions::Enlistment;
+use bytes::Bytes;
+use klamm_core::error::ErrorCode;
+use klamm_core::id::Offset;
+use klamm_core::time::Timestamp;
+use klamm_core::wire::api::produce::{
+    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
+    ProduceResponse, TopicProduceResponse,
+};
+use klamm_core::wire::batch::{Batch, BatchHeader, Compression, HEADER_BYTES};
+use klamm_core::wire::compress::decompress;
+
+/// The values of `compression.type`, in the order of the codecs' numbers.
+const CODECS: [&str; 5] = ["uncompressed", "gzip", "snappy", "lz4", "zstd"];
+const CODEC_BITS: i16 = 0b111;
+const LOG_APPEND_TIME_BIT: i16 = 0b1000;
+/// No codec adds more to a small batch.
+const CODEC_OVERHEAD: usize = 64;
+
+fn bytes_of(data: &PartitionProduceData) -> Bytes {
+    data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default()
+}
+
+impl Rule for ProduceRequest {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &ProduceResponse) -> Verdict<ProduceResponse> {
+        let mut batches = self.topic_data.iter().flat_map(|it| &it.partition_data).flat_map(|it| BatchHeader::read(&bytes_of(it)));
+        let is_authorized = !batches.any(|it| it.is_transactional())
+            || self.transactional_id.as_ref().is_some_and(|id| model.allows(Operation::Write, Resource::TransactionalId, id));
+        let mut response = ProduceResponse::default();
+        for topic in &self.topic_data {
+            let shown = entry(&actual.responses, |it| it.name == topic.name && it.topic_id == topic.topic_id).partition_responses;
+            let name = if call.version >= 13 { model.topic_name(topic.topic_id).cloned() } else { Some(topic.name.clone()) };
+            let mut partition_responses = Vec::new();
+            for data in &topic.partition_data {
+                let actual = &entry(&shown, |it| it.index == data.index);
+                model.excuse_markers(self.transactional_id.as_deref().unwrap_or(""), actual.error_code)?;
+                let mut result = PartitionProduceResponse { index: data.index, base_offset: Offset::UNKNOWN, ..Default::default() };
+                result.error_code = match &name {
+                    _ if !is_authorized => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                    None => ErrorCode::UNKNOWN_TOPIC_ID,
+                    Some(topic) => {
+                        Append { model, call, topic, actual, result: &mut result }.run(self, &bytes_of(data)).err().unwrap_or_default()
+                    }
+                };
+                result.error_message = message(result.error_code, &actual.error_message);
+                if let Some(partition) = name.as_ref().and_then(|name| model.partition(name, data.index))
+                    && result.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER
+                {
+                    result.current_leader = LeaderIdAndEpoch { leader_id: partition.leader, leader_epoch: partition.leader_epoch };
+                }
+                partition_responses.push(result);
+            }
+            order_like(&mut partition_responses, &shown, |it| it.index);
+            response.responses.push(TopicProduceResponse { name: topic.name.clone(), topic_id: topic.topic_id, partition_responses });
+        }
+        for it in model.cluster.brokers.values().cloned() {
+            if response
+                .responses
+                .iter()
+                .flat_map(|topic| &topic.partition_responses)
+                .any(|result| result.current_leader.leader_id == it.node_id)
+            {
+                response.node_endpoints.push(NodeEndpoint { node_id: it.node_id, host: it.host, port: it.port, rack: it.rack });
+            }
+        }
+        order_like(&mut response.responses, &actual.responses, |it| (it.name.clone(), it.topic_id));
+        order_like(&mut response.node_endpoints, &actual.node_endpoints, |it| it.node_id);
+        Ok(response)
+    }
+}
+
+/// The part of a request for one partition.
+struct Append<'a> {
+    model: &'a mut Model,
+    call: &'a Call,
+    topic: &'a str,
+    actual: &'a PartitionProduceResponse,
+    result: &'a mut PartitionProduceResponse,
+}
+
+impl Append<'_> {
+    fn run(&mut self, request: &ProduceRequest, bytes: &Bytes) -> Result<(), ErrorCode> {
+        let (topic, index, version) = (self.topic, self.result.index, self.call.version);
+        let partition = self.model.access(Operation::Write, topic, index)?;
+        let (leadership, start) = (partition.on_leader(self.call, NO_EPOCH).map(drop), partition.log.start);
+        let header = BatchHeader::read(bytes).map_err(|_| ErrorCode::INVALID_RECORD)?;
+        check(version >= 7 || header.compression() != Some(Compression::Zstd), ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)?;
+        check(header.bytes as usize == bytes.len(), ErrorCode::INVALID_RECORD)?;
+        if let Some(id) = request.transactional_id.as_ref().filter(|_| header.is_transactional()) {
+            leadership?;
+            if self.model.partition_mut(topic, index).expect("it was found").log.begin_verification(&header, version >= 12)? {
+                let producer = (header.producer_id, header.producer_epoch);
+                self.model.enlist(id, producer, (topic.to_owned(), index), Enlistment::of(version, 12))?;
+            }
+        }
+        check((-1..=1).contains(&request.acks), ErrorCode::INVALID_REQUIRED_ACKS)?;
+        leadership?;
+        let entry = self.validate(&header, bytes).inspect_err(|error| {
+            let is_omitted = self.model.differs(Difference::InvalidBatchLogStart) && self.actual.log_start_offset == Offset::UNKNOWN;
+            if ![ErrorCode::MESSAGE_TOO_LARGE, ErrorCode::CORRUPT_MESSAGE].contains(error) && !is_omitted {
+                self.result.log_start_offset = start;
+            }
+        })?;
+        self.result.log_start_offset = start;
+
+        let partition = self.model.partition(topic, index).expect("it was found");
+        if header.is_idempotent() {
+            let outcomes: Vec<_> =
+                partition.histories(header.producer_id, self.call).iter().map(|it| partition.log.check_sequence(it, &header)).collect();
+            let shown =
+                check(self.actual.error_code.is_none(), self.actual.error_code).map(|()| self.actual.base_offset < partition.log.end());
+            if let Some(original) = (*outcomes.iter().find(|it| it.map(|original| original.is_some()) == shown).unwrap_or(&outcomes[0]))? {
+                // Kafka reports the original's timestamp even if it is not an append time.
+                self.result.log_append_time_ms = original.time(original.header.max_timestamp, self.actual.log_append_time_ms);
+                self.result.base_offset = original.header.base_offset;
+                return Ok(());
+            }
+        }
+        self.result.base_offset = partition.log.end();
+        if entry.header.is_log_append_time() {
+            self.result.log_append_time_ms = entry.header.max_timestamp;
+        }
+        self.model.append(topic, index, entry);
+        Ok(())
+    }
+
+    /// Checks the batch against the topic's configs, and converts it to the form in which it is stored.
+    fn validate(&mut self, header: &BatchHeader, bytes: &Bytes) -> Result<Entry, ErrorCode> {
+        let max_bytes = self.model.topic_limit(self.topic, "max.message.bytes") as usize;
+        check(header.base_offset == Offset::ZERO, ErrorCode::INVALID_RECORD)?;
+        check(bytes.len() <= max_bytes, ErrorCode::MESSAGE_TOO_LARGE)?;
+        check(klamm_core::wire::batch::build(*header, &bytes[HEADER_BYTES..]).header().crc == header.crc, ErrorCode::CORRUPT_MESSAGE)?;
+        check(header.records > 0 && header.last_offset_delta == header.records - 1 && !header.is_control(), ErrorCode::INVALID_RECORD)?;
+        check(!header.is_idempotent() || header.base_sequence.0 >= 0, ErrorCode::INVALID_RECORD)?;
+        let mut entry = Batch::first(bytes).ok().as_ref().and_then(Entry::decode).ok_or(ErrorCode::INVALID_RECORD)?;
+
+        if self.model.topic_config(self.topic, "message.timestamp.type") == "LogAppendTime" {
+            let time = broker_time(self.call.sent.wall, self.actual.log_append_time_ms);
+            entry.is_time_known = time == self.actual.log_append_time_ms;
+            entry.records.iter_mut().for_each(|it| it.timestamp = if entry.is_time_known { time } else { self.call.sent.wall });
+            entry.header.attributes |= LOG_APPEND_TIME_BIT;
+        }
+        entry.header.max_timestamp = entry.records.iter().map(|it| it.timestamp).max().unwrap_or(Timestamp::NONE);
+        self.validate_records(&entry)?;
+
+        let codec = CODECS.iter().position(|it| *it == self.model.topic_config(self.topic, "compression.type"));
+        if let Some(codec) = codec.map(|it| it as i16).filter(|it| *it != header.attributes & CODEC_BITS) {
+            let plain = decompress(header.compression().unwrap_or_default(), &bytes.slice(HEADER_BYTES..), 1 << 24).unwrap_or_default();
+            let may_be_too_large = HEADER_BYTES + plain.len() + CODEC_OVERHEAD > max_bytes;
+            check(!may_be_too_large || self.actual.error_code != ErrorCode::MESSAGE_TOO_LARGE, ErrorCode::MESSAGE_TOO_LARGE)?;
+            (entry.header.attributes, entry.is_size_known) = (entry.header.attributes & !CODEC_BITS | codec, false);
+        }
+        Ok(entry)
+    }
+
+    fn validate_records(&mut self, batch: &Entry) -> Result<(), ErrorCode> {
+        let needs_key = self.model.topic_config(self.topic, "cleanup.policy").contains("compact");
+        let [before, after] =
+            ["before", "after"].map(|side| self.model.topic_limit(self.topic, &format!("message.timestamp.{side}.max.ms")));
+        let mut error = ErrorCode::INVALID_RECORD;
+        for (record, batch_index) in batch.records.iter().zip(0..) {
+            let shown = self.actual.record_errors.iter().find(|it| it.batch_index == batch_index);
+            let is_rejected = self.actual.error_code == ErrorCode::INVALID_TIMESTAMP && (shown.is_some() || self.call.version < 8);
+            let ahead = record.timestamp.0 - self.call.sent.wall.0;
+            let is_out_of_range = [0, -CLOCK_SKEW_MS, CLOCK_SKEW_MS].map(|skew| ahead + skew > after || skew - ahead > before);
+            if !needs_key || record.payload.key.is_some() {
+                if batch.header.is_log_append_time() || !one_of(&is_rejected, &is_out_of_range) {
+                    continue;
+                }
+                error = ErrorCode::INVALID_TIMESTAMP;
+            }
+            self.result.record_errors.push(shown.cloned().unwrap_or(BatchIndexAndErrorMessage { batch_index, ..Default::default() }));
+        }
+        check(self.result.record_errors.is_empty(), error)
+    }
+}
