@@ -1,61 +1,73 @@
-//! Checks responses against every state that the cluster can be in.
-//!
-//! There is one state until a response is lost. The request may then take effect at any later time, or never.
+//! Checks responses against every state that the cluster can be in. There is one state until a response is lost.
 
 use crate::model::Model;
 use crate::model::apis::{rule, throttle_time};
 use crate::model::rule::{Call, Rejection, Verdict};
+use bytes::Bytes;
+use klamm_core::error::ErrorCode;
 use klamm_core::id::CorrelationId;
 use klamm_core::protocol::{Request, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
-use std::rc::Rc;
-
-#[derive(Clone)]
-struct State {
-    model: Model,
-    /// The requests with an unknown outcome that have not taken effect in this state.
-    in_doubt: Vec<Rc<(Request, Call)>>,
-}
+use std::collections::BTreeSet;
 
 #[derive(Clone)]
 pub(crate) struct Checker {
-    states: Vec<State>,
+    states: Vec<Model>,
 }
 
 impl Checker {
     pub(crate) fn new(model: Model) -> Self {
-        Self { states: vec![State { model, in_doubt: Vec::new() }] }
+        Self { states: vec![model] }
     }
 
     /// One of the possible states.
     pub(crate) fn model(&self) -> &Model {
-        &self.states[0].model
+        &self.states[0]
     }
 
     pub(crate) fn update(&mut self, change: &dyn Fn(&mut Model)) {
-        self.states.iter_mut().for_each(|state| change(&mut state.model));
+        self.states.iter_mut().for_each(change);
     }
 
-    /// Records a request whose outcome is unknown.
-    pub(crate) fn lose(&mut self, request: &Request, call: &Call) {
-        let lost = Rc::new((request.clone(), *call));
-        self.states.iter_mut().for_each(|state| state.in_doubt.push(lost.clone()));
+    /// Adds the states in which a request with an unknown outcome took effect. Returns the number of states.
+    pub(crate) fn lose(&mut self, request: &Request, call: &Call) -> usize {
+        self.states = self.states.iter().flat_map(|state| rule(request).outcomes(state, call)).collect();
+        self.deduplicate();
+        self.states.len()
     }
 
-    /// Keeps the states that allow the response. If there are none, nothing changes.
-    pub(crate) fn check(&mut self, request: &Request, call: &Call, actual: &Response) -> Verdict {
-        let mut rejection = None;
-        let mut states = self.states.clone();
-        states.retain_mut(|state| check(&mut state.model, request, call, actual).map_err(|why| rejection = Some(why)).is_ok());
-        match rejection {
-            Some(why) if states.is_empty() => return Err(why),
-            Some(_) | None => self.states = states,
+    /// Adds the states that a change which may happen at any time leads to.
+    pub(crate) fn fork(&mut self, change: &dyn Fn(&Model) -> Option<Model>) {
+        self.states.extend(Vec::from_iter(self.states.iter().filter_map(change)));
+        self.deduplicate();
+    }
+
+    fn deduplicate(&mut self) {
+        if self.states.len() > 1 {
+            let mut seen = BTreeSet::new();
+            self.states.retain(|state| seen.insert(format!("{:?}", Model { cluster: Default::default(), ..state.clone() })));
         }
+    }
+
+    /// Keeps the states that allow the response. If there are none, or if it is transient in one, nothing changes.
+    pub(crate) fn check(&mut self, request: &Request, call: &Call, actual: &Response) -> Verdict {
+        let (mut allowed, mut verdict) = (Vec::new(), Ok(()));
+        for mut state in self.states.clone() {
+            match check(&mut state, request, call, actual) {
+                Ok(()) => allowed.push(state),
+                Err(Rejection::Transient(cause)) => return Err(Rejection::Transient(cause)),
+                Err(wrong) => verdict = verdict.and(Err(wrong)),
+            }
+        }
+        if allowed.is_empty() {
+            return verdict;
+        }
+        self.states = allowed;
         Ok(())
     }
 }
 
 /// Applies a request to one state, and compares the response in all fields.
-pub(crate) fn check(model: &mut Model, request: &Request, call: &Call, actual: &Response) -> Verdict {
+fn check(model: &mut Model, request: &Request, call: &Call, actual: &Response) -> Verdict {
     let mut expected = rule(request).expect(model, call, actual)?;
     *throttle_time(&mut expected) = if model.cluster.has_quotas { *throttle_time(&mut actual.clone()).max(&mut 0) } else { 0 };
     if expected == *actual {
@@ -76,12 +88,32 @@ pub(crate) fn request_in(version: i16, request: Request) -> Request {
 }
 
 fn response_in(version: i16, response: &Response) -> Response {
-    let frame = encode_response(CorrelationId(0), version, response).bytes().expect("the frame is in memory");
-    decode_response(response.api(), version, frame.slice(4..)).expect("the codec decodes what it encodes").1
+    decode_response(response.api(), version, encoded(version, response)).expect("the codec decodes what it encodes").1
+}
+
+pub(crate) fn encoded(version: i16, response: &Response) -> Bytes {
+    encode_response(CorrelationId(0), version, response).bytes().expect("the frame is in memory").slice(4..)
+}
+
+/// The error codes anywhere in a response.
+pub(crate) fn errors(version: i16, response: &Response) -> Vec<ErrorCode> {
+    encode_response(CorrelationId(0), version, response).errors
+}
+
+/// Changes each byte of a response in turn, and returns the fields in which the model accepts a change.
+pub(crate) fn free_fields(model: &Model, request: &Request, call: &Call, response: &Response) -> BTreeSet<String> {
+    let bytes = encoded(call.version, response);
+    let accepted = |at: usize| {
+        let mut changed = bytes.to_vec();
+        changed[at] ^= 1;
+        let changed = decode_response(response.api(), call.version, changed.into()).ok().filter(|it| it.1 != *response)?.1;
+        check(&mut model.clone(), request, call, &changed).is_ok().then(|| first_difference(response, &changed).0)
+    };
+    (0..bytes.len()).filter_map(accepted).collect()
 }
 
 /// The path of the first field in which two responses differ, and its two values.
-pub(crate) fn first_difference(one: &Response, other: &Response) -> (String, String, String) {
+fn first_difference(one: &Response, other: &Response) -> (String, String, String) {
     let (one_text, other_text) = (format!("{one:#?}"), format!("{other:#?}"));
     let mut path = vec![(0, one.api().name())];
     for (left, right) in one_text.lines().zip(other_text.lines()).skip(1) {

@@ -10,8 +10,10 @@ mod draw;
 mod generate;
 mod model;
 mod sequence;
+mod summary;
 mod transport;
 
 pub use client::Failure;
 pub use sequence::{Report, Sequence};
+pub use summary::Summary;
 pub use transport::{Endpoint, LocalFuture, Transport};

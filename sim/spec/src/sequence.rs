@@ -1,12 +1,13 @@
 //! Draws, runs and shrinks sequences of actions.
 
+use crate::checker::{encoded, errors, free_fields};
 use crate::client::{Client, Exchange, Failure, Outcome};
 use crate::draw::Draw;
 use crate::generate::{self, AREAS, Action};
 use crate::transport::Transport;
 use klamm_core::error::ErrorCode;
-use klamm_core::id::CorrelationId;
-use klamm_core::protocol::{ApiKey, encode_response};
+use klamm_core::protocol::ApiKey;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::Duration;
@@ -60,7 +61,10 @@ impl Sequence {
             outcome = self.run_steps(&mut client).await;
             outcome = outcome.and(Box::pin(generate::clean_up(&mut client)).await);
         }
-        let failure = outcome.and(client.disconnect().await).err();
+        if !client.brokers().is_empty() {
+            outcome = outcome.and(client.disconnect().await);
+        }
+        let failure = outcome.err();
         Report { sequence: self.clone(), prefix: client.model().prefix.clone(), history: client.into_history(), failure }
     }
 
@@ -102,16 +106,25 @@ impl Report {
 
     /// The API and the error codes of each checked response.
     #[must_use]
-    pub fn responses(&self) -> Vec<(ApiKey, BTreeSet<ErrorCode>)> {
-        let errors = |it: &Exchange| Some(encode_response(CorrelationId(0), it.call.version, it.response.as_ref().ok()?).errors);
-        self.history.iter().filter_map(|it| Some((it.request.api(), errors(it)?.into_iter().collect()))).collect()
+    pub fn responses(&self) -> Vec<(ApiKey, Vec<ErrorCode>)> {
+        self.history.iter().filter_map(|it| Some((it.request.api(), errors(it.call.version, it.response.as_ref().ok()?)))).collect()
+    }
+
+    /// Tests the model itself: alters each API's largest response of up to `max_bytes`, and returns the fields in which that is accepted.
+    #[must_use]
+    pub fn free_fields(&self, max_bytes: usize) -> BTreeSet<String> {
+        let mut all: Vec<_> = self.history.iter().filter_map(|it| Some((it, it.response.as_ref().ok()?))).collect();
+        all.retain(|(it, response)| encoded(it.call.version, response).len() <= max_bytes);
+        all.sort_by_cached_key(|(it, response)| (response.api(), Reverse(encoded(it.call.version, response).len())));
+        all.dedup_by_key(|(_, response)| response.api());
+        all.iter().flat_map(|(it, response)| free_fields(&it.before, &it.request, &it.call, response)).collect()
     }
 
     /// The checked requests and their responses, with the prefix removed from names.
     #[must_use]
     pub fn transcript(&self) -> String {
         let mut text = String::new();
-        for Exchange { step, call, request, response } in &self.history {
+        for Exchange { step, call, request, response, .. } in &self.history {
             let action = self
                 .sequence
                 .steps

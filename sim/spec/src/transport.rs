@@ -26,7 +26,8 @@ pub trait Transport {
 
     /// Whether a fault, or the recovery from one, has affected the cluster at any time since `since`.
     ///
-    /// Only then may a request get no response, or an error that reports an unavailable broker.
+    /// Only then may a request get no response, or an error that reports an unavailable broker. The client sends its next checked
+    /// request when the fault has ended, and by then a lost request must have taken effect or never will.
     fn had_fault(&self, _since: Instant) -> bool {
         false
     }

@@ -1,6 +1,6 @@
 //! Reads the cluster's facts, and waits for metadata changes to reach every broker.
 
-use super::{Client, Failure, NAMESPACE, Outcome, To};
+use super::{Client, FAULT_POLL, Failure, NAMESPACE, Outcome, To};
 use crate::model::TopicPartition;
 use crate::model::cluster::{Cluster, Configs, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use klamm_core::error::ErrorCode;
@@ -64,6 +64,24 @@ impl Client<'_> {
             {
                 self.back_off(since, "a coordinator is loading").await?;
             }
+        }
+        Ok(())
+    }
+
+    /// After a fault, waits for its end and reads the leaders and coordinators again.
+    pub(super) async fn recover(&mut self) -> Outcome {
+        while self.transport.had_fault(self.routed) {
+            self.sleep(FAULT_POLL).await;
+            self.routed = self.now().at;
+            self.find_coordinators().await?;
+            let metadata = self.unchecked(To::Any, 9, metadata_request(self.model().topics.keys().cloned().collect())).await?;
+            self.update(|model| {
+                for (topic, it) in metadata.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
+                    if let Some(known) = model.partition_mut(topic.name.as_deref().unwrap_or(""), it.partition_index) {
+                        (known.leader, known.leader_epoch, known.isr) = (it.leader_id, it.leader_epoch, it.isr_nodes.clone());
+                    }
+                }
+            });
         }
         Ok(())
     }

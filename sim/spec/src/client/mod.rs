@@ -2,12 +2,13 @@
 
 mod cluster;
 
-use crate::checker::{Checker, request_in};
+use crate::checker::{Checker, errors, request_in};
 use crate::draw::Draw;
 use crate::model::Model;
 use crate::model::apis::rule;
 use crate::model::rule::{Api, Call, Rejection, Rule};
 use crate::transport::{LocalFuture, Transport};
+use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::protocol::{ApiKey, Request, Response};
 use klamm_core::time::{Instant, Now};
@@ -21,6 +22,25 @@ use std::time::Duration;
 pub(crate) const NAMESPACE: &str = "klamm-spec-";
 /// How long a transient cause may last without a fault.
 const TRANSIENT_MAX: Duration = Duration::from_secs(15);
+/// The pause between checks whether a fault has ended.
+const FAULT_POLL: Duration = Duration::from_millis(100);
+/// The most possible states that are tracked.
+const STATES_MAX: usize = 256;
+const LOST: &str = "a fault left the outcome unknown";
+/// The errors that a fault can cause.
+const UNAVAILABLE: &[ErrorCode] = &[
+    ErrorCode::LEADER_NOT_AVAILABLE,
+    ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    ErrorCode::REQUEST_TIMED_OUT,
+    ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+    ErrorCode::COORDINATOR_NOT_AVAILABLE,
+    ErrorCode::NOT_COORDINATOR,
+    ErrorCode::NOT_ENOUGH_REPLICAS,
+    ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+    ErrorCode::NOT_CONTROLLER,
+    ErrorCode::KAFKA_STORAGE_ERROR,
+    ErrorCode::OFFSET_NOT_AVAILABLE,
+];
 
 /// Why a sequence did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +76,7 @@ pub(crate) enum To {
 /// A checked request and its response.
 pub(crate) struct Exchange {
     pub step: usize,
+    pub before: Model,
     pub call: Call,
     pub request: Request,
     pub response: Result<Response, String>,
@@ -72,6 +93,8 @@ pub(crate) struct Client<'a> {
     transport: &'a dyn Transport,
     checker: Checker,
     began: Instant,
+    /// When the leaders and coordinators were last read.
+    routed: Instant,
     step: usize,
     last_id: u64,
     /// The requests whose responses have not been checked, by [`Call::id`].
@@ -83,7 +106,7 @@ impl<'a> Client<'a> {
     pub(crate) fn new(transport: &'a dyn Transport, name: &str) -> Self {
         let checker = Checker::new(Model { prefix: format!("{NAMESPACE}{name}-x-"), ..Model::default() });
         let (draw, began) = (Draw::new(0, 0), transport.now().at);
-        Self { draw, transport, checker, began, step: 0, last_id: 0, in_flight: BTreeMap::new(), history: Vec::new() }
+        Self { draw, transport, checker, began, routed: began, step: 0, last_id: 0, in_flight: BTreeMap::new(), history: Vec::new() }
     }
 
     pub(crate) fn begin_step(&mut self, seed: u64, step: usize) {
@@ -101,6 +124,16 @@ impl<'a> Client<'a> {
     /// Reports a fact to the model that no single response shows.
     pub(crate) fn update(&mut self, change: impl Fn(&mut Model)) {
         self.checker.update(&change);
+    }
+
+    /// Reports a change that the cluster may have made by itself.
+    pub(crate) fn fork(&mut self, change: &dyn Fn(&Model) -> Option<Model>) {
+        self.checker.fork(change);
+    }
+
+    /// Whether there has been a fault since the sequence began.
+    pub(crate) fn had_fault(&self) -> bool {
+        self.transport.had_fault(self.began)
     }
 
     pub(crate) fn now(&self) -> Now {
@@ -145,7 +178,7 @@ impl<'a> Client<'a> {
 
     /// Waits for the response to a started request, and checks it. The request is not retried.
     pub(crate) async fn finish(&mut self, id: u64) -> Outcome<Response> {
-        self.receive(id).await?.map_err(|why| match why {
+        self.receive(id).await.map_err(|why| match why {
             Rejection::Wrong(why) => Failure::Violation(why),
             Rejection::Transient(cause) => Failure::Undecided(format!("a concurrent request failed: {cause}")),
         })
@@ -175,47 +208,67 @@ impl<'a> Client<'a> {
         let to = if self.route(&to).is_some() { to } else { To::Broker(self.any_broker()) };
         let since = self.now().at;
         loop {
+            self.recover().await?;
             let before = self.checker.clone();
             let id = self.begin(&to, version, request.clone());
-            let cause = match (self.receive(id).await?, lag) {
+            let cause = match (self.receive(id).await, lag) {
                 (Ok(response), _) => return Ok(response),
                 (Err(Rejection::Wrong(why)), None) => return Err(Failure::Violation(why)),
                 (Err(Rejection::Wrong(why)), Some(cause)) => format!("{cause}: {why}"),
                 (Err(Rejection::Transient(cause)), _) => cause.to_owned(),
             };
             self.checker = before;
+            let last = self.history.last().expect("the exchange was recorded");
+            if cause == LOST && self.checker.lose(&last.request, &last.call) > STATES_MAX {
+                return Err(Failure::Undecided("too many requests have an unknown outcome".into()));
+            }
             self.back_off(since, &cause).await?;
         }
     }
 
     async fn exchange(&mut self, to: To, version: i16, request: Request) -> Outcome<Response> {
-        self.drive(self.transmit(self.route(&to), version, request)).await.map_err(Failure::Undecided)
+        loop {
+            let sent = self.now().at;
+            let response = self.drive(self.transmit(self.route(&to), version, request.clone())).await;
+            if !self.is_lost(sent, version, &response) {
+                return response.map_err(Failure::Undecided);
+            }
+            self.sleep(FAULT_POLL).await;
+        }
+    }
+
+    /// Whether a fault explains that a request has no definite outcome.
+    fn is_lost(&self, sent: Instant, version: i16, response: &Result<Response, String>) -> bool {
+        self.transport.had_fault(sent)
+            && response.as_ref().ok().is_none_or(|it| errors(version, it).iter().any(|it| UNAVAILABLE.contains(it)))
     }
 
     fn begin(&mut self, to: &To, version: i16, request: Request) -> u64 {
         self.last_id += 1;
         let (request, broker, now) = (request_in(version, request), self.resolve(to), self.now());
-        let call = Call { id: self.last_id, broker, version, sent: now, received: now, after_fault: self.transport.had_fault(self.began) };
+        let call = Call { id: self.last_id, broker, version, sent: now, received: now, after_fault: self.had_fault() };
         self.checker.update(&|model| rule(&request).begin(model, &call));
         let reply = Reply::Pending(self.transmit(Some(broker), version, request.clone()));
         self.in_flight.insert(call.id, (request, call, reply));
         call.id
     }
 
-    async fn receive(&mut self, id: u64) -> Outcome<Result<Response, Rejection>> {
+    async fn receive(&mut self, id: u64) -> Result<Response, Rejection> {
         let (request, mut call, reply) = self.in_flight.remove(&id).expect("a request is finished once");
         let response;
         (response, call.received) = match reply {
             Reply::Pending(future) => (self.drive(future).await, self.now()),
             Reply::Received(at, response) => (response, at),
         };
-        call.after_fault = self.transport.had_fault(self.began);
+        call.after_fault = self.had_fault();
+        let before = self.model().clone();
         let verdict = match &response {
+            _ if self.is_lost(call.sent.at, call.version, &response) => Err(Rejection::Transient(LOST)),
             Ok(response) => self.checker.check(&request, &call, response).map(|()| response.clone()),
             Err(why) => Err(Rejection::Wrong(format!("{}: no response: {why}", request.api().name()))),
         };
-        self.history.push(Exchange { step: self.step, call, request, response });
-        Ok(verdict)
+        self.history.push(Exchange { step: self.step, before, call, request, response });
+        verdict
     }
 
     pub(crate) fn resolve(&self, to: &To) -> BrokerId {

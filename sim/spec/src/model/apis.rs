@@ -9,7 +9,8 @@ use klamm_core::wire::api;
 pub(crate) trait AnyRule {
     fn expect(&self, model: &mut Model, call: &Call, actual: &Response) -> Verdict<Response>;
     fn begin(&self, model: &mut Model, call: &Call);
-    fn assume(&self, model: &mut Model, call: &Call);
+    /// The states that a request without a response may have led to.
+    fn outcomes(&self, model: &Model, call: &Call) -> Vec<Model>;
 }
 
 impl<R: Rule> AnyRule for R {
@@ -21,8 +22,16 @@ impl<R: Rule> AnyRule for R {
         Rule::begin(self, model, call);
     }
 
-    fn assume(&self, model: &mut Model, call: &Call) {
-        Rule::assume(self, model, call);
+    fn outcomes(&self, model: &Model, call: &Call) -> Vec<Model> {
+        let mut states = vec![model.clone()];
+        for part in self.parts() {
+            for mut state in states.clone() {
+                Rule::begin(&part, &mut state, call);
+                part.assume(&mut state, call);
+                states.push(state);
+            }
+        }
+        states
     }
 }
 

@@ -7,6 +7,20 @@ pub(crate) enum Difference {
     // Logs and transactions.
     /// The response to an invalid batch may lack the log start offset.
     InvalidBatchLogStart,
+    /// If several errors apply to a partition, any of them may be reported.
+    ErrorPrecedence,
+    /// A rejected transactional batch restricts the next sequence only on its connection, and only for an unknown producer.
+    VerificationPerConnection,
+    /// The first response of a fetch session already changes the order in which partitions are served.
+    SessionRotatesAtOnce,
+    /// A fetch session reports a partition's offsets again when the client changes its leader epoch.
+    SessionResendsOffsets,
+    /// A partition that a request both forgets and lists stays in the session.
+    SessionForgetsFirst,
+    /// A fetch session does not remember the name of a deleted topic.
+    SessionForgetsNames,
+    /// A topic with `compression.type=zstd` cannot be fetched below version 10 (KIP-110).
+    ZstdNeedsFetchVersion,
     /// A revoked ACL is reported late for an idle partition of a fetch session.
     IdleSessionPartitions,
     /// A request waits for the markers of the previous transaction instead of failing at once.

@@ -7,7 +7,7 @@ use klamm_core::protocol::{ApiKey, Request, Response};
 use klamm_core::time::{Now, Timestamp};
 
 /// Connects a request type with its response type. The table in `apis` implements it.
-pub(crate) trait Api: Into<Request> {
+pub(crate) trait Api: Clone + Into<Request> {
     const KEY: ApiKey;
     type Response: Default + Into<Response>;
 
@@ -24,6 +24,11 @@ pub(crate) trait Rule: Api {
 
     /// Applies what the request does on arrival, for an API whose response can wait for other requests.
     fn begin(&self, _model: &mut Model, _call: &Call) {}
+
+    /// Splits a request whose response was lost into the parts that take effect independently.
+    fn parts(&self) -> Vec<Self> {
+        vec![self.clone()]
+    }
 
     /// Applies a request whose response was lost. The checker also keeps the state in which it had no effect.
     fn assume(&self, model: &mut Model, call: &Call) {

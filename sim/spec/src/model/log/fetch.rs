@@ -51,29 +51,50 @@ fn take_session(request: &FetchRequest, model: &mut Model, call: &Call) -> Resul
         check(session.uses_topic_ids == uses_topic_ids, ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR)?;
     }
     let mut partitions = model.sessions.remove(&id).filter(|_| request.session_epoch > 0).map_or(Vec::new(), |it| it.partitions);
+    let forget = |partitions: &mut Vec<Cached>| {
+        for topic in request.forgotten_topics_data.iter().filter(|_| request.session_epoch > 0) {
+            partitions.retain(|Cached { key, .. }| key.0 != topic.topic || key.1 != topic.topic_id || !topic.partitions.contains(&key.2));
+        }
+    };
+    let forgets_first = model.differs(Difference::SessionForgetsFirst);
+    if forgets_first {
+        forget(&mut partitions);
+    }
     for topic in &request.topics {
         let name = if uses_topic_ids { model.topic_name(topic.topic_id) } else { Some(&topic.topic) };
         for wanted in topic.partitions.iter().cloned() {
             let key = (topic.topic.clone(), topic.topic_id, wanted.partition);
             match partitions.iter_mut().find(|it| it.key == key) {
-                Some(cached) => cached.wanted = wanted,
+                Some(cached) => {
+                    let is_new_epoch = cached.wanted.current_leader_epoch != wanted.current_leader_epoch;
+                    cached.reported.take_if(|_| is_new_epoch && model.differs(Difference::SessionResendsOffsets));
+                    cached.wanted = wanted;
+                }
                 None => partitions.push(Cached { key, topic: name.cloned(), wanted, reported: None }),
             }
         }
     }
-    for topic in request.forgotten_topics_data.iter().filter(|_| request.session_epoch > 0) {
-        partitions.retain(|Cached { key, .. }| key.0 != topic.topic || key.1 != topic.topic_id || !topic.partitions.contains(&key.2));
+    if !forgets_first {
+        forget(&mut partitions);
     }
     Ok(Session { epoch: request.session_epoch + 1, uses_topic_ids, partitions })
 }
 
 /// Checks a fetch position. Returns the end of the last common epoch if the client's log has diverged.
-fn locate(model: &Model, call: &Call, Cached { key, topic, wanted, .. }: &Cached) -> Result<Option<EpochEndOffset>, ErrorCode> {
-    let topic = topic.as_ref().ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?;
+fn locate(
+    model: &Model,
+    call: &Call,
+    Cached { key, topic, wanted, .. }: &Cached,
+    actual: ErrorCode,
+) -> Result<Option<EpochEndOffset>, ErrorCode> {
+    let is_forgotten = key.1 != Uuid::ZERO && model.topic_name(key.1).is_none() && model.differs(Difference::SessionForgetsNames);
+    let topic = topic.as_ref().filter(|_| !is_forgotten).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?;
     let partition = model.access(Operation::Read, topic, wanted.partition)?.on_replica(call, NO_EPOCH)?;
     check(key.1 == Uuid::ZERO || key.1 == model.topics[topic].id, ErrorCode::INCONSISTENT_TOPIC_ID)?;
-    partition.on_replica(call, wanted.current_leader_epoch)?;
-    check(call.version >= 11 || partition.leader == call.broker, ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    let needs_zstd = model.topic_config(topic, "compression.type") == "zstd" && model.differs(Difference::ZstdNeedsFetchVersion);
+    check(call.version >= 10 || !needs_zstd, ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)?;
+    let leadership = if call.version >= 11 { Ok(()) } else { partition.on_leader(call) };
+    model.first_error(&[partition.on_replica(call, wanted.current_leader_epoch).map(drop), leadership], actual)?;
     check(wanted.fetch_offset >= partition.log.start, ErrorCode::OFFSET_OUT_OF_RANGE)?;
     if wanted.last_fetched_epoch != NO_EPOCH {
         let (epoch, end_offset) = partition.epoch_end(wanted.last_fetched_epoch).ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
@@ -93,7 +114,7 @@ fn read(
     used: usize,
     actual: &PartitionData,
 ) -> Verdict<PartitionData> {
-    let (wanted, located) = (&cached.wanted, locate(model, call, cached));
+    let (wanted, located) = (&cached.wanted, locate(model, call, cached, actual.error_code));
     let mut data = PartitionData {
         partition_index: wanted.partition,
         error_code: located.clone().err().unwrap_or_default(),
@@ -173,7 +194,13 @@ impl Rule for FetchRequest {
         } else if self.session_epoch == 0 && !model.sessions.contains_key(&(call.broker, actual.session_id)) {
             // A broker may decline to create a session. Partitions that did not reach their log come last in a new one.
             let early = [ErrorCode::UNKNOWN_TOPIC_ID, ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
-            session.partitions.sort_by_key(|cached| results.iter().any(|(key, it)| *key == cached.key && early.contains(&it.error_code)));
+            if model.differs(Difference::SessionRotatesAtOnce) {
+                session.partitions.sort_by_key(|it| served.contains(&it.key));
+            } else {
+                session
+                    .partitions
+                    .sort_by_key(|cached| results.iter().any(|(key, it)| *key == cached.key && early.contains(&it.error_code)));
+            }
             response.session_id = actual.session_id;
         }
         if response.session_id != 0 {

@@ -11,6 +11,7 @@ mod read;
 pub(crate) use fetch::{LONG_POLL_MS, Sessions};
 
 use super::admin::{Operation, Resource};
+use super::differences::Difference;
 use super::rule::{Call, check};
 use super::{Model, Partition};
 use klamm_core::error::ErrorCode;
@@ -20,6 +21,7 @@ use klamm_core::wire::batch::{Batch, BatchHeader};
 use klamm_core::wire::record::{Record, Records};
 use klamm_core::wire::records::marker::Marker;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::rc::Rc;
 
 const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
@@ -32,7 +34,7 @@ pub(crate) struct Log {
 }
 
 /// One batch.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Entry {
     pub header: BatchHeader,
     pub records: Vec<Record>,
@@ -43,6 +45,13 @@ pub(crate) struct Entry {
     is_size_known: bool,
     /// Whether the batch may be the first of a segment. A fetch may end at a segment boundary.
     may_roll: bool,
+}
+
+/// States are compared in this form. The checksum stands for the records.
+impl fmt::Debug for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}@{}", self.header.crc, self.header.leader_epoch)
+    }
 }
 
 impl Entry {
@@ -107,9 +116,8 @@ impl Partition {
         check(epoch == self.leader_epoch || epoch == NO_EPOCH, ErrorCode::FENCED_LEADER_EPOCH).map(|()| self)
     }
 
-    fn on_leader(&self, call: &Call, epoch: LeaderEpoch) -> Result<&Self, ErrorCode> {
-        self.on_replica(call, epoch)?;
-        check(self.leader == call.broker, ErrorCode::NOT_LEADER_OR_FOLLOWER).map(|()| self)
+    fn on_leader(&self, call: &Call) -> Result<(), ErrorCode> {
+        check(self.leader == call.broker, ErrorCode::NOT_LEADER_OR_FOLLOWER)
     }
 }
 
@@ -118,6 +126,12 @@ impl Model {
     pub(crate) fn access(&self, operation: Operation, topic: &str, index: PartitionIndex) -> Result<&Partition, ErrorCode> {
         check(self.allows(operation, Resource::Topic, topic), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
         self.partition(topic, index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+    }
+
+    /// The result of independent checks, which are given in Kafka's order.
+    fn first_error(&self, checks: &[Result<(), ErrorCode>], actual: ErrorCode) -> Result<(), ErrorCode> {
+        check(!(self.differs(Difference::ErrorPrecedence) && checks.contains(&Err(actual))), actual)?;
+        checks.iter().copied().collect()
     }
 
     /// A topic config that is a limit.

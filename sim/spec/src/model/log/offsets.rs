@@ -4,7 +4,7 @@ use super::{Log, NO_EPOCH};
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::KafkaDefect;
-use crate::model::rule::{Call, Rule, Verdict, check, entry, one_of, order_like};
+use crate::model::rule::{Call, Rule, Verdict, check, entry, order_like};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::time::Timestamp;
@@ -51,16 +51,20 @@ fn list_offset(
     isolation_level: i8,
     topic: &ListOffsetsTopic,
     wanted: &ListOffsetsPartition,
-    actual: Position,
+    shown: &ListOffsetsPartitionResponse,
 ) -> Result<Position, ErrorCode> {
+    let actual = (shown.offset, shown.timestamp, shown.leader_epoch);
     let (index, target) = (wanted.partition_index, wanted.timestamp.0);
     check(model.allows(Operation::Describe, Resource::Topic, &topic.name), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
     check(topic.partitions.iter().filter(|it| it.partition_index == index).count() == 1, ErrorCode::INVALID_REQUEST)?;
-    check(
-        target >= 0 || SPECIAL.iter().any(|(special, since)| *special == target && call.version >= *since),
-        ErrorCode::UNSUPPORTED_VERSION,
+    let is_supported = target >= 0 || SPECIAL.iter().any(|(special, since)| *special == target && call.version >= *since);
+    let found = model.access(Operation::Describe, &topic.name, index);
+    let epoch = found.and_then(|it| it.on_replica(call, wanted.current_leader_epoch)).map(drop);
+    model.first_error(
+        &[check(is_supported, ErrorCode::UNSUPPORTED_VERSION), epoch, found.and_then(|it| it.on_leader(call))],
+        shown.error_code,
     )?;
-    let partition = model.access(Operation::Describe, &topic.name, index)?.on_leader(call, wanted.current_leader_epoch)?;
+    let partition = found?;
     let (log, end) = (&partition.log, partition.log.readable_end(isolation_level));
     let deleted =
         log.entries.iter().filter(|it| it.header.base_offset < log.start && model.tolerates(KafkaDefect::LookupSeesDeletedRecords));
@@ -81,7 +85,7 @@ fn list_offset(
             allowed.push(NOT_FOUND);
         }
     }
-    Ok(one_of(&actual, &allowed))
+    Ok(*allowed.iter().find(|it| (it.0, it.1) == (actual.0, actual.1)).unwrap_or(&allowed[0]))
 }
 
 impl Rule for ListOffsetsRequest {
@@ -91,8 +95,7 @@ impl Rule for ListOffsetsRequest {
             let (shown, mut partitions) = (entry(&actual.topics, |it| it.name == topic.name).partitions, Vec::new());
             for wanted @ &ListOffsetsPartition { partition_index, .. } in &topic.partitions {
                 let shown = entry(&shown, |it| it.partition_index == partition_index);
-                let found =
-                    list_offset(model, call, self.isolation_level, topic, wanted, (shown.offset, shown.timestamp, shown.leader_epoch));
+                let found = list_offset(model, call, self.isolation_level, topic, wanted, &shown);
                 let ((offset, timestamp, leader_epoch), error_code) = (found.unwrap_or(NOT_FOUND), found.err().unwrap_or_default());
                 let result = ListOffsetsPartitionResponse { partition_index, error_code, timestamp, offset, leader_epoch };
                 if error_code != ErrorCode::INVALID_REQUEST || !partitions.contains(&result) {
@@ -118,7 +121,9 @@ impl Rule for OffsetForLeaderEpochRequest {
                 } else {
                     model.access(Operation::Describe, &topic.topic, wanted.partition)
                 };
-                let found = found.and_then(|it| it.on_leader(call, wanted.current_leader_epoch));
+                let shown = entry(&entry(&actual.topics, |it| it.topic == topic.topic).partitions, |it| it.partition == wanted.partition);
+                let epoch = found.and_then(|it| it.on_replica(call, wanted.current_leader_epoch)).map(drop);
+                let found = model.first_error(&[epoch, found.and_then(|it| it.on_leader(call))], shown.error_code).and(found);
                 let (leader_epoch, end_offset) =
                     found.ok().and_then(|it| it.epoch_end(wanted.leader_epoch)).unwrap_or((NO_EPOCH, Offset::UNKNOWN));
                 partitions.push(EpochEndOffset {
@@ -136,7 +141,7 @@ impl Rule for OffsetForLeaderEpochRequest {
 }
 
 fn delete_records(model: &mut Model, call: &Call, topic: &str, wanted: &DeleteRecordsPartition) -> Result<Offset, ErrorCode> {
-    model.access(Operation::Delete, topic, wanted.partition_index)?.on_leader(call, NO_EPOCH)?;
+    model.access(Operation::Delete, topic, wanted.partition_index)?.on_leader(call)?;
     let policy = model.topic_config(topic, "cleanup.policy");
     check(policy.contains("delete") || !policy.contains("compact"), ErrorCode::POLICY_VIOLATION)?;
     let log = &mut model.partition_mut(topic, wanted.partition_index).expect("it was found").log;

@@ -1,6 +1,6 @@
 //! Produce.
 
-use super::{Entry, NO_EPOCH};
+use super::Entry;
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::Difference;
@@ -12,7 +12,7 @@ use klamm_core::id::Offset;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
-    ProduceResponse, TopicProduceResponse,
+    ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
 use klamm_core::wire::batch::{Batch, BatchHeader, Compression, HEADER_BYTES};
 use klamm_core::wire::compress::decompress;
@@ -74,6 +74,14 @@ impl Rule for ProduceRequest {
         order_like(&mut response.node_endpoints, &actual.node_endpoints, |it| it.node_id);
         Ok(response)
     }
+
+    fn parts(&self) -> Vec<Self> {
+        let single = |topic: &TopicProduceData, data: &PartitionProduceData| Self {
+            topic_data: vec![TopicProduceData { partition_data: vec![data.clone()], ..topic.clone() }],
+            ..self.clone()
+        };
+        self.topic_data.iter().flat_map(|topic| topic.partition_data.iter().map(|data| single(topic, data))).collect()
+    }
 }
 
 /// The part of a request for one partition.
@@ -88,21 +96,27 @@ struct Append<'a> {
 impl Append<'_> {
     fn run(&mut self, request: &ProduceRequest, bytes: &Bytes) -> Result<(), ErrorCode> {
         let (topic, index, version) = (self.topic, self.result.index, self.call.version);
-        let partition = self.model.access(Operation::Write, topic, index)?;
-        let (leadership, start) = (partition.on_leader(self.call, NO_EPOCH).map(drop), partition.log.start);
-        let header = BatchHeader::read(bytes).map_err(|_| ErrorCode::INVALID_RECORD)?;
-        check(version >= 7 || header.compression() != Some(Compression::Zstd), ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)?;
-        check(header.bytes as usize == bytes.len(), ErrorCode::INVALID_RECORD)?;
-        if let Some(id) = request.transactional_id.as_ref().filter(|_| header.is_transactional()) {
-            leadership?;
-            if self.model.partition_mut(topic, index).expect("it was found").log.begin_verification(&header, version >= 12)? {
-                let producer = (header.producer_id, header.producer_epoch);
-                self.model.enlist(id, producer, (topic.to_owned(), index), Enlistment::of(version, 12))?;
-            }
+        let (found, header) = (self.model.access(Operation::Write, topic, index), BatchHeader::read(bytes));
+        let (leadership, start) = (found.and_then(|it| it.on_leader(self.call)), found.map_or(Offset::UNKNOWN, |it| it.log.start));
+        let checks = [
+            found.map(drop),
+            check(
+                version >= 7 || !header.is_ok_and(|it| it.compression() == Some(Compression::Zstd)),
+                ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
+            ),
+            check(header.is_ok_and(|it| it.bytes as usize == bytes.len()), ErrorCode::INVALID_RECORD),
+            check((-1..=1).contains(&request.acks), ErrorCode::INVALID_REQUIRED_ACKS),
+            leadership,
+        ];
+        self.model.first_error(&checks, self.actual.error_code)?;
+        let header = header.expect("it was checked");
+        let verified = request.transactional_id.iter().filter(|_| header.is_transactional()).try_for_each(|id| self.verify(id, &header));
+        let validated = self.validate(&header, bytes);
+        if verified.is_err() && self.model.first_error(&[verified, validated.clone().map(drop)], self.actual.error_code) == verified {
+            self.result.record_errors.clear();
+            return verified;
         }
-        check((-1..=1).contains(&request.acks), ErrorCode::INVALID_REQUIRED_ACKS)?;
-        leadership?;
-        let entry = self.validate(&header, bytes).inspect_err(|error| {
+        let entry = validated.inspect_err(|error| {
             let is_omitted = self.model.differs(Difference::InvalidBatchLogStart) && self.actual.log_start_offset == Offset::UNKNOWN;
             if ![ErrorCode::MESSAGE_TOO_LARGE, ErrorCode::CORRUPT_MESSAGE].contains(error) && !is_omitted {
                 self.result.log_start_offset = start;
@@ -128,6 +142,31 @@ impl Append<'_> {
             self.result.log_append_time_ms = entry.header.max_timestamp;
         }
         self.model.append(topic, index, entry);
+        Ok(())
+    }
+
+    /// Has the coordinator confirm a transaction's first batch in this partition.
+    fn verify(&mut self, id: &str, header: &BatchHeader) -> Result<(), ErrorCode> {
+        let (index, version, is_lenient) =
+            (self.result.index, self.call.version, self.model.differs(Difference::VerificationPerConnection));
+        let log = &mut self.model.partition_mut(self.topic, index).expect("it was found").log;
+        let may_forget = is_lenient || self.call.after_fault;
+        if may_forget && self.actual.error_code != ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER {
+            log.verifications.remove(&header.producer_id);
+        }
+        if !log.begin_verification(header, version >= 12)? {
+            return Ok(());
+        }
+        self.model.enlist(id, (header.producer_id, header.producer_epoch), (self.topic.to_owned(), index), Enlistment::of(version, 12))?;
+        let log = &self.model.partition(self.topic, index).expect("it was found").log;
+        if is_lenient
+            && header.base_sequence.0 != 0
+            && log.written_by(header.producer_id).is_empty()
+            && self.actual.error_code == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
+        {
+            self.result.log_start_offset = log.start;
+            return Err(self.actual.error_code);
+        }
         Ok(())
     }
 
@@ -164,6 +203,8 @@ impl Append<'_> {
         let needs_key = self.model.topic_config(self.topic, "cleanup.policy").contains("compact");
         let [before, after] =
             ["before", "after"].map(|side| self.model.topic_limit(self.topic, &format!("message.timestamp.{side}.max.ms")));
+        let lacks_key = needs_key && batch.records.iter().any(|it| it.payload.key.is_none());
+        let ignores_times = batch.header.is_log_append_time() || (lacks_key && self.model.differs(Difference::ErrorPrecedence));
         let mut error = ErrorCode::INVALID_RECORD;
         for (record, batch_index) in batch.records.iter().zip(0..) {
             let shown = self.actual.record_errors.iter().find(|it| it.batch_index == batch_index);
@@ -171,7 +212,7 @@ impl Append<'_> {
             let ahead = record.timestamp.0 - self.call.sent.wall.0;
             let is_out_of_range = [0, -CLOCK_SKEW_MS, CLOCK_SKEW_MS].map(|skew| ahead + skew > after || skew - ahead > before);
             if !needs_key || record.payload.key.is_some() {
-                if batch.header.is_log_append_time() || !one_of(&is_rejected, &is_out_of_range) {
+                if ignores_times || !one_of(&is_rejected, &is_out_of_range) {
                     continue;
                 }
                 error = ErrorCode::INVALID_TIMESTAMP;
