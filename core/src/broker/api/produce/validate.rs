@@ -35,6 +35,9 @@ pub(super) fn refused(code: ErrorCode, why: impl Into<String>) -> Refused {
     Refused { why: Some(why.into()), ..code.into() }
 }
 
+/// The only attribute of a client's batch that recompression keeps. Without it, aborted records would be served as committed.
+const TRANSACTIONAL_BIT: i16 = 0x10;
+
 /// The most record errors in a response. An error can be much larger than its record.
 const RECORD_ERRORS_MAX: usize = 1_000;
 
@@ -136,7 +139,8 @@ impl Rules<'_> {
         };
         let output = Output { codec, level, bytes_max: self.config.max_message_bytes as usize };
         let sent = batch.header();
-        let mut header = BatchHeader { attributes: codec.bits(), leader_epoch: LeaderEpoch(-1), max_timestamp: Timestamp::NONE, ..*sent };
+        let attributes = codec.bits() | sent.attributes & TRANSACTIONAL_BIT;
+        let mut header = BatchHeader { attributes, leader_epoch: LeaderEpoch(-1), max_timestamp: Timestamp::NONE, ..*sent };
         let records = scan::rewrite(batch, output, work, |head| {
             let time = head.timestamp(sent);
             if head.index == 0 {
@@ -271,6 +275,16 @@ mod tests {
         let early = batch(Compression::Gzip, &[(0, None), (-2000, None), (0, None)]);
         assert!(records(&early, &config(&[]), NOW).is_ok());
         assert_eq!(rejection(&early, &config(&[("message.timestamp.before.max.ms", "1000")])), (ErrorCode::INVALID_TIMESTAMP, vec![1]));
+    }
+
+    #[test]
+    fn a_recompressed_batch_stays_transactional() {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.push(NOW, &Payload::default());
+        let sent =
+            builder.finish_transactional(Identity { id: Default::default(), epoch: Default::default(), sequence: Default::default() });
+        let stored = *recompressed(sent, &config(&[("compression.type", "gzip")])).unwrap().header();
+        assert_eq!((stored.compression(), stored.is_transactional()), (Some(Compression::Gzip), true));
     }
 
     #[test]
