@@ -251,6 +251,7 @@ impl Sessions {
         let entries = session.active.iter().map(|turn| session.cached[turn].want.clone()).collect();
         if session.cached.is_empty() {
             self.close(id);
+            return Ok((SessionContext::Sessionless, entries));
         }
         Ok((SessionContext::Incremental(id), entries))
     }

@@ -131,3 +131,12 @@ fn an_idle_partition_is_examined_again_when_it_changes_is_named_or_is_reviewed()
     sessions.open(&sender(true), request(id, -1, &[], &[]), arrival(Instant::default()), &mut rng).expect("it closes the session");
     assert!(sessions.idle.is_empty());
 }
+
+#[test]
+fn an_emptied_session_is_reported_as_closed() {
+    let (mut sessions, mut rng) = (Sessions::new(1), rng::stream(7, "fetch sessions"));
+    let mut open = |request| sessions.open(&sender(false), request, arrival(Instant::default()), &mut rng).expect("a valid request");
+    let id = open(request(0, 0, &[0, 1], &[])).0.id().expect("a session");
+    assert_eq!(numbers(&open(request(id, 1, &[], &[0])).1), [1]);
+    assert_eq!(open(request(id, 2, &[], &[1])), (SessionContext::Sessionless, Vec::new()));
+}
