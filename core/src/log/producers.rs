@@ -135,12 +135,12 @@ impl Producers {
             probe!("a fenced producer epoch is refused");
             return Err(ErrorCode::INVALID_PRODUCER_EPOCH);
         }
-        if !header.is_transactional() && self.transactions.first_offset(header.producer_id).is_some() {
-            return Err(ErrorCode::INVALID_TXN_STATE);
-        }
+        // This applies only to a new batch: a duplicate may have been written before the transaction began.
+        let is_outside = !header.is_transactional() && self.transactions.first_offset(header.producer_id).is_some();
+        let accept = if is_outside { Err(ErrorCode::INVALID_TXN_STATE) } else { Ok(Verdict::Accept) };
         if header.producer_epoch > producer.epoch || producer.batches.is_empty() {
             let fresh = header.base_sequence == Sequence(0);
-            return if fresh { Ok(Verdict::Accept) } else { Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER) };
+            return if fresh { accept } else { Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER) };
         }
         let window = if mutant!(WindowOne) { 1 } else { BATCHES_REMEMBERED };
         let known = producer
@@ -157,7 +157,7 @@ impl Producers {
             return Ok(Verdict::Duplicate { base: last.plus(-i64::from(batch.offset_delta)), last, timestamp: batch.timestamp });
         }
         if header.base_sequence == newest.last_sequence.plus(1) {
-            return Ok(Verdict::Accept);
+            return accept;
         }
         probe!("a sequence out of order is refused");
         Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)
@@ -211,10 +211,11 @@ impl Producers {
         self.by_id.is_empty()
     }
 
-    /// The timestamp of a producer's last batch or marker.
+    /// The timestamp of a producer's last batch. Between transactions, that of its last marker if it is later.
     pub(crate) fn last_timestamp(&self, id: ProducerId) -> Timestamp {
         let batch = self.get(id).and_then(|producer| producer.batches.back());
-        batch.map_or(Timestamp::NONE, |batch| batch.timestamp).max(self.transactions.since(id))
+        let marker = if self.transactions.first_offset(id).is_some() { Timestamp::NONE } else { self.transactions.since(id) };
+        batch.map_or(Timestamp::NONE, |batch| batch.timestamp).max(marker)
     }
 
     /// Forgets producers whose last batch or marker is older than `before` (`producer.id.expiration.ms`), unless they have an open transaction.
@@ -319,5 +320,37 @@ impl Producers {
             }
         }
         Ok(producers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::batch::Compression;
+    use crate::wire::record::{BatchBuilder, Identity, Payload};
+
+    fn header(sequence: i32, time: i64, is_transactional: bool) -> BatchHeader {
+        let mut builder = BatchBuilder::new(Compression::None, None);
+        builder.push(Timestamp(time), &Payload::default());
+        let identity = Identity { id: ProducerId(1), epoch: ProducerEpoch(0), sequence: Sequence(sequence) };
+        let batch = if is_transactional { builder.finish_transactional(identity) } else { builder.finish(identity) };
+        BatchHeader { base_offset: Offset(sequence.into()), ..*batch.header() }
+    }
+
+    fn in_transaction() -> Producers {
+        let mut producers = Producers::default();
+        [header(0, 10, false), header(1, 30, true), header(2, 20, true)].iter().for_each(|it| producers.replay(it));
+        producers
+    }
+
+    #[test]
+    fn a_duplicate_from_before_the_open_transaction_is_recognized() {
+        assert!(matches!(in_transaction().judge(&header(0, 10, false)), Ok(Verdict::Duplicate { base: Offset(0), .. })));
+        assert_eq!(in_transaction().judge(&header(3, 10, false)), Err(ErrorCode::INVALID_TXN_STATE));
+    }
+
+    #[test]
+    fn the_last_timestamp_in_a_transaction_is_that_of_its_last_batch() {
+        assert_eq!(in_transaction().last_timestamp(ProducerId(1)), Timestamp(20));
     }
 }

@@ -68,7 +68,7 @@ pub(super) fn check(
     // An unknown producer may continue at any sequence, since its state may have expired. In version 2, every transaction starts at zero.
     let must_start_at_zero = version >= ADDS_PARTITIONS || verifier.has_failed(conn, producer);
     if must_start_at_zero && header.base_sequence != Sequence(0) && log.producers().get(producer.id).is_none() {
-        return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER.into());
+        return Err(Refused { start: log.start(), ..ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER.into() });
     }
     Ok(())
 }
