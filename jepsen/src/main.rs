@@ -2,6 +2,7 @@
 //! library's.
 #![deny(unsafe_code)]
 
+mod conformance;
 mod run;
 
 use std::collections::BTreeSet;
@@ -29,6 +30,8 @@ enum Command {
     Check(Check),
     /// Test a cluster of real processes under faults. Exits with 0 if valid, 1 if invalid, 2 if undecided, 3 if the test could not run.
     Run(run::Run),
+    /// Check a running cluster's responses against a model of Kafka. Exits with 0 if all are allowed, 1 if not, 2 if undecided.
+    Conformance(conformance::Conformance),
 }
 
 #[derive(clap::Args)]
@@ -75,6 +78,10 @@ fn main() -> ExitCode {
     let (verdict, failure) = match Arguments::parse().command {
         Command::Check(arguments) => (judge(&arguments).map_err(|why| format!("{}: {why}", arguments.file.display())), UNDECIDED),
         Command::Run(arguments) => (arguments.run(), NOT_RUN),
+        Command::Conformance(arguments) => match arguments.run() {
+            Ok(code) => return code,
+            Err(why) => (Err(why), UNDECIDED),
+        },
     };
     match verdict {
         Ok(Verdict::Valid) => ExitCode::SUCCESS,

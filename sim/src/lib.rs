@@ -9,6 +9,7 @@ pub mod check;
 pub mod cli;
 pub mod cluster;
 mod compat;
+mod conformance;
 pub mod damage;
 pub mod derived;
 pub mod disk;

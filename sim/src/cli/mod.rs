@@ -1,5 +1,6 @@
 //! The command line of the simulator.
 
+mod conformance;
 mod coverage;
 mod damage;
 mod explore;
@@ -97,6 +98,8 @@ enum Command {
     Large(large::Large),
     /// Flip a bit in every kind of file and every batch field of one replica. Exits with 1 if a record is lost or an aborted one is served.
     Damage(damage::Damage),
+    /// Check the responses of a healthy cluster of three nodes against a model of Kafka. Exits with 1 if one is not allowed.
+    Conformance(conformance::Conformance),
     /// Run a range of seeds and count how many hit each probe in core and node. Exits with 1 if neither a seed nor a test hits a probe.
     Coverage {
         /// Seed range as START..END; END is excluded.
@@ -392,6 +395,7 @@ pub fn main() -> ExitCode {
         Command::Merge { files } => merge::merge(&files),
         Command::Large(options) => large::large(&options),
         Command::Damage(options) => damage::damage(&options),
+        Command::Conformance(options) => conformance::conformance(&options),
         Command::Coverage { seeds, how, jobs } => coverage::coverage(seeds, how, jobs),
         Command::Explore(how) => explore::explore(&how),
         Command::Mutants(search) => mutants::mutants(&search),

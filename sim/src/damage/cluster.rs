@@ -55,8 +55,9 @@ const PROPERTIES: &[(&str, &str)] = &[
 /// A topic's name and a partition index.
 pub(super) type Name = (&'static str, i32);
 
-pub(super) struct Cluster {
-    pub(super) mesh: Mesh,
+pub(crate) struct Cluster {
+    pub(crate) mesh: Mesh,
+    properties: &'static [(&'static str, &'static str)],
     seed: u64,
     clients: u32,
     /// For the nodes that start from now on, in bytes per second.
@@ -65,10 +66,15 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn new(seed: u64) -> Self {
+        Self::with_properties(seed, &[])
+    }
+
+    /// The properties replace or add to the usual ones.
+    pub(crate) fn with_properties(seed: u64, properties: &'static [(&'static str, &'static str)]) -> Self {
         let chance = Chance::of_seed(seed);
         let voters = NODES.map(|node| (BrokerId(node.cast_signed()), stage::directory(node)));
         let mesh = Mesh::new(chance.clone(), Weather::default(), Oracle::new(voters.into(), Durability::Fsync));
-        let mut cluster = Self { mesh, seed, clients: 0, scrub_rate: 0 };
+        let mut cluster = Self { mesh, properties, seed, clients: 0, scrub_rate: 0 };
         for node in NODES {
             let pace = DiskPace::new(chance.clone(), node);
             let disks = [0, 1].map(|number| Disk::new(chance.clone(), node, number, Arc::new(pace.clone())));
@@ -91,7 +97,13 @@ impl Cluster {
         let id = |disk: &Disk| Some(MetaProperties::decode(str::from_utf8(&disk.content(MetaProperties::FILE)?).ok()?).ok()?.directory);
         let dirs = LOG_DIRS.iter().zip(disks).map(|(path, disk)| LogDir { path: (*path).to_owned(), id: id(disk).unwrap_or(Uuid::ZERO) });
         let scrubber = ("log.scrub.max.bytes.per.second", &*self.scrub_rate.to_string());
-        let fixed = PROPERTIES.iter().copied().chain([scrubber]).map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let fixed = PROPERTIES
+            .iter()
+            .chain(self.properties)
+            .copied()
+            .chain([scrubber])
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect();
         let endpoint = Endpoint { name: "PLAINTEXT".to_owned(), host: format!("node-{node}"), port: 9092, security: 0 };
         let mut broker = BrokerConfig::new(BrokerId(node.cast_signed()), stage::CLUSTER, vec![endpoint], dirs.collect(), fixed)
             .expect("valid properties");
@@ -131,7 +143,7 @@ impl Cluster {
         true
     }
 
-    pub(super) fn sleep(&mut self, duration: Duration) {
+    pub(crate) fn sleep(&mut self, duration: Duration) {
         self.step_until(duration, |_| false);
     }
 
@@ -149,12 +161,17 @@ impl Cluster {
 
     /// Runs a new client to its end.
     pub(super) fn client<T: 'static>(&mut self, main: impl AsyncFnOnce(Script) -> Outcome<T> + 'static) -> Outcome<T> {
+        self.client_within(TIMEOUT, main)
+    }
+
+    /// Runs a new client for at most `limit`, and each of its requests for a fifth of that.
+    pub(crate) fn client_within<T: 'static>(&mut self, limit: Duration, main: impl AsyncFnOnce(Script) -> T + 'static) -> T {
         let result = Rc::new(RefCell::new(None));
         let slot = Rc::clone(&result);
-        let actor = ScriptActor::new(&Book::default(), TIMEOUT / 5, |script| async move { drop(slot.replace(Some(main(script).await))) });
+        let actor = ScriptActor::new(&Book::default(), limit / 5, |script| async move { drop(slot.replace(Some(main(script).await))) });
         self.clients += 1;
         self.mesh.add_actor(ClientId(self.clients), Box::new(actor));
-        self.step_until(TIMEOUT, |_| result.borrow().is_some());
+        self.step_until(limit, |_| result.borrow().is_some());
         self.mesh.remove_client(ClientId(self.clients));
         result.take().expect("requests time out")
     }

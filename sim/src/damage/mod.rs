@@ -4,7 +4,7 @@
 //! partitions share gets a cluster to itself. The verdict comes from what clients see on each replica, not from the oracle.
 
 mod clients;
-mod cluster;
+pub(crate) mod cluster;
 mod ledger;
 mod scenario;
 mod targets;

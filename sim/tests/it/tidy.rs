@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 
 /// The root files of all libraries and binaries, relative to the workspace.
-const ROOTS: [&str; 7] = [
+const ROOTS: [&str; 8] = [
     "core/src/lib.rs",
     "node/src/lib.rs",
     "node/src/main.rs",
     "sim/src/lib.rs",
     "sim/src/main.rs",
+    "sim/spec/src/lib.rs",
     "jepsen/src/lib.rs",
     "jepsen/src/main.rs",
 ];

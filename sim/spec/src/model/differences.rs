@@ -23,6 +23,8 @@ pub(crate) enum Difference {
     ZstdNeedsFetchVersion,
     /// A revoked ACL is reported late for an idle partition of a fetch session.
     IdleSessionPartitions,
+    /// Between transactions, DescribeProducers shows the later timestamp of a producer's last batch and last marker.
+    LatestProducerTimestamp,
     /// A request waits for the markers of the previous transaction instead of failing at once.
     WaitsForMarkers,
     /// InitProducerId with a wrong epoch does not abort the ongoing transaction.

@@ -3,10 +3,12 @@
 mod api;
 mod members;
 mod steps;
+mod transport;
 
 pub(crate) use api::Api;
 pub(crate) use members::{ClassicMember, ConsumerMember, Transactor};
 pub(crate) use steps::{batch, produce_request, require, require_ok};
+pub(crate) use transport::ScriptTransport;
 
 use super::Book;
 use crate::actor::{Actor, FromClient, ToClient};

@@ -2,6 +2,7 @@
 
 use super::{Entry, Log, NO_EPOCH};
 use crate::model::admin::Operation;
+use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, one_of, order_like};
 use crate::model::{Model, Partition};
 use klamm_core::error::ErrorCode;
@@ -108,10 +109,20 @@ impl Partition {
         (least..=all.len()).rev().map(|known| all[..known].to_vec()).collect()
     }
 
-    fn describe_producer(&self, producer_id: ProducerId, call: &Call, actual: Option<&ProducerState>) -> Option<ProducerState> {
+    fn describe_producer(
+        &self,
+        model: &Model,
+        producer_id: ProducerId,
+        call: &Call,
+        actual: Option<&ProducerState>,
+    ) -> Option<ProducerState> {
         let shown = actual.cloned().unwrap_or_default();
         let describe = |history: &Vec<&Entry>| {
             let last = history.first()?;
+            let mut latest = vec![*last];
+            if self.log.open_transaction(producer_id).is_none() && model.differs(Difference::LatestProducerTimestamp) {
+                latest.extend(recent_batches(history).first().into_iter().chain(history.iter().find(|it| it.marker.is_some())));
+            }
             let coordinator_epoch = |it: &&Entry| {
                 it.marker.map(|marker| if it.is_time_known { marker.coordinator_epoch } else { shown.coordinator_epoch.max(0) })
             };
@@ -119,7 +130,7 @@ impl Partition {
                 producer_id,
                 producer_epoch: last.header.producer_epoch.0.into(),
                 last_sequence: recent_batches(history).first().map_or(Sequence(-1), |it| it.header.last_sequence()),
-                last_timestamp: last.time(last.header.max_timestamp, shown.last_timestamp),
+                last_timestamp: latest.iter().map(|it| it.time(it.header.max_timestamp, shown.last_timestamp)).max()?,
                 coordinator_epoch: history.iter().find_map(coordinator_epoch).unwrap_or(-1),
                 current_txn_start_offset: self.log.open_transaction(producer_id).unwrap_or(Offset::UNKNOWN),
             })
@@ -140,7 +151,7 @@ impl Rule for DescribeProducersRequest {
                 if let Ok(partition) = found {
                     let ids: BTreeSet<_> = partition.log.entries.iter().map(|it| it.header.producer_id).filter(|id| id.0 >= 0).collect();
                     let describe =
-                        |id| partition.describe_producer(id, call, shown.active_producers.iter().find(|it| it.producer_id == id));
+                        |id| partition.describe_producer(model, id, call, shown.active_producers.iter().find(|it| it.producer_id == id));
                     active_producers.extend(ids.into_iter().filter_map(describe));
                 }
                 order_like(&mut active_producers, &shown.active_producers, |it| it.producer_id);
