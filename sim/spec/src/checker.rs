@@ -35,6 +35,16 @@ impl Checker {
         self.states.iter_mut().for_each(|state| change(&mut state.model));
     }
 
+    /// Adds the states that a broker can reach without a request. The first state stays first.
+    pub(crate) fn fork(&mut self, next: &dyn Fn(&Model) -> Option<Model>) {
+        let fork = |state: &State| Some(State { model: next(&state.model)?, in_doubt: state.in_doubt.clone() });
+        self.states.extend(self.states.iter().filter_map(fork).collect::<Vec<_>>());
+        if self.states.len() > 2 {
+            let mut seen = std::collections::BTreeSet::new();
+            self.states.retain(|it| seen.insert(format!("{:?}", (Model { cluster: Rc::default(), ..it.model.clone() }, &it.in_doubt))));
+        }
+    }
+
     /// Records a request whose outcome is unknown.
     pub(crate) fn lose(&mut self, request: &Request, call: &Call) {
         let lost = Rc::new((request.clone(), *call));

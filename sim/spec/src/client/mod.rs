@@ -103,6 +103,11 @@ impl<'a> Client<'a> {
         self.checker.update(&change);
     }
 
+    /// Reports something that may have happened without a request, such as the end of a timeout.
+    pub(crate) fn fork(&mut self, next: &dyn Fn(&Model) -> Option<Model>) {
+        self.checker.fork(next);
+    }
+
     pub(crate) fn now(&self) -> Now {
         self.transport.now()
     }

@@ -73,20 +73,20 @@ apis! {
     rule ListTransactions: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 
     // Groups.
-    unchecked FindCoordinator: find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
-    unchecked JoinGroup: join_group::{JoinGroupRequest, JoinGroupResponse};
-    unchecked SyncGroup: sync_group::{SyncGroupRequest, SyncGroupResponse};
-    unchecked Heartbeat: heartbeat::{HeartbeatRequest, HeartbeatResponse};
-    unchecked LeaveGroup: leave_group::{LeaveGroupRequest, LeaveGroupResponse};
-    unchecked ConsumerGroupHeartbeat: consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-    unchecked OffsetCommit: offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
-    unchecked TxnOffsetCommit: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
-    unchecked OffsetFetch: offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
-    unchecked OffsetDelete: offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
-    unchecked DescribeGroups: describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
-    unchecked ConsumerGroupDescribe: consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
-    unchecked ListGroups: list_groups::{ListGroupsRequest, ListGroupsResponse};
-    unchecked DeleteGroups: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
+    rule FindCoordinator: find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+    rule JoinGroup: join_group::{JoinGroupRequest, JoinGroupResponse};
+    rule SyncGroup: sync_group::{SyncGroupRequest, SyncGroupResponse};
+    rule Heartbeat: heartbeat::{HeartbeatRequest, HeartbeatResponse};
+    rule LeaveGroup: leave_group::{LeaveGroupRequest, LeaveGroupResponse};
+    rule ConsumerGroupHeartbeat: consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+    rule OffsetCommit: offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+    rule TxnOffsetCommit: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+    rule OffsetFetch: offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+    rule OffsetDelete: offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
+    rule DescribeGroups: describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
+    rule ConsumerGroupDescribe: consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
+    rule ListGroups: list_groups::{ListGroupsRequest, ListGroupsResponse};
+    rule DeleteGroups: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
 
     // Administration.
     unchecked ApiVersions: api_versions::{ApiVersionsRequest, ApiVersionsResponse};

@@ -16,7 +16,24 @@ pub(crate) enum Difference {
     /// A fetch that reaches its byte limit ends at a batch boundary.
     WholeBatches,
     // Groups.
-
+    /// A new consumer group starts at epoch 0, and an empty group that changes its protocol keeps counting.
+    EpochContinues,
+    /// A new member begins a group epoch even if it subscribes to nothing.
+    EveryJoinBeginsEpoch,
+    /// A small group's target assignment is computed without waiting for the assignment interval.
+    ImmediateAssignment,
+    /// An assignment is repeated until the member acknowledges it.
+    AssignmentRepeated,
+    /// A repeated join revokes nothing, is accepted from a static member, and needs a confirmation if it changes the subscription.
+    RepeatedJoin,
+    /// Moving a partition to another rack does not begin a group epoch.
+    RacksIgnored,
+    /// A JoinGroup without protocols neither creates a group nor changes the protocol of an empty one.
+    RefusedJoinCreatesNothing,
+    /// An offset is stable once a later commit has superseded those in open transactions.
+    SupersededOffsetIsStable,
+    /// The subscription of a static member that returns without a rebalance applies at once.
+    ReturnUpdatesSubscription,
     // Administration.
 }
 
