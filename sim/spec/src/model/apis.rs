@@ -89,35 +89,35 @@ apis! {
     unchecked DeleteGroups: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
 
     // Administration.
-    unchecked ApiVersions: api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+    rule ApiVersions: api_versions::{ApiVersionsRequest, ApiVersionsResponse};
     rule Metadata: metadata::{MetadataRequest, MetadataResponse};
-    unchecked DescribeTopicPartitions: describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
+    rule DescribeTopicPartitions: describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
     rule CreateTopics: create_topics::{CreateTopicsRequest, CreateTopicsResponse};
-    unchecked DeleteTopics: delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
-    unchecked CreatePartitions: create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
-    unchecked DescribeConfigs: describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
-    unchecked AlterConfigs: alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
-    unchecked IncrementalAlterConfigs: incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
-    unchecked ListConfigResources: list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
-    unchecked DescribeAcls: describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
-    unchecked CreateAcls: create_acls::{CreateAclsRequest, CreateAclsResponse};
-    unchecked DeleteAcls: delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
-    unchecked DescribeClientQuotas: describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
-    unchecked AlterClientQuotas: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
-    unchecked DescribeUserScramCredentials: describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
-    unchecked AlterUserScramCredentials: alter_user_scram_credentials::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
-    unchecked DescribeCluster: describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
-    unchecked DescribeLogDirs: describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-    unchecked AlterReplicaLogDirs: alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
-    unchecked ElectLeaders: elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
-    unchecked AlterPartitionReassignments: alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
-    unchecked ListPartitionReassignments: list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
+    rule DeleteTopics: delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+    rule CreatePartitions: create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
+    rule DescribeConfigs: describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
+    rule AlterConfigs: alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
+    rule IncrementalAlterConfigs: incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
+    rule ListConfigResources: list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
+    rule DescribeAcls: describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+    rule CreateAcls: create_acls::{CreateAclsRequest, CreateAclsResponse};
+    rule DeleteAcls: delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
+    rule DescribeClientQuotas: describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
+    rule AlterClientQuotas: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
+    rule DescribeCluster: describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+    rule DescribeLogDirs: describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+    rule AlterReplicaLogDirs: alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
+    rule ElectLeaders: elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
+    rule AlterPartitionReassignments: alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
+    rule ListPartitionReassignments: list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
 }
 
 /// Client APIs without a rule. They belong to the login, or concern the whole cluster.
 const WITHOUT_RULE: &[ApiKey] = &[
     ApiKey::SaslHandshake,
     ApiKey::SaslAuthenticate,
+    ApiKey::DescribeUserScramCredentials,
+    ApiKey::AlterUserScramCredentials,
     ApiKey::DescribeQuorum,
     ApiKey::UpdateFeatures,
     ApiKey::UnregisterBroker,

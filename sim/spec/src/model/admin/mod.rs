@@ -1,63 +1,70 @@
-//! Topics, configs, ACLs and quotas.
+//! Topics, their configs and replicas, ACLs and quotas.
+//!
+//! The rules assume that the client may perform every operation on the cluster resource, and that all registered brokers are running
+//! when the sequence starts.
 
-use super::rule::{Call, Rule, Verdict, require};
-use super::{Model, Partition, Topic};
-use klamm_core::wire::api::create_topics::{CreateTopicsRequest, CreateTopicsResponse};
-use klamm_core::wire::api::metadata::{MetadataRequest, MetadataResponse};
+pub(crate) mod acls;
+mod brokers;
+pub(crate) mod configs;
+mod log_dirs;
+mod metadata;
+mod placement;
+mod quotas;
+mod topic_config;
+mod topics;
+
+pub(crate) use acls::{Operation, Resource};
+
+use super::TopicPartition;
+use klamm_core::error::ErrorCode;
+use klamm_core::id::{BrokerId, Uuid};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Admin {}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Resource {
-    Topic = 2,
-    Group = 3,
-    TransactionalId = 5,
+pub(crate) struct Admin {
+    /// Unknown until the first action on ACLs.
+    pub access: Option<acls::Access>,
+    pub acls: BTreeSet<acls::Acl>,
+    /// The ids of the deleted topics.
+    pub deleted: BTreeSet<Uuid>,
+    quotas: quotas::Quotas,
+    /// The changes of placement whose results no response has shown yet.
+    pending: BTreeMap<TopicPartition, placement::Change>,
+    /// Each broker's log directories, once a response has shown them, and whether they are cordoned.
+    log_dirs: BTreeMap<BrokerId, BTreeMap<String, bool>>,
+    /// The directory of each replica, once a response has shown it or a request has chosen it.
+    replica_dirs: BTreeMap<TopicPartition, BTreeMap<BrokerId, String>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
-    Read = 3,
-    Write = 4,
-    Delete = 6,
-    Describe = 8,
+/// The result for one entry of a request.
+type Checked<T = ()> = Result<T, ErrorCode>;
+
+fn ensure(condition: bool, otherwise: ErrorCode) -> Checked {
+    if condition { Ok(()) } else { Err(otherwise) }
 }
 
-impl Model {
-    /// Whether the ACLs allow this client the operation.
-    pub(crate) fn allows(&self, _operation: Operation, _resource: Resource, _name: &str) -> bool {
-        true
-    }
-
-    /// The bit field of the operations that this client may perform on a resource.
-    pub(crate) fn authorized_operations(&self, _resource: Resource, _name: &str) -> i32 {
-        0b1101_0100_1000
-    }
+fn code<T>(result: &Checked<T>) -> ErrorCode {
+    result.as_ref().err().copied().unwrap_or(ErrorCode::NONE)
 }
 
-impl Rule for CreateTopicsRequest {
-    fn expect(&self, model: &mut Model, _: &Call, actual: &CreateTopicsResponse) -> Verdict<CreateTopicsResponse> {
-        require!(actual.topics.iter().all(|it| it.error_code.is_none()), "a topic was not created");
-        for topic in &self.topics {
-            let configs = topic.configs.iter().filter_map(|it| Some((it.name.clone(), it.value.clone()?))).collect();
-            let partitions = vec![Partition::default(); topic.num_partitions as usize];
-            model.topics.insert(topic.name.clone(), Topic { configs, partitions, ..Topic::default() });
+/// The first entry with each key, and whether it is the only one.
+fn distinct<'a, T, K: PartialEq>(entries: &'a [T], key: impl Fn(&'a T) -> K) -> Vec<(&'a T, bool)> {
+    let mut found: Vec<(&T, bool)> = Vec::new();
+    for entry in entries {
+        match found.iter_mut().find(|(first, _)| key(first) == key(entry)) {
+            Some((_, is_unique)) => *is_unique = false,
+            None => found.push((entry, true)),
         }
-        Ok(actual.clone())
     }
+    found
 }
 
-impl Rule for MetadataRequest {
-    fn expect(&self, model: &mut Model, _: &Call, actual: &MetadataResponse) -> Verdict<MetadataResponse> {
-        for shown in &actual.topics {
-            let Some(topic) = shown.name.as_ref().and_then(|name| model.topics.get_mut(name)) else { continue };
-            topic.id = shown.topic_id;
-            for it in &shown.partitions {
-                let Some(partition) = topic.partitions.get_mut(it.partition_index.0 as usize) else { continue };
-                (partition.leader, partition.leader_epoch) = (it.leader_id, it.leader_epoch);
-                (partition.replicas, partition.isr) = (it.replica_nodes.clone(), it.isr_nodes.clone());
-            }
-        }
-        Ok(actual.clone())
-    }
+/// The entry of a response at a position. If it is missing, the result is a default entry, and the comparison fails later.
+fn nth<T: Clone + Default>(actual: &[T], position: usize) -> T {
+    actual.get(position).cloned().unwrap_or_default()
+}
+
+fn check_topic_name(name: &str) -> Checked {
+    let is_legal = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
+    ensure(is_legal && name.len() <= 249 && !["", ".", ".."].contains(&name), ErrorCode::INVALID_TOPIC_EXCEPTION)
 }
