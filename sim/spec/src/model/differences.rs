@@ -18,6 +18,8 @@ pub(crate) enum Difference {
     // Groups.
 
     // Administration.
+    /// DescribeConfigs refuses the repetitions of a resource.
+    ConfigsDescribedOnce,
 }
 
 impl Model {

@@ -126,11 +126,14 @@ pub(super) async fn alter(client: &mut Client<'_>) -> Outcome {
 }
 
 pub(super) async fn replace(client: &mut Client<'_>) -> Outcome {
-    let resources = entries(client, || {
+    let mut resources = entries(client, || {
         let (resource_type, resource_name) = resource(client);
         let configs = any(client).into_iter().map(|(name, value)| legacy::AlterableConfig { name, value }).collect();
         legacy::AlterConfigsResource { resource_type, resource_name, configs }
     });
+    // Kafka 4.3.1 never responds if a resource is repeated.
+    resources.sort_by(|a, b| b.resource_name.cmp(&a.resource_name));
+    resources.dedup_by(|a, b| a.resource_name == b.resource_name);
     let mut request = AlterConfigsRequest { resources, validate_only: client.draw.chance(10) };
     request.validate_only |= !is_safe(client, &request);
     client.send(To::Any, request).await?;
@@ -151,8 +154,6 @@ pub(super) async fn describe(client: &mut Client<'_>) -> Outcome {
         let keys = entries(client, || draw.mostly(values(client).0, &["no.such.config"]).to_owned());
         DescribeConfigsResource { resource_type, resource_name, configuration_keys: draw.pick(&[None, Some(Vec::new()), Some(keys)]) }
     });
-    resources.sort_by(|a, b| b.resource_name.cmp(&a.resource_name));
-    resources.dedup_by(|a, b| a.resource_name == b.resource_name);
     if draw.chance(20) {
         let resource_name = draw.mostly(client.brokers()[0].to_string(), &[i32::MAX.to_string(), client.name("broker")]);
         let configuration_keys = draw.any(client.model().cluster.broker_configs.keys()).map(|key| vec![key.clone()]);

@@ -69,7 +69,7 @@ fn succeeded(error: ErrorCode, action: &str) -> Outcome {
 
 /// Draws the entries of a request: usually one, and up to three.
 fn entries<T>(client: &Client<'_>, draw: impl Fn() -> T) -> Vec<T> {
-    (0..client.draw.pick(&[1, 1, 1, 2, 2, 3])).map(|_| draw()).collect()
+    (0..client.draw.pick(&[1, 1, 1, 1, 1, 2, 2, 3])).map(|_| draw()).collect()
 }
 
 /// Usually `name`, and sometimes an invalid topic name.

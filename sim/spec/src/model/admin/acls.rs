@@ -3,9 +3,9 @@
 //! The model does not know the client's principal or address. A generated ACL therefore applies to everyone, or names a principal or a
 //! host that no client has.
 
-use super::{Checked, code, ensure, nth};
+use super::{Checked, code, nth};
 use crate::model::Model;
-use crate::model::rule::{Call, Rule, Verdict, entry, message, order_like};
+use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::{create_acls::*, delete_acls::*, describe_acls::*};
 
@@ -120,12 +120,12 @@ impl Model {
     }
 
     pub(super) fn check_topic_acl(&self, operation: Operation, topic: &str) -> Checked {
-        ensure(self.allows(operation, Resource::Topic, topic), ErrorCode::TOPIC_AUTHORIZATION_FAILED)
+        check(self.allows(operation, Resource::Topic, topic), ErrorCode::TOPIC_AUTHORIZATION_FAILED)
     }
 }
 
 fn check_authorizer(model: &Model) -> Checked {
-    ensure(model.admin.access != Some(Access::NoAuthorizer), ErrorCode::SECURITY_DISABLED)
+    check(model.admin.access != Some(Access::NoAuthorizer), ErrorCode::SECURITY_DISABLED)
 }
 
 impl Rule for CreateAclsRequest {
@@ -133,7 +133,7 @@ impl Rule for CreateAclsRequest {
         let mut results = Vec::new();
         for it in self.creations.clone() {
             let is_valid = it.principal.contains(':') && [LITERAL, PREFIXED].contains(&it.resource_pattern_type);
-            let error_code = code(&check_authorizer(model).and(ensure(is_valid, ErrorCode::INVALID_REQUEST)));
+            let error_code = code(&check_authorizer(model).and(check(is_valid, ErrorCode::INVALID_REQUEST)));
             if error_code.is_none() {
                 model.admin.acls.insert(Acl {
                     resource: it.resource_type,

@@ -1,9 +1,10 @@
 //! Describing, altering and listing configs. Only the configs of topics are altered.
 
 use super::topic_config::{Kind, Overrides, canonical, is_list, validate};
-use super::{Checked, Operation, check_topic_name, code, distinct, ensure, nth};
+use super::{Checked, Operation, check_topic_name, code, distinct, nth};
 use crate::model::Model;
-use crate::model::rule::{Call, Rule, Verdict, entry, message, order_like};
+use crate::model::differences::Difference;
+use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::alter_configs::{self as legacy, AlterConfigsRequest, AlterConfigsResponse};
 use klamm_core::wire::api::{describe_configs::*, incremental_alter_configs::*, list_config_resources::*};
@@ -28,12 +29,16 @@ pub(crate) const DEFAULT_SOURCE: i8 = 5;
 impl Rule for DescribeConfigsRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &DescribeConfigsResponse) -> Verdict<DescribeConfigsResponse> {
         // One unknown type fails the whole request.
-        let types = ensure(self.resources.iter().all(|it| RESOURCE_TYPES.contains(&it.resource_type)), ErrorCode::INVALID_REQUEST);
+        let types = check(self.resources.iter().all(|it| RESOURCE_TYPES.contains(&it.resource_type)), ErrorCode::INVALID_REQUEST);
         let key = |it: &DescribeConfigsResult| (it.resource_type, it.resource_name.clone());
         let mut results = Vec::new();
         for DescribeConfigsResource { resource_type, resource_name, configuration_keys } in self.resources.clone() {
-            let shown = entry(&actual.results, |it| it.resource_type == resource_type && it.resource_name == resource_name);
-            let described = types.and_then(|()| describe(model, call, resource_type, &resource_name));
+            let is_same = |it: &&DescribeConfigsResult| it.resource_type == resource_type && it.resource_name == resource_name;
+            let earlier = results.iter().filter(is_same).count();
+            let shown = actual.results.iter().filter(is_same).nth(earlier).cloned().unwrap_or_default();
+            let access = if resource_type == TOPIC { model.check_topic_acl(Operation::DescribeConfigs, &resource_name) } else { Ok(()) };
+            let once = check(earlier == 0 || !model.differs(Difference::ConfigsDescribedOnce), ErrorCode::INVALID_REQUEST);
+            let described = types.and(access).and(once).and_then(|()| describe(model, call, resource_type, &resource_name));
             let (error_code, mut configs) = (code(&described), described.unwrap_or_default());
             configs.retain(|it| configuration_keys.as_ref().is_none_or(|keys| keys.is_empty() || keys.contains(&it.name)));
             order_like(&mut configs, &shown.configs, |it| it.name.clone());
@@ -51,10 +56,9 @@ impl Rule for DescribeConfigsRequest {
 
 fn describe(model: &Model, call: &Call, resource_type: i8, name: &str) -> Checked<Vec<DescribeConfigsResourceResult>> {
     if resource_type == BROKER {
-        ensure(name == call.broker.to_string(), ErrorCode::INVALID_REQUEST)?;
+        check(name == call.broker.to_string(), ErrorCode::INVALID_REQUEST)?;
         return Ok(model.cluster.broker_configs.values().cloned().collect());
     }
-    model.check_topic_acl(Operation::DescribeConfigs, name)?;
     check_topic_name(name)?;
     let topic = model.topics.get(name).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let mut configs: Vec<_> = model.cluster.topic_defaults.values().cloned().collect();
@@ -83,7 +87,7 @@ fn altered(model: &Model, resource: &AlterConfigsResource, base: Base) -> Checke
     let (name, changes) = (&resource.resource_name, &resource.configs);
     let is_well_formed = distinct(changes, |it| &it.name).len() == changes.len()
         && changes.iter().all(|it| it.value.is_some() || it.config_operation == DELETE);
-    ensure(is_well_formed && resource.resource_type == TOPIC, ErrorCode::INVALID_REQUEST)?;
+    check(is_well_formed && resource.resource_type == TOPIC, ErrorCode::INVALID_REQUEST)?;
     model.check_topic_acl(Operation::AlterConfigs, name)?;
     let mut configs = model.topics.get(name).filter(|_| base == Base::Current).map(|it| it.configs.clone()).unwrap_or_default();
     for AlterableConfig { name: key, config_operation, value } in changes.clone() {
@@ -97,12 +101,12 @@ fn altered(model: &Model, resource: &AlterConfigsResource, base: Base) -> Checke
     }
     check_topic_name(name)?;
     let configs = validate(model, configs)?;
-    ensure(model.topics.contains_key(name), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    check(model.topics.contains_key(name), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     Ok(configs)
 }
 
 fn edit_list(key: &str, old: Option<&str>, operation: i8, operand: &str) -> Checked<String> {
-    ensure(is_list(key), ErrorCode::INVALID_CONFIG)?;
+    check(is_list(key), ErrorCode::INVALID_CONFIG)?;
     // An unset list starts from the built-in default, whatever the broker's config is.
     let old = old.unwrap_or(if key == "cleanup.policy" { "delete" } else { "" });
     let mut items: Vec<_> = old.split(',').filter(|it| !it.is_empty()).collect();
@@ -121,7 +125,7 @@ fn alter(model: &mut Model, request: &IncrementalAlterConfigsRequest, base: Base
     let apply = |resource: &AlterConfigsResource| {
         let same =
             request.resources.iter().filter(|it| it.resource_type == resource.resource_type && it.resource_name == resource.resource_name);
-        ensure(same.count() == 1, ErrorCode::INVALID_REQUEST)?;
+        check(same.count() == 1, ErrorCode::INVALID_REQUEST)?;
         let configs = altered(model, resource, base)?;
         if !request.validate_only {
             model.topics.get_mut(&resource.resource_name).expect("an unknown topic is refused").configs = configs;
@@ -136,9 +140,11 @@ impl Rule for IncrementalAlterConfigsRequest {
         let mut responses = Vec::new();
         for (it, error_code) in self.resources.iter().zip(alter(model, self, Base::Current)) {
             let (resource_type, resource_name) = (it.resource_type, it.resource_name.clone());
-            let error_message = message(error_code, &nth(&actual.responses, responses.len()).error_message);
+            let shown = entry(&actual.responses, |it| it.resource_type == resource_type && it.resource_name == resource_name);
+            let error_message = message(error_code, &shown.error_message);
             responses.push(AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });
         }
+        order_like(&mut responses, &actual.responses, |it| (it.resource_type, it.resource_name.clone()));
         Ok(IncrementalAlterConfigsResponse { responses, ..Default::default() })
     }
 }
@@ -156,9 +162,11 @@ impl Rule for AlterConfigsRequest {
         let mut responses = Vec::new();
         for (it, error_code) in self.resources.iter().zip(errors) {
             let (resource_type, resource_name) = (it.resource_type, it.resource_name.clone());
-            let error_message = message(error_code, &nth(&actual.responses, responses.len()).error_message);
+            let shown = entry(&actual.responses, |it| it.resource_type == resource_type && it.resource_name == resource_name);
+            let error_message = message(error_code, &shown.error_message);
             responses.push(legacy::AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name });
         }
+        order_like(&mut responses, &actual.responses, |it| (it.resource_type, it.resource_name.clone()));
         Ok(AlterConfigsResponse { responses, ..Default::default() })
     }
 }

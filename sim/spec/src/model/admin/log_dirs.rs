@@ -1,7 +1,7 @@
 //! Log directories, and moves between them. A move is complete at once in the model, so a sequence repeats DescribeLogDirs after one.
 
-use super::{Checked, code, ensure};
-use crate::model::rule::{Call, Rejection, Rule, Verdict, entry, order_like, require};
+use super::{Checked, code};
+use crate::model::rule::{Call, Rejection, Rule, Verdict, check, entry, order_like, require};
 use crate::model::{Model, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex};
@@ -96,9 +96,10 @@ impl Rule for AlterReplicaLogDirsRequest {
 
 fn move_replica(model: &mut Model, broker: BrokerId, key: TopicPartition, dir: &str) -> Checked {
     let is_cordoned = model.admin.log_dirs.get(&broker).and_then(|dirs| dirs.get(dir)).ok_or(ErrorCode::LOG_DIR_NOT_FOUND)?;
-    ensure(!is_cordoned, ErrorCode::INVALID_REPLICA_ASSIGNMENT)?;
-    let partition = model.partition(&key.0, key.1).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    ensure(partition.replicas.contains(&broker), ErrorCode::REPLICA_NOT_AVAILABLE)?;
+    check(!is_cordoned, ErrorCode::INVALID_REPLICA_ASSIGNMENT)?;
+    let partition = model.partition_mut(&key.0, key.1).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    check(partition.replicas.contains(&broker), ErrorCode::REPLICA_NOT_AVAILABLE)?;
+    partition.was_moved = true;
     model.admin.replica_dirs.entry(key).or_default().insert(broker, dir.into());
     Ok(())
 }

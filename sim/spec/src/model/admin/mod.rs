@@ -16,6 +16,7 @@ mod topics;
 pub(crate) use acls::{Operation, Resource};
 
 use super::TopicPartition;
+use super::rule::check;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,10 +39,6 @@ pub(crate) struct Admin {
 
 /// The result for one entry of a request.
 type Checked<T = ()> = Result<T, ErrorCode>;
-
-fn ensure(condition: bool, otherwise: ErrorCode) -> Checked {
-    if condition { Ok(()) } else { Err(otherwise) }
-}
 
 fn code<T>(result: &Checked<T>) -> ErrorCode {
     result.as_ref().err().copied().unwrap_or(ErrorCode::NONE)
@@ -66,5 +63,5 @@ fn nth<T: Clone + Default>(actual: &[T], position: usize) -> T {
 
 fn check_topic_name(name: &str) -> Checked {
     let is_legal = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
-    ensure(is_legal && name.len() <= 249 && !["", ".", ".."].contains(&name), ErrorCode::INVALID_TOPIC_EXCEPTION)
+    check(is_legal && name.len() <= 249 && !["", ".", ".."].contains(&name), ErrorCode::INVALID_TOPIC_EXCEPTION)
 }

@@ -1,7 +1,7 @@
 //! The replicas and the leader of a partition: their first placement, reassignments and elections.
 
-use super::{Checked, code, distinct, ensure, nth};
-use crate::model::rule::{Call, Rejection, Rule, Verdict, message, one_of, order_like, require};
+use super::{Checked, code, distinct, nth};
+use crate::model::rule::{Call, Rejection, Rule, Verdict, check, message, one_of, order_like, require};
 use crate::model::{Model, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, LeaderEpoch, PartitionIndex};
@@ -50,7 +50,7 @@ impl Model {
 
 pub(super) fn check_replicas(model: &Model, replicas: &[BrokerId], factor: usize) -> Checked {
     let are_valid = distinct(replicas, |id| id).iter().all(|(id, is_unique)| *is_unique && model.cluster.brokers.contains_key(id));
-    ensure(are_valid && factor > 0 && replicas.len() == factor, ErrorCode::INVALID_REPLICA_ASSIGNMENT)
+    check(are_valid && factor > 0 && replicas.len() == factor, ErrorCode::INVALID_REPLICA_ASSIGNMENT)
 }
 
 /// The members of `all` that are in `shown`, in that order.
@@ -124,7 +124,7 @@ pub(super) fn observe(
 
 impl Rule for ElectLeadersRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &ElectLeadersResponse) -> Verdict<ElectLeadersResponse> {
-        let valid = ensure([PREFERRED, UNCLEAN].contains(&self.election_type), ErrorCode::INVALID_REQUEST);
+        let valid = check([PREFERRED, UNCLEAN].contains(&self.election_type), ErrorCode::INVALID_REQUEST);
         let mut results = Vec::new();
         for TopicPartitions { topic, partitions } in self.topic_partitions.clone().unwrap_or_default() {
             let shown = nth(&actual.replica_election_results, results.len()).partition_result;
@@ -163,8 +163,10 @@ impl Rule for AlterPartitionReassignmentsRequest {
             let current = &model.partition(topic, key.1).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?.replicas;
             let replicas = target.replicas.clone().ok_or(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS)?;
             check_replicas(model, &replicas, replicas.len())?;
-            ensure(self.allow_replication_factor_change || replicas.len() == current.len(), ErrorCode::INVALID_REPLICATION_FACTOR)?;
+            check(self.allow_replication_factor_change || replicas.len() == current.len(), ErrorCode::INVALID_REPLICATION_FACTOR)?;
             if replicas != *current {
+                let is_copied = !without(&replicas, current).is_empty();
+                model.partition_mut(topic, key.1).expect("the partition exists").was_moved |= is_copied;
                 model.admin.replica_dirs.entry(key.clone()).or_default().retain(|id, _| replicas.contains(id));
                 model.admin.pending.insert(key, Change::Reassigned(replicas));
             }

@@ -1,8 +1,8 @@
 //! The administration of quotas for users and client ids. None of them applies to the sequence's own client.
 
-use super::{Checked, code, distinct, ensure};
+use super::{Checked, code, distinct};
 use crate::model::Model;
-use crate::model::rule::{Call, Rule, Verdict, entry, message, order_like};
+use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::alter_client_quotas::*;
 use klamm_core::wire::api::describe_client_quotas::{self as describe, ComponentData, DescribeClientQuotasRequest, ValueData};
@@ -54,7 +54,7 @@ impl Rule for AlterClientQuotasRequest {
                 }
             }
             let shown = entry(&actual.entries, |it| entity(&it.entity) == key);
-            let error_code = code(&ensure(is_unique && is_valid(change), ErrorCode::INVALID_REQUEST));
+            let error_code = code(&check(is_unique && is_valid(change), ErrorCode::INVALID_REQUEST));
             let error_message = message(error_code, &shown.error_message);
             entries.push(EntryResult { error_code, error_message, entity: parts(key, &shown.entity) });
         }
@@ -67,11 +67,11 @@ impl Rule for AlterClientQuotasRequest {
 fn check_filter(components: &[ComponentData]) -> Checked {
     for (position, it) in components.iter().enumerate() {
         let is_repeated = components[..position].iter().any(|earlier| earlier.entity_type == it.entity_type);
-        ensure(!it.entity_type.is_empty() && !is_repeated, ErrorCode::INVALID_REQUEST)?;
-        ensure(["user", "client-id", "ip"].contains(&&*it.entity_type), ErrorCode::UNSUPPORTED_VERSION)?;
-        ensure(matches!((it.match_type, &it.match_name), (EXACT, Some(_)) | (DEFAULT | SPECIFIED, None)), ErrorCode::INVALID_REQUEST)?;
+        check(!it.entity_type.is_empty() && !is_repeated, ErrorCode::INVALID_REQUEST)?;
+        check(["user", "client-id", "ip"].contains(&&*it.entity_type), ErrorCode::UNSUPPORTED_VERSION)?;
+        check(matches!((it.match_type, &it.match_name), (EXACT, Some(_)) | (DEFAULT | SPECIFIED, None)), ErrorCode::INVALID_REQUEST)?;
     }
-    ensure(components.len() == 1 || components.iter().all(|it| it.entity_type != "ip"), ErrorCode::INVALID_REQUEST)
+    check(components.len() == 1 || components.iter().all(|it| it.entity_type != "ip"), ErrorCode::INVALID_REQUEST)
 }
 
 impl Rule for DescribeClientQuotasRequest {

@@ -1,7 +1,8 @@
 //! The types and valid values of topic configs.
 
-use super::{Checked, distinct, ensure};
+use super::{Checked, distinct};
 use crate::model::Model;
+use crate::model::rule::check;
 use klamm_core::error::ErrorCode;
 use std::collections::BTreeMap;
 
@@ -98,6 +99,6 @@ pub(super) fn validate(model: &Model, mut configs: Overrides) -> Checked<Overrid
         }
     }
     let number = |key| configs.get(key).map_or(model.topic_config("", key), String::as_str).parse::<i64>().ok();
-    ensure(number("min.compaction.lag.ms") <= number("max.compaction.lag.ms"), ErrorCode::INVALID_CONFIG)?;
+    check(number("min.compaction.lag.ms") <= number("max.compaction.lag.ms"), ErrorCode::INVALID_CONFIG)?;
     Ok(configs)
 }

@@ -3,8 +3,8 @@
 use super::configs::{DEFAULT_SOURCE, TOPIC_SOURCE};
 use super::placement::{Change, check_replicas};
 use super::topic_config::{Overrides, validate};
-use super::{Checked, Operation, Resource, check_topic_name, code, distinct, ensure};
-use crate::model::rule::{Call, Rule, Verdict, entry, message, order_like, require};
+use super::{Checked, Operation, Resource, check_topic_name, code, distinct};
+use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like, require};
 use crate::model::{Model, Partition, Topic};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{PartitionIndex, Uuid};
@@ -15,7 +15,7 @@ impl Rule for CreateTopicsRequest {
         let mut topics = Vec::new();
         for (topic, is_unique) in distinct(&self.topics, |it| &it.name) {
             let shown = entry(&actual.topics, |it| it.name == topic.name);
-            let planned = ensure(is_unique, ErrorCode::INVALID_REQUEST).and_then(|()| plan(model, topic));
+            let planned = check(is_unique, ErrorCode::INVALID_REQUEST).and_then(|()| plan(model, topic));
             let (name, error_code) = (topic.name.clone(), code(&planned));
             let error_message = message(error_code, &shown.error_message);
             let mut result = CreatableTopicResult { name, error_code, error_message, ..Default::default() };
@@ -58,10 +58,10 @@ pub(super) fn new_id(model: &Model, id: Uuid) -> Verdict<Uuid> {
 
 /// The configs and the partitions of a new topic.
 fn plan(model: &Model, topic: &CreatableTopic) -> Checked<(Overrides, Vec<Change>)> {
-    ensure(!model.topics.contains_key(&topic.name), ErrorCode::TOPIC_ALREADY_EXISTS)?;
+    check(!model.topics.contains_key(&topic.name), ErrorCode::TOPIC_ALREADY_EXISTS)?;
     check_topic_name(&topic.name)?;
     let collides = model.topics.keys().any(|it| it.replace('.', "_") == topic.name.replace('.', "_"));
-    ensure(!collides, ErrorCode::INVALID_TOPIC_EXCEPTION)?;
+    check(!collides, ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     let configs: Option<Overrides> = topic.configs.iter().map(|it| Some((it.name.clone(), it.value.clone()?))).collect();
     let configs = validate(model, configs.ok_or(ErrorCode::INVALID_CONFIG)?)?;
 
@@ -69,12 +69,12 @@ fn plan(model: &Model, topic: &CreatableTopic) -> Checked<(Overrides, Vec<Change
         let or_default = |value: i64, key| if value == -1 { model.cluster.number(key, 1) } else { value };
         let factor = or_default(topic.replication_factor.into(), "default.replication.factor");
         let count = or_default(topic.num_partitions.into(), "num.partitions");
-        ensure(factor > 0, ErrorCode::INVALID_REPLICATION_FACTOR)?;
-        ensure(count > 0, ErrorCode::INVALID_PARTITIONS)?;
-        ensure(factor as usize <= model.cluster.brokers.len(), ErrorCode::INVALID_REPLICATION_FACTOR)?;
+        check(factor > 0, ErrorCode::INVALID_REPLICATION_FACTOR)?;
+        check(count > 0, ErrorCode::INVALID_PARTITIONS)?;
+        check(factor as usize <= model.cluster.brokers.len(), ErrorCode::INVALID_REPLICATION_FACTOR)?;
         return Ok((configs, vec![Change::Placed { factor: factor as usize }; count as usize]));
     }
-    ensure(topic.num_partitions == -1 && topic.replication_factor == -1, ErrorCode::INVALID_REQUEST)?;
+    check(topic.num_partitions == -1 && topic.replication_factor == -1, ErrorCode::INVALID_REQUEST)?;
     let assign = |index| {
         let replicas = entry(&topic.assignments, |it| it.partition_index.0 == index as i32).broker_ids;
         check_replicas(model, &replicas, topic.assignments[0].broker_ids.len()).map(|()| Change::Assigned(replicas))
@@ -122,7 +122,7 @@ impl Rule for CreatePartitionsRequest {
     fn expect(&self, model: &mut Model, _: &Call, actual: &CreatePartitionsResponse) -> Verdict<CreatePartitionsResponse> {
         let mut results = Vec::new();
         for (topic, is_unique) in distinct(&self.topics, |it| &it.name) {
-            let planned = ensure(is_unique, ErrorCode::INVALID_REQUEST).and_then(|()| plan_growth(model, topic));
+            let planned = check(is_unique, ErrorCode::INVALID_REQUEST).and_then(|()| plan_growth(model, topic));
             let error_code = code(&planned);
             if let (Ok(partitions), false) = (planned, self.validate_only) {
                 add_partitions(model, &topic.name, partitions);
@@ -138,10 +138,10 @@ impl Rule for CreatePartitionsRequest {
 fn plan_growth(model: &Model, topic: &CreatePartitionsTopic) -> Checked<Vec<Change>> {
     model.check_topic_acl(Operation::Alter, &topic.name)?;
     let count = model.topics.get(&topic.name).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?.partitions.len();
-    ensure(topic.count > count as i32, ErrorCode::INVALID_PARTITIONS)?;
+    check(topic.count > count as i32, ErrorCode::INVALID_PARTITIONS)?;
     let (added, factor) = (topic.count as usize - count, model.replication_factor(&topic.name));
     let Some(assignments) = &topic.assignments else { return Ok(vec![Change::Placed { factor }; added]) };
-    ensure(assignments.len() == added, ErrorCode::INVALID_REPLICA_ASSIGNMENT)?;
+    check(assignments.len() == added, ErrorCode::INVALID_REPLICA_ASSIGNMENT)?;
     assignments.iter().map(|it| check_replicas(model, &it.broker_ids, factor).map(|()| Change::Assigned(it.broker_ids.clone()))).collect()
 }
 
