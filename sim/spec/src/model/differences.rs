@@ -51,6 +51,8 @@ pub(crate) enum Difference {
     /// The subscription of a static member that returns without a rebalance applies at once.
     ReturnUpdatesSubscription,
     // Administration.
+    /// DescribeConfigs refuses the repetitions of a resource.
+    ConfigsDescribedOnce,
 }
 
 impl Model {
