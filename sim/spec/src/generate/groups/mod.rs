@@ -116,10 +116,9 @@ async fn catch_up(client: &mut Client<'_>, groups: &[String]) -> Outcome {
 
 /// The model after a request to the group's coordinator, unless the rules do not cover that request.
 fn predict(client: &Client<'_>, group: &str, version: i16, request: Request) -> Option<Model> {
-    let (mut model, request) = (client.model().clone(), request_in(version, request));
+    let (model, request) = (client.model(), request_in(version, request));
     let call = Call { broker: model.cluster.group_coordinator(group), version, ..Call::default() };
-    rule(&request).begin(&mut model, &call);
-    rule(&request).assume(&mut model, &call);
+    let model = rule(&request).outcomes(model, &call).pop()?;
     model.groups.unspecified.is_none().then_some(model)
 }
 
