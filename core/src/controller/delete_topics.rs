@@ -20,10 +20,12 @@ enum Asked {
 impl Planner<'_> {
     /// Plans the topics that exist; the others are refused one by one. `version` decides what a broker that may not delete says.
     pub fn delete_topics(&mut self, version: i16, request: &DeleteTopicsRequest) -> Plan<DeleteTopicsResponse> {
-        let asked = all_asked(request);
+        let (asked, malformed): (Vec<_>, Vec<_>) =
+            all_asked(request).into_iter().partition(|one| matches!(one, Asked::Name(_) | Asked::Id(_)));
         let mut seen = SortedSet::new();
         let twice: SortedSet<&Asked> = asked.iter().filter(|one| !seen.insert(*one)).collect();
-        let found: Vec<_> = seen.iter().map(|one| (*one, self.find_deletable(version, one, twice.contains(one)))).collect();
+        let found: Vec<_> =
+            seen.iter().copied().chain(&malformed).map(|one| (one, self.find_deletable(version, one, twice.contains(&one)))).collect();
         let by_id: SortedSet<Uuid> =
             found.iter().filter(|(one, _)| matches!(one, Asked::Id(_))).filter_map(|(_, f)| Some(f.as_ref().ok()?.1)).collect();
         let by_name: SortedSet<Uuid> =
@@ -36,7 +38,7 @@ impl Planner<'_> {
             match one {
                 // A topic that is asked for both ways stays, and is answered once.
                 Asked::Id(_) if is_both => {}
-                Asked::Name(name) if is_both => responses.push(named_twice(name, id)),
+                Asked::Name(name) if is_both || twice.contains(&&Asked::Id(id)) => responses.push(named_twice(name, id)),
                 Asked::Name(_) | Asked::Id(_) | Asked::Neither | Asked::Both(..) => {
                     records.extend(found.as_ref().ok().map(|(_, id)| Record::RemoveTopic(RemoveTopicRecord { topic_id: *id })));
                     responses.push(result(one, found));

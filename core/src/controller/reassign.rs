@@ -56,10 +56,10 @@ fn reassign(draft: &mut Draft<'_>, name: &str, asked: &ReassignablePartition, ke
     let partition = draft.partition(id).ok_or_else(|| unknown(format!("Unable to find partition {name}:{}.", asked.partition_index)))?;
     let target = match &asked.replicas {
         Some(replicas) => {
+            place::judge(draft.image(), replicas, None)?;
             if keeps_factor {
                 judge_factor(partition, replicas.len())?;
             }
-            place::judge(draft.image(), replicas, None)?;
             towards(partition, replicas)
         }
         None => {

@@ -7,6 +7,7 @@ mod disk_space;
 mod frames;
 mod gauges;
 mod groups;
+mod invalid_entries;
 mod limits;
 mod log;
 mod news;

@@ -28,10 +28,11 @@ pub(crate) fn describe(
     body: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     let (configs, mut seen, mut groups) = (Configs { config, image, log_level }, SortedSet::new(), 0);
+    let unknown = body.resources.iter().map(|it| it.resource_type).find(|kind| ResourceKind::of(*kind).is_none());
     let describe = |requested: &DescribeConfigsResource| {
         let is_first = seen.insert((requested.resource_type, requested.resource_name.as_str().to_owned()));
         groups += usize::from(ResourceKind::of(requested.resource_type) == Some(ResourceKind::Group));
-        configs.describe_resource(requested, body, is_first, groups)
+        configs.describe_resource(requested, body, is_first, groups, unknown)
     };
     DescribeConfigsResponse { results: body.resources.iter().map(describe).collect(), ..Default::default() }
 }
@@ -54,12 +55,15 @@ impl Configs<'_> {
         body: &DescribeConfigsRequest,
         is_first: bool,
         groups: usize,
+        unknown_type: Option<i8>,
     ) -> DescribeConfigsResult {
         let is_requested = |name: &str| match &requested.configuration_keys {
             Some(keys) if !keys.is_empty() => keys.iter().any(|key| key == name),
             Some(_) | None => true,
         };
-        let described = match ResourceKind::of(requested.resource_type) {
+        // As in Kafka, one unknown type fails every resource of the request.
+        let kind = unknown_type.unwrap_or(requested.resource_type);
+        let described = match ResourceKind::of(kind) {
             _ if !is_first => Err(invalid("Each resource must appear at most once.")),
             Some(ResourceKind::Topic) => self.describe_topic_settings(&requested.resource_name),
             Some(ResourceKind::Broker) if requested.resource_name.is_empty() => Ok(self.describe_all_brokers()),
@@ -71,7 +75,7 @@ impl Configs<'_> {
                 Err(invalid(format!("At most {GROUPS_MAX} groups can be described at once.")))
             }
             Some(ResourceKind::Group) => Ok(self.describe_group_settings(&requested.resource_name)),
-            None => Err(invalid(format!("Unexpected resource type {} for resource {}", requested.resource_type, requested.resource_name))),
+            None => Err(invalid(format!("Unexpected resource type {kind} in the request."))),
         };
         let mut result = DescribeConfigsResult {
             resource_type: requested.resource_type,

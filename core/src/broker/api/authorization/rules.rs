@@ -22,7 +22,10 @@ pub(super) const TOPIC: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
 const GROUP: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
 const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
 const TRANSACTION: ErrorCode = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+const INVALID: ErrorCode = ErrorCode::INVALID_REQUEST;
 const UNKNOWN_TOPIC: ErrorCode = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+/// The operation of IncrementalAlterConfigs that needs no value.
+const DELETE_CONFIG: i8 = 1;
 
 /// `Err` denies the whole request.
 pub(crate) type Verdict = Result<(), ErrorCode>;
@@ -51,6 +54,33 @@ macro_rules! configs {
                 allows_configs($access, $operation, (resource.resource_type, &resource.resource_name), code)
             });
         }
+    };
+}
+
+/// The rule of the two APIs that alter configs. A denied resource that is also malformed is reported as malformed.
+macro_rules! alter_configs {
+    ($access:ident, $body:ident, $rejected:ident, |$config:ident| $lacks_value:expr) => {{
+        let mut seen = SortedSet::new();
+        let named = $body.resources.iter().map(|it| (it.resource_type, it.resource_name.clone()));
+        let repeated: SortedSet<_> = named.filter(|it| !seen.insert(it.clone())).collect();
+        let message = Some("The resource or one of its keys is repeated, or a value is null.");
+        reject_unless!($rejected, $body.resources, INVALID, message, |it| {
+            let mut keys = SortedSet::new();
+            let is_malformed = repeated.contains(&(it.resource_type, it.resource_name.clone()))
+                || it.configs.iter().any(|$config| $lacks_value || !keys.insert($config.name.as_str()));
+            let is_allowed = |code| allows_configs($access, Op::ALTER_CONFIGS, (it.resource_type, &it.resource_name), code);
+            !is_malformed || [TOPIC, GROUP, CLUSTER].into_iter().all(is_allowed)
+        });
+        configs!($access, $body, $rejected, Op::ALTER_CONFIGS)
+    }};
+}
+
+/// This error comes before a denial, once for each name.
+macro_rules! reject_repeated_topics {
+    ($rejected:ident, $body:ident) => {
+        let mut seen = SortedSet::new();
+        let repeated: BTreeSet<String> = $body.topics.extract_if(.., |it| !seen.insert(it.name.clone())).map(|it| it.name).collect();
+        reject_unless!($rejected, $body.topics, INVALID, Some("Duplicate topic name."), |topic| !repeated.contains(&topic.name));
     };
 }
 
@@ -121,10 +151,18 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         Request::CreateTopics(body) => create_topics(access, body, rejected),
         Request::DeleteTopics(_) if access.allows_cluster(Op::DELETE) => {}
         Request::DeleteTopics(body) => delete_topics(access, body, rejected),
-        Request::CreatePartitions(body) => reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::ALTER, &topic.name)),
+        Request::CreatePartitions(body) => {
+            reject_repeated_topics!(rejected, body);
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::ALTER, &topic.name));
+        }
+        Request::DescribeConfigs(body) if body.resources.iter().any(|it| ResourceKind::of(it.resource_type).is_none()) => {
+            return Err(INVALID);
+        }
         Request::DescribeConfigs(body) => configs!(access, body, rejected, Op::DESCRIBE_CONFIGS),
-        Request::AlterConfigs(body) => configs!(access, body, rejected, Op::ALTER_CONFIGS),
-        Request::IncrementalAlterConfigs(body) => configs!(access, body, rejected, Op::ALTER_CONFIGS),
+        Request::AlterConfigs(body) => alter_configs!(access, body, rejected, |config| config.value.is_none()),
+        Request::IncrementalAlterConfigs(body) => {
+            alter_configs!(access, body, rejected, |config| config.value.is_none() && config.config_operation != DELETE_CONFIG)
+        }
 
         // Transactions.
         Request::AddPartitionsToTxn(_) if version >= 4 => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
@@ -226,11 +264,7 @@ fn find_coordinator(access: &mut Access<'_>, version: i16, body: &mut FindCoordi
 }
 
 fn create_topics(access: &mut Access<'_>, body: &mut CreateTopicsRequest, rejected: &mut Rejected) {
-    // These errors come before a denial, once for each name.
-    let mut seen = SortedSet::new();
-    let repeated: BTreeSet<String> = body.topics.extract_if(.., |topic| !seen.insert(topic.name.clone())).map(|topic| topic.name).collect();
-    reject_unless!(rejected, body.topics, ErrorCode::INVALID_REQUEST, Some("Duplicate topic name."), |topic| !repeated
-        .contains(&topic.name));
+    reject_repeated_topics!(rejected, body);
     let is_refused_anyway = |topic: &str| topic == name::CLUSTER_METADATA;
     reject_unless!(rejected, body.topics, TOPIC, Some("Authorization failed."), |topic| {
         is_refused_anyway(&topic.name) || access.topic(Op::CREATE, &topic.name)
