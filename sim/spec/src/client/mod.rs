@@ -171,11 +171,6 @@ impl<'a> Client<'a> {
         self.begin(&to, version, request.into())
     }
 
-    /// Whether the response to a started request has arrived.
-    pub(crate) fn is_answered(&self, id: u64) -> bool {
-        matches!(self.in_flight.get(&id), Some((_, _, Reply::Received(..))))
-    }
-
     /// Waits for the response to a started request, and checks it. The request is not retried.
     pub(crate) async fn finish(&mut self, id: u64) -> Outcome<Response> {
         self.receive(id).await.map_err(|why| match why {

@@ -41,7 +41,7 @@ fn request(client: &Client<'_>, broker: BrokerId, partitions: Vec<TopicPartition
     FetchRequest {
         max_wait_ms: draw.mostly(0, &[20]),
         min_bytes: draw.mostly(1, &[0, UNLIMITED]),
-        max_bytes: if draw.chance(60) { UNLIMITED } else { draw.pick(&[0, 1, 200, 500]) },
+        max_bytes: if draw.chance(60) { i32::MAX } else { draw.pick(&[0, 1, 200, 500]) },
         isolation_level: draw.pick(&[0, 1]),
         topics: topics(client, partitions.into_iter().map(wanted).collect()),
         ..Default::default()

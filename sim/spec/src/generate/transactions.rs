@@ -2,9 +2,10 @@
 
 use super::{Action, TRANSACTIONAL_IDS, actions, by_topic, produce};
 use crate::client::{Client, Outcome, To};
-use crate::model::TopicPartition;
 use crate::model::admin::{Operation, Resource};
+use crate::model::differences::Difference;
 use crate::model::transactions::{NO_PRODUCER, Producer, State};
+use crate::model::{Model, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{ProducerEpoch, ProducerId};
 use klamm_core::protocol::ApiKey;
@@ -86,10 +87,10 @@ async fn init_producer(client: &mut Client<'_>) -> Outcome {
 async fn add_partitions(client: &mut Client<'_>) -> Outcome {
     let id = client.transactional_id();
     let producer = producer(client, &id).await?;
-    add_as(client, &id, producer, client.partitions().1).await
+    add_as(client, &id, producer, client.partitions().1, coordinator(client, &id)).await
 }
 
-async fn add_as(client: &mut Client<'_>, id: &str, producer: Producer, partitions: Vec<TopicPartition>) -> Outcome {
+async fn add_as(client: &mut Client<'_>, id: &str, producer: Producer, partitions: Vec<TopicPartition>, to: To) -> Outcome {
     let request = AddPartitionsToTxnRequest {
         v3_and_below_transactional_id: id.to_owned(),
         v3_and_below_producer_id: producer.0,
@@ -97,7 +98,7 @@ async fn add_as(client: &mut Client<'_>, id: &str, producer: Producer, partition
         v3_and_below_topics: by_topic(partitions, |name, partitions| AddPartitionsToTxnTopic { name, partitions }),
         ..Default::default()
     };
-    client.call(coordinator(client, id), client.version(ApiKey::AddPartitionsToTxn).min(3), request).await.map(drop)
+    client.call(to, client.version(ApiKey::AddPartitionsToTxn).min(3), request).await.map(drop)
 }
 
 async fn write_transactionally(client: &mut Client<'_>) -> Outcome {
@@ -107,12 +108,22 @@ async fn write_transactionally(client: &mut Client<'_>) -> Outcome {
     let (id, version, (to, partitions)) = (client.transactional_id(), version(client, ApiKey::Produce, 12), client.partitions());
     let producer = producer(client, &id).await?;
     if version < 12 && client.draw.chance(85) {
-        add_as(client, &id, producer, partitions.clone()).await?;
+        add_as(client, &id, producer, partitions.clone(), coordinator(client, &id)).await?;
     }
     // Outside a transaction, nothing would stop a wrong epoch from fencing the coordinator's markers.
     let is_transactional = client.draw.chance(95) || client.model().transactions.by_id.get(&id).is_none_or(|it| it.producer != producer);
-    let batches = partitions.into_iter().map(|it| (it.clone(), produce::sequenced(client, &it, producer, is_transactional))).collect();
-    produce::send(client, to, version, client.draw.chance(98).then_some(id), batches).await
+    let batches = partitions.iter().map(|it| (it.clone(), produce::sequenced(client, it, producer, is_transactional))).collect();
+    let before = client.model().clone();
+    produce::send(client, to, version, client.draw.chance(98).then(|| id.clone()), batches).await?;
+    for it in partitions {
+        // Adding the partition removes the doubt.
+        let is_added = |model: &Model| model.transactions.by_id.get(&id).is_some_and(|known| known.partitions.contains(&it));
+        let is_rejected = before.partition(&it.0, it.1).is_some_and(|old| old.log.end() == client.log(&it).end());
+        if is_rejected && !is_added(&before) && is_added(client.model()) && before.differs(Difference::InvalidBatchMayNotEnlist) {
+            add_as(client, &id, producer, vec![it], To::Transaction(id.clone())).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Ends a transaction, and sometimes begins the next one while the markers are being written.
@@ -128,7 +139,7 @@ async fn end_transaction(client: &mut Client<'_>) -> Outcome {
     if let Some(next) = next.filter(|_| client.draw.chance(30)) {
         let partition = client.partition();
         if next == producer {
-            add_as(client, &id, next, vec![partition]).await?;
+            add_as(client, &id, next, vec![partition], coordinator(client, &id)).await?;
         } else {
             let batches = vec![(partition.clone(), produce::bytes(&produce::smallest(client, next)))];
             produce::send(client, produce::leader(&partition), client.newest(ApiKey::Produce), Some(id.clone()), batches).await?;

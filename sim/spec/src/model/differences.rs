@@ -21,6 +21,10 @@ pub(crate) enum Difference {
     SessionForgetsNames,
     /// A topic with `compression.type=zstd` cannot be fetched below version 10 (KIP-110).
     ZstdNeedsFetchVersion,
+    /// A transactional batch with invalid records may fail before its partition is added to the transaction.
+    InvalidBatchMayNotEnlist,
+    /// A partition that is read from disk uses up its whole limit of a fetch's `max_bytes`.
+    DiskReadsReserveBytes,
     /// A revoked ACL is reported late for an idle partition of a fetch session.
     IdleSessionPartitions,
     /// Between transactions, DescribeProducers shows the later timestamp of a producer's last batch and last marker.
@@ -75,6 +79,8 @@ impl Model {
 pub(crate) enum KafkaDefect {
     /// A lookup by time chooses its segment by records below the log start offset too. It then returns one of them, or nothing.
     LookupSeesDeletedRecords,
+    /// EndTxn v5 with the previous epoch counts as a retry even if the last transaction did not bump the epoch.
+    StaleEndTxnSucceeds,
     /// A fetch that races with a write can return records beyond the high watermark or last stable offset that it reports.
     StaleWatermarks,
 }

@@ -105,13 +105,13 @@ fn locate(
     check(wanted.fetch_offset <= partition.log.end(), ErrorCode::OFFSET_OUT_OF_RANGE).map(|()| None)
 }
 
-/// The result for one partition, after `used` bytes of records for the partitions before it.
+/// The result for one partition. Those before it have returned `used` bytes, and may have taken `reserved` from the limit.
 fn read(
     request: &FetchRequest,
     model: &mut Model,
     call: &Call,
     cached: &Cached,
-    used: usize,
+    [used, reserved]: [usize; 2],
     actual: &PartitionData,
 ) -> Verdict<PartitionData> {
     let (wanted, located) = (&cached.wanted, locate(model, call, cached, actual.error_code));
@@ -124,9 +124,15 @@ fn read(
         records: Some(Records::default()),
         ..Default::default()
     };
-    let bytes = (request.max_bytes as usize).saturating_sub(used).min(wanted.partition_max_bytes as usize);
-    let limits =
-        Limits { bytes, is_first: used == 0, may_cut: !model.differs(Difference::WholeBatches), may_have_rolled: call.after_fault };
+    let [bytes, promised] =
+        [used, reserved].map(|it| (request.max_bytes as usize).saturating_sub(it).min(wanted.partition_max_bytes as usize));
+    let limits = Limits {
+        bytes,
+        promised,
+        is_first: used == 0,
+        may_cut: !model.differs(Difference::WholeBatches),
+        may_have_rolled: call.after_fault,
+    };
     let may_be_stale = request.max_wait_ms >= LONG_POLL_MS && model.tolerates(KafkaDefect::StaleWatermarks);
     let Some(partition) = cached.topic.as_ref().and_then(|topic| model.partition_mut(topic, wanted.partition)) else { return Ok(data) };
     if call.version >= 16 && [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&data.error_code) {
@@ -165,10 +171,13 @@ impl Rule for FetchRequest {
             |topic: &FetchableTopicResponse, it: &PartitionData| ((topic.topic.clone(), topic.topic_id, it.partition_index), it.clone());
         let shown: Vec<_> = actual.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| keyed(topic, it))).collect();
         let (mut results, mut served, mut used, mut is_idle) = (Vec::new(), Vec::new(), 0, !session.partitions.is_empty());
+        let mut reserved = 0;
         for cached in &mut session.partitions {
             let shown = shown.iter().find(|it| it.0 == cached.key).map(|it| it.1.clone());
-            let data = read(self, model, call, cached, used, &shown.clone().unwrap_or_default())?;
+            let data = read(self, model, call, cached, [used, reserved], &shown.clone().unwrap_or_default())?;
             let size = data.records.as_ref().map_or(0, Records::len);
+            let may_reserve = data.high_watermark > cached.wanted.fetch_offset && model.differs(Difference::DiskReadsReserveBytes);
+            reserved += if may_reserve { size.max(cached.wanted.partition_max_bytes as usize) } else { size };
             let has_news = size > 0 || !data.error_code.is_none() || data.diverging_epoch.epoch != NO_EPOCH;
             let offsets = Some((data.high_watermark, data.log_start_offset));
             if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED

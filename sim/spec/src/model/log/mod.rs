@@ -139,9 +139,14 @@ impl Model {
         self.topic_config(topic, key).trim().parse().ok().filter(|limit| *limit >= 0).unwrap_or(i64::MAX)
     }
 
+    fn uses_append_time(&self, topic: &str) -> bool {
+        self.topic_config(topic, "message.timestamp.type") == "LogAppendTime"
+    }
+
     /// Appends a transaction marker, if the partition still exists.
     pub(super) fn append_marker(&mut self, topic: &str, index: PartitionIndex, marker: Marker, about: Timestamp) {
-        let entry = Entry::decode(&marker.batch(about)).expect("the codec decodes its markers");
+        let batch = if self.uses_append_time(topic) { marker.batch(about).append_time(about) } else { marker.batch(about) };
+        let entry = Entry::decode(&batch).expect("the codec decodes its markers");
         self.append(topic, index, Entry { is_time_known: false, ..entry });
     }
 

@@ -180,7 +180,7 @@ impl Append<'_> {
         check(!header.is_idempotent() || header.base_sequence.0 >= 0, ErrorCode::INVALID_RECORD)?;
         let mut entry = Batch::first(bytes).ok().as_ref().and_then(Entry::decode).ok_or(ErrorCode::INVALID_RECORD)?;
 
-        if self.model.topic_config(self.topic, "message.timestamp.type") == "LogAppendTime" {
+        if self.model.uses_append_time(self.topic) {
             let time = broker_time(self.call.sent.wall, self.actual.log_append_time_ms);
             entry.is_time_known = time == self.actual.log_append_time_ms;
             entry.records.iter_mut().for_each(|it| it.timestamp = if entry.is_time_known { time } else { self.call.sent.wall });

@@ -13,6 +13,8 @@ use std::rc::Rc;
 
 pub(super) struct Limits {
     pub bytes: usize,
+    /// A batch within this smaller limit must be returned.
+    pub promised: usize,
     /// The first batch of a response is returned even if it is too large, so that the consumer makes progress.
     pub is_first: bool,
     /// Whether the byte limit may cut a batch.
@@ -41,7 +43,7 @@ impl Log {
         let is_cut = limits.may_cut && following.is_some() && size > 0 && actual.len() == limits.bytes;
         require!(actual.len() == size || is_cut, "Fetch: invalid or partial batch at offset {next}");
         if let Some(entry) = following {
-            let fits = (limits.is_first && size == 0) || (entry.is_size_known && size + entry.header.bytes as usize <= limits.bytes);
+            let fits = (limits.is_first && size == 0) || (entry.is_size_known && size + entry.header.bytes as usize <= limits.promised);
             let ends_segment = size > 0 && (entry.may_roll || limits.may_have_rolled);
             require!(!fits || ends_segment, "Fetch: the batch at offset {next} is missing, although it is within the limits");
         }

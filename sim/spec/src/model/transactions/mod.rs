@@ -6,7 +6,7 @@ mod rules;
 
 use super::admin::{Operation, Resource};
 use super::cluster::OFFSETS_TOPIC;
-use super::differences::Difference;
+use super::differences::{Difference, KafkaDefect};
 use super::rule::{Call, Rejection, Verdict, check};
 use super::{Model, TopicPartition};
 use klamm_core::error::ErrorCode;
@@ -36,6 +36,8 @@ pub(crate) struct Transaction {
     pub has_markers_in_flight: bool,
     /// The epoch with which a retry of the last epoch bump is recognized.
     previous_epoch: Option<ProducerEpoch>,
+    /// Whether the last transaction ended in version 2 of the protocol.
+    is_version_2: bool,
     timeout_ms: i32,
     /// `None` until a response has shown it.
     started: Option<Timestamp>,
@@ -150,10 +152,13 @@ impl Model {
                     ErrorCode::PRODUCER_FENCED,
                 )?;
                 self.complete(id, call, false, true);
-                if self.cluster.feature("transaction.version") < 2 {
-                    self.transactions.by_id.entry(id.clone()).and_modify(|it| it.previous_epoch = None);
-                }
-                let has_waited = self.differs(Difference::WaitsForMarkers) && actual.error_code != ErrorCode::CONCURRENT_TRANSACTIONS;
+                let (is_version_2, waits) = (self.cluster.feature("transaction.version") >= 2, self.differs(Difference::WaitsForMarkers));
+                let previous_epoch = if waits { claimed } else { is_version_2.then_some(producer.1) };
+                self.transactions
+                    .by_id
+                    .entry(id.clone())
+                    .and_modify(|it| (it.previous_epoch, it.is_version_2) = (previous_epoch, is_version_2));
+                let has_waited = waits && actual.error_code != ErrorCode::CONCURRENT_TRANSACTIONS;
                 check(has_waited, ErrorCode::CONCURRENT_TRANSACTIONS)?;
             }
         }
@@ -177,7 +182,10 @@ impl Model {
         // From version 5, each transaction ends with an epoch bump, so a retry has the previous epoch.
         let bumps = call.version >= 5;
         let after = (producer.0, ProducerEpoch(producer.1.0 + i16::from(bumps)));
-        if let Ok(Transaction { state: state @ (State::CompleteCommit | State::CompleteAbort), .. }) = self.transactions.current(id, after)
+        let may_be_stale = self.tolerates(KafkaDefect::StaleEndTxnSucceeds);
+        if let Ok(Transaction { state: state @ (State::CompleteCommit | State::CompleteAbort), is_version_2, .. }) =
+            self.transactions.current(id, after)
+            && (!bumps || *is_version_2 || may_be_stale)
         {
             return check((*state == State::CompleteCommit) == is_commit, ErrorCode::INVALID_TXN_STATE).map(|()| after);
         }
@@ -197,7 +205,7 @@ impl Model {
             transaction.producer.1.0 += 1;
         }
         transaction.state = if is_commit { State::CompleteCommit } else { State::CompleteAbort };
-        transaction.has_markers_in_flight = true;
+        (transaction.has_markers_in_flight, transaction.is_version_2) = (true, bumps);
         let (producer, epoch) = transaction.producer;
         for (topic, index) in std::mem::take(&mut transaction.partitions) {
             if topic == OFFSETS_TOPIC {
