@@ -51,6 +51,16 @@ fn a_topic_whose_id_is_refused_as_a_duplicate_is_not_deleted_by_its_name() {
 }
 
 #[test]
+fn records_can_be_deleted_unless_the_topic_is_only_compacted() {
+    use klamm_core::wire::api::delete_records::*;
+    for (policy, expected) in [("", &[][..]), ("compact", &[E::POLICY_VIOLATION])] {
+        let topics = vec![DeleteRecordsTopic { name: "t".into(), partitions: vec![DeleteRecordsPartition::default()] }];
+        let (mut bench, _) = with_topic(&[("log.cleanup.policy", policy)]);
+        assert_eq!(errors(&mut bench, DeleteRecordsRequest { topics, timeout_ms: 1000 }), expected);
+    }
+}
+
+#[test]
 fn each_malformed_deletion_gets_an_error() {
     let request = DeleteTopicsRequest { topics: vec![DeleteTopicState::default(); 2], ..Default::default() };
     assert_eq!(errors(&mut with_topic(&[]).0, request), [E::INVALID_REQUEST; 2]);

@@ -142,7 +142,7 @@ fn advance_start(
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
     let (partition, leader) = replicas.hosted_leader(image, Some(id))?;
-    if !partition.config.cleanup.delete {
+    if partition.config.cleanup.compact && !partition.config.cleanup.delete {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
     let to = if to == Offset::UNKNOWN { leader.high() } else { to };
