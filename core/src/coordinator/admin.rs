@@ -71,14 +71,6 @@ impl Coordinator {
             let wanted = |group: &AnyGroup| is_among(&types, group.type_name()) && is_among(&states, group.state_name());
             let listed = shard.groups.iter().filter(|(_, kept)| wanted(&kept.group));
             answer.groups.extend(listed.map(|(id, kept)| list_group(id, &kept.group)));
-            // As in Kafka, an offset in an open transaction is enough for a group to be listed.
-            let pending = shard.pending.groups().into_iter().filter(|id| !shard.groups.contains_key(*id));
-            answer.groups.extend(pending.filter(|_| is_among(&types, "classic") && is_among(&states, "Empty")).map(|id| ListedGroup {
-                group_id: id.to_owned(),
-                protocol_type: String::new(),
-                group_state: "Empty".to_owned(),
-                group_type: "classic".to_owned(),
-            }));
         }
         self.reply(caller.token, answer.into());
     }

@@ -76,9 +76,6 @@ impl Coordinator {
     ) -> Result<(String, ConsumerGroupHeartbeatResponse), Refused> {
         let group_id = body.group_id.clone();
         let beat = self.read_beat(caller, body);
-        if let Some(Kept { group: AnyGroup::Consumer(_), .. }) = self.kept(at, &group_id) {
-            self.on_consumers((now, topics), at, &group_id, |group, _| group.confirm_subscription(&beat))?;
-        }
         let turn = self.turn_of(now, &group_id, topics);
         let (mut events, mut upgraded) = (Vec::new(), None);
         let (changes, beaten) = match self.kept(at, &group_id) {
@@ -106,6 +103,9 @@ impl Coordinator {
             (None, None) => consumer::Group::default().growth(&group_id, &changes),
         };
         self.admit(now, at, &group_id, growth)?;
+        if let Some(Kept { group: AnyGroup::Consumer(_), .. }) = self.kept(at, &group_id) {
+            self.on_consumers((now, topics), at, &group_id, |group, _| group.confirm_subscription(&beat))?;
+        }
         let is_told = beat.epoch == JOIN || changes.iter().any(|change| matches!(change, Change::Current(..)));
         events.extend(consumer_events(&group_id, changes));
         self.write(now, at, &events);
@@ -312,7 +312,7 @@ fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), Re
     if is_empty(&body.rack_id) {
         return invalid("RackId can't be empty.");
     }
-    if (version >= VERSION_OF_OWN_IDS || epoch != JOIN) && body.member_id.trim().is_empty() {
+    if (version >= VERSION_OF_OWN_IDS || epoch > JOIN || epoch == LEAVE) && body.member_id.trim().is_empty() {
         return invalid("MemberId can't be empty.");
     }
     if epoch < LEAVE_FOR_A_WHILE {

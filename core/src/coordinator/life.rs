@@ -257,6 +257,12 @@ impl Coordinator {
             None => return,
         };
         let mut events = Vec::new();
+        for (group, partition) in shard.pending.of_topic(topic, id) {
+            // A committed offset gets its tombstone below, unless it belongs to a newer topic and must stay.
+            if shard.groups.get(group).is_none_or(|kept| kept.offsets.get(topic, partition).is_none()) {
+                events.push(Event::Offset { group: group.to_owned(), topic: topic.to_owned(), partition, value: None });
+            }
+        }
         for (group, kept) in &shard.groups {
             for partition in kept.offsets.partitions_of(topic, id) {
                 events.push(Event::Offset { group: group.clone(), topic: topic.to_owned(), partition, value: None });
@@ -283,7 +289,7 @@ impl Loading {
         let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else { return self.broken += 1 };
         for record in records {
             match record.map(|record| records::decode(&record.payload)) {
-                Ok(Ok(Some(event))) if header.is_transactional() => self.shard.pending.add(header.producer_id, event),
+                Ok(Ok(Some(event))) if header.is_transactional() => self.shard.add_pending(header.producer_id, event, Mark::LOADED),
                 Ok(Ok(Some(event))) => self.shard.replay_loaded(&event),
                 Ok(Ok(None)) => {}
                 Ok(Err(_)) | Err(_) => self.broken += 1,

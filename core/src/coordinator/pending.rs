@@ -7,7 +7,7 @@ use super::capacity::OFFSET_BYTES;
 use super::offsets::Committed;
 use super::records::Event;
 use crate::collections::{SortedMap, SortedSet};
-use crate::id::{PartitionIndex, ProducerId};
+use crate::id::{PartitionIndex, ProducerId, Uuid};
 
 /// Group, topic and partition.
 type Key = (String, String, PartitionIndex);
@@ -31,8 +31,10 @@ impl PendingOffsets {
         !self.offsets.is_empty() && self.offsets.contains_key(&(group.to_owned(), topic.to_owned(), partition))
     }
 
-    pub(super) fn groups(&self) -> SortedSet<&str> {
-        self.offsets.keys().map(|(group, ..)| group.as_str()).collect()
+    /// The groups and partitions whose pending offsets all belong to the topic with this name and id.
+    pub(super) fn of_topic<'a>(&'a self, topic: &'a str, id: Uuid) -> impl Iterator<Item = (&'a str, PartitionIndex)> {
+        let matching = self.offsets.iter().filter(move |((_, name, _), all)| name == topic && all.iter().all(|(_, it)| it.is_of(id)));
+        matching.map(|((group, _, partition), _)| (group.as_str(), *partition))
     }
 
     /// The partitions for which a group has pending offsets.
@@ -101,7 +103,7 @@ fn key_bytes((group, topic, _): &Key) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{LeaderEpoch, Offset, Uuid};
+    use crate::id::{LeaderEpoch, Offset};
     use crate::time::Timestamp;
 
     fn commit(offset: i64) -> Event {

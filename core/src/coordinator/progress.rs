@@ -55,23 +55,24 @@ impl Coordinator {
         may: Result<PartitionIndex, ErrorCode>,
         topics: &dyn Topics,
     ) -> (OffsetCommitResponse, Vec<Event>) {
-        let may = if written_bytes(version, body, topics) <= COMMIT_BYTES_MAX { may } else { Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE) };
+        let may = may.and_then(|at| self.check_ownership(at, version, body, topics).map(|()| at));
+        let fits_batch = written_bytes(version, body, topics) <= COMMIT_BYTES_MAX;
         let mut events = Vec::new();
         let mut answer = OffsetCommitResponse::default();
         let mut grown = Grown::default();
         for topic in &body.topics {
-            let known = if version >= 10 {
-                topics.by_id(topic.topic_id).map(|(name, partitions)| (name, topic.topic_id, partitions)).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
-            } else {
-                let found = topics.by_name(&topic.name);
-                found.map(|(id, partitions)| (&*topic.name, id, partitions)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
-            };
+            let known = resolve(version, topic, topics);
             let decide = |partition: &OffsetCommitRequestPartition| {
-                let event = known.and_then(|known| self.plan_commit(now, body, known, partition));
-                let covered = |at| self.covers(at, body, known.ok().map(|(_, id, _)| id), partition.partition_index);
-                let outcome = event.and_then(|event| {
-                    may.and_then(covered)?;
-                    self.fit_offset(may?, &event, events.last(), &mut grown)?;
+                let outcome = known.and_then(|(name, id, partitions)| {
+                    if !(0..partitions).contains(&partition.partition_index.0) {
+                        return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+                    }
+                    let at = may?;
+                    let event = self.plan_commit(now, body, (name, id), partition)?;
+                    if !fits_batch {
+                        return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+                    }
+                    self.fit_offset(at, &event, events.last(), &mut grown)?;
                     events.push(event);
                     Ok(())
                 });
@@ -128,26 +129,34 @@ impl Coordinator {
         Ok(at)
     }
 
-    /// Whether a consumer group's member may commit this partition; everybody else who may commit at all may.
-    fn covers(&self, at: PartitionIndex, body: &OffsetCommitRequest, topic: Option<Uuid>, index: PartitionIndex) -> Result<(), ErrorCode> {
-        let (Some(group), Some(topic)) = (self.kept(at, &body.group_id).and_then(Kept::consumer), topic) else { return Ok(()) };
-        group.may_commit_of(&body.member_id, body.generation_id_or_member_epoch, topic, index)
+    /// A consumer group's member with an older epoch must hold every partition that its commit would write.
+    fn check_ownership(&self, at: PartitionIndex, version: i16, body: &OffsetCommitRequest, topics: &dyn Topics) -> Result<(), ErrorCode> {
+        let Some(group) = self.kept(at, &body.group_id).and_then(Kept::consumer) else { return Ok(()) };
+        for topic in &body.topics {
+            let Ok((_, id, partitions)) = resolve(version, topic, topics) else { continue };
+            for partition in topic.partitions.iter().filter(|it| (0..partitions).contains(&it.partition_index.0) && self.metadata_fits(it))
+            {
+                group.may_commit_of(&body.member_id, body.generation_id_or_member_epoch, id, partition.partition_index)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn metadata_fits(&self, partition: &OffsetCommitRequestPartition) -> bool {
+        partition.committed_metadata.as_ref().is_none_or(|metadata| metadata.encode_utf16().count() <= self.config.metadata_max)
     }
 
     fn plan_commit(
         &self,
         now: Now,
         body: &OffsetCommitRequest,
-        (name, id, partitions): (&str, Uuid, i32),
+        (name, id): (&str, Uuid),
         partition: &OffsetCommitRequestPartition,
     ) -> Result<Event, ErrorCode> {
-        if !(0..partitions).contains(&partition.partition_index.0) {
-            return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        }
-        let metadata = partition.committed_metadata.clone().unwrap_or_default();
-        if metadata.encode_utf16().count() > self.config.metadata_max {
+        if !self.metadata_fits(partition) {
             return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
         }
+        let metadata = partition.committed_metadata.clone().unwrap_or_default();
         let expires =
             if body.retention_time_ms < 0 { Timestamp::NONE } else { Timestamp(now.wall.0.saturating_add(body.retention_time_ms)) };
         let value = Committed {
@@ -323,6 +332,15 @@ impl Coordinator {
             answer.partitions.push(OffsetDeleteResponsePartition { partition_index: partition, error_code });
         }
         answer
+    }
+}
+
+/// The name, id and partition count of a topic in a commit.
+fn resolve<'a>(version: i16, topic: &'a OffsetCommitRequestTopic, topics: &'a dyn Topics) -> Result<(&'a str, Uuid, i32), ErrorCode> {
+    if version >= 10 {
+        topics.by_id(topic.topic_id).map(|(name, partitions)| (name, topic.topic_id, partitions)).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
+    } else {
+        topics.by_name(&topic.name).map(|(id, partitions)| (&*topic.name, id, partitions)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
     }
 }
 

@@ -77,6 +77,14 @@ impl Shard {
         }
     }
 
+    /// Adds an offset in the append `mark` to a producer's transaction. It creates its group, as any other offset does.
+    pub(super) fn add_pending(&mut self, producer: ProducerId, event: Event, mark: Mark) {
+        if !self.groups.contains_key(event.group()) {
+            self.resizing(event.group(), |shard| shard.group_or_new(event.group(), Timestamp::NONE).touched = mark);
+        }
+        self.pending.add(producer, event);
+    }
+
     /// Commits or drops the offsets of a producer's transaction, whose marker is in the append `mark`.
     pub(super) fn end_transaction(&mut self, producer: ProducerId, is_commit: bool, mark: Mark) {
         let committed = self.pending.end(producer, is_commit);

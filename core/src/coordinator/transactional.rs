@@ -65,8 +65,8 @@ impl Coordinator {
     fn write_pending(&mut self, now: Now, at: PartitionIndex, identity: Identity, events: Vec<Event>) -> super::Mark {
         let batch = super::batch_of(now, &events).finish_transactional(identity);
         let shard = self.shard_mut(at);
-        events.into_iter().for_each(|event| shard.pending.add(identity.id, event));
         let mark = shard.flights.plan();
+        events.into_iter().for_each(|event| shard.add_pending(identity.id, event, mark));
         self.decisions.push_back(super::decision::Decision::Append { partition: at, mark, batch });
         mark
     }

@@ -2,7 +2,7 @@
 
 use super::assign::metadata_hash;
 use super::member::{AWAY, Classic, Current, Member, Parts, Progress, Subscription, is_within, parts};
-use super::reconcile::{MustRejoin, Target, reconcile};
+use super::reconcile::{MustRejoin, Target, reconcile, revoke_unsubscribed};
 use super::wanted::{validate, wanted};
 use super::{Change, Epoch, Group, Refused, Turn, preferred};
 use crate::coordinator::Client;
@@ -106,14 +106,6 @@ impl Group {
     /// # Errors
     /// Where it is not let in, or fenced.
     pub fn plan_heartbeat(&self, beat: &Beat, turn: Turn<'_>) -> Result<(Vec<Change>, Beaten), Refused> {
-        let others = self.subscriptions(None, Some(&beat.member)).map(|(_, subscription)| subscription);
-        let is_new = |regex: &&str| self.members.get(&beat.member).is_none_or(|member| member.subscription.regex.as_deref() != Some(regex));
-        let new_regex = beat.regex.as_deref().filter(|regex| !regex.is_empty()).filter(is_new);
-        if let Some(bad) = new_regex.and_then(|regex| validate(regex, others, turn.topics).err()) {
-            let words =
-                format!("SubscribedTopicRegex `{}` is not a valid regular expression: {bad}.", beat.regex.as_deref().unwrap_or_default());
-            return Err(Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, words));
-        }
         let Subject { member, replaces, mut changes } = match &beat.classic {
             Some(_) => self.classic_subject(beat)?,
             None => self.subject(beat)?,
@@ -122,6 +114,15 @@ impl Group {
         if is_new && self.members.len() >= turn.config.consumer_max_size {
             let words = format!("The consumer group has reached its maximum capacity of {} members.", turn.config.consumer_max_size);
             return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, words));
+        }
+        let others = self.subscriptions(None, Some(&beat.member)).map(|(_, subscription)| subscription);
+        let differs =
+            |regex: &&str| self.members.get(&beat.member).is_none_or(|member| member.subscription.regex.as_deref() != Some(regex));
+        let new_regex = beat.regex.as_deref().filter(|regex| !regex.is_empty()).filter(differs);
+        if let Some(bad) = new_regex.and_then(|regex| validate(regex, others, turn.topics).err()) {
+            let words =
+                format!("SubscribedTopicRegex `{}` is not a valid regular expression: {bad}.", beat.regex.as_deref().unwrap_or_default());
+            return Err(Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, words));
         }
         let subscription = beat.update(&member.subscription);
         if is_new || subscription != member.subscription {
@@ -134,7 +135,11 @@ impl Group {
         let may_wait = (is_new || !has_changed) && beat.classic.is_none();
         let epoch = if may_wait && self.delays_assignment(metadata_hash, turn.now.at) { self.assignment_epoch } else { epoch };
         let target = self.plan_targets(epoch, &as_updated, turn, &mut changes);
-        let current = self.plan_step(beat, &member.current, epoch.max(self.assignment_epoch), &target)?;
+        let mut current = self.plan_step(beat, &member.current, epoch.max(self.assignment_epoch), &target)?;
+        if has_changed && current.progress == Progress::Unrevoked {
+            let names = wanted(std::iter::once(&subscription), turn.topics);
+            revoke_unsubscribed(&mut current, |topic| turn.topics.by_id(topic).is_some_and(|(name, _)| names.contains(name)));
+        }
         if current != member.current {
             changes.push(Change::Current(beat.member.clone(), Some(current.clone())));
         }

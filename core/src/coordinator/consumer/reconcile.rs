@@ -39,11 +39,13 @@ pub(super) fn reconcile(
         Progress::Stable if current.epoch == target.epoch => return Ok(current.clone()),
         Progress::Stable | Progress::Unreleased => current.epoch,
         Progress::Unrevoked if owns(&current.revoking) && !mutant!(RevokedUnheard) => return Ok(current.clone()),
-        // It has come to the end of its epoch, and may be told of the newest target at once.
+        // If it must revoke more, the next epoch fences its delayed commits for what it has just revoked.
         Progress::Unrevoked => current.epoch + 1,
         Progress::Unknown if owned.is_none_or(|owned| !owned.is_empty()) => return Err(MustRejoin),
         Progress::Unknown => target.epoch,
     };
+    // What the member has just revoked is still counted as held, but is free for the member itself.
+    let is_free = |topic, index| is_free(topic, index) || current.given(topic, index).is_some();
     let mut split = Split::of(&current.assigned, target, is_free);
     if !split.revoking.is_empty() && owns(&split.revoking) {
         probe!("a consumer was told to give up partitions");
@@ -60,6 +62,18 @@ pub(super) fn reconcile(
     }
     let progress = if split.waits { Progress::Unreleased } else { Progress::Stable };
     Ok(Current { epoch: target.epoch, previous: current.epoch, progress, assigned: split.kept, revoking: Holding::new() })
+}
+
+/// Extends a revocation in progress to the topics that the member no longer subscribes to.
+pub(super) fn revoke_unsubscribed(current: &mut Current, is_subscribed: impl Fn(Uuid) -> bool) {
+    current.assigned.retain(|topic, partitions| {
+        let is_kept = is_subscribed(*topic);
+        if !is_kept {
+            current.revoking.entry(*topic).or_default().append(partitions);
+            current.previous = current.epoch;
+        }
+        is_kept
+    });
 }
 
 /// What a member has and what it is to have, sorted.

@@ -329,3 +329,39 @@ fn a_join_that_comes_late_does_not_take_a_subscription_back_for_good() {
     bench.beat_now(joining("g", "m"));
     assert_eq!(bench.beat_now(at_epoch("g", "m", member_epoch)).error_code, ErrorCode::NONE, "a join that changes nothing leaves no doubt");
 }
+
+#[test]
+fn an_unknown_member_is_reported_before_its_other_errors() {
+    let mut bench = Bench::new();
+    bench.beat_now(joining("g", "m"));
+    let invalid_regex = Request { subscribed_topic_regex: Some("(".into()), ..at_epoch("g", "x", 1) };
+    assert_eq!(bench.beat_now(invalid_regex).error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+}
+
+#[test]
+fn a_static_leave_in_version_0_is_validated_by_the_group() {
+    let mut bench = Bench::new();
+    let body = Request { instance_id: Some("i".into()), ..at_epoch("g", "", -2) };
+    let token = bench.ask(0, |coordinator, now, caller, catalog| coordinator.consumer_heartbeat(now, caller, body, catalog));
+    assert_eq!(bench.beaten(token).error_code, ErrorCode::GROUP_ID_NOT_FOUND);
+}
+
+#[test]
+fn a_fenced_heartbeat_does_not_confirm_a_subscription() {
+    let mut bench = Bench::new();
+    bench.beat_now(joining("g", "m"));
+    let epoch = bench.beat_now(Request { subscribed_topic_names: Some(vec!["u".into()]), ..joining("g", "m") }).member_epoch;
+    assert_eq!(bench.beat_now(Request { member_epoch: 9, ..joining("g", "m") }).error_code, ErrorCode::FENCED_MEMBER_EPOCH);
+    assert_eq!(bench.beat_now(at_epoch("g", "m", epoch)).error_code, ErrorCode::NOT_COORDINATOR);
+}
+
+#[test]
+fn a_stale_partition_fails_the_whole_commit() {
+    let mut bench = Bench::new();
+    bench.beat_now(joining("g", "m"));
+    bench.beat_now(Request { subscribed_topic_names: Some(vec!["t".into(), "u".into()]), ..at_epoch("g", "m", 1) });
+    let mut body = Bench::commit_request("g", "m", 1, 7);
+    body.topics.push(OffsetCommitRequestTopic { name: "u".into(), ..body.topics[0].clone() });
+    let token = bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+    assert_eq!((bench.committed(token), bench.offset("g")), (ErrorCode::STALE_MEMBER_EPOCH, Ok(-1)));
+}

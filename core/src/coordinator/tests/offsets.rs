@@ -254,3 +254,52 @@ fn an_old_client_says_itself_how_long_its_offsets_live() {
     bench.pass(Duration::from_secs(660));
     assert_eq!(bench.offset("g"), Ok(-1));
 }
+
+#[test]
+fn a_refused_committer_is_reported_before_oversized_metadata() {
+    let mut bench = Bench::new();
+    let mut body = Bench::commit_request("g", "m", 1, 7);
+    body.topics[0].partitions[0].committed_metadata = Some("m".repeat(5000));
+    let token = bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
+    assert_eq!(bench.committed(token), ErrorCode::GROUP_ID_NOT_FOUND);
+}
+
+/// A coordinator whose only record is an offset of group `g` for t-0, in an open transaction.
+fn with_pending_offset() -> Bench {
+    use crate::wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic};
+    let mut bench = Bench::new();
+    let topics = vec![TxnOffsetCommitRequestTopic { name: "t".into(), partitions: vec![Default::default()] }];
+    let body = TxnOffsetCommitRequest { group_id: "g".into(), topics, ..Default::default() };
+    bench.ask(3, |coordinator, now, caller, catalog| coordinator.commit_in_transaction(now, &caller, body, Ok(()), catalog));
+    assert!(has_pending_offset(&bench));
+    bench
+}
+
+fn has_pending_offset(bench: &Bench) -> bool {
+    bench.coordinator.shard(bench.coordinator.ready("g").unwrap()).pending.contains("g", "t", PartitionIndex(0))
+}
+
+#[test]
+fn an_offset_in_an_open_transaction_creates_its_group() {
+    for restarts in [false, true] {
+        let mut bench = with_pending_offset();
+        if restarts {
+            bench.crash(true);
+        }
+        assert_eq!(bench.describe(6, "g").group_state, "Empty");
+        assert_eq!(bench.list(&[], &[]).unwrap().len(), 1);
+        let token = bench.delete("g");
+        assert_eq!((bench.deleted(token), has_pending_offset(&bench)), (ErrorCode::NONE, false));
+    }
+}
+
+#[test]
+fn deleting_a_topic_deletes_its_offsets_in_open_transactions() {
+    let mut bench = with_pending_offset();
+    for (id, remains) in [(Uuid([9; 16]), true), (Uuid([1; 16]), false)] {
+        bench.coordinator.topic_deleted(bench.now, "t", id);
+        bench.carry_out();
+        bench.crash(true);
+        assert_eq!(has_pending_offset(&bench), remains);
+    }
+}

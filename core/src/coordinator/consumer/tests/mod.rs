@@ -500,3 +500,39 @@ fn offsets_are_told_to_members_of_their_epoch_and_to_tools() {
     assert_eq!(table.group.validate_fetch(Some("b"), 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
     assert_eq!(table.group.validate_fetch(None, 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
 }
+
+/// A group in which `a` has been told to revoke three of its six partitions for `b`.
+fn revoking() -> (Table, Consumer, Consumer) {
+    let (mut table, mut a, mut b) = (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
+    a.join(&mut table).unwrap();
+    b.join(&mut table).unwrap();
+    a.tell(&mut table).unwrap();
+    assert_eq!((a.epoch, a.count()), (1, 3));
+    (table, a, b)
+}
+
+#[test]
+fn a_second_revocation_fences_commits_for_the_partitions_of_the_first() {
+    let (mut table, mut a, _) = revoking();
+    Consumer::new("c", &["t"]).join(&mut table).unwrap();
+    a.tell(&mut table).unwrap();
+    assert_eq!((a.epoch, a.count()), (2, 2));
+    assert_eq!((0..6).filter(|index| table.group.may_commit_of("a", 1, T, PartitionIndex(*index)).is_ok()).count(), 3);
+}
+
+#[test]
+fn revoked_partitions_that_are_in_the_target_again_return_at_once() {
+    let (mut table, mut a, b) = revoking();
+    table.leave(&b.leave()).unwrap();
+    a.tell(&mut table).unwrap();
+    assert_eq!((a.epoch, a.count()), (3, 6));
+}
+
+#[test]
+fn a_member_that_unsubscribes_during_a_revocation_loses_the_topic() {
+    let (mut table, a, mut b) = revoking();
+    let response = table.send(&Beat { topics: Some(BTreeSet::new()), ..a.short() }).unwrap();
+    assert_eq!((response.epoch, response.assignment), (1, Some(Parts::new())));
+    b.tell(&mut table).unwrap();
+    assert_eq!(b.count(), 0, "the revocation is not acknowledged yet");
+}
