@@ -6,6 +6,7 @@ mod cluster;
 mod disk_space;
 mod frames;
 mod gauges;
+mod group_acls;
 mod groups;
 mod invalid_entries;
 mod limits;

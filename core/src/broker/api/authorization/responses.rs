@@ -2,7 +2,7 @@
 
 use super::Access;
 use super::rules::TOPIC;
-use crate::collections::SortedSet;
+use crate::collections::{SortedMap, SortedSet};
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, Uuid};
 use crate::protocol::{ApiKey, Request, Response};
@@ -13,20 +13,28 @@ use crate::wire::api::metadata::{MetadataRequest, MetadataResponse, MetadataResp
 use crate::wire::api::offset_fetch::OffsetFetchResponse;
 use std::collections::BTreeSet;
 
+/// The errors of a whole group, which version 1 of `OffsetFetch` reports for each partition instead of an offset.
+const GROUP_ERRORS: [ErrorCode; 3] =
+    [ErrorCode::GROUP_AUTHORIZATION_FAILED, ErrorCode::NOT_COORDINATOR, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS];
+
 /// What has to be remembered of a request to redact its response.
 #[derive(Clone, Debug)]
 pub(crate) struct Redaction {
-    /// The groups of an `OffsetFetch` that asks for all their topics. Before version 8, the only group has an empty name here.
-    whole_groups: BTreeSet<String>,
+    /// For each time that an `OffsetFetch` names a group, whether it asks for all topics. Before version 8, the only group has an empty name here.
+    whole_groups: SortedMap<String, Vec<bool>>,
 }
 
 impl Redaction {
     /// `None` for the APIs with a high rate of requests, whose handlers do this themselves.
     pub(crate) fn of(request: &Request) -> Option<Self> {
-        let mut whole_groups = BTreeSet::new();
+        let mut whole_groups: SortedMap<String, Vec<bool>> = SortedMap::new();
         if let Request::OffsetFetch(body) = request {
-            whole_groups.extend(body.groups.iter().filter(|group| group.topics.is_none()).map(|group| group.group_id.clone()));
-            whole_groups.extend(body.topics.is_none().then(String::new));
+            for group in &body.groups {
+                whole_groups.entry(group.group_id.clone()).or_default().push(group.topics.is_none());
+            }
+            if body.groups.is_empty() {
+                whole_groups.insert(String::new(), vec![body.topics.is_none()]);
+            }
         }
         let api = request.api();
         (!matches!(api, ApiKey::Produce | ApiKey::Fetch)).then_some(Self { whole_groups })
@@ -70,11 +78,13 @@ impl Redaction {
 
     /// A topic that was named gets an error, and one that was not is left out.
     fn offsets(&self, access: &mut Access<'_>, response: &mut OffsetFetchResponse) {
+        let mut whole_groups = self.whole_groups.clone();
         macro_rules! redact {
             ($topics:expr, $group:expr, |$topic:ident| $name:expr) => {
+                let is_whole = whole_groups.get_mut($group).and_then(Vec::pop).unwrap_or(true);
                 $topics.retain_mut(|$topic| {
                     let name: Option<&str> = $name;
-                    if self.whole_groups.contains($group) {
+                    if is_whole {
                         return name.is_some_and(|name| access.may_see_topic(name));
                     }
                     let error_code = match name {
@@ -83,15 +93,18 @@ impl Redaction {
                         None => ErrorCode::UNKNOWN_TOPIC_ID,
                     };
                     for partition in &mut $topic.partitions {
+                        let error_code = if GROUP_ERRORS.contains(&partition.error_code) { partition.error_code } else { error_code };
                         (partition.committed_offset, partition.committed_leader_epoch) = (Offset::UNKNOWN, LeaderEpoch(-1));
                         (partition.metadata, partition.error_code) = (Some(String::new()), error_code);
                     }
                     true
-                })
+                });
             };
         }
-        redact!(response.topics, "", |topic| Some(&topic.name));
-        for group in &mut response.groups {
+        if response.groups.is_empty() {
+            redact!(response.topics, "", |topic| Some(&topic.name));
+        }
+        for group in response.groups.iter_mut().rev() {
             redact!(group.topics, &group.group_id, |topic| {
                 if topic.name.is_empty() && topic.topic_id != Uuid::ZERO { access.topic_name(topic.topic_id) } else { Some(&topic.name) }
             });

@@ -114,7 +114,10 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         // Groups.
         Request::FindCoordinator(body) => find_coordinator(access, version, body, rejected)?,
         Request::JoinGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
-        Request::SyncGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
+        Request::SyncGroup(body) => {
+            let names_protocol = version < 5 || (body.protocol_type.is_some() && body.protocol_name.is_some());
+            require(access.group(Op::READ, &body.group_id), if names_protocol { GROUP } else { ErrorCode::INCONSISTENT_GROUP_PROTOCOL })?;
+        }
         Request::Heartbeat(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
         Request::LeaveGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
         Request::ConsumerGroupHeartbeat(body) => {
@@ -125,7 +128,11 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         Request::ConsumerGroupDescribe(body) => {
             reject_unless!(rejected, body.group_ids, GROUP, None, |group| access.group(Op::DESCRIBE, group))
         }
-        Request::DeleteGroups(body) => reject_unless!(rejected, body.groups_names, GROUP, None, |group| access.group(Op::DELETE, group)),
+        Request::DeleteGroups(body) => {
+            let mut seen = SortedSet::new();
+            body.groups_names.retain(|group| seen.insert(group.clone()));
+            reject_unless!(rejected, body.groups_names, GROUP, None, |group| access.group(Op::DELETE, group));
+        }
         Request::OffsetCommit(body) => {
             require(access.group(Op::READ, &body.group_id), GROUP)?;
             for code in [ErrorCode::UNKNOWN_TOPIC_ID, TOPIC] {
