@@ -53,6 +53,8 @@ pub(crate) enum Difference {
     // Administration.
     /// DescribeConfigs refuses the repetitions of a resource.
     ConfigsDescribedOnce,
+    /// A move between log directories is refused while the log is opening, or the files of its previous move exist.
+    MoveNeedsIdleReplica,
 }
 
 impl Model {

@@ -1,8 +1,9 @@
 //! Log directories, and moves between them. A move is complete at once in the model, so a sequence repeats DescribeLogDirs after one.
 
 use super::{Checked, code};
+use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rejection, Rule, Verdict, check, entry, order_like, require};
-use crate::model::{Model, TopicPartition};
+use crate::model::{Model, Partition, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::wire::api::{alter_replica_log_dirs::*, describe_log_dirs::*};
@@ -80,12 +81,21 @@ impl Rule for AlterReplicaLogDirsRequest {
         let mut results = Vec::new();
         for dir in &self.dirs {
             for topic in &dir.topics {
+                let shown = entry(&actual.results, |it| it.topic_name == topic.name).partitions;
+                let refused = shown.iter().filter(|it| it.error_code == ErrorCode::REPLICA_NOT_AVAILABLE);
+                let may_be_busy =
+                    |it: &Partition| it.replicas.contains(&call.broker) && (it.was_moved || it.log.is_unused() || call.after_fault);
+                if model.differs(Difference::MoveNeedsIdleReplica)
+                    && refused.filter_map(|it| model.partition(&topic.name, it.partition_index)).any(may_be_busy)
+                {
+                    return Err(Rejection::Transient("a log is opening, or its previous move is being cleaned up"));
+                }
                 let result = |&partition_index| AlterReplicaLogDirPartitionResult {
                     partition_index,
                     error_code: code(&move_replica(model, call.broker, (topic.name.clone(), partition_index), &dir.path)),
                 };
                 let mut partitions: Vec<_> = topic.partitions.iter().map(result).collect();
-                order_like(&mut partitions, &entry(&actual.results, |it| it.topic_name == topic.name).partitions, |it| it.partition_index);
+                order_like(&mut partitions, &shown, |it| it.partition_index);
                 results.push(AlterReplicaLogDirTopicResult { topic_name: topic.name.clone(), partitions });
             }
         }

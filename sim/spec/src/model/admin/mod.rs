@@ -10,6 +10,8 @@ mod log_dirs;
 mod metadata;
 mod placement;
 mod quotas;
+#[cfg(test)]
+mod tests;
 mod topic_config;
 mod topics;
 
