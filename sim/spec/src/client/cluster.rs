@@ -82,6 +82,11 @@ impl Client<'_> {
                     }
                 }
             });
+            let groups = &self.model().groups;
+            for id in Vec::from_iter(groups.classic.keys().chain(groups.consumer.keys()).cloned()) {
+                self.update(|model| model.groups.uncertain.extend(model.groups.classic.contains_key(&id).then(|| id.clone())));
+                self.fork(&|model| Some(model.with_group_reloaded(&id)));
+            }
         }
         Ok(())
     }

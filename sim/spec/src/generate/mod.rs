@@ -46,6 +46,7 @@ pub(crate) async fn set_up(client: &mut Client<'_>) -> Outcome {
 }
 
 pub(crate) async fn conclude(client: &mut Client<'_>) -> Outcome {
+    Box::pin(groups::conclude(client)).await?;
     fetch::read_all(client).await
 }
 

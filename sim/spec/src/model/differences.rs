@@ -42,6 +42,10 @@ pub(crate) enum Difference {
     AssignmentRepeated,
     /// A repeated join revokes nothing, is accepted from a static member, and needs a confirmation if it changes the subscription.
     RepeatedJoin,
+    /// An assignment omits the topics that the member may not describe.
+    HiddenTopicsOmitted,
+    /// A member gets the next epoch between two revocations, and a static leave keeps the epochs of its partitions.
+    StricterCommitFencing,
     /// Moving a partition to another rack does not begin a group epoch.
     RacksIgnored,
     /// A JoinGroup without protocols neither creates a group nor changes the protocol of an empty one.

@@ -42,6 +42,7 @@ pub(super) async fn join(client: &mut Client<'_>) -> Outcome {
 /// Completes a rebalance as real clients would.
 pub(super) async fn rebalance(client: &mut Client<'_>) -> Outcome {
     let id = &classic_group(client);
+    catch_up(client, std::slice::from_ref(id)).await?;
     join_rest(client, id).await?;
     sync_all(client, id).await
 }
@@ -98,6 +99,25 @@ pub(super) async fn expire(client: &mut Client<'_>) -> Outcome {
     Ok(())
 }
 
+/// After a fault, checks the members of a group and then removes them, so that its possible states differ only in the generation.
+pub(super) async fn reset(client: &mut Client<'_>, id: &str) -> Outcome {
+    if has_waiting(client.model(), id) {
+        return Err(interrupted());
+    }
+    client.fork(&|model| model.with_group_expired(id));
+    client.send(To::Group(id.into()), DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() }).await?;
+    if client.model().allows(Operation::Read, Resource::Group, id) {
+        remove_members(client, id, group(client.model(), id).issued).await?;
+        client.update(|model| model.groups.uncertain.retain(|it| it != id));
+    }
+    Ok(())
+}
+
+async fn remove_members(client: &mut Client<'_>, id: &str, ids: Vec<String>) -> Outcome {
+    let members = ids.into_iter().map(|member_id| MemberIdentity { member_id, ..Default::default() }).collect();
+    client.call(To::Group(id.into()), 3, LeaveGroupRequest { group_id: id.into(), members, ..Default::default() }).await.map(drop)
+}
+
 async fn join_one(client: &mut Client<'_>, id: &String) -> Outcome {
     catch_up(client, std::slice::from_ref(id)).await?;
     let (before, version) = (group(client.model(), id), client.version(ApiKey::JoinGroup));
@@ -140,12 +160,14 @@ async fn send_join(client: &mut Client<'_>, to: To, id: &str, version: i16, requ
 /// Ends the join phase: the pending members leave, and the others rejoin unchanged.
 async fn join_rest(client: &mut Client<'_>, id: &str) -> Outcome {
     let group = group(client.model(), id);
-    if group.state != State::PreparingRebalance || !has_access(client, id) {
+    if group.state != State::PreparingRebalance || !can_rebalance(client, id) {
         return Ok(());
     }
     if !group.pending.is_empty() {
-        let members = group.pending.into_iter().map(|member_id| MemberIdentity { member_id, ..Default::default() }).collect();
-        client.call(To::Group(id.into()), 3, LeaveGroupRequest { group_id: id.into(), members, ..Default::default() }).await?;
+        remove_members(client, id, group.pending).await?;
+        if !can_rebalance(client, id) {
+            return Err(interrupted());
+        }
     }
     for member in group.members.into_iter().filter(|it| it.waiting.is_none()) {
         let request = join_request(client, id, Identity { member: member.id, instance: member.instance, epoch: group.generation });
@@ -157,7 +179,7 @@ async fn join_rest(client: &mut Client<'_>, id: &str) -> Outcome {
 /// Lets followers wait for their assignments. The leader then sends them, or leaves.
 async fn sync_all(client: &mut Client<'_>, id: &str) -> Outcome {
     let (group, to) = (group(client.model(), id), To::Group(id.into()));
-    if group.state != State::CompletingRebalance || !has_access(client, id) {
+    if group.state != State::CompletingRebalance || !can_rebalance(client, id) {
         return Ok(());
     }
     let mut leader = Identity::default();
@@ -170,6 +192,9 @@ async fn sync_all(client: &mut Client<'_>, id: &str) -> Outcome {
     }
     // This gives the followers' requests time to arrive first.
     client.send(to.clone(), DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() }).await?;
+    if !can_rebalance(client, id) {
+        return Err(interrupted());
+    }
     if client.draw.chance(10) {
         client
             .send(to, LeaveGroupRequest { group_id: id.into(), member_id: leader.member.clone(), members: vec![leaving(leader)] })
@@ -199,7 +224,12 @@ async fn finish_due(client: &mut Client<'_>) -> Outcome {
 
 async fn await_description(client: &mut Client<'_>, id: &str, cause: &'static str) -> Outcome {
     let request = DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() };
-    client.eventually(cause, To::Group(id.into()), client.version(ApiKey::DescribeGroups), request).await.map(drop)
+    client.eventually(cause, To::Group(id.into()), client.version(ApiKey::DescribeGroups), request).await?;
+    if can_rebalance(client, id) { Ok(()) } else { Err(interrupted()) }
+}
+
+fn interrupted() -> Failure {
+    Failure::Undecided("a fault interrupted a rebalance".into())
 }
 
 /// A valid join. A known member keeps its protocols, and a new one copies another's.
@@ -255,6 +285,7 @@ fn has_waiting(model: &Model, id: &str) -> bool {
     group(model, id).members.iter().any(|it| it.waiting.is_some())
 }
 
-fn has_access(client: &Client<'_>, id: &str) -> bool {
-    [Operation::Read, Operation::Describe].into_iter().all(|it| client.model().allows(it, Resource::Group, id))
+fn can_rebalance(client: &Client<'_>, id: &str) -> bool {
+    !client.model().groups.uncertain.contains(id)
+        && [Operation::Read, Operation::Describe].into_iter().all(|it| client.model().allows(it, Resource::Group, id))
 }

@@ -1,6 +1,6 @@
 //! Actions of members that use the consumer protocol.
 
-use super::{Identity, REBALANCE_TIMEOUT_MS, identity, instance, or_empty, submit};
+use super::{Identity, REBALANCE_TIMEOUT_MS, catch_up, identity, instance, or_empty, predict};
 use crate::client::{Client, Outcome, To};
 use crate::model::groups::consumer::{ConsumerGroup, JOIN, LEAVE, Partitions, STATIC_LEAVE};
 use crate::model::groups::consumer_rules::{INVALID_REGEX, partition_list};
@@ -18,7 +18,14 @@ pub(super) async fn heartbeats(client: &mut Client<'_>) -> Outcome {
         let mut request = if joins { join(client, &group) } else { heartbeat(client, &group, identity(client, &id)) };
         request.group_id = or_empty(client, &id);
         vary(client, &mut request);
-        submit(client, std::slice::from_ref(&id), client.version(ApiKey::ConsumerGroupHeartbeat), request).await?;
+        catch_up(client, std::slice::from_ref(&id)).await?;
+        let version = client.version(ApiKey::ConsumerGroupHeartbeat);
+        if predict(client, &id, version, request.clone().into()).is_none() {
+            continue;
+        }
+        // It is not retried, because a retry could replace a target assignment that the model has not seen.
+        let call = client.start(client.usually(To::Group(id.clone())), version, request);
+        client.finish(call).await?;
         client.fork(&|model| model.with_group_expired(&id));
         client.send(To::Group(id.clone()), ConsumerGroupDescribeRequest { group_ids: vec![id.clone()], ..Default::default() }).await?;
     }
@@ -26,7 +33,7 @@ pub(super) async fn heartbeats(client: &mut Client<'_>) -> Outcome {
 }
 
 fn join(client: &Client<'_>, group: &ConsumerGroup) -> ConsumerGroupHeartbeatRequest {
-    let member_id = client.draw.pick(&["m0", "m1", "m2", "m3", "m4", ""]);
+    let member_id = client.draw.mostly(client.draw.pick(&["m0", "m1", "m2", "m3", "m4"]), &[""]);
     let shared = client.draw.any(group.members.values()).filter(|_| client.draw.chance(70));
     ConsumerGroupHeartbeatRequest {
         member_id: member_id.into(),

@@ -8,7 +8,7 @@ use super::{Action, GROUPS, actions};
 use crate::checker::request_in;
 use crate::client::{Client, Outcome, To};
 use crate::model::Model;
-use crate::model::admin::{Operation, Resource};
+
 use crate::model::apis::rule;
 use crate::model::rule::{Call, Rule};
 use klamm_core::protocol::{ApiKey, Request};
@@ -101,9 +101,11 @@ fn several(client: &Client<'_>) -> Vec<String> {
 /// Waits for the coordinator's background writes, and lets the model allow what its timers may have done.
 async fn catch_up(client: &mut Client<'_>, groups: &[String]) -> Outcome {
     for id in groups {
-        if client.model().groups.uncommitted.contains(id) && client.model().allows(Operation::Describe, Resource::Group, id) {
-            let request = OffsetFetchRequest { group_id: id.clone(), topics: None, require_stable: true, ..Default::default() };
-            client.call(To::Group(id.clone()), 7, request).await?;
+        if client.model().groups.uncommitted.contains(id) || client.had_fault() {
+            fetch_all(client, id, true).await?;
+        }
+        if client.model().groups.uncertain.contains(id) {
+            classic::reset(client, id).await?;
         }
         let by = client.now().at.after(REQUEST_TIME);
         for _ in members(client.model(), id) {
@@ -112,6 +114,11 @@ async fn catch_up(client: &mut Client<'_>, groups: &[String]) -> Outcome {
         client.fork(&|model| model.with_group_expired(id));
     }
     Ok(())
+}
+
+async fn fetch_all(client: &mut Client<'_>, id: &str, require_stable: bool) -> Outcome {
+    let request = OffsetFetchRequest { group_id: id.into(), topics: None, require_stable, ..Default::default() };
+    client.call(To::Group(id.into()), 7, request).await.map(drop)
 }
 
 /// The model after a request to the group's coordinator, unless the rules do not cover that request.
@@ -161,6 +168,15 @@ async fn find_coordinator(client: &mut Client<'_>) -> Outcome {
     let key = || if key_type == 1 { client.transactional_id() } else { client.group() };
     let coordinator_keys = (0..client.draw.below(4)).map(|_| key()).collect();
     client.send(To::Any, FindCoordinatorRequest { key: key(), key_type, coordinator_keys }).await.map(drop)
+}
+
+/// Reads all offsets, so that no commit or deletion remains unchecked.
+pub(super) async fn conclude(client: &mut Client<'_>) -> Outcome {
+    for id in GROUPS.map(|it| client.name(it)) {
+        fetch_all(client, &id, true).await?;
+        fetch_all(client, &id, false).await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {

@@ -55,6 +55,8 @@ pub(crate) struct ClassicGroup {
     pub issued: Vec<String>,
     /// The topics that the members subscribed to when the generation began, if all their metadata is valid.
     subscribed: Option<BTreeSet<String>>,
+    /// The group as its last record has it.
+    stored: Option<Box<ClassicGroup>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -84,7 +86,24 @@ impl Member {
 
 impl ClassicGroup {
     pub(super) fn starting_at(generation: i32) -> Self {
-        Self { generation, ..Self::default() }
+        let mut group = Self { generation, ..Self::default() };
+        group.store();
+        group
+    }
+
+    /// The coordinator writes a group when it is empty or stable, without pending members and with only the selected protocol.
+    pub(super) fn store(&mut self) {
+        let mut record = Self { pending: Vec::new(), stored: None, ..self.clone() };
+        for member in &mut record.members {
+            member.protocols.retain(|it| it.name == self.protocol);
+            member.waiting = None;
+        }
+        record.read_subscriptions();
+        self.stored = Some(Box::new(record));
+    }
+
+    pub(super) fn reload(&mut self) {
+        *self = Self { issued: self.issued.clone(), stored: self.stored.clone(), ..*self.stored.clone().unwrap_or_default() };
     }
 
     /// Returns the reply, unless it depends on a rebalance.
@@ -154,6 +173,7 @@ impl ClassicGroup {
                 let given = request.assignments.iter().rfind(|it| it.member_id == member.id);
                 member.assignment = given.map(|it| it.assignment.clone()).unwrap_or_default();
             }
+            self.store();
         }
         if self.state == State::Stable {
             self.members.iter_mut().for_each(|it| it.answer(Reply::Assigned(it.assignment.clone()), replies));
@@ -237,6 +257,9 @@ impl ClassicGroup {
         self.protocol.clear();
         self.state = if self.members.is_empty() { State::Empty } else { State::CompletingRebalance };
         self.members.iter_mut().for_each(|it| it.answer(Reply::Joined, replies));
+        if self.state == State::Empty {
+            self.store();
+        }
     }
 
     fn have_all_joined(&self) -> bool {

@@ -46,11 +46,13 @@ impl Rule for JoinGroupRequest {
                 refusal(ErrorCode::MEMBER_ID_REQUIRED, id)
             }
             (Some(Reply::Joined), Some(group)) => joined(group, call, actual),
-            (Some(Reply::Returned { former_leader }), Some(group)) => joined(group, call, actual).map(|it| match call.version {
-                9.. => JoinGroupResponse { skip_assignment: it.leader == it.member_id, ..it },
-                // An older client would compute an assignment if it saw itself as the leader.
-                _ => JoinGroupResponse { leader: former_leader, members: Vec::new(), ..it },
-            }),
+            (Some(Reply::Returned { former_leader }), Some(group)) => {
+                joined(group, call, actual).inspect(|_| group.store()).map(|it| match call.version {
+                    9.. => JoinGroupResponse { skip_assignment: it.leader == it.member_id, ..it },
+                    // An older client would compute an assignment if it saw itself as the leader.
+                    _ => JoinGroupResponse { leader: former_leader, members: Vec::new(), ..it },
+                })
+            }
             _ => Err(Rejection::Wrong("JoinGroup: answered before all members had joined".into())),
         }
     }
@@ -66,6 +68,7 @@ fn join(request: &JoinGroupRequest, model: &mut Model, call: &Call) -> Result<Op
     let (continues, is_hidden) = (model.differs(Difference::EpochContinues), model.authorize_group(Operation::Describe, id).is_err());
     let groups = &mut model.groups;
     groups.exclude_if(is_hidden, Unspecified::Unobservable);
+    groups.exclude_if(groups.uncertain.contains(id), Unspecified::UncertainGroup);
     let mut group = match groups.classic.remove(id) {
         Some(group) => group,
         None => {

@@ -149,7 +149,7 @@ impl ConsumerGroup {
     }
 
     /// Moves a member one step towards its target. It must revoke partitions before it gets a new epoch or new partitions.
-    pub(super) fn reconcile(&mut self, id: &str, owned: Option<&Partitions>, has_resubscribed: bool) {
+    pub(super) fn reconcile(&mut self, id: &str, owned: Option<&Partitions>, has_resubscribed: bool, model: &Model) {
         let taken: Partitions = self.members.iter().filter(|(other, _)| *other != id).flat_map(|(_, it)| it.held()).collect();
         let Some(member) = self.members.get_mut(id) else { return };
         let owns_any = |partitions: &Partitions| partitions.iter().any(|it| owned.is_none_or(|owned| owned.contains(it)));
@@ -167,11 +167,13 @@ impl ConsumerGroup {
             }
             return;
         }
+        let has_revoked = !member.revoking.is_empty();
         let target: Partitions = subscribed(&member.target);
         member.revoking = &member.assigned - &target;
         member.assigned = &member.assigned & &target;
         member.previous_epoch = member.epoch;
         if owns_any(&member.revoking) {
+            member.epoch += i32::from(has_revoked && model.differs(Difference::StricterCommitFencing));
             return;
         }
         member.revoking.clear();

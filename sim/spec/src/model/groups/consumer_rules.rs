@@ -89,7 +89,9 @@ fn leave(
     if request.member_epoch == STATIC_LEAVE {
         member.epoch = STATIC_LEAVE;
         member.revoking.clear();
-        member.assigned_in.values_mut().for_each(|epoch| *epoch = 0);
+        if !model.differs(Difference::StricterCommitFencing) {
+            member.assigned_in.values_mut().for_each(|epoch| *epoch = 0);
+        }
     } else {
         group.remove(std::slice::from_ref(&request.member_id), model.topic_metadata());
     }
@@ -189,7 +191,7 @@ fn subscribe(request: &ConsumerGroupHeartbeatRequest, model: &mut Model, member:
 /// Returns the epoch and the assignment that the response must have.
 fn reconcile(heartbeat: &Heartbeat, model: &Model, group: &mut ConsumerGroup) -> (i32, Option<Partitions>) {
     let before = group.members.get(&heartbeat.member).map(|it| it.assigned.clone());
-    group.reconcile(&heartbeat.member, heartbeat.owned.as_ref(), heartbeat.has_resubscribed);
+    group.reconcile(&heartbeat.member, heartbeat.owned.as_ref(), heartbeat.has_resubscribed, model);
     let Some(member) = group.members.get_mut(&heartbeat.member) else { return heartbeat.actual.clone() };
     let has_changed = before.as_ref() != Some(&member.assigned);
     let acknowledges = !heartbeat.is_join && heartbeat.owned.as_ref() == Some(&member.assigned);
@@ -197,7 +199,9 @@ fn reconcile(heartbeat: &Heartbeat, model: &Model, group: &mut ConsumerGroup) ->
     // A coordinator that has loaded the group does not know what was acknowledged.
     let may_repeat = if heartbeat.call.after_fault { heartbeat.actual.1.is_some() } else { member.is_unacknowledged };
     let is_sent = heartbeat.is_full || has_changed || (may_repeat && model.differs(Difference::AssignmentRepeated));
-    (member.epoch, is_sent.then(|| member.assigned.clone()))
+    let is_hidden =
+        |topic| model.differs(Difference::HiddenTopicsOmitted) && model.topic_name(topic).is_some_and(|it| !may_describe(model, it));
+    (member.epoch, is_sent.then(|| member.assigned.iter().copied().filter(|(topic, _)| !is_hidden(*topic)).collect()))
 }
 
 impl Rule for ConsumerGroupDescribeRequest {

@@ -6,6 +6,8 @@ pub(crate) mod consumer;
 pub(crate) mod consumer_rules;
 mod listing;
 mod offsets;
+#[cfg(test)]
+mod tests;
 
 use super::Model;
 use super::admin::{Operation, Resource};
@@ -29,6 +31,8 @@ pub(crate) struct Groups {
     pub replies: Replies,
     /// The groups with a write that no response has waited for. Only an OffsetFetch for stable offsets is sure to see it.
     pub uncommitted: BTreeSet<String>,
+    /// The classic groups that may have been loaded from their records. Descriptions do not show all that this changes.
+    pub uncertain: BTreeSet<String>,
     /// Set by a request that the rules do not cover. The generator tries each request on a copy of the model, and omits these.
     pub unspecified: Option<Unspecified>,
     offsets: BTreeMap<String, offsets::Offsets>,
@@ -54,6 +58,8 @@ pub(crate) enum Unspecified {
     UnwrittenChange,
     /// A member without a subscription joins while a target assignment is due. Kafka can then give it partitions, which nobody reads.
     EmptySubscription,
+    /// After a fault, a join may wait in one possible state and be answered in another.
+    UncertainGroup,
     /// The ACLs deny the description from which the model learns the broker's choices.
     Unobservable,
 }
@@ -94,6 +100,14 @@ impl Model {
         let mut next = (oldest.last_heartbeat.after(timeout) <= by).then(|| self.clone())?;
         next.groups.consumer.get_mut(id)?.remove(std::slice::from_ref(member), self.topic_metadata());
         Some(next)
+    }
+
+    /// The state after a coordinator has loaded a group. Offsets and consumer groups lose nothing that a response has shown.
+    pub(crate) fn with_group_reloaded(&self, id: &str) -> Model {
+        let mut next = self.clone();
+        next.groups.classic.get_mut(id).into_iter().for_each(ClassicGroup::reload);
+        next.groups.consumer.get_mut(id).into_iter().flat_map(|it| it.members.values_mut()).for_each(|it| it.is_unconfirmed = false);
+        next
     }
 
     fn authorize_group(&self, operation: Operation, id: &str) -> Result<(), ErrorCode> {
