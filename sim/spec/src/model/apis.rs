@@ -36,9 +36,7 @@ impl<R: Rule> AnyRule for R {
 }
 
 macro_rules! apis {
-    (@rule $body:ident) => { $body };
-    (@unchecked $body:ident) => { unreachable!("no rule for {:?}", $body) };
-    ($($kind:ident $api:ident: $module:ident::{$request:ident, $response:ident};)*) => {
+    ($($api:ident: $module:ident::{$request:ident, $response:ident};)*) => {
         const WITH_RULE: &[ApiKey] = &[$(ApiKey::$api),*];
 
         $(impl Api for api::$module::$request {
@@ -52,7 +50,7 @@ macro_rules! apis {
 
         pub(crate) fn rule(request: &Request) -> &dyn AnyRule {
             match request {
-                $(Request::$api(body) => apis!(@$kind body),)*
+                $(Request::$api(body) => body,)*
                 _ => unreachable!("only requests with a rule are checked"),
             }
         }
@@ -68,57 +66,57 @@ macro_rules! apis {
 
 apis! {
     // Logs and transactions.
-    rule Produce: produce::{ProduceRequest, ProduceResponse};
-    rule Fetch: fetch::{FetchRequest, FetchResponse};
-    rule ListOffsets: list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
-    rule OffsetForLeaderEpoch: offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
-    rule DeleteRecords: delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
-    rule DescribeProducers: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
-    rule InitProducerId: init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-    rule AddPartitionsToTxn: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
-    rule AddOffsetsToTxn: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-    rule EndTxn: end_txn::{EndTxnRequest, EndTxnResponse};
-    rule DescribeTransactions: describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
-    rule ListTransactions: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
+    Produce: produce::{ProduceRequest, ProduceResponse};
+    Fetch: fetch::{FetchRequest, FetchResponse};
+    ListOffsets: list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+    OffsetForLeaderEpoch: offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
+    DeleteRecords: delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
+    DescribeProducers: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
+    InitProducerId: init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+    AddPartitionsToTxn: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+    AddOffsetsToTxn: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+    EndTxn: end_txn::{EndTxnRequest, EndTxnResponse};
+    DescribeTransactions: describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+    ListTransactions: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 
     // Groups.
-    rule FindCoordinator: find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
-    rule JoinGroup: join_group::{JoinGroupRequest, JoinGroupResponse};
-    rule SyncGroup: sync_group::{SyncGroupRequest, SyncGroupResponse};
-    rule Heartbeat: heartbeat::{HeartbeatRequest, HeartbeatResponse};
-    rule LeaveGroup: leave_group::{LeaveGroupRequest, LeaveGroupResponse};
-    rule ConsumerGroupHeartbeat: consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-    rule OffsetCommit: offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
-    rule TxnOffsetCommit: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
-    rule OffsetFetch: offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
-    rule OffsetDelete: offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
-    rule DescribeGroups: describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
-    rule ConsumerGroupDescribe: consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
-    rule ListGroups: list_groups::{ListGroupsRequest, ListGroupsResponse};
-    rule DeleteGroups: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
+    FindCoordinator: find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+    JoinGroup: join_group::{JoinGroupRequest, JoinGroupResponse};
+    SyncGroup: sync_group::{SyncGroupRequest, SyncGroupResponse};
+    Heartbeat: heartbeat::{HeartbeatRequest, HeartbeatResponse};
+    LeaveGroup: leave_group::{LeaveGroupRequest, LeaveGroupResponse};
+    ConsumerGroupHeartbeat: consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+    OffsetCommit: offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+    TxnOffsetCommit: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+    OffsetFetch: offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+    OffsetDelete: offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
+    DescribeGroups: describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
+    ConsumerGroupDescribe: consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
+    ListGroups: list_groups::{ListGroupsRequest, ListGroupsResponse};
+    DeleteGroups: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
 
     // Administration.
-    rule ApiVersions: api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-    rule Metadata: metadata::{MetadataRequest, MetadataResponse};
-    rule DescribeTopicPartitions: describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
-    rule CreateTopics: create_topics::{CreateTopicsRequest, CreateTopicsResponse};
-    rule DeleteTopics: delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
-    rule CreatePartitions: create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
-    rule DescribeConfigs: describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
-    rule AlterConfigs: alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
-    rule IncrementalAlterConfigs: incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
-    rule ListConfigResources: list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
-    rule DescribeAcls: describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
-    rule CreateAcls: create_acls::{CreateAclsRequest, CreateAclsResponse};
-    rule DeleteAcls: delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
-    rule DescribeClientQuotas: describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
-    rule AlterClientQuotas: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
-    rule DescribeCluster: describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
-    rule DescribeLogDirs: describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-    rule AlterReplicaLogDirs: alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
-    rule ElectLeaders: elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
-    rule AlterPartitionReassignments: alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
-    rule ListPartitionReassignments: list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
+    ApiVersions: api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+    Metadata: metadata::{MetadataRequest, MetadataResponse};
+    DescribeTopicPartitions: describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
+    CreateTopics: create_topics::{CreateTopicsRequest, CreateTopicsResponse};
+    DeleteTopics: delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+    CreatePartitions: create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
+    DescribeConfigs: describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
+    AlterConfigs: alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
+    IncrementalAlterConfigs: incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
+    ListConfigResources: list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
+    DescribeAcls: describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+    CreateAcls: create_acls::{CreateAclsRequest, CreateAclsResponse};
+    DeleteAcls: delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
+    DescribeClientQuotas: describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
+    AlterClientQuotas: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
+    DescribeCluster: describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+    DescribeLogDirs: describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+    AlterReplicaLogDirs: alter_replica_log_dirs::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
+    ElectLeaders: elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
+    AlterPartitionReassignments: alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
+    ListPartitionReassignments: list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
 }
 
 /// Client APIs without a rule. They belong to the login, or concern the whole cluster.

@@ -22,7 +22,7 @@ pub(crate) type Sessions = BTreeMap<(BrokerId, i32), Session>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
-    /// The epoch of the next request.
+    /// The epoch of the next request, or 0 for a fetch without a session.
     pub epoch: i32,
     pub uses_topic_ids: bool,
     /// In the order in which they get their share of the response.
@@ -77,7 +77,11 @@ fn take_session(request: &FetchRequest, model: &mut Model, call: &Call) -> Resul
     if !forgets_first {
         forget(&mut partitions);
     }
-    Ok(Session { epoch: request.session_epoch + 1, uses_topic_ids, partitions })
+    if partitions.is_empty() && request.session_epoch > 0 {
+// An emptied session is closed, and the request is served without one.
+return take_session(&FetchRequest { session_epoch: -1, ..request.clone() }, model, call);
+}
+Ok(Session { epoch: request.session_epoch + 1, uses_topic_ids, partitions })
 }
 
 /// Checks a fetch position. Returns the end of the last common epoch if the client's log has diverged.
@@ -196,7 +200,7 @@ impl Rule for FetchRequest {
         check_wait(self, call, used, is_idle)?;
 
         let mut response = FetchResponse::default();
-        if self.session_epoch > 0 && !session.partitions.is_empty() {
+        if session.epoch > 1 {
             // Partitions that returned records move to the end, so that none starves.
             session.partitions.sort_by_key(|it| served.contains(&it.key));
             response.session_id = self.session_id;
