@@ -135,7 +135,7 @@ impl Api {
             if let Request::TxnOffsetCommit(body) = &request.body {
                 let (writer, partition) =
                     (transactions::offsets::writer(request.header.version, body), groups.loaded_partition(image, &body.group_id));
-                return access.is_some_and(|access| !may_commit_offsets(&access, body))
+                return !may_commit_offsets(access.as_ref(), image, body)
                     || self.verifier.admits(cx, image, replicas, conn, writer, partition.into_iter());
             }
             if let Some(access) = &mut access {

@@ -159,13 +159,17 @@ impl Cluster {
 
     /// Commits an offset of `a` for the group `g`, in a transaction of version 2.
     pub(super) fn commit_offset(&mut self, producer: Producer, offset: i64) -> Result<(), E> {
+        self.commit_offset_of(producer, "a", offset)
+    }
+
+    pub(super) fn commit_offset_of(&mut self, producer: Producer, topic: &str, offset: i64) -> Result<(), E> {
         let partition = TxnOffsetCommitRequestPartition { committed_offset: Offset(offset), ..Default::default() };
         let request = TxnOffsetCommitRequest {
             transactional_id: producer.name.to_owned(),
             group_id: "g".to_owned(),
             producer_id: producer.id,
             producer_epoch: producer.epoch,
-            topics: vec![TxnOffsetCommitRequestTopic { name: "a".to_owned(), partitions: vec![partition] }],
+            topics: vec![TxnOffsetCommitRequestTopic { name: topic.to_owned(), partitions: vec![partition] }],
             ..Default::default()
         };
         let node = self.find(0);

@@ -153,6 +153,16 @@ fn offsets_count_when_their_transaction_commits() {
 }
 
 #[test]
+fn a_commit_without_a_valid_offset_begins_no_transaction() {
+    let mut cluster = Cluster::new(&[]);
+    let producer = cluster.init("id", true);
+    cluster.commit_offset(producer, 1).unwrap();
+    let producer = cluster.end(producer, true).unwrap();
+    assert_eq!(cluster.commit_offset_of(producer, "unknown", 2), Err(E::UNKNOWN_TOPIC_OR_PARTITION));
+    assert_eq!(cluster.state("id").unwrap(), "CompleteCommit");
+}
+
+#[test]
 fn a_transaction_completes_although_one_of_its_topics_is_deleted() {
     passes!("a topic is deleted during a transaction");
     let mut cluster = Cluster::new(&[]);

@@ -8,6 +8,7 @@ use crate::broker::api::produce;
 use crate::collections::SortedSet;
 use crate::controller::image::ResourceKind;
 use crate::controller::name;
+use crate::coordinator::Topics;
 use crate::error::ErrorCode;
 use crate::id::Uuid;
 use crate::protocol::Request;
@@ -245,10 +246,17 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
     Ok(())
 }
 
-/// Whether the sender may use this transactional id for this group. The broker asks the transaction coordinator only then.
-pub(crate) fn may_commit_offsets(access: &Access<'_>, body: &TxnOffsetCommitRequest) -> bool {
-    access.allows(Op::WRITE, ResourceType::TRANSACTIONAL_ID, &body.transactional_id)
-        && access.allows(Op::READ, ResourceType::GROUP, &body.group_id)
+/// Whether the request has an offset of an existing partition that the sender may commit. The broker asks the transaction coordinator
+/// only then, because that can begin a transaction.
+pub(crate) fn may_commit_offsets(access: Option<&Access<'_>>, topics: &dyn Topics, body: &TxnOffsetCommitRequest) -> bool {
+    let allows = |operation, resource, name: &str| access.is_none_or(|access| access.allows(operation, resource, name));
+    allows(Op::WRITE, ResourceType::TRANSACTIONAL_ID, &body.transactional_id)
+        && allows(Op::READ, ResourceType::GROUP, &body.group_id)
+        && body.topics.iter().any(|topic| {
+            let count = topics.by_name(&topic.name).map_or(0, |(_, count)| count);
+            topic.partitions.iter().any(|it| (0..count).contains(&it.partition_index.0))
+                && allows(Op::READ, ResourceType::TOPIC, &topic.name)
+        })
 }
 
 fn may_write_somewhere(access: &Access<'_>) -> bool {
