@@ -154,7 +154,13 @@ async fn send_join(client: &mut Client<'_>, to: To, id: &str, version: i16, requ
         }
         await_description(client, id, "a JoinGroup has not arrived").await?;
     }
-    finish_due(client).await
+    finish_due(client).await?;
+    // The empty group may have been deleted with its pending ids. Whether later joins wait must not depend on that.
+    let after = group(client.model(), id);
+    if before.state == State::Empty && after.state != State::Empty && !after.pending.is_empty() {
+        remove_members(client, id, after.pending).await?;
+    }
+    Ok(())
 }
 
 /// Ends the join phase: the pending members leave, and the others rejoin unchanged.
