@@ -110,6 +110,10 @@ struct Brokers {
 }
 
 impl Transport for Brokers {
+    fn client_id(&self) -> String {
+        "klamm".into()
+    }
+
     fn now(&self) -> Now {
         self.clock.now()
     }

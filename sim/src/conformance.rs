@@ -1,5 +1,6 @@
 //! A healthy cluster of three nodes on the mesh, for the sequences of `klamm_spec`.
 
+use crate::actor::ClientId;
 use crate::damage::cluster::Cluster;
 use crate::workload::script::ScriptTransport;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(1200);
 pub(crate) fn simulate<T: 'static>(seed: u64, client: impl AsyncFnOnce(ScriptTransport) -> T + 'static) -> (T, Vec<String>) {
     let mut cluster = Cluster::with_properties(seed, PROPERTIES);
     cluster.sleep(STARTUP);
-    let result = cluster.client_within(LIMIT, async |script| Box::pin(client(ScriptTransport::new(script, 1))).await);
+    let result = cluster.client_within(LIMIT, async |script| Box::pin(client(ScriptTransport::new(script, ClientId(1), 1))).await);
     (result, cluster.mesh.oracle().found())
 }
 

@@ -13,6 +13,9 @@ pub type Endpoint = (String, u16);
 
 /// Access to a real or simulated cluster.
 pub trait Transport {
+    /// The client id in the headers of requests.
+    fn client_id(&self) -> String;
+
     /// The client's time.
     fn now(&self) -> Now;
 

@@ -35,6 +35,10 @@ struct Defective {
 }
 
 impl Transport for Defective {
+    fn client_id(&self) -> String {
+        self.inner.client_id()
+    }
+
     fn now(&self) -> Now {
         self.inner.now()
     }

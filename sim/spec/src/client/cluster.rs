@@ -40,7 +40,7 @@ impl Client<'_> {
     pub(crate) async fn connect(&mut self) -> Outcome {
         let hello = ApiVersionsRequest { client_software_name: "klamm-spec".into(), client_software_version: "1".into() };
         let api_versions = self.unchecked(To::Any, 3, hello.clone()).await?;
-        self.set_cluster(Cluster { api_versions, ..Cluster::default() });
+        self.set_cluster(Cluster { api_versions, client_id: self.transport.client_id(), ..Cluster::default() });
         let api_versions = self.unchecked(To::Any, self.newest(ApiKey::ApiVersions), hello).await?;
         self.find_coordinators().await?;
 

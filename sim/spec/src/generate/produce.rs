@@ -86,7 +86,13 @@ pub(super) fn sequenced(client: &Client<'_>, partition: &TopicPartition, (id, ep
     let new = (client.draw.mostly(next, &[next.plus(1), Sequence(0), Sequence(i32::MAX - 1)]), client.draw.pick(&[1, 2, 3]));
     let repeated = client.draw.any(earlier.iter().take(7)).filter(|_| client.draw.chance(20));
     let (sequence, count) = repeated.map_or(new, |it| (it.base_sequence, it.records));
-    let (builder, identity) = (records(client, &partition.0, count), Identity { id, epoch, sequence });
+    let (mut builder, identity) = (records(client, &partition.0, count), Identity { id, epoch, sequence });
+    // A duplicate has the records of its original.
+    let is_original = |it: &BatchHeader| (it.producer_epoch, it.base_sequence, it.records) == (epoch, sequence, count);
+    if let Some(original) = client.log(partition).written_by(id).iter().find(|it| is_original(&it.header)) {
+        builder = BatchBuilder::new(original.header.compression().unwrap_or_default(), None);
+        original.records.iter().for_each(|it| builder.push(it.timestamp, &it.payload));
+    }
     bytes(&if is_transactional { builder.finish_transactional(identity) } else { builder.finish(identity) })
 }
 

@@ -17,6 +17,8 @@ pub(crate) type Configs = BTreeMap<String, DescribeConfigsResourceResult>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cluster {
     pub id: Option<String>,
+    /// The client id in the headers of this client's requests.
+    pub client_id: String,
     pub brokers: BTreeMap<BrokerId, MetadataResponseBroker>,
     pub api_versions: ApiVersionsResponse,
     /// The configs of the first broker. All brokers are assumed to have the same.

@@ -87,6 +87,8 @@ pub(crate) enum KafkaDefect {
     LookupSeesDeletedRecords,
     /// EndTxn v5 with the previous epoch counts as a retry even if the last transaction did not bump the epoch.
     StaleEndTxnSucceeds,
+    /// Concurrent verifications share one request version, so a client can get the error code meant for an older or newer one.
+    SharedVerificationVersion,
     /// A fetch that races with a write can return records beyond the high watermark or last stable offset that it reports.
     StaleWatermarks,
 }

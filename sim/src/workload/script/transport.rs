@@ -1,6 +1,7 @@
 //! Lets the sequences of `klamm_spec` run as a script.
 
 use super::{PORTS, Script};
+use crate::actor::ClientId;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::time::Now;
 use klamm_spec::{Endpoint, LocalFuture, Transport};
@@ -9,18 +10,23 @@ use std::time::Duration;
 
 pub(crate) struct ScriptTransport {
     script: Script,
+    client: ClientId,
     bootstrap: u32,
     /// Handles without a request in flight.
     idle: RefCell<Vec<Script>>,
 }
 
 impl ScriptTransport {
-    pub(crate) fn new(script: Script, bootstrap: u32) -> Self {
-        Self { script, bootstrap, idle: RefCell::default() }
+    pub(crate) fn new(script: Script, client: ClientId, bootstrap: u32) -> Self {
+        Self { script, client, bootstrap, idle: RefCell::default() }
     }
 }
 
 impl Transport for ScriptTransport {
+    fn client_id(&self) -> String {
+        format!("client-{}", self.client.0)
+    }
+
     fn now(&self) -> Now {
         Now { at: self.script.now(), wall: self.script.wall() }
     }

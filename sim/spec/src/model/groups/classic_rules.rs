@@ -1,7 +1,7 @@
 //! JoinGroup, SyncGroup, Heartbeat, LeaveGroup and DescribeGroups.
 
 use super::classic::{ClassicGroup, Member, Reply, State};
-use super::{CLIENT_ID, Unspecified, client_host, code};
+use super::{Unspecified, client_host, code};
 use crate::model::Model;
 use crate::model::admin::Operation;
 use crate::model::differences::Difference;
@@ -41,13 +41,13 @@ impl Rule for JoinGroupRequest {
             }
             (Some(Reply::Refused(error, member_id)), _) => refusal(error, member_id),
             (Some(Reply::MemberIdRequired), Some(group)) => {
-                let id = new_member_id(group, &None, &actual.member_id);
+                let id = new_member_id(group, &model.cluster.client_id, &None, &actual.member_id);
                 group.pending.push(id.clone());
                 refusal(ErrorCode::MEMBER_ID_REQUIRED, id)
             }
-            (Some(Reply::Joined), Some(group)) => joined(group, call, actual),
+            (Some(Reply::Joined), Some(group)) => joined(group, &model.cluster.client_id, call, actual),
             (Some(Reply::Returned { former_leader }), Some(group)) => {
-                joined(group, call, actual).inspect(|_| group.store()).map(|it| match call.version {
+                joined(group, &model.cluster.client_id, call, actual).inspect(|_| group.store()).map(|it| match call.version {
                     9.. => JoinGroupResponse { skip_assignment: it.leader == it.member_id, ..it },
                     // An older client would compute an assignment if it saw itself as the leader.
                     _ => JoinGroupResponse { leader: former_leader, members: Vec::new(), ..it },
@@ -95,11 +95,11 @@ fn join(request: &JoinGroupRequest, model: &mut Model, call: &Call) -> Result<Op
     reply
 }
 
-fn joined(group: &mut ClassicGroup, call: &Call, actual: &JoinGroupResponse) -> Verdict<JoinGroupResponse> {
+fn joined(group: &mut ClassicGroup, client_id: &str, call: &Call, actual: &JoinGroupResponse) -> Verdict<JoinGroupResponse> {
     let Some(index) = group.members.iter().position(|it| it.last_join == call.id) else {
         return Err(Rejection::Wrong("JoinGroup: the member is no longer in the group".into()));
     };
-    learn_member_id(group, &actual.member_id);
+    learn_member_id(group, client_id, &actual.member_id);
     group.learn_generation(&actual.leader, &actual.protocol_name.clone().unwrap_or_default());
     let listed = |it: &Member| JoinGroupResponseMember {
         member_id: it.id.clone(),
@@ -120,15 +120,15 @@ fn joined(group: &mut ClassicGroup, call: &Call, actual: &JoinGroupResponse) -> 
 }
 
 /// Names the member whose id no response has shown yet. The generator keeps it to one at a time.
-fn learn_member_id(group: &mut ClassicGroup, actual: &str) {
+fn learn_member_id(group: &mut ClassicGroup, client_id: &str, actual: &str) {
     if let Some(index) = group.members.iter().position(|it| it.id.is_empty()) {
-        group.members[index].id = new_member_id(group, &group.members[index].instance.clone(), actual);
+        group.members[index].id = new_member_id(group, client_id, &group.members[index].instance.clone(), actual);
     }
 }
 
 /// A member id is the instance id or the client id, followed by a new UUID.
-fn new_member_id(group: &mut ClassicGroup, instance: &Option<String>, actual: &str) -> String {
-    let prefix = format!("{}-", instance.as_deref().unwrap_or(CLIENT_ID));
+fn new_member_id(group: &mut ClassicGroup, client_id: &str, instance: &Option<String>, actual: &str) -> String {
+    let prefix = format!("{}-", instance.as_deref().unwrap_or(client_id));
     let is_valid = actual.strip_prefix(&prefix).is_some_and(|uuid| uuid.len() == 36) && !group.issued.iter().any(|it| it == actual);
     let id = if is_valid { actual.to_owned() } else { format!("{prefix}<new UUID>") };
     group.issued.push(id.clone());
@@ -205,7 +205,7 @@ impl Rule for DescribeGroupsRequest {
             let actual = entry(&actual.groups, |it| it.group_id == *id);
             let described = match (model.admit_to_group(Operation::Describe, id, call), model.groups.classic.get_mut(id)) {
                 (Err(error_code), _) => DescribedGroup { error_code, ..Default::default() },
-                (Ok(()), Some(group)) => describe(group, &actual),
+                (Ok(()), Some(group)) => describe(group, &model.cluster.client_id, &actual),
                 (Ok(()), None) => {
                     let error_code = code(check(call.version < 6, ErrorCode::GROUP_ID_NOT_FOUND));
                     DescribedGroup { error_code, group_state: "Dead".into(), ..Default::default() }
@@ -223,13 +223,13 @@ impl Rule for DescribeGroupsRequest {
     }
 }
 
-fn describe(group: &mut ClassicGroup, actual: &DescribedGroup) -> DescribedGroup {
-    learn_member_id(group, &entry(&actual.members, |it| !group.issued.contains(&it.member_id)).member_id);
+fn describe(group: &mut ClassicGroup, client_id: &str, actual: &DescribedGroup) -> DescribedGroup {
+    learn_member_id(group, client_id, &entry(&actual.members, |it| !group.issued.contains(&it.member_id)).member_id);
     let protocol_data = if group.state == State::Stable { group.protocol.clone() } else { String::new() };
     let described = |member: &Member| DescribedGroupMember {
         member_id: member.id.clone(),
         group_instance_id: member.instance.clone(),
-        client_id: CLIENT_ID.into(),
+        client_id: client_id.into(),
         client_host: client_host(&entry(&actual.members, |it| it.member_id == member.id).client_host),
         member_metadata: member.metadata(&protocol_data).unwrap_or_default(),
         member_assignment: member.assignment.clone(),

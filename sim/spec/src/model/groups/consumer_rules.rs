@@ -5,7 +5,7 @@
 
 use super::classic::CONSUMER;
 use super::consumer::{ConsumerGroup, JOIN, LEAVE, Member, Partitions, STATIC_LEAVE};
-use super::{CLIENT_ID, Unspecified, client_host, most_voted};
+use super::{Unspecified, client_host, most_voted};
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::Difference;
@@ -259,7 +259,7 @@ fn describe_group(model: &Model, id: &str, actual: &DescribedGroup) -> Result<De
             instance_id: member.instance.clone(),
             rack_id: member.rack.clone(),
             member_epoch: member.epoch,
-            client_id: CLIENT_ID.into(),
+            client_id: model.cluster.client_id.clone(),
             client_host: client_host(&actual.client_host),
             subscribed_topic_names,
             subscribed_topic_regex: Some(String::new()),

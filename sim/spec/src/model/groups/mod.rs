@@ -20,9 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The client id that every transport sends.
-const CLIENT_ID: &str = "klamm";
-
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Groups {
     /// No group is in both maps.

@@ -80,6 +80,9 @@ impl Rule for TxnOffsetCommitRequest {
             let mut partitions: Vec<_> =
                 results.map(|(partition_index, error_code)| TxnOffsetCommitResponsePartition { partition_index, error_code }).collect();
             order_like(&mut partitions, &entry(&actual.topics, |it| it.name == name).partitions, |it| it.partition_index);
+            for (own, shown) in partitions.iter_mut().zip(entry(&actual.topics, |it| it.name == name).partitions) {
+                own.error_code = model.verification_error(own.error_code, shown.error_code);
+            }
             topics.push(TxnOffsetCommitResponseTopic { name, partitions });
         }
         order_like(&mut topics, &actual.topics, |it| it.name.clone());

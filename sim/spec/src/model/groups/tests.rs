@@ -14,7 +14,7 @@ const TOPIC_ID: Uuid = Uuid([1; 16]);
 
 /// One broker, with a topic `t` of two partitions.
 fn checker() -> Checker {
-    let mut cluster = Cluster { group_coordinators: vec![BrokerId(0)], ..Cluster::default() };
+    let mut cluster = Cluster { client_id: "klamm".into(), group_coordinators: vec![BrokerId(0)], ..Cluster::default() };
     cluster.api_versions.finalized_features.push(Default::default());
     let feature = &mut cluster.api_versions.finalized_features[0];
     (feature.name, feature.max_version_level) = ("group.version".into(), 1);

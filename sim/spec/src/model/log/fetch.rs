@@ -78,10 +78,10 @@ fn take_session(request: &FetchRequest, model: &mut Model, call: &Call) -> Resul
         forget(&mut partitions);
     }
     if partitions.is_empty() && request.session_epoch > 0 {
-// An emptied session is closed, and the request is served without one.
-return take_session(&FetchRequest { session_epoch: -1, ..request.clone() }, model, call);
-}
-Ok(Session { epoch: request.session_epoch + 1, uses_topic_ids, partitions })
+        // An emptied session is closed, and the request is served without one.
+        return take_session(&FetchRequest { session_epoch: -1, ..request.clone() }, model, call);
+    }
+    Ok(Session { epoch: request.session_epoch + 1, uses_topic_ids, partitions })
 }
 
 /// Checks a fetch position. Returns the end of the last common epoch if the client's log has diverged.

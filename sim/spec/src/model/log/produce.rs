@@ -157,7 +157,9 @@ impl Append<'_> {
         if !log.begin_verification(header, version >= 12)? {
             return Ok(());
         }
-        self.model.enlist(id, (header.producer_id, header.producer_epoch), (self.topic.to_owned(), index), Enlistment::of(version, 12))?;
+        self.model
+            .enlist(id, (header.producer_id, header.producer_epoch), (self.topic.to_owned(), index), Enlistment::of(version, 12))
+            .map_err(|error| self.model.verification_error(error, self.actual.error_code))?;
         let log = &self.model.partition(self.topic, index).expect("it was found").log;
         if is_lenient
             && header.base_sequence.0 != 0

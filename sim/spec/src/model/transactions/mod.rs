@@ -110,6 +110,12 @@ impl Model {
         result.map_err(without_fenced)
     }
 
+    /// The error to expect from a transactional write, given the one that its own version calls for.
+    pub(crate) fn verification_error(&self, expected: ErrorCode, actual: ErrorCode) -> ErrorCode {
+        let are_alike = [expected, actual].iter().all(|it| [ErrorCode::INVALID_TXN_STATE, ErrorCode::TRANSACTION_ABORTABLE].contains(it));
+        if are_alike && self.tolerates(KafkaDefect::SharedVerificationVersion) { actual } else { expected }
+    }
+
     /// Allows `CONCURRENT_TRANSACTIONS` while the previous transaction is being completed.
     pub(super) fn excuse_markers(&self, id: &str, actual: ErrorCode) -> Verdict {
         if actual == ErrorCode::CONCURRENT_TRANSACTIONS && self.transactions.by_id.get(id).is_some_and(|it| it.has_markers_in_flight) {
