@@ -102,6 +102,10 @@ pub(crate) fn errors(version: i16, response: &Response) -> Vec<ErrorCode> {
 
 /// Changes each byte of a response in turn, and returns the fields in which the model accepts a change.
 pub(crate) fn free_fields(model: &Model, request: &Request, call: &Call, response: &Response) -> BTreeSet<String> {
+    // A response that was retried, or that another state explained, says nothing about this one.
+    if check(&mut model.clone(), request, call, response).is_err() {
+        return BTreeSet::new();
+    }
     let bytes = encoded(call.version, response);
     let accepted = |at: usize| {
         let mut changed = bytes.to_vec();

@@ -7,7 +7,36 @@ use std::cell::Cell;
 use std::time::Duration;
 
 /// The fields in which a broker has a choice, by the end of their paths.
-const FREE_FIELDS: &[&str] = &[];
+const FREE_FIELDS: &[&str] = &[
+    // Texts, addresses and sizes.
+    "error_message",
+    "documentation",
+    "client_host",
+    "controller_id",
+    "partition_size",
+    "total_bytes",
+    "usable_bytes",
+    "log_dir",
+    // Null or empty.
+    "aborted_transactions",
+    // The first response that shows a new id, time or placement.
+    "InitProducerId.producer_id",
+    "Fetch.session_id",
+    "member_id",
+    "topics.topic_id",
+    "log_append_time_ms",
+    "transaction_start_time_ms",
+    "last_timestamp",
+    "coordinator_epoch",
+    "replica_nodes",
+    "isr_nodes",
+    // The next description checks these.
+    "ConsumerGroupHeartbeat.member_epoch",
+    "topic_partitions.topic_id",
+    "topic_partitions.partitions",
+    // A listing may have resources of others.
+    "config_resources.resource_name",
+];
 
 #[test]
 fn a_sequence_passes_and_altered_responses_are_rejected() {

@@ -29,6 +29,8 @@ pub(crate) enum Difference {
     IdleSessionPartitions,
     /// Between transactions, DescribeProducers shows the later timestamp of a producer's last batch and last marker.
     LatestProducerTimestamp,
+    /// If AddPartitionsToTxn has a denied topic, an unknown partition of another topic is reported as not attempted.
+    DenialSkipsPartitions,
     /// A request waits for the markers of the previous transaction instead of failing at once.
     WaitsForMarkers,
     /// InitProducerId with a wrong epoch does not abort the ongoing transaction.

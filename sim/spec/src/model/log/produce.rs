@@ -110,6 +110,7 @@ impl Append<'_> {
         ];
         self.model.first_error(&checks, self.actual.error_code)?;
         let header = header.expect("it was checked");
+        self.forget_attempts(&header);
         let verified = request.transactional_id.iter().filter(|_| header.is_transactional()).try_for_each(|id| self.verify(id, &header));
         let validated = self.validate(&header, bytes);
         if verified.is_err() && self.model.first_error(&[verified, validated.clone().map(drop)], self.actual.error_code) == verified {
@@ -145,15 +146,23 @@ impl Append<'_> {
         Ok(())
     }
 
+    /// Only the leader's open log remembers rejected attempts, so they may be forgotten once the partition or its leader has moved.
+    fn forget_attempts(&mut self, header: &BatchHeader) {
+        let may_forget = self.model.differs(Difference::VerificationPerConnection) || self.call.after_fault;
+        let partition = self.model.partition_mut(self.topic, self.result.index).expect("it was found");
+        let is_outside = !header.is_transactional() && self.actual.error_code == ErrorCode::INVALID_TXN_STATE;
+        let passed_sequence_check = self.actual.base_offset == partition.log.end() || is_outside;
+        if passed_sequence_check && (may_forget || partition.was_moved || partition.leader_epoch.0 > 0) {
+            partition.log.verifications.remove(&header.producer_id);
+        }
+    }
+
     /// Has the coordinator confirm a transaction's first batch in this partition.
     fn verify(&mut self, id: &str, header: &BatchHeader) -> Result<(), ErrorCode> {
         let (index, version, is_lenient) =
             (self.result.index, self.call.version, self.model.differs(Difference::VerificationPerConnection));
         let log = &mut self.model.partition_mut(self.topic, index).expect("it was found").log;
-        let may_forget = is_lenient || self.call.after_fault;
-        if may_forget && self.actual.error_code != ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER {
-            log.verifications.remove(&header.producer_id);
-        }
+
         if !log.begin_verification(header, version >= 12)? {
             return Ok(());
         }

@@ -4,6 +4,7 @@ use super::{NO_PRODUCER, State, without_fenced};
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::cluster::OFFSETS_TOPIC;
+use crate::model::differences::Difference;
 use crate::model::rule::{Call, Rejection, Rule, Verdict, broker_time, check, entry, order_like, require};
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
@@ -54,11 +55,15 @@ impl Rule for AddPartitionsToTxnRequest {
         let result = check(all.iter().all(|(topic, index)| own_error(model, topic, *index).is_none()), ErrorCode::OPERATION_NOT_ATTEMPTED)
             .and(model.coordinates_transaction(call, id))
             .and_then(|()| model.transactions.add(id, (self.v3_and_below_producer_id, self.v3_and_below_producer_epoch), all));
+        let has_denial = self.v3_and_below_topics.iter().any(|it| !model.allows(Operation::Write, Resource::Topic, &it.name));
         let mut topics = Vec::new();
         for topic in &self.v3_and_below_topics {
             let mut results = Vec::new();
             for &partition_index in &topic.partitions {
-                let partition_error_code = error_in(call, 2, own_error(model, &topic.name, partition_index).or(result.err()));
+                let mut own = own_error(model, &topic.name, partition_index);
+                let is_skipped = has_denial && model.topics.contains_key(&topic.name) && model.differs(Difference::DenialSkipsPartitions);
+                own.take_if(|error| is_skipped && *error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+                let partition_error_code = error_in(call, 2, own.or(result.err()));
                 results.push(AddPartitionsToTxnPartitionResult { partition_index, partition_error_code });
             }
             order_like(&mut results, &entry(shown, |it| it.name == topic.name).results_by_partition, |it| it.partition_index);
