@@ -25,6 +25,8 @@ pub(crate) enum Difference {
     InvalidBatchMayNotEnlist,
     /// A partition that is read from disk uses up its whole limit of a fetch's `max_bytes`.
     DiskReadsReserveBytes,
+    /// A Fetch response names the current leader in every version that has the field.
+    EarlyLeaderHint,
     /// A revoked ACL is reported late for an idle partition of a fetch session.
     IdleSessionPartitions,
     /// Between transactions, DescribeProducers shows the later timestamp of a producer's last batch and last marker.

@@ -137,9 +137,10 @@ fn read(
         may_cut: !model.differs(Difference::WholeBatches),
         may_have_rolled: call.after_fault,
     };
+    let names_leader = call.version >= 16 || model.differs(Difference::EarlyLeaderHint);
     let may_be_stale = request.max_wait_ms >= LONG_POLL_MS && model.tolerates(KafkaDefect::StaleWatermarks);
     let Some(partition) = cached.topic.as_ref().and_then(|topic| model.partition_mut(topic, wanted.partition)) else { return Ok(data) };
-    if call.version >= 16 && [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&data.error_code) {
+    if names_leader && [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&data.error_code) {
         data.current_leader = LeaderIdAndEpoch { leader_id: partition.leader, leader_epoch: partition.leader_epoch };
     }
     let (Ok(diverging), log) = (located, &mut partition.log) else { return Ok(data) };
