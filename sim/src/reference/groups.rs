@@ -153,8 +153,14 @@ impl Groups {
         by: &impl Answerer,
     ) -> Verdict {
         let (group, _) = self.of(&request.group_id, asked, by);
-        for (topic, answers) in request.topics.iter().zip(&response.topics) {
-            for (sent, _) in topic.partitions.iter().zip(&answers.partitions).filter(|(_, answer)| answer.error_code.is_none()) {
+        for topic in &request.topics {
+            // Denied topics come last in a response.
+            let same = response
+                .topics
+                .iter()
+                .filter(|it| if topic.name.is_empty() { it.topic_id == topic.topic_id } else { it.name == topic.name });
+            let accepted = same.flat_map(|it| &it.partitions).filter(|it| it.error_code.is_none());
+            for sent in topic.partitions.iter().filter(|sent| accepted.clone().any(|it| it.partition_index == sent.partition_index)) {
                 let (key, offset) = ((by.name(&topic.name, topic.topic_id).to_owned(), sent.partition_index), sent.committed_offset);
                 if !group.offsets.since(asked, &key).skip(1).any(|set| set == Some(&offset)) {
                     return Err(format!(

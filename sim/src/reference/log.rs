@@ -149,8 +149,11 @@ impl Logs {
         response: &ListOffsetsResponse,
         by: &impl Answerer,
     ) -> Verdict {
-        for (topic, answers) in request.topics.iter().zip(&response.topics).filter(|_| request.replica_id.0 == -1) {
-            for (wanted, answer) in topic.partitions.iter().zip(&answers.partitions).filter(|(_, answer)| answer.error_code.is_none()) {
+        for topic in request.topics.iter().filter(|_| request.replica_id.0 == -1) {
+            // Denied topics come last in a response.
+            let answers = response.topics.iter().filter(|it| it.name == topic.name).flat_map(|it| &it.partitions);
+            let answer_for = |index| answers.clone().find(|it| it.partition_index == index && it.error_code.is_none());
+            for (wanted, answer) in topic.partitions.iter().filter_map(|it| Some((it, answer_for(it.partition_index)?))) {
                 let Some(id) = by.partition(&topic.name, Default::default(), wanted.partition_index) else { continue };
                 let is_fresh = wanted.timestamp == LATEST && request.isolation_level == 0 && by.leads(id).is_some();
                 let least = if is_fresh { self.of(id).as_of(asked).end() } else { Offset::UNKNOWN };
