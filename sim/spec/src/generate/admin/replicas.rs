@@ -66,7 +66,9 @@ pub(super) async fn move_to_dir(client: &mut Client<'_>) -> Outcome {
     let dirs = client.call(to.clone(), version, describe.clone()).await?.results;
     let dir = client.draw.pick(&dirs).log_dir;
     let path = client.draw.mostly(dir.clone(), &[format!("{dir}/{}", client.name("missing"))]);
-    let dirs = vec![AlterReplicaLogDir { path, topics: vec![AlterReplicaLogDirTopic { name, partitions: vec![index] }] }];
+    let dirs = vec![AlterReplicaLogDir { path, topics: vec![AlterReplicaLogDirTopic { name: name.clone(), partitions: vec![index] }] }];
     client.send(to.clone(), AlterReplicaLogDirsRequest { dirs }).await?;
-    client.eventually("a replica is moving to another directory", to, version, describe).await.map(drop)
+    client.eventually("a replica is moving to another directory", to, version, describe).await?;
+    // Kafka shows the new directory just before the partition switches to it. A lookup waits for the switch.
+    client.await_high_watermark(&(name, index)).await
 }

@@ -167,7 +167,8 @@ fn join(request: &ConsumerGroupHeartbeatRequest, id: &str, model: &mut Model, gr
         return check(holder == id && model.differs(Difference::RepeatedJoin), ErrorCode::UNRELEASED_INSTANCE_ID);
     }
     let former = group.members.remove(&holder).unwrap_or_default();
-    group.members.insert(id.into(), Member { epoch: JOIN, is_unacknowledged: false, is_unconfirmed: false, ..former });
+    let is_unacknowledged = former.is_unacknowledged && holder == id;
+    group.members.insert(id.into(), Member { epoch: JOIN, is_unacknowledged, is_unconfirmed: false, ..former });
     Ok(())
 }
 
