@@ -8,6 +8,7 @@ use crate::broker::api::produce;
 use crate::collections::SortedSet;
 use crate::controller::image::ResourceKind;
 use crate::controller::name;
+use crate::coordinator::Topics;
 use crate::error::ErrorCode;
 use crate::id::Uuid;
 use crate::protocol::Request;
@@ -22,7 +23,10 @@ pub(super) const TOPIC: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
 const GROUP: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
 const CLUSTER: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
 const TRANSACTION: ErrorCode = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+const INVALID: ErrorCode = ErrorCode::INVALID_REQUEST;
 const UNKNOWN_TOPIC: ErrorCode = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+/// The operation of IncrementalAlterConfigs that needs no value.
+const DELETE_CONFIG: i8 = 1;
 
 /// `Err` denies the whole request.
 pub(crate) type Verdict = Result<(), ErrorCode>;
@@ -51,6 +55,33 @@ macro_rules! configs {
                 allows_configs($access, $operation, (resource.resource_type, &resource.resource_name), code)
             });
         }
+    };
+}
+
+/// The rule of the two APIs that alter configs. A denied resource that is also malformed is reported as malformed.
+macro_rules! alter_configs {
+    ($access:ident, $body:ident, $rejected:ident, |$config:ident| $lacks_value:expr) => {{
+        let mut seen = SortedSet::new();
+        let named = $body.resources.iter().map(|it| (it.resource_type, it.resource_name.clone()));
+        let repeated: SortedSet<_> = named.filter(|it| !seen.insert(it.clone())).collect();
+        let message = Some("The resource or one of its keys is repeated, or a value is null.");
+        reject_unless!($rejected, $body.resources, INVALID, message, |it| {
+            let mut keys = SortedSet::new();
+            let is_malformed = repeated.contains(&(it.resource_type, it.resource_name.clone()))
+                || it.configs.iter().any(|$config| $lacks_value || !keys.insert($config.name.as_str()));
+            let is_allowed = |code| allows_configs($access, Op::ALTER_CONFIGS, (it.resource_type, &it.resource_name), code);
+            !is_malformed || [TOPIC, GROUP, CLUSTER].into_iter().all(is_allowed)
+        });
+        configs!($access, $body, $rejected, Op::ALTER_CONFIGS)
+    }};
+}
+
+/// This error comes before a denial, once for each name.
+macro_rules! reject_repeated_topics {
+    ($rejected:ident, $body:ident) => {
+        let mut seen = SortedSet::new();
+        let repeated: BTreeSet<String> = $body.topics.extract_if(.., |it| !seen.insert(it.name.clone())).map(|it| it.name).collect();
+        reject_unless!($rejected, $body.topics, INVALID, Some("Duplicate topic name."), |topic| !repeated.contains(&topic.name));
     };
 }
 
@@ -84,7 +115,10 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         // Groups.
         Request::FindCoordinator(body) => find_coordinator(access, version, body, rejected)?,
         Request::JoinGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
-        Request::SyncGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
+        Request::SyncGroup(body) => {
+            let names_protocol = version < 5 || (body.protocol_type.is_some() && body.protocol_name.is_some());
+            require(access.group(Op::READ, &body.group_id), if names_protocol { GROUP } else { ErrorCode::INCONSISTENT_GROUP_PROTOCOL })?;
+        }
         Request::Heartbeat(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
         Request::LeaveGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
         Request::ConsumerGroupHeartbeat(body) => {
@@ -95,7 +129,11 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         Request::ConsumerGroupDescribe(body) => {
             reject_unless!(rejected, body.group_ids, GROUP, None, |group| access.group(Op::DESCRIBE, group))
         }
-        Request::DeleteGroups(body) => reject_unless!(rejected, body.groups_names, GROUP, None, |group| access.group(Op::DELETE, group)),
+        Request::DeleteGroups(body) => {
+            let mut seen = SortedSet::new();
+            body.groups_names.retain(|group| seen.insert(group.clone()));
+            reject_unless!(rejected, body.groups_names, GROUP, None, |group| access.group(Op::DELETE, group));
+        }
         Request::OffsetCommit(body) => {
             require(access.group(Op::READ, &body.group_id), GROUP)?;
             for code in [ErrorCode::UNKNOWN_TOPIC_ID, TOPIC] {
@@ -121,10 +159,18 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
         Request::CreateTopics(body) => create_topics(access, body, rejected),
         Request::DeleteTopics(_) if access.allows_cluster(Op::DELETE) => {}
         Request::DeleteTopics(body) => delete_topics(access, body, rejected),
-        Request::CreatePartitions(body) => reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::ALTER, &topic.name)),
+        Request::CreatePartitions(body) => {
+            reject_repeated_topics!(rejected, body);
+            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::ALTER, &topic.name));
+        }
+        Request::DescribeConfigs(body) if body.resources.iter().any(|it| ResourceKind::of(it.resource_type).is_none()) => {
+            return Err(INVALID);
+        }
         Request::DescribeConfigs(body) => configs!(access, body, rejected, Op::DESCRIBE_CONFIGS),
-        Request::AlterConfigs(body) => configs!(access, body, rejected, Op::ALTER_CONFIGS),
-        Request::IncrementalAlterConfigs(body) => configs!(access, body, rejected, Op::ALTER_CONFIGS),
+        Request::AlterConfigs(body) => alter_configs!(access, body, rejected, |config| config.value.is_none()),
+        Request::IncrementalAlterConfigs(body) => {
+            alter_configs!(access, body, rejected, |config| config.value.is_none() && config.config_operation != DELETE_CONFIG)
+        }
 
         // Transactions.
         Request::AddPartitionsToTxn(_) if version >= 4 => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
@@ -200,10 +246,17 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
     Ok(())
 }
 
-/// Whether the sender may use this transactional id for this group. The broker asks the transaction coordinator only then.
-pub(crate) fn may_commit_offsets(access: &Access<'_>, body: &TxnOffsetCommitRequest) -> bool {
-    access.allows(Op::WRITE, ResourceType::TRANSACTIONAL_ID, &body.transactional_id)
-        && access.allows(Op::READ, ResourceType::GROUP, &body.group_id)
+/// Whether the request has an offset of an existing partition that the sender may commit. The broker asks the transaction coordinator
+/// only then, because that can begin a transaction.
+pub(crate) fn may_commit_offsets(access: Option<&Access<'_>>, topics: &dyn Topics, body: &TxnOffsetCommitRequest) -> bool {
+    let allows = |operation, resource, name: &str| access.is_none_or(|access| access.allows(operation, resource, name));
+    allows(Op::WRITE, ResourceType::TRANSACTIONAL_ID, &body.transactional_id)
+        && allows(Op::READ, ResourceType::GROUP, &body.group_id)
+        && body.topics.iter().any(|topic| {
+            let count = topics.by_name(&topic.name).map_or(0, |(_, count)| count);
+            topic.partitions.iter().any(|it| (0..count).contains(&it.partition_index.0))
+                && allows(Op::READ, ResourceType::TOPIC, &topic.name)
+        })
 }
 
 fn may_write_somewhere(access: &Access<'_>) -> bool {
@@ -226,11 +279,7 @@ fn find_coordinator(access: &mut Access<'_>, version: i16, body: &mut FindCoordi
 }
 
 fn create_topics(access: &mut Access<'_>, body: &mut CreateTopicsRequest, rejected: &mut Rejected) {
-    // These errors come before a denial, once for each name.
-    let mut seen = SortedSet::new();
-    let repeated: BTreeSet<String> = body.topics.extract_if(.., |topic| !seen.insert(topic.name.clone())).map(|topic| topic.name).collect();
-    reject_unless!(rejected, body.topics, ErrorCode::INVALID_REQUEST, Some("Duplicate topic name."), |topic| !repeated
-        .contains(&topic.name));
+    reject_repeated_topics!(rejected, body);
     let is_refused_anyway = |topic: &str| topic == name::CLUSTER_METADATA;
     reject_unless!(rejected, body.topics, TOPIC, Some("Authorization failed."), |topic| {
         is_refused_anyway(&topic.name) || access.topic(Op::CREATE, &topic.name)
