@@ -437,6 +437,8 @@ mutants! {
     TornTakenForCorruption = "torn-taken-for-corruption",
     /// A follower deletes its log to copy it again, without reading the only other copy first.
     SourceUnchecked = "source-unchecked",
+    /// A recompressed batch loses its transactional flag, so open and aborted records are served as committed.
+    RecompressionEndsTxn = "recompression-ends-txn",
 }
 
 #[cfg(feature = "sim")]

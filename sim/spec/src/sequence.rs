@@ -4,7 +4,7 @@ use crate::checker::{encoded, errors, free_fields};
 use crate::client::{Client, Exchange, Failure, Outcome};
 use crate::draw::Draw;
 use crate::generate::{self, AREAS, Action};
-use crate::transport::Transport;
+use crate::transport::{LocalFuture, Transport};
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::ApiKey;
 use std::cmp::Reverse;
@@ -54,7 +54,12 @@ impl Sequence {
     }
 
     /// Runs the sequence and cleans up. Its resources are named `klamm-spec-{name}-…`, so `name` must be new to the cluster.
-    pub async fn run(&self, transport: &dyn Transport, name: &str) -> Report {
+    // An unboxed future, and with it most of this crate, would be compiled by each crate that polls it.
+    pub fn run<'a>(&'a self, transport: &'a dyn Transport, name: &'a str) -> LocalFuture<'a, Report> {
+        Box::pin(self.run_and_clean_up(transport, name))
+    }
+
+    async fn run_and_clean_up(&self, transport: &dyn Transport, name: &str) -> Report {
         let mut client = Client::new(transport, name);
         let mut outcome = client.connect().await;
         if outcome.is_ok() {

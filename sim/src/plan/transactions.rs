@@ -24,6 +24,8 @@ pub(crate) struct TransactionKnobs {
     pub(crate) has_rivals: bool,
     /// `transactional.id.expiration.ms`
     pub(crate) id_expiration_ms: u64,
+    /// Whether the brokers recompress the batches.
+    pub(crate) is_recompressed: bool,
 }
 
 impl Plan {
@@ -36,6 +38,7 @@ impl Plan {
             duplicates: *pick(rng, &[0, 10, 40]),
             has_rivals: rng.random(),
             id_expiration_ms: *pick(rng, &[2_000, 604_800_000, 604_800_000]),
+            is_recompressed: rng.random_ratio(1, 3),
         })
     }
 

@@ -168,6 +168,7 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
 fn transaction_topics(plan: &Plan, knobs: &TopicKnobs) -> [NewTopic; 3] {
     let topic = |name: &str, mut configs: Vec<_>, policy: &str| {
         configs.extend([("cleanup.policy", policy.to_owned()), ("message.timestamp.after.max.ms", i64::MAX.to_string())]);
+        configs.extend(plan.transactions().filter(|it| it.is_recompressed).map(|_| ("compression.type", "snappy".to_owned())));
         NewTopic { name: name.to_owned(), partitions: PARTITIONS, replication: plan.replication, configs }
     };
     let kept = || topic_configs(&Plan { trim: None, ..plan.clone() }, knobs);

@@ -5,7 +5,6 @@ use crate::config::TopicConfig;
 use crate::config::topic::TimestampType;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset};
-use crate::probe;
 use crate::time::Timestamp;
 use crate::wire::api::produce::BatchIndexAndErrorMessage;
 use crate::wire::batch::{self, BadBatch, Batch, BatchHeader, Compression};
@@ -14,6 +13,7 @@ use crate::wire::record::BadRecords;
 use crate::wire::scan::{self, Body, Head, Origin, Output, ScanError, finished};
 use crate::wire::structure::{PLAIN_BYTES_MAX, Summary};
 use crate::wire::work::{OverBudget, Work};
+use crate::{mutant, probe};
 
 /// The rejection of one partition's batch.
 #[derive(Clone, Debug)]
@@ -139,7 +139,7 @@ impl Rules<'_> {
         };
         let output = Output { codec, level, bytes_max: self.config.max_message_bytes as usize };
         let sent = batch.header();
-        let attributes = codec.bits() | sent.attributes & TRANSACTIONAL_BIT;
+        let attributes = codec.bits() | if mutant!(RecompressionEndsTxn) { 0 } else { sent.attributes & TRANSACTIONAL_BIT };
         let mut header = BatchHeader { attributes, leader_epoch: LeaderEpoch(-1), max_timestamp: Timestamp::NONE, ..*sent };
         let records = scan::rewrite(batch, output, work, |head| {
             let time = head.timestamp(sent);
