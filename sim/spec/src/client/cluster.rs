@@ -41,7 +41,7 @@ impl Client<'_> {
         let hello = ApiVersionsRequest { client_software_name: "klamm-spec".into(), client_software_version: "1".into() };
         let api_versions = self.unchecked(To::Any, 3, hello.clone()).await?;
         self.set_cluster(Cluster { api_versions, client_id: self.transport.client_id(), ..Cluster::default() });
-        let api_versions = self.unchecked(To::Any, self.newest(ApiKey::ApiVersions), hello).await?;
+
         self.find_coordinators().await?;
 
         let topic = CreatableTopic { name: self.barrier_topic(), num_partitions: 1, replication_factor: -1, ..Default::default() };
@@ -50,6 +50,8 @@ impl Client<'_> {
         let first = self.brokers()[0];
         let broker_configs = self.configs(first, BROKER_RESOURCE, first.to_string(), None).await?;
         let topic_defaults = self.configs(first, TOPIC_RESOURCE, self.barrier_topic(), None).await?;
+        // A broker that has just started may not know the finalized features yet. One that knows the new topic does.
+        let api_versions = self.unchecked(To::Broker(first), self.newest(ApiKey::ApiVersions), hello).await?;
         let quotas = self.unchecked(To::Any, 0, DescribeClientQuotasRequest::default()).await?;
         let is_generated = |name: &Option<String>| name.as_ref().is_some_and(|name| name.starts_with(NAMESPACE));
         let has_quotas = quotas.entries.is_none_or(|all| all.iter().any(|it| !it.entity.iter().any(|it| is_generated(&it.entity_name))));
