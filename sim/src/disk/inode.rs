@@ -182,11 +182,26 @@ impl Inode {
         was_rotten
     }
 
+    /// A batch that is durable in the journal can still be an unsynced write of its segment.
     fn flip(&mut self, at: u64, mask: u8) {
-        for bytes in [&mut self.durable, &mut self.seen] {
+        let writes = self.unsynced.iter_mut().filter_map(|(_, change)| match change {
+            Change::Write { at: start, bytes } => Some((bytes, at.checked_sub(*start)?)),
+            Change::SetLen(_) => None,
+        });
+        for (bytes, at) in writes.chain([(&mut self.durable, at), (&mut self.seen, at)]) {
             if let Some(byte) = bytes.get_mut(at as usize) {
                 *byte ^= mask;
             }
         }
     }
+}
+
+#[test]
+fn a_bit_that_flips_before_a_sync_is_still_flipped_after_a_power_loss() {
+    let mut inode = Inode::default();
+    inode.write(1, vec![1, 1]);
+    inode.rot(2, 4);
+    inode.synced(inode.changes(), false);
+    inode.crash(|| unreachable!("all is synced"));
+    assert_eq!([inode.bytes().to_vec(), inode.written_bytes()], [[0, 1, 5], [0, 1, 1]]);
 }
