@@ -79,14 +79,15 @@ impl Folder {
         missing.map_or(Ok(()), |aborted| Err(format!("has no index entry for the transaction aborted at offset {}", aborted.last)))
     }
 
-    /// A truncation may go back to any snapshot.
+    /// A truncation may go back to any snapshot, or to the start of the first segment.
     fn has_old_producers(&self) -> Verdict {
         let first = self.files(".log").into_keys().next().unwrap_or_default();
-        let snapshots: Vec<Producers> = self.files(".snapshot").into_values().filter_map(|bytes| Producers::decode(bytes).ok()).collect();
-        let newest = snapshots.last().ok_or("has no producer snapshot")?;
-        let mut old =
-            newest.ids().filter(|id| newest.get(*id).and_then(|it| it.batches.back()).is_some_and(|last| last.last_offset < first));
-        let missing = old.find(|id| snapshots.iter().any(|snapshot| snapshot.get(*id).is_none()));
-        missing.map_or(Ok(()), |id| Err(format!("has a snapshot without producer {}, whose batches are deleted", id.0)))
+        let decoded = self.files(".snapshot").into_iter().filter_map(|(at, bytes)| Some((at, Producers::decode(bytes).ok()?)));
+        let snapshots: SortedMap<Offset, Producers> = decoded.collect();
+        let (_, newest) = snapshots.last_key_value().ok_or("has no producer snapshot")?;
+        let deleted_batch = |of: &Producers, id| of.get(id)?.batches.iter().rfind(|batch| batch.last_offset < first).copied();
+        let is_kept = |id, batch| snapshots.contains_key(&first) && snapshots.values().all(|it| deleted_batch(it, id) == Some(batch));
+        let missing = newest.ids().find(|id| deleted_batch(newest, *id).is_some_and(|batch| !is_kept(*id, batch)));
+        missing.map_or(Ok(()), |id| Err(format!("would forget the deleted batches of producer {} in a truncation", id.0)))
     }
 }

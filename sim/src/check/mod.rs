@@ -4,6 +4,7 @@
 mod access;
 mod answers;
 pub(crate) mod at_rest;
+mod catch_up;
 mod claims;
 mod clients;
 mod compacted;
@@ -11,6 +12,7 @@ mod copies;
 pub(crate) mod corruption;
 mod epochs;
 mod following;
+mod markers;
 mod producer_ids;
 mod quorum;
 mod replica;
@@ -32,7 +34,7 @@ use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::controller::image::{Resource, ResourceKind};
 use klamm_core::controller::{Image, directory};
-use klamm_core::id::{BrokerId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
+use klamm_core::id::{BrokerId, LeaderEpoch, LogId, Offset, ProducerId, Ticket, Uuid};
 use klamm_core::invariant::{self, Given, Rising, Verdict};
 use klamm_core::partition::isr::Isr;
 use klamm_core::partition::leader::Leader;
@@ -79,6 +81,7 @@ struct Seen {
     /// Producer snapshots on their way there.
     snapshots: SortedMap<Ticket, epochs::Snapshot>,
     switches: SortedMap<Ticket, copies::Switch>,
+    decisions: SortedMap<ProducerId, markers::Decision>,
     /// Logs that are on their way to begin anew.
     restarting: SortedMap<Ticket, PartitionId>,
     /// Logs that are being cleaned.
@@ -280,7 +283,10 @@ impl Oracle {
         }
         match effect {
             Effect::Close { conn, .. } => self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn)),
-            Effect::Note { text, .. } => self.see_note(node, text),
+            Effect::Note { text, .. } => {
+                self.see_note(node, text);
+                self.see_kept_log(node, view, text);
+            }
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
                 clients::fetched(view, fetch).for_each(|verdict| self.judge(node, verdict));
@@ -290,6 +296,7 @@ impl Oracle {
                 self.judge(node, verdict);
             }
             Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => self.judge(node, claims::assigns(view, told)),
+            Effect::Call { body: Request::WriteTxnMarkers(request), .. } => self.see_markers(node, view, request),
             Effect::Halt { why: Halt::Stopped } if !self.seen(node).has_failed => {
                 self.seen(node).stopped = view.partitions().filter_map(|p| Some((p.id, p.open_log()?.start()))).collect();
             }
@@ -315,9 +322,13 @@ impl Oracle {
             }
             StoreOp::Append { log, batches, .. } => {
                 if let Some(partition) = view.by_log(*log) {
-                    let replica = seen.replicas.entry(partition.id).or_default();
+                    self.see_decisions(node, partition, batches);
                     let kind = Kind::of(partition);
-                    replica.append(batches, kind);
+                    if kind == Kind::Compacted {
+                        let verdict = self.see_catch_up(node, view, partition, batches);
+                        self.judge(node, verdict);
+                    }
+                    self.seen(node).replicas.entry(partition.id).or_default().append(batches, kind);
                     if let Some(first) = batches.first().filter(|_| kind == Kind::Metadata) {
                         let verdict = self.see_changes(node, partition, first.header().base_offset);
                         self.judge(node, verdict);
@@ -419,6 +430,7 @@ impl Oracle {
             seen.saving.clear();
             seen.snapshots.clear();
             seen.switches.clear();
+            seen.decisions.clear();
             seen.restarting.clear();
             seen.cleaning.clear();
             seen.applied = Offset(-1);
@@ -553,6 +565,7 @@ impl Oracle {
         }
         let before = truth.high;
         truth.compare(replica, high, led)?;
+        replica.catch_up.on_replicated(high.min(replica.durable));
         let committed = || truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
         if partition.id == View::METADATA {
             committed().for_each(|batch| self.access.on_committed(batch));

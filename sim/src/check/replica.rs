@@ -1,5 +1,6 @@
 //! What is known of one replica: every batch that its log holds, as it was given to the store, and the log's watermarks.
 
+use super::catch_up::CatchUp;
 use super::compacted::Tombstones;
 use crate::by_offset::ByOffset;
 use klamm_core::collections::SortedMap;
@@ -106,6 +107,7 @@ pub(super) struct Replica {
     pub(super) compared: Offset,
     /// Of a compacted log.
     pub(super) tombstones: Tombstones,
+    pub(super) catch_up: CatchUp,
 }
 
 impl Replica {

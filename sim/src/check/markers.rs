@@ -1,0 +1,52 @@
+//! A transaction coordinator sends markers only after its decision is committed. Otherwise its successor could decide differently.
+
+use super::Oracle;
+use crate::reference::records_of;
+use klamm_core::broker::View;
+use klamm_core::id::{LeaderEpoch, Offset};
+use klamm_core::partition::{Partition, PartitionId, TRANSACTIONS_TOPIC};
+use klamm_core::wire::api::write_txn_markers::WriteTxnMarkersRequest;
+use klamm_core::wire::batch::Batch;
+use klamm_core::wire::records::transaction;
+
+/// `PrepareCommit` and `PrepareAbort` in the transaction log.
+const PREPARE_STATES: [i8; 2] = [2, 3];
+
+/// The record with a coordinator's latest decision for a producer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Decision {
+    partition: PartitionId,
+    epoch: LeaderEpoch,
+    offset: Offset,
+}
+
+impl Decision {
+    fn is_uncommitted(self, partition: &Partition) -> bool {
+        partition.leader().is_some_and(|leader| leader.epoch == self.epoch && leader.high() <= self.offset)
+    }
+}
+
+impl Oracle {
+    /// A node appends batches to any log.
+    pub(super) fn see_decisions(&mut self, node: u32, partition: &Partition, batches: &[Batch]) {
+        let Some(leader) = partition.leader().filter(|_| &*partition.topic == TRANSACTIONS_TOPIC) else { return };
+        for record in batches.iter().flat_map(records_of) {
+            if let Ok((_, Some(state))) = transaction::decode(&record.payload)
+                && PREPARE_STATES.contains(&state.transaction_status)
+            {
+                let decision = Decision { partition: partition.id, epoch: leader.epoch, offset: record.offset };
+                self.seen(node).decisions.insert(state.producer_id, decision);
+            }
+        }
+    }
+
+    /// Only the first markers after a decision are checked, since it stays committed.
+    pub(super) fn see_markers(&mut self, node: u32, view: View<'_>, request: &WriteTxnMarkersRequest) {
+        for producer in request.markers.iter().map(|marker| marker.producer_id) {
+            let decision = self.seen(node).decisions.remove(&producer);
+            if decision.is_some_and(|it| view.partition(it.partition).is_some_and(|partition| it.is_uncommitted(partition))) {
+                self.judge(node, Err(format!("sent the markers of producer {} before their decision was committed", producer.0)));
+            }
+        }
+    }
+}
