@@ -5,7 +5,7 @@ use super::ledger::{Consumer, Fate, Ledger};
 use super::targets::{Flip, Target};
 use crate::workload::script::{Outcome, Script, produce_request, require, require_ok};
 use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::id::{BrokerId, PartitionIndex, Sequence};
+use klamm_core::id::{BrokerId, Offset, PartitionIndex, Sequence};
 use klamm_core::log::Log;
 use klamm_core::partition::{OFFSETS_TOPIC, Partition, TRANSACTIONS_TOPIC};
 use klamm_core::time::Timestamp;
@@ -53,6 +53,8 @@ pub(super) struct Case {
     pub(super) target: Option<Target>,
     pub(super) flip: Option<Flip>,
     pub(super) ledger: Ledger,
+    /// The end of the records that the lagging node had when it stopped.
+    pub(super) lagging_end: Offset,
     /// Its leaders since the damage.
     pub(super) leaders: BTreeSet<u32>,
     /// The first failure on each node.

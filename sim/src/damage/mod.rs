@@ -60,7 +60,10 @@ impl Trial {
         let shared = Target::all().into_iter().filter(|target| target.exists != Exists::InTransactionalLogs);
         let (covered, mut shared): (Vec<_>, Vec<_>) = shared.partition(Target::is_under_batch_checksum);
         shared.push(covered[turns.start % covered.len()].clone());
-        of_partitions.chain(turns.zip(shared).map(|(turn, target)| Self::of_shared(seed, turn, target))).collect()
+        of_partitions
+            .chain(turns.zip(shared).map(|(turn, target)| Self::of_shared(seed, turn, target)))
+            .chain([Self::of_sole_leader(seed), Self::of_sole_controller(seed)])
+            .collect()
     }
 
     fn of_partitions(seed: u64, turn: usize, state: State, leader: u32) -> Self {
@@ -72,6 +75,18 @@ impl Trial {
         }
         let name = format!("{state:?}-{}", if leader == VICTIM { "leader" } else { "follower" }).to_lowercase();
         Self { seed, name, first: FIRSTS[turn % FIRSTS.len()], state, cells, shared: None }
+    }
+
+    fn of_sole_leader(seed: u64) -> Self {
+        let targets = Target::all().into_iter().filter(|target| target.kind == ".log");
+        let cells = targets.flat_map(|target| TOPICS.map(|topic| (topic, VICTIM, Some(target.clone())))).collect();
+        Self { seed, name: "sole-leader".to_owned(), first: First::UncleanFollower, state: State::Running, cells, shared: None }
+    }
+
+    fn of_sole_controller(seed: u64) -> Self {
+        let shared = Target::all().into_iter().find(|target| target.field == "records");
+        let cells = TOPICS.map(|topic| (topic, VICTIM, None)).into();
+        Self { name: "sole-controller".to_owned(), cells, shared, ..Self::of_sole_leader(seed) }
     }
 
     fn of_shared(seed: u64, turn: usize, target: Target) -> Self {
@@ -92,8 +107,8 @@ impl Trial {
         let mut cases: Vec<Case> = Vec::new();
         for (topic, preferred_leader, target) in self.cells.iter().cloned() {
             let index = cases.iter().rfind(|case| case.topic == topic).map_or(0, |case| case.name.1 + 1);
-            let (flip, ledger, leaders, failures) = Default::default();
-            cases.push(Case { topic, name: (topic.name, index), preferred_leader, target, flip, ledger, leaders, failures });
+            let (flip, ledger, lagging_end, leaders, failures) = Default::default();
+            cases.push(Case { topic, name: (topic.name, index), preferred_leader, target, flip, ledger, lagging_end, leaders, failures });
         }
         let (mut rng, shared) = (rng::stream(self.seed, &self.name), self.shared.clone());
         let mut scenario = Scenario {

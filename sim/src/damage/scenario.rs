@@ -42,6 +42,8 @@ pub(super) enum First {
     Follower,
     Cleanup,
     Consumer,
+    /// A follower that may have lost the ends of its logs, while the damaged leader is alone in the ISR.
+    UncleanFollower,
 }
 
 pub(super) struct Scenario {
@@ -59,7 +61,11 @@ impl Scenario {
     pub(super) fn run(&mut self) -> Outcome {
         let mut clients = self.prepare()?;
         self.damage()?;
-        self.use_damaged_replicas()?;
+        if self.first == First::UncleanFollower {
+            self.follow_sole_leader()?;
+        } else {
+            self.use_damaged_replicas()?;
+        }
         self.scrub()?;
         self.verify(&mut clients)?;
         self.check_reports()
@@ -79,6 +85,7 @@ impl Scenario {
         self.await_serving(&NODES)?;
         self.require("a new leader epoch", &NODES, is_in_sync);
         self.elect_preferred_leaders()?;
+        self.cases.iter_mut().for_each(|case| case.lagging_end = case.ledger.end());
         self.cluster.stop(LAGGING)?;
         // Compaction keeps the last five batches of a producer in the sealed segments, so fewer rounds would leave no gap.
         (0..4).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
@@ -112,7 +119,9 @@ impl Scenario {
             let Some(target) = &case.target else { continue };
             let folder = format!("{}-{}/", case.name.0, case.name.1);
             let first_fresh = format!("{folder}{:020}", FIRST_FRESH.0);
-            let flip = target.flip(node, |path| path.starts_with(&folder) && *path > *first_fresh, rng);
+            let end = format!("{folder}{:020}", if self.first == First::UncleanFollower { case.lagging_end.0 } else { i64::MAX });
+            let is_wanted = |path: &str| path.starts_with(&folder) && *path > *first_fresh && (target.kind != ".log" || *path < *end);
+            let flip = target.flip(node, is_wanted, rng);
             case.flip = Some(flip.ok_or(format!("{folder} has no {} file", target.kind))?);
         }
         if let Some(target) = &self.shared {
@@ -236,6 +245,26 @@ impl Scenario {
         self.await_serving(&[INTACT])?;
         self.attempt(&[INTACT], is_in_sync);
         Ok(())
+    }
+
+    /// The follower would re-replicate its compacted logs, but has the only intact copy of their oldest records that is online.
+    fn follow_sole_leader(&mut self) -> Outcome {
+        self.cluster.stop(INTACT)?;
+        for disk in self.cluster.mesh.node(LAGGING).disks() {
+            ["broker-epoch", ".kafka_cleanshutdown"].into_iter().for_each(|path| disk.take_away(path));
+        }
+        self.cluster.start(LAGGING);
+        self.await_serving(&[LAGGING])?;
+        self.wait(TIMEOUT / 2, &[LAGGING], is_in_sync);
+        let phase = "after following the sole leader";
+        let consumers = consume(&mut self.cluster, &mut self.cases, LAGGING, WHOLE_LOG, phase);
+        for (case, mut consumer) in self.cases.iter_mut().zip(consumers) {
+            consumer.skip_to(&case.ledger, case.lagging_end).unwrap_or_else(|what| case.fail(LAGGING, format!("{phase}: {what}")));
+        }
+        self.cluster.start(INTACT);
+        self.await_serving(&[INTACT])?;
+        self.attempt(&[INTACT], is_in_sync);
+        self.clean_up()
     }
 
     fn clean_up(&mut self) -> Outcome {
