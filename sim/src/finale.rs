@@ -27,6 +27,9 @@ const OUTAGE_LIMIT: u64 = 200 * SECOND;
 
 /// What the finale needs of a runner.
 pub(crate) trait Tier {
+    /// Whether its nodes run the production driver.
+    const HAS_DRIVER: bool = false;
+
     fn now(&self) -> u64;
     fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T;
     /// Runs until then. Returns false once there is a violation.
@@ -86,6 +89,9 @@ impl<T: Tier> Finale<'_, T> {
         }
         if self.rng.random_ratio(1, 3) {
             self.tier.misuse_sockets(self.entry).await;
+            if T::HAS_DRIVER {
+                self.play(&[(22, scenarios::TIMERS)]).await?;
+            }
         }
         self.rest().await?;
         if self.rng.random_ratio(1, 5) {

@@ -16,6 +16,8 @@ const FOR_GOOD: u64 = 1_000 * SECOND;
 const COMING_BACK: u64 = 20 * SECOND;
 
 impl Tier for Runner {
+    const HAS_DRIVER: bool = true;
+
     fn now(&self) -> u64 {
         Self::now(self)
     }

@@ -14,6 +14,7 @@ mod quotas;
 mod silent_follower;
 mod single_replica;
 mod stale_peers;
+mod timers;
 mod transaction;
 mod wide_topic;
 
@@ -70,6 +71,8 @@ pub(crate) const SETUP: Scenario = Scenario("setup", |cluster| Box::pin(set_up(c
 pub(crate) const AGEING: Scenario = scenario!(ageing);
 /// Runs alone, because it fills a broker.
 pub(crate) const LIMITS: Scenario = scenario!(limits);
+/// Runs alone, because other requests would wake the node.
+pub(crate) const TIMERS: Scenario = scenario!(timers);
 /// Runs just after a broker has become unreachable for the others.
 pub(crate) const SILENT_FOLLOWER: Scenario = scenario!(silent_follower);
 
