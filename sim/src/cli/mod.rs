@@ -18,7 +18,8 @@ mod tapes;
 use crate::chance::Chance;
 use crate::outcome::{Outcome, rule_of};
 use crate::plan::current::Plan;
-use crate::plan::{NODES_MAX, Profile, Traffic};
+use crate::plan::profile::Profile;
+use crate::plan::{NODES_MAX, Traffic};
 use crate::report::Recorder;
 use crate::run;
 use crate::tape::current::Tape;
@@ -157,7 +158,7 @@ struct How {
     /// Number of nodes; 0 lets the seed choose.
     #[arg(long, default_value_t = 0, value_parser = nodes())]
     nodes: u32,
-    /// Focus on one area: from each block of 32 seeds, run the one that exercises it most.
+    /// Focus on one area: from each block of consecutive seeds, run the one that exercises it most.
     #[arg(long, default_value = "general")]
     profile: Profile,
     /// Client load.

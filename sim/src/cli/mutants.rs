@@ -3,7 +3,8 @@
 use super::sweep::{run_all, run_through};
 use super::{How, Job, Tier, replay_line, word};
 use crate::damage::Trial;
-use crate::plan::{Profile, Traffic};
+use crate::plan::Traffic;
+use crate::plan::profile::Profile;
 use klamm_core::collections::SortedMap;
 use klamm_core::probe::Mutation;
 use std::process::ExitCode;
@@ -29,13 +30,14 @@ const IN_THE_DRIVER: [Mutation; 6] = [
 ];
 
 /// Bugs that need a certain bit to flip. They are searched for in the trials of the damage matrix whose names contain the text.
-const IN_THE_MATRIX: [(Mutation, &str); 6] = [
+const IN_THE_MATRIX: [(Mutation, &str); 7] = [
     (Mutation::GapUnverified, "running-leader"),
     (Mutation::RottenEpochTaken, "running-leader"),
     (Mutation::TimeIndexTrusted, "stopped-leader"),
     (Mutation::ScrubEndsEarly, "running-follower"),
-    (Mutation::CorruptMetadataSent, ".log-attributes"),
+    (Mutation::CorruptMetadataSent, "sole-controller"),
     (Mutation::JournalChecksumIgnored, "journal-after-kill"),
+    (Mutation::SourceUnchecked, "sole-leader"),
 ];
 
 /// How a bug was found.
@@ -138,12 +140,14 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => Profile::Consumers,
         M::EpochBumpKeepsSeq | M::AlterpartNoEpoch | M::LedForgotten => Profile::Network,
         M::StartForgotten | M::FormerLifeLeads | M::StoppedBrokerUnusable => Profile::Restarts,
-        M::MoveForgetsAborts | M::MoveForgetsProducers | M::MoveWhileCompacting | M::CatchUpMissesTombstones => Profile::Moves,
-        M::MoveEndsEarly | M::CatchUpForgotten => Profile::Moves,
+        M::MoveForgetsAborts | M::MoveEndsEarly => Profile::Moves,
+        M::MoveForgetsProducers | M::MoveWhileCompacting => Profile::Copies,
+        M::CatchUpMissesTombstones | M::CatchUpForgotten => Profile::CatchUps,
         M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored => Profile::Spoilt,
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
         M::AbortIndexTrusted => Profile::Spoilt,
+        M::ProduceTimeoutLate => Profile::Timeouts,
         M::DivergedForEver => Profile::Unclean,
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
         _ => Profile::General,
@@ -168,7 +172,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::SettingsOutlive | M::EmptiedExpires | M::LivingDeleted | M::LookupTakenForNone => 1,
         M::LateEndTxn | M::LateProduce | M::InitPidNoAbort | M::ReadPastLso | M::AbortIndexStopsEarly | M::AbortIndexTrusted => 1,
         M::SnapshotForgetsOpenTxn | M::MarkerRemovedEarly | M::CleanPastLso => 1,
-        M::FrameChargedAtOnce | M::ConnectionLeaks | M::WindowLeaks | M::IdleNeverClosed => 1,
+        M::FrameChargedAtOnce | M::ConnectionLeaks | M::WindowLeaks | M::IdleNeverClosed | M::TimerNotAdvanced => 1,
         M::DeletedFilesStayOpen | M::DescriptorsUnbounded | M::FetchWaitHalved | M::ProducerExpiryEarly => 1,
         M::ProducersCountedOnce | M::LimitsReadOnce | M::MarkersLimited | M::MarkersNeverEvicted => 1,
         M::WritersEvicted | M::RejectedBatchOvertaken => 1,

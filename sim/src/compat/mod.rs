@@ -7,4 +7,5 @@ pub(crate) mod faults;
 pub(crate) mod group;
 pub mod line;
 mod node;
+pub(crate) mod profile;
 pub mod solo;

@@ -4,15 +4,18 @@
 //! that seed alone, and no plan comes about that the atlas does not allow.
 
 use super::current::{Fault, Plan};
+use super::{MS, SECOND};
 use clap::ValueEnum;
 use klamm_core::config::Durability;
 
 /// Of so many seeds one is taken.
 const OF: u64 = 32;
+/// The same for a profile that needs several independent features in one plan.
+const OF_COMBINED: u64 = 2_048;
 
 /// A matter to look into.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Profile {
+pub(crate) enum Profile {
     /// Every seed, in order.
     #[default]
     General,
@@ -50,17 +53,24 @@ pub enum Profile {
     Rejoins,
     /// Corrupt or missing indexes, snapshots and checkpoints at startup.
     Spoilt,
+    /// Log directory moves during compaction, retention and transactions.
+    Copies,
+    /// Restarts and leader changes while a broker slowly re-replicates compacted logs.
+    CatchUps,
+    /// Writes that time out because a silent follower stays in the ISR.
+    Timeouts,
 }
 
 impl Profile {
     /// The seed that it runs as its `number`th, from 0, of clusters of `nodes` nodes.
     #[must_use]
-    pub fn seed(self, number: u64, nodes: u32) -> u64 {
+    pub(crate) fn seed(self, number: u64, nodes: u32) -> u64 {
         if self == Self::General {
             return number;
         }
-        let first = number.saturating_mul(OF);
-        let of_all = (first..first.saturating_add(OF)).rev();
+        let block = if matches!(self, Self::Copies | Self::CatchUps) { OF_COMBINED } else { OF };
+        let first = number.saturating_mul(block);
+        let of_all = (first..first.saturating_add(block)).rev();
         of_all.max_by_key(|seed| self.weight(&Plan::general(*seed).on(nodes))).expect("there are some")
     }
 
@@ -72,6 +82,12 @@ impl Profile {
             Self::Groups if plan.groups.is_empty() => return 0,
             Self::Groups => plan.groups.iter().map(|group| group.members as usize).sum(),
             Self::Consumers => plan.groups.iter().filter(|group| group.consumer.is_some()).map(|group| group.members as usize - 1).sum(),
+            // Heavy traffic makes these runs very slow.
+            Self::Copies | Self::CatchUps if !plan.is_light => return 0,
+            Self::Copies => moves_during_cleanup(plan),
+            Self::CatchUps => interrupted_catch_ups(plan),
+            Self::Timeouts if plan.session_ms.min(plan.lag_ms) < 9_000 || plan.security().is_some() => return 0,
+            Self::Timeouts => doubled_by(&[plan.is_light, plan.quorum.is_none()]),
             Self::FullDisks => faults * usize::from(plan.recall > 0),
             Self::Moves => {
                 let changes = [plan.reassign, plan.move_dirs, plan.minimum, plan.quorum.map(|quorum| quorum.every)];
@@ -131,7 +147,7 @@ impl Profile {
             Self::Directories => matches!(fault, F::BreakDisk { .. } | F::LoseSecondDisk { .. }),
             Self::Returns => matches!(fault, F::BreakDisk { .. }),
             Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. }),
-            Self::Consumers => false,
+            Self::Consumers | Self::Copies | Self::CatchUps | Self::Timeouts => false,
             Self::Rot => matches!(fault, F::Rot { misreads: 0, .. }),
             Self::PageCache => matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. }),
             Self::Spoilt => matches!(fault, F::Spoil { .. }),
@@ -150,6 +166,37 @@ fn may_lead_with_less(plan: &Plan) -> bool {
     let deletes = plan.trim.is_some_and(|trim| trim.every.is_some());
     let is_written = plan.producers.iter().any(|knobs| !knobs.idempotent);
     plan.relay > 0 && deletes && is_written && plan.topics.last().is_some_and(|topic| topic.unclean && topic.replication > 1)
+}
+
+/// Each condition that holds doubles the weight.
+fn doubled_by(conditions: &[bool]) -> usize {
+    1 << conditions.iter().filter(|holds| **holds).count()
+}
+
+fn moves_during_cleanup(plan: &Plan) -> usize {
+    let Some((knobs, every)) = plan.compaction.zip(plan.move_dirs) else { return 0 };
+    let has_retention = plan.trim.is_some_and(|trim| trim.retention.is_some());
+    let (is_slow, has_transactions) = (plan.throttle.is_some(), plan.transactions().is_some());
+    doubled_by(&[every <= SECOND, is_slow, has_retention, has_transactions, knobs.segment_bytes <= 1_000, knobs.backoff_ms <= 500])
+}
+
+/// Counts the restarts that closely follow a loss of replicas.
+fn interrupted_catch_ups(plan: &Plan) -> usize {
+    let Some(knobs) = plan.compaction.filter(|knobs| knobs.segment_bytes <= 1_000) else { return 0 };
+    let is_loss = |fault: Fault| match plan.durability {
+        Durability::PageCache if fault.takes_power() => true,
+        Durability::PageCache | Durability::Fsync => {
+            matches!(fault, Fault::Wipe { .. }) || (matches!(fault, Fault::WipeVoter { .. }) && plan.controllers == 0)
+        }
+    };
+    let follows_loss = |at: u64| {
+        let registered = |lost: u64| lost + plan.session_ms * MS + SECOND;
+        plan.faults.iter().any(|(lost, fault)| is_loss(*fault) && (registered(*lost)..registered(*lost) + 8 * SECOND).contains(&at))
+    };
+    let restarts_many = |fault: &Fault| matches!(fault, Fault::Rolling { .. } | Fault::KillMany { .. });
+    let restarts = plan.faults.iter().filter(|(at, fault)| restarts_many(fault) && follows_loss(*at)).count();
+    let throttles = [plan.throttle.is_some(), plan.throttle.is_some_and(|rate| rate < 1_000)];
+    restarts * doubled_by(&throttles) * doubled_by(&[knobs.segment_bytes < 1_000, knobs.retention_ms.is_none()])
 }
 
 #[cfg(test)]
