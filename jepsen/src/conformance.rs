@@ -58,7 +58,7 @@ impl Conformance {
         let connector = self.command_config.as_deref().map(Connector::from_file).transpose()?.unwrap_or_default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| format!("cannot start: {e}"))?;
         runtime.block_on(async {
-            [SignalKind::interrupt(), SignalKind::terminate()].into_iter().try_for_each(watch)?;
+            [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].into_iter().try_for_each(watch)?;
             let brokers = Brokers { bootstrap: self.bootstrap_server.clone(), connector, clock: Clock::new(), idle: RefCell::default() };
             Ok(Box::pin(self.sweep(&brokers)).await.into())
         })
@@ -92,10 +92,10 @@ fn watch(kind: SignalKind) -> Result<(), String> {
     let mut signals = signal(kind).map_err(|e| format!("cannot install signal handlers: {e}"))?;
     tokio::spawn(async move {
         while signals.recv().await.is_some() {
-            if INTERRUPTED.swap(true, Ordering::Relaxed) {
+            if INTERRUPTED.swap(true, Ordering::Relaxed) && kind != SignalKind::hangup() {
                 std::process::exit(super::UNDECIDED.into());
             }
-            eprintln!("stopping after the current sequence; interrupt again to exit without cleaning up");
+            drop(writeln!(io::stderr(), "stopping after the current sequence; interrupt again to exit without cleaning up"));
         }
     });
     Ok(())

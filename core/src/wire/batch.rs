@@ -18,7 +18,7 @@ const CODEC_BITS: i16 = 7;
 /// The attribute of a batch whose records have the time of its append (`LogAppendTime`).
 const APPEND_TIME: i16 = 0x08;
 /// The attribute of a batch that belongs to a transaction.
-pub(super) const TRANSACTIONAL: i16 = 0x10;
+pub(crate) const TRANSACTIONAL: i16 = 0x10;
 /// The attribute of a batch whose records are markers, or another matter of the log's own.
 pub(super) const CONTROL: i16 = 0x20;
 /// The attribute of a batch whose base timestamp is its delete horizon (KIP-534).

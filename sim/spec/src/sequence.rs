@@ -64,7 +64,10 @@ impl Sequence {
         let mut outcome = client.connect().await;
         if outcome.is_ok() {
             outcome = self.run_steps(&mut client).await;
-            outcome = outcome.and(Box::pin(generate::clean_up(&mut client)).await);
+            match (&mut outcome, Box::pin(generate::clean_up(&mut client)).await) {
+                (Err(Failure::Violation(why) | Failure::Undecided(why)), Err(also)) => *why += &format!("; the cleanup failed too: {also}"),
+                (_, cleaned) => outcome = outcome.and(cleaned),
+            }
         }
         if !client.brokers().is_empty() {
             outcome = outcome.and(client.disconnect().await);

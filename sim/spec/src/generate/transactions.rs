@@ -1,7 +1,7 @@
 //! Actions of transactional producers. Each request draws its version, so one producer mixes both versions of the protocol.
 
 use super::{Action, TRANSACTIONAL_IDS, actions, by_topic, produce};
-use crate::client::{Client, Outcome, To};
+use crate::client::{Client, Failure, Outcome, To};
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::Difference;
 use crate::model::transactions::{NO_PRODUCER, Producer, State};
@@ -203,10 +203,12 @@ pub(super) async fn prepare_offset_commit(client: &mut Client<'_>, group: &str) 
 pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {
     let since = client.now().at;
     for id in client.model().transactions.by_id.clone().into_keys() {
-        while client.unchecked(To::Transaction(id.clone()), 1, init_request(client, &id)).await?.error_code
-            == ErrorCode::CONCURRENT_TRANSACTIONS
-        {
-            client.back_off(since, "transaction markers are being written").await?;
+        loop {
+            match client.unchecked(To::Transaction(id.clone()), 1, init_request(client, &id)).await?.error_code {
+                ErrorCode::NONE => break,
+                ErrorCode::CONCURRENT_TRANSACTIONS => client.back_off(since, "transaction markers are being written").await?,
+                code => return Err(Failure::Undecided(format!("a transaction of {id} may stay open until it times out: {code}"))),
+            }
         }
     }
     Ok(())

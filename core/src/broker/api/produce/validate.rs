@@ -35,9 +35,6 @@ pub(super) fn refused(code: ErrorCode, why: impl Into<String>) -> Refused {
     Refused { why: Some(why.into()), ..code.into() }
 }
 
-/// The only attribute of a client's batch that recompression keeps. Without it, aborted records would be served as committed.
-const TRANSACTIONAL_BIT: i16 = 0x10;
-
 /// The most record errors in a response. An error can be much larger than its record.
 const RECORD_ERRORS_MAX: usize = 1_000;
 
@@ -139,7 +136,7 @@ impl Rules<'_> {
         };
         let output = Output { codec, level, bytes_max: self.config.max_message_bytes as usize };
         let sent = batch.header();
-        let attributes = codec.bits() | if mutant!(RecompressionEndsTxn) { 0 } else { sent.attributes & TRANSACTIONAL_BIT };
+        let attributes = codec.bits() | if mutant!(RecompressionEndsTxn) { 0 } else { sent.attributes & batch::TRANSACTIONAL };
         let mut header = BatchHeader { attributes, leader_epoch: LeaderEpoch(-1), max_timestamp: Timestamp::NONE, ..*sent };
         let records = scan::rewrite(batch, output, work, |head| {
             let time = head.timestamp(sent);
