@@ -26,6 +26,35 @@ struct Position {
 
 const START: Position = Position { chunk: 0, index: 0 };
 
+/// Up to this many entries are scanned for an equal key, which is cheaper than ordering them.
+const SCAN_MAX: usize = 8;
+
+/// The value of a key, shared or mutable. It tracks no position, and takes about half the instructions of `search`.
+macro_rules! look_up {
+    ($map:ident, $key:ident, $as_slice:ident, $split_at:ident) => {{
+        let (mut chunks, mut entries) = ($map.chunks.$as_slice(), $map.tail.$as_slice());
+        while let [_, ..] = chunks
+            && let (lower, [middle, upper @ ..]) = chunks.$split_at(chunks.len() / 2)
+        {
+            match middle.as_slice() {
+                [.., (last, _)] if last.borrow() < $key => chunks = upper,
+                _ => (chunks, entries) = (lower, middle.$as_slice()),
+            }
+        }
+        while entries.len() > SCAN_MAX {
+            let (lower, upper) = entries.$split_at(entries.len() / 2);
+            entries = if $key < upper[0].0.borrow() { lower } else { upper };
+        }
+        while let [(first, value), rest @ ..] = entries {
+            if *K::borrow(first) == *$key {
+                return Some(value);
+            }
+            entries = rest;
+        }
+        None
+    }};
+}
+
 impl<K, V> SortedMap<K, V> {
     pub const fn new() -> Self {
         Self { chunks: Vec::new(), tail: Vec::new(), len: 0 }
@@ -83,11 +112,12 @@ impl<K, V> SortedMap<K, V> {
         if self.is_empty() { None } else { Some(self.remove_at(START)) }
     }
 
+    #[inline(never)]
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
-        if let Ok(at) = self.search(key) { Some(&self.chunk(at.chunk)[at.index].1) } else { None }
+        look_up!(self, key, as_slice, split_at)
     }
 
     pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
@@ -99,18 +129,19 @@ impl<K, V> SortedMap<K, V> {
         Some((key, value))
     }
 
+    #[inline(never)]
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
     {
-        if let Ok(at) = self.search(key) { Some(self.value_at(at)) } else { None }
+        look_up!(self, key, as_mut_slice, split_at_mut)
     }
 
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
     {
-        self.search(key).is_ok()
+        self.get(key).is_some()
     }
 
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
