@@ -106,6 +106,8 @@ pub(crate) fn free_fields(model: &Model, request: &Request, call: &Call, respons
     if check(&mut model.clone(), request, call, response).is_err() {
         return BTreeSet::new();
     }
+    // A simulated connection can deliver fields that the version lacks.
+    let response = &response_in(call.version, response);
     let bytes = encoded(call.version, response);
     let accepted = |at: usize| {
         let mut changed = bytes.to_vec();
