@@ -228,7 +228,7 @@ fn is_throttled(items: &[String]) -> bool {
         let is_number = |part: Option<&str>| part.is_some_and(|p| !p.is_empty() && p.bytes().all(|b| b.is_ascii_digit()));
         is_number(parts.next()) && is_number(parts.next()) && parts.next().is_none()
     };
-    matches!(items, [only] if only == "*") || items.iter().all(is_pair)
+    matches!(items, [only] if only == "*") || items.iter().all(|item| item.is_empty() || is_pair(item))
 }
 
 #[cfg(test)]
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn throttled_replicas_are_pairs_or_a_star() {
         let throttled = key(Kind::List, Valid::Throttled);
-        for good in ["*", "", "0:1, 1:2"] {
+        for good in ["*", "", "0:1, 1:2", "0:1,"] {
             assert!(throttled.parse(good).is_ok(), "{good}");
         }
         for bad in ["foo", "*,0:1", "1", "a:b", ":", "0:1:2"] {

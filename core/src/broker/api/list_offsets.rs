@@ -45,13 +45,17 @@ struct Search {
     id: PartitionId,
     epoch: LeaderEpoch,
     until: Offset,
+    /// The high watermark when the request arrived.
+    high: Offset,
     max: Option<MaxTimestamp>,
 }
 
 impl Search {
     fn operation(&self, leader: &Leader, time: Timestamp) -> StoreOp {
         let best = self.max.and_then(|max| max.best()).map_or(Offset::ZERO, |best| best.offset);
-        StoreOp::FindTime { log: leader.log.id(), from: leader.log.start().max(best), time, until: self.until }
+        // The largest timestamp may be in an open transaction. Then `read_committed` gets no offset.
+        let until = if self.max.is_some() { self.high } else { self.until };
+        StoreOp::FindTime { log: leader.log.id(), from: leader.log.start().max(best), time, until }
     }
 }
 
@@ -109,7 +113,8 @@ impl ListOffsetsHandler {
                     Ok((id, leader, Listed::Search(time, otherwise))) => {
                         let may_bisect = request.timestamp.0 == MAX_TIMESTAMP && otherwise.is_none() && !mutant!(MaxTimestampDeleted);
                         let (at, max) = (pending.partitions.len(), may_bisect.then(|| MaxTimestamp::new(time)));
-                        let search = Search { token: origin.token, at, id, epoch: leader.epoch, until: end(leader), max };
+                        let search =
+                            Search { token: origin.token, at, id, epoch: leader.epoch, until: end(leader), high: leader.high(), max };
                         self.searches.submit(cx, search.operation(leader, time), search);
                         pending.searches_in_flight += 1;
                         response.error_code = otherwise;
@@ -150,7 +155,7 @@ impl ListOffsetsHandler {
             response.error_code = ErrorCode::KAFKA_STORAGE_ERROR;
         } else if let Some(max) = &mut search.max {
             match (max.advance(found), replicas.leader(id).filter(|leader| leader.epoch == search.epoch)) {
-                (None, _) => found = max.best(),
+                (None, _) => found = max.best().filter(|best| best.offset < search.until),
                 (Some(time), Some(leader)) => return self.searches.submit(cx, search.operation(leader, time), search),
                 (Some(_), None) => (found, response.error_code) = (None, ErrorCode::NOT_LEADER_OR_FOLLOWER),
             }

@@ -745,6 +745,15 @@ fn only_the_first_partition_that_has_records_on_the_disk_may_exceed_its_limit() 
     };
     assert_eq!(sent(3), [(E::NONE, true), (E::NONE, true)]);
     assert_eq!(sent(2), [(E::NONE, true), (E::NONE, false)]);
+
+    // The first partition's excess counts against the limit of the response.
+    for (max_bytes, has_second) in [(6, true), (5, false)] {
+        let mut fetch = reading(0, "", 0);
+        fetch.topics.push(FetchTopic { topic: "u".to_owned(), ..fetch.topics[0].clone() });
+        (fetch.max_bytes, fetch.topics[0].partitions[0].partition_max_bytes) = (max_bytes, 1);
+        let topics = answer!(Fetch, trio.ask(1, 12, fetch)).responses;
+        assert_eq!([0, 1].map(|at| has_records(&topics[at].partitions[0])), [true, has_second]);
+    }
 }
 
 /// What the answer to a fetch says of the metadata log, or of all others.

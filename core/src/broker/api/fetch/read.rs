@@ -154,6 +154,7 @@ impl FetchHandler {
         if let Some((at, region)) = oversized.filter(|_| !partitions.iter().any(has_records)) {
             partitions[at].records = Some(Records(vec![Chunk::Region(region)]));
         }
+        enforce_max_bytes(&mut partitions, fetch.max_bytes);
         self.respond(cx, metadata, replicas, throttling, (locate.token, fetch), partitions);
     }
 
@@ -188,6 +189,17 @@ impl FetchHandler {
         }
         cx.reply(token, self.sessions.answer(fetch.sender.version, fetch.session, &fetch.partitions, partitions));
         self.find_idle(cx, metadata, replicas, token, &fetch);
+    }
+}
+
+/// The first batch may exceed its partition's limit. If it is on disk, that shows only after the other partitions have got their shares.
+fn enforce_max_bytes(partitions: &mut [PartitionData], max_bytes: u64) {
+    let mut used = 0;
+    for records in partitions.iter_mut().filter_map(|data| data.records.as_mut()) {
+        if used > 0 && used + records.len() as u64 > max_bytes {
+            *records = Records::default();
+        }
+        used += records.len() as u64;
     }
 }
 

@@ -182,7 +182,13 @@ impl Rule for FetchRequest {
             let data = read(self, model, call, cached, [used, reserved], &shown.clone().unwrap_or_default())?;
             let size = data.records.as_ref().map_or(0, Records::len);
             let may_reserve = data.high_watermark > cached.wanted.fetch_offset && model.differs(Difference::DiskReadsReserveBytes);
-            reserved += if may_reserve { size.max(cached.wanted.partition_max_bytes as usize) } else { size };
+            let limit = cached.wanted.partition_max_bytes as usize;
+            reserved += match may_reserve {
+                // The excess of an oversized batch can displace any later partition.
+                true if size > limit => self.max_bytes as usize,
+                true => limit,
+                false => size,
+            };
             let has_news = size > 0 || !data.error_code.is_none() || data.diverging_epoch.epoch != NO_EPOCH;
             let offsets = Some((data.high_watermark, data.log_start_offset));
             if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED
