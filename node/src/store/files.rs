@@ -91,8 +91,13 @@ impl Drop for Awaited {
 /// Resolves segments to open files; the least recently used are closed beyond the limit. A file that is closed before its sync is reopened
 /// for it: Linux reports a write-back error that nobody has seen yet on a new descriptor too, as long as the inode stays cached.
 /// Handles are cheap clones of one cache; connections hold one to send regions.
-#[derive(Clone)]
 pub struct Files<F: Fs>(OpenFiles, PhantomData<fn() -> F>);
+
+impl<F: Fs> Clone for Files<F> {
+    fn clone(&self) -> Self {
+        Self::new(self.0.clone())
+    }
+}
 
 impl<F: Fs> Files<F> {
     pub(super) fn new(files: OpenFiles) -> Self {
