@@ -439,6 +439,32 @@ mutants! {
     SourceUnchecked = "source-unchecked",
     /// A recompressed batch loses its transactional flag, so open and aborted records are served as committed.
     RecompressionEndsTxn = "recompression-ends-txn",
+    /// A partition's verification still counts after a marker has ended the transaction (KIP-890).
+    VerifyAba = "verify-aba",
+    /// A repeated version 2 marker is rejected, so the coordinator treats it as committed.
+    MarkerRetryRefused = "marker-retry-refused",
+    /// After InitProducerId times out, its retry is fenced by its own epoch bump.
+    FenceAppendFailed = "fence-append-failed",
+    /// Recovery removes the journal before it syncs the restored segments.
+    ReplayUnsynced = "replay-unsynced",
+    /// A journal commit that fails on a full disk is acknowledged.
+    JournalFullAcked = "journal-full-acked",
+    /// ListOffsets by time returns deleted offsets.
+    TimeLookupBelowStart = "time-lookup-below-start",
+    /// A fetch session always serves its partitions in the same order (KIP-227).
+    SessionNoRotation = "session-no-rotation",
+    /// A follower is caught up only at the leader's current end offset (KAFKA-4485).
+    CaughtUpOnlyAtEnd = "caught-up-only-at-end",
+    /// A quorum leader without a majority never resigns (KAFKA-15489).
+    NoCheckQuorum = "no-check-quorum",
+    /// Deleted offsets return when a coordinator loads.
+    OffsetTombstoneUnloaded = "offset-tombstone-unloaded",
+    /// Incremental fetches skip the topic's ACLs.
+    SessionSkipsAcl = "session-skips-acl",
+    /// Each connection gets its user's whole quota.
+    QuotaPerConnection = "quota-per-connection",
+    /// The backoff before reconnecting to a peer doubles without limit.
+    PeerBackoffUncapped = "peer-backoff-uncapped",
 }
 
 #[cfg(feature = "sim")]

@@ -20,7 +20,8 @@ const NEED_EXTREME_REQUESTS: [Mutation; 4] =
     [Mutation::HeadersInMemory, Mutation::DecompressionUnbounded, Mutation::FetchCopiesNames, Mutation::UnreadableBatchStored];
 
 /// Bugs in the production driver, which only the madsim tier runs.
-const IN_THE_DRIVER: [Mutation; 6] = [
+const IN_THE_DRIVER: [Mutation; 7] = [
+    Mutation::PeerBackoffUncapped,
     Mutation::FrameChargedAtOnce,
     Mutation::MemoryHeldUntilAck,
     Mutation::ConnectionLeaks,

@@ -16,6 +16,7 @@ use klamm_core::client::io::Address;
 use klamm_core::collections::SortedMap;
 use klamm_core::config::broker;
 use klamm_core::id::{BrokerId, CallId};
+use klamm_core::mutant;
 use klamm_core::protocol::Request;
 use klamm_core::time::Instant;
 use link::{Way, What};
@@ -241,7 +242,8 @@ impl Peers {
         self.failures.retain(|_, failures| now.since(failures.until) < FORGET);
         self.not_reached(now, &to, words);
         let failures = self.failures.entry(to).or_insert(Failures { count: 0, until: now });
-        failures.until = now.after(PAUSE_FIRST.saturating_mul(1 << failures.count.min(20)).min(PAUSE_MOST));
+        let backoff = PAUSE_FIRST.saturating_mul(1 << failures.count.min(20));
+        failures.until = now.after(if mutant!(PeerBackoffUncapped) { backoff } else { backoff.min(PAUSE_MOST) });
         failures.count += 1;
     }
 
