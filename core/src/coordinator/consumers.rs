@@ -169,6 +169,7 @@ impl Coordinator {
             topics,
             topics_version: self.topics_version ^ topics.permissions_version(),
         };
+        group.apply_session_timeout(&turn);
         let result = call(group, turn);
         group.check();
         self.schedule(at, id);

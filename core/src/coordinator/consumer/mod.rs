@@ -40,7 +40,7 @@ use super::{GroupConfig, Topics};
 use crate::collections::{SortedMap, SortedSet};
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
-use crate::time::Now;
+use crate::time::{Instant, Now};
 use crate::{mutant, probe};
 use batching::LastAssignment;
 use change::Holders;
@@ -132,6 +132,8 @@ pub struct Group {
     sessions: Sessions,
     /// When members that do not give up what they must are taken out.
     revocations: Sessions,
+    /// When the group was loaded, until its own session timeout has been applied.
+    loaded_at: Option<Instant>,
 }
 
 impl Group {

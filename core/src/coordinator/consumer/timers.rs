@@ -1,6 +1,6 @@
 //! When a consumer group must be looked at again. Never reads a clock.
 
-use super::{Group, Progress};
+use super::{Group, Progress, Turn};
 use crate::coordinator::GroupConfig;
 use crate::coordinator::group::MemberId;
 use crate::time::Instant;
@@ -27,6 +27,20 @@ impl Group {
             if progress == Progress::Unrevoked {
                 self.begin_revocation(&id, now);
             }
+        }
+    }
+
+    /// Resumes a group whose own configs are not at hand. [`Self::apply_session_timeout`] must precede its next request or timer.
+    pub(crate) fn on_loaded(&mut self, now: Instant, config: &GroupConfig) {
+        self.resume(now, config);
+        self.loaded_at = Some(now);
+    }
+
+    /// Gives the sessions that began with a load the group's `consumer.session.timeout.ms` instead of the broker's.
+    pub(crate) fn apply_session_timeout(&mut self, turn: &Turn<'_>) {
+        let Some(loaded_at) = self.loaded_at.take().filter(|_| turn.session != turn.config.consumer_session) else { return };
+        for (id, _) in self.members.iter().filter(|(_, member)| member.subscription.classic.is_none()) {
+            self.sessions.set(id.clone(), loaded_at.after(turn.session).max(turn.now.at));
         }
     }
 

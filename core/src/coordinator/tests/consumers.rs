@@ -365,3 +365,17 @@ fn a_stale_partition_fails_the_whole_commit() {
     let token = bench.ask(9, |coordinator, now, caller, catalog| coordinator.commit(now, &caller, &body, catalog));
     assert_eq!((bench.committed(token), bench.offset("g")), (ErrorCode::STALE_MEMBER_EPOCH, Ok(-1)));
 }
+
+#[test]
+fn a_loaded_group_keeps_its_own_session_timeout() {
+    let mut bench = Bench::new();
+    bench.catalog.1.insert("consumer.session.timeout.ms".to_owned(), "60000".to_owned());
+    bench.beat_now(joining("g", "m"));
+    for at in Vec::from_iter(bench.logs.keys().copied()) {
+        bench.elect(at);
+    }
+    bench.pass(Duration::from_secs(59));
+    assert_eq!(bench.describe_consumers("g").members.len(), 1);
+    bench.pass(Duration::from_secs(2));
+    assert_eq!(bench.describe_consumers("g").members.len(), 0);
+}

@@ -23,13 +23,16 @@ use crate::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment}
 use crate::wire::batch::Batch;
 use bytes::Bytes;
 
-/// Topics `t` (3 partitions) and `u` (1), and whatever a test adds.
+/// Topics `t` (3 partitions) and `u` (1), and whatever a test adds, and the configs of every group.
 #[derive(Clone, Debug)]
-struct Catalog(SortedMap<String, (Uuid, i32)>);
+struct Catalog(SortedMap<String, (Uuid, i32)>, Properties);
 
 impl Catalog {
     fn new() -> Self {
-        Self([("t", 1, 3), ("u", 2, 1)].into_iter().map(|(name, id, n)| (name.to_owned(), (Uuid([id; 16]), n))).collect())
+        Self(
+            [("t", 1, 3), ("u", 2, 1)].into_iter().map(|(name, id, n)| (name.to_owned(), (Uuid([id; 16]), n))).collect(),
+            Properties::new(),
+        )
     }
 }
 
@@ -40,6 +43,10 @@ impl Topics for Catalog {
 
     fn by_id(&self, id: Uuid) -> Option<(&str, i32)> {
         self.0.iter().find(|(_, (of, _))| *of == id).map(|(name, (_, n))| (name.as_str(), *n))
+    }
+
+    fn set_for(&self, _: &str) -> &Properties {
+        &self.1
     }
 
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
