@@ -60,8 +60,12 @@ impl ProduceHandler {
         replicas: &mut ReplicaManager,
         verifier: &mut Verifier,
         origin: Origin,
-        (body, batches): (&ProduceRequest, Vec<Submitted>),
+        (body, mut batches): (&ProduceRequest, Vec<Submitted>),
     ) {
+        // As in Kafka, this fails the whole request, also without an authorizer.
+        if body.transactional_id.is_none() && batches.iter().flatten().any(|candidate| candidate.batch.header().is_transactional()) {
+            batches.fill(Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into()));
+        }
         let (token, mut pending, mut batches, mut appended) = (origin.token, PendingProduce::default(), batches.into_iter(), Vec::new());
         self.gate.on_handled(token.conn);
         for topic in &body.topic_data {
