@@ -1,10 +1,11 @@
-//! A node decides on logins and operations by the metadata that it has applied, and never by older metadata than it had before a restart.
+//! A node decides on logins, operations and throttle times by the metadata that it has applied, and never by older metadata than it had before a restart.
 //!
 //! The model replays the committed metadata log by itself, so it depends neither on snapshots nor on the broker's index of ACLs. A decision is right if
 //! any state between the request and its response gives it.
 
 use super::producer_ids::Call;
-use crate::plan::security::user_of;
+use super::quotas::{Quotas, Transfer, Usage};
+use crate::plan::security::{BATCH_BYTES, user_of};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -14,20 +15,24 @@ use klamm_core::controller::Entry;
 use klamm_core::controller::record::read_entries;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{ConnId, Offset, Uuid};
-use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response};
+use klamm_core::protocol::{RequestHeader, Response};
 use klamm_core::security::ALLOW_EVERYONE;
 use klamm_core::security::acl::{Operation, PatternType, Permission};
+use klamm_core::security::quota::{CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE};
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::records::metadata::SecurityRecord;
 use klamm_core::wire::records::security::AccessControlEntryRecord;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+const DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+
 #[derive(Clone, Debug, Default)]
 struct State {
     acls: SortedMap<Uuid, AccessControlEntryRecord>,
     /// The salt identifies a user's password.
     salts: BTreeMap<String, Bytes>,
+    quotas: Quotas,
 }
 
 impl State {
@@ -52,15 +57,10 @@ impl State {
 }
 
 #[derive(Debug)]
-enum Question {
-    Operation(Operation, String),
-    Login,
-}
-
-#[derive(Debug)]
 enum Decision {
     Operation { operation: Operation, topic: String, is_allowed: bool, by_default: bool },
     Login { salt: Bytes },
+    Throttle(Transfer),
 }
 
 #[derive(Debug)]
@@ -78,14 +78,22 @@ pub(super) struct Access {
     history: SortedMap<Offset, State>,
     /// The most that each node has applied since it was formatted.
     reached: SortedMap<u32, Offset>,
-    pending: SortedMap<Call, (&'static str, Question, Offset)>,
+    /// The client and the user of each request, and what its node had applied.
+    pending: SortedMap<Call, (u32, &'static str, Offset)>,
     /// The salt in the last challenge on each connection.
     challenges: SortedMap<(u32, ConnId), Bytes>,
     /// They wait until the model has the metadata that the node had.
     observations: Vec<Observation>,
+    usage: Usage,
+    /// In ns.
+    now: u64,
 }
 
 impl Access {
+    pub(super) fn advance(&mut self, now: u64) {
+        self.now = now;
+    }
+
     pub(super) fn on_formatted(&mut self, node: u32) {
         self.reached.remove(&node);
     }
@@ -101,24 +109,24 @@ impl Access {
         *reached = applied.max(*reached);
     }
 
-    pub(super) fn on_request(&mut self, node: u32, conn: ConnId, header: &RequestHeader, request: &Request) {
-        if let Some(user) = header.client_id.as_deref().and_then(|id| user_of(id.strip_prefix("client-")?.parse().ok()?))
-            && let Some(question) = question(header, request)
+    pub(super) fn on_request(&mut self, node: u32, conn: ConnId, header: &RequestHeader) {
+        if let Some(client) = header.client_id.as_deref().and_then(|id| id.strip_prefix("client-")?.parse().ok())
+            && let Some(user) = user_of(client)
         {
-            self.pending.insert((node, conn, header.correlation), (user, question, self.reached.get(&node).copied().unwrap_or_default()));
+            self.pending.insert((node, conn, header.correlation), (client, user, self.reached.get(&node).copied().unwrap_or_default()));
         }
     }
 
-    pub(super) fn on_response(&mut self, call @ (node, conn, _): Call, view: View<'_>, response: &Response) {
-        let Some((user, question, from)) = self.pending.remove(&call) else { return };
-        let decision = match question {
-            Question::Operation(operation, topic) => {
-                let by_default = view.static_setting(ALLOW_EVERYONE) == Some("true");
-                is_allowed(response).map(|is_allowed| Decision::Operation { operation, topic, is_allowed, by_default })
-            }
-            Question::Login => self.login((node, conn), response),
-        };
-        self.observations.extend(decision.map(|decision| Observation { node, user, decision, during: from..=view.applied().max(from) }));
+    pub(super) fn on_response(&mut self, call @ (node, conn, _): Call, life: u64, view: View<'_>, response: &Response) {
+        let Some((client, user, from)) = self.pending.remove(&call) else { return };
+        let by_default = view.static_setting(ALLOW_EVERYONE) == Some("true");
+        let operation = |(operation, topic, code)| Decision::Operation { operation, topic, is_allowed: code != DENIED, by_default };
+        let transfer = transferred(response).map(|(key, bytes, throttle_ms)| {
+            let (at, throttle) = (self.now as f64 / 1e9, f64::from(throttle_ms) / 1e3);
+            Decision::Throttle(Transfer { key, client, process: (node, life), at, bytes, throttle })
+        });
+        let decisions = operations(response).into_iter().map(operation).chain(transfer).chain(self.login((node, conn), response));
+        self.observations.extend(decisions.map(|decision| Observation { node, user, decision, during: from..=view.applied().max(from) }));
     }
 
     fn login(&mut self, conn: (u32, ConnId), response: &Response) -> Option<Decision> {
@@ -143,6 +151,8 @@ impl Access {
                 state.salts.insert(credential.name, credential.salt);
             } else if let SecurityRecord::RemoveUserScramCredential(credential) = record {
                 state.salts.remove(&credential.name);
+            } else if let SecurityRecord::ClientQuota(quota) = record {
+                state.quotas.apply(quota);
             }
             self.history.insert(offset.plus(1), state);
         }
@@ -154,12 +164,16 @@ impl Access {
         let due = self.observations.extract_if(.., |observation| *observation.during.end() <= committed);
         let wrong = due.filter(|Observation { user, decision, during, .. }| {
             let first = history.range(..=during.start()).next_back().map_or(&empty, |(_, state)| state);
-            ![first].into_iter().chain(history.range(during.clone()).map(|(_, state)| state)).any(|state| match decision {
+            let mut states = [first].into_iter().chain(history.range(during.clone()).map(|(_, state)| state));
+            match decision {
                 Decision::Operation { operation, topic, is_allowed, by_default } => {
-                    state.allows(user, *operation, topic, *by_default) == *is_allowed
+                    !states.any(|it| it.allows(user, *operation, topic, *by_default) == *is_allowed)
                 }
-                Decision::Login { salt } => state.salts.get(*user) == Some(salt),
-            })
+                Decision::Login { salt } => !states.any(|it| it.salts.get(*user) == Some(salt)),
+                Decision::Throttle(transfer) => {
+                    !self.usage.charge(transfer, states.map(|it| it.quotas.allowance(user, transfer)).collect())
+                }
+            }
         });
         wrong.map(describe).collect()
     }
@@ -172,36 +186,38 @@ fn describe(Observation { node, user, decision, during }: Observation) -> String
             format!("{} on {topic}", operation.name()),
         ),
         Decision::Login { .. } => ("accepted a password that its metadata does not have", "SCRAM".to_owned()),
+        Decision::Throttle(it) => (
+            "did not throttle a client as its quota requires",
+            format!("{}, {} bytes, throttled for {} s", it.key, it.bytes.end(), it.throttle),
+        ),
     };
     format!("security: node {node} {what} [{user}: {details}, at metadata offsets {} to {}]", during.start(), during.end())
 }
 
-fn question(header: &RequestHeader, request: &Request) -> Option<Question> {
-    let (operation, topic) = if let Request::DescribeConfigs(request) = request {
-        (Operation::DESCRIBE_CONFIGS, &request.resources.first()?.resource_name)
-    } else if let Request::Metadata(request) = request {
-        (Operation::DESCRIBE, request.topics.as_ref()?.first()?.name.as_ref()?)
-    } else if let Request::Fetch(request) = request {
-        (Operation::READ, &request.topics.first()?.topic)
-    } else if let Request::Produce(request) = request {
-        (Operation::WRITE, &request.topic_data.first()?.name)
+/// The operation, the topic and the error code of each result in a response.
+fn operations(response: &Response) -> Vec<(Operation, String, ErrorCode)> {
+    if let Response::DescribeConfigs(response) = response {
+        response.results.iter().map(|it| (Operation::DESCRIBE_CONFIGS, it.resource_name.clone(), it.error_code)).collect()
+    } else if let Response::Metadata(response) = response {
+        response.topics.iter().map(|it| (Operation::DESCRIBE, it.name.clone().unwrap_or_default(), it.error_code)).collect()
+    } else if let Response::Fetch(response) = response {
+        let topics = response.responses.iter();
+        topics.flat_map(|topic| topic.partitions.iter().map(|it| (Operation::READ, topic.topic.clone(), it.error_code))).collect()
+    } else if let Response::Produce(response) = response {
+        let topics = response.responses.iter();
+        topics.flat_map(|topic| topic.partition_responses.iter().map(|it| (Operation::WRITE, topic.name.clone(), it.error_code))).collect()
     } else {
-        return (header.api == ApiKey::SaslAuthenticate).then_some(Question::Login);
-    };
-    Some(Question::Operation(operation, topic.clone()))
+        Vec::new()
+    }
 }
 
-fn is_allowed(response: &Response) -> Option<bool> {
-    let code = if let Response::DescribeConfigs(response) = response {
-        response.results.first()?.error_code
-    } else if let Response::Metadata(response) = response {
-        response.topics.first()?.error_code
-    } else if let Response::Fetch(response) = response {
-        response.responses.first()?.partitions.first()?.error_code
-    } else if let Response::Produce(response) = response {
-        response.responses.first()?.partition_responses.first()?.error_code
-    } else {
-        return None;
-    };
-    Some(code != ErrorCode::TOPIC_AUTHORIZATION_FAILED)
+/// The quota that a response is subject to, the bytes that count, and its throttle time. A denied batch need not count.
+fn transferred(response: &Response) -> Option<(&'static str, RangeInclusive<usize>, i32)> {
+    if let Response::Fetch(fetch) = response {
+        let bytes = fetch.responses.iter().flat_map(|topic| &topic.partitions).flat_map(|it| &it.records).map(|it| it.len()).sum();
+        return Some((CONSUMER_BYTE_RATE, bytes..=bytes, fetch.throttle_time_ms));
+    }
+    let Response::Produce(produce) = response else { return None };
+    let is_denied = operations(response).iter().any(|(.., code)| *code == DENIED);
+    Some((PRODUCER_BYTE_RATE, if is_denied { 0 } else { BATCH_BYTES }..=BATCH_BYTES, produce.throttle_time_ms))
 }

@@ -15,7 +15,9 @@ impl Oracle {
 
     /// A client has the answer of a node.
     pub(crate) fn answered(&mut self, node: u32, question: &Question, response: &Response) {
-        let verdict = self.reference.judge(question, response, &Node { oracle: self, node, asked: question.asked });
+        let mut reference = std::mem::take(&mut self.reference);
+        let verdict = reference.judge(question, response, &Node { oracle: self, node, asked: question.asked });
+        self.reference = reference;
         self.found.extend(verdict.err().map(|what| format!("model: node {node}: {what}")));
     }
 }
@@ -27,6 +29,10 @@ struct Node<'a> {
 }
 
 impl Answerer for Node<'_> {
+    fn node(&self) -> u32 {
+        self.node
+    }
+
     fn partition(&self, name: &str, id: Uuid, index: PartitionIndex) -> Option<PartitionId> {
         let image = self.oracle.image();
         // By the name of a topic that was deleted once, a node may still mean the former one.

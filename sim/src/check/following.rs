@@ -14,6 +14,7 @@ impl Oracle {
 
     /// The run's clock has reached `now`, in ns.
     pub(crate) fn advance(&mut self, now: u64) {
+        self.access.advance(now);
         self.rules.iter_mut().for_each(|rules| rules.advance(now, &self.newest.1));
     }
 
@@ -22,6 +23,10 @@ impl Oracle {
         self.seen(node).has_exited = true;
         self.access.on_exit(node);
         self.rules.iter_mut().for_each(|rules| rules.on_exit(node));
+    }
+
+    pub(crate) fn is_running(&self, node: u32) -> bool {
+        self.nodes.get(&node).is_some_and(|seen| !seen.has_exited)
     }
 
     pub(crate) fn health(&mut self) -> &mut Health {

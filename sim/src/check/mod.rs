@@ -15,6 +15,7 @@ mod following;
 mod markers;
 mod producer_ids;
 mod quorum;
+mod quotas;
 mod replica;
 mod rules;
 mod settled;
@@ -259,7 +260,7 @@ impl Oracle {
                 .input(node, &Input::Request { conn: *conn, header: header.clone(), body: body.clone().into(), batches: Vec::new() });
         }
         if let Input::Request { conn, header, body, .. } = input {
-            self.access.on_request(node, *conn, header, body);
+            self.access.on_request(node, *conn, header);
             self.rules.iter_mut().for_each(|rules| rules.on_request(node, *conn, header, body));
         }
         if let Input::Closed { conn } = input {
@@ -275,7 +276,7 @@ impl Oracle {
     pub(crate) fn on_effect(&mut self, node: u32, life: u64, view: View<'_>, effect: &Effect) {
         self.enter(node, life, view);
         if let Effect::Reply { conn, correlation, body, .. } = effect {
-            self.access.on_response((node, *conn, *correlation), view, body);
+            self.access.on_response((node, *conn, *correlation), life, view, body);
             self.rules.iter_mut().for_each(|rules| rules.on_response((node, *conn, *correlation), &self.newest.1, body));
         }
         if let Effect::Halt { .. } = effect {
@@ -476,6 +477,9 @@ impl Oracle {
             let before = seen.glances.insert(partition.id, glance);
             if before != Some(glance) {
                 seen.logs.insert(partition.log, partition.id);
+                if before.is_none_or(|before| before.0 != glance.0) {
+                    self.reference.on_log_start(node, partition.id, glance.0);
+                }
                 // It may have led, learned what is committed, and stepped down within one event, and even have been elected in that one.
                 let led =
                     partition.leader().is_some() || before.is_some_and(|(.., leads)| leads.is_some()) || view.was_elected(partition.id);

@@ -14,14 +14,18 @@ pub(crate) const SESSION: Duration = Duration::from_secs(3);
 
 /// The client that changes ACLs, credentials and quotas.
 pub(crate) const ADMIN: u32 = 660;
-/// Clients from here on log in with SCRAM, one for each of `USERS`.
+/// Clients from here on log in with SCRAM, two for each of `USERS`.
 pub(crate) const FIRST_USER: u32 = 661;
 /// Clients from here on connect to controllers, with a certificate of one of `USERS`.
-pub(crate) const FIRST_CONTROLLER_USER: u32 = 663;
+pub(crate) const FIRST_CONTROLLER_USER: u32 = 665;
 const CLIENTS_END: u32 = 680;
 pub(crate) const USERS: [&str; 2] = ["ann", "bob"];
 /// The topics that ACLs are about. They never exist, so that no other client is affected.
 pub(crate) const TOPICS: [&str; 3] = ["secured-a", "secured-ab", "secured-b"];
+/// A topic with records that users also fetch. It gets ACLs only if the other clients are super users.
+pub(crate) const SHARED_TOPIC: &str = "t0";
+/// The size of the batches that users send.
+pub(crate) const BATCH_BYTES: usize = 74;
 
 /// The user of a client whose permissions change.
 pub(crate) fn user_of(client: u32) -> Option<&'static str> {

@@ -6,84 +6,103 @@ use crate::plan::transactions::KEYED;
 use crate::show;
 use crate::workload::compacted;
 use klamm_core::collections::SortedMap;
-use klamm_core::id::Offset;
+use klamm_core::id::{Offset, ProducerId};
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::PartitionId;
-use klamm_core::time::Timestamp;
 use klamm_core::wire::Records;
-use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
-use klamm_core::wire::api::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use klamm_core::wire::api::produce::{ProduceRequest, ProduceResponse};
-use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader};
-use std::ops::Range;
-
-/// The time by which `ListOffsets` asks for the end.
-const LATEST: Timestamp = Timestamp(-1);
+use klamm_core::wire::batch::{Batch, BatchHeader};
+use klamm_core::wire::records::marker::Marker;
+use std::ops::{Range, RangeInclusive};
 
 #[derive(Debug, Default)]
-pub(super) struct Logs(SortedMap<PartitionId, Vec<(Moment, Batch)>>);
+pub(super) struct Logs {
+    batches: SortedMap<PartitionId, Vec<(Moment, Batch)>>,
+    /// The log start offsets that each node's replica has had. Replicas delete independently.
+    starts: SortedMap<(u32, PartitionId), Vec<(Moment, Offset)>>,
+}
+
+pub(super) fn is_compacted(topic: &str) -> bool {
+    topic.ends_with(compacted::TOPIC) || topic == KEYED
+}
 
 /// One partition's batches, each with the moment of its commit.
 #[derive(Clone, Copy)]
-struct Log<'a>(&'a [(Moment, Batch)]);
+pub(super) struct Log<'a>(&'a [(Moment, Batch)]);
 
 impl<'a> Log<'a> {
-    fn as_of(self, moment: Moment) -> Self {
+    pub(super) fn as_of(self, moment: Moment) -> Self {
         Self(&self.0[..count_before(self.0.len(), |at| self.0[at].0 < moment)])
     }
 
-    fn last(self) -> Option<&'a BatchHeader> {
+    pub(super) fn last(self) -> Option<&'a BatchHeader> {
         self.0.last().map(|(_, batch)| batch.header())
     }
 
-    fn end(self) -> Offset {
+    pub(super) fn end(self) -> Offset {
         self.last().map_or(Offset::ZERO, BatchHeader::next_offset)
     }
 
     /// The batch that holds `offset`.
-    fn at(self, offset: Offset) -> Option<&'a Batch> {
-        self.0.get(count_before(self.0.len(), |at| self.0[at].1.header().next_offset() <= offset)).map(|(_, batch)| batch)
+    pub(super) fn at(self, offset: Offset) -> Option<&'a Batch> {
+        self.batches_from(offset).next()
+    }
+
+    /// That batch and all later ones.
+    pub(super) fn batches_from(self, offset: Offset) -> impl Iterator<Item = &'a Batch> {
+        self.0[count_before(self.0.len(), |at| self.0[at].1.header().next_offset() <= offset)..].iter().map(|(_, batch)| batch)
+    }
+
+    /// The offset of the producer's next marker, and whether that commits.
+    pub(super) fn marker_after(self, producer: ProducerId, offset: Offset) -> Option<(Offset, bool)> {
+        let mut own = self.batches_from(offset).filter(|it| it.header().producer_id == producer);
+        own.find_map(|it| Some((it.header().base_offset, Marker::of(it)?.is_commit)))
     }
 
     /// Whether it may be said to end at `told`, by who knew it to reach `least`.
-    fn ends(self, least: Offset, told: Offset) -> Verdict {
+    pub(super) fn ends(self, least: Offset, told: Offset) -> Verdict {
         if (least..=self.end()).contains(&told) {
             return Ok(());
         }
         Err(format!("the returned end offset {told} is not between {least} and {}", self.end()))
     }
 
-    /// Whether these are its batches, one after the other from the one that holds `from`; `is_compacted`: or parts of some of them.
-    fn reads(
+    /// Checks that these are the first batches of the range or, if it is compacted, parts of some. Returns the offset after the last one.
+    pub(super) fn reads(
         self,
-        mut from: Option<Offset>,
-        answer: &PartitionData,
+        Range { start: mut from, end }: Range<Offset>,
+        batches: &[Batch],
         is_compacted: bool,
-        is_corrupt: impl Fn(Range<Offset>) -> bool,
-    ) -> Verdict {
-        let (batches, rest) = Batch::readable(&answer.records.as_ref().and_then(Records::bytes).unwrap_or_default());
+    ) -> Result<Offset, String> {
         for batch in batches {
             let (base, next) = (batch.header().base_offset, batch.header().next_offset());
-            if let Some(from) = from.replace(next).filter(|from| next <= *from || (base > *from && !is_compacted)) {
+            if next <= from || (base > from && !is_compacted) {
                 return Err(format!("a fetch from offset {from} returned the batch {base}..{next}"));
             }
-            let is_it = |whole: &Batch| whole.header() == batch.header() || (is_compacted && is_part(&batch, whole));
-            if next > answer.high_watermark || !self.at(base).is_some_and(is_it) {
-                return Err(format!(
-                    "a fetch returned the batch {base}..{next}, which is not in the committed log below {}",
-                    answer.high_watermark
-                ));
+            let is_it = |whole: &Batch| whole.header() == batch.header() || (is_compacted && is_part(batch, whole));
+            if next > end || !self.at(base).is_some_and(is_it) {
+                return Err(format!("a fetch returned the batch {base}..{next}, which is not in the committed log below {end}"));
             }
+            from = next;
         }
-        // Records are sent unchecked. A client stops at a batch that fails its checksum.
-        let next = from.unwrap_or_default()..from.filter(|_| !is_compacted).map_or(answer.high_watermark, |from| from.plus(1));
-        if rest == BadBatch::Short || is_corrupt(next) { Ok(()) } else { Err(format!("a corrupt batch was sent [{rest}]")) }
+        Ok(from)
     }
 }
 
 impl Logs {
-    fn of(&self, id: PartitionId) -> Log<'_> {
-        Log(self.0.get(&id).map_or(&[], Vec::as_slice))
+    pub(super) fn of(&self, id: PartitionId) -> Log<'_> {
+        Log(self.batches.get(&id).map_or(&[], Vec::as_slice))
+    }
+
+    pub(super) fn set_start(&mut self, now: Moment, node: u32, id: PartitionId, start: Offset) {
+        self.starts.entry((node, id)).or_default().push((now, start));
+    }
+
+    /// The lowest and the highest log start offset of a replica since that moment.
+    pub(super) fn starts(&self, node: u32, id: PartitionId, since: Moment) -> RangeInclusive<Offset> {
+        let all = self.starts.get(&(node, id)).map_or(&[][..], Vec::as_slice);
+        let starts = all[all.partition_point(|(at, _)| *at < since).saturating_sub(1)..].iter().map(|(_, start)| *start);
+        starts.clone().min().unwrap_or_default()..=starts.max().unwrap_or_default()
     }
 
     pub(super) fn append(&mut self, now: Moment, id: PartitionId, batch: &Batch) -> Verdict {
@@ -97,7 +116,7 @@ impl Logs {
                 show::or_none(log.last().map(|last| last.leader_epoch))
             ));
         }
-        self.0.entry(id).or_default().push((now, batch.clone()));
+        self.batches.entry(id).or_default().push((now, batch.clone()));
         Ok(())
     }
 
@@ -116,48 +135,6 @@ impl Logs {
                         id.index, answer.base_offset
                     ));
                 }
-            }
-        }
-        Ok(())
-    }
-
-    /// A read is a slice of the log.
-    pub(super) fn fetched(&self, asked: Moment, request: &FetchRequest, response: &FetchResponse, by: &impl Answerer) -> Verdict {
-        for topic in &response.responses {
-            let name = by.name(&topic.topic, topic.topic_id);
-            let wanted = request.topics.iter().filter(|of| by.name(&of.topic, of.topic_id) == name).flat_map(|of| &of.partitions);
-            for answer in topic.partitions.iter().filter(|answer| answer.error_code.is_none()) {
-                let Some(id) = by.partition(&topic.topic, topic.topic_id, answer.partition_index) else { continue };
-                let (log, words) = (self.of(id), |what| format!("{name}-{}: {what}", id.index));
-                // KIP-207: a new leader's watermark may be behind until it has committed something itself.
-                let known = log.as_of(asked).last().filter(|last| Some(last.leader_epoch) == by.leads(id));
-                log.ends(known.map_or(Offset::ZERO, BatchHeader::next_offset), answer.high_watermark).map_err(words)?;
-                // Within a fetch session an offset is named only when it changes.
-                let from = wanted.clone().find(|wanted| wanted.partition == id.index).map(|wanted| wanted.fetch_offset);
-                let is_corrupt = |offsets| by.is_corrupt(&format!("{name}-{}", id.index), offsets);
-                log.reads(from, answer, name.ends_with(compacted::TOPIC) || name == KEYED, is_corrupt).map_err(words)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// No offset lies behind the end, and the leader tells an end that the log had while it was asked.
-    pub(super) fn listed(
-        &self,
-        asked: Moment,
-        request: &ListOffsetsRequest,
-        response: &ListOffsetsResponse,
-        by: &impl Answerer,
-    ) -> Verdict {
-        for topic in request.topics.iter().filter(|_| request.replica_id.0 == -1) {
-            // Denied topics come last in a response.
-            let answers = response.topics.iter().filter(|it| it.name == topic.name).flat_map(|it| &it.partitions);
-            let answer_for = |index| answers.clone().find(|it| it.partition_index == index && it.error_code.is_none());
-            for (wanted, answer) in topic.partitions.iter().filter_map(|it| Some((it, answer_for(it.partition_index)?))) {
-                let Some(id) = by.partition(&topic.name, Default::default(), wanted.partition_index) else { continue };
-                let is_fresh = wanted.timestamp == LATEST && request.isolation_level == 0 && by.leads(id).is_some();
-                let least = if is_fresh { self.of(id).as_of(asked).end() } else { Offset::UNKNOWN };
-                self.of(id).ends(least, answer.offset).map_err(|what| format!("{}-{}: {what}", topic.name, id.index))?;
             }
         }
         Ok(())

@@ -1,9 +1,12 @@
 //! The reference model: Kafka as one machine that never fails, and does one thing after the other. It has no replicas, disks or timers, and of the broker's code
 //! it uses the codec only. A cluster is right if each answer to a client is one that this machine could give between question and answer.
 //!
-//! It takes a step whenever the cluster commits a batch, so that no order has to be searched for. Refusals promise nothing, and are not compared.
+//! It takes a step whenever the cluster commits a batch, so that no order has to be searched for. Of all errors it checks only
+//! OFFSET_OUT_OF_RANGE. `klamm_spec` checks the others on the idle cluster.
 
+mod fetch;
 mod groups;
+mod list_offsets;
 mod log;
 #[cfg(test)]
 mod tests;
@@ -26,6 +29,7 @@ pub(crate) type Moment = u64;
 
 /// What has to be known of the node that answers.
 pub(crate) trait Answerer {
+    fn node(&self) -> u32;
     /// The partition of a topic that is given by name or by id; `None` where nothing is promised of it.
     fn partition(&self, name: &str, id: Uuid, index: PartitionIndex) -> Option<PartitionId>;
     /// The name of a topic that is given so.
@@ -49,6 +53,7 @@ pub(crate) struct Reference {
     now: Moment,
     logs: Logs,
     groups: Groups,
+    sessions: fetch::Sessions,
 }
 
 impl Reference {
@@ -67,6 +72,11 @@ impl Reference {
         self.logs.append(self.now, id, batch)
     }
 
+    /// A node's replica now starts at this offset.
+    pub(crate) fn on_log_start(&mut self, node: u32, id: PartitionId, start: Offset) {
+        self.logs.set_start(self.now, node, id, start);
+    }
+
     /// A client asks something; `None` where the model has nothing to say of it.
     pub(crate) fn ask(&mut self, request: &Request) -> Option<Question> {
         use ApiKey as A;
@@ -76,12 +86,12 @@ impl Reference {
     }
 
     /// Whether the model could have answered so.
-    pub(crate) fn judge(&self, Question { asked, request }: &Question, response: &Response, by: &impl Answerer) -> Verdict {
+    pub(crate) fn judge(&mut self, Question { asked, request }: &Question, response: &Response, by: &impl Answerer) -> Verdict {
         let (logs, groups, asked) = (&self.logs, &self.groups, *asked);
         match (request, response) {
             (Request::Produce(request), Response::Produce(response)) => logs.produced(request, response, by),
-            (Request::Fetch(request), Response::Fetch(response)) => logs.fetched(asked, request, response, by),
-            (Request::ListOffsets(request), Response::ListOffsets(response)) => logs.listed(asked, request, response, by),
+            (Request::Fetch(request), Response::Fetch(response)) => self.sessions.fetched(logs, asked, request, response, by),
+            (Request::ListOffsets(request), Response::ListOffsets(response)) => list_offsets::listed(logs, asked, request, response, by),
             (Request::OffsetCommit(request), Response::OffsetCommit(response)) => groups.committed(asked, request, response, by),
             (Request::OffsetFetch(request), Response::OffsetFetch(response)) => groups.told(asked, request, response, by),
             (Request::SyncGroup(request), Response::SyncGroup(response)) => groups.synced(asked, request, response, by),

@@ -18,6 +18,10 @@ const DEPOSED: Node = Node(None);
 struct Node(Option<LeaderEpoch>);
 
 impl Answerer for Node {
+    fn node(&self) -> u32 {
+        1
+    }
+
     fn partition(&self, _: &str, _: Uuid, _: PartitionIndex) -> Option<PartitionId> {
         Some(ID)
     }
@@ -86,7 +90,10 @@ fn what_is_acknowledged_stands_there() {
 #[test]
 fn a_read_is_a_slice_and_the_leaders_is_fresh() {
     let read = |by, high, batches: &[_]| {
-        let topics = vec![fetch::FetchTopic { partitions: vec![Default::default()], ..Default::default() }];
+        let topics = vec![fetch::FetchTopic {
+            partitions: vec![fetch::FetchPartition { partition_max_bytes: 1000, ..Default::default() }],
+            ..Default::default()
+        }];
         let partitions = vec![fetch::PartitionData { high_watermark: Offset(high), records: sent(batches), ..Default::default() }];
         let responses = vec![fetch::FetchableTopicResponse { partitions, ..Default::default() }];
         abc().allows(by, fetch::FetchRequest { topics, ..Default::default() }, fetch::FetchResponse { responses, ..Default::default() })

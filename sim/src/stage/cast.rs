@@ -23,6 +23,7 @@ use crate::workload::operator::Operator;
 use crate::workload::producer::{Options as ProducerOptions, ProducerActor};
 use crate::workload::reader::{Options as ReaderOptions, ReaderActor};
 use crate::workload::sequence::{self, Sequences};
+use crate::workload::sessions::SessionReader;
 use crate::workload::task::{Soloist, Task};
 use crate::workload::throttle::Throttle;
 use crate::workload::times::Times;
@@ -310,6 +311,7 @@ fn soloists(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Player)>
     }
     if let Some(every) = plan.operator.map(Duration::from_nanos) {
         let topics = (0..plan.keys.div_ceil(PARTITIONS)).map(|topic| format!("t{topic}")).collect();
+        cast.extend(SessionReader::of_seed(plan.seed, book.clone()).map(|reader| (ClientId(630), solo(at, reader))));
         cast.push((ClientId(602), solo(at, Operator::new(topics, every, book.clone(), plan.seed))));
         let least = if plan.loses_a_copy() { 2 } else { 1 };
         cast.push((ClientId(603), solo(at, Fleeting::new(every, least..=plan.replication, book.clone(), plan.seed))));

@@ -22,6 +22,7 @@ pub(crate) mod scenarios;
 pub(crate) mod script;
 pub(crate) mod security;
 pub mod sequence;
+pub(crate) mod sessions;
 pub(crate) mod task;
 pub mod throttle;
 pub mod times;
@@ -94,6 +95,8 @@ pub struct Shared {
     pub(crate) operations: crate::operation::Operations,
     /// Scenarios that have not ended.
     pub(crate) scenarios: u32,
+    /// A scenario waits until a node has been restarted.
+    pub(crate) awaits_restart: bool,
     /// How far a scenario wants all wall clocks to be ahead.
     pub(crate) wall_offset_ms: i64,
     /// What is known of each consumer group.

@@ -2,7 +2,7 @@
 
 use super::{pick, salted_password};
 use crate::actor::first_error;
-use crate::plan::security::{SecurityKnobs, TOPICS, USERS};
+use crate::plan::security::{FIRST_CONTROLLER_USER, FIRST_USER, SHARED_TOPIC, SecurityKnobs, TOPICS, USERS};
 use crate::random::Random as _;
 use crate::workload::Book;
 use crate::workload::connection::Line;
@@ -11,7 +11,7 @@ use klamm_core::error::ErrorCode;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::security::acl::{EVERYONE, Operation, PatternType, Permission, ResourceType, WILDCARD};
-use klamm_core::security::quota::{PRODUCER_BYTE_RATE, USER};
+use klamm_core::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, USER};
 use klamm_core::security::scram::Scram;
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
@@ -43,6 +43,7 @@ impl Admin {
         let rng = &mut self.rng;
         let (pattern, name) = match rng.random_range(0..6) {
             0 if !self.knobs.allows_by_default => (PatternType::LITERAL, WILDCARD),
+            3 if !self.knobs.allows_by_default => (PatternType::LITERAL, SHARED_TOPIC),
             1 | 2 => (PatternType::PREFIXED, pick(rng, &["secured-", "secured-a"])),
             _ => (PatternType::LITERAL, pick(rng, &TOPICS)),
         };
@@ -62,7 +63,7 @@ impl Admin {
     fn filter(&mut self) -> DeleteAclsFilter {
         DeleteAclsFilter {
             resource_type_filter: ResourceType::TOPIC.0,
-            resource_name_filter: Some(pick(&mut self.rng, &TOPICS).to_owned()),
+            resource_name_filter: Some(pick(&mut self.rng, &[&TOPICS[..], &[SHARED_TOPIC]].concat()).to_owned()),
             pattern_type_filter: pick(&mut self.rng, &[PatternType::LITERAL, PatternType::MATCH]).0,
             principal_filter: None,
             host_filter: None,
@@ -83,6 +84,24 @@ impl Admin {
         AlterUserScramCredentialsRequest { upsertions: users.iter().map(upsertion).collect(), deletions: Vec::new() }.into()
     }
 
+    /// Changes the byte rates of an entity that matches none of the other workloads' clients.
+    fn quota(&mut self, user: &str) -> Request {
+        let rng = &mut self.rng;
+        let client = format!("client-{}", rng.random_range(FIRST_USER..FIRST_CONTROLLER_USER));
+        let (user, client) = ((USER, Some(user)), (CLIENT_ID, Some(client.as_str())));
+        let entities = [&[user][..], &[user], &[user], &[user, client], &[user, (CLIENT_ID, None)], &[(USER, None), client], &[client]];
+        let part =
+            |(kind, name): &(&str, Option<&str>)| EntityData { entity_type: (*kind).to_owned(), entity_name: name.map(str::to_owned) };
+        let entity = pick(rng, &entities).iter().map(part).collect();
+        let op = |(key, rates): (&str, [f64; 2])| OpData {
+            key: key.to_owned(),
+            value: Float64::new(pick(rng, &rates)),
+            remove: rng.random_ratio(1, 4),
+        };
+        let ops = [(PRODUCER_BYTE_RATE, [50.0, 80.0]), (CONSUMER_BYTE_RATE, [300.0, 1_000.0])].map(op).into();
+        AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false }.into()
+    }
+
     fn change(&mut self) -> Request {
         let user = pick(&mut self.rng, &USERS);
         match if self.changes == 0 { 0 } else { self.rng.random_range(0..12) } {
@@ -91,12 +110,7 @@ impl Admin {
                 let deletions = vec![ScramCredentialDeletion { name: user.to_owned(), mechanism: Scram::Sha256.code() }];
                 AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() }.into()
             }
-            3 | 4 => {
-                let entity = vec![EntityData { entity_type: USER.to_owned(), entity_name: Some(user.to_owned()) }];
-                let ops =
-                    vec![OpData { key: PRODUCER_BYTE_RATE.to_owned(), value: Float64::new(50.0), remove: self.rng.random_ratio(1, 4) }];
-                AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false }.into()
-            }
+            3 | 4 => self.quota(user),
             5..=7 => DeleteAclsRequest { filters: vec![self.filter()] }.into(),
             _ => CreateAclsRequest { creations: (0..4).map(|_| self.acl()).collect() }.into(),
         }

@@ -9,7 +9,7 @@ use super::Book;
 use crate::actor::{Actor, ClientId};
 use crate::plan::controller_endpoint;
 use crate::plan::current::Plan;
-use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT, USERS};
+use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT};
 use crate::random::Random as _;
 use crate::workload::task::Soloist;
 use admin::Admin;
@@ -31,7 +31,7 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
     let Some(knobs) = plan.security() else { return Vec::new() };
     let with_sasl: Vec<Address> = at.iter().map(|at| Address { port: SASL_PORT, ..at.clone() }).collect();
     let controllers = plan.voters().filter(|_| plan.nodes > 1).map(controller_endpoint).map(|it| Address { host: it.host, port: it.port });
-    let of_brokers = (FIRST_USER..).zip(USERS).map(|(id, _)| (id, with_sasl.clone()));
+    let of_brokers = (FIRST_USER..FIRST_CONTROLLER_USER).map(|id| (id, with_sasl.clone()));
     let users = of_brokers.chain((FIRST_CONTROLLER_USER..).zip(controllers.map(|address| vec![address])));
     let mut clients: Vec<(ClientId, Box<dyn Actor>)> = Vec::new();
     clients.push((ClientId(ADMIN), Box::new(Soloist::new(at.to_vec(), Admin::new(plan.seed, knobs, book.clone())))));

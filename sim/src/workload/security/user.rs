@@ -5,13 +5,14 @@
 
 use super::{pick, salted_password};
 use crate::actor::{Actor, FromClient, ToClient};
-use crate::plan::security::{FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
+use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SHARED_TOPIC, SecurityKnobs, TOPICS, user_of};
 use crate::random::Random as _;
 use crate::workload::Book;
 use crate::workload::connection::{Heard, Line};
+use crate::workload::sessions;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
-use klamm_core::id::PartitionIndex;
+use klamm_core::id::{PartitionIndex, Uuid};
 use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};
 use klamm_core::security::Secret;
@@ -20,7 +21,6 @@ use klamm_core::security::scram::Scram;
 use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_core::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_core::wire::api::sasl_authenticate::SaslAuthenticateRequest;
@@ -58,6 +58,7 @@ pub(super) struct User {
     rng: Rng,
     line: Line,
     session: Session,
+    fetches: sessions::Session,
     next: Instant,
     /// When the last request was sent.
     sent: Instant,
@@ -67,9 +68,11 @@ pub(super) struct User {
 
 impl User {
     pub(super) fn new(id: u32, at: Vec<Address>, seed: u64, knobs: SecurityKnobs, book: Book) -> Self {
-        let (name, rng) = (user_of(id).expect("it is one of the users"), rng::stream(seed, &format!("user {id}")));
+        let (name, mut rng) = (user_of(id).expect("it is one of the users"), rng::stream(seed, &format!("user {id}")));
         let (session, zero) = (if id >= FIRST_CONTROLLER_USER { Session::NotNeeded } else { Session::None }, Instant::default());
-        Self { name, knobs, book, rng, line: Line::new(at), session, next: zero, sent: zero, throttled_until: zero }
+        let partitions = TOPICS.into_iter().chain([SHARED_TOPIC]).map(|topic| (topic.to_owned(), Uuid::ZERO, PartitionIndex(0)));
+        let fetches = sessions::Session::new(partitions.collect(), &mut rng);
+        Self { name, knobs, book, rng, line: Line::new(at), session, fetches, next: zero, sent: zero, throttled_until: zero }
     }
 
     fn violation(&self, what: &str) {
@@ -108,7 +111,7 @@ impl User {
 
     fn operation(&mut self, now: Now) -> (i16, Request) {
         let name = pick(&mut self.rng, &TOPICS).to_owned();
-        match if matches!(self.session, Session::NotNeeded) { 0 } else { self.rng.random_range(0..6) } {
+        match if matches!(self.session, Session::NotNeeded) { 0 } else { self.rng.random_range(0..8) } {
             0 => {
                 let resources = vec![DescribeConfigsResource { resource_type: 2, resource_name: name, configuration_keys: None }];
                 (4, DescribeConfigsRequest { resources, ..Default::default() }.into())
@@ -117,10 +120,7 @@ impl User {
                 let topics = Some(vec![MetadataRequestTopic { name: Some(name), ..Default::default() }]);
                 (12, MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }.into())
             }
-            2 => {
-                let topics = vec![FetchTopic { topic: name, partitions: vec![FetchPartition::default()], ..Default::default() }];
-                (12, FetchRequest { topics, ..Default::default() }.into())
-            }
+            2 | 6 | 7 => self.fetches.request(&mut self.rng),
             3 if !self.knobs.allows_by_default => {
                 let topics = vec![CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() }];
                 (7, CreateTopicsRequest { topics, timeout_ms: 3_000, validate_only: true }.into())
@@ -128,7 +128,9 @@ impl User {
             _ => {
                 let mut batch = BatchBuilder::new(Compression::None, None);
                 batch.push(now.wall, &Payload { key: None, value: Some("secret".into()), headers: Vec::new() });
-                let records = Some(batch.finish(Identity::NONE).pieces().cloned().collect());
+                let batch = batch.finish(Identity::NONE);
+                assert_eq!(batch.header().bytes as usize, BATCH_BYTES);
+                let records = Some(batch.pieces().cloned().collect());
                 let partition_data = vec![PartitionProduceData { index: PartitionIndex(0), records }];
                 let topic_data = vec![TopicProduceData { name, partition_data, ..Default::default() }];
                 (11, ProduceRequest { transactional_id: None, acks: 1, timeout_ms: 3_000, topic_data }.into())
@@ -147,8 +149,12 @@ impl User {
             }
             Session::NotNeeded | Session::None | Session::Started { .. } => {}
         }
+        let throttled_until = |ms: i32| self.sent.after(Duration::from_millis(ms.unsigned_abs().into()).div_f64(DRIFT));
         if let Response::Produce(response) = response {
-            self.throttled_until = self.sent.after(Duration::from_millis(response.throttle_time_ms.unsigned_abs().into()).div_f64(DRIFT));
+            self.throttled_until = throttled_until(response.throttle_time_ms);
+        } else if let Response::Fetch(response) = response {
+            self.throttled_until = throttled_until(response.throttle_time_ms);
+            self.fetches.on_response(response);
         } else if let Response::CreateTopics(response) = response
             && response.topics.iter().any(|topic| topic.error_code.is_none())
         {

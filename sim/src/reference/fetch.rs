@@ -1,0 +1,179 @@
+//! Fetches and their sessions (KIP-227). An incremental fetch is expanded to the full request and response that it stands for.
+
+use super::log::{Log, Logs, is_compacted};
+use super::{Answerer, Moment};
+use klamm_core::collections::SortedMap;
+use klamm_core::error::ErrorCode;
+use klamm_core::id::{Offset, PartitionIndex, Uuid};
+use klamm_core::invariant::Verdict;
+use klamm_core::partition::PartitionId;
+use klamm_core::wire::Records;
+use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, PartitionData};
+use klamm_core::wire::batch::{BadBatch, Batch, BatchHeader};
+
+/// A read may find nothing because a deletion or a truncation has overtaken it, but not more often than this in a row.
+const EMPTY_READS_MAX: usize = 3;
+
+/// By node and session id.
+#[derive(Debug, Default)]
+pub(super) struct Sessions(SortedMap<(u32, i32), Session>);
+
+#[derive(Debug, Default)]
+struct Session {
+    /// Of the last request.
+    epoch: i32,
+    partitions: SortedMap<(String, PartitionIndex), Cached>,
+    /// The most partitions that it has had.
+    peak: usize,
+}
+
+#[derive(Debug, Default)]
+struct Cached {
+    /// As in the request.
+    topic: (String, Uuid),
+    wanted: FetchPartition,
+    /// The last result. A response that omits the partition repeats it, without the records.
+    result: Option<PartitionData>,
+    /// The consecutive responses that had no records for it, although some were readable.
+    skipped: usize,
+}
+
+impl Sessions {
+    pub(super) fn fetched(
+        &mut self,
+        logs: &Logs,
+        asked: Moment,
+        request: &FetchRequest,
+        response: &FetchResponse,
+        by: &impl Answerer,
+    ) -> Verdict {
+        if !response.error_code.is_none() {
+            return Ok(());
+        }
+        let mut session = match self.0.remove(&(by.node(), request.session_id)) {
+            _ if request.session_epoch <= 0 => Session::default(),
+            Some(known) if known.epoch + 1 == request.session_epoch => known,
+            // After a restart, another client's session can have the same id.
+            Some(_) | None => return Ok(()),
+        };
+        session.update(request, response, by)?;
+        let (mut bytes, mut count) = (0, 0);
+        for ((name, index), cached) in &mut session.partitions {
+            let records = cached.result.as_mut().and_then(|it| it.records.take()).as_ref().and_then(Records::bytes).unwrap_or_default();
+            let (batches, rest) = Batch::readable(&records);
+            (bytes, count) = (bytes + records.len(), count + batches.len());
+            let Some(id) = by.partition(&cached.topic.0, cached.topic.1, *index) else { continue };
+            let Some(result) = &cached.result else { return Err(format!("{name}-{index}: a fetch response omits a new partition")) };
+            let read = Read { id, name, wanted: &cached.wanted, result, batches, rest, is_read_committed: request.isolation_level == 1 };
+            read.check(logs, asked, by).map_err(|what| format!("{name}-{index}: {what}"))?;
+            let is_skipped = records.is_empty() && read.has_readable_records();
+            cached.skipped = if is_skipped { cached.skipped + usize::from(response.throttle_time_ms == 0) } else { 0 };
+            // A partition that returns records moves to the end of the session, so each of the others comes first at most once.
+            if cached.skipped > session.peak + EMPTY_READS_MAX {
+                return Err(format!("{name}-{index}: a fetch session starves a partition [no records in {} responses]", cached.skipped));
+            }
+        }
+        if count > 1 && bytes > request.max_bytes as usize {
+            return Err(format!("a fetch returned {bytes} bytes in {count} batches, with max_bytes={}", request.max_bytes));
+        }
+        self.0.extend((response.session_id != 0).then_some(((by.node(), response.session_id), session)));
+        Ok(())
+    }
+}
+
+impl Session {
+    fn update(&mut self, request: &FetchRequest, response: &FetchResponse, by: &impl Answerer) -> Verdict {
+        let key = |name: &str, id, index| (by.name(name, id).to_owned(), index);
+        for topic in &request.forgotten_topics_data {
+            topic.partitions.iter().for_each(|index| drop(self.partitions.remove(&key(&topic.topic, topic.topic_id, *index))));
+        }
+        for (topic, wanted) in request.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
+            let cached = self.partitions.entry(key(&topic.topic, topic.topic_id, wanted.partition)).or_default();
+            (cached.topic, cached.wanted) = ((topic.topic.clone(), topic.topic_id), wanted.clone());
+        }
+        (self.epoch, self.peak) = (request.session_epoch, self.peak.max(self.partitions.len()));
+        for (topic, result) in response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
+            let key = key(&topic.topic, topic.topic_id, result.partition_index);
+            if let Some(cached) = self.partitions.get_mut(&key) {
+                cached.result = Some(result.clone());
+            } else if by.partition(&topic.topic, topic.topic_id, key.1).is_some() {
+                return Err(format!("{}-{}: a fetch returned a partition that is neither in its request nor in its session", key.0, key.1));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// One partition of a fetch.
+struct Read<'a> {
+    id: PartitionId,
+    name: &'a str,
+    wanted: &'a FetchPartition,
+    result: &'a PartitionData,
+    batches: Vec<Batch>,
+    /// What follows them.
+    rest: BadBatch,
+    is_read_committed: bool,
+}
+
+impl Read<'_> {
+    fn end(&self) -> Offset {
+        if self.is_read_committed { self.result.last_stable_offset } else { self.result.high_watermark }
+    }
+
+    fn has_readable_records(&self) -> bool {
+        let result = self.result;
+        let is_served = result.error_code.is_none() && result.preferred_read_replica.0 < 0 && result.diverging_epoch.epoch.0 < 0;
+        is_served && self.wanted.fetch_offset < self.end() && !is_compacted(self.name)
+    }
+
+    fn check(&self, logs: &Logs, asked: Moment, by: &impl Answerer) -> Verdict {
+        let (log, starts, from) = (logs.of(self.id), logs.starts(by.node(), self.id, asked), self.wanted.fetch_offset);
+        // KIP-207: a new leader's watermark may be behind until it has committed something itself.
+        let known = log.as_of(asked).last().filter(|last| Some(last.leader_epoch) == by.leads(self.id)).map(BatchHeader::next_offset);
+        let is_in_range = *starts.end() <= from && Some(from) <= known && self.wanted.last_fetched_epoch.0 < 0;
+        match self.result.error_code {
+            ErrorCode::NONE => {}
+            ErrorCode::OFFSET_OUT_OF_RANGE if is_in_range => {
+                return Err(format!("offset {from} is in the log, but was reported as out of range"));
+            }
+            _ => return Ok(()),
+        }
+        log.ends(known.unwrap_or_default(), self.result.high_watermark)?;
+        let start = self.result.log_start_offset;
+        // Version 4 has no log start offset.
+        if (start != Offset::UNKNOWN && !starts.contains(&start)) || (from < *starts.start() && !self.batches.is_empty()) {
+            return Err(format!(
+                "a fetch from offset {from} succeeded with log start offset {start}, but the log starts at {}",
+                starts.start()
+            ));
+        }
+        let bytes: i64 = self.batches.iter().map(|it| i64::from(it.header().bytes)).sum();
+        if self.batches.len() > 1 && bytes > self.wanted.partition_max_bytes.into() {
+            return Err(format!("a fetch returned {bytes} bytes, with partition_max_bytes={}", self.wanted.partition_max_bytes));
+        }
+        let next = log.reads(from..self.end(), &self.batches, is_compacted(self.name))?;
+        // Records are sent unchecked. A client stops at a batch that fails its checksum.
+        let due = next..if is_compacted(self.name) { self.result.high_watermark } else { next.plus(1) };
+        if self.rest != BadBatch::Short && !by.is_corrupt(&format!("{}-{}", self.name, self.id.index), due) {
+            return Err(format!("a corrupt batch was sent [{}]", self.rest));
+        }
+        if self.is_read_committed { self.check_transactions(log) } else { Ok(()) }
+    }
+
+    /// Each transaction with returned records has ended, and is listed if it was aborted.
+    fn check_transactions(&self, log: Log<'_>) -> Verdict {
+        for header in self.batches.iter().map(Batch::header).filter(|it| it.is_transactional() && !it.is_control() && it.records > 0) {
+            let (producer, offset) = (header.producer_id, header.base_offset);
+            let marker = log.marker_after(producer, offset);
+            let (end, is_commit) =
+                marker.ok_or_else(|| format!("a read_committed fetch returned offset {offset} of an open transaction"))?;
+            let mut earlier =
+                self.result.aborted_transactions.iter().flatten().filter(|it| it.producer_id == producer && it.first_offset <= offset);
+            if is_commit == earlier.any(|it| log.marker_after(producer, it.first_offset).is_some_and(|(other, _)| other == end)) {
+                return Err(format!("the aborted transactions of a fetch contradict the marker at offset {end} [the batch at {offset}]"));
+            }
+        }
+        Ok(())
+    }
+}
