@@ -2,7 +2,12 @@
 //!
 //! 1. All clients leave, and scenarios talk to the idle cluster.
 //! 2. Every node must return to its baseline.
-//! 3. A fault strikes that is never healed, and canaries must make progress without its victim.
+//! 3. A generated sequence runs, with restarts between its steps.
+//! 4. A fault strikes that is never healed, and canaries must make progress without its victim.
+
+mod sequence;
+
+pub(crate) use sequence::Exit;
 
 use crate::actor::{Actor, ClientId};
 use crate::check::Oracle;
@@ -42,6 +47,8 @@ pub(crate) trait Tier {
     /// Runs the clients that misuse sockets, if the tier has sockets.
     async fn misuse_sockets(&mut self, _node: u32) {}
     async fn resources(&mut self, node: u32) -> Option<Resources>;
+    /// Ends a node's process, and starts another after `down` ns.
+    fn restart(&mut self, node: u32, exit: Exit, down: u64);
     /// Prepares the outage. Returns false if its moment has not come.
     async fn prepare(&mut self, outage: Outage) -> bool;
     async fn strike(&mut self, outage: Outage);
@@ -98,6 +105,7 @@ impl<T: Tier> Finale<'_, T> {
             self.play(&[(20, scenarios::AGEING)]).await?;
             self.rest().await?;
         }
+        self.run_sequence().await?;
 
         canary::clients(self.plan, self.book, canary::AT_THE_END).into_iter().for_each(|(id, actor)| self.add_client(id, actor));
         self.wait(2 * SECOND).await?;

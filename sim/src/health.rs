@@ -110,6 +110,11 @@ impl Health {
         (self.until, self.all_until, self.is_idle) = (SortedMap::new(), 0, true);
     }
 
+    /// A node of the idle cluster is about to be restarted. [`Self::on_idle`] follows its recovery.
+    pub(crate) fn on_busy(&mut self) {
+        self.is_idle = false;
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.is_idle
     }

@@ -19,6 +19,7 @@ const STEPS: usize = 120;
 pub struct Sequence {
     seed: u64,
     steps: Vec<Step>,
+    has_long_sessions: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -45,7 +46,18 @@ impl Sequence {
             let (area, action) = *choices.get(draw.below(choices.len().max(1)))?;
             Some(Step { number, area, action })
         };
-        Self { seed, steps: (1..=STEPS).filter_map(step).collect() }
+        Self { seed, steps: (1..=STEPS).filter_map(step).collect(), has_long_sessions: false }
+    }
+
+    /// Gives its consumer groups the longest session timeout, for a cluster whose default is a few seconds. These group configs are not removed.
+    #[must_use]
+    pub fn with_long_sessions(self) -> Self {
+        Self { has_long_sessions: true, ..self }
+    }
+
+    /// Removes the steps that test this API.
+    pub fn omit(&mut self, api: ApiKey) {
+        self.steps.retain(|step| step.action.api != api);
     }
 
     /// Keeps the steps for whose number and area `keep` returns true.
@@ -78,8 +90,14 @@ impl Sequence {
 
     async fn run_steps(&self, client: &mut Client<'_>) -> Outcome {
         client.begin_step(self.seed, 0);
+        if self.has_long_sessions {
+            client.lengthen_sessions(&generate::GROUPS).await?;
+        }
         Box::pin(generate::set_up(client)).await?;
         for step in &self.steps {
+            if let Some(restart) = client.restart_before(step.number) {
+                Box::pin(generate::restart(client, restart)).await?;
+            }
             if client.model().cluster.versions(step.action.api).is_some() {
                 client.begin_step(self.seed, step.number);
                 (step.action.run)(client).await?;

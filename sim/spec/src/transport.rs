@@ -34,4 +34,11 @@ pub trait Transport {
     fn had_fault(&self, _since: Instant) -> bool {
         false
     }
+
+    /// A restart of a node, if one is due before this step. It loses no data, and completes when all replicas are in sync again.
+    ///
+    /// It is no fault, so it explains no error. The sequence then elects the preferred leaders of all partitions of the cluster.
+    fn restart_before(&self, _step: usize) -> Option<LocalFuture<'_, ()>> {
+        None
+    }
 }

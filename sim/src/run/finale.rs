@@ -4,7 +4,7 @@ use super::Runner;
 use crate::actor::{Actor, ClientId};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
-use crate::finale::{self, Tier};
+use crate::finale::{self, Exit, Tier};
 use crate::health::Outage;
 use std::task::{Context, Waker};
 
@@ -54,6 +54,16 @@ impl Tier for Runner {
         resources.connection_counts.push(("the network", self.mesh.connections_to(node)));
         resources.disks = self.mesh.node(node).disks().to_vec();
         Some(resources)
+    }
+
+    fn restart(&mut self, node: u32, exit: Exit, down: u64) {
+        self.station(node).down = down;
+        if exit == Exit::Shutdown {
+            self.mesh.stop(node);
+        } else {
+            self.mesh.crash(node, exit == Exit::PowerLoss);
+        }
+        self.look_at_nodes();
     }
 
     async fn prepare(&mut self, outage: Outage) -> bool {

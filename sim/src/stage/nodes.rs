@@ -38,6 +38,7 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         ("offsets.retention.check.interval.ms", "1000".to_owned()),
         ("transaction.remove.expired.transaction.cleanup.interval.ms", "1000".to_owned()),
         ("log.cleaner.backoff.ms", plan.compaction.map_or(1_000, |knobs| knobs.backoff_ms).to_string()),
+        ("group.consumer.max.session.timeout.ms", "3600000".to_owned()),
         ("group.max.bytes", GROUP_BYTES_MAX.to_string()),
         // A broker that starts in an outage is to see its end.
         ("initial.broker.registration.timeout.ms", i32::MAX.to_string()),

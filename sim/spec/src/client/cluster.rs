@@ -12,6 +12,7 @@ use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_core::wire::api::describe_client_quotas::DescribeClientQuotasRequest;
 use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_core::wire::api::elect_leaders::ElectLeadersRequest;
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use klamm_core::wire::api::list_groups::ListGroupsRequest;
@@ -22,6 +23,7 @@ use std::rc::Rc;
 
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
+const GROUP_RESOURCE: i8 = 32;
 const CLUSTER_ACTION_BIT: i32 = 1 << 9;
 /// The config of the barrier topic that counts the barriers.
 const COUNTER: &str = "delete.retention.ms";
@@ -58,6 +60,47 @@ impl Client<'_> {
         self.set_cluster(Cluster { api_versions, broker_configs, topic_defaults, has_quotas, ..Cluster::clone(&self.model().cluster) });
 
         self.barrier().await?;
+        self.await_coordinators().await
+    }
+
+    /// Sets the session timeout of these groups to the broker's maximum.
+    pub(crate) async fn lengthen_sessions(&mut self, groups: &[&str]) -> Outcome {
+        let longest = self.model().cluster.number("group.consumer.max.session.timeout.ms", 60_000);
+        for group in groups {
+            self.configure(GROUP_RESOURCE, format!("{}{group}", self.model().prefix), "consumer.session.timeout.ms", longest.to_string())
+                .await?;
+        }
+        self.set_cluster(Cluster { group_session_ms: Some(longest), ..Cluster::clone(&self.model().cluster) });
+        Ok(())
+    }
+
+    async fn configure(&mut self, resource_type: i8, resource_name: String, key: &str, value: String) -> Outcome {
+        let configs = vec![AlterableConfig { name: key.into(), config_operation: 0, value: Some(value) }];
+        let resources = vec![AlterConfigsResource { resource_type, resource_name, configs }];
+        let altered = self.unchecked(To::Any, 0, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
+        altered.responses.iter().try_for_each(|it| succeeded(it.error_code, "alter a config"))
+    }
+
+    /// Elects the preferred leaders, which the controller could otherwise do during a later step, and finds the coordinators again.
+    pub(crate) async fn on_restarted(&mut self) -> Outcome {
+        self.has_restarted = true;
+        let request = ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 15_000 };
+        succeeded(self.unchecked(To::Any, 2, request).await?.error_code, "elect the preferred leaders")?;
+        self.propagate().await?;
+        self.find_coordinators().await?;
+        self.reload_groups();
+        self.await_coordinators().await
+    }
+
+    fn reload_groups(&mut self) {
+        let groups = &self.model().groups;
+        for id in Vec::from_iter(groups.classic.keys().chain(groups.consumer.keys()).cloned()) {
+            self.update(|model| model.groups.uncertain.extend(model.groups.classic.contains_key(&id).then(|| id.clone())));
+            self.fork(&|model| Some(model.with_group_reloaded(&id)));
+        }
+    }
+
+    async fn await_coordinators(&mut self) -> Outcome {
         let since = self.now().at;
         for to in self.brokers().into_iter().map(To::Broker) {
             let transactions = ListTransactionsRequest { state_filters: vec!["PrepareAbort".into()], ..Default::default() };
@@ -84,11 +127,7 @@ impl Client<'_> {
                     }
                 }
             });
-            let groups = &self.model().groups;
-            for id in Vec::from_iter(groups.classic.keys().chain(groups.consumer.keys()).cloned()) {
-                self.update(|model| model.groups.uncertain.extend(model.groups.classic.contains_key(&id).then(|| id.clone())));
-                self.fork(&|model| Some(model.with_group_reloaded(&id)));
-            }
+            self.reload_groups();
         }
         Ok(())
     }
@@ -135,10 +174,7 @@ impl Client<'_> {
     async fn barrier(&mut self) -> Outcome {
         self.last_id += 1;
         let value = Some(self.last_id.to_string());
-        let configs = vec![AlterableConfig { name: COUNTER.into(), config_operation: 0, value: value.clone() }];
-        let resources = vec![AlterConfigsResource { resource_type: TOPIC_RESOURCE, resource_name: self.barrier_topic(), configs }];
-        let altered = self.unchecked(To::Any, 0, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
-        altered.responses.iter().try_for_each(|it| succeeded(it.error_code, "alter a topic's config"))?;
+        self.configure(TOPIC_RESOURCE, self.barrier_topic(), COUNTER, self.last_id.to_string()).await?;
         let since = self.now().at;
         for broker in self.brokers() {
             while !self.configs(broker, TOPIC_RESOURCE, self.barrier_topic(), Some(COUNTER)).await?.values().any(|it| it.value == value) {

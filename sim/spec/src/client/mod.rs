@@ -95,6 +95,7 @@ pub(crate) struct Client<'a> {
     began: Instant,
     /// When the leaders and coordinators were last read.
     routed: Instant,
+    has_restarted: bool,
     step: usize,
     last_id: u64,
     /// The requests whose responses have not been checked, by [`Call::id`].
@@ -106,7 +107,18 @@ impl<'a> Client<'a> {
     pub(crate) fn new(transport: &'a dyn Transport, name: &str) -> Self {
         let checker = Checker::new(Model { prefix: format!("{NAMESPACE}{name}-x-"), ..Model::default() });
         let (draw, began) = (Draw::new(0, 0), transport.now().at);
-        Self { draw, transport, checker, began, routed: began, step: 0, last_id: 0, in_flight: BTreeMap::new(), history: Vec::new() }
+        Self {
+            draw,
+            transport,
+            checker,
+            began,
+            routed: began,
+            has_restarted: false,
+            step: 0,
+            last_id: 0,
+            in_flight: BTreeMap::new(),
+            history: Vec::new(),
+        }
     }
 
     pub(crate) fn begin_step(&mut self, seed: u64, step: usize) {
@@ -134,6 +146,10 @@ impl<'a> Client<'a> {
     /// Whether there has been a fault since the sequence began.
     pub(crate) fn had_fault(&self) -> bool {
         self.transport.had_fault(self.began)
+    }
+
+    pub(crate) fn restart_before(&self, step: usize) -> Option<LocalFuture<'a, ()>> {
+        self.transport.restart_before(step)
     }
 
     pub(crate) fn now(&self) -> Now {
@@ -241,7 +257,8 @@ impl<'a> Client<'a> {
     fn begin(&mut self, to: &To, version: i16, request: Request) -> u64 {
         self.last_id += 1;
         let (request, broker, now) = (request_in(version, request), self.resolve(to), self.now());
-        let call = Call { id: self.last_id, broker, version, sent: now, received: now, after_fault: self.had_fault() };
+        let (after_fault, after_reload) = (self.had_fault(), self.had_fault() || self.has_restarted);
+        let call = Call { id: self.last_id, broker, version, sent: now, received: now, after_fault, after_reload };
         self.checker.update(&|model| rule(&request).begin(model, &call));
         let reply = Reply::Pending(self.transmit(Some(broker), version, request.clone()));
         self.in_flight.insert(call.id, (request, call, reply));
@@ -256,6 +273,7 @@ impl<'a> Client<'a> {
             Reply::Received(at, response) => (response, at),
         };
         call.after_fault = self.had_fault();
+        call.after_reload |= call.after_fault;
         let before = self.model().clone();
         let verdict = match &response {
             _ if self.is_lost(call.sent.at, call.version, &response) => Err(Rejection::Transient(LOST)),

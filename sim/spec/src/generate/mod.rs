@@ -50,6 +50,17 @@ pub(crate) async fn conclude(client: &mut Client<'_>) -> Outcome {
     fetch::read_all(client).await
 }
 
+/// Awaits the restart of a node, and checks that everything is as before.
+pub(crate) async fn restart(client: &mut Client<'_>, restart: LocalFuture<'_, ()>) -> Outcome {
+    fetch::close_sessions(client).await?;
+    client.update(|model| model.sessions.clear());
+    restart.await;
+    Box::pin(client.on_restarted()).await?;
+    Box::pin(admin::after_restart(client)).await?;
+    transactions::describe_transactions(client).await?;
+    conclude(client).await
+}
+
 /// Removes what the sequence created. After a failure, the model may not know all of it.
 pub(crate) async fn clean_up(client: &mut Client<'_>) -> Outcome {
     let acls = admin::remove_acls(client).await;
@@ -60,7 +71,7 @@ pub(crate) async fn clean_up(client: &mut Client<'_>) -> Outcome {
 
 /// All areas draw from the same few names, so that their features meet.
 const TOPICS: [&str; 3] = ["t0", "t1", "t2"];
-const GROUPS: [&str; 2] = ["g0", "g1"];
+pub(crate) const GROUPS: [&str; 2] = ["g0", "g1"];
 const TRANSACTIONAL_IDS: [&str; 2] = ["p0", "p1"];
 
 impl Client<'_> {

@@ -165,7 +165,7 @@ pub(super) async fn await_markers(client: &mut Client<'_>, id: &str) -> Outcome 
     Ok(())
 }
 
-async fn describe_transactions(client: &mut Client<'_>) -> Outcome {
+pub(super) async fn describe_transactions(client: &mut Client<'_>) -> Outcome {
     let transactional_ids = TRANSACTIONAL_IDS.map(|it| client.name(it)).into();
     client.send(To::Transaction(client.transactional_id()), DescribeTransactionsRequest { transactional_ids }).await.map(drop)
 }

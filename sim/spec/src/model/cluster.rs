@@ -33,6 +33,8 @@ pub(crate) struct Cluster {
     pub allows_cluster_action: bool,
     /// Whether a quota may apply to this client. Otherwise no response may be throttled.
     pub has_quotas: bool,
+    /// The `consumer.session.timeout.ms` that the sequence has set for its groups.
+    pub group_session_ms: Option<i64>,
 }
 
 impl Cluster {

@@ -17,6 +17,8 @@ pub(crate) enum Difference {
     SessionResendsOffsets,
     /// A partition that a request both forgets and lists stays in the session.
     SessionForgetsFirst,
+    /// A fetch diverges if it claims records of the current leader epoch, and that has none.
+    EmptyEpochDiverges,
     /// A fetch session does not remember the name of a deleted topic.
     SessionForgetsNames,
     /// A topic with `compression.type=zstd` cannot be fetched below version 10 (KIP-110).

@@ -48,6 +48,8 @@ pub(crate) struct Call {
     pub received: Now,
     /// Whether the driver has reported a fault since the sequence began, so that leaders and coordinators may have moved.
     pub after_fault: bool,
+    /// Whether there has been a fault or a restart, so that logs and coordinators may have been loaded from disk.
+    pub after_reload: bool,
 }
 
 pub(crate) type Verdict<T = ()> = Result<T, Rejection>;

@@ -15,7 +15,9 @@ pub(super) struct CleanRestart {
 
 impl Rule for CleanRestart {
     fn on_tick(&mut self, facts: Facts<'_>) -> Verdict {
-        if facts.health.is_idle() && self.epochs.is_empty() {
+        if !facts.health.is_idle() {
+            self.epochs.clear();
+        } else if self.epochs.is_empty() {
             self.epochs = facts.image.brokers().iter().map(|(id, broker)| (*id, broker.epoch)).collect();
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 use super::facts::Facts;
 use super::{Exchange, Rule};
+use klamm_core::error::ErrorCode;
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;
 use klamm_core::protocol::{Request, Response};
@@ -33,7 +34,11 @@ fn names_same_partitions(request: &Request, response: &Response) -> bool {
             partitions!(request.topic_data, partition_data.index) == partitions!(response.responses, partition_responses.index)
         }
         (Request::ListOffsets(request), Response::ListOffsets(response)) => {
-            partitions!(request.topics, partitions.partition_index) == partitions!(response.topics, partitions.partition_index)
+            // A partition that is named twice gets one error.
+            let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
+            let (asked, answered) =
+                (partitions!(request.topics, partitions.partition_index), partitions!(response.topics, partitions.partition_index));
+            asked == answered || (answered.0 < asked.0 && results.any(|it| it.error_code == ErrorCode::INVALID_REQUEST))
         }
         (Request::OffsetCommit(request), Response::OffsetCommit(response)) => {
             partitions!(request.topics, partitions.partition_index) == partitions!(response.topics, partitions.partition_index)

@@ -4,7 +4,7 @@ use super::{End, Runner, host, observe, sockets};
 use crate::actor::{Actor, ClientId};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
-use crate::finale::Tier;
+use crate::finale::{Exit, Tier};
 use crate::health::Outage;
 use crate::stage::SECOND;
 use klamm::net::weather::Barrier;
@@ -60,6 +60,15 @@ impl Tier for Runner {
         let mut resources = self.stations[&node].host.resources().await?;
         resources.connection_counts.push(("the driver", observe::driver_connections(node)));
         Some(resources)
+    }
+
+    fn restart(&mut self, node: u32, exit: Exit, down: u64) {
+        self.station(node).down = down;
+        match exit {
+            Exit::Shutdown => _ = self.station(node).restart(down),
+            Exit::Crash => self.go_down(node, End::Crash),
+            Exit::PowerLoss => self.go_down(node, End::PowerLoss),
+        }
     }
 
     async fn prepare(&mut self, outage: Outage) -> bool {

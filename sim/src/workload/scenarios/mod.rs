@@ -7,9 +7,8 @@ mod classic_group;
 mod consumer_group;
 mod fetch;
 mod fetch_sizes;
+mod generated;
 mod limits;
-mod offsets;
-mod produce;
 mod quotas;
 mod silent_follower;
 mod single_replica;
@@ -51,16 +50,14 @@ macro_rules! scenario {
 }
 
 /// The scenarios that run side by side, each in one of so many runs.
-pub(crate) const AT_REST: [(Scenario, u32); 9] = [
+pub(crate) const AT_REST: [(Scenario, u32); 7] = [
     (scenario!(classic_group), 3),
     (scenario!(consumer_group), 3),
     (scenario!(fetch), 3),
-    (scenario!(produce), 3),
     (scenario!(stale_peers), 3),
     (scenario!(transaction), 3),
     (scenario!(wide_topic), 12),
     (scenario!(fetch_sizes), 3),
-    (scenario!(offsets), 3),
 ];
 /// These run side by side after those of `AT_REST`, in one run of three.
 pub(crate) const SINGLE_REPLICA: Scenario = scenario!(single_replica);
@@ -73,6 +70,8 @@ pub(crate) const AGEING: Scenario = scenario!(ageing);
 pub(crate) const LIMITS: Scenario = scenario!(limits);
 /// Runs alone, because other requests would wake the node.
 pub(crate) const TIMERS: Scenario = scenario!(timers);
+/// Runs alone, because it restarts nodes.
+pub(crate) const GENERATED: Scenario = scenario!(generated);
 /// Runs just after a broker has become unreachable for the others.
 pub(crate) const SILENT_FOLLOWER: Scenario = scenario!(silent_follower);
 

@@ -50,6 +50,7 @@ apis! {
     DeleteGroups v 2: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
     DeleteRecords v 2: delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
     DeleteTopics v 5: delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+    DescribeClientQuotas v 1: describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
     DescribeGroups v 5: describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
     DescribeLogDirs v 4: describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
     DescribeProducers v 0: describe_producers::{DescribeProducersRequest, DescribeProducersResponse};

@@ -3,22 +3,29 @@
 use super::{PORTS, Script};
 use crate::actor::ClientId;
 use klamm_core::protocol::{Request, Response};
-use klamm_core::time::Now;
+use klamm_core::time::{Instant, Now};
 use klamm_spec::{Endpoint, LocalFuture, Transport};
 use std::cell::RefCell;
 use std::time::Duration;
+
+/// Connections are replaced at this age, so that no request meets one that a broker is closing as idle.
+const AGE_MAX: Duration = Duration::from_secs(8);
 
 pub(crate) struct ScriptTransport {
     script: Script,
     client: ClientId,
     bootstrap: u32,
-    /// Handles without a request in flight.
-    idle: RefCell<Vec<Script>>,
+    /// Handles without a request in flight, and when they were created.
+    idle: RefCell<Vec<(Script, Instant)>>,
 }
 
 impl ScriptTransport {
     pub(crate) fn new(script: Script, client: ClientId, bootstrap: u32) -> Self {
         Self { script, client, bootstrap, idle: RefCell::default() }
+    }
+
+    pub(crate) fn disconnect(&self) {
+        self.idle.borrow_mut().clear();
     }
 }
 
@@ -38,9 +45,11 @@ impl Transport for ScriptTransport {
     fn call(&self, to: Option<Endpoint>, version: i16, request: Request) -> LocalFuture<'_, Result<Response, String>> {
         Box::pin(async move {
             let node = |(host, _): Endpoint| host.trim_start_matches("node-").parse().map_err(|_| format!("unknown host {host}"));
-            let script = self.idle.borrow_mut().pop().unwrap_or_else(|| self.script.fork());
+            let now = self.script.now();
+            self.idle.borrow_mut().retain(|(_, created)| now.since(*created) < AGE_MAX);
+            let (script, created) = self.idle.borrow_mut().pop().unwrap_or_else(|| (self.script.fork(), now));
             let response = script.exchange((to.map_or(Ok(self.bootstrap), node)?, PORTS[0]), (version, request)).await;
-            self.idle.borrow_mut().push(script);
+            self.idle.borrow_mut().push((script, created));
             response
         })
     }

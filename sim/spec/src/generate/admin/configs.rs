@@ -140,7 +140,7 @@ pub(super) async fn replace(client: &mut Client<'_>) -> Outcome {
     read_back(client).await
 }
 
-async fn read_back(client: &mut Client<'_>) -> Outcome {
+pub(super) async fn read_back(client: &mut Client<'_>) -> Outcome {
     client.propagate().await?;
     let all = |name: &String| DescribeConfigsResource { resource_type: TOPIC, resource_name: name.clone(), configuration_keys: None };
     let resources = client.model().topics.keys().map(all).collect();

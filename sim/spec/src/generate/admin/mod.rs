@@ -14,6 +14,7 @@ pub(super) use acls::remove_acls;
 
 use super::{Action, actions};
 use crate::client::{Client, Failure, Outcome, To};
+use crate::model::Model;
 use crate::model::admin::acls::CLUSTER_OPERATIONS;
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
@@ -56,6 +57,13 @@ pub(super) async fn set_up(client: &mut Client<'_>) -> Outcome {
         return Err(Failure::Undecided("cannot clean up on a cluster with delete.topic.enable=false".into()));
     }
     topics::create_first(client).await
+}
+
+/// Learns the new leader epochs, and checks the configs.
+pub(super) async fn after_restart(client: &mut Client<'_>) -> Outcome {
+    client.update(Model::on_restart);
+    learn_placement(client).await?;
+    configs::read_back(client).await
 }
 
 pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {

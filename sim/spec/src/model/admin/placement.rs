@@ -24,18 +24,29 @@ pub(super) enum Change {
     Reassigned(Vec<BrokerId>),
     /// The first of these replicas becomes the leader.
     Elected(Vec<BrokerId>),
+    /// The same after a restart, during which others may have led.
+    Restored(Vec<BrokerId>),
 }
 
 impl Change {
     pub(super) fn factor(&self) -> usize {
         match self {
             Self::Placed { factor } => *factor,
-            Self::Assigned(replicas) | Self::Reassigned(replicas) | Self::Elected(replicas) => replicas.len(),
+            Self::Assigned(replicas) | Self::Reassigned(replicas) | Self::Elected(replicas) | Self::Restored(replicas) => replicas.len(),
         }
     }
 }
 
 impl Model {
+    /// A node has restarted, and the preferred leaders have been elected.
+    pub(crate) fn on_restart(&mut self) {
+        for (name, topic) in &self.topics {
+            for (index, partition) in (0..).map(PartitionIndex).zip(&topic.partitions) {
+                self.admin.pending.insert((name.clone(), index), Change::Restored(partition.replicas.clone()));
+            }
+        }
+    }
+
     /// Whether the result of every change of placement is known.
     pub(crate) fn knows_placement(&self) -> bool {
         self.admin.pending.is_empty()
@@ -85,7 +96,9 @@ pub(super) fn observe(
         Some(Change::Reassigned(target)) if call.after_fault && shown.replica_nodes.len() > target.len() => {
             return Err(Rejection::Transient("a reassignment is in progress"));
         }
-        Some(Change::Assigned(replicas) | Change::Reassigned(replicas) | Change::Elected(replicas)) => replicas.clone(),
+        Some(Change::Assigned(replicas) | Change::Reassigned(replicas) | Change::Elected(replicas) | Change::Restored(replicas)) => {
+            replicas.clone()
+        }
         Some(Change::Placed { factor }) => {
             let replicas = shown.replica_nodes.clone();
             require!(check_replicas(model, &replicas, *factor).is_ok(), "{topic}-{index} needs {factor} replicas, but has {replicas:?}");
@@ -104,7 +117,7 @@ pub(super) fn observe(
     let leader_id = one_of(&shown.leader_id, &leaders);
     let is_new_leader = !known.replicas.is_empty() && ![known.leader, NO_LEADER].contains(&leader_id);
     let least = LeaderEpoch(known.leader_epoch.0.saturating_add(is_new_leader.into()));
-    let may_skip_epochs = call.after_fault || matches!(change, Some(Change::Reassigned(_)));
+    let may_skip_epochs = call.after_fault || matches!(change, Some(Change::Reassigned(_) | Change::Restored(_)));
     let expected = MetadataResponsePartition {
         error_code: if leader_id == NO_LEADER { ErrorCode::LEADER_NOT_AVAILABLE } else { ErrorCode::NONE },
         partition_index: *index,

@@ -100,5 +100,8 @@ pub(super) fn validate(model: &Model, mut configs: Overrides) -> Checked<Overrid
     }
     let number = |key| configs.get(key).map_or(model.topic_config("", key), String::as_str).parse::<i64>().ok();
     check(number("min.compaction.lag.ms") <= number("max.compaction.lag.ms"), ErrorCode::INVALID_CONFIG)?;
+    // klamm refuses to promise syncs in a mode that never syncs.
+    let promises_syncs = configs.get("flush.messages").is_some_and(|it| it.parse() != Ok(i64::MAX));
+    check(!promises_syncs || model.cluster.setting("log.durability") != Some("page-cache"), ErrorCode::INVALID_CONFIG)?;
     Ok(configs)
 }

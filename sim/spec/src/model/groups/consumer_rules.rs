@@ -198,7 +198,7 @@ fn reconcile(heartbeat: &Heartbeat, model: &Model, group: &mut ConsumerGroup) ->
     let acknowledges = !heartbeat.is_join && heartbeat.owned.as_ref() == Some(&member.assigned);
     member.is_unacknowledged = has_changed || (member.is_unacknowledged && !acknowledges);
     // A coordinator that has loaded the group does not know what was acknowledged.
-    let may_repeat = if heartbeat.call.after_fault { heartbeat.actual.1.is_some() } else { member.is_unacknowledged };
+    let may_repeat = if heartbeat.call.after_reload { heartbeat.actual.1.is_some() } else { member.is_unacknowledged };
     let is_sent = heartbeat.is_full || has_changed || (may_repeat && model.differs(Difference::AssignmentRepeated));
     let is_hidden =
         |topic| model.differs(Difference::HiddenTopicsOmitted) && model.topic_name(topic).is_some_and(|it| !may_describe(model, it));

@@ -92,7 +92,8 @@ impl Model {
 
     /// The state after the oldest session of a consumer group has expired, if that can happen by the given time.
     pub(crate) fn with_session_expired(&self, id: &str, by: Instant) -> Option<Model> {
-        let timeout = Duration::from_millis(self.cluster.number("group.consumer.session.timeout.ms", 45_000) as u64);
+        let default = self.cluster.number("group.consumer.session.timeout.ms", 45_000);
+        let timeout = Duration::from_millis(self.cluster.group_session_ms.unwrap_or(default) as u64);
         let (member, oldest) = self.groups.consumer.get(id)?.members.iter().min_by_key(|(_, it)| it.last_heartbeat)?;
         let mut next = (oldest.last_heartbeat.after(timeout) <= by).then(|| self.clone())?;
         next.groups.consumer.get_mut(id)?.remove(std::slice::from_ref(member), self.topic_metadata());

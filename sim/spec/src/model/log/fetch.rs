@@ -89,7 +89,7 @@ fn locate(
     model: &Model,
     call: &Call,
     Cached { key, topic, wanted, .. }: &Cached,
-    actual: ErrorCode,
+    actual: &PartitionData,
 ) -> Result<Option<EpochEndOffset>, ErrorCode> {
     let is_forgotten = key.1 != Uuid::ZERO && model.topic_name(key.1).is_none() && model.differs(Difference::SessionForgetsNames);
     let topic = topic.as_ref().filter(|_| !is_forgotten).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?;
@@ -98,10 +98,12 @@ fn locate(
     let needs_zstd = model.topic_config(topic, "compression.type") == "zstd" && model.differs(Difference::ZstdNeedsFetchVersion);
     check(call.version >= 10 || !needs_zstd, ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)?;
     let leadership = if call.version >= 11 { Ok(()) } else { partition.on_leader(call) };
-    model.first_error(&[partition.on_replica(call, wanted.current_leader_epoch).map(drop), leadership], actual)?;
+    model.first_error(&[partition.on_replica(call, wanted.current_leader_epoch).map(drop), leadership], actual.error_code)?;
     check(wanted.fetch_offset >= partition.log.start, ErrorCode::OFFSET_OUT_OF_RANGE)?;
     if wanted.last_fetched_epoch != NO_EPOCH {
         let (epoch, end_offset) = partition.epoch_end(wanted.last_fetched_epoch).ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
+        let written = partition.log.entries.last().map(|it| it.header.leader_epoch).filter(|it| *it == actual.diverging_epoch.epoch);
+        let epoch = written.filter(|_| epoch == partition.leader_epoch && model.differs(Difference::EmptyEpochDiverges)).unwrap_or(epoch);
         if epoch < wanted.last_fetched_epoch || end_offset < wanted.fetch_offset {
             return Ok(Some(EpochEndOffset { epoch, end_offset }));
         }
@@ -118,7 +120,7 @@ fn read(
     [used, reserved]: [usize; 2],
     actual: &PartitionData,
 ) -> Verdict<PartitionData> {
-    let (wanted, located) = (&cached.wanted, locate(model, call, cached, actual.error_code));
+    let (wanted, located) = (&cached.wanted, locate(model, call, cached, actual));
     let mut data = PartitionData {
         partition_index: wanted.partition,
         error_code: located.clone().err().unwrap_or_default(),
@@ -135,7 +137,7 @@ fn read(
         promised,
         is_first: used == 0,
         may_cut: !model.differs(Difference::WholeBatches),
-        may_have_rolled: call.after_fault,
+        may_have_rolled: call.after_reload,
     };
     let names_leader = call.version >= 16 || model.differs(Difference::EarlyLeaderHint);
     let may_be_stale = request.max_wait_ms >= LONG_POLL_MS && model.tolerates(KafkaDefect::StaleWatermarks);
@@ -165,7 +167,9 @@ impl Rule for FetchRequest {
         if model.cluster.has_quotas && actual.throttle_time_ms > 0 && actual.responses.is_empty() && self.session_epoch <= 0 {
             return Err(Rejection::Transient("the client is throttled"));
         }
-        if call.after_fault && actual.error_code == ErrorCode::FETCH_SESSION_ID_NOT_FOUND {
+        // In a cache without room for everyone, followers evict the sessions of consumers.
+        let is_cache_small = model.cluster.number("max.incremental.fetch.session.cache.slots", 1000) < 10;
+        if (call.after_fault || is_cache_small) && actual.error_code == ErrorCode::FETCH_SESSION_ID_NOT_FOUND {
             model.sessions.remove(&(call.broker, self.session_id));
         }
         let mut session = match take_session(self, model, call) {

@@ -148,7 +148,7 @@ impl Append<'_> {
 
     /// Only the leader's open log remembers rejected attempts, so they may be forgotten once the partition or its leader has moved.
     fn forget_attempts(&mut self, header: &BatchHeader) {
-        let may_forget = self.model.differs(Difference::VerificationPerConnection) || self.call.after_fault;
+        let may_forget = self.model.differs(Difference::VerificationPerConnection) || self.call.after_reload;
         let partition = self.model.partition_mut(self.topic, self.result.index).expect("it was found");
         let is_outside = !header.is_transactional() && self.actual.error_code == ErrorCode::INVALID_TXN_STATE;
         let passed_sequence_check = self.actual.base_offset == partition.log.end() || is_outside;

@@ -1,0 +1,81 @@
+//! A generated sequence of valid and invalid requests, whose responses the executable specification checks in every field.
+
+use super::{Cluster, POLL};
+use crate::random::Random as _;
+use crate::workload::script::{Outcome, ScriptTransport, require_ok};
+use klamm_core::protocol::{ApiKey, Request, Response};
+use klamm_core::rng;
+use klamm_core::time::Now;
+use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntryData, OpData};
+use klamm_core::wire::api::describe_client_quotas::DescribeClientQuotasRequest;
+use klamm_spec::{Endpoint, LocalFuture, Sequence, Transport};
+use std::time::Duration;
+
+/// No sequence takes longer.
+const HOUR_MS: u64 = 3_600_000;
+
+pub(super) async fn run(cluster: &Cluster) -> Outcome {
+    let plan = &cluster.plan;
+    let mut sequence = Sequence::new(plan.seed).with_long_sessions();
+    // The specification does not cover the expiry of offsets and transactional ids.
+    sequence.retain(&|_, area| area != "groups" || !plan.idles);
+    if plan.transactions().is_some_and(|knobs| knobs.id_expiration_ms < HOUR_MS) {
+        sequence.retain(&|_, area| area != "transactions");
+        sequence.omit(ApiKey::TxnOffsetCommit);
+    }
+    remove_quotas(cluster).await?;
+    let rng = &mut rng::stream(plan.seed, "restarts between steps");
+    let before_steps = (0..rng.random_range(0..3)).map(|_| rng.random_range(30..=120)).collect();
+    let transport = Restarting { inner: ScriptTransport::new(cluster.fork(), cluster.client, cluster.entry), cluster, before_steps };
+    let report = sequence.run(&transport, "sim").await;
+    let step = report.steps().pop().unwrap_or(0);
+    report.failure().map_or(Ok(()), |failure| Err(format!("{} [step {step}]", failure.to_string().lines().next().unwrap_or_default())))
+}
+
+/// A sequence skips fetch sessions and long polls if any client has a quota.
+async fn remove_quotas(cluster: &Cluster) -> Outcome {
+    for entry in cluster.call(cluster.entry, DescribeClientQuotasRequest::default()).await?.entries.unwrap_or_default() {
+        let ops = entry.values.into_iter().map(|it| OpData { key: it.key, value: it.value, remove: true }).collect();
+        let request = AlterClientQuotasRequest { entries: vec![EntryData { entity: entry.entity, ops }], validate_only: false };
+        cluster.call(cluster.entry, request).await?.entries.iter().try_for_each(|it| require_ok("AlterClientQuotas", it.error_code))?;
+    }
+    Ok(())
+}
+
+/// Asks the runner to restart a node before some steps.
+struct Restarting<'a> {
+    inner: ScriptTransport,
+    cluster: &'a Cluster,
+    before_steps: Vec<usize>,
+}
+
+impl Transport for Restarting<'_> {
+    fn client_id(&self) -> String {
+        self.inner.client_id()
+    }
+
+    fn now(&self) -> Now {
+        self.inner.now()
+    }
+
+    fn sleep(&self, duration: Duration) -> LocalFuture<'_, ()> {
+        self.inner.sleep(duration)
+    }
+
+    fn call(&self, to: Option<Endpoint>, version: i16, request: Request) -> LocalFuture<'_, Result<Response, String>> {
+        self.inner.call(to, version, request)
+    }
+
+    fn restart_before(&self, step: usize) -> Option<LocalFuture<'_, ()>> {
+        let restart = async {
+            self.inner.disconnect();
+            // Coordinators commit their background writes meanwhile.
+            self.sleep(self.cluster.bounds.slack).await;
+            self.cluster.book().borrow_mut().awaits_restart = true;
+            while self.cluster.book().borrow().awaits_restart {
+                self.sleep(POLL).await;
+            }
+        };
+        self.before_steps.contains(&step).then(|| Box::pin(restart) as LocalFuture<'_, ()>)
+    }
+}
