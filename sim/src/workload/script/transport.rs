@@ -44,7 +44,8 @@ impl Transport for ScriptTransport {
 
     fn call(&self, to: Option<Endpoint>, version: i16, request: Request) -> LocalFuture<'_, Result<Response, String>> {
         Box::pin(async move {
-            let node = |(host, _): Endpoint| host.trim_start_matches("node-").parse().map_err(|_| format!("unknown host {host}"));
+            // A relocated node advertises `node-1.2`.
+            let node = |(host, _): Endpoint| host.split(['-', '.']).find_map(|it| it.parse().ok()).ok_or(format!("unknown host {host}"));
             let now = self.script.now();
             self.idle.borrow_mut().retain(|(_, created)| now.since(*created) < AGE_MAX);
             let (script, created) = self.idle.borrow_mut().pop().unwrap_or_else(|| (self.script.fork(), now));
