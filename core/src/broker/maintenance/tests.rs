@@ -246,6 +246,17 @@ fn the_scrubber_marks_a_log_that_it_cannot_read_as_corrupt() {
 }
 
 #[test]
+fn the_scrubber_marks_a_log_as_corrupt_if_a_read_returns_a_batch_at_the_wrong_offset() {
+    crate::passes!("a scrub finds a batch with a wrong offset or epoch");
+    let mut test = Test::follower("delete", 40);
+    test.fire(Timer::Scrub, |_| false);
+    let Test { mut f, mut maintenance } = test;
+    let (ticket, _) = f.op(|op| matches!(op, StoreOp::Load { from: Offset(0), .. })).unwrap();
+    maintenance.on_stored(&mut f.cx, &f.image, &mut f.replicas, ticket, Ok(Stored::Loaded(vec![batch(4, 0)])));
+    assert_eq!(f.replicas.corrupt_replicas(), [T0]);
+}
+
+#[test]
 fn periodic_tasks_are_always_scheduled() {
     let (f, mut maintenance) = (Fixture::loading(), LogMaintenance::default());
     maintenance.start(&f.cx, &f.image);
