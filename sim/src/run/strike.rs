@@ -99,9 +99,10 @@ impl Runner {
             Fault::Rot { pick, misreads, .. } => {
                 let disk = self.mesh.node(node).disk().clone();
                 if self.may_take_copies(node)
-                    && let Some(corruption) = stage::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node))
+                    && let corruptions = stage::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node))
+                    && !corruptions.is_empty()
                 {
-                    self.mesh.oracle().on_corrupted(node, corruption);
+                    corruptions.into_iter().for_each(|corruption| self.mesh.oracle().on_corrupted(node, corruption));
                     self.has_taken_copies = true;
                     self.station(node).ledger.bit(fault.name());
                 }

@@ -2,21 +2,31 @@
 
 use crate::check::corruption::Corruption;
 use crate::disk::Disk;
+use crate::random::Random as _;
 use bytes::Bytes;
 use klamm::store::repair::CORRUPT;
 use klamm::store::{BOUNDS_FILE, synced_ends};
 use klamm_core::id::Offset;
+use klamm_core::rng::{self, Rng};
 use klamm_core::wire::batch::{Batch, BatchHeader};
+use rand::seq::IndexedRandom as _;
 
 /// Where the checksum stands in a batch.
 const CRC_AT: u64 = 17;
 /// The least significant bytes of the base offset and the leader epoch.
 const LOW_BYTES: [u64; 2] = [7, 15];
 
-/// Flips a bit of a synced batch, or misdirects so many reads of its segment; `None` if there is none. `below` tells up to which offset the log in
-/// a folder has a good copy elsewhere.
-pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str) -> Offset) -> Option<Corruption> {
+/// Flips bits of synced batches, or misdirects so many reads of a segment. `below` tells up to which offset the log in a folder has a good copy elsewhere.
+pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str) -> Offset) -> Vec<Corruption> {
     let logs = targets(disk, below);
+    let Some(first) = corrupt_one(disk, &logs, pick, misreads) else { return Vec::new() };
+    let mut rng = rng::stream(pick, "false gaps");
+    let mut all: Vec<_> = logs.iter().filter(|_| misreads == 0).filter_map(|log| feign_gap(disk, log, &first.folder, &mut rng)).collect();
+    all.push(first);
+    all
+}
+
+fn corrupt_one(disk: &Disk, logs: &[Vec<(String, u64)>], pick: u64, misreads: u32) -> Option<Corruption> {
     let segments = logs.get((pick % logs.len().max(1) as u64) as usize)?;
     // Half of the time the newest segment, where corruption is hardest to tell from a torn write.
     let back = if pick >> 62 & 1 == 1 { 0 } else { usize::from((pick >> 8) as u8) % segments.len() };
@@ -36,6 +46,28 @@ pub(crate) fn rot(disk: &Disk, pick: u64, misreads: u32, below: impl FnMut(&str)
     };
     disk.rot_bit(path, at, bit);
     Some(Corruption { folder, offsets: header.base_offset..header.next_offset() })
+}
+
+/// Raises a base offset in half of the compacted logs, where that looks like a gap. If possible the batch stays in order, which is hardest to detect.
+fn feign_gap(disk: &Disk, segments: &[(String, u64)], except: &str, rng: &mut Rng) -> Option<Corruption> {
+    let (folder, _) = segments.first()?.0.split_once('/')?;
+    disk.content(&format!("{folder}/compaction-checkpoint")).filter(|_| folder != except && rng.random())?;
+    let (mut in_order, mut overlapping) = (Vec::new(), Vec::new());
+    for (path, len) in segments {
+        let mut position = 0;
+        for pair in Batch::readable(&disk.written_content(path)?).0.windows(2) {
+            let (header, next) = (pair[0].header(), pair[1].header());
+            let bit = header.base_offset.0.trailing_ones();
+            if position < *len && bit < 8 {
+                let kind = if header.next_offset().plus(1 << bit) <= next.base_offset { &mut in_order } else { &mut overlapping };
+                kind.push((path, position, bit, header.base_offset..header.next_offset()));
+            }
+            position += u64::from(header.bytes);
+        }
+    }
+    let (path, position, bit, offsets) = in_order.choose(rng).or(overlapping.choose(rng))?.clone();
+    disk.rot_bit(path, position + LOW_BYTES[0], bit.into());
+    Some(Corruption { folder: folder.to_owned(), offsets })
 }
 
 /// For each log, its segments that may be struck, with the length of the part that may be. That ends at the durable bound that would survive a power

@@ -3,6 +3,7 @@
 use crate::check::corruption::ESSENTIAL_FILES;
 use crate::disk::Disk;
 use crate::plan::current::{Fault, Plan, Spoilt};
+use crate::random::Random as _;
 use klamm::store::{BOUNDS_FILE, MetaProperties};
 use klamm_core::broker::EPOCH_FILE;
 use klamm_core::config::Durability;
@@ -11,7 +12,9 @@ use klamm_core::controller::snapshot;
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use klamm_core::log::snapshot::{CHECKPOINT, SnapshotId};
+use klamm_core::rng;
 use klamm_core::wire::batch::CRC_FROM;
+use rand::seq::IteratorRandom as _;
 
 const TOPIC_FILE: &str = "partition.metadata";
 /// The state files that a node can start without.
@@ -55,9 +58,23 @@ impl SpoilBounds {
     }
 }
 
-/// Damages files of one kind, and half of the time a state file too. Returns whether there was a file.
+/// Damages files of one kind. Half of the time it also damages a state file, and half of the time two indexes. Returns whether there was a file.
 pub(crate) fn spoil(disks: &[Disk], what: Spoilt, pick: u64, bounds: SpoilBounds) -> bool {
-    spoil_kind(disks, what, pick, bounds) | (pick & 0x100 != 0 && spoil_state_file(&disks[0], pick, bounds))
+    spoil_kind(disks, what, pick, bounds)
+        | (pick & 0x100 != 0 && spoil_state_file(&disks[0], pick, bounds))
+        | (pick & 0x80 != 0 && what != Spoilt::Index && !bounds.rots && spoil_last_entries(&disks[0], pick))
+}
+
+/// Flips a bit in the last entry of an offset index, and of a time index. Recovery reads these entries instead of the batches.
+fn spoil_last_entries(disk: &Disk, pick: u64) -> bool {
+    let mut rng = rng::stream(pick, "last index entries");
+    let mut flip_one = |suffix: &str, entry_bytes: u64| {
+        let indexes = disk.files().into_iter().filter(|(path, len)| path.ends_with(suffix) && *len >= entry_bytes && !disk.is_spoilt(path));
+        let (path, len) = indexes.choose(&mut rng)?;
+        disk.spoil_bit(&path, (len - rng.random_range(1..=entry_bytes)) as usize, rng.random_range(0..8));
+        Some(())
+    };
+    flip_one(".index", 8).is_some() | flip_one(".timeindex", 12).is_some()
 }
 
 fn spoil_state_file(disk: &Disk, pick: u64, bounds: SpoilBounds) -> bool {

@@ -4,7 +4,7 @@ use super::sequence;
 use super::{Book, PARTITIONS, compacted};
 use crate::plan::LOG_DIRS;
 use crate::plan::current::Plan;
-use crate::plan::transactions::KEYED;
+use crate::plan::transactions::{INPUT, KEYED};
 use crate::random::Random as _;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
@@ -22,9 +22,11 @@ use std::time::Duration;
 /// Moves replicas of one broker.
 pub struct DirMoves {
     topics: Vec<String>,
-    /// The compacted topics. One of their partitions moves along with each other one.
-    compacted: Vec<&'static str>,
-    compacted_rng: Rng,
+    /// The topics with compaction or aborted transactions. One of their partitions moves along with each other one.
+    companions: Vec<&'static str>,
+    companion_rng: Rng,
+    /// The moves that are left of a burst, in which those topics go back and forth. A single move is too short to meet a compaction.
+    burst: usize,
     every: Duration,
     book: Book,
     rng: Rng,
@@ -39,10 +41,21 @@ impl DirMoves {
         topics.extend([sequence::TOPIC.to_owned(), "__consumer_offsets".to_owned()]);
         topics.extend(plan.transaction_topics().map(str::to_owned));
         let rng = rng::stream(plan.seed, &format!("moves between disks of {node}"));
-        let keyed = plan.transaction_topics().filter(|topic| *topic == KEYED);
-        let compacted = keyed.chain([compacted::TOPIC]).filter(|_| plan.compaction.is_some()).collect();
-        let compacted_rng = rng::stream(plan.seed, &format!("moves of compacted logs of {node}"));
-        Self { topics, compacted, compacted_rng, every, book, rng, next: Instant::default().after(every) }
+        let aborting = plan.transaction_topics().filter(|topic| [INPUT, KEYED].contains(topic));
+        let companions = aborting.chain(plan.compaction.map(|_| compacted::TOPIC)).collect();
+        let companion_rng = rng::stream(plan.seed, &format!("moves of compacted logs of {node}"));
+        Self { topics, companions, companion_rng, burst: 0, every, book, rng, next: Instant::default().after(every) }
+    }
+
+    fn continue_burst(&mut self, now: Now, line: &mut Line) {
+        self.burst -= 1;
+        self.next = now.at.after(Duration::from_millis(self.companion_rng.random_range(20..300)));
+        let whole = |name: &&str| AlterReplicaLogDirTopic {
+            name: (*name).to_owned(),
+            partitions: (0..PARTITIONS as i32).map(PartitionIndex).collect(),
+        };
+        let (path, topics) = (LOG_DIRS[self.burst % LOG_DIRS.len()].to_owned(), self.companions.iter().map(whole).collect());
+        line.ask(now, 2, Request::AlterReplicaLogDirs(AlterReplicaLogDirsRequest { dirs: vec![AlterReplicaLogDir { path, topics }] }));
     }
 
     fn violation(&self, what: String) {
@@ -73,6 +86,12 @@ impl Task for DirMoves {
         if !self.book.borrow().topics_made || is_late {
             return;
         }
+        if self.burst == 0 && !self.companions.is_empty() && self.companion_rng.random_ratio(1, 5) {
+            self.burst = self.companion_rng.random_range(4..16);
+        }
+        if self.burst > 0 {
+            return self.continue_burst(now, line);
+        }
         if self.rng.random_ratio(1, 4) {
             return line.ask(now, 4, Request::DescribeLogDirs(DescribeLogDirsRequest { topics: None }));
         }
@@ -80,8 +99,8 @@ impl Task for DirMoves {
         let partitions = vec![PartitionIndex(self.rng.random_range(0..PARTITIONS as i32))];
         let path = LOG_DIRS[self.rng.random_range(0..LOG_DIRS.len())].to_owned();
         let mut topics = vec![AlterReplicaLogDirTopic { name, partitions }];
-        if let Some(name) = self.compacted.choose(&mut self.compacted_rng).filter(|name| **name != topics[0].name) {
-            let partitions = vec![PartitionIndex(self.compacted_rng.random_range(0..PARTITIONS as i32))];
+        if let Some(name) = self.companions.choose(&mut self.companion_rng).filter(|name| **name != topics[0].name) {
+            let partitions = vec![PartitionIndex(self.companion_rng.random_range(0..PARTITIONS as i32))];
             topics.push(AlterReplicaLogDirTopic { name: (*name).to_owned(), partitions });
         }
         let dirs = vec![AlterReplicaLogDir { path, topics }];

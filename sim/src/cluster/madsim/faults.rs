@@ -149,10 +149,10 @@ impl Runner {
             Fault::Rot { pick, misreads, .. } => {
                 let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
                 let highs = file.and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
-                let corruption = stage::rot(&disk, pick, misreads, |folder| highs.get(folder).copied().unwrap_or_default());
-                let Some(corruption) = corruption else { return false };
-                observe::oracle(|oracle| oracle.on_corrupted(node, corruption));
-                return true;
+                let corruptions = stage::rot(&disk, pick, misreads, |folder| highs.get(folder).copied().unwrap_or_default());
+                let took_effect = !corruptions.is_empty();
+                observe::oracle(|oracle| corruptions.into_iter().for_each(|corruption| oracle.on_corrupted(node, corruption)));
+                return took_effect;
             }
             Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } if station.host.disks().len() < 2 => return false,
             Fault::BreakDisk { lasts } => {
