@@ -1,10 +1,13 @@
-//! What a log's indexes and producer snapshots say must follow from the log: compared on the disks, when a run has ended. Source: FAULTS, "derived state ≡ replay of the log".
+//! Derived state must match a replay of the log: what recovery reports each time a log opens, and the indexes and producer snapshots at the end of a run.
 
 use crate::disk::Disk;
 use bytes::Buf;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::id::Offset;
+use klamm_core::invariant::Verdict;
+use klamm_core::log::Recovered;
 use klamm_core::log::producers::{Producers, Remembered};
+use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::{Batch, BatchHeader};
 
 const OFFSET_ENTRY: usize = 8;
@@ -31,6 +34,50 @@ pub fn wrong(disk: &Disk) -> Vec<String> {
     };
     wrong.extend(paths.iter().filter_map(of_snapshot));
     wrong
+}
+
+/// Compares what recovery reports with all batches in the log's segments.
+pub(crate) fn check_recovered(recovered: &Recovered, batches: &[&Batch]) -> Verdict {
+    let headers: Vec<BatchHeader> = batches.iter().map(|batch| *batch.header()).collect();
+    let mut rest = &headers[..];
+    for segment in recovered.segments.iter().rev() {
+        let (earlier, own) = rest.split_at(rest.partition_point(|header| header.base_offset < segment.base));
+        rest = earlier;
+        let bytes: u64 = own.iter().map(|header| u64::from(header.bytes)).sum();
+        if bytes != segment.bytes {
+            return Err(format!("segment {} has {} bytes, but its valid batches have {bytes}", segment.base, segment.bytes));
+        }
+        let times = || own.iter().map(|header| header.max_timestamp);
+        let expected = [times().next(), times().max()].map(|time| time.unwrap_or(Timestamp::NONE).0);
+        let found = [segment.first_timestamp.0, segment.max_timestamp.0];
+        if found != expected {
+            return Err(format!("the first and largest timestamps of segment {} are {found:?} instead of {expected:?}", segment.base));
+        }
+    }
+    let mut retained = headers.iter().filter(|header| header.next_offset() > recovered.start);
+    if let Some(header) = retained.find(|header| recovered.epochs.at(header.last_offset()) != Some(header.leader_epoch)) {
+        return Err(format!("the leader epoch cache lacks epoch {} for offset {}", header.leader_epoch, header.last_offset()));
+    }
+    let wrong = wrong_producers(&recovered.producers, recovered.end, &headers).or_else(|| wrong_transactions(recovered, batches));
+    wrong.map_or(Ok(()), |what| Err(format!("the producer state {what}")))
+}
+
+/// A transaction may have begun with a batch that is gone, so it may start earlier than a replay finds.
+fn wrong_transactions(recovered: &Recovered, batches: &[&Batch]) -> Option<String> {
+    let (from, mut replayed) = (recovered.start.max(recovered.cleaned), Producers::default());
+    let is_replayed = |header: &BatchHeader| header.is_transactional() && header.base_offset >= from;
+    batches.iter().filter(|batch| is_replayed(batch.header())).for_each(|batch| replayed.replay_batch(batch));
+    let (found, expected) = (recovered.producers.transactions(), replayed.transactions());
+    let is_wrong = |id: &_| match (found.first_offset(*id), expected.first_offset(*id)) {
+        (Some(found), Some(expected)) => found > expected,
+        (found, expected) => found != expected,
+    };
+    if let Some(id) = replayed.ids().find(is_wrong) {
+        return Some(format!("is wrong about the open transaction of producer {}", id.0));
+    }
+    let listed: SortedMap<Offset, Offset> = found.aborted().iter().map(|aborted| (aborted.last, aborted.first)).collect();
+    let missing = expected.aborted().iter().find(|aborted| listed.get(&aborted.last).is_none_or(|first| *first > aborted.first))?;
+    Some(format!("lacks the transaction aborted at offset {}", missing.last))
 }
 
 /// What `producers`, as of `at`, say that the `log` does not. They may know of batches that are gone, and may have forgotten a producer.
@@ -102,7 +149,6 @@ fn stray(path: &str, kind: &str, entries: &[Entry], explained: &SortedSet<Entry>
 mod tests {
     use super::*;
     use klamm_core::id::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence};
-    use klamm_core::time::Timestamp;
     use klamm_core::wire::batch::Compression;
     use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 

@@ -29,5 +29,6 @@ pub fn set(observer: Option<Observer>) {
         Activity::Input(input) => Input::from_current(input.clone()).iter().for_each(|input| observer(view, Step::Input(input))),
         Activity::Effect(effect) => Effect::from_current(effect.clone()).iter().for_each(|effect| observer(view, Step::Effect(effect))),
         Activity::Settled { connections } => observer(view, Step::Settled { connections }),
+        Activity::Recovered(_) => {}
     })));
 }

@@ -9,6 +9,7 @@ use crate::server::acceptor::accept;
 use crate::server::connection::{Budget, Shared};
 use crate::server::connection_limits::{DynamicLimits, Limiter, Limits};
 use crate::server::driver::{Driver, EVENTS_MAX, Event, Inbox, Look, StoreDone};
+use crate::server::observer::{self, Activity};
 use crate::server::slow_lane::SlowLane;
 use crate::store::{self, OpenError, SpacePolicy, Store};
 use crate::sys::clock::Clock;
@@ -177,7 +178,9 @@ impl Node {
         let mut salt = [0; 8];
         random::fill(&mut salt);
         store.use_journal(told.broker.journal_bytes(), u64::from_le_bytes(salt));
+        let observed = cfg!(feature = "sim").then(|| recovered.clone());
         let mut broker = Broker::new(told, world.seed, recovered);
+        observed.into_iter().for_each(|recovered| observer::notify(broker.view(), Activity::Recovered(&recovered)));
         broker.set_write_times(write_times);
         broker.set_sasl(security.sasl());
         broker.enable_security_configs();

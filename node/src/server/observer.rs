@@ -1,6 +1,6 @@
 //! Lets the simulator watch the drivers that run on its thread. Without the `sim` feature, drivers never call an observer.
 
-use klamm_core::broker::{Effect, Input, View};
+use klamm_core::broker::{Effect, Input, RecoveredNode, View};
 use std::cell::RefCell;
 
 pub use crate::compat::observer::{Step, set};
@@ -18,6 +18,8 @@ pub enum Activity<'a> {
         /// The driver's entries for connections.
         connections: usize,
     },
+    /// The broker was created from what the store has recovered.
+    Recovered(&'a RecoveredNode),
 }
 
 type Observer = Box<dyn FnMut(View<'_>, Activity<'_>)>;

@@ -32,13 +32,14 @@ impl Switch {
 
 impl Oracle {
     /// A node's store has completed an operation, which may have been the last one of a copy.
-    pub(crate) fn see_copy(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
+    pub(super) fn see_copy(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
         let Some(Switch { folder, dirs, offsets }) = self.seen(node).switches.remove(&ticket).filter(|_| is_ok) else { return };
         let disks = dirs.map(|dir| &disks[usize::from(dir.0)]);
         let [source, copy] = disks.map(|disk| Folder(disk.written_contents(&folder)));
         // The replica may have been deleted meanwhile.
         if !source.0.is_empty() && !copy.0.is_empty() {
             let verdict = copy.has_batches_of(&source, &offsets).and(copy.has_indexes(offsets.end)).and(copy.has_old_producers());
+            let verdict = verdict.and(self.stores.check_copy(node, &folder, dirs, offsets.end));
             self.judge(node, verdict.map_err(|what| format!("{folder}: the copy in another log directory {what}")));
         }
     }

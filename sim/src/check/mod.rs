@@ -19,6 +19,7 @@ mod quotas;
 mod replica;
 mod rules;
 mod settled;
+mod store;
 #[cfg(test)]
 mod tests;
 mod truth;
@@ -132,6 +133,7 @@ pub struct Oracle {
     lost_disks: SortedMap<Voter, Offset>,
     producer_ids: producer_ids::ProducerIds,
     access: access::Access,
+    stores: store::Stores,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
     batches: SortedMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
     registrations: Rising<i32, i64>,
@@ -164,6 +166,7 @@ impl Oracle {
             lost_disks: SortedMap::new(),
             producer_ids: producer_ids::ProducerIds::new(),
             access: access::Access::default(),
+            stores: store::Stores::default(),
             batches: SortedMap::new(),
             registrations: Rising::new("broker epoch"),
             images: Given::new("metadata of offset"),
@@ -238,6 +241,7 @@ impl Oracle {
     /// What is wrong, since the last time.
     pub fn found(&mut self) -> Vec<String> {
         self.rules.iter_mut().for_each(|rules| self.found.append(&mut rules.found));
+        self.found.extend(self.stores.take_findings());
         std::mem::take(&mut self.found)
     }
 
@@ -311,6 +315,7 @@ impl Oracle {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all operations, those that change what a log holds")]
     fn store(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
+        self.stores.on_issued(node, ticket, op);
         let seen = self.seen(node);
         match op {
             StoreOp::Create { log, .. } => {

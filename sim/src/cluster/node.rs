@@ -9,6 +9,7 @@ use crate::actor::ClientId;
 use crate::disk::{Bites, Disk};
 use bytes::{Bytes, BytesMut};
 use klamm::fs::File as _;
+use klamm::observer::Activity;
 use klamm::store::{self, Identity, Opened, Options, Store};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, View};
 use klamm_core::collections::SortedMap;
@@ -285,6 +286,16 @@ impl Node {
     /// Lets recovery, store and reads go on, as far as they can without time passing; one thing done at a time. Before the broker hears of a
     /// failure it is shown to `last_look`: others may come to know what a log will not show any more when it is closed.
     pub fn turn(&mut self, now: Now, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
+        let mut last_look = Some(last_look);
+        self.turn_observed(now, &mut |view, _, activity| {
+            if let Activity::Input(Input::Stored { outcome: Err(_), .. }) = activity {
+                last_look.take().into_iter().for_each(|look| look(view));
+            }
+        })
+    }
+
+    /// The same, showing every result of the store to `observe` first.
+    pub(crate) fn turn_observed(&mut self, now: Now, observe: &mut dyn FnMut(View<'_>, &[Disk], Activity<'_>)) -> Option<Done> {
         let mut cx = Context::from_waker(Waker::noop());
         match &mut self.life {
             Life::Down => None,
@@ -306,13 +317,14 @@ impl Node {
                     // As in the node: a directory that does not open tells no id.
                     let mut config = self.spec.config.clone();
                     recovered.offline.iter().for_each(|(dir, _)| config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO);
-                    let mut broker = Broker::new(config, self.spec.seed.wrapping_add(self.lives), recovered);
+                    let mut broker = Broker::new(config, self.spec.seed.wrapping_add(self.lives), recovered.clone());
+                    observe(broker.view(), &self.disks, Activity::Recovered(&recovered));
                     broker.set_sasl(identities::sasl(&self.spec.config.broker));
                     self.life = Life::Up(Box::new(Up { broker, store: opened.store, reads: SortedMap::new() }));
                     Some(Done::Opened)
                 }
             },
-            Life::Up(up) => up.turn(now, &mut cx, last_look),
+            Life::Up(up) => up.turn(now, &mut cx, |view, activity| observe(view, &self.disks, activity)),
             Life::Closing(closing) => match closing.as_mut().poll(&mut cx) {
                 Poll::Pending => None,
                 Poll::Ready(outcome) => {
@@ -331,13 +343,12 @@ impl Node {
 }
 
 impl Up {
-    fn turn(&mut self, now: Now, cx: &mut Context<'_>, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
+    fn turn(&mut self, now: Now, cx: &mut Context<'_>, observe: impl FnOnce(View<'_>, Activity<'_>)) -> Option<Done> {
         if let Poll::Ready((ticket, outcome)) = self.store.poll_completion(cx) {
             let is_ok = outcome.is_ok();
-            if !is_ok {
-                last_look(self.broker.view());
-            }
-            self.broker.handle_input(now, Input::Stored { ticket, outcome });
+            let input = Input::Stored { ticket, outcome };
+            observe(self.broker.view(), Activity::Input(&input));
+            self.broker.handle_input(now, input);
             return Some(Done::Stored { ticket, is_ok });
         }
         for (&read, (link, reading)) in &mut self.reads {

@@ -1,6 +1,7 @@
 //! The `Fs` over the faulty state: each operation takes its time, then happens at once.
 
 use super::descriptors::{Descriptor, Descriptors};
+use super::watch::Change;
 use super::{Bites, Cost, Faults, NameChange, Pace, State, below, folder_of};
 use crate::chance::{Chance, Matter};
 use crate::disk::inode::Inode;
@@ -16,7 +17,7 @@ const UNBOUNDED_BYTES: u64 = 1 << 50;
 /// A disk; clones are the same one, and it survives the node that uses it.
 #[derive(Clone)]
 pub struct Disk {
-    state: Arc<Mutex<State>>,
+    pub(super) state: Arc<Mutex<State>>,
     pace: Arc<dyn Pace>,
     /// The life in which this handle of the disk was taken; after a crash it is dead.
     life: u64,
@@ -92,7 +93,7 @@ impl Disk {
     /// The former paths of the files that have no name any more, and that the process keeps open.
     pub(crate) fn deleted_but_open(&self) -> Vec<String> {
         let (open, state) = (self.descriptors.files(), self.lock_state());
-        open.into_iter().filter(|(ino, _)| state.inodes.get(ino).is_some_and(|inode| !inode.has_name)).map(|(_, path)| path).collect()
+        open.into_iter().filter(|(ino, _)| state.inodes.get(ino).is_some_and(|inode| inode.path.is_none())).map(|(_, path)| path).collect()
     }
 
     /// The most files that the process has had open at once, and the last of them.
@@ -207,6 +208,7 @@ impl Disk {
         let mut state = self.lock_state();
         let ino = state.file(path).expect("a file that is there");
         state.change_file(ino, |inode| inode.edit(change));
+        state.notify(path, Change::Tampered);
     }
 
     /// As after a failed sync without a reboot: the file's unsynced writes stay readable, but never become durable.
@@ -219,6 +221,7 @@ impl Disk {
     /// Somebody removes a file while no process runs, and syncs its folder.
     pub fn take_away(&self, path: &str) {
         let mut state = self.lock_state();
+        state.notify(path, Change::Tampered);
         state.change(NameChange::Remove { path: path.to_owned() });
         state.sync_names(folder_of(path));
     }
@@ -353,7 +356,7 @@ impl Fs for Disk {
             (_, Err(e)) => return Err(e),
         };
         if how == Open::Empty {
-            state.change_file(ino, |inode| inode.set_len(0)).expect("a name has its inode");
+            state.write_file(ino, 0, |inode| inode.set_len(0)).expect("a name has its inode");
         }
         Ok(self.handle(ino, path))
     }
@@ -455,8 +458,8 @@ impl Fs for Disk {
 }
 
 impl Handle {
-    fn change(&self, state: &mut State, change: impl FnOnce(&mut Inode)) -> Result<()> {
-        state.change_file(self.ino, change).ok_or_else(|| ErrorKind::NotFound.into())
+    fn change(&self, state: &mut State, from: u64, change: impl FnOnce(&mut Inode)) -> Result<()> {
+        state.write_file(self.ino, from, change).ok_or_else(|| ErrorKind::NotFound.into())
     }
 
     fn inode<'a>(&self, state: &'a mut State) -> Result<&'a mut Inode> {
@@ -477,16 +480,16 @@ impl File for Handle {
             state.bites.full += 1;
             // What fitted is there.
             bytes.truncate(bytes.len() - usize::try_from(growth - free).expect("fewer bytes than were given"));
-            self.change(&mut state, |inode| inode.write(at, bytes))?;
+            self.change(&mut state, at, |inode| inode.write(at, bytes))?;
             return Err(ErrorKind::StorageFull.into());
         }
         if state.bites(|faults| &mut faults.failing_writes) {
             let kept = state.torn.part_of(bytes.len());
             bytes.truncate(kept);
-            self.change(&mut state, |inode| inode.write(at, bytes))?;
+            self.change(&mut state, at, |inode| inode.write(at, bytes))?;
             return Err(io_error());
         }
-        self.change(&mut state, |inode| inode.write(at, bytes))
+        self.change(&mut state, at, |inode| inode.write(at, bytes))
     }
 
     async fn read_at(&self, at: u64, len: usize) -> Result<Bytes> {
@@ -501,7 +504,7 @@ impl File for Handle {
     async fn set_len(&self, len: u64) -> Result<()> {
         self.disk.pace.pass(Cost::Meta).await;
         let mut state = self.disk.alive()?;
-        self.change(&mut state, |inode| inode.set_len(len))
+        self.change(&mut state, len, |inode| inode.set_len(len))
     }
 
     async fn sync(&self) -> Result<()> {

@@ -3,6 +3,7 @@
 use crate::random::Random as _;
 use klamm_core::rng::Rng;
 use rand::seq::SliceRandom as _;
+use std::sync::Arc;
 
 /// A write is torn at multiples of this.
 const SECTOR: usize = 512;
@@ -16,9 +17,9 @@ enum Change {
 
 /// A file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Inode {
-    /// The running process finds it by a name.
-    pub(super) has_name: bool,
+pub(crate) struct Inode {
+    /// The name by which the running process finds it.
+    pub(super) path: Option<Arc<str>>,
     durable: Vec<u8>,
     seen: Vec<u8>,
     /// Numbered in the order in which they were made.
@@ -57,19 +58,36 @@ impl Inode {
         self.seen.len() as u64
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.seen
     }
 
     /// The bytes without the bits that have rotted.
-    pub(super) fn written_bytes(&self) -> Vec<u8> {
+    pub(crate) fn written_bytes(&self) -> Vec<u8> {
         let mut bytes = self.seen.clone();
         self.rotten.iter().filter(|(at, _)| *at < self.size()).for_each(|(at, mask)| bytes[*at as usize] ^= mask);
         bytes
     }
 
-    pub(super) fn synced_bytes(&self) -> &[u8] {
+    pub(crate) fn synced_bytes(&self) -> &[u8] {
         &self.durable
+    }
+
+    /// Whether these bytes are at position `at` both with and without the unsynced writes. Bytes that have rotted are not compared.
+    pub(crate) fn keeps(&self, at: usize, bytes: &[u8]) -> bool {
+        let has_rotted = |index: usize| self.rotten.iter().any(|(flipped, _)| *flipped == (at + index) as u64);
+        let matches = |found: &[u8]| found == bytes || (0..bytes.len()).all(|index| found[index] == bytes[index] || has_rotted(index));
+        [&self.durable, &self.seen].into_iter().all(|file| file.get(at..at + bytes.len()).is_some_and(matches))
+    }
+
+    /// Whether a read of it may have returned another sector.
+    pub(crate) fn is_misdirected(&self) -> bool {
+        self.misreads.is_some()
+    }
+
+    /// Whether a fault has flipped a bit in it, or misdirected its reads.
+    pub(crate) fn is_corrupted(&self) -> bool {
+        self.is_misdirected() || self.has_flipped() || !self.spoilt.is_empty()
     }
 
     /// Up to `len` bytes from `at` on. One that goes astray begins a sector later; behind the file's end lie zeros.

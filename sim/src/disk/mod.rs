@@ -10,12 +10,13 @@
 mod descriptors;
 mod fs;
 mod inode;
+pub(crate) mod watch;
 
 pub use fs::{Disk, Handle};
+pub(crate) use inode::Inode;
 
 use crate::chance::Lot;
 use crate::random::Random as _;
-use inode::Inode;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::rng;
 use std::collections::BTreeSet;
@@ -138,6 +139,7 @@ struct State {
     bites: Bites,
     /// Bytes of all files that have a name: asked for at every write to a disk that is filling up.
     used: u64,
+    watcher: Option<Box<dyn watch::Watcher>>,
 }
 
 fn folder_of(path: &str) -> &str {
@@ -189,6 +191,7 @@ impl State {
             faults: Faults::default(),
             bites: Bites::default(),
             used: 0,
+            watcher: None,
         }
     }
 
@@ -202,17 +205,23 @@ impl State {
         let inode = self.inodes.get_mut(&ino)?;
         let before = inode.size();
         change(inode);
-        if inode.has_name {
+        if inode.path.is_some() {
             self.used = self.used - before + inode.size();
         }
         Some(())
+    }
+
+    fn record_path(&mut self, path: &str) {
+        if let Some(Some(ino)) = self.names.get(path) {
+            self.inodes.get_mut(ino).expect("a name has its inode").path = Some(path.into());
+        }
     }
 
     /// A file loses its name; who holds it open still sees it.
     fn unlink(&mut self, path: &str) {
         let Some(Some(ino)) = self.names.remove(path) else { return };
         let inode = self.inodes.get_mut(&ino).expect("a name has its inode");
-        inode.has_name = false;
+        inode.path = None;
         self.used -= inode.size();
     }
 
@@ -221,13 +230,12 @@ impl State {
         let folder = match &change {
             NameChange::Add { path, ino } => {
                 self.names.insert(path.clone(), *ino);
-                if let Some(ino) = ino {
-                    self.inodes.get_mut(ino).expect("it was made before its name").has_name = true;
-                }
+                self.record_path(path);
                 folder_of(path)
             }
             NameChange::Remove { path } => {
                 self.unlink(path);
+                self.notify(path, watch::Change::Removed);
                 folder_of(path)
             }
             NameChange::Rename { from, to } => {
@@ -236,6 +244,9 @@ impl State {
                     rename_in_keys(&mut self.changes, from, to);
                 }
                 rename_in(&mut self.names, from, to);
+                from_path(&self.names, to).iter().for_each(|path| self.record_path(path));
+                self.notify(to, watch::Change::Replaced);
+                self.notify(from, watch::Change::Removed);
                 folder_of(to)
             }
         };
@@ -293,7 +304,7 @@ impl State {
         self.names = self.durable.clone();
         let alive: SortedSet<Ino> = self.names.values().flatten().copied().collect();
         self.inodes.retain(|ino, _| alive.contains(ino));
-        self.inodes.values_mut().for_each(|inode| inode.has_name = true);
+        names.keys().for_each(|path| self.record_path(path));
         self.used = self.count_used();
     }
 }

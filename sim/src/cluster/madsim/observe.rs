@@ -82,7 +82,9 @@ impl Observed {
             oracle.opened(node, &known.host.disks()[0]);
         }
         match step {
+            Activity::Recovered(recovered) => oracle.on_recovered(node, &known.host.disks(), recovered),
             Activity::Input(Input::Stored { ticket, outcome }) => {
+                oracle.on_store_result(node, &known.host.disks(), *ticket, outcome);
                 oracle.stored(node, *ticket, outcome.is_ok());
                 oracle.cleaned(node, *ticket);
             }

@@ -5,6 +5,7 @@ use crate::cluster::link::{self, BackToClient, LinkId, Outgoing, ToNode};
 use crate::cluster::node::Done;
 use crate::cluster::peers::Peers;
 use crate::report::State;
+use klamm::observer::Activity;
 use klamm_core::broker::io::{Halt, Unreachable};
 use klamm_core::broker::{Effect, Input};
 use klamm_core::id::{CallId, ConnId, CorrelationId, LogId};
@@ -136,13 +137,21 @@ impl Mesh {
                 broker.check();
             }
             let life = host.node.lives();
-            let done = host.node.turn(now, |view| self.oracle.look(id, life, view));
+            let done = host.node.turn_observed(now, &mut |view, disks, activity| {
+                if let Activity::Recovered(recovered) = activity {
+                    self.oracle.on_recovered(id, disks, recovered);
+                } else if let Activity::Input(Input::Stored { ticket, outcome }) = activity {
+                    self.oracle.on_store_result(id, disks, *ticket, outcome);
+                    if outcome.is_err() {
+                        self.oracle.look(id, life, view);
+                    }
+                }
+            });
             is_told |= done.is_some();
             match done {
                 None => break,
                 Some(Done::Stored { ticket, is_ok }) => {
                     self.oracle.stored(id, ticket, is_ok);
-                    self.oracle.see_copy(id, ticket, is_ok, self.hosts[&id].node.disks());
                     self.oracle.see_epochs(id, ticket, is_ok, self.hosts[&id].node.disks());
                     self.counts.inputs += 1;
                     if let Some(log) = self.oracle.cleaned(id, ticket) {
