@@ -167,6 +167,12 @@ impl<'a> View<'a> {
         self.broker.metadata.quorum().filter(|quorum| quorum.is_leader()).map(Quorum::epoch)
     }
 
+    /// The monotonic time that the driver passed with the last input.
+    #[must_use]
+    pub fn now(&self) -> crate::time::Instant {
+        self.broker.cx.now()
+    }
+
     pub(super) fn holders(&self, folder: &str) -> Option<Vec<BrokerId>> {
         let (topic, index) = folder.rsplit_once('-')?;
         let state = self.image().topic(topic)?.partitions.get(&PartitionIndex(index.parse().ok()?))?;

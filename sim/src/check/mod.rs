@@ -267,6 +267,7 @@ impl Oracle {
             self.access.on_request(node, *conn, header);
             self.rules.iter_mut().for_each(|rules| rules.on_request(node, *conn, header, body));
         }
+        self.rules.iter_mut().for_each(|rules| rules.on_input(node, input));
         if let Input::Closed { conn } = input {
             self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn));
         }
@@ -283,6 +284,7 @@ impl Oracle {
             self.access.on_response((node, *conn, *correlation), life, view, body);
             self.rules.iter_mut().for_each(|rules| rules.on_response((node, *conn, *correlation), &self.newest.1, body));
         }
+        self.rules.iter_mut().for_each(|rules| rules.on_effect(node, view, effect));
         if let Effect::Halt { .. } = effect {
             self.on_exit(node);
         }
@@ -446,6 +448,7 @@ impl Oracle {
                 seen.replicas.entry(id).or_insert(replica);
             }
             seen.replicas.values_mut().for_each(|replica| replica.high = Offset::ZERO);
+            self.rules.iter_mut().for_each(|rules| rules.on_start(node));
         }
     }
 

@@ -18,7 +18,7 @@ pub(in crate::check) struct Leadership {
     pub(in crate::check) node: u32,
     pub(super) epoch: LeaderEpoch,
     pub(super) elected: u64,
-    pub(super) last_seen: u64,
+    pub(in crate::check) last_seen: u64,
 }
 
 #[derive(Debug)]

@@ -4,6 +4,7 @@
 
 mod causes;
 mod clean_restart;
+mod decisions;
 mod facts;
 mod placement;
 mod progress;
@@ -13,7 +14,9 @@ mod timeouts;
 
 pub(super) use facts::Run;
 
+use decisions::Decisions;
 use facts::{Facts, Leadership};
+use klamm_core::broker::{Effect, Input, View};
 use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
 use klamm_core::id::{ConnId, CorrelationId};
@@ -86,13 +89,14 @@ pub(super) struct Rules {
     pub(super) run: Run,
     rules: Vec<(&'static str, Box<dyn Rule>)>,
     waiting: SortedMap<(u32, ConnId), VecDeque<Exchange>>,
+    decisions: SortedMap<u32, Decisions>,
     next_tick: u64,
     pub(super) found: Vec<String>,
 }
 
 impl Rules {
     pub(super) fn new(run: Run) -> Self {
-        Self { run, rules: all(), waiting: SortedMap::new(), next_tick: 0, found: Vec::new() }
+        Self { run, rules: all(), waiting: SortedMap::new(), decisions: SortedMap::new(), next_tick: 0, found: Vec::new() }
     }
 
     fn each(&mut self, image: &Image, mut call: impl FnMut(&mut dyn Rule, Facts<'_>) -> Verdict) {
@@ -114,10 +118,22 @@ impl Rules {
         }
     }
 
+    pub(super) fn on_input(&mut self, node: u32, input: &Input) {
+        self.decisions.entry(node).or_default().on_input(input);
+    }
+
+    pub(super) fn on_effect(&mut self, node: u32, view: View<'_>, effect: &Effect) {
+        self.decisions.entry(node).or_default().on_effect(view, effect);
+    }
+
+    /// A new process has started. What reached the node while it was down is void.
+    pub(super) fn on_start(&mut self, node: u32) {
+        self.decisions.remove(&node);
+    }
+
     pub(super) fn on_request(&mut self, node: u32, conn: ConnId, header: &RequestHeader, request: &Request) {
         self.run.on_request(header, request);
-        let is_of_replica = matches!(request, Request::Fetch(fetch) if fetch.replica_id.0 >= 0 || fetch.replica_state.replica_id.0 >= 0);
-        if !is_of_replica && !matches!(request, Request::Produce(produce) if produce.acks == 0) {
+        if !is_replica_fetch(request) && !matches!(request, Request::Produce(produce) if produce.acks == 0) {
             let (now, correlation) = (self.run.now, header.correlation);
             let exchange = Exchange { node, correlation, request: request.clone(), arrived: now, first_since: now };
             self.waiting.entry((node, conn)).or_default().push_back(exchange);
@@ -149,7 +165,8 @@ impl Rules {
         self.each(image, |rule, facts| rule.on_metadata(facts, before));
     }
 
-    pub(super) fn on_view(&mut self, node: u32, view: klamm_core::broker::View<'_>, image: &Image) {
+    pub(super) fn on_view(&mut self, node: u32, view: View<'_>, image: &Image) {
+        self.found.extend(self.decisions.entry(node).or_default().on_view(view, &self.run.bounds).err());
         if let Some(previous) = self.run.on_view(node, view) {
             self.each(image, |rule, facts| rule.on_election(facts, previous));
         }
@@ -158,4 +175,8 @@ impl Rules {
     pub(super) fn is_pending(&self, image: &Image) -> bool {
         self.rules.iter().any(|(_, rule)| rule.is_pending(Facts::new(&self.run, image)))
     }
+}
+
+fn is_replica_fetch(request: &Request) -> bool {
+    matches!(request, Request::Fetch(fetch) if fetch.replica_id.0 >= 0 || fetch.replica_state.replica_id.0 >= 0)
 }

@@ -1,0 +1,68 @@
+//! The active controller changes an ISR only as its leader asks, or together with a member's registration, the assignment or an election.
+
+use super::Step;
+use klamm_core::collections::SortedMap;
+use klamm_core::controller::Record;
+use klamm_core::id::BrokerId;
+use klamm_core::invariant::Verdict;
+use klamm_core::partition::PartitionId;
+use klamm_core::protocol::Request;
+
+#[derive(Debug, Default)]
+pub(super) struct IsrRecords {
+    /// The ISRs that this controller has written, committed or not.
+    written: SortedMap<PartitionId, Vec<BrokerId>>,
+}
+
+impl IsrRecords {
+    pub(super) fn check(&mut self, step: Step<'_>) -> Verdict {
+        for record in &step.events.records {
+            let Record::PartitionChange(change) = record else { continue };
+            let (id, Some(after)) = (PartitionId { topic: change.topic_id, index: change.partition_id }, &change.isr) else { continue };
+            let before = self.written.insert(id, after.clone()).or_else(|| Some(step.view.image().partition(id)?.isr.clone()));
+            let Some(before) = before.filter(|_| !is_requested(step, id, after)) else { continue };
+            let is_elected_from_outside = after.contains(&change.leader) && !before.contains(&change.leader);
+            let may_leave = |member| {
+                is_elected_from_outside
+                    || step.events.records.iter().any(|record| deactivates(record, member))
+                    || changes_assignment(step, id)
+            };
+            let added = after.iter().find(|member| !before.contains(member) && **member != change.leader);
+            if let Some(member) = added.or_else(|| before.iter().find(|member| !after.contains(member) && !may_leave(**member))) {
+                let topic = step.view.image().topic_by_id(id.topic).map_or("a new topic", |topic| &topic.name);
+                let verb = if added.is_some() { "added" } else { "removed" };
+                return Err(format!("{verb} an ISR member without a request or a cause [broker {member}, {topic}-{}]", id.index));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_requested(step: Step<'_>, id: PartitionId, isr: &[BrokerId]) -> bool {
+    // An expansion that completes a reassignment also removes the former replicas.
+    let matches =
+        |asked: Vec<BrokerId>| isr.iter().all(|it| asked.contains(it)) && (asked.len() == isr.len() || changes_assignment(step, id));
+    let requests = step.events.requests.iter().filter_map(|(_, it)| if let Request::AlterPartition(it) = it { Some(it) } else { None });
+    let partitions = requests.flat_map(|it| &it.topics).filter(|topic| topic.topic_id == id.topic).flat_map(|topic| &topic.partitions);
+    let remote =
+        partitions.filter(|it| it.partition_index == id.index).map(|it| it.new_isr_with_epochs.iter().map(|it| it.broker_id).collect());
+    let local = step.view.partition(id).and_then(|partition| partition.leader()?.isr()?.proposed());
+    remote.chain(local.map(|members| members.iter().copied().collect())).any(matches)
+}
+
+fn changes_assignment(step: Step<'_>, id: PartitionId) -> bool {
+    step.events.records.iter().any(|record| {
+        matches!(record, Record::PartitionChange(it)
+            if (it.topic_id, it.partition_id) == (id.topic, id.index) && (it.replicas.is_some() || it.directories.is_some()))
+    })
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other records do not take a broker out of service")]
+fn deactivates(record: &Record, broker: BrokerId) -> bool {
+    match record {
+        Record::RegisterBroker(it) => it.broker_id == broker,
+        Record::UnregisterBroker(it) => it.broker_id == broker,
+        Record::BrokerRegistrationChange(it) => it.broker_id == broker && it.fenced >= 0,
+        _ => false,
+    }
+}
