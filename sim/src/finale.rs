@@ -1,10 +1,11 @@
 //! The end of a run on both tiers, when the cluster has recovered and the workload has been checked.
 //!
-//! 1. All clients leave, and scenarios talk to the idle cluster.
+//! 1. All clients leave. After a long outage in some runs, scenarios talk to the idle cluster.
 //! 2. Every node must return to its baseline.
 //! 3. A generated sequence runs, with restarts between its steps.
 //! 4. A fault strikes that is never healed, and canaries must make progress without its victim.
 
+mod healed;
 mod sequence;
 
 pub(crate) use sequence::Exit;
@@ -12,12 +13,14 @@ pub(crate) use sequence::Exit;
 use crate::actor::{Actor, ClientId};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
+use crate::disk::Disk;
 use crate::health::Outage;
 use crate::plan::current::Plan;
 use crate::random::Random as _;
 use crate::stage::{FINALE, SCENARIOS, SECOND};
 use crate::workload::scenarios::{self, Scenario, Start};
 use crate::workload::{Book, canary};
+use klamm_core::broker::View;
 use klamm_core::config::Durability;
 use klamm_core::id::PartitionIndex;
 use klamm_core::rng::{self, Rng};
@@ -30,18 +33,42 @@ const REST_LIMIT: u64 = 8 * SECOND;
 /// No rule waits longer for the recovery from an outage.
 const OUTAGE_LIMIT: u64 = 200 * SECOND;
 
-/// What the finale needs of a runner.
+/// A fault of one node that ends by itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Disruption {
+    Down(Exit),
+    Pause,
+    /// With `refuses`, connection attempts fail at once on madsim. The mesh always holds them.
+    Cut {
+        other: u32,
+        #[cfg_attr(not(madsim), expect(dead_code, reason = "only the madsim tier reads it"))]
+        refuses: bool,
+    },
+    /// Messages take up to `by` ns longer.
+    SlowLink {
+        other: u32,
+        by: u64,
+    },
+}
+
+/// What the phases after the load need of a runner.
 pub(crate) trait Tier {
     /// Whether its nodes run the production driver.
     const HAS_DRIVER: bool = false;
 
     fn now(&self) -> u64;
     fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T;
+    /// Looks into a node, if it is running.
+    async fn inspect<T: Send + 'static>(&mut self, node: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T>;
+    /// Runs until something has happened. Returns false at `limit`, and once there is a violation.
+    async fn step(&mut self, limit: u64) -> bool;
+    fn has_failed(&self) -> bool;
     /// Runs until then. Returns false once there is a violation.
     async fn run_until(&mut self, time: u64) -> bool;
     fn report(&mut self, violation: String);
     fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>);
-    fn remove_clients(&mut self);
+    fn remove_clients(&mut self, which: fn(ClientId) -> bool);
+    fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64);
     /// Sets all nodes' wall clocks this far ahead of the true time.
     fn set_wall_offset(&mut self, ms: i64);
     /// Runs the clients that misuse sockets, if the tier has sockets.
@@ -75,10 +102,11 @@ pub(crate) async fn run(tier: &mut impl Tier, plan: &Plan, book: &Book) {
 impl<T: Tier> Finale<'_, T> {
     /// Returns `None` at the first violation.
     async fn run(&mut self) -> Option<()> {
-        self.tier.remove_clients();
+        self.tier.remove_clients(|_| true);
         self.book.borrow().operations.lock().clear();
         self.tier.set_wall_offset(0);
         self.wait(SECOND).await?;
+        self.inject_healed_faults().await?;
         self.tier.oracle(|oracle| oracle.health().on_idle());
 
         let outage = self.choose_outage();

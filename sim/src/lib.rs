@@ -21,6 +21,7 @@ pub mod outcome;
 pub mod plan;
 mod process;
 mod random;
+mod recovery;
 mod reference;
 pub mod report;
 pub mod run;

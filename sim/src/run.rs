@@ -25,18 +25,18 @@ use crate::plan::current::{Fault, Plan};
 use crate::plan::security::{SASL_LISTENER, SASL_PORT};
 use crate::report::Recorder;
 use crate::show;
-use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, NODE, Patience, READ_LIMIT, REPLICAS_LIMIT, UP_LIMIT};
+use crate::stage::{self, CALM, HEALED_AFTER, Ledger, NODE, Patience, REPLICAS_LIMIT, UP_LIMIT};
 use crate::workload::Book;
 use crate::workload::elect::Elect;
 use crate::workload::task::Soloist;
 use klamm::store::MetaProperties;
 use klamm_core::broker::io::Level;
-use klamm_core::broker::{Broker, Config, View};
+use klamm_core::broker::{Broker, Config};
 use klamm_core::client::io::Address;
 use klamm_core::collections::SortedMap;
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::id::{BrokerId, Uuid};
-use klamm_core::partition::{Loss, Partition, PartitionId, Role};
+use klamm_core::partition::{Loss, PartitionId, Role};
 use klamm_core::quorum::Replica as Voter;
 use klamm_core::rng;
 use reboot::Reboot;
@@ -372,44 +372,6 @@ impl Runner {
         self.violations.is_empty() && self.plan.brokers().any(is_out)
     }
 
-    fn drain(&mut self) {
-        stage::drain([&self.book, &self.side]);
-        let limit = self.mesh.now() + DRAIN_LIMIT;
-        while self.open() > 0 && self.step(limit) {}
-        if self.open() > 0 && self.violations.is_empty() {
-            self.violations.push("liveness: sends are still pending long after all faults ended".to_owned());
-        }
-    }
-
-    fn open(&self) -> u32 {
-        let book = self.book.borrow();
-        // Who never gives up waits for ever where nobody may lead.
-        let writing = if self.is_stranded { 0 } else { book.writing };
-        book.open + writing + self.side.borrow().open
-    }
-
-    fn read_all(&mut self) {
-        let last = stage::last_readers(&self.plan, &self.addresses(), &self.book, &self.side);
-        let all = self.finished() + last.len() as u32;
-        for (id, actor) in last {
-            self.mesh.add_actor(id, actor);
-        }
-        let mut patience = Patience::new(self.mesh.now(), READ_LIMIT);
-        while self.finished() < all {
-            let limit = patience.until(self.mesh.now(), stage::shown(&self.book, &self.side));
-            if !self.step(limit) {
-                if self.violations.is_empty() {
-                    self.violations.push(stage::unshown(&self.book, &self.side));
-                }
-                break;
-            }
-        }
-    }
-
-    fn finished(&self) -> u32 {
-        self.book.borrow().finished + self.side.borrow().finished
-    }
-
     /// An operator has leaders elected where nobody is known to hold everything. What clients were told of those partitions may not hold any more, and
     /// of groups whose offsets lie there: so all that is asked then is that the cluster becomes whole again.
     fn give_up(&mut self) {
@@ -437,150 +399,6 @@ impl Runner {
             let elect = Elect::new(stranded.into_iter().map(|(id, topic)| (topic, id.index)).collect());
             self.mesh.add_actor(operator, Box::new(Soloist::new(self.addresses(), elect)));
         }
-    }
-
-    fn settle_groups(&mut self) {
-        self.watch_groups(0);
-        if self.plan.idles && self.violations.is_empty() {
-            let until = self.mesh.now() + stage::IDLE;
-            while self.step(until) {}
-            self.watch_groups(1);
-            // Whoever has gone keeps its offsets for as long as if it had just committed: an onlooker still asks.
-            let members: Vec<ClientId> = self.mesh.clients().filter(|client| (500..600).contains(&client.0)).collect();
-            members.into_iter().for_each(|client| self.mesh.remove_client(client));
-            let until = self.mesh.now() + stage::IDLE / 3;
-            while self.step(until) {}
-        }
-    }
-
-    fn watch_groups(&mut self, round: u32) {
-        let Some((id, actor)) = stage::watch(&self.plan, round, &self.addresses(), &self.book) else { return };
-        self.mesh.add_actor(id, actor);
-        let limit = self.mesh.now() + GROUPS_LIMIT;
-        while !self.book.borrow().groups_settled && self.step(limit) {}
-        self.violations.extend(stage::unsettled(&self.book));
-    }
-
-    fn settle_replicas(&mut self) {
-        if !self.violations.is_empty() {
-            return;
-        }
-        let whole = stage::whole(&self.plan, &self.addresses(), &self.book);
-        whole.into_iter().for_each(|(id, actor)| self.mesh.add_actor(id, actor));
-        let mut until = self.mesh.now();
-        let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), Progress::towards(self.mesh.oracle().ends()));
-        let (mut reached, mut gets_on) = (progress.look(self.mesh.oracle().ends()), false);
-        // While a replica gets on it is not there yet: that need not be looked at.
-        while self.violations.is_empty() && (gets_on || !self.unsettled().is_empty()) && until < patience.until(until, reached) {
-            // Nothing may happen for a while: the clock is that of the last event.
-            until += stage::SECOND / 10;
-            while self.step(until) {}
-            let before = std::mem::replace(&mut reached, progress.look(self.mesh.oracle().ends()));
-            gets_on = reached > before;
-        }
-        let unsettled = self.unsettled();
-        self.violations.extend(unsettled.into_iter().map(|what| format!("liveness: long after all faults ended, {what}")));
-        self.violations.extend(self.mesh.oracle().replayed().err());
-    }
-
-    /// What is not as it must be in the end: as the nodes are, and as they tell.
-    fn unsettled(&mut self) -> Vec<String> {
-        let brokers: Vec<u32> = self.plan.brokers().collect();
-        let mut all = self.mesh.oracle().unsettled(&brokers);
-        all.extend(self.book.borrow().missing.iter().cloned());
-        all.extend(self.unsettled_voters());
-        all.extend(brokers.iter().flat_map(|node| self.hanging(*node)));
-        // That takes long, and is not asked before all else is well.
-        if all.is_empty() {
-            all.extend(brokers.into_iter().flat_map(|node| [self.doubles(node), self.leftovers(node), self.unscrubbed(node)].concat()));
-        }
-        if self.plan.imbalance_s <= 4 {
-            all.extend(self.mesh.oracle().unbalanced());
-        }
-        all
-    }
-
-    /// The open transactions in a node's logs. All clients have stopped, so each must end or time out, unless its coordinator's log was lost.
-    fn hanging(&self, node: u32) -> Vec<String> {
-        let Some(broker) = self.mesh.node(node).broker().filter(|_| !self.is_stranded) else { return Vec::new() };
-        let open = broker.view().partitions().filter_map(|p| Some((p.folder(), p.open_log()?.producers().transactions().oldest()?.0)));
-        open.map(|(folder, first)| format!("{folder} has a hanging transaction from offset {first} on node {node}")).collect()
-    }
-
-    /// What a node has deleted, or should have, and still has on its disk.
-    fn leftovers(&self, node: u32) -> Vec<String> {
-        let Some(broker) = self.mesh.node(node).broker() else { return Vec::new() };
-        let files: Vec<_> = self.mesh.node(node).disks().iter().map(Disk::files).collect();
-        let keeps_some = |partition: &&Partition| {
-            let Some(log) = partition.open_log().filter(|_| partition.id != View::METADATA) else { return false };
-            let (all, folder) = (log.segments().all(), partition.folder());
-            let files = &files[usize::from(partition.dir.0)];
-            all.get(1).is_some_and(|next| next.base <= log.start())
-                || files.iter().filter_map(|(path, _)| segment_base(path, &folder)).any(|base| base < all[0].base.0)
-        };
-        let left = broker.view().partitions().filter(keeps_some);
-        left.map(|partition| format!("{} still has deleted data on node {node}", partition.folder())).collect()
-    }
-
-    /// Segments that have rotted and are in use, though all replicas are in sync. Of one in which a log begins, nobody reads everything.
-    fn unscrubbed(&self, node: u32) -> Vec<String> {
-        let Some(broker) = self.mesh.node(node).broker().filter(|_| self.plan.rots()) else { return Vec::new() };
-        let holds = |partition: &Partition, path: &str| {
-            let base = segment_base(path, &partition.folder());
-            partition.open_log().zip(base).is_some_and(|(log, base)| base >= log.start().0)
-        };
-        let in_use = self.mesh.node(node).disk().flipped().into_iter().filter(|path| broker.view().partitions().any(|p| holds(p, path)));
-        in_use.map(|path| format!("{path} is still corrupt on node {node}")).collect()
-    }
-
-    /// Where voters come and go, those are in the end who they are to be, and all nodes know it.
-    fn unsettled_voters(&mut self) -> Vec<String> {
-        // Who was not told of the first ones learns of them by a change.
-        let may_be_unknown = !self.mesh.oracle().names_voters();
-        if self.plan.quorum.is_none() {
-            return Vec::new();
-        }
-        let Some(voters) = self.book.borrow().voters.clone() else {
-            return vec!["the admin client could not restore the quorum's voter set".to_owned()];
-        };
-        let known = |node: u32| -> Option<BTreeSet<Voter>> {
-            let view = self.mesh.node(node).broker()?.view();
-            Some(view.quorum_voters()?.iter().map(klamm_core::quorum::Voter::replica).collect())
-        };
-        let is_right = |known: &BTreeSet<Voter>| *known == voters || (known.is_empty() && may_be_unknown);
-        let other = |node: u32| Some((node, known(node))).filter(|(_, known)| !known.as_ref().is_some_and(is_right));
-        self.plan
-            .nodes()
-            .filter_map(other)
-            .map(|(node, known)| {
-                format!(
-                    "node {node} has the voters {}, expected {}",
-                    show::or_none(known.as_ref().map(show::voters)),
-                    show::voters(&voters)
-                )
-            })
-            .collect()
-    }
-
-    /// Logs that lie on two disks of a node.
-    fn doubles(&self, node: u32) -> Vec<String> {
-        let [one, two] = self.mesh.node(node).disks() else { return Vec::new() };
-        let folders = |disk: &Disk| -> BTreeSet<String> {
-            let logs = disk.files().into_iter().filter(|(path, _)| path.ends_with(".log"));
-            // What was put aside is nobody's.
-            let folders = logs.filter_map(|(path, _)| Some(path.split_once('/')?.0.to_owned()));
-            folders.filter(|folder| !folder.ends_with("-stray")).collect()
-        };
-        folders(one).intersection(&folders(two)).map(|folder| format!("{folder} exists in both log directories of node {node}")).collect()
-    }
-
-    fn compare_derived(&mut self) {
-        for node in self.plan.brokers().filter(|node| self.mesh.node(*node).broker().is_some()).collect::<Vec<_>>() {
-            let wrong: Vec<String> = self.mesh.node(node).disks().iter().flat_map(crate::derived::wrong).collect();
-            self.violations.extend(wrong.into_iter().map(|what| format!("node {node}: {what}")));
-            self.mesh.compare_files(node, None);
-        }
-        self.violations.extend(self.mesh.oracle().found());
     }
 
     /// Goes on by one event; false when nothing more comes before `limit`, or a violation ends the run.
@@ -739,11 +557,6 @@ impl Runner {
             notes,
         })
     }
-}
-
-/// Where the segment at `path` begins, if it is one of the log in that folder.
-fn segment_base(path: &str, folder: &str) -> Option<i64> {
-    path.strip_prefix(folder)?.strip_prefix('/')?.strip_suffix(".log")?.parse().ok()
 }
 
 /// A node on disks that were formatted for the so manieth time.

@@ -5,6 +5,8 @@ use super::rules::{Rules, Run};
 use crate::health::Health;
 use crate::operation::Operations;
 use crate::plan::current::Plan;
+use klamm_core::id::Offset;
+use std::time::Duration;
 
 impl Oracle {
     /// Switches the rules on.
@@ -27,6 +29,18 @@ impl Oracle {
 
     pub(crate) fn is_running(&self, node: u32) -> bool {
         self.nodes.get(&node).is_some_and(|seen| !seen.has_exited)
+    }
+
+    /// What a recovered cluster still lacks: an active controller, nodes that have the metadata up to `applied`, and complete ISRs.
+    pub(crate) fn unrecovered(&self, plan: &Plan, applied: Offset) -> Option<String> {
+        let run = &self.rules.as_ref()?.run;
+        // An active controller gets heartbeats and fetches several times per second.
+        if run.controller.is_none_or(|active| Duration::from_nanos(run.now - active.last_seen) > Duration::from_secs(2)) {
+            return Some("there is no active controller".to_owned());
+        }
+        let behind = plan.nodes().find(|node| self.nodes.get(node).is_none_or(|seen| seen.has_exited || seen.applied < applied));
+        let incomplete = || self.incomplete(&plan.brokers().collect::<Vec<_>>()).into_iter().next();
+        behind.map(|node| format!("node {node} has not caught up with the metadata log")).or_else(incomplete)
     }
 
     pub(crate) fn health(&mut self) -> &mut Health {

@@ -53,6 +53,11 @@ impl Bounds {
         self.election + self.session + 3 * REQUEST_TIMEOUT + 4 * self.slack
     }
 
+    /// From the end of an outage of any length until all replicas of an idle cluster are in sync. A heartbeat and a fetch may have to time out first.
+    pub(crate) fn recovery(self) -> Duration {
+        self.election + 2 * REQUEST_TIMEOUT + 4 * self.slack
+    }
+
     /// From when a leader and a follower stop reaching each other until the follower has left the ISR.
     pub(crate) fn isr_shrink(self) -> Duration {
         2 * self.lag + Duration::from_secs(1) + 2 * self.slack

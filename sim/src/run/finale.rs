@@ -1,11 +1,14 @@
-//! The finale on the mesh.
+//! The recovery checks and the finale on the mesh.
 
 use super::Runner;
 use crate::actor::{Actor, ClientId};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
-use crate::finale::{self, Exit, Tier};
+use crate::disk::Disk;
+use crate::finale::{self, Disruption, Exit, Tier};
 use crate::health::Outage;
+use crate::recovery::Recovery;
+use klamm_core::broker::View;
 use std::task::{Context, Waker};
 
 impl Runner {
@@ -13,10 +16,38 @@ impl Runner {
         // An operator has given up data, which scenarios would miss.
         if !self.is_stranded {
             let (plan, book) = (self.plan.clone(), self.book.clone());
-            let is_done = Box::pin(finale::run(self, &plan, &book)).as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
-            assert!(is_done, "nothing on the mesh waits for a waker");
+            complete(finale::run(self, &plan, &book));
         }
     }
+
+    pub(super) fn drain(&mut self) {
+        complete(self.recovery().drain());
+    }
+
+    pub(super) fn read_all(&mut self) {
+        complete(self.recovery().read_all());
+    }
+
+    pub(super) fn settle_groups(&mut self) {
+        complete(self.recovery().settle_groups());
+    }
+
+    pub(super) fn settle_replicas(&mut self) {
+        complete(self.recovery().settle_replicas());
+    }
+
+    pub(super) fn compare_derived(&mut self) {
+        complete(self.recovery().compare_files());
+    }
+
+    fn recovery(&mut self) -> Recovery<'_, Self> {
+        let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
+        Recovery { plan, book, side, addresses: self.addresses(), is_stranded: self.is_stranded, tier: self }
+    }
+}
+
+fn complete(phase: impl Future) {
+    assert!(Box::pin(phase).as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready(), "nothing on the mesh waits for a waker");
 }
 
 impl Tier for Runner {
@@ -26,6 +57,18 @@ impl Tier for Runner {
 
     fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T {
         with(self.mesh.oracle())
+    }
+
+    async fn inspect<T: Send + 'static>(&mut self, node: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T> {
+        self.mesh.inspect(node, with)
+    }
+
+    async fn step(&mut self, limit: u64) -> bool {
+        Self::step(self, limit)
+    }
+
+    fn has_failed(&self) -> bool {
+        !self.violations.is_empty()
     }
 
     async fn run_until(&mut self, time: u64) -> bool {
@@ -41,8 +84,24 @@ impl Tier for Runner {
         self.mesh.add_actor(id, actor);
     }
 
-    fn remove_clients(&mut self) {
-        self.mesh.clients().collect::<Vec<_>>().into_iter().for_each(|client| self.mesh.remove_client(client));
+    fn remove_clients(&mut self, which: fn(ClientId) -> bool) {
+        self.mesh
+            .clients()
+            .filter(|client| which(*client))
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|client| self.mesh.remove_client(client));
+    }
+
+    fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64) {
+        let until = self.mesh.now() + lasts;
+        self.mesh.befell(node, format!("{disruption:?} for {} s", lasts / crate::stage::SECOND));
+        match disruption {
+            Disruption::Down(exit) => Tier::restart(self, node, exit, lasts),
+            Disruption::Pause => self.mesh.pause(node, until),
+            Disruption::Cut { other, .. } => self.mesh.cut_nodes(node, other, until),
+            Disruption::SlowLink { other, by } => self.mesh.slow_link(node, other, until, by),
+        }
     }
 
     fn set_wall_offset(&mut self, ms: i64) {

@@ -23,6 +23,7 @@ pub(crate) mod script;
 pub(crate) mod security;
 pub mod sequence;
 pub(crate) mod sessions;
+pub(crate) mod stream;
 pub(crate) mod task;
 pub mod throttle;
 pub mod times;

@@ -4,11 +4,14 @@ use super::{End, Runner, host, observe, sockets};
 use crate::actor::{Actor, ClientId};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
-use crate::finale::{Exit, Tier};
+use crate::disk::Disk;
+use crate::finale::{Disruption, Exit, Tier};
 use crate::health::Outage;
 use crate::stage::SECOND;
-use klamm::net::weather::Barrier;
+use klamm::net::weather::{self, Barrier};
+use klamm_core::broker::View;
 use klamm_core::id::BrokerId;
+use std::time::Duration;
 
 /// The victim stays away for longer than the run lasts.
 const FOR_GOOD: u64 = 1_000 * SECOND;
@@ -26,6 +29,20 @@ impl Tier for Runner {
         observe::oracle(with)
     }
 
+    async fn inspect<T: Send + 'static>(&mut self, node: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T> {
+        let host = &self.stations[&node].host;
+        let disks = host.disks();
+        host.look(move |view| observe::oracle(|oracle| with(oracle, view, &disks))).await
+    }
+
+    async fn step(&mut self, limit: u64) -> bool {
+        Self::step(self, limit).await
+    }
+
+    fn has_failed(&self) -> bool {
+        !self.violations.is_empty()
+    }
+
     async fn run_until(&mut self, time: u64) -> bool {
         while self.step(time).await {}
         self.violations.is_empty()
@@ -39,8 +56,26 @@ impl Tier for Runner {
         Self::add_client(self, id, actor);
     }
 
-    fn remove_clients(&mut self) {
-        std::mem::take(&mut self.clients).into_values().for_each(|client| self.madsim.kill(client.machine));
+    fn remove_clients(&mut self, which: fn(ClientId) -> bool) {
+        self.clients.extract_if(.., |id, _| which(*id)).for_each(|(_, client)| self.madsim.kill(client.machine));
+    }
+
+    fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64) {
+        let until = self.now() + lasts;
+        match disruption {
+            Disruption::Down(exit) => Tier::restart(self, node, exit, lasts),
+            Disruption::Pause => self.pause(self.party(node).machine, until),
+            Disruption::Cut { other, refuses } => {
+                for (from, to) in [(node, other), (other, node)] {
+                    self.hold(self.party(from), self.party(to), if refuses { Barrier::Refuses } else { Barrier::Swallows }, until);
+                }
+            }
+            Disruption::SlowLink { other, by } => {
+                for (from, to) in [(node, other), (other, node)] {
+                    weather::slow_down(self.party(to).machine, host::ip(from), Duration::from_nanos(by), Duration::from_nanos(lasts));
+                }
+            }
+        }
     }
 
     fn set_wall_offset(&mut self, ms: i64) {

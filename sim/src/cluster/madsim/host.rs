@@ -1,7 +1,6 @@
 //! A node under test as a machine of madsim: what survives its deaths, and what it starts with in each life.
 
 use super::pace::Pace;
-use super::sight::Sight;
 use crate::check::at_rest::Resources;
 use crate::disk::{Bites, Disk};
 use crate::plan::current::Plan;
@@ -11,6 +10,7 @@ use klamm::clock::{Clock, Skew};
 use klamm::config::given::Given;
 use klamm::config::{self, Config};
 use klamm::{Node, Sizes, Stopped, Viewer, World};
+use klamm_core::broker::View;
 use klamm_core::client::io::Address;
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
@@ -107,9 +107,9 @@ impl Host {
     }
 
     /// What its node shows, if that runs.
-    pub(super) async fn sight(&self) -> Option<Sight> {
+    pub(super) async fn look<T: Send + 'static>(&self, with: impl FnOnce(View<'_>) -> T + Send + 'static) -> Option<T> {
         let viewer = self.viewer.lock().expect("nothing panics holding it").clone()?;
-        tokio::time::timeout(SIGHT_WITHIN, viewer.look(Sight::of)).await.ok()?
+        tokio::time::timeout(SIGHT_WITHIN, viewer.look(with)).await.ok()?
     }
 
     pub(super) async fn resources(&self) -> Option<Resources> {

@@ -22,8 +22,9 @@ use crate::check::{Oracle, Progress};
 use crate::disk::Disk;
 use crate::outcome::{Ending, Outcome};
 use crate::plan::current::{Plan, Spoilt};
+use crate::recovery::Recovery;
 use crate::report::{Recorder, Recording, State};
-use crate::stage::{self, CALM, DRAIN_LIMIT, GROUPS_LIMIT, HEALED_AFTER, Ledger, Patience, READ_LIMIT, REPLICAS_LIMIT};
+use crate::stage::{self, CALM, HEALED_AFTER, Ledger, Patience, REPLICAS_LIMIT};
 use crate::trace::Trace;
 use crate::workload::Book;
 use crate::workload::elect::Elect;
@@ -40,7 +41,7 @@ use klamm_core::time::Instant;
 use madsim::runtime::{Handle, Runtime};
 use madsim::task::NodeId;
 use pace::Pace;
-use sight::Sights;
+use sight::{Sight, Sights};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -248,7 +249,7 @@ impl Runner {
     async fn sights(&self) -> Sights {
         let mut sights = Sights::default();
         for (node, station) in &self.stations {
-            sights.0.extend(station.host.sight().await.map(|sight| (stage::owner(*node).node, sight)));
+            sights.0.extend(station.host.look(Sight::of).await.map(|sight| (stage::owner(*node).node, sight)));
         }
         sights
     }
@@ -295,15 +296,13 @@ impl Runner {
         self.heal().await;
         self.calm().await;
         is_clean(self)?;
-        self.drain().await;
-        is_clean(self)?;
-        self.read_all().await;
-        is_clean(self)?;
-        self.settle_groups().await;
-        self.settle_replicas(0).await;
-        self.settle_voters().await;
-        self.compare_replicas().await;
-        is_clean(self)?;
+        let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
+        let mut recovery = Recovery { plan, book, side, addresses: self.addresses(), is_stranded: false, tier: self };
+        recovery.drain().await?;
+        recovery.read_all().await?;
+        recovery.settle_groups().await?;
+        recovery.settle_replicas().await?;
+        recovery.compare_files().await?;
         let (plan, book) = (self.plan.clone(), self.book.clone());
         crate::finale::run(self, &plan, &book).await;
         is_clean(self)
@@ -320,57 +319,16 @@ impl Runner {
         while self.step(healed).await {}
         // Until what was lost or given up is filled anew, fewer may be in sync than a topic asks for.
         if self.stations.values().any(|station| station.host.bites().rotten > 0 || station.has_lost_a_disk()) {
-            self.settle_replicas(1).await;
+            self.await_re_replication().await;
         }
         let healed = self.now();
         stage::calm([&self.book, &self.side], healed);
         while self.step(healed + CALM).await {}
     }
 
-    async fn drain(&mut self) {
-        stage::drain([&self.book, &self.side]);
-        let limit = self.now() + DRAIN_LIMIT;
-        while self.open() > 0 && self.step(limit).await {}
-        if self.open() > 0 && self.violations.is_empty() {
-            self.violations.push("liveness: sends are still pending long after all faults ended".to_owned());
-        }
-    }
-
-    fn open(&self) -> u32 {
-        self.book.borrow().open + self.side.borrow().open
-    }
-
-    async fn read_all(&mut self) {
-        let last = stage::last_readers(&self.plan, &self.addresses(), &self.book, &self.side);
-        let all = self.finished() + last.len() as u32;
-        for (id, actor) in last {
-            self.add_client(id, actor);
-        }
-        let mut patience = Patience::new(self.now(), READ_LIMIT);
-        while self.finished() < all {
-            let limit = patience.until(self.now(), stage::shown(&self.book, &self.side));
-            if !self.step(limit).await {
-                self.violations.push(stage::unshown(&self.book, &self.side));
-                break;
-            }
-        }
-    }
-
-    fn finished(&self) -> u32 {
-        self.book.borrow().finished + self.side.borrow().finished
-    }
-
-    async fn settle_groups(&mut self) {
-        let Some((id, actor)) = stage::watch(&self.plan, 0, &self.addresses(), &self.book) else { return };
-        self.add_client(id, actor);
-        let limit = self.now() + GROUPS_LIMIT;
-        while !self.book.borrow().groups_settled && self.step(limit).await {}
-        self.violations.extend(stage::unsettled(&self.book));
-    }
-
-    async fn settle_replicas(&mut self, round: u32) {
+    async fn await_re_replication(&mut self) {
         let Some((id, actor)) = stage::whole(&self.plan, &self.addresses(), &self.book) else { return };
-        self.add_client(ClientId(id.0 + round), actor);
+        self.add_client(ClientId(id.0 + 1), actor);
         let (mut patience, mut progress) = (Patience::new(self.now(), REPLICAS_LIMIT), Progress::towards(self.sights().await.ends()));
         let full_speed_until = self.now() + stage::FULL_SPEED;
         while self.violations.is_empty() && !self.book.borrow().missing.is_empty() {
@@ -394,31 +352,6 @@ impl Runner {
         let (operator, stillborn) = (ClientId(462), sights.stillborn());
         if !stillborn.is_empty() && !self.clients.contains_key(&operator) {
             self.add_client(operator, Box::new(Soloist::new(self.addresses(), Elect::new(stillborn))));
-        }
-    }
-
-    async fn settle_voters(&mut self) {
-        let limit = self.now() + REPLICAS_LIMIT;
-        while self.violations.is_empty() && self.plan.quorum.is_some() && self.book.borrow().voters.is_none() {
-            if !self.step(limit).await {
-                self.violations.push("liveness: the admin client could not restore the quorum's voter set".to_owned());
-            }
-        }
-    }
-
-    /// All replicas hold the same, the metadata log replays to the nodes' image, and indexes match their segments.
-    async fn compare_replicas(&mut self) {
-        let (brokers, limit): (Vec<u32>, _) = (self.plan.brokers().collect(), self.now() + REPLICAS_LIMIT);
-        let unsettled = || observe::oracle(|oracle| oracle.unsettled(&brokers));
-        while self.violations.is_empty() && !unsettled().is_empty() {
-            if !self.step(limit).await {
-                self.violations.extend(unsettled().into_iter().map(|what| format!("liveness: long after all faults ended, {what}")));
-            }
-        }
-        self.violations.extend(observe::oracle(|oracle| oracle.replayed()).err());
-        for node in &brokers {
-            let wrong: Vec<String> = self.stations[node].host.disks().iter().flat_map(crate::derived::wrong).collect();
-            self.violations.extend(wrong.into_iter().map(|what| format!("node {node}: {what}")));
         }
     }
 

@@ -7,6 +7,7 @@ use klamm::clock::Clock;
 use klamm::observer::{self, Activity};
 use klamm_core::broker::{Effect, Input, View};
 use klamm_core::collections::SortedMap;
+use klamm_core::id::LogId;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -26,6 +27,8 @@ struct Node {
     broker_epoch: Option<i64>,
     /// The driver's entries for connections.
     connections: usize,
+    /// The log whose compaction has completed with the current input.
+    compacted: Option<LogId>,
 }
 
 thread_local! {
@@ -52,7 +55,7 @@ pub(super) fn stop_swaps() -> u64 {
 }
 
 pub(super) fn add_node(node: u32, host: Arc<Host>) {
-    observed(|observed| observed.nodes.insert(node, Node { host, life: 0, broker_epoch: None, connections: 0 }));
+    observed(|observed| observed.nodes.insert(node, Node { host, life: 0, broker_epoch: None, connections: 0, compacted: None }));
 }
 
 /// The oracle, at the current time.
@@ -86,7 +89,9 @@ impl Observed {
             Activity::Input(Input::Stored { ticket, outcome }) => {
                 oracle.on_store_result(node, &known.host.disks(), *ticket, outcome);
                 oracle.stored(node, *ticket, outcome.is_ok());
-                oracle.cleaned(node, *ticket);
+                let disks = known.host.disks();
+                oracle.see_epochs(node, *ticket, outcome.is_ok(), &disks);
+                known.compacted = oracle.cleaned(node, *ticket);
             }
             Activity::Input(input) => oracle.input(node, input),
             Activity::Effect(effect) => {
@@ -101,6 +106,9 @@ impl Observed {
             Activity::Settled { connections } => {
                 (known.connections, known.broker_epoch) = (connections, view.broker_epoch());
                 oracle.look(node, life, view);
+                if let Some(log) = known.compacted.take() {
+                    oracle.compare_files(node, view, &known.host.disks(), Some(log));
+                }
             }
             _ => {}
         }

@@ -1,13 +1,15 @@
 //! The nodes of a mesh: what comes to them, and what they decide.
 
 use super::{Death, Event, Mesh, Step};
+use crate::check::Oracle;
 use crate::cluster::link::{self, BackToClient, LinkId, Outgoing, ToNode};
 use crate::cluster::node::Done;
 use crate::cluster::peers::Peers;
+use crate::disk::Disk;
 use crate::report::State;
 use klamm::observer::Activity;
 use klamm_core::broker::io::{Halt, Unreachable};
-use klamm_core::broker::{Effect, Input};
+use klamm_core::broker::{Effect, Input, View};
 use klamm_core::id::{CallId, ConnId, CorrelationId, LogId};
 use klamm_core::probe;
 use klamm_core::protocol::{ApiKey, Response};
@@ -227,6 +229,12 @@ impl Mesh {
         if let Some(broker) = node.broker() {
             self.oracle.compare_files(id, broker.view(), node.disks(), only);
         }
+    }
+
+    /// Looks into a node, if it is running.
+    pub(crate) fn inspect<T>(&mut self, id: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T> {
+        let node = &self.hosts[&id].node;
+        Some(with(&mut self.oracle, node.broker()?.view(), node.disks()))
     }
 
     fn plan_disk(&mut self, id: u32) {
