@@ -232,8 +232,11 @@ impl Groups {
         let (group, oldest) = self.of(&request.group_id, asked, by);
         let member = response.member_id.as_ref().unwrap_or(&request.member_id);
         let told = response.assignment.as_ref().map(|told| parts(told.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions))));
+        // The ACLs of a generated sequence can hide topics from a member. The specification checks which.
+        let may_hide = request.group_id.starts_with("klamm-spec-");
+        let is_shown = |told: &Parts, held: &Parts| told == held || (may_hide && told.iter().all(|it| held.contains(it)));
         let is_it = |share: Option<&(i32, Parts)>| match share {
-            Some((epoch, held)) => *epoch == response.member_epoch && told.as_ref().is_none_or(|told| told == held),
+            Some((epoch, held)) => *epoch == response.member_epoch && told.as_ref().is_none_or(|told| is_shown(told, held)),
             None => response.member_epoch < 0,
         };
         if !response.error_code.is_none() || group.members.since(oldest, member).rev().any(is_it) {

@@ -96,6 +96,7 @@ impl Client<'_> {
         let groups = &self.model().groups;
         for id in Vec::from_iter(groups.classic.keys().chain(groups.consumer.keys()).cloned()) {
             self.update(|model| model.groups.uncertain.extend(model.groups.classic.contains_key(&id).then(|| id.clone())));
+            self.fork(&|model| model.with_empty_rebalance_ended(&id));
             self.fork(&|model| Some(model.with_group_reloaded(&id)));
         }
     }

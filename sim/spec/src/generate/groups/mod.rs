@@ -111,6 +111,7 @@ async fn catch_up(client: &mut Client<'_>, groups: &[String]) -> Outcome {
         for _ in members(client.model(), id) {
             client.fork(&|model| model.with_session_expired(id, by));
         }
+        client.fork(&|model| model.with_empty_rebalance_ended(id));
         client.fork(&|model| model.with_group_expired(id));
     }
     Ok(())

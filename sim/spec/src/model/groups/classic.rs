@@ -252,7 +252,7 @@ impl ClassicGroup {
         self.state = State::PreparingRebalance;
     }
 
-    fn next_generation(&mut self, replies: &mut Replies) {
+    pub(super) fn next_generation(&mut self, replies: &mut Replies) {
         self.generation += 1;
         self.protocol.clear();
         self.state = if self.members.is_empty() { State::Empty } else { State::CompletingRebalance };

@@ -81,7 +81,8 @@ fn join(request: &JoinGroupRequest, model: &mut Model, call: &Call) -> Result<Op
         }
     };
     let is_full = (group.members.len() + group.pending.len()) as i64 >= model.cluster.number("group.max.size", i64::MAX);
-    groups.exclude_if(is_full && member_id.is_empty(), Unspecified::FullGroup);
+    let is_known = group.pending.contains(member_id) || group.members.iter().any(|it| it.id == *member_id);
+    groups.exclude_if(is_full && (member_id.is_empty() || !is_known), Unspecified::FullGroup);
     groups.exclude_if(group.members.iter().any(|it| it.id == *member_id && it.waiting.is_some()), Unspecified::SupersededJoin);
     groups.exclude_if(group.pending.contains(member_id) && request.group_instance_id.is_some(), Unspecified::ChangedInstanceId);
     let before = group.preferred_protocols();

@@ -90,6 +90,14 @@ impl Model {
         Some(next)
     }
 
+    /// The state after a rebalance that waits only for pending ids has timed out. Without members, its timeout is zero.
+    pub(crate) fn with_empty_rebalance_ended(&self, id: &str) -> Option<Model> {
+        self.groups.classic.get(id).filter(|it| it.state == State::PreparingRebalance && it.members.is_empty())?;
+        let mut next = self.clone();
+        next.groups.classic.get_mut(id)?.next_generation(&mut next.groups.replies);
+        Some(next)
+    }
+
     /// The state after the oldest session of a consumer group has expired, if that can happen by the given time.
     pub(crate) fn with_session_expired(&self, id: &str, by: Instant) -> Option<Model> {
         let default = self.cluster.number("group.consumer.session.timeout.ms", 45_000);
