@@ -71,7 +71,7 @@ impl Health {
         let until = now.saturating_add(fault.lasts().unwrap_or(0));
         match fault {
             F::Kill { .. } | F::PowerLoss { .. } | F::Restart { .. } | F::Ambush { .. } | F::KillMany { .. } | F::Rolling { .. } => {}
-            F::PauseClient(_) | F::Spoil { .. } | F::Drift(_) => {}
+            F::PauseClient(_) | F::Spoil { .. } | F::Drift(_) | F::DelayMessage { .. } => {}
             F::Pause(_) | F::SlowDisk { .. } | F::ClockJump(_) | F::Refuse(_) => self.affect(node, until),
             // These choose further nodes or connections by themselves.
             F::Cut(_) | F::OneWay(_) | F::Ring(_) | F::SlowLink { .. } | F::Stall(_) | F::LateMetadata(_) | F::Laggards { .. } => {

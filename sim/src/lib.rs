@@ -14,6 +14,7 @@ pub mod damage;
 pub mod derived;
 pub mod disk;
 mod finale;
+mod group_deletions;
 mod health;
 pub mod model;
 mod operation;

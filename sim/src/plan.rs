@@ -5,6 +5,7 @@ mod ambush;
 pub(crate) mod bounds;
 mod compaction;
 pub mod current;
+mod delays;
 mod describe;
 mod fault;
 mod fetchers;

@@ -187,6 +187,7 @@ impl Runner {
             chance,
         };
         runner.mesh.oracle().follow(&runner.plan, runner.book.borrow().operations.clone());
+        runner.mesh.oracle().follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
         runner.mesh.record(recorder.clone());
         recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
         runner.mesh.die_in_swaps(Swaps::of_plan(&runner.plan, runner.chance.clone()));
@@ -454,6 +455,9 @@ impl Runner {
         }
         for _ in before.ambushes..self.counted.ambushes {
             self.station(NODE).ledger.bit("ambush");
+        }
+        for _ in 0..self.mesh.delays().take_count() {
+            self.station(NODE).ledger.bit("delay-message");
         }
         for _ in before.garbled..self.counted.garbled {
             self.station(NODE).ledger.bit("garble");

@@ -5,9 +5,9 @@ use super::context::{Phase, SecurityCounts};
 use super::maintenance::ScrubGauges;
 use super::replica::METADATA;
 use crate::controller::Image;
-use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
+use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Uuid};
 use crate::log::Log;
-use crate::partition::{Partition, PartitionId};
+use crate::partition::{OFFSETS_TOPIC, Partition, PartitionId, TRANSACTIONS_TOPIC};
 use crate::quorum::{Quorum, Voters};
 
 /// A read-only view of a broker.
@@ -171,6 +171,18 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn now(&self) -> crate::time::Instant {
         self.broker.cx.now()
+    }
+
+    /// The state of the coordinator that has loaded this partition, as one record per key. An offset in an open transaction comes with its
+    /// producer, and any other record with `ProducerId::NONE`. A classic group has no value while it rebalances, because that state is never written.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn coordinator_records(&self, partition: &Partition) -> Option<Vec<(ProducerId, crate::wire::record::Payload)>> {
+        match &*partition.topic {
+            OFFSETS_TOPIC => self.broker.groups.coordinator().dump(partition.id.index),
+            TRANSACTIONS_TOPIC => self.broker.transactions.coordinator().dump(partition.id.index),
+            _ => None,
+        }
     }
 
     pub(super) fn holders(&self, folder: &str) -> Option<Vec<BrokerId>> {

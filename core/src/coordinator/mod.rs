@@ -11,6 +11,7 @@ mod capacity;
 pub mod consumer;
 mod consumers;
 pub(crate) mod decision;
+mod dump;
 pub(crate) mod flights;
 pub mod group;
 mod held;

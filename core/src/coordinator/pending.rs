@@ -43,6 +43,12 @@ impl PendingOffsets {
         keys.take_while(move |(other, ..)| other == group).map(|(_, topic, partition)| (topic.as_str(), *partition))
     }
 
+    /// All pending offsets, each with its producer.
+    pub(super) fn dump(&self) -> impl Iterator<Item = (ProducerId, Event)> {
+        let all = self.offsets.iter().flat_map(|(key, all)| all.iter().map(move |pending| (key.clone(), pending.clone())));
+        all.map(|((group, topic, partition), (producer, value))| (producer, Event::Offset { group, topic, partition, value: Some(value) }))
+    }
+
     /// Adds an offset to a producer's transaction.
     pub(super) fn add(&mut self, producer: ProducerId, event: Event) {
         let Event::Offset { group, topic, partition, value: Some(value) } = event else { return };

@@ -8,6 +8,7 @@ mod catch_up;
 mod claims;
 mod clients;
 mod compacted;
+mod coordinators;
 mod copies;
 pub(crate) mod corruption;
 mod epochs;
@@ -134,6 +135,7 @@ pub struct Oracle {
     producer_ids: producer_ids::ProducerIds,
     access: access::Access,
     stores: store::Stores,
+    coordinators: Option<Box<coordinators::Coordinators>>,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
     batches: SortedMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
     registrations: Rising<i32, i64>,
@@ -167,6 +169,7 @@ impl Oracle {
             producer_ids: producer_ids::ProducerIds::new(),
             access: access::Access::default(),
             stores: store::Stores::default(),
+            coordinators: None,
             batches: SortedMap::new(),
             registrations: Rising::new("broker epoch"),
             images: Given::new("metadata of offset"),
@@ -268,6 +271,10 @@ impl Oracle {
             self.rules.iter_mut().for_each(|rules| rules.on_request(node, *conn, header, body));
         }
         self.rules.iter_mut().for_each(|rules| rules.on_input(node, input));
+        self.check_coordinators(node, |it, oracle| {
+            it.on_input(oracle, node, input);
+            Ok(())
+        });
         if let Input::Closed { conn } = input {
             self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn));
         }
@@ -285,6 +292,7 @@ impl Oracle {
             self.rules.iter_mut().for_each(|rules| rules.on_response((node, *conn, *correlation), &self.newest.1, body));
         }
         self.rules.iter_mut().for_each(|rules| rules.on_effect(node, view, effect));
+        self.check_coordinators(node, |it, oracle| it.on_effect(oracle, node, view, effect));
         if let Effect::Halt { .. } = effect {
             self.on_exit(node);
         }
@@ -449,6 +457,7 @@ impl Oracle {
             }
             seen.replicas.values_mut().for_each(|replica| replica.high = Offset::ZERO);
             self.rules.iter_mut().for_each(|rules| rules.on_start(node));
+            self.coordinators.iter_mut().for_each(|it| it.on_start(node));
         }
     }
 
@@ -496,6 +505,7 @@ impl Oracle {
             }
         }
         self.found.extend(self.access.judge(self.truths.get(&View::METADATA).map_or(Offset::ZERO, |truth| truth.high)));
+        self.check_coordinators(node, |it, oracle| it.on_settled(oracle, node, view));
         if let Some(epoch) = view.quorum_led() {
             let is_new = self.quorum_leaders.get(&epoch).is_none();
             let verdict = self.quorum_leaders.give(epoch, node).map_err(|_| {
@@ -552,6 +562,7 @@ impl Oracle {
         }
         let is_metadata = id == View::METADATA;
         if !is_metadata && self.may_lose(view.image(), id) {
+            self.coordinators.iter_mut().for_each(|it| it.on_unclean(partition));
             return Ok(());
         }
         self.seen(node).replicas.get_mut(&id).expect("just seen").reach(high)?;
@@ -582,6 +593,7 @@ impl Oracle {
         if partition.id == View::METADATA {
             committed().for_each(|batch| self.access.on_committed(batch));
         }
+        self.coordinators.iter_mut().for_each(|it| it.on_changed(node, partition, committed()));
         // To the model, the transaction coordinator's log is one like any other.
         let owner = if &*partition.topic == TRANSACTIONS_TOPIC { Owner::Clients } else { partition.owner };
         committed().try_for_each(|batch| self.reference.commit(partition.id, owner, batch))

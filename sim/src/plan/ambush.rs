@@ -71,6 +71,7 @@ impl Fault {
             | Self::Ring(_)
             | Self::SlowLink { .. }
             | Self::Stall(_)
+            | Self::DelayMessage { .. }
             | Self::LateMetadata(_)
             | Self::Laggards { .. }
             | Self::Refuse(_)

@@ -348,6 +348,7 @@ impl Plan {
             faults.retain(|(_, fault)| !matches!(fault, Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. }));
         }
         faults = fault::with_stalls(faults, &mut rng::stream(self.seed, "stalls"));
+        faults.extend(super::delays::delays(self.transactions().is_some(), &mut rng::stream(self.seed, "message delays")));
         faults = fault::with_late_metadata(faults, &mut rng::stream(self.seed, "late metadata"));
         let (session_ms, lag_ms) = (*pick(&mut rng, &[1_000, 2_000, 9_000]), *pick(&mut rng, &[1_000, 5_000, 30_000]));
         faults = fault::with_laggards(faults, lag_ms, &mut rng::stream(self.seed, "laggards"));

@@ -2,6 +2,7 @@
 
 use super::SECOND;
 use super::current::{Fault, Spoilt};
+use klamm_core::protocol::ApiKey;
 
 impl Fault {
     /// Its name and a description, for reports and logs.
@@ -42,6 +43,11 @@ impl Fault {
             Self::Ring(_) => ("each node reaches only its two neighbours".into(), None),
             Self::SlowLink { by, .. } => (format!("messages between two nodes are delayed by up to {}", seconds(by)), None),
             Self::Stall(_) => ("one connection stalls".into(), None),
+            Self::DelayMessage { api, is_response, between_nodes, by } => {
+                let (api, kind) =
+                    (ApiKey::from_number(api).map_or("unknown", ApiKey::name), if is_response { "response to" } else { "request of" });
+                (format!("the next {api} {kind} a {} is delayed by {}", if between_nodes { "node" } else { "client" }, seconds(by)), None)
+            }
             Self::LateMetadata(_) => ("metadata fetch responses are held back".into(), None),
             Self::Laggards { .. } => ("the node's followers receive no records".into(), None),
             Self::Refuse(_) => ("the node refuses connections".into(), None),

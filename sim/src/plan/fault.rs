@@ -184,6 +184,17 @@ pub enum Fault {
     },
     /// The next node that starts has another address, and nobody listens at its former one.
     Relocate,
+    /// The next message of one kind is delayed, and with it those behind it on its connection. All other traffic continues.
+    DelayMessage {
+        /// Its API key.
+        api: i16,
+        /// Whether it is a response or a request.
+        is_response: bool,
+        /// Whether a node or a client makes the request.
+        between_nodes: bool,
+        /// By how long, in ns.
+        by: u64,
+    },
 }
 
 /// Files that a node must be able to do without.
@@ -232,6 +243,7 @@ impl Fault {
             Self::Ring(_) => "ring",
             Self::SlowLink { .. } => "slow-link",
             Self::Stall(_) => "stall",
+            Self::DelayMessage { .. } => "delay-message",
             Self::LateMetadata(_) => "late-metadata",
             Self::Laggards { .. } => "laggards",
             Self::Refuse(_) => "refuse",
@@ -272,6 +284,7 @@ impl Fault {
             | Self::PowerLoss { .. }
             | Self::Restart { .. }
             | Self::Reset(_)
+            | Self::DelayMessage { .. }
             | Self::FailSync
             | Self::FailWrite
             | Self::FailReads(_)

@@ -117,6 +117,7 @@ impl Runner {
                 self.station(node).ledger.bit(fault.name());
             }
             Fault::Spoil { .. } | Fault::Relocate => self.at_start.push(fault),
+            Fault::DelayMessage { .. } => self.mesh.delays().arm(fault, self.plan.load),
             Fault::Garble { answers, of_snapshots } => self.mesh.garble(node, Garble { answers, of_snapshots, pick: self.rng.random() }),
             Fault::OneWay(_)
             | Fault::Ring(_)

@@ -5,6 +5,7 @@ use crate::plan::current::{Fault, Plan};
 use crate::plan::{LOG_DIRS, NODES_MAX, PARTITIONS};
 use klamm_core::config::BrokerConfig;
 use klamm_core::id::BrokerId;
+use klamm_core::protocol::ApiKey;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
@@ -53,6 +54,9 @@ impl Plan {
         for (at, fault) in &self.faults {
             within("the time of a fault", *at, 0..=DAY_NS)?;
             within("the duration of a fault", fault.lasts().unwrap_or(0), 0..=DAY_NS)?;
+            if let Fault::DelayMessage { api, .. } = fault {
+                ApiKey::from_number(*api).ok_or_else(|| format!("`delay-message.api` is {api}, expected an API key"))?;
+            }
             if let Fault::Rot { node, .. } = fault {
                 within("`rot.node`", *node, 1..=self.nodes)?;
             }

@@ -102,6 +102,7 @@ pub struct Shared {
     pub(crate) wall_offset_ms: i64,
     /// What is known of each consumer group.
     pub groups: BTreeMap<String, Ledger>,
+    pub(crate) group_deletions: crate::group_deletions::GroupDeletions,
     /// Processes that read as members of a group.
     pub group_processes: BTreeSet<Process>,
     /// Every group is stable and has committed everything.
@@ -139,6 +140,7 @@ impl Shared {
     /// Lets `act` write into the ledger of a group; what it finds is a violation.
     pub fn with_group(&mut self, group: &str, act: impl FnOnce(&mut Ledger) -> Result<(), String>) {
         let ledger = self.groups.entry(group.to_owned()).or_default();
+        ledger.set_deletions(self.group_deletions.count(group));
         if let Err(what) = act(ledger) {
             self.violations.push(format!("group {group}: {what}"));
         }

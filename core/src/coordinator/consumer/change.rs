@@ -61,6 +61,18 @@ impl Group {
         self.bytes = self.bytes + self.bytes_of(id) - before;
     }
 
+    /// The changes that rebuild it.
+    pub(in crate::coordinator) fn dump(&self) -> Vec<Change> {
+        let mut changes = vec![Change::Epoch(Some(self.epoch)), Change::AssignmentEpoch(Some(self.assignment_epoch))];
+        changes.extend(self.has_topics_record.then_some(Change::Topics(Some(()))));
+        changes.extend(self.targets.iter().map(|(id, parts)| Change::Target(id.clone(), Some(parts.clone()))));
+        for (id, member) in &self.members {
+            changes.push(Change::Member(id.clone(), Some(member.subscription.clone())));
+            changes.push(Change::Current(id.clone(), Some(member.current.clone())));
+        }
+        changes
+    }
+
     fn apply(&mut self, change: &Change) {
         match change {
             Change::Epoch(epoch) => {

@@ -1,5 +1,6 @@
 //! madsim sockets, extended with the network faults that madsim does not model.
 
+mod messages;
 pub mod weather;
 mod window;
 
@@ -10,10 +11,14 @@ use klamm_core::protocol::ApiKey;
 use madsim::plugin;
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::task::NodeId;
+use messages::Frames;
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -30,7 +35,7 @@ pub struct Reader {
 
 /// The sending half of a connection, and whether its last write was partial.
 #[derive(Debug)]
-pub struct Writer(WriteHalf<TcpStream>, Arc<Wire>, bool);
+pub struct Writer(WriteHalf<TcpStream>, Arc<Wire>, bool, Frames);
 
 /// A file that a connection can send from.
 pub trait Sendable: fs::File {}
@@ -68,6 +73,7 @@ impl Drop for Door {
 #[derive(Debug)]
 struct Wire {
     here: NodeId,
+    local: IpAddr,
     peer: SocketAddr,
     /// Whether its first frame after a login was a fetch: nodes have connections of their own for those.
     fetches: OnceLock<bool>,
@@ -82,9 +88,10 @@ struct Wire {
 impl Wire {
     fn of(stream: &TcpStream) -> Self {
         let peer = stream.peer_addr().expect("it is connected");
-        let (incoming, outgoing) = window::windows(stream.local_addr().expect("it is connected"), peer);
+        let local = stream.local_addr().expect("it is connected");
+        let (incoming, outgoing) = window::windows(local, peer);
         let (losses, owed) = (weather::losses(peer.ip()), AtomicBool::new(false));
-        Self { here: plugin::node(), peer, fetches: OnceLock::new(), losses, owed, incoming, outgoing }
+        Self { here: plugin::node(), local: local.ip(), peer, fetches: OnceLock::new(), losses, owed, incoming, outgoing }
     }
 
     /// No word of the peer's comes through.
@@ -153,7 +160,7 @@ pub(super) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
 pub(super) fn split(stream: TcpStream) -> (Reader, Writer) {
     let wire = Arc::new(Wire::of(&stream));
     let (reader, writer) = tokio::io::split(stream);
-    (Reader { half: reader, wire: Arc::clone(&wire), held_until: None }, Writer(writer, wire, false))
+    (Reader { half: reader, wire: Arc::clone(&wire), held_until: None }, Writer(writer, wire, false, Frames::default()))
 }
 
 impl Drop for Reader {
@@ -173,7 +180,14 @@ impl Reader {
             tokio::time::sleep_until(until).await;
             self.held_until = None;
         }
-        let got = self.half.read_buf(buf).await?;
+        let got = loop {
+            let (mut read, incoming) = (pin!(self.half.read_buf(buf)), &self.wire.incoming);
+            match poll_fn(|cx| incoming.held_until().map_or_else(|| read.as_mut().poll(cx).map(Ok), |until| Poll::Ready(Err(until)))).await
+            {
+                Ok(got) => break got?,
+                Err(until) => tokio::time::sleep_until(until).await,
+            }
+        };
         self.wire.incoming.on_read(got);
         self.held_until = weather::held_until(self.wire.here, self.wire.peer.ip());
         if self.wire.fetches.get() == Some(&true) {
@@ -262,6 +276,7 @@ impl Writer {
         self.1.outgoing.on_written(left);
         for piece in pieces {
             let part = left.min(piece.len());
+            self.3.on_sent(&self.1, &piece[..part]);
             self.0.write_all(&piece[..part]).await?;
             left -= part;
         }

@@ -65,6 +65,7 @@ impl Runner {
             self.station(NODE).ledger.planned("swap");
             self.station(NODE).ledger.bit("swap");
         }
+        (0..observe::delays(|delays| delays.take_count())).for_each(|_| self.station(NODE).ledger.bit("delay-message"));
         self.at_start.clear();
         self.torn = weather::stop_tearing();
         (0..self.torn).for_each(|_| self.station(NODE).ledger.bit("reset"));
@@ -164,6 +165,10 @@ impl Runner {
                 station.host.disks()[1].faults(|faults| faults.capacity = Some(0));
                 station.ledger.is_filled = true;
                 self.alarm(now + lasts, Alarm::Empty(node));
+            }
+            Fault::DelayMessage { .. } => {
+                observe::delays(|delays| delays.arm(fault, self.plan.load));
+                return false;
             }
             Fault::Stall(lasts) => weather::stall(machine, Duration::from_nanos(lasts)),
             Fault::SlowLink { by, lasts } => {

@@ -204,6 +204,7 @@ impl Runner {
         runner.recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
         let mut oracle = Oracle::new(stage::first_voters(&runner.plan), runner.plan.durability);
         oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
+        oracle.follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
         runner.plan.nodes().for_each(|node| oracle.formatted(node, stage::directory(node)));
         observe::start(oracle, runner.clock.clone(), Swaps::of_plan(&runner.plan, runner.chance.clone()));
         for node in runner.plan.nodes() {

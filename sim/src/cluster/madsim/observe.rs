@@ -1,15 +1,19 @@
-//! Shows the oracle what the production drivers of a run do, and triggers the `swap` fault. Nodes and clients run on the runner's thread.
+//! Shows the oracle what the production drivers of a run do, and triggers the `swap` and `delay-message` faults.
+//! Nodes and clients run on the runner's thread.
 
-use super::host::Host;
+use super::host::{self, Host};
 use crate::check::Oracle;
+use crate::cluster::delays::{Delays, Sent};
 use crate::cluster::mesh::Swaps;
 use klamm::clock::Clock;
+use klamm::net::weather::{self, Message};
 use klamm::observer::{self, Activity};
 use klamm_core::broker::{Effect, Input, View};
 use klamm_core::collections::SortedMap;
 use klamm_core::id::LogId;
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::time::Duration;
 
 struct Observed {
     oracle: Oracle,
@@ -18,6 +22,7 @@ struct Observed {
     swaps: Option<Swaps>,
     /// How often `swaps` has struck.
     swapped: u64,
+    delays: Delays,
 }
 
 struct Node {
@@ -40,7 +45,8 @@ fn observed<T>(with: impl FnOnce(&mut Observed) -> T) -> T {
 }
 
 pub(super) fn start(oracle: Oracle, clock: Clock, swaps: Option<Swaps>) {
-    OBSERVED.set(Some(Observed { oracle, clock, nodes: SortedMap::new(), swaps, swapped: 0 }));
+    OBSERVED.set(Some(Observed { oracle, clock, nodes: SortedMap::new(), swaps, swapped: 0, delays: Delays::default() }));
+    weather::set_message_delay(|message| OBSERVED.with_borrow_mut(|observed| observed.as_mut()?.delay(message)));
     observer::install(Some(Box::new(|view, step| observed(|observed| observed.on_step(view, step)))));
 }
 
@@ -52,6 +58,10 @@ pub(super) fn stop() {
 /// Returns how many there were.
 pub(super) fn stop_swaps() -> u64 {
     observed(|observed| observed.swaps.take().map_or(0, |_| observed.swapped))
+}
+
+pub(super) fn delays<T>(with: impl FnOnce(&mut Delays) -> T) -> T {
+    observed(|observed| with(&mut observed.delays))
 }
 
 pub(super) fn add_node(node: u32, host: Arc<Host>) {
@@ -76,6 +86,12 @@ pub(super) fn driver_connections(node: u32) -> usize {
 }
 
 impl Observed {
+    fn delay(&mut self, Message { api, is_response, client, server, .. }: Message) -> Option<Duration> {
+        let node_at = |ip| self.nodes.keys().copied().find(|node| host::ip(*node) == ip);
+        let (now, sent) = (self.clock.now().at.0, Sent { api, is_response, caller: node_at(client), server: node_at(server)? });
+        self.delays.hold(now, sent, &mut self.oracle).map(|until| Duration::from_nanos(until - now))
+    }
+
     fn on_step(&mut self, view: View<'_>, step: Activity<'_>) {
         let (node, oracle) = (view.id().0.cast_unsigned(), &mut self.oracle);
         let known = self.nodes.get_mut(&node).expect("a node of this run");

@@ -4,6 +4,7 @@ use super::{Event, Mesh};
 use crate::actor;
 use crate::actor::ClientId;
 use crate::chance::{Chance, Matter, Message};
+use crate::cluster::delays::{Delays, Sent};
 use crate::cluster::link::{self, Awaited, BackToClient, Link, LinkId, ToNode};
 use crate::plan::security::SASL_PORT;
 use crate::report::End;
@@ -53,6 +54,7 @@ pub(super) struct Net {
     late: SortedMap<u32, Range<u64>>,
     /// By leader and follower, until when the records that are fetched do not come.
     starved: SortedMap<(u32, u32), u64>,
+    delays: Delays,
 }
 
 impl Net {
@@ -65,6 +67,7 @@ impl Net {
             refusing: SortedMap::new(),
             late: SortedMap::new(),
             starved: SortedMap::new(),
+            delays: Delays::default(),
         }
     }
 
@@ -111,6 +114,10 @@ fn back(link: &Link) -> Way {
 }
 
 impl Mesh {
+    pub(crate) fn delays(&mut self) -> &mut Delays {
+        &mut self.net.delays
+    }
+
     /// Cuts a client from a node until then; what was sent comes when the cut heals.
     pub fn cut(&mut self, client: ClientId, node: u32, until: u64) {
         self.tell_way((client, actor::as_client(node)), until, "cut", "traffic is blocked in both directions");
@@ -215,6 +222,8 @@ impl Mesh {
         let Some(link) = self.links.get_mut(id) else { return };
         if let ToNode::Request { header, body, .. } = &what {
             self.recorder.keep(|recording| recording.asks(now, id, (end(link.client), End::Node(link.node)), header, body));
+            let sent = Sent { api: header.api, is_response: false, caller: actor::node_of(link.client), server: link.node };
+            link.last_to_node = link.last_to_node.max(self.net.delays.hold(now, sent, &mut self.oracle).unwrap_or(0));
         }
         let delay = self.net.delay(there(link), what.message(), now);
         link.last_to_node = link.last_to_node.max(now + delay);
@@ -228,6 +237,8 @@ impl Mesh {
         if let BackToClient::Response { correlation, body } = &what {
             let version = || link.awaited.get(correlation).map(|awaited| awaited.version);
             self.recorder.keep(|recording| recording.answers(now, id, (End::Node(link.node), end(link.client)), version(), body));
+            let sent = Sent { api: body.api(), is_response: true, caller: actor::node_of(link.client), server: link.node };
+            link.last_to_client = link.last_to_client.max(self.net.delays.hold(now, sent, &mut self.oracle).unwrap_or(0));
         }
         let message = match &what {
             BackToClient::Connected => Message::Connect,

@@ -226,6 +226,12 @@ impl Holdings {
         (!holders.contains(&process) && !is_back).then(|| format!("{owner} had owned the partition since epoch {epoch}"))
     }
 
+    /// What is known of requests in flight stays, because they may reach the next group of this name.
+    pub(super) fn forget_assignments(&mut self) {
+        self.given.clear();
+        self.holders.values_mut().for_each(|holder| holder.holds.clear());
+    }
+
     /// The group was forgotten, and begins anew.
     pub fn begin_anew(&mut self) {
         self.given.clear();

@@ -109,13 +109,30 @@ pub struct Ledger {
     pub may_be_behind: bool,
     /// The node that took the newest commit of those that were taken, when that was sent, and when it was known.
     coordinator: Option<(String, u64, u64)>,
-    /// An empty group that never had an offset is soon forgotten (Kafka's `cleanupGroupMetadata`): the next one of its name begins with generation 1.
+    /// How many tombstones of the group are committed.
+    pub(super) deletions: u64,
+    /// The group may also be deleted unnoticed while it has no offsets. An unexpected generation 1 is then taken for a new group.
     pub may_begin_anew: bool,
     /// Who holds what, where the group speaks the consumer protocol.
     pub holdings: Option<Holdings>,
 }
 
 impl Ledger {
+    /// After a deletion, the next group of this name starts at generation 1.
+    pub(crate) fn set_deletions(&mut self, deletions: u64) {
+        if std::mem::replace(&mut self.deletions, deletions) != deletions {
+            self.forget_assignments();
+        }
+    }
+
+    pub(super) fn forget_assignments(&mut self) {
+        self.owners.clear();
+        self.claims.clear();
+        self.holders.clear();
+        self.newest = 0;
+        self.holdings.iter_mut().for_each(Holdings::forget_assignments);
+    }
+
     /// Who leads a generation of the cooperative protocol was told what its members have. Their names are their instances, or their member ids.
     pub fn led(&mut self, generation: i32, claims: BTreeMap<String, Claim>) {
         self.claims.entry(generation).or_default().push(claims);
@@ -146,10 +163,7 @@ impl Ledger {
         let owner = who.instance.clone().unwrap_or_else(|| who.member.clone());
         let parts: Vec<TopicPartition> = parts.into_iter().collect();
         if self.has_begun_anew(who.generation, &owner, &parts) {
-            self.owners.clear();
-            self.claims.clear();
-            self.holders.clear();
-            self.newest = 0;
+            self.forget_assignments();
         }
         self.newest = self.newest.max(who.generation);
         if let Some(instance) = &who.instance {
@@ -357,6 +371,18 @@ mod tests {
         ledger.answered(2, before, &part(), Fate::Taken).unwrap();
         let after = ledger.commit(3, member("a"), [(part(), 6)]);
         ledger.answered(4, after, &part(), Fate::Taken).unwrap_err();
+    }
+
+    #[test]
+    fn generations_restart_only_after_a_deletion() {
+        for deletions in [0, 1] {
+            let mut ledger = Ledger::default();
+            ledger.assigned(1, 1, &who("a", 5), [part()]).unwrap();
+            ledger.set_deletions(deletions);
+            ledger.assigned(2, 2, &who("b", 2), [part()]).unwrap();
+            let no = ledger.commit(3, who("b", 2), [(part(), 5)]);
+            assert_eq!(ledger.answered(4, no, &part(), Fate::Taken).is_ok(), deletions == 1);
+        }
     }
 
     /// Seed 863.

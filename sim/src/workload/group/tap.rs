@@ -32,7 +32,8 @@ enum Asked {
 #[derive(Clone, Debug, Default)]
 pub struct Tap {
     process: u64,
-    asked: SortedMap<CallId, Asked>,
+    /// Each with the number of deletions of the group before it.
+    asked: SortedMap<CallId, (Asked, u64)>,
 }
 
 fn part(topic: &str, partition: PartitionIndex) -> TopicPartition {
@@ -65,17 +66,18 @@ impl Tap {
             holdings.sent(&Beat { process: self.process, owner, epoch: 1, owned, is_classic: true, sent: now, ..Beat::default() });
         }
         if let Request::JoinGroup(_) = request {
-            self.asked.insert(call, Asked::Join);
+            self.asked.insert(call, (Asked::Join, ledger.deletions));
         } else if let Request::SyncGroup(request) = request {
-            self.asked.insert(call, Asked::Sync { who: syncing(request, self.process), sent: now });
+            self.asked.insert(call, (Asked::Sync { who: syncing(request, self.process), sent: now }, ledger.deletions));
         } else if let Request::OffsetCommit(request) = request {
-            self.asked.insert(call, Asked::Commit { no: commit(now, request, self.process, ledger), node: node.to_owned() });
+            self.asked
+                .insert(call, (Asked::Commit { no: commit(now, request, self.process, ledger), node: node.to_owned() }, ledger.deletions));
         } else if let Request::OffsetFetch(_) = request {
-            self.asked.insert(call, Asked::Committed { sent: now, node: node.to_owned() });
+            self.asked.insert(call, (Asked::Committed { sent: now, node: node.to_owned() }, ledger.deletions));
         } else if let (Request::ConsumerGroupHeartbeat(request), Some(holdings)) = (request, &mut ledger.holdings) {
             let beat = beat(now, node, request, self.process);
             holdings.sent(&beat);
-            self.asked.insert(call, Asked::Beat(beat));
+            self.asked.insert(call, (Asked::Beat(beat), ledger.deletions));
         }
     }
 
@@ -87,9 +89,15 @@ impl Tap {
         if let (Response::Metadata(response), Some(holdings)) = (response, &mut ledger.holdings) {
             learned(response).for_each(|(topic, id)| holdings.learn(topic, id));
         }
-        match (self.asked.remove(&call), response) {
-            (Some(Asked::Beat(beat)), Response::ConsumerGroupHeartbeat(response)) => beaten(now, &beat, response, ledger),
-            (Some(Asked::Join), Response::JoinGroup(response)) => {
+        let Some((asked, deletions)) = self.asked.remove(&call) else { return Ok(()) };
+        match (asked, response) {
+            // The response may be from the deleted group or from its successor.
+            (Asked::Beat(_) | Asked::Join | Asked::Sync { .. }, _) if deletions != ledger.deletions => {
+                ledger.forget_assignments();
+                Ok(())
+            }
+            (Asked::Beat(beat), Response::ConsumerGroupHeartbeat(response)) => beaten(now, &beat, response, ledger),
+            (Asked::Join, Response::JoinGroup(response)) => {
                 let is_cooperative = response.protocol_name.as_deref() == Some(Assignor::CooperativeSticky.name());
                 // Who takes its own place while all is stable is told of members, and assigns nothing (KIP-814).
                 if is_cooperative && !response.members.is_empty() && !response.skip_assignment {
@@ -97,10 +105,10 @@ impl Tap {
                 }
                 Ok(())
             }
-            (Some(Asked::Sync { who, sent }), Response::SyncGroup(response)) => synced(now, sent, &who, response, ledger),
-            (Some(Asked::Commit { no, node }), Response::OffsetCommit(response)) => committed(now, no, &node, response, ledger),
-            (Some(Asked::Committed { sent, node }), Response::OffsetFetch(response)) => fetched(now, sent, &node, response, ledger),
-            (Some(_) | None, _) => Ok(()),
+            (Asked::Sync { who, sent }, Response::SyncGroup(response)) => synced(now, sent, &who, response, ledger),
+            (Asked::Commit { no, node }, Response::OffsetCommit(response)) => committed(now, no, &node, response, ledger),
+            (Asked::Committed { sent, node }, Response::OffsetFetch(response)) => fetched(now, sent, &node, response, ledger),
+            _ => Ok(()),
         }
     }
 }

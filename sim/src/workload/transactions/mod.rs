@@ -8,6 +8,7 @@
 //! Writers commit, abort and abandon transactions, in both protocol versions. Every process crashes now and then, rivals fence them, and some of their
 //! requests are duplicated. The [`Ledger`] has the rules.
 
+mod aborter;
 mod duplicates;
 mod ledger;
 mod readers;
@@ -97,7 +98,8 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
     let processors = settings(count.min(3)).map(|setting| setting.spawn("processor", plan.load, at, writers::process));
     let readers = settings(2).map(|setting| setting.spawn("reader", 0, at, readers::read_along));
     let watcher = settings(1).map(|setting| setting.spawn("offset watcher", 0, at, readers::watch_offsets));
-    (FIRST..).map(ClientId).zip(readers.chain(writers).chain(processors).chain(watcher)).collect()
+    let aborter = settings(1).map(|setting| aborter::client(setting, plan));
+    (FIRST..).map(ClientId).zip(readers.chain(writers).chain(processors).chain(watcher).chain(aborter)).collect()
 }
 
 /// The reader that waits until everything that must be visible is.

@@ -1,6 +1,7 @@
 //! Network faults that the simulator adds to madsim's: broken connections, links that drop or refuse traffic, and power loss. The state is
 //! thread-local, because each run has its own thread.
 
+pub use super::messages::{Message, set_message_delay};
 pub use super::window::set_window;
 use klamm_core::collections::{SortedMap, SortedSet};
 use madsim::rand::{Rng as _, thread_rng};

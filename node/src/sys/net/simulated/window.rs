@@ -1,12 +1,16 @@
 //! Backpressure: a writer waits while its peer has a window's worth of bytes unread, as with full socket buffers.
+//!
+//! Both ends share a window, so it also holds what they need to delay a message.
 
 use klamm_core::collections::SortedMap;
+use klamm_core::protocol::ApiKey;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
+use tokio::time::Instant;
 
 /// The clients' windows of connections that have not been accepted yet, oldest first.
 type Backlog = VecDeque<(Window, Window)>;
@@ -31,6 +35,10 @@ struct State {
     unread: usize,
     is_closed: bool,
     writer: Option<Waker>,
+    carries_requests: bool,
+    /// The APIs of the unanswered requests, by correlation id.
+    requests: SortedMap<i32, ApiKey>,
+    held_until: Option<Instant>,
 }
 
 /// The incoming and the outgoing window of one end of a connection. The client calls this before the server.
@@ -40,6 +48,7 @@ pub(super) fn windows(local: SocketAddr, peer: SocketAddr) -> (Window, Window) {
             return (incoming, outgoing);
         }
         let windows = <(Window, Window)>::default();
+        windows.1.state().carries_requests = true;
         backlogs.entry((local, peer)).or_default().push_back(windows.clone());
         windows
     })
@@ -74,6 +83,29 @@ impl Window {
 
     pub(super) fn on_read(&self, bytes: usize) {
         self.change(|state| state.unread = state.unread.saturating_sub(bytes));
+    }
+
+    pub(super) fn carries_requests(&self) -> bool {
+        self.state().carries_requests
+    }
+
+    pub(super) fn on_request(&self, correlation: i32, api: ApiKey) {
+        self.state().requests.insert(correlation, api);
+    }
+
+    /// Returns the API of the request that is answered.
+    pub(super) fn on_response(&self, correlation: i32) -> Option<ApiKey> {
+        self.state().requests.remove(&correlation)
+    }
+
+    /// The reader gets nothing before `until`.
+    pub(super) fn hold(&self, until: Instant) {
+        let mut state = self.state();
+        state.held_until = state.held_until.max(Some(until));
+    }
+
+    pub(super) fn held_until(&self) -> Option<Instant> {
+        self.state().held_until.filter(|until| *until > Instant::now())
     }
 
     /// The reader is gone, which the writer must be able to find out.

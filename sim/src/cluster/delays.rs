@@ -1,0 +1,51 @@
+//! The `delay-message` fault, for both tiers: it waits for a message of its kind, and holds that one back.
+
+use crate::check::Oracle;
+use crate::plan::STALL_BEYOND_LOAD;
+use crate::plan::current::Fault;
+use klamm_core::protocol::ApiKey;
+
+/// A message that is being sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sent {
+    pub(super) api: ApiKey,
+    pub(super) is_response: bool,
+    /// The node that makes the request, unless a client does.
+    pub(super) caller: Option<u32>,
+    pub(super) server: u32,
+}
+
+/// Times are in ns.
+#[derive(Debug, Default)]
+pub(crate) struct Delays {
+    armed: Vec<Fault>,
+    load_end: u64,
+    delayed: u64,
+}
+
+impl Delays {
+    /// The fault waits for its message until the load ends.
+    pub(crate) fn arm(&mut self, fault: Fault, load_end: u64) {
+        self.armed.push(fault);
+        self.load_end = load_end;
+    }
+
+    /// The number of messages that were delayed since the last call.
+    pub(crate) fn take_count(&mut self) -> u64 {
+        std::mem::take(&mut self.delayed)
+    }
+
+    /// Until when a message is held back, if it is.
+    pub(super) fn hold(&mut self, now: u64, sent: Sent, oracle: &mut Oracle) -> Option<u64> {
+        let kind = (sent.api.number(), sent.is_response, sent.caller.is_some());
+        let (at, by) = self.armed.iter().enumerate().find_map(|(at, fault)| {
+            let Fault::DelayMessage { api, is_response, between_nodes, by } = *fault else { return None };
+            (now < self.load_end && (api, is_response, between_nodes) == kind).then_some((at, by))
+        })?;
+        self.armed.remove(at);
+        self.delayed += 1;
+        let until = now.saturating_add(by).min(self.load_end + STALL_BEYOND_LOAD);
+        sent.caller.into_iter().chain([sent.server]).for_each(|node| oracle.health().affect(node, until));
+        Some(until)
+    }
+}
