@@ -178,6 +178,16 @@ fn a_partition_whose_folder_holds_another_topics_log_is_offline_and_the_log_stay
 }
 
 #[test]
+fn an_empty_log_with_an_unknown_topic_id_is_replaced() {
+    let mut bench = Bench::new(&[]);
+    create(&mut bench, "t", 1);
+    bench.disown("t-0");
+    bench.crash();
+    assert!(bench.notes.iter().any(|note| note.contains("-stray")), "{:?}", bench.notes);
+    assert_eq!(bench.produce("t", 0, 1), E::NONE);
+}
+
+#[test]
 fn a_topic_created_again_waits_until_its_old_logs_are_gone() {
     let mut bench = Bench::new(&[]);
     let old = create(&mut bench, "t", 1);

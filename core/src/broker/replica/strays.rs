@@ -9,11 +9,11 @@ use crate::probe;
 use crate::store::StoreFault;
 
 impl ReplicaManager {
-    /// Deletes the log if the metadata shows that its topic was deleted or its replica reassigned. If a snapshot may hide that record, the log is
-    /// renamed instead, since it could as well be from another cluster. Otherwise it stays in place.
+    /// Deletes the log if the metadata shows that its topic was deleted or its replica reassigned. The log of an unknown topic
+    /// could be from another cluster. It stays in place, or is renamed if `may_rename`, as when a snapshot may hide the topic's deletion.
     ///
     /// The broker must have caught up with the metadata, so that no record that creates the topic is still to come.
-    pub(super) fn dispose_of_stray(&mut self, cx: &mut Context, image: &Image, dir: DirId, found: FoundLog, has_snapshot: bool) {
+    pub(super) fn dispose_of_stray(&mut self, cx: &mut Context, image: &Image, dir: DirId, found: FoundLog, may_rename: bool) {
         // A stray folder that the operator has moved away comes back as an empty, corrupt log, until the store is asked to forget it.
         let is_corrupt = matches!(found.state, Err(StoreFault::Damaged { .. })) && found.topic != Uuid::ZERO;
         let description = format!("the log {} (topic id {}) in {} belongs to no topic", found.name, found.topic, cx.dir(dir).path);
@@ -23,7 +23,7 @@ impl ReplicaManager {
             probe!("the log of a reassigned replica is found at the start");
             cx.info(format!("{}: deleting all segments: the replica was reassigned", found.name));
             self.storage.delete_log(cx, found.name, found.log);
-        } else if (has_snapshot || is_corrupt) && image.topic_by_id(found.topic).is_none() {
+        } else if (may_rename || is_corrupt) && image.topic_by_id(found.topic).is_none() {
             probe!("the log of a topic that was deleted below a snapshot is found at the start");
             cx.warn(format!("{description}; renaming its folder to end in -stray. Delete that folder if it is not needed"));
             self.storage.rename_stray(cx, found.name, found.log);
