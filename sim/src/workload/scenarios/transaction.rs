@@ -22,7 +22,12 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let too_long = Transactor::init(cluster, node, ID, Duration::from_millis(900_001)).await?;
     require("a timeout above transaction.max.timeout.ms", too_long.err(), Some(E::INVALID_TRANSACTION_TIMEOUT))?;
     let mut zombie = init(cluster, node, ID, timeout).await?;
-    require("a batch for a partition that was not added", zombie.produce(cluster, leader, TOPIC).await?, E::TRANSACTION_ABORTABLE)?;
+    // The error is a retriable one until the coordinator knows the topic, and the leader has replaced a dead connection to it.
+    let verdict = async || match zombie.produce(cluster, leader, TOPIC).await? {
+        E::NOT_ENOUGH_REPLICAS => Err("the leader cannot verify a transaction".to_owned()),
+        code => Ok(code),
+    };
+    require("a batch for a partition that was not added", cluster.eventually(verdict).await?, E::TRANSACTION_ABORTABLE)?;
 
     let since = cluster.now();
     require_ok("AddPartitionsToTxn", zombie.add(cluster, node, TOPIC).await?)?;
