@@ -70,6 +70,8 @@ impl Conformance {
         let (run, mut summary) = (RandomState::new().hash_one(0) as u32, Summary::default());
         print(format!("resources are named klamm-spec-{run:08x}-*\n"));
         for seed in self.seeds.clone().take_while(|_| !INTERRUPTED.load(Ordering::Relaxed)) {
+            // A rarely used connection would reach `connections.max.idle.ms`.
+            brokers.idle.borrow_mut().clear();
             let (mut sequence, name) = (Sequence::new(seed), format!("{run:08x}-{seed}"));
             sequence.retain(&|step, _| self.steps.is_empty() || self.steps.contains(&step));
             let mut report = sequence.run(brokers, &name).await;

@@ -97,4 +97,6 @@ pub(crate) enum KafkaDefect {
     SharedVerificationVersion,
     /// A fetch that races with a write can return records beyond the high watermark or last stable offset that it reports.
     StaleWatermarks,
+    /// A marker of the previous transaction can remove the verification state of the next one, whose first batch then fails.
+    MarkerCancelsVerification,
 }

@@ -3,7 +3,7 @@
 use super::Entry;
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
-use crate::model::differences::Difference;
+use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{CLOCK_SKEW_MS, Call, Rule, Verdict, broker_time, check, entry, message, one_of, order_like};
 use crate::model::transactions::Enlistment;
 use bytes::Bytes;
@@ -33,6 +33,7 @@ impl Rule for ProduceRequest {
         let mut batches = self.topic_data.iter().flat_map(|it| &it.partition_data).flat_map(|it| BatchHeader::read(&bytes_of(it)));
         let is_authorized = !batches.any(|it| it.is_transactional())
             || self.transactional_id.as_ref().is_some_and(|id| model.allows(Operation::Write, Resource::TransactionalId, id));
+        let races_with_markers = self.transactional_id.as_ref().is_some_and(|id| model.has_markers_in_flight(id));
         let mut response = ProduceResponse::default();
         for topic in &self.topic_data {
             let shown = entry(&actual.responses, |it| it.name == topic.name && it.topic_id == topic.topic_id).partition_responses;
@@ -46,7 +47,8 @@ impl Rule for ProduceRequest {
                     _ if !is_authorized => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
                     None => ErrorCode::UNKNOWN_TOPIC_ID,
                     Some(topic) => {
-                        Append { model, call, topic, actual, result: &mut result }.run(self, &bytes_of(data)).err().unwrap_or_default()
+                        let mut append = Append { model, call, topic, races_with_markers, actual, result: &mut result };
+                        append.run(self, &bytes_of(data)).err().unwrap_or_default()
                     }
                 };
                 result.error_message = message(result.error_code, &actual.error_message);
@@ -89,6 +91,7 @@ struct Append<'a> {
     model: &'a mut Model,
     call: &'a Call,
     topic: &'a str,
+    races_with_markers: bool,
     actual: &'a PartitionProduceResponse,
     result: &'a mut PartitionProduceResponse,
 }
@@ -124,6 +127,14 @@ impl Append<'_> {
             }
         })?;
         self.result.log_start_offset = start;
+        if self.races_with_markers
+            && header.is_transactional()
+            && self.actual.error_code == ErrorCode::INVALID_TXN_STATE
+            && self.model.tolerates(KafkaDefect::MarkerCancelsVerification)
+        {
+            self.model.partition_mut(topic, index).expect("it was found").log.verifications.remove(&header.producer_id);
+            return Err(ErrorCode::INVALID_TXN_STATE);
+        }
 
         let partition = self.model.partition(topic, index).expect("it was found");
         if header.is_idempotent() {

@@ -116,9 +116,13 @@ impl Model {
         if are_alike && self.tolerates(KafkaDefect::SharedVerificationVersion) { actual } else { expected }
     }
 
+    pub(super) fn has_markers_in_flight(&self, id: &str) -> bool {
+        self.transactions.by_id.get(id).is_some_and(|it| it.has_markers_in_flight)
+    }
+
     /// Allows `CONCURRENT_TRANSACTIONS` while the previous transaction is being completed.
     pub(super) fn excuse_markers(&self, id: &str, actual: ErrorCode) -> Verdict {
-        if actual == ErrorCode::CONCURRENT_TRANSACTIONS && self.transactions.by_id.get(id).is_some_and(|it| it.has_markers_in_flight) {
+        if actual == ErrorCode::CONCURRENT_TRANSACTIONS && self.has_markers_in_flight(id) {
             return Err(Rejection::Transient("transaction markers are being written"));
         }
         Ok(())
