@@ -11,6 +11,7 @@ use bytes::Bytes;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::log::{FoundLog, Recovered, checkpoint};
+use klamm_core::mutant;
 use klamm_core::store::StoreFault;
 use std::collections::BTreeSet;
 use std::io;
@@ -63,7 +64,7 @@ pub(crate) async fn load(dir: &Dir, folder: &str, how: How, start: Offset, optio
     let point = how.point();
     let is_trusted = matches!(how, How::Trust { .. });
     match &loaded {
-        Ok(it) if has_wrong_epoch(&it.recovered, &bound) => {
+        Ok(it) if has_wrong_epoch(&it.recovered, &bound) && !mutant!(SpoiltEpochsNone) => {
             let path = format!("{folder}/{EPOCHS_FILE}");
             warn!("{path} does not end with leader epoch {}; rebuilding it from the log", bound.epoch);
             remove_if_there(&dir.fs, &path).await.map_err(|error| dir.take_offline(format!("removing {path}: {error}")))?;
