@@ -93,7 +93,9 @@ impl Disk {
     /// The former paths of the files that have no name any more, and that the process keeps open.
     pub(crate) fn deleted_but_open(&self) -> Vec<String> {
         let (open, state) = (self.descriptors.files(), self.lock_state());
-        open.into_iter().filter(|(ino, _)| state.inodes.get(ino).is_some_and(|inode| inode.path.is_none())).map(|(_, path)| path).collect()
+        let deleted = open.into_iter().filter(|(ino, _)| state.inodes.get(ino).is_some_and(|inode| inode.path.is_none()));
+        // Compaction replaces a file of the same name again and again.
+        deleted.map(|(ino, path)| format!("{path}, inode {ino:?}")).collect()
     }
 
     /// The most files that the process has had open at once, and the last of them.
