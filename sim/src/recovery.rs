@@ -147,7 +147,7 @@ impl<T: Tier> Recovery<'_, T> {
     async fn check_brokers(&mut self, check: NodeCheck) -> Vec<String> {
         let mut all = Vec::new();
         for node in self.plan.brokers() {
-            all.extend(self.tier.inspect(node, check).await.unwrap_or_default());
+            all.extend(self.tier.inspect(node, check).await.unwrap_or_else(|| vec![format!("node {node} is not running")]));
         }
         all
     }
