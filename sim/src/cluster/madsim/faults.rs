@@ -241,7 +241,14 @@ impl Runner {
         spare.retain(|node| !is_unsure && sights.can_spare(stage::owner(*node).node) && observe::oracle(|oracle| oracle.can_spare(*node)));
         let Some(&node) = spare.choose(&mut self.rng) else { return false };
         self.station(node).down = down;
-        let lost = sights.on_second_disk(stage::owner(node).node);
+        let image = observe::oracle(|oracle| oracle.image().clone());
+        let lost = self
+            .station(node)
+            .host
+            .disks()
+            .get(1)
+            .map(|disk| sights.on_second_disk(stage::owner(node).node, disk, &image))
+            .unwrap_or_default();
         self.go_down(node, End::PowerLoss);
         let (station, keeps_first) = (self.station(node), matches!(fault, Fault::LoseSecondDisk { .. }));
         *if keeps_first { &mut station.second_disks } else { &mut station.formats } += 1;

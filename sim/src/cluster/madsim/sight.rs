@@ -1,6 +1,7 @@
 //! A look into whole nodes, by the way that their metrics take: what the cluster can spare, and how far replicas have come. Checks nothing.
 
 use crate::check::is_at_hand;
+use crate::disk::Disk;
 use klamm_core::broker::View;
 use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
@@ -40,8 +41,14 @@ impl Sight {
 pub(super) struct Sights(pub(super) SortedMap<BrokerId, Sight>);
 
 impl Sights {
-    pub(super) fn on_second_disk(&self, node: BrokerId) -> BTreeSet<PartitionId> {
-        self.0.get(&node).map(|sight| sight.on_second_disk.clone()).unwrap_or_default()
+    /// The replicas that a node has on `disk`, its second. One that is still starting has neither opened their logs nor applied `image`.
+    pub(super) fn on_second_disk(&self, node: BrokerId, disk: &Disk, image: &Image) -> BTreeSet<PartitionId> {
+        let Some(sight) = self.0.get(&node) else { return BTreeSet::new() };
+        let files = disk.files();
+        let has_folder = |folder: String| files.iter().any(|(path, _)| path.starts_with(&folder));
+        let unopened = partitions(image).filter(|(_, id, _)| !sight.ends.contains_key(id));
+        let found = unopened.filter(|(topic, id, _)| has_folder(format!("{topic}-{}/", id.index)));
+        found.map(|(_, id, _)| id).chain(sight.on_second_disk.iter().copied()).collect()
     }
 
     /// Where the log of each replica ends.
