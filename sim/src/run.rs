@@ -413,6 +413,11 @@ impl Runner {
             Step::Idle => return false,
             Step::Event => {}
             Step::Opened(node) => {
+                // A second directory that has no space to replay its journal stays offline until the operator restarts the node.
+                let opened = self.mesh.node(node);
+                let is_offline = opened.broker().is_some_and(|broker| !broker.view().offline_directories().is_empty());
+                let was_full = opened.disks().get(1).is_some_and(|disk| disk.bites().full > 0);
+                self.station(node).ledger.wants_restart |= is_offline && was_full;
                 self.pass_on(node);
                 self.recall(node);
             }
