@@ -3,12 +3,15 @@
 use super::{Cluster, POLL};
 use crate::random::Random as _;
 use crate::workload::script::{Outcome, ScriptTransport, require_ok};
+use klamm_core::error::ErrorCode;
 use klamm_core::protocol::{ApiKey, Request, Response};
 use klamm_core::rng;
 use klamm_core::time::Now;
 use klamm_core::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntryData, OpData};
 use klamm_core::wire::api::describe_client_quotas::DescribeClientQuotasRequest;
 use klamm_spec::{Endpoint, LocalFuture, Sequence, Transport};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// No sequence takes longer.
@@ -26,7 +29,12 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     remove_quotas(cluster).await?;
     let rng = &mut rng::stream(plan.seed, "restarts between steps");
     let before_steps = (0..rng.random_range(0..3)).map(|_| rng.random_range(30..=120)).collect();
-    let transport = Restarting { inner: ScriptTransport::new(cluster.fork(), cluster.client, cluster.entry), cluster, before_steps };
+    let transport = Restarting {
+        inner: ScriptTransport::new(cluster.fork(), cluster.client, cluster.entry),
+        cluster,
+        before_steps,
+        retried: RefCell::default(),
+    };
     let report = sequence.run(&transport, "sim").await;
     let step = report.steps().pop().unwrap_or(0);
     report.failure().map_or(Ok(()), |failure| Err(format!("{} [step {step}]", failure.to_string().lines().next().unwrap_or_default())))
@@ -42,11 +50,28 @@ async fn remove_quotas(cluster: &Cluster) -> Outcome {
     Ok(())
 }
 
+/// The transactional id of a write that failed because its broker could not ask the coordinator.
+fn unverified_id(request: &Request, response: &Response) -> Option<String> {
+    match (request, response) {
+        (Request::Produce(request), Response::Produce(response)) => {
+            let mut results = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+            request.transactional_id.clone().filter(|_| results.any(|it| it.error_code == ErrorCode::NOT_ENOUGH_REPLICAS))
+        }
+        (Request::TxnOffsetCommit(request), Response::TxnOffsetCommit(response)) => {
+            let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
+            results.any(|it| it.error_code == ErrorCode::COORDINATOR_LOAD_IN_PROGRESS).then(|| request.transactional_id.clone())
+        }
+        _ => None,
+    }
+}
+
 /// Asks the runner to restart a node before some steps.
 struct Restarting<'a> {
     inner: ScriptTransport,
     cluster: &'a Cluster,
     before_steps: Vec<usize>,
+    /// The brokers and transactional ids for which a write was repeated.
+    retried: RefCell<BTreeSet<(Option<Endpoint>, String)>>,
 }
 
 impl Transport for Restarting<'_> {
@@ -63,7 +88,16 @@ impl Transport for Restarting<'_> {
     }
 
     fn call(&self, to: Option<Endpoint>, version: i16, request: Request) -> LocalFuture<'_, Result<Response, String>> {
-        self.inner.call(to, version, request)
+        Box::pin(async move {
+            let response = self.inner.call(to.clone(), version, request.clone()).await?;
+            let id = unverified_id(&request, &response).filter(|_| self.cluster.plan.nodes > 1);
+            // A broker notices that an earlier fault has broken its connection to a coordinator only when it next uses it.
+            if id.is_some_and(|id| self.retried.borrow_mut().insert((to.clone(), id))) {
+                self.inner.disconnect();
+                return self.inner.call(to, version, request).await;
+            }
+            Ok(response)
+        })
     }
 
     fn restart_before(&self, step: usize) -> Option<LocalFuture<'_, ()>> {
