@@ -6,6 +6,7 @@ use crate::draw::Draw;
 use crate::generate::{self, AREAS, Action};
 use crate::transport::{LocalFuture, Transport};
 use klamm_core::error::ErrorCode;
+use klamm_core::id::Uuid;
 use klamm_core::protocol::ApiKey;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ const STEPS: usize = 120;
 pub struct Sequence {
     seed: u64,
     steps: Vec<Step>,
-    has_long_sessions: bool,
+    is_simulated: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -46,13 +47,14 @@ impl Sequence {
             let (area, action) = *choices.get(draw.below(choices.len().max(1)))?;
             Some(Step { number, area, action })
         };
-        Self { seed, steps: (1..=STEPS).filter_map(step).collect(), has_long_sessions: false }
+        Self { seed, steps: (1..=STEPS).filter_map(step).collect(), is_simulated: false }
     }
 
-    /// Gives its consumer groups the longest session timeout, for a cluster whose default is a few seconds. These group configs are not removed.
+    /// Adds requests that a real cluster does not get. They give the consumer groups the longest session timeout, by configs that are not
+    /// removed, and read the id of each automatically created topic.
     #[must_use]
-    pub fn with_long_sessions(self) -> Self {
-        Self { has_long_sessions: true, ..self }
+    pub fn for_simulation(self) -> Self {
+        Self { is_simulated: true, ..self }
     }
 
     /// Removes the steps that test this API.
@@ -90,7 +92,7 @@ impl Sequence {
 
     async fn run_steps(&self, client: &mut Client<'_>) -> Outcome {
         client.begin_step(self.seed, 0);
-        if self.has_long_sessions {
+        if self.is_simulated {
             client.lengthen_sessions(&generate::GROUPS).await?;
         }
         Box::pin(generate::set_up(client)).await?;
@@ -101,6 +103,9 @@ impl Sequence {
             if client.model().cluster.versions(step.action.api).is_some() {
                 client.begin_step(self.seed, step.number);
                 (step.action.run)(client).await?;
+                if self.is_simulated && client.model().topics.values().any(|topic| topic.id == Uuid::ZERO) {
+                    Box::pin(client.settle()).await?;
+                }
             }
         }
         client.begin_step(self.seed, STEPS + 1);

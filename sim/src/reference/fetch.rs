@@ -54,7 +54,7 @@ impl Sessions {
             _ if request.session_epoch <= 0 => Session::default(),
             Some(known) if known.epoch + 1 == request.session_epoch => known,
             // After a restart, another client's session can have the same id.
-            Some(_) | None => return Ok(()),
+            Some(_) | None => return check_without_session(logs, asked, request, response, by),
         };
         session.update(request, response, by)?;
         let (mut bytes, mut count) = (0, 0);
@@ -79,6 +79,24 @@ impl Sessions {
         self.0.extend((response.session_id != 0).then_some(((by.node(), response.session_id), session)));
         Ok(())
     }
+}
+
+/// Checks the returned partitions of a session whose state is unknown. One that the request omits may be read from any offset.
+fn check_without_session(logs: &Logs, asked: Moment, request: &FetchRequest, response: &FetchResponse, by: &impl Answerer) -> Verdict {
+    for (topic, result) in response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
+        let Some(id) = by.partition(&topic.topic, topic.topic_id, result.partition_index).filter(|_| result.error_code.is_none()) else {
+            continue;
+        };
+        let name = by.name(&topic.topic, topic.topic_id);
+        let (batches, rest) = Batch::readable(&result.records.as_ref().and_then(Records::bytes).unwrap_or_default());
+        let fetch_offset = batches.first().map_or(result.log_start_offset, |it| it.header().last_offset());
+        let assumed = FetchPartition { fetch_offset, partition_max_bytes: i32::MAX, ..Default::default() };
+        let mut named = request.topics.iter().filter(|it| by.name(&it.topic, it.topic_id) == name).flat_map(|it| &it.partitions);
+        let wanted = named.rfind(|it| it.partition == id.index).unwrap_or(&assumed);
+        let read = Read { id, name, wanted, result, batches, rest, is_read_committed: request.isolation_level == 1 };
+        read.check(logs, asked, by).map_err(|what| format!("{name}-{}: {what}", id.index))?;
+    }
+    Ok(())
 }
 
 impl Session {

@@ -19,6 +19,10 @@ pub(crate) enum Difference {
     SessionForgetsFirst,
     /// A fetch diverges if it claims records of the current leader epoch, and that has none.
     EmptyEpochDiverges,
+    /// A log whose records were all deleted keeps the leader epoch of the last one.
+    EmptiedLogKeepsEpoch,
+    /// A new leader reports an out-of-order sequence as NOT_ENOUGH_REPLICAS until its followers have fetched.
+    NewLeaderDefersSequenceError,
     /// A fetch session does not remember the name of a deleted topic.
     SessionForgetsNames,
     /// A topic with `compression.type=zstd` cannot be fetched below version 10 (KIP-110).

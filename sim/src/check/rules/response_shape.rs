@@ -2,10 +2,10 @@
 
 use super::facts::Facts;
 use super::{Exchange, Rule};
-use klamm_core::error::ErrorCode;
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;
 use klamm_core::protocol::{Request, Response};
+use std::collections::BTreeSet;
 
 #[derive(Debug)]
 pub(super) struct ResponseShape;
@@ -34,11 +34,10 @@ fn names_same_partitions(request: &Request, response: &Response) -> bool {
             partitions!(request.topic_data, partition_data.index) == partitions!(response.responses, partition_responses.index)
         }
         (Request::ListOffsets(request), Response::ListOffsets(response)) => {
-            // A partition that is named twice gets one error.
-            let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
-            let (asked, answered) =
-                (partitions!(request.topics, partitions.partition_index), partitions!(response.topics, partitions.partition_index));
-            asked == answered || (answered.0 < asked.0 && results.any(|it| it.error_code == ErrorCode::INVALID_REQUEST))
+            // A partition that is named twice may get one error.
+            let asked = request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.partition_index)));
+            let answered = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.partition_index)));
+            answered.clone().count() <= asked.clone().count() && BTreeSet::from_iter(asked) == BTreeSet::from_iter(answered)
         }
         (Request::OffsetCommit(request), Response::OffsetCommit(response)) => {
             partitions!(request.topics, partitions.partition_index) == partitions!(response.topics, partitions.partition_index)

@@ -1,9 +1,10 @@
-//! The size limits of a fetch for two partitions, at their exact values (KIP-74).
+//! The size limits of a fetch for two partitions, at their exact values (KIP-74), and the size of a log.
 
 use super::{Cluster, assignment, topic};
 use crate::workload::script::{Outcome, Script, batch, require};
 use klamm_core::id::{Offset, PartitionIndex};
 use klamm_core::wire::api::create_topics::CreatableTopic;
+use klamm_core::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest};
 use klamm_core::wire::record::Identity;
 
@@ -37,5 +38,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         let batches = read.map(|it| it.records.map_or(0, |records| records.len()) / size as usize).collect();
         require(&format!("batches of {size} bytes within {max_bytes} and {partition_max_bytes}"), batches, expected.to_vec())?;
     }
-    Ok(())
+    let topics = Some(vec![DescribableLogDirTopic { topic: TOPIC.to_owned(), partitions: vec![PartitionIndex(0)] }]);
+    let dirs = cluster.call(cluster.entry, DescribeLogDirsRequest { topics }).await?.results;
+    let sizes = dirs.iter().flat_map(|dir| &dir.topics).flat_map(|topic| &topic.partitions).map(|it| it.partition_size).collect();
+    require("the size in DescribeLogDirs", sizes, vec![2 * i64::from(size)])
 }

@@ -19,7 +19,7 @@ const HOUR_MS: u64 = 3_600_000;
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let plan = &cluster.plan;
-    let mut sequence = Sequence::new(plan.seed).with_long_sessions();
+    let mut sequence = Sequence::new(plan.seed).for_simulation();
     // The specification does not cover the expiry of offsets and transactional ids.
     sequence.retain(&|_, area| area != "groups" || !plan.idles);
     if plan.transactions().is_some_and(|knobs| knobs.id_expiration_ms < HOUR_MS) {

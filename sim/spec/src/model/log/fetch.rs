@@ -104,6 +104,7 @@ fn locate(
         let (epoch, end_offset) = partition.epoch_end(wanted.last_fetched_epoch).ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
         let written = partition.log.entries.last().map(|it| it.header.leader_epoch).filter(|it| *it == actual.diverging_epoch.epoch);
         let epoch = written.filter(|_| epoch == partition.leader_epoch && model.differs(Difference::EmptyEpochDiverges)).unwrap_or(epoch);
+        let epoch = model.epoch_of_emptied(&partition.log, epoch, actual.diverging_epoch.epoch);
         if epoch < wanted.last_fetched_epoch || end_offset < wanted.fetch_offset {
             return Ok(Some(EpochEndOffset { epoch, end_offset }));
         }

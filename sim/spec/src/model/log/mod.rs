@@ -134,6 +134,12 @@ impl Model {
         checks.iter().copied().collect()
     }
 
+    /// `shown` if an emptied log may report it in place of the later epoch `expected`.
+    fn epoch_of_emptied(&self, log: &Log, expected: LeaderEpoch, shown: LeaderEpoch) -> LeaderEpoch {
+        let is_kept = log.start == log.end() && log.entries.last().is_some_and(|it| it.header.leader_epoch == shown);
+        if is_kept && self.differs(Difference::EmptiedLogKeepsEpoch) { shown.min(expected) } else { expected }
+    }
+
     /// A topic config that is a limit.
     pub(crate) fn topic_limit(&self, topic: &str, key: &str) -> i64 {
         self.topic_config(topic, key).trim().parse().ok().filter(|limit| *limit >= 0).unwrap_or(i64::MAX)

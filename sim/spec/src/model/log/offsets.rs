@@ -71,7 +71,8 @@ fn list_offset(
     let mut allowed = vec![match target {
         LATEST => (end, Timestamp::NONE, partition.leader_epoch),
         EARLIEST | EARLIEST_LOCAL => {
-            (log.start, Timestamp::NONE, log.entries_from(log.start).first().map_or(partition.leader_epoch, |it| it.header.leader_epoch))
+            let epoch = log.entries_from(log.start).first().map_or(partition.leader_epoch, |it| it.header.leader_epoch);
+            (log.start, Timestamp::NONE, model.epoch_of_emptied(log, epoch, shown.leader_epoch))
         }
         MAX_TIMESTAMP | 0.. => log.search(log.start, end, target, actual),
         _ => NOT_FOUND,
@@ -126,6 +127,7 @@ impl Rule for OffsetForLeaderEpochRequest {
                 let found = model.first_error(&[epoch, found.and_then(|it| it.on_leader(call))], shown.error_code).and(found);
                 let (leader_epoch, end_offset) =
                     found.ok().and_then(|it| it.epoch_end(wanted.leader_epoch)).unwrap_or((NO_EPOCH, Offset::UNKNOWN));
+                let leader_epoch = found.map_or(leader_epoch, |it| model.epoch_of_emptied(&it.log, leader_epoch, shown.leader_epoch));
                 partitions.push(EpochEndOffset {
                     error_code: found.err().unwrap_or_default(),
                     partition: wanted.partition,

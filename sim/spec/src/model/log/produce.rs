@@ -140,6 +140,12 @@ impl Append<'_> {
         if header.is_idempotent() {
             let outcomes: Vec<_> =
                 partition.histories(header.producer_id, self.call).iter().map(|it| partition.log.check_sequence(it, &header)).collect();
+            let may_defer = partition.leader_epoch.0 > 0
+                && partition.replicas.len() > 1
+                && self.model.differs(Difference::NewLeaderDefersSequenceError);
+            if may_defer && outcomes.iter().any(|it| matches!(it, Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER))) {
+                check(self.actual.error_code != ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::NOT_ENOUGH_REPLICAS)?;
+            }
             let shown =
                 check(self.actual.error_code.is_none(), self.actual.error_code).map(|()| self.actual.base_offset < partition.log.end());
             if let Some(original) = (*outcomes.iter().find(|it| it.map(|original| original.is_some()) == shown).unwrap_or(&outcomes[0]))? {
