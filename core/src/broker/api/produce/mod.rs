@@ -194,7 +194,6 @@ struct Target {
     id: Option<PartitionId>,
     version: i16,
     acks: i16,
-    has_transactional_id: bool,
 }
 
 impl Target {
@@ -208,7 +207,7 @@ impl Target {
     ) -> Self {
         let id =
             if version >= 13 { Some(PartitionId { topic: topic.topic_id, index }) } else { replicas.resolve(image, &topic.name, index) };
-        Self { id, version, acks: body.acks, has_transactional_id: body.transactional_id.is_some() }
+        Self { id, version, acks: body.acks }
     }
 
     /// Returns the partition, where the batch is, and the log start offset.
@@ -261,9 +260,6 @@ impl Target {
         // KIP-110. A finished batch may have been recompressed by the broker.
         if self.version < 7 && header.compression() == Some(Compression::Zstd) && !matches!(candidate.progress, Progress::Done) {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE.into());
-        }
-        if header.is_transactional() && !self.has_transactional_id {
-            return Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED.into());
         }
         check_size(&candidate.batch, &partition.config)?;
         if replicas.storage().is_full(partition.dir) {
