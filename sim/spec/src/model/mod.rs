@@ -51,6 +51,8 @@ pub(crate) struct Partition {
     pub isr: Vec<BrokerId>,
     /// Whether a replica was ever copied to another broker or log directory.
     pub was_moved: bool,
+    /// The last leader epoch in which a write with acks=all has shown that the followers fetch.
+    pub replicated_epoch: Option<LeaderEpoch>,
     pub log: log::Log,
 }
 

@@ -141,6 +141,7 @@ impl Append<'_> {
             let outcomes: Vec<_> =
                 partition.histories(header.producer_id, self.call).iter().map(|it| partition.log.check_sequence(it, &header)).collect();
             let may_defer = partition.leader_epoch.0 > 0
+                && partition.replicated_epoch != Some(partition.leader_epoch)
                 && partition.replicas.len() > 1
                 && self.model.differs(Difference::NewLeaderDefersSequenceError);
             if may_defer && outcomes.iter().any(|it| matches!(it, Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER))) {
@@ -160,6 +161,9 @@ impl Append<'_> {
             self.result.log_append_time_ms = entry.header.max_timestamp;
         }
         self.model.append(topic, index, entry);
+        if let Some(partition) = self.model.partition_mut(topic, index).filter(|_| request.acks == -1) {
+            partition.replicated_epoch = Some(partition.leader_epoch);
+        }
         Ok(())
     }
 
