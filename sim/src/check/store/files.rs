@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// The store rewrites and removes these when their log changes, so they are checked only when they are saved or replaced.
 const DERIVED: [&str; 3] = [".snapshot", ".txnindex", "leader-epoch-checkpoint"];
 /// Recovery does not depend on the content of a file that is renamed to one of these.
-const SET_ASIDE: [&str; 4] = [".anew", ".corrupt", ".deleted", ".unread.tmp"];
+const IGNORED_SUFFIXES: [&str; 4] = [".anew", ".corrupt", ".deleted", ".unread.tmp"];
 
 #[derive(Debug, Default)]
 pub(super) struct Files(SortedMap<String, Versions>);
@@ -56,7 +56,7 @@ impl Files {
 
     pub(super) fn on_change(&self, image: Image<'_>, path: &str, change: Change) -> Verdict {
         if change == Change::Replaced
-            && !SET_ASIDE.iter().any(|end| path.ends_with(end))
+            && !IGNORED_SUFFIXES.iter().any(|end| path.ends_with(end))
             && image.file(path).is_some_and(|file| file.synced_bytes() != file.bytes())
         {
             return Err("a power loss could leave the name without its content".to_owned());
