@@ -1,34 +1,24 @@
 //! Deterministic simulation of whole klamm nodes, from a seed.
+//!
+//! A seed becomes a [`plan`]. A runner ([`run`]) builds its [`cluster`] in a simulated world, and starts its [`workload`]. The oracle ([`check`])
+//! compares what the nodes do with a [`model`], and a [`report`] shows the result.
 
-mod actor;
 pub mod app;
-mod by_offset;
-pub mod chance;
 pub mod check;
 #[doc(hidden)]
 pub mod cli;
 pub mod cluster;
 mod compat;
-mod conformance;
-pub mod damage;
-pub mod derived;
-pub mod disk;
-mod finale;
-mod group_deletions;
-mod health;
 pub mod model;
-mod operation;
-pub mod outcome;
 pub mod plan;
-mod process;
 mod random;
-mod recovery;
-mod reference;
 pub mod report;
 pub mod run;
 mod show;
-pub mod shrink;
-mod stage;
-pub mod tape;
-pub mod trace;
 pub mod workload;
+mod world;
+
+pub use check::derived;
+pub use report::outcome;
+pub use run::{damage, shrink, tape};
+pub use world::{chance, disk, trace};

@@ -40,18 +40,19 @@
 //! ```
 
 pub use crate::compat::faults::Fault;
-pub use crate::process::{Consumer, Process, Producer, Received, TransactionalProducer};
 pub use crate::run::Ended;
+pub use crate::world::process::{Consumer, Process, Producer, Received, TransactionalProducer};
 
-use crate::actor::ClientId;
 use crate::cluster::mesh::Mesh;
 use crate::plan::LOAD;
+use crate::plan::SECOND;
 use crate::plan::current::{self, Plan};
-use crate::process::{Main, Supervisor};
 use crate::run::{Apps, run_apps};
-use crate::stage::{Player, SECOND};
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::{Book, topics_made};
+use crate::world::actor::BoxedActor;
+use crate::world::actor::ClientId;
+use crate::world::process::{Main, Supervisor};
 use klamm_core::collections::SharedSort as _;
 use std::future::Future;
 use std::ops::Range;
@@ -145,13 +146,14 @@ impl World {
             replication: plan.replication,
             configs: vec![("min.insync.replicas", plan.min_isr.to_string())],
         };
-        let admin: Player = Box::new(AdminActor::new(at.clone(), self.topics.iter().map(topic).collect(), book.clone()));
-        let mut cast = vec![(ClientId(FIRST - 1), admin)];
+        let admin: BoxedActor = Box::new(AdminActor::new(at.clone(), self.topics.iter().map(topic).collect(), book.clone()));
+        let mut clients = vec![(ClientId(FIRST - 1), admin)];
         let crashes_until = if self.has_faults { plan.load } else { 0 };
         for (id, (name, main)) in (FIRST..).zip(self.processes) {
-            cast.push((ClientId(id), Box::new(Supervisor::new(&name, main, (self.seed, crashes_until), at.clone(), topics_made(&book)))));
+            clients
+                .push((ClientId(id), Box::new(Supervisor::new(&name, main, (self.seed, crashes_until), at.clone(), topics_made(&book)))));
         }
-        run_apps(plan, Apps { cast, is_done: &is_done }).and_then(|ended| match book.borrow().violations.first() {
+        run_apps(plan, Apps { clients, is_done: &is_done }).and_then(|ended| match book.borrow().violations.first() {
             Some(what) => Err(what.clone()),
             None => Ok(ended),
         })

@@ -1,7 +1,7 @@
 //! Shows the reference model what clients ask and are told, and who it is that answers.
 
 use super::Oracle;
-use crate::reference::{Answerer, Moment, Question};
+use crate::model::reference::{Answerer, Moment, Question};
 use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_core::partition::PartitionId;
 use klamm_core::protocol::{Request, Response};

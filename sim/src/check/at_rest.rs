@@ -1,7 +1,7 @@
 //! When all clients have left, every table, budget and file of a node is back at its baseline.
 
-use crate::disk::Disk;
 use crate::plan::current::Plan;
+use crate::world::disk::Disk;
 use klamm_core::broker::View;
 use klamm_core::collections::SortedSet;
 use klamm_core::id::ConnId;

@@ -5,9 +5,9 @@
 use super::Oracle;
 use super::replica::{Content, Held, Replica};
 use super::truth::Truth;
-use crate::disk::Disk;
-use crate::reference::records_of;
+use crate::model::reference::records_of;
 use crate::show;
+use crate::world::disk::Disk;
 use bytes::Bytes;
 use klamm_core::broker::View;
 use klamm_core::collections::{SortedMap, SortedSet};

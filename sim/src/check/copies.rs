@@ -1,7 +1,7 @@
 //! When a replica switches to its copy in another log directory, the files of the copy hold all that belongs to the log.
 
 use super::Oracle;
-use crate::disk::Disk;
+use crate::world::disk::Disk;
 use bytes::Bytes;
 use klamm_core::broker::View;
 use klamm_core::collections::SortedMap;

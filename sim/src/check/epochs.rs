@@ -3,7 +3,7 @@
 
 use super::Oracle;
 use super::replica::Replica;
-use crate::disk::Disk;
+use crate::world::disk::Disk;
 use klamm_core::broker::View;
 use klamm_core::id::{DirId, Offset, Ticket};
 use klamm_core::invariant::Verdict;

@@ -2,9 +2,9 @@
 
 use super::Oracle;
 use super::rules::{Rules, Run};
-use crate::health::Health;
-use crate::operation::Operations;
 use crate::plan::current::Plan;
+use crate::workload::operation::Operations;
+use crate::world::health::Health;
 use klamm_core::id::Offset;
 use std::time::Duration;
 

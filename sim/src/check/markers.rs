@@ -1,7 +1,7 @@
 //! A transaction coordinator sends markers only after its decision is committed. Otherwise its successor could decide differently.
 
 use super::Oracle;
-use crate::reference::records_of;
+use crate::model::reference::records_of;
 use klamm_core::broker::View;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::partition::{Partition, PartitionId, TRANSACTIONS_TOPIC};

@@ -11,6 +11,7 @@ mod compacted;
 mod coordinators;
 mod copies;
 pub(crate) mod corruption;
+pub mod derived;
 mod epochs;
 mod following;
 mod markers;
@@ -25,10 +26,10 @@ mod store;
 mod tests;
 mod truth;
 
-use crate::by_offset::ByOffset;
-use crate::disk::Disk;
-use crate::reference::{Moment, Reference};
+use crate::model::by_offset::ByOffset;
+use crate::model::reference::{Moment, Reference};
 use crate::show;
+use crate::world::disk::Disk;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{Effect, Input, View};
 use klamm_core::client::TopicPartition;
@@ -59,7 +60,7 @@ const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";
 const IMAGES_COMPARED_UP_TO: usize = 100_000;
 
 /// What was last seen of a replica: while that stays the same, there is nothing to look at.
-type Glance = (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>);
+type Fingerprint = (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>);
 
 /// A partition that a node leads.
 #[derive(Debug)]
@@ -77,7 +78,7 @@ struct Seen {
     life: u64,
     logs: SortedMap<LogId, PartitionId>,
     replicas: SortedMap<PartitionId, Replica>,
-    glances: SortedMap<PartitionId, Glance>,
+    fingerprints: SortedMap<PartitionId, Fingerprint>,
     led: SortedMap<PartitionId, Led>,
     /// Elections on their way to the disk.
     saving: SortedMap<Ticket, Election>,
@@ -333,7 +334,7 @@ impl Oracle {
                     seen.stopped.remove(&partition.id);
                     seen.logs.insert(*log, partition.id);
                     seen.replicas.insert(partition.id, Replica::default());
-                    seen.glances.remove(&partition.id);
+                    seen.fingerprints.remove(&partition.id);
                 }
             }
             StoreOp::Append { log, batches, .. } => {
@@ -373,7 +374,7 @@ impl Oracle {
                 // Of a replica that has moved to another directory the old log goes.
                 let has_moved = |id: &PartitionId| view.partitions().any(|partition| partition.id == *id && partition.log != *log);
                 if let Some(id) = seen.logs.remove(log).filter(|id| !has_moved(id)) {
-                    seen.glances.remove(&id);
+                    seen.fingerprints.remove(&id);
                     if let Some(replica) = seen.replicas.remove(&id) {
                         seen.deleting.insert(ticket, (id, replica));
                     }
@@ -441,7 +442,7 @@ impl Oracle {
                 seen.mistaken.insert(view.incarnation());
             }
             seen.logs.clear();
-            seen.glances.clear();
+            seen.fingerprints.clear();
             seen.led.clear();
             seen.saving.clear();
             seen.snapshots.clear();
@@ -490,12 +491,12 @@ impl Oracle {
             if partition.leader().is_none() {
                 seen.led.remove(&partition.id);
             }
-            let Some(glance) = glance(view, partition) else { continue };
-            let before = seen.glances.insert(partition.id, glance);
-            if before != Some(glance) {
+            let Some(fingerprint) = fingerprint(view, partition) else { continue };
+            let before = seen.fingerprints.insert(partition.id, fingerprint);
+            if before != Some(fingerprint) {
                 seen.logs.insert(partition.log, partition.id);
-                if before.is_none_or(|before| before.0 != glance.0) {
-                    self.reference.on_log_start(node, partition.id, glance.0);
+                if before.is_none_or(|before| before.0 != fingerprint.0) {
+                    self.reference.on_log_start(node, partition.id, fingerprint.0);
                 }
                 // It may have led, learned what is committed, and stepped down within one event, and even have been elected in that one.
                 let led =
@@ -669,7 +670,7 @@ impl Oracle {
         // A large cluster compares a sample of its images.
         let stride = (image.brokers().len() * image.counts().0 / IMAGES_COMPARED_UP_TO + 1) as i64;
         if stride == 1 || (applied.0 % stride == 0 && node.is_multiple_of(16)) {
-            let mut hasher = crate::trace::Trace::default();
+            let mut hasher = crate::world::trace::Trace::default();
             image.hash(&mut hasher);
             self.images
                 .give(applied, hasher.finish())
@@ -764,7 +765,7 @@ fn min_isr(image: &Image, topic: &str) -> Option<usize> {
     image.properties(&Resource::topic(topic)).get("min.insync.replicas")?.parse().ok().filter(|_| image.has_elr())
 }
 
-fn glance<'a>(view: View<'a>, partition: &'a Partition) -> Option<Glance> {
+fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerprint> {
     let log = view.log(partition)?;
     let leads = partition.leader().map(|leader| {
         let with = |all: u64, member: &BrokerId| all | 1 << (member.0 % 32);

@@ -2,7 +2,7 @@
 
 use super::catch_up::CatchUp;
 use super::compacted::Tombstones;
-use crate::by_offset::ByOffset;
+use crate::model::by_offset::ByOffset;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{LeaderEpoch, Offset};
 use klamm_core::log::Log;

@@ -251,7 +251,7 @@ impl Oracle {
             controller.commit(header.next_offset())?;
             if header.next_offset() == self.newest.0 {
                 let hash = |image: &klamm_core::controller::Image| {
-                    let mut hasher = crate::trace::Trace::default();
+                    let mut hasher = crate::world::trace::Trace::default();
                     image.hash(&mut hasher);
                     hasher.finish()
                 };

@@ -1,7 +1,7 @@
 //! The `conformance` command.
 
 use super::seeds;
-use crate::conformance::{LIMIT, simulate};
+use crate::run::conformance::{LIMIT, simulate};
 use klamm_core::probe::Mutation;
 use klamm_spec::{Sequence, Summary};
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! The `damage` command.
 
 use super::seeds;
-use crate::damage::Trial;
+use crate::run::damage::Trial;
 use klamm_core::probe::Mutation;
 use std::ops::Range;
 use std::process::ExitCode;

@@ -3,7 +3,7 @@
 use super::shard::Shard;
 use super::summary::Summary;
 use super::{How, replay_options, word};
-use crate::trace::Trace;
+use crate::world::trace::Trace;
 use serde::{Deserialize, Serialize};
 use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};

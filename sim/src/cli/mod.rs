@@ -16,14 +16,14 @@ mod summary;
 mod sweep;
 mod tapes;
 
-use crate::chance::Chance;
-use crate::outcome::{Outcome, rule_of};
 use crate::plan::current::Plan;
 use crate::plan::profile::Profile;
 use crate::plan::{NODES_MAX, Traffic};
 use crate::report::Recorder;
+use crate::report::outcome::{Outcome, rule_of};
 use crate::run;
-use crate::tape::current::Tape;
+use crate::run::tape::current::Tape;
+use crate::world::chance::Chance;
 use clap::{Parser, Subcommand, ValueEnum};
 use klamm_core::probe::Mutation;
 use std::io::Write as _;
@@ -360,7 +360,7 @@ fn cpu_time() -> Option<Duration> {
 
 #[cfg(madsim)]
 fn madsim_tier(plan: Plan, recorder: &Recorder) -> Outcome {
-    crate::cluster::madsim::run_plan(plan, recorder)
+    run::madsim::run_plan(plan, recorder)
 }
 
 #[cfg(not(madsim))]

@@ -2,9 +2,9 @@
 
 use super::sweep::{run_all, run_through};
 use super::{How, Job, Tier, replay_line, word};
-use crate::damage::Trial;
 use crate::plan::Traffic;
 use crate::plan::profile::Profile;
+use crate::run::damage::Trial;
 use klamm_core::collections::{SharedSort as _, SortedMap};
 use klamm_core::probe::Mutation;
 use std::process::ExitCode;

@@ -1,8 +1,8 @@
 //! Tapes: written, replayed, and made smaller.
 
 use super::{How, Job, Keep, Ran, Tier, failed, mutant, run_and_tell};
-use crate::shrink::{Tried, shrink_tape};
-use crate::tape::current::Tape;
+use crate::run::shrink::{Tried, shrink_tape};
+use crate::run::tape::current::Tape;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

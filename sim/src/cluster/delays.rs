@@ -7,12 +7,12 @@ use klamm_core::protocol::ApiKey;
 
 /// A message that is being sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sent {
-    pub(super) api: ApiKey,
-    pub(super) is_response: bool,
+pub(crate) struct Sent {
+    pub(crate) api: ApiKey,
+    pub(crate) is_response: bool,
     /// The node that makes the request, unless a client does.
-    pub(super) caller: Option<u32>,
-    pub(super) server: u32,
+    pub(crate) caller: Option<u32>,
+    pub(crate) server: u32,
 }
 
 /// Times are in ns.
@@ -36,7 +36,7 @@ impl Delays {
     }
 
     /// Until when a message is held back, if it is.
-    pub(super) fn hold(&mut self, now: u64, sent: Sent, oracle: &mut Oracle) -> Option<u64> {
+    pub(crate) fn hold(&mut self, now: u64, sent: Sent, oracle: &mut Oracle) -> Option<u64> {
         let kind = (sent.api.number(), sent.is_response, sent.caller.is_some());
         let (at, by) = self.armed.iter().enumerate().find_map(|(at, fault)| {
             let Fault::DelayMessage { api, is_response, between_nodes, by } = *fault else { return None };

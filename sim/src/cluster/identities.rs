@@ -1,7 +1,7 @@
 //! What the driver of a secured node would do: it supplies the SASL settings, and names users after their certificates.
 
-use crate::actor::{ClientId, node_of};
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, SESSION, user_of};
+use crate::world::actor::{ClientId, node_of};
 use klamm_core::broker::SaslConfig;
 use klamm_core::config::BrokerConfig;
 use klamm_core::id::ListenerId;
@@ -17,14 +17,14 @@ fn has_sasl(config: &BrokerConfig) -> bool {
     config.endpoints.get(usize::from(SASL.0)).is_some_and(|endpoint| endpoint.security != 0)
 }
 
-pub(super) fn sasl(config: &BrokerConfig) -> SaslConfig {
+pub(crate) fn sasl(config: &BrokerConfig) -> SaslConfig {
     let mut listener = Listener::default();
     listener.enable(Mechanism::Scram(Scram::Sha256), Some(SESSION));
     SaslConfig::new(has_sasl(config).then_some((SASL, listener)).into_iter().collect(), Duration::from_millis(100), |nonce| nonce.fill(1))
 }
 
 /// The listener at which a client arrives, and the name in its certificate. A link only tells the listener of clients from that of controllers.
-pub(super) fn arrival(config: &BrokerConfig, client: ClientId, of_link: ListenerId) -> (ListenerId, Option<&'static str>) {
+pub(crate) fn arrival(config: &BrokerConfig, client: ClientId, of_link: ListenerId) -> (ListenerId, Option<&'static str>) {
     let listener = ListenerId(of_link.0 + u16::from(of_link.0 > 0 && has_sasl(config)));
     let allows_by_default = config.fixed.get(ALLOW_EVERYONE).is_some_and(|value| value == "true");
     match user_of(client.0) {

@@ -1,8 +1,8 @@
 //! Connections between clients and nodes: what is sent one way arrives in that order, late, or not at all.
 
 use super::client::ClientId;
-use crate::chance::Message;
-use crate::reference::Question;
+use crate::model::reference::Question;
+use crate::world::chance::Message;
 use klamm_core::broker::batches_of;
 use klamm_core::broker::io::Lane;
 use klamm_core::collections::SortedMap;
@@ -13,7 +13,7 @@ use klamm_core::wire::batch::{BadBatch, Batch};
 use klamm_core::wire::{Chunk, Records};
 use std::collections::VecDeque;
 
-pub use crate::actor::LinkId;
+pub use crate::world::actor::LinkId;
 
 /// What a client awaits by a correlation id.
 #[derive(Debug)]

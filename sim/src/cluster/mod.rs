@@ -1,12 +1,13 @@
 //! Simulated clusters. The mesh drives cores and stores under an event loop of its own.
 
 pub mod client;
-mod delays;
-mod identities;
+pub(crate) mod delays;
+pub(crate) mod identities;
 pub mod link;
-#[cfg(madsim)]
-pub mod madsim;
 pub mod mesh;
 pub mod node;
 pub mod pace;
 mod peers;
+
+#[cfg(madsim)]
+pub use crate::run::madsim;

@@ -5,8 +5,8 @@
 use super::identities;
 use super::link::LinkId;
 use super::pace::DiskPace;
-use crate::actor::ClientId;
-use crate::disk::{Bites, Disk};
+use crate::world::actor::ClientId;
+use crate::world::disk::{Bites, Disk};
 use bytes::{Bytes, BytesMut};
 use klamm::fs::File as _;
 use klamm::observer::Activity;

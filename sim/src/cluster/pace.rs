@@ -1,7 +1,7 @@
 //! Virtual time for the mesh: one queue of what is to come, and disks whose operations end there.
 
-use crate::chance::{Chance, Matter};
-use crate::disk::{Cost, Pace};
+use crate::world::chance::{Chance, Matter};
+use crate::world::disk::{Cost, Pace};
 use rand::Rng as _;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -96,7 +96,7 @@ pub struct DiskPace {
 
 /// How long a disk takes for what it does.
 #[derive(Debug)]
-pub(super) struct Speed {
+pub(crate) struct Speed {
     chance: Chance,
     node: u32,
     factor: f64,
@@ -104,18 +104,18 @@ pub(super) struct Speed {
 
 impl Speed {
     /// Of the disks of a node.
-    pub(super) fn new(chance: Chance, node: u32) -> Self {
+    pub(crate) fn new(chance: Chance, node: u32) -> Self {
         Self { chance, node, factor: 1.0 }
     }
 
     /// Makes every operation `factor` times as slow as usual.
-    pub(super) fn slow_down(&mut self, factor: f64) {
+    pub(crate) fn slow_down(&mut self, factor: f64) {
         self.factor = factor;
     }
 
     /// How long the next operation takes, in ns. What the operating system has in its memory takes none most of the time: so others come in between at any
     /// place, but not at all of them in each run, which would be most of what a run is busy with.
-    pub(super) fn duration(&self, cost: Cost) -> u64 {
+    pub(crate) fn duration(&self, cost: Cost) -> u64 {
         let (operation, base, bytes_per_us, at_once) = match cost {
             Cost::Meta => ("look", 5_000, None, 0.8),
             Cost::Read(bytes) => ("read", 20_000, Some((bytes, 500)), 0.6),

@@ -3,7 +3,7 @@
 
 use super::link::{BackToClient, LinkId, ToNode};
 use super::mesh::{Mesh, Step};
-use crate::actor::as_client;
+use crate::world::actor::as_client;
 use klamm_core::broker::io::{Lane, Peer, Unreachable};
 use klamm_core::broker::{Input, fetched_of};
 use klamm_core::collections::SortedMap;

@@ -1,8 +1,8 @@
 //! The released interface of simulated clients.
 
-use crate::actor::{self as current, ClientId};
 use crate::cluster::mesh::Mesh;
 use crate::workload::{admin, group, producer, reader};
+use crate::world::actor::{self as current, ClientId};
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::time::{Instant, Now};

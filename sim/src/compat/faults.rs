@@ -4,16 +4,16 @@
 //! and reading a tape that has any of it is an error.
 
 use crate::app::World;
-use crate::chance::{Chance, Decisions};
 use crate::cluster::mesh::Swaps;
-use crate::outcome::Outcome;
 use crate::plan::{CompactionKnobs, FetcherKnobs, GroupKnobs, MetadataKnobs, PatienceKnobs, ProducerKnobs, QuorumKnobs, TopicKnobs};
 use crate::plan::{Traffic, Trim, current};
 use crate::report::Recorder;
+use crate::report::outcome::Outcome;
 use crate::run::run_plan;
-use crate::shrink::{Progress, Tried, shrink_tape};
-use crate::tape::current::Tape as CurrentTape;
+use crate::run::shrink::{Progress, Tried, shrink_tape};
+use crate::run::tape::current::Tape as CurrentTape;
 use crate::workload::{Book, dir_moves, minimum, moves, throttle, voters};
+use crate::world::chance::{Chance, Decisions};
 use klamm_core::config::Durability;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -334,7 +334,7 @@ pub fn shrink(tape: Tape, tries_max: u32, run: Run<'_>, tell: &mut dyn FnMut(Pro
 #[cfg(madsim)]
 pub(crate) mod madsim {
     use super::{Outcome, Plan, Recorder};
-    use crate::cluster::madsim::run_plan;
+    use crate::run::madsim::run_plan;
 
     /// [`record`] without a recorder.
     #[must_use]

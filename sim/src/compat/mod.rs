@@ -9,3 +9,8 @@ pub mod line;
 mod node;
 pub(crate) mod profile;
 pub mod solo;
+
+/// The released name of [`topic_churn`](crate::workload::topic_churn).
+pub mod fleeting {
+    pub use crate::workload::topic_churn::TopicChurn as Fleeting;
+}

@@ -1,6 +1,7 @@
-//! The released methods of a simulated node and of the oracle.
+//! The released methods of a simulated node, the mesh and the oracle.
 
 use crate::check::Oracle;
+use crate::cluster::mesh::{Mesh, TriggeredCrash};
 use crate::cluster::node::Node;
 use klamm_core::broker::View;
 use klamm_core::broker::io::{Effect, Input};
@@ -28,6 +29,14 @@ impl Node {
     #[inline]
     pub fn effect(&mut self) -> Option<Effect> {
         std::iter::from_fn(|| self.poll_effect()).find_map(Effect::from_current)
+    }
+}
+
+impl Mesh {
+    /// The released name of [`Mesh::arm_crash`].
+    #[inline]
+    pub fn ambush(&mut self, id: u32, crash: TriggeredCrash) {
+        self.arm_crash(id, crash);
     }
 }
 

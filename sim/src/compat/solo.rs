@@ -85,7 +85,7 @@ macro_rules! tasks {
 }
 
 tasks! {
-    compacted::reader::Reader, compacted::writer::Writer, dir_moves::DirMoves, elect::Elect, ends::Ends, fleeting::Fleeting,
+    compacted::reader::Reader, compacted::writer::Writer, dir_moves::DirMoves, elect::Elect, ends::Ends, topic_churn::TopicChurn,
     group::onlooker::Onlooker, minimum::Minimum, moves::Moves, operator::Operator, sequence::Sequences, throttle::Throttle, times::Times,
     trim::Trim, voters::Voters, whole::Whole
 }

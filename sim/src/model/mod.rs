@@ -1,12 +1,14 @@
-//! Small worlds, explored to the end: whatever may happen within a bound happens, in every order, by the state machines that the node runs.
+//! Models. `reference` predicts the responses during a run; the rules for an idle cluster are in the crate `klamm-spec`.
 //!
-//! A seed draws one way through a large world; here all ways through a small one are walked, and states that are the same are walked on from once.
+//! [`partition`] and [`quorum`] are small clusters of the node's own state machines, whose every schedule [`explore`] visits within a bound.
 
+pub(crate) mod by_offset;
 pub mod canon;
 pub mod explore;
 mod memo;
 pub mod partition;
 pub mod quorum;
+pub(crate) mod reference;
 
 /// What a panic says.
 fn words_of(panic: &(dyn std::any::Any + Send)) -> String {

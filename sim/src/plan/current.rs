@@ -6,7 +6,7 @@ use super::{
     CompactionKnobs, FetcherKnobs, GroupKnobs, MetadataKnobs, PatienceKnobs, ProducerKnobs, QuorumKnobs, TopicKnobs, Traffic, Trim,
 };
 use super::{LOAD, PARTITIONS, SECOND, controllers_of, metadata, operator, pick, producer, refine, some_nodes, trim};
-use super::{ambush, compaction, fault, fetchers, group, quorum, topics, words};
+use super::{compaction, fault, fetchers, group, quorum, topics, triggered_crash, words};
 use crate::random::Random as _;
 use klamm_core::collections::SharedSort as _;
 use klamm_core::config::Durability;
@@ -193,7 +193,7 @@ impl Plan {
             faults: {
                 let faults = fault::faults(durability, &mut rng::stream(seed, "faults"));
                 let faults = fault::with_used_up_inodes(faults, &mut rng::stream(seed, "inodes"));
-                ambush::with(faults, durability, &mut rng::stream(seed, "ambush"))
+                triggered_crash::with(faults, durability, &mut rng::stream(seed, "ambush"))
             },
         }
         .with_topics()
@@ -337,10 +337,10 @@ impl Plan {
         // One machine loses what page-cache durability does not keep: whatever it had acknowledged is on another one.
         let loses_one = self.durability == Durability::PageCache && rng::stream(self.seed, "loss").random_bool(0.5);
         if loses_one {
-            faults = ambush::losing_one(faults, &mut rng::stream(self.seed, "loss"));
+            faults = triggered_crash::losing_one(faults, &mut rng::stream(self.seed, "loss"));
             topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
             topics.iter_mut().for_each(|topic| topic.min_isr = 2);
-            ambush::as_it_joins(&mut faults, &topics, &mut rng::stream(self.seed, "reboot in proposal"));
+            triggered_crash::as_it_joins(&mut faults, &topics, &mut rng::stream(self.seed, "reboot in proposal"));
         }
         // In page-cache mode a broker that starts without one of its disks may have lost something, and leaves ISR and ELR: there might be nobody left.
         let is_cached = self.durability == Durability::PageCache;

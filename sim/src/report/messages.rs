@@ -1,9 +1,9 @@
 //! Messages on their way: who sent what to whom, when it came, and which partitions it speaks of.
 
 use super::recording::Recording;
-use crate::actor::LinkId;
-use crate::actor::first_error;
 use crate::show;
+use crate::world::actor::LinkId;
+use crate::world::actor::first_error;
 use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::{Request, RequestHeader, Response};

@@ -7,6 +7,7 @@ mod deeds;
 mod finding;
 mod groups;
 mod messages;
+pub mod outcome;
 mod page;
 mod recording;
 mod sheet;

@@ -61,7 +61,7 @@ pub(super) fn story(recording: &Recording, finding: &Finding, witness: Option<&W
     lines.extend(turns.map(|turn| Line::new(turn.at, Some(turn.node), "node", if turn.state == State::Up { "is up" } else { &turn.why })));
     // That a node is paused the fault says, too.
     let bands = recording.bands.iter().filter(|band| concerns(band.node) && band.name != "paused");
-    lines.extend(bands.map(|band| Line::new(band.from, Some(band.node), "fault", struck(band))));
+    lines.extend(bands.map(|band| Line::new(band.from, Some(band.node), "fault", fault_text(band))));
     lines.extend(witness.into_iter().flat_map(told_by_clients));
     // Nothing is decided while nobody leads the controllers.
     if finding.what.starts_with("liveness") {
@@ -93,7 +93,7 @@ fn keep_behind_loss(lines: &mut [Line]) {
     lines[lost..].iter_mut().filter(matters).take(BEHIND_LOSS).for_each(|line| line.stays = true);
 }
 
-fn struck(band: &Band) -> String {
+fn fault_text(band: &Band) -> String {
     match band.other {
         Some(other) => format!("{} with node {other} for {:.3} s: {}", band.name, (band.until - band.from) as f64 / 1e9, band.text),
         None => band.text.clone(),

@@ -1,7 +1,7 @@
 //! Makes the run's topics, and asks again until they are there.
 
 use super::Book;
-use crate::actor::{Actor, FromClient, ToClient};
+use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{CallId, ConnId};

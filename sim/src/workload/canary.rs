@@ -2,10 +2,10 @@
 
 use super::Book;
 use super::script::{ClassicMember, ConsumerMember, Outcome, Script, ScriptActor, Transactor, batch, produce_request, require, require_ok};
-use crate::actor::{Actor, ClientId};
-use crate::operation::{Needs, Operation};
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::plan::current::Plan;
+use crate::workload::operation::{Needs, Operation};
+use crate::world::actor::{Actor, ClientId};
 use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::LeaderEpoch;

@@ -1,7 +1,7 @@
 //! A connection on which an actor asks one thing after the other, by itself: connects, gives up what takes too long, and connects again, to another
 //! node if there are several.
 
-use crate::actor::{FromClient, ToClient};
+use crate::world::actor::{FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{CallId, ConnId};

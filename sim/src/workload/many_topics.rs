@@ -2,7 +2,7 @@
 
 use super::Book;
 use super::script::{Outcome, Script, ScriptActor, batch, produce_request, require_ok};
-use crate::actor::Actor;
+use crate::world::actor::Actor;
 use klamm_core::collections::SortedMap;
 use klamm_core::error::ErrorCode;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};

@@ -2,18 +2,22 @@
 
 pub mod admin;
 pub(crate) mod canary;
+pub(crate) mod clients;
 pub mod compacted;
 pub(crate) mod connection;
 pub mod dir_moves;
 pub mod elect;
 pub mod ends;
-pub mod fleeting;
+pub(crate) mod final_clients;
 pub mod gone;
 pub mod group;
+pub(crate) mod group_deletions;
 pub(crate) mod many_topics;
 pub mod minimum;
 pub mod moves;
 pub mod nearby;
+mod one_sender;
+pub(crate) mod operation;
 pub mod operator;
 pub mod producer;
 pub mod reader;
@@ -27,12 +31,13 @@ pub(crate) mod stream;
 pub(crate) mod task;
 pub mod throttle;
 pub mod times;
+pub mod topic_churn;
 pub(crate) mod transactions;
 pub mod trim;
 pub mod voters;
 pub mod whole;
 
-pub use crate::compat::{line, solo};
+pub use crate::compat::{fleeting, line, solo};
 
 use gone::Gone;
 use group::Ledger;
@@ -93,7 +98,7 @@ pub struct Shared {
     /// What is known of each partition of the compacted topic.
     pub compacted: BTreeMap<i32, compacted::Ledger>,
     pub(crate) transactions: transactions::Ledger,
-    pub(crate) operations: crate::operation::Operations,
+    pub(crate) operations: operation::Operations,
     /// Scenarios that have not ended.
     pub(crate) scenarios: u32,
     /// A scenario waits until a node has been restarted.
@@ -102,7 +107,7 @@ pub struct Shared {
     pub(crate) wall_offset_ms: i64,
     /// What is known of each consumer group.
     pub groups: BTreeMap<String, Ledger>,
-    pub(crate) group_deletions: crate::group_deletions::GroupDeletions,
+    pub(crate) group_deletions: group_deletions::GroupDeletions,
     /// Processes that read as members of a group.
     pub group_processes: BTreeSet<Process>,
     /// Every group is stable and has committed everything.
@@ -174,7 +179,7 @@ impl Shared {
 }
 
 /// Lets processes start once the topics exist.
-pub(crate) fn topics_made(book: &Book) -> crate::process::Gate {
+pub(crate) fn topics_made(book: &Book) -> crate::world::process::Gate {
     let book = book.clone();
     Box::new(move || book.borrow().topics_made)
 }

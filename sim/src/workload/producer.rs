@@ -2,9 +2,9 @@
 
 use super::partition_name;
 use super::{Book, encode, place};
-use crate::actor::{Actor, FromClient, ToClient};
 use crate::random::Random as _;
 use crate::show;
+use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::producer::{Acks, Command, Config, Event, Failure, NewRecord, Producer, Token, Why, Written};
 use klamm_core::client::{Effect, Input, TopicPartition};
 use klamm_core::collections::SortedMap;

@@ -4,8 +4,8 @@
 use super::nearby::{Nearby, Racks, leader_in, who_leads};
 use super::partition_name;
 use super::{Book, decode, place};
-use crate::actor::{Actor, FromClient, ToClient};
 use crate::show;
+use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::error::ErrorCode;

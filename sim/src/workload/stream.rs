@@ -2,8 +2,8 @@
 
 use super::Book;
 use super::script::{Outcome, Script, ScriptActor, batch, produce_request};
-use crate::actor::Actor;
 use crate::plan::bounds::REQUEST_TIMEOUT;
+use crate::world::actor::Actor;
 use klamm_core::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_core::wire::record::Identity;
 use std::time::Duration;

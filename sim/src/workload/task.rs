@@ -1,7 +1,7 @@
 //! Clients that ask one thing after the other: the connection is a `Line`, what is asked and what is made of the answers is a `Task`.
 
-use crate::actor::{Actor, FromClient, ToClient};
 use crate::workload::connection::{Heard, Line};
+use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::protocol::Response;
 use klamm_core::time::{Instant, Now};
@@ -19,12 +19,12 @@ pub(crate) trait Task {
 }
 
 /// A task with its line.
-pub(crate) struct Soloist<T> {
+pub(crate) struct TaskClient<T> {
     line: Line,
     task: T,
 }
 
-impl<T: Task> Soloist<T> {
+impl<T: Task> TaskClient<T> {
     /// Does `task` at one of these addresses after the other: where it is sent away, it goes on at the next.
     #[must_use]
     pub(crate) fn new(at: Vec<Address>, task: T) -> Self {
@@ -36,7 +36,7 @@ impl<T: Task> Soloist<T> {
     }
 }
 
-impl<T: Task> Actor for Soloist<T> {
+impl<T: Task> Actor for TaskClient<T> {
     fn handle(&mut self, now: Now, input: ToClient) {
         match self.line.handle(now, input) {
             Heard::Answer(response) => self.task.hear(now, &mut self.line, &response),

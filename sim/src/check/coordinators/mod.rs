@@ -10,9 +10,9 @@ mod tests;
 mod transactions;
 
 use super::Oracle;
-use crate::group_deletions::GroupDeletions;
+use crate::model::reference::records_of;
 use crate::plan::current::{Fault, Plan};
-use crate::reference::records_of;
+use crate::workload::group_deletions::GroupDeletions;
 use fencing::{Fencing, Received};
 use klamm_core::broker::{Effect, Input, View};
 use klamm_core::collections::{SharedSort as _, SortedMap, SortedSet};

@@ -1,6 +1,6 @@
 //! What a coordinator's log says: the last record of each key. Of the broker's code this uses only the codec.
 
-use crate::reference::records_of;
+use crate::model::reference::records_of;
 use bytes::Bytes;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{Offset, ProducerId};

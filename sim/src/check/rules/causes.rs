@@ -4,9 +4,9 @@
 
 use super::Rule;
 use super::facts::{Facts, Leadership, node_of, ns};
-use crate::health::Outage;
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::show;
+use crate::world::health::Outage;
 use klamm_core::controller::Image;
 use klamm_core::controller::image::Partition;
 use klamm_core::id::BrokerId;

@@ -1,9 +1,9 @@
 //! What rules know of a run. Times are in ns.
 
-use crate::health::Health;
-use crate::operation::Operations;
 use crate::plan::bounds::Bounds;
 use crate::plan::current::Plan;
+use crate::workload::operation::Operations;
+use crate::world::health::Health;
 use klamm_core::broker::View;
 use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;

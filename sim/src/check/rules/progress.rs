@@ -5,8 +5,8 @@
 
 use super::Rule;
 use super::facts::{Facts, node_of, ns};
-use crate::health::Outage;
-use crate::operation::{Needs, Operation};
+use crate::workload::operation::{Needs, Operation};
+use crate::world::health::Outage;
 use klamm_core::collections::SortedMap;
 use klamm_core::controller::image::Partition;
 use klamm_core::id::{Offset, PartitionIndex};

@@ -22,7 +22,8 @@ impl Rule for ResponseTime {
             return Ok(());
         }
         // A node that is cut off from the others still has its timers.
-        let is_isolated = matches!(facts.health.outage(), Some((_, crate::health::Outage::Isolation(node))) if node == exchange.node);
+        let is_isolated =
+            matches!(facts.health.outage(), Some((_, crate::world::health::Outage::Isolation(node))) if node == exchange.node);
         if !is_isolated && facts.health.is_affected([exchange.node], facts.now - ns(limit)) {
             return Ok(());
         }

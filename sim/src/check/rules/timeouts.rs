@@ -2,8 +2,8 @@
 
 use super::Rule;
 use super::facts::{Facts, node_of};
-use crate::health::Outage;
 use crate::workload::canary;
+use crate::world::health::Outage;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::invariant::Verdict;
 use std::ops::RangeInclusive;

@@ -4,7 +4,7 @@ use super::files::Files;
 use super::journal::Journal;
 use super::log::{Before, History, Log};
 use super::segment::Evidence;
-use crate::disk::watch::{Change, Image, Watcher};
+use crate::world::disk::watch::{Change, Image, Watcher};
 use klamm_core::collections::SortedMap;
 use klamm_core::invariant::Verdict;
 use klamm_core::log::FoundDir;

@@ -1,7 +1,7 @@
 //! Small files: a power loss leaves the content that was last saved, or one that is being saved.
 
-use crate::disk::Inode;
-use crate::disk::watch::{Change, Image};
+use crate::world::disk::Inode;
+use crate::world::disk::watch::{Change, Image};
 use bytes::Bytes;
 use klamm_core::collections::SortedMap;
 use klamm_core::invariant::Verdict;

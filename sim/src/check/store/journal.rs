@@ -1,6 +1,6 @@
 //! The journal entries that would survive any power loss. Each frame is read once; docs/adr/0014 has the format.
 
-use crate::disk::watch::{Change, Image};
+use crate::world::disk::watch::{Change, Image};
 use bytes::{Buf as _, Bytes};
 use klamm::store::JOURNAL_FILES;
 use klamm_core::collections::SortedMap;

@@ -3,9 +3,9 @@
 //! A promise ends when an operation is issued, and begins when one completes. So a late result never causes a false alarm.
 
 use super::segment::{COMPACTION_FILE, Evidence, Segment};
-use crate::derived;
-use crate::disk::Inode;
-use crate::disk::watch::{Change, Image};
+use crate::check::derived;
+use crate::world::disk::Inode;
+use crate::world::disk::watch::{Change, Image};
 use klamm_core::collections::SortedMap;
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;

@@ -13,8 +13,8 @@ mod segment;
 mod tests;
 
 use super::Oracle;
-use crate::disk::Disk;
-use crate::disk::watch::Watched;
+use crate::world::disk::Disk;
+use crate::world::disk::watch::Watched;
 use directory::{Directory, Findings, Issued};
 use klamm_core::broker::RecoveredNode;
 use klamm_core::collections::SortedMap;

@@ -1,8 +1,8 @@
 //! The model of one segment: its batches, and which of them must survive a power loss.
 
 use super::journal::Journal;
-use crate::disk::Inode;
-use crate::disk::watch::Image;
+use crate::world::disk::Inode;
+use crate::world::disk::watch::Image;
 use bytes::Bytes;
 use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;

@@ -1,9 +1,9 @@
 //! The clients of a mesh: what comes to them, and what they do.
 
 use super::{Event, Mesh, Step};
-use crate::actor;
-use crate::actor::{ClientId, FromClient, ToClient};
 use crate::cluster::link::{BackToClient, LinkId, ToNode};
+use crate::world::actor;
+use crate::world::actor::{ClientId, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::id::ConnId;
 

@@ -22,7 +22,7 @@ pub struct Garble {
 
 impl Garble {
     /// Flips a bit of the answer; says whether it had one.
-    fn strike(self, answer: &mut Response) -> bool {
+    fn inject(self, answer: &mut Response) -> bool {
         let is_piece = matches!(answer, Response::FetchSnapshot(_));
         let Some(records) = held_by(answer).filter(|_| is_piece || !self.of_snapshots) else { return false };
         let mut bytes = records.bytes().expect("an answer that came in is in memory").to_vec();
@@ -61,7 +61,7 @@ impl Mesh {
     /// An answer has come to a node.
     pub(in crate::cluster) fn look_for_garble(&mut self, id: u32, answer: &mut Response) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
-        if let Some(garble) = host.garble.filter(|garble| garble.answers > 0 && garble.strike(answer)) {
+        if let Some(garble) = host.garble.filter(|garble| garble.answers > 0 && garble.inject(answer)) {
             host.garble = Some(Garble { answers: garble.answers - 1, ..garble });
             self.counts.garbled += 1;
             self.befell(id, "flipped a bit in a fetch response".to_owned());

@@ -1,13 +1,13 @@
 //! The network of a mesh: how long a message takes, what is cut, slow, refused or reset.
 
 use super::{Event, Mesh};
-use crate::actor;
-use crate::actor::ClientId;
-use crate::chance::{Chance, Matter, Message};
 use crate::cluster::delays::{Delays, Sent};
 use crate::cluster::link::{self, Awaited, BackToClient, Link, LinkId, ToNode};
 use crate::plan::security::SASL_PORT;
 use crate::report::End;
+use crate::world::actor;
+use crate::world::actor::ClientId;
+use crate::world::chance::{Chance, Matter, Message};
 use klamm_core::broker::Input;
 use klamm_core::broker::io::Lane;
 use klamm_core::client::io::Address;

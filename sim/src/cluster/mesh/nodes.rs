@@ -5,8 +5,8 @@ use crate::check::Oracle;
 use crate::cluster::link::{self, BackToClient, LinkId, Outgoing, ToNode};
 use crate::cluster::node::Done;
 use crate::cluster::peers::Peers;
-use crate::disk::Disk;
 use crate::report::State;
+use crate::world::disk::Disk;
 use klamm::observer::Activity;
 use klamm_core::broker::io::{Halt, Unreachable};
 use klamm_core::broker::{Effect, Input, View};
@@ -121,7 +121,7 @@ impl Mesh {
             if self.dies_in_disk(id) {
                 return step;
             }
-            self.look_for_ambush(id);
+            self.look_for_trigger(id);
             while let Some(effect) = self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect() {
                 if let Some(halted) = self.carry_out(id, effect) {
                     return halted;
@@ -180,7 +180,7 @@ impl Mesh {
             return step;
         }
         // What its store has passed.
-        self.look_for_ambush(id);
+        self.look_for_trigger(id);
         self.plan_disk(id);
         if is_told {
             self.look_at(id);
@@ -296,7 +296,7 @@ impl Mesh {
             }
             Effect::Store { ticket, op } => {
                 self.trace.note(now, id, "store", &op);
-                if let Some((after, power)) = self.swaps.as_ref().and_then(|swaps| swaps.strikes(id, &op)) {
+                if let Some((after, power)) = self.swaps.as_ref().and_then(|swaps| swaps.crashes_in(id, &op)) {
                     self.crash_after(id, after, power);
                     self.counts.swaps += 1;
                 }

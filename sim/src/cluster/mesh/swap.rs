@@ -1,8 +1,8 @@
 //! Deaths in the midst of what must not be half done: while a snapshot of the metadata is written, while one takes a log's place, and while a cleaned
 //! segment takes that of others.
 
-use crate::chance::{Chance, Matter};
 use crate::plan::current::Plan;
+use crate::world::chance::{Chance, Matter};
 use klamm_core::collections::SortedMap;
 use klamm_core::config::Durability;
 use klamm_core::log::snapshot::CHECKPOINT;
@@ -36,19 +36,19 @@ impl Swaps {
     }
 
     /// Whether a node dies that has just asked its store for `op`: after so many more effects, and perhaps with its machine's power.
-    pub(in crate::cluster) fn strikes(&self, node: u32, op: &StoreOp) -> Option<(u64, bool)> {
+    pub(crate) fn crashes_in(&self, node: u32, op: &StoreOp) -> Option<(u64, bool)> {
         let is_restart = matches!(op, StoreOp::Restart { .. });
         if !self.of_metadata || !is_restart && !matches!(op, StoreOp::Save { name, .. } if name.ends_with(CHECKPOINT)) {
             return None;
         }
         let mut rng = self.chance.rng(Matter::Swap { node });
-        let strikes = rng.random_ratio(1, if is_restart { 2 } else { 30 });
-        strikes.then(|| (rng.random_range(0..12), self.power && rng.random_bool(0.5)))
+        let crashes = rng.random_ratio(1, if is_restart { 2 } else { 30 });
+        crashes.then(|| (rng.random_range(0..12), self.power && rng.random_bool(0.5)))
     }
 
     /// The same of a node that has just passed [`CLEANED`], after so many operations of its disk; likelier where its logs are cleaned for the first time, which
     /// puts the first gaps into them.
-    pub(super) fn strikes_cleaning(&mut self, node: u32) -> Option<(u64, bool)> {
+    pub(super) fn crashes_in_cleaning(&mut self, node: u32) -> Option<(u64, bool)> {
         if !self.of_cleaned {
             return None;
         }

@@ -3,9 +3,9 @@
 use super::ledger::Ledger;
 use super::quirks::{LateJoin, OldClaims, is_twin};
 use super::tap::Tap;
-use crate::actor::{Actor, FromClient, ToClient};
 use crate::random::Random as _;
 use crate::workload::{Book, decode, key_of, keys_of};
+use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::consumer::{Command, Config, Consumer, Event, GroupConfig, Protocol, Reset};
 use klamm_core::client::io::Common;
 use klamm_core::client::producer::Token;

@@ -6,10 +6,10 @@
 use super::ledger::Ledger;
 use super::onlooker::committed;
 use super::tap::Tap;
-use crate::actor::{Actor, FromClient, ToClient};
 use crate::show;
 use crate::workload::connection::{Heard, Line, is_elsewhere};
 use crate::workload::{Book, place};
+use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::collections::{SortedMap, SortedSet};

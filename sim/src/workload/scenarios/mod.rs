@@ -19,9 +19,9 @@ mod wide_topic;
 
 use super::script::{Outcome, Script, ScriptActor, require_ok};
 use super::{Book, canary};
-use crate::actor::{Actor, ClientId};
 use crate::plan::bounds::Bounds;
 use crate::plan::current::Plan;
+use crate::world::actor::{Actor, ClientId};
 use klamm_core::controller::Image;
 use klamm_core::id::BrokerId;
 use klamm_core::time::Instant;

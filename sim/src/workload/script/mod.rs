@@ -11,7 +11,7 @@ pub(crate) use steps::{batch, produce_request, require, require_ok};
 pub(crate) use transport::ScriptTransport;
 
 use super::Book;
-use crate::actor::{Actor, FromClient, ToClient};
+use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{CallId, ConnId};

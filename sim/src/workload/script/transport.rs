@@ -1,7 +1,7 @@
 //! Lets the sequences of `klamm_spec` run as a script.
 
 use super::{PORTS, Script};
-use crate::actor::ClientId;
+use crate::world::actor::ClientId;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::time::{Instant, Now};
 use klamm_spec::{Endpoint, LocalFuture, Transport};

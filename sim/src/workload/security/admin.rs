@@ -1,12 +1,12 @@
 //! An administrator who adds and removes ACLs, SCRAM credentials and quotas at random.
 
 use super::{pick, salted_password};
-use crate::actor::first_error;
 use crate::plan::security::{FIRST_CONTROLLER_USER, FIRST_USER, SHARED_TOPIC, SecurityKnobs, TOPICS, USERS};
 use crate::random::Random as _;
 use crate::workload::Book;
 use crate::workload::connection::Line;
 use crate::workload::task::Task;
+use crate::world::actor::first_error;
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::rng::{self, Rng};

@@ -6,12 +6,12 @@ mod admin;
 mod user;
 
 use super::Book;
-use crate::actor::{Actor, ClientId};
 use crate::plan::controller_endpoint;
 use crate::plan::current::Plan;
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT};
 use crate::random::Random as _;
-use crate::workload::task::Soloist;
+use crate::workload::task::TaskClient;
+use crate::world::actor::{Actor, ClientId};
 use admin::Admin;
 use klamm_core::client::io::Address;
 use klamm_core::rng::Rng;
@@ -34,7 +34,7 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
     let of_brokers = (FIRST_USER..FIRST_CONTROLLER_USER).map(|id| (id, with_sasl.clone()));
     let users = of_brokers.chain((FIRST_CONTROLLER_USER..).zip(controllers.map(|address| vec![address])));
     let mut clients: Vec<(ClientId, Box<dyn Actor>)> = Vec::new();
-    clients.push((ClientId(ADMIN), Box::new(Soloist::new(at.to_vec(), Admin::new(plan.seed, knobs, book.clone())))));
+    clients.push((ClientId(ADMIN), Box::new(TaskClient::new(at.to_vec(), Admin::new(plan.seed, knobs, book.clone())))));
     for (id, at) in users {
         clients.push((ClientId(id), Box::new(User::new(id, at, plan.seed, knobs, book.clone()))));
     }

@@ -4,12 +4,12 @@
 //! is authorized as its own.
 
 use super::{pick, salted_password};
-use crate::actor::{Actor, FromClient, ToClient};
 use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SHARED_TOPIC, SecurityKnobs, TOPICS, user_of};
 use crate::random::Random as _;
 use crate::workload::Book;
 use crate::workload::connection::{Heard, Line};
 use crate::workload::sessions;
+use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{PartitionIndex, Uuid};

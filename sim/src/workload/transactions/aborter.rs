@@ -3,12 +3,12 @@
 //! It has no rival, so little can fence it. The oracle judges its responses, and no `read_committed` reader may see its records.
 
 use super::Setting;
-use crate::actor::Actor;
 use crate::plan::PARTITIONS;
 use crate::plan::current::{Fault, Plan};
 use crate::plan::transactions::{INPUT, KEYED};
 use crate::random::Random as _;
 use crate::workload::script::{Api, Outcome, Script, ScriptActor, batch, both, produce_request, require_ok};
+use crate::world::actor::Actor;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use klamm_core::rng::{self, Rng};

@@ -2,8 +2,8 @@
 //!
 //! In the original protocol a late `EndTxn` or `TxnOffsetCommit` is valid in the next transaction (KAFKA-17754), so only version 2 gets copies of those.
 
-use crate::actor::{Actor, FromClient, ToClient};
 use crate::random::Random as _;
+use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_core::client::io::Address;
 use klamm_core::id::{CallId, ConnId};
 use klamm_core::protocol::{ApiKey, Request};

@@ -17,11 +17,11 @@ mod writers;
 pub(crate) use ledger::Ledger;
 
 use super::{Book, topics_made};
-use crate::actor::{Actor, ClientId};
 use crate::plan::current::Plan;
 use crate::plan::transactions::TransactionKnobs;
-use crate::process::{Process, Supervisor};
 use crate::random::Random as _;
+use crate::world::actor::{Actor, ClientId};
+use crate::world::process::{Process, Supervisor};
 use duplicates::Duplicator;
 use klamm_core::client::io::Address;
 use klamm_core::rng::{self, Rng};

@@ -3,8 +3,8 @@
 use super::ledger::{Fate, RecordId};
 use super::{Setting, pause};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
-use crate::process::{Consumer, Process, TransactionalProducer};
 use crate::random::Random as _;
+use crate::world::process::{Consumer, Process, TransactionalProducer};
 use klamm_core::client::GroupOffsets;
 use klamm_core::client::consumer::{GroupConfig, Isolation, Protocol};
 use klamm_core::client::producer::transactional::TransactionError;
@@ -132,7 +132,7 @@ pub(super) async fn process(it: Process, setting: Setting) {
 async fn copy(it: &Process, setting: &Setting, rng: &mut Rng, instance: &mut Instance, consumer: &mut Consumer) -> bool {
     let Ok(records) = consumer.poll().await else { return false };
     let Some(offsets) = consumer.offsets() else { return false };
-    records.iter().map(crate::process::Received::text).for_each(|text| instance.producer.send(OUTPUT, Some(&text), &text));
+    records.iter().map(crate::world::process::Received::text).for_each(|text| instance.producer.send(OUTPUT, Some(&text), &text));
     if !setting.is_draining() {
         // A pause may outlast its membership, and make it a zombie.
         let most = if rng.random_ratio(1, 30) { Duration::from_secs(5) } else { Duration::from_millis(20) };

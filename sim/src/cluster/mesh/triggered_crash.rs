@@ -1,0 +1,71 @@
+//! A node dies at a chosen moment: when another one, or itself, passes a rare branch of the code, or acknowledges records.
+
+use super::Mesh;
+use super::swap::CLEANED;
+use klamm_core::error::ErrorCode;
+use klamm_core::probe;
+use klamm_core::protocol::Response;
+
+/// A node dies when another one, or itself, does what is waited for.
+#[derive(Clone, Copy, Debug)]
+pub struct TriggeredCrash {
+    /// Chooses rare branches: about one probe in eight. Without it, the acknowledgement of a produce request is waited for.
+    pub salt: Option<u64>,
+    /// Who dies.
+    pub victim: u32,
+    /// After so many more effects.
+    pub after: u64,
+    /// With or without power.
+    pub power: bool,
+}
+
+impl TriggeredCrash {
+    fn waits_for(&self, probe: &str) -> bool {
+        let Some(salt) = self.salt else { return false };
+        // FNV-1a; its upper bits are the better ones.
+        let hash = probe.bytes().fold(0xcbf2_9ce4_8422_2325 ^ salt, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+        hash >> 61 == 0
+    }
+}
+
+impl Mesh {
+    /// Crashes the victim when node `id` does what `crash` waits for.
+    pub fn arm_crash(&mut self, id: u32, crash: TriggeredCrash) {
+        self.hosts.get_mut(&id).expect("a node of this mesh").trigger = Some(crash);
+    }
+
+    /// Whether the node passed a branch that its trigger waits for.
+    pub(super) fn look_for_trigger(&mut self, id: u32) {
+        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let waiting = host.trigger;
+        let (mut found, mut cleans) = (false, false);
+        probe::drain_recent(|probe| {
+            found |= waiting.is_some_and(|crash| crash.waits_for(probe));
+            cleans |= probe == CLEANED;
+        });
+        if found {
+            self.trigger(id);
+        }
+        if let Some((after, power)) = self.swaps.as_mut().filter(|_| cleans).and_then(|swaps| swaps.crashes_in_cleaning(id)) {
+            self.counts.swaps += 1;
+            self.crash_in_disk(id, after, power);
+        }
+    }
+
+    /// The node answers: whether that is what its trigger waits for.
+    pub(super) fn look_for_acknowledgement(&mut self, id: u32, body: &Response) {
+        let waits = self.hosts[&id].trigger.is_some_and(|crash| crash.salt.is_none());
+        let Response::Produce(produce) = body else { return };
+        let mut answers = produce.responses.iter().flat_map(|topic| &topic.partition_responses);
+        if waits && answers.any(|answer| answer.error_code == ErrorCode::NONE) {
+            self.trigger(id);
+        }
+    }
+
+    fn trigger(&mut self, id: u32) {
+        let Some(crash) = self.hosts.get_mut(&id).and_then(|host| host.trigger.take()) else { return };
+        self.counts.ambushes += 1;
+        self.trace.note(self.timeline.now(), id, "ambush", &crash.victim);
+        self.crash_after(crash.victim, crash.after, crash.power);
+    }
+}

@@ -1,0 +1,234 @@
+//! What a seed decides: the shape of a run, its knobs, and which faults strike when. Every concern draws from a stream of its own, so that a new one
+//! does not shift the others.
+
+pub(crate) mod bounds;
+mod compaction;
+pub mod current;
+mod delays;
+mod describe;
+mod fault;
+mod fetchers;
+mod group;
+pub(crate) mod limits;
+mod names;
+pub(crate) mod nodes;
+mod plain;
+pub(crate) mod profile;
+mod quorum;
+pub(crate) mod security;
+mod topics;
+mod traffic;
+pub(crate) mod transactions;
+mod triggered_crash;
+mod validate;
+mod words;
+
+use crate::random::Random as _;
+use klamm_core::rng::Rng;
+use klamm_core::wire::batch::Compression;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+pub use crate::compat::faults::{Fault, Plan, Spoilt};
+pub use crate::compat::profile::Profile;
+pub use compaction::CompactionKnobs;
+pub use fault::DRIFT_MAX;
+pub(crate) use fault::STALL_BEYOND_LOAD;
+pub use fetchers::FetcherKnobs;
+pub use group::{ConsumerKnobs, GroupKnobs};
+pub(crate) use names::{CLUSTER, LOG_DIRS, controller_endpoint};
+pub(crate) use plain::SIMPLER;
+pub use quorum::{PatienceKnobs, QuorumKnobs};
+pub use topics::TopicKnobs;
+pub use traffic::Traffic;
+
+const MS: u64 = 1_000_000;
+/// In nanoseconds.
+pub(crate) const SECOND: u64 = 1_000 * MS;
+
+/// How long clients are at work in general before the run heals and drains.
+pub const LOAD: u64 = 32 * SECOND;
+
+/// Partitions of each topic, as Jepsen's kafka workload has it.
+pub const PARTITIONS: u32 = 2;
+
+/// The number of the only node of a single-node plan.
+pub(crate) const NODE: u32 = 1;
+
+/// The most nodes that a plan may have.
+pub const NODES_MAX: u32 = 1_000;
+
+/// `group.max.bytes`
+pub(crate) const GROUP_BYTES_MAX: usize = 50_000;
+
+/// What the topics' retention allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Retention {
+    /// `retention.ms`
+    Ms(i64),
+    /// `retention.bytes`
+    Bytes(u64),
+}
+
+/// A producer client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ProducerKnobs {
+    /// 0, 1 or −1.
+    pub acks: i16,
+    /// Whether it is idempotent: always with acks −1. The others retry too, so their duplicates are no anomaly: they keep to keys of their own.
+    pub idempotent: bool,
+    /// Processes that share it.
+    pub processes: usize,
+    /// `linger.ms`
+    #[serde(with = "words::ns")]
+    pub linger: Duration,
+    /// `batch.size`
+    pub batch_size: usize,
+    /// `compression.type`
+    #[serde(with = "words::compression")]
+    pub compression: Compression,
+    /// `request.timeout.ms`
+    #[serde(with = "words::ns")]
+    pub request_timeout: Duration,
+    /// `delivery.timeout.ms`
+    #[serde(with = "words::ns")]
+    pub delivery_timeout: Duration,
+    /// Pause between sends, at most.
+    #[serde(with = "words::ns")]
+    pub think: Duration,
+    /// Records are padded up to this.
+    pub record_bytes: usize,
+    /// Records are dated up to so many ms before or after now.
+    pub time_spread_ms: i64,
+    /// `buffer.memory`
+    pub buffer_memory: usize,
+    /// In so many of a hundred cases what was written is answered as Apache Kafka may, and klamm never does: that too few had it then.
+    #[serde(default)]
+    pub doubts: u32,
+    /// It sends no more than so many.
+    #[serde(default)]
+    pub records: Option<u64>,
+}
+
+impl ProducerKnobs {
+    /// What is not acknowledged within a second or two is given up: sooner than it is deleted.
+    fn be_brief(&mut self) {
+        self.request_timeout = self.request_timeout.min(Duration::from_millis(500));
+        self.delivery_timeout = self.delivery_timeout.min(3 * self.request_timeout);
+    }
+}
+
+/// Mostly few: a bug seldom needs more, and shows sooner among them. One run in sixteen has up to nine brokers and five controllers.
+fn some_nodes(rng: &mut Rng) -> u32 {
+    let few = *pick(rng, &[1, 2, 3, 3, 3, 4, 5]);
+    if rng.random_ratio(1, 16) { rng.random_range(6..=14) } else { few }
+}
+
+/// How many of `nodes` are controllers only; 0: each is a broker too.
+fn controllers_of(nodes: u32, rng: &mut Rng) -> u32 {
+    match nodes {
+        3 | 4 if rng.random_ratio(1, 3) => 1,
+        5 if rng.random_ratio(1, 3) => 3,
+        ..=5 => 0,
+        6.. => rng.random_range(nodes.saturating_sub(9).clamp(1, 5)..=(nodes - 2).min(5)),
+    }
+}
+
+/// When the metadata log gets snapshots, and what is kept of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MetadataKnobs {
+    /// `metadata.log.max.record.bytes.between.snapshots`
+    pub snapshot_bytes: u64,
+    /// `metadata.log.max.snapshot.interval.ms`
+    pub snapshot_ms: u64,
+    /// `metadata.max.retention.bytes`
+    pub retention_bytes: u64,
+    /// `internal.metadata.log.segment.bytes`
+    pub segment_bytes: u64,
+    /// `controller.quorum.fetch.snapshot.max.bytes`
+    pub piece_bytes: u64,
+    /// The node that has none of this: its log stays whole.
+    pub spared: Option<u32>,
+    /// Nodes die while a snapshot is written, or takes a log's place.
+    pub deadly: bool,
+}
+
+/// In half of the runs snapshots are many and logs short.
+fn metadata(rng: &mut Rng) -> Option<MetadataKnobs> {
+    let knobs = MetadataKnobs {
+        snapshot_bytes: *pick(rng, &[1, 200, 1_000, 1 << 20]),
+        snapshot_ms: *pick(rng, &[0, 500, 5_000]),
+        retention_bytes: *pick(rng, &[0, 0, 2_000, 1 << 20]),
+        segment_bytes: *pick(rng, &[200, 1_000, 1 << 20]),
+        piece_bytes: *pick(rng, &[50, 500, 1 << 20]),
+        spared: *pick(rng, &[None, Some(1), Some(2)]),
+        deadly: rng.random_bool(0.5),
+    };
+    rng.random_bool(0.5).then_some(knobs)
+}
+
+/// What deletes records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Trim {
+    /// The topics' retention.
+    pub retention: Option<Retention>,
+    /// An operator deletes records about so often, in ns.
+    pub every: Option<u64>,
+}
+
+/// In a third of the runs something deletes records.
+fn trim(rng: &mut Rng) -> Option<Trim> {
+    let retention = *pick(rng, &[None, Some(Retention::Ms(3_000)), Some(Retention::Ms(12_000)), Some(Retention::Bytes(8_000))]);
+    let every = *pick(rng, &[None, Some(SECOND), Some(4 * SECOND)]);
+    (rng.random_ratio(1, 3) && (retention.is_some() || every.is_some())).then_some(Trim { retention, every })
+}
+
+fn operator(rng: &mut Rng) -> Option<u64> {
+    *pick(rng, &[None, Some(SECOND), Some(4 * SECOND)])
+}
+
+// Inlined into every caller, the generator makes them very slow to compile.
+#[inline(never)]
+fn pick<'a, T>(rng: &mut Rng, from: &'a [T]) -> &'a T {
+    &from[rng.random_range(0..from.len())]
+}
+
+/// The first producer of a run is always one whose records must not be lost.
+fn producer(first: bool, rng: &mut Rng) -> ProducerKnobs {
+    let acks = if first { -1 } else { *pick(rng, &[-1, -1, 1, 0]) };
+    let request_timeout = Duration::from_millis(*pick(rng, &[500, 1_000, 3_000, 10_000]));
+    ProducerKnobs {
+        acks,
+        idempotent: acks == -1,
+        processes: rng.random_range(2..=8),
+        linger: Duration::from_millis(*pick(rng, &[0, 0, 1, 5, 20])),
+        batch_size: *pick(rng, &[1, 200, 2_000, 16_384]),
+        compression: *pick(
+            rng,
+            &[Compression::None, Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd],
+        ),
+        request_timeout,
+        delivery_timeout: request_timeout * rng.random_range(3..20),
+        think: Duration::from_millis(*pick(rng, &[5, 30, 100])),
+        record_bytes: *pick(rng, &[0, 20, 200, 2_000]),
+        time_spread_ms: 0,
+        buffer_memory: 32 << 20,
+        doubts: 0,
+        records: None,
+    }
+}
+
+/// What was not thought of at first: of a stream of its own, so that a seed keeps its producers.
+fn refine(mut knobs: ProducerKnobs, rng: &mut Rng) -> ProducerKnobs {
+    knobs.time_spread_ms = *pick(rng, &[0, 0, 2, 1_000]);
+    knobs.buffer_memory = *pick(rng, &[32 << 20, 32 << 20, 32 << 20, 20_000]);
+    // Codecs cost more than everything else, and faults do not care what a batch holds.
+    if rng.random_ratio(2, 3) {
+        knobs.compression = Compression::None;
+    }
+    knobs
+}

@@ -1,0 +1,196 @@
+//! How the nodes of a plan are configured and formatted.
+
+use super::NODE;
+use crate::plan::current::Plan;
+use crate::plan::{CLUSTER, GROUP_BYTES_MAX, controller_endpoint, limits};
+use crate::random::Random as _;
+use bytes::Bytes;
+use klamm::store::{Identity, MetaProperties, Options as StoreOptions};
+use klamm_core::config::{Durability, quorum};
+use klamm_core::id::{BrokerId, Uuid};
+use klamm_core::quorum::Replica as Voter;
+use klamm_core::rng;
+use klamm_core::time::Timestamp;
+use klamm_core::wire::records::control::first_checkpoint as first_checkpoint_of;
+use std::collections::BTreeSet;
+
+/// Below so many free bytes a simulated broker takes no more records.
+pub(crate) const RESERVE_BYTES: u64 = 8_000;
+
+/// Kafka's selector that sends clients to replicas in their rack.
+const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+
+/// A node's properties.
+pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> {
+    let durability = match plan.durability {
+        Durability::Fsync => "fsync",
+        Durability::PageCache => "page-cache",
+    };
+    let mut all = vec![
+        ("log.durability", durability.to_owned()),
+        // No journal, one that is always checkpointing, and two that last longer.
+        ("log.journal.bytes", [0, 8 << 10, 64 << 10, 1 << 20][rng::stream(plan.seed, "journal").random_range(0..4)].to_string()),
+        ("num.partitions", "2".to_owned()),
+        ("offsets.topic.num.partitions", "2".to_owned()),
+        ("transaction.state.log.num.partitions", "2".to_owned()),
+        ("transaction.state.log.replication.factor", plan.replication.to_string()),
+        ("group.initial.rebalance.delay.ms", "0".to_owned()),
+        ("group.min.session.timeout.ms", "500".to_owned()),
+        ("log.retention.check.interval.ms", "1000".to_owned()),
+        ("producer.id.expiration.check.interval.ms", "1000".to_owned()),
+        ("offsets.retention.check.interval.ms", "1000".to_owned()),
+        ("transaction.remove.expired.transaction.cleanup.interval.ms", "1000".to_owned()),
+        ("log.cleaner.backoff.ms", plan.compaction.map_or(1_000, |knobs| knobs.backoff_ms).to_string()),
+        ("group.consumer.max.session.timeout.ms", "3600000".to_owned()),
+        ("group.max.bytes", GROUP_BYTES_MAX.to_string()),
+        // A broker that starts in an outage is to see its end.
+        ("initial.broker.registration.timeout.ms", i32::MAX.to_string()),
+        // In a quarter of the runs some members are one too many.
+        ("group.max.size", if plan.seed % 4 == 1 && !plan.groups.is_empty() { "3" } else { "1000" }.to_owned()),
+    ];
+    // A node alone is never spared: there it would be all of them.
+    if let Some(metadata) = plan.metadata.filter(|metadata| plan.nodes == 1 || metadata.spared != Some(node)) {
+        all.push(("metadata.log.max.record.bytes.between.snapshots", metadata.snapshot_bytes.to_string()));
+        all.push(("metadata.log.max.snapshot.interval.ms", metadata.snapshot_ms.to_string()));
+        all.push(("metadata.max.retention.bytes", metadata.retention_bytes.to_string()));
+        all.push(("internal.metadata.log.segment.bytes", metadata.segment_bytes.to_string()));
+        all.push(("controller.quorum.fetch.snapshot.max.bytes", metadata.piece_bytes.to_string()));
+    }
+    let session = plan.consumer_session_or_default().as_millis();
+    all.extend(["group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"].map(|key| (key, session.to_string())));
+    let beats = ["group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"];
+    all.extend(beats.map(|key| (key, (session / 4).to_string())));
+    all.push(("group.consumer.max.size", if plan.seed % 4 == 1 { "3" } else { "1000" }.to_owned()));
+    if let Some(knobs) = plan.patience {
+        all.push(("controller.quorum.election.timeout.ms", knobs.election_ms.to_string()));
+        all.push(("controller.quorum.election.backoff.max.ms", knobs.backoff_ms.to_string()));
+        all.push(("controller.quorum.fetch.timeout.ms", knobs.fetch_ms.to_string()));
+        all.push(("controller.quorum.request.timeout.ms", knobs.request_ms.to_string()));
+        all.push(("controller.quorum.fetch.max.bytes", knobs.fetch_bytes.to_string()));
+    }
+    if let Some(knobs) = plan.fetchers {
+        all.push(("replica.fetch.max.bytes", knobs.partition_bytes.to_string()));
+        all.push(("replica.fetch.response.max.bytes", knobs.response_bytes.to_string()));
+        all.push(("replica.fetch.min.bytes", knobs.min_bytes.to_string()));
+        all.push(("replica.fetch.wait.max.ms", knobs.wait_ms.to_string()));
+    }
+    if let Some(count) = plan.fetch_sessions {
+        all.push(("max.incremental.fetch.session.cache.slots", count.to_string()));
+    }
+    if let Some(knobs) = plan.compaction {
+        all.push(("offsets.topic.segment.bytes", knobs.segment_bytes.to_string()));
+        all.push(("log.cleaner.min.cleanable.ratio", format!("0.{:02}", knobs.dirty_percent)));
+        all.push(("log.cleaner.delete.retention.ms", knobs.delete_retention_ms.to_string()));
+        all.push(("log.cleaner.min.compaction.lag.ms", knobs.min_lag_ms.to_string()));
+        all.push(("log.cleaner.max.compaction.lag.ms", knobs.max_lag_ms.to_string()));
+        all.push(("log.cleaner.dedupe.buffer.size", knobs.key_bytes.to_string()));
+    }
+    if let Some(knobs) = plan.transactions() {
+        all.extend(plan.compaction.map(|knobs| ("transaction.state.log.segment.bytes", knobs.segment_bytes.to_string())));
+        all.push(("transactional.id.expiration.ms", knobs.id_expiration_ms.to_string()));
+    }
+    all.extend(plan.security().into_iter().flat_map(|knobs| knobs.properties()));
+    if plan.has_small_limits() {
+        all.extend(limits::PROPERTIES.map(|(key, limit)| (key, limit.to_string())));
+    }
+    if plan.idles {
+        all.push(("offsets.retention.minutes", "1".to_owned()));
+    }
+    if let Some(rack) = plan.rack_of(node).filter(|_| node > plan.controllers) {
+        all.push(("broker.rack", rack));
+        all.push(("replica.selector.class", RACK_AWARE.to_owned()));
+    }
+    if plan.nodes > 1 {
+        let of_voters = |named: &dyn Fn(u32) -> String| plan.voters().map(named).collect::<Vec<_>>().join(",");
+        all.push(match plan.quorum {
+            None => ("controller.quorum.voters", of_voters(&|node| format!("{node}@node-{node}:9093"))),
+            Some(_) => ("controller.quorum.bootstrap.servers", of_voters(&|node| format!("node-{node}:9093"))),
+        });
+        all.push(("min.insync.replicas", plan.min_isr.to_string()));
+        all.push(("default.replication.factor", plan.replication.to_string()));
+        // Where it is not set, it is bounded by the brokers that there are when all voters have registered. That may be one, which must not be the
+        // one that loses what it has.
+        if plan.controllers > 0 || plan.loses_a_copy() {
+            all.push(("offsets.topic.replication.factor", plan.replication.to_string()));
+        }
+        all.push(("broker.heartbeat.interval.ms", (plan.session_ms / 4).to_string()));
+        all.push(("broker.session.timeout.ms", plan.session_ms.to_string()));
+        all.push(("replica.lag.time.max.ms", plan.lag_ms.to_string()));
+        all.push(("replica.high.watermark.checkpoint.interval.ms", "1000".to_owned()));
+        all.push(("leader.imbalance.check.interval.seconds", plan.imbalance_s.to_string()));
+    }
+    all
+}
+
+/// The id of a node's first log directory.
+pub(crate) fn directory(node: u32) -> Uuid {
+    numbered_directory(node, 0)
+}
+
+fn numbered_directory(node: u32, more: u32) -> Uuid {
+    let mut id = [6u8.wrapping_add((node + more) as u8); 16];
+    id[15] ^= ((node + more) >> 8) as u8;
+    // The sum alone is unique only in small clusters.
+    if node >= 20 {
+        id[..4].copy_from_slice(&(!node).to_be_bytes());
+    }
+    Uuid(id)
+}
+
+/// The ids of a node's log directories: so often all of them were formatted, and so often the second one alone.
+pub(crate) fn directories(plan: &Plan, node: u32, formats: u32, seconds: u32) -> Vec<Uuid> {
+    (0..plan.disks).map(|disk| numbered_directory(node, 100 * formats + disk * (20 + 1000 * seconds))).collect()
+}
+
+/// The directory of a node's metadata log, on the disk that was formatted this often.
+pub(crate) fn metadata_directory(node: u32, formats: u32) -> Uuid {
+    numbered_directory(node, 100 * formats)
+}
+
+/// The voters before the metadata log names any.
+pub(crate) fn first_voters(plan: &Plan) -> BTreeSet<Voter> {
+    plan.first_voters().into_iter().map(|node| (BrokerId(node as i32), directory(node))).collect()
+}
+
+/// What feeds a node's own chance.
+pub(crate) fn seed_of(plan: &Plan, node: u32) -> u64 {
+    plan.seed ^ (u64::from(node - NODE) << 32)
+}
+
+/// How the node's store works.
+pub(crate) fn store_options(plan: &Plan) -> StoreOptions {
+    StoreOptions { index_interval_bytes: plan.index_interval, index_run: plan.index_run, open_files: plan.open_files, recoveries: 2 }
+}
+
+/// Whose disk it is.
+pub(crate) fn owner(node: u32) -> Identity {
+    Identity { cluster: CLUSTER.to_owned(), node: BrokerId(node as i32) }
+}
+
+/// What a format of the disk writes down.
+pub(crate) fn meta(node: u32) -> MetaProperties {
+    MetaProperties { owner: owner(node), directory: directory(node) }
+}
+
+/// What the first format of a controller writes down of the quorum, where voters can change: those that it lists. The others join later.
+pub(crate) fn first_checkpoint(plan: &Plan, node: u32) -> Option<Bytes> {
+    let first = plan.first_voters();
+    if plan.quorum.is_none() || !first.contains(&node) {
+        return None;
+    }
+    let voter = |node: &u32| quorum::voter(BrokerId(*node as i32), directory(*node), &[controller_endpoint(*node)]);
+    Some(first_checkpoint_of(first.iter().map(voter).collect(), Timestamp(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// On three nodes, of which one votes at first.
+    #[test]
+    fn where_a_node_may_lose_its_copy_the_offsets_of_groups_are_on_others() {
+        let plan = Plan::general(350).on(3);
+        assert!(plan.loses_a_copy() && plan.first_voters() == [1]);
+        assert!(properties(&plan, 1).contains(&("offsets.topic.replication.factor", "3".to_owned())));
+    }
+}

@@ -1,0 +1,40 @@
+//! Faults that strike when a node has just restarted.
+
+use super::SECOND;
+use crate::plan::current::Plan;
+use crate::random::Random as _;
+use crate::world::chance::{Chance, Matter};
+use klamm_core::config::Durability;
+
+/// Other nodes crash before the restarted one has caught up.
+pub(crate) struct Relay {
+    pub(crate) victims: Vec<u32>,
+    /// Effects or disk operations before the crash.
+    pub(crate) after: u64,
+    pub(crate) power: bool,
+    /// How long they stay down, in ns.
+    pub(crate) down: u64,
+}
+
+pub(crate) fn relay(plan: &Plan, chance: &Chance, node: u32) -> Option<Relay> {
+    let mut rng = (plan.relay > 0).then(|| chance.rng(Matter::Relay { node }))?;
+    if !rng.random_ratio(plan.relay, 100) {
+        return None;
+    }
+    let others: Vec<u32> = plan.nodes().filter(|other| *other != node).collect();
+    let chosen = *others.get(rng.random_range(0..others.len().max(1)))?;
+    let within: u32 = rng.random_range(0..11);
+    let after = rng.random_range(0..1 << within);
+    let power = plan.durability == Durability::Fsync && rng.random_bool(0.5);
+    let down = rng.random_range(10_000_000..2 * SECOND);
+    Some(Relay { victims: if rng.random_ratio(3, 4) { vec![chosen] } else { others }, after, power, down })
+}
+
+/// The node is shut down again, possibly while it loads: after how many ns, and for how many.
+pub(crate) fn recall(plan: &Plan, chance: &Chance, node: u32) -> Option<(u64, u64)> {
+    let mut rng = (plan.recall > 0).then(|| chance.rng(Matter::Recall { node }))?;
+    rng.random_ratio(plan.recall, 100).then(|| {
+        let within: u32 = rng.random_range(10..30);
+        (rng.random_range(0..1 << within), rng.random_range(10_000_000..SECOND))
+    })
+}

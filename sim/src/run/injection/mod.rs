@@ -1,0 +1,28 @@
+//! The parts of fault injection that both tiers share.
+
+mod after_restart;
+mod corrupt_file;
+mod corrupt_segment;
+mod ledger;
+
+pub(super) use after_restart::{Relay, recall, relay};
+pub(super) use corrupt_file::{SpoilBounds, restore_state_file, spoil};
+pub(super) use corrupt_segment::{delete_corrupt_files, rot};
+pub(super) use ledger::{Ledger, totals};
+
+use crate::plan::SECOND;
+use crate::plan::current::Plan;
+
+/// So long all nodes are up between two of a rolling restart, at least.
+pub(crate) const ROLLING_PAUSE: u64 = SECOND / 2;
+/// So long a node is down that stopped itself.
+pub(crate) const HALTED_DOWN: u64 = SECOND / 5;
+
+/// Which nodes do not reach each other in a ring that begins with `first`: all but neighbours, and of three the first and the last.
+pub(crate) fn apart_in_ring(plan: &Plan, first: u32) -> impl Iterator<Item = (u32, u32)> + use<> {
+    let count = plan.nodes;
+    let pairs = (0..count).flat_map(move |one| (one + 1..count).map(move |other| (one, other)));
+    let is_apart = move |between: u32| between.min(count - between) > 1 || (count < 4 && between == count - 1);
+    let at = move |place: u32| (first + place - 1) % count + 1;
+    pairs.filter(move |(one, other)| is_apart(other - one)).map(move |(one, other)| (at(one), at(other)))
+}

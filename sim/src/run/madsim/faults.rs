@@ -1,0 +1,354 @@
+//! Injects the plan's faults into whole nodes, and ends them.
+
+use super::{Alarm, End, NodeState, Party, Runner, host, observe};
+use crate::plan::current::Fault;
+use crate::plan::security::SASL_PORT;
+use crate::plan::{NODE, controller_endpoint, nodes};
+use crate::random::Random as _;
+use crate::run::injection::{self, ROLLING_PAUSE, Relay};
+use crate::workload::clients;
+use klamm::net::weather::{self, Barrier};
+use klamm_core::log::checkpoint::{self, HIGHS_FILE};
+use madsim::net::NetSim;
+use madsim::task::NodeId;
+use rand::seq::IndexedRandom as _;
+use std::ops::Range;
+use std::time::Duration;
+
+/// A crash in the midst of work comes with one of so many disk operations.
+const CRASH_WITHIN: u64 = 50;
+/// A reset strikes within so many bytes, of all that are sent.
+const RESET_WITHIN: u64 = 20_000;
+
+impl Runner {
+    pub(super) async fn inject(&mut self, at: usize) {
+        let (_, fault) = self.plan.faults[at];
+        let node = if let Fault::Rot { node, .. } = fault { node } else { self.some_node() };
+        self.state(node).ledger.planned(fault.name());
+        let (from, until) = (self.now(), self.now() + fault.lasts().unwrap_or(0));
+        self.recorder.keep(|recording| recording.band((from, until), (node, None), fault.name(), fault.words()));
+        // madsim retries a blocked link with exponential backoff, and a reset strikes with a later byte.
+        let lingers = if matches!(fault, Fault::Reset(_)) { u64::MAX } else { from + 2 * (until - from) };
+        observe::oracle(|oracle| {
+            oracle.health().on_fault(from, node, fault);
+            if matches!(fault, Fault::Reset(_) | Fault::Cut(_) | Fault::OneWay(_) | Fault::Ring(_) | Fault::Refuse(_)) {
+                oracle.health().affect_all(lingers);
+            }
+        });
+        // A plan that was shrunk may lack the one that chance picks.
+        let client = self.clients.get(&clients::some_client(&self.plan, &mut self.rng)).copied();
+        if self.act(fault, node, client).await {
+            self.state(node).ledger.bit(fault.name());
+        }
+    }
+
+    /// A node restarts during the load.
+    pub(super) fn inject_after_restart(&mut self, node: u32) {
+        if let Some(Relay { victims, after, power, down }) = injection::relay(&self.plan, &self.chance, node) {
+            for state in self.states.iter_mut().filter(|(id, _)| victims.contains(id)).map(|(_, state)| state) {
+                state.ledger.planned("relay");
+                if state.alive.is_some() {
+                    state.down = down;
+                    state.ledger.bit("relay");
+                    state.host.pace().arm(after, state.machine, power);
+                }
+            }
+        }
+        if let Some((wait, down)) = injection::recall(&self.plan, &self.chance, node) {
+            self.state(node).ledger.planned("recall");
+            self.alarm(self.now() + wait, Alarm::Recall(node, down));
+        }
+    }
+
+    /// Faults end.
+    pub(super) async fn heal(&mut self) {
+        self.is_healed = true;
+        for _ in 0..observe::stop_swaps() {
+            self.state(NODE).ledger.planned("swap");
+            self.state(NODE).ledger.bit("swap");
+        }
+        (0..observe::delays(|delays| delays.take_count())).for_each(|_| self.state(NODE).ledger.bit("delay-message"));
+        self.at_start.clear();
+        self.torn = weather::stop_tearing();
+        (0..self.torn).for_each(|_| self.state(NODE).ledger.bit("reset"));
+        let held = std::mem::take(&mut self.alarms);
+        for (at, alarm) in held {
+            match alarm {
+                Alarm::Resume(_) | Alarm::Mend(..) => self.ring(alarm).await,
+                Alarm::Start(_) => drop(self.alarms.insert(at, alarm)),
+                Alarm::Inject(_) | Alarm::Restart(..) | Alarm::Recall(..) | Alarm::Unslow(_) | Alarm::Empty(_) | Alarm::Repair(_) => {}
+            }
+        }
+        self.states.values_mut().for_each(NodeState::heal);
+    }
+
+    /// A node, by chance.
+    fn some_node(&mut self) -> u32 {
+        let nodes = self.plan.nodes;
+        if nodes == 1 { NODE } else { self.rng.random_range(1..=nodes) }
+    }
+
+    /// Returns whether the fault is already known to take effect.
+    async fn act(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
+        let now = self.now();
+        let state = self.state(node);
+        let (machine, disk) = (state.machine, state.host.disks().remove(0));
+        match fault {
+            // The tasks of a whole node pass their branches by themselves: an ambush strikes at once.
+            Fault::Kill { after, down } | Fault::PowerLoss { after, down } | Fault::Ambush { after, down, .. } => {
+                if state.alive.is_none() {
+                    return false;
+                }
+                state.down = down;
+                state.host.pace().arm(
+                    after % CRASH_WITHIN,
+                    machine,
+                    matches!(fault, Fault::PowerLoss { .. } | Fault::Ambush { power: true, .. }),
+                );
+            }
+            Fault::Restart { down } => return state.restart(down),
+            Fault::Pause(lasts) => self.pause(machine, now + lasts),
+            Fault::PauseClient(lasts) => return client.map(|client| self.pause(client.machine, now + lasts)).is_some(),
+            Fault::Cut(lasts) => return self.cut(node, client, now + lasts),
+            Fault::Reset(count) => {
+                (0..count).for_each(|_| weather::tear_after(self.rng.random_range(0..RESET_WITHIN)));
+                return false;
+            }
+            Fault::SlowDisk { factor, lasts } => {
+                state.host.pace().slow_down(f64::from(factor));
+                self.alarm(now + lasts, Alarm::Unslow(node));
+            }
+            Fault::FailSync => {
+                state.ledger.disk_fault(true);
+                disk.faults(|faults| faults.failing_syncs = 1);
+                return false;
+            }
+            Fault::FailWrite => {
+                state.ledger.disk_fault(false);
+                disk.faults(|faults| faults.failing_writes = 1);
+                return false;
+            }
+            Fault::FailReads(count) => {
+                state.ledger.disk_fault(false);
+                state.ledger.wants_restart = true;
+                disk.faults(|faults| faults.failing_reads = count);
+                return false;
+            }
+            Fault::FillDisk { left, lasts, files } => {
+                let used = disk.used();
+                disk.faults(|faults| {
+                    faults.no_new_files = files;
+                    faults.capacity = (!files).then_some(used + left);
+                });
+                state.ledger.is_filled = true;
+                self.alarm(now + lasts, Alarm::Empty(node));
+            }
+            Fault::ClockJump(by) => state.host.jump_clock(by),
+            Fault::Drift(by) => {
+                state.host.drift(by);
+                return state.restart(injection::HALTED_DOWN);
+            }
+            // It may strike the last copy: an operator puts back in the end what is still rotten then.
+            Fault::Rot { pick, misreads, .. } => {
+                let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
+                let highs = file.and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file))).unwrap_or_default();
+                let corruptions = injection::rot(&disk, pick, misreads, |folder| highs.get(folder).copied().unwrap_or_default());
+                let took_effect = !corruptions.is_empty();
+                observe::oracle(|oracle| corruptions.into_iter().for_each(|corruption| oracle.on_corrupted(node, corruption)));
+                return took_effect;
+            }
+            Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. } if state.host.disks().len() < 2 => return false,
+            Fault::BreakDisk { lasts } => {
+                state.host.disks()[1].faults(|faults| faults.broken = true);
+                state.ledger.wants_restart = true;
+                self.alarm(now + lasts, Alarm::Repair(node));
+            }
+            Fault::FillSecondDisk { lasts } => {
+                state.host.disks()[1].faults(|faults| faults.capacity = Some(0));
+                state.ledger.is_filled = true;
+                self.alarm(now + lasts, Alarm::Empty(node));
+            }
+            Fault::DelayMessage { .. } => {
+                observe::delays(|delays| delays.arm(fault, self.plan.load));
+                return false;
+            }
+            Fault::Stall(lasts) => weather::stall(machine, Duration::from_nanos(lasts)),
+            Fault::SlowLink { by, lasts } => {
+                let other = self.another(node);
+                for (to, from) in [(node, other), (other, node)] {
+                    weather::slow_down(self.party(to).machine, host::ip(from), Duration::from_nanos(by), Duration::from_nanos(lasts));
+                }
+            }
+            Fault::OneWay(lasts) => {
+                let other = self.another(node);
+                self.hold(self.party(node), self.party(other), Barrier::Swallows, now + lasts);
+            }
+            Fault::Ring(lasts) => {
+                for (from, to) in injection::apart_in_ring(&self.plan, node).flat_map(|(one, other)| [(one, other), (other, one)]) {
+                    self.hold(self.party(from), self.party(to), Barrier::Swallows, now + lasts);
+                }
+            }
+            Fault::Refuse(lasts) => {
+                for other in self.plan.nodes().filter(|other| *other != node) {
+                    weather::bar(self.party(other).machine, host::ip(node), Some(Barrier::Refuses));
+                    self.alarm(now + lasts, Alarm::Mend(self.party(node), self.party(other)));
+                }
+            }
+            Fault::KillMany { all, power, down } => {
+                let other = self.another(node);
+                for victim in self.plan.nodes().filter(|victim| all || [node, other].contains(victim)) {
+                    self.state(victim).down = self.rng.random_range(0..=down);
+                    self.go_down(victim, End::of_crash(power));
+                }
+            }
+            Fault::Rolling { down } => {
+                for (at, victim) in (0..).zip(self.plan.nodes()) {
+                    self.alarm(now + at * (down + ROLLING_PAUSE), Alarm::Restart(victim, down));
+                }
+            }
+            Fault::LateMetadata(lasts) => self.hold_metadata(node, 0..lasts),
+            Fault::Laggards { lasts, late } => {
+                let from = lasts.saturating_sub(late);
+                self.hold_metadata(node, from..lasts);
+                for follower in self.plan.brokers() {
+                    let until = self.rng.random_range(from..=lasts);
+                    let port = self.plan.security().map_or(host::address(node).port, |_| SASL_PORT);
+                    self.hold_fetches(follower, (node, port), 0..until);
+                }
+            }
+            Fault::Wipe { down } | Fault::WipeVoter { down } | Fault::LoseSecondDisk { down, .. } => {
+                return self.lose_disks(fault, down).await;
+            }
+            Fault::Spoil { what, pick } => {
+                self.at_start.push((what, pick));
+                return false;
+            }
+            Fault::RebootInProposal { .. } | Fault::Garble { .. } | Fault::Relocate => unreachable!("a plan of whole nodes has none"),
+        }
+        true
+    }
+
+    /// A broker or a voter, by chance, loses its disks or the second of them, if that takes nothing from the cluster for ever.
+    async fn lose_disks(&mut self, fault: Fault, down: u64) -> bool {
+        let sights = self.sights().await;
+        let mut is_unsure = sights.0.len() < self.states.len();
+        for disk in self.states.values().flat_map(|state| state.host.disks()) {
+            disk.faults(|faults| is_unsure |= faults.broken || faults.failing_reads > 0);
+        }
+        let mut spare: Vec<u32> = if matches!(fault, Fault::WipeVoter { .. }) {
+            self.plan.voters().filter(|node| sights.can_spare_voter(nodes::owner(*node).node, &self.book.borrow().disks)).collect()
+        } else {
+            self.plan.brokers().collect()
+        };
+        spare.retain(|node| !is_unsure && sights.can_spare(nodes::owner(*node).node) && observe::oracle(|oracle| oracle.can_spare(*node)));
+        let Some(&node) = spare.choose(&mut self.rng) else { return false };
+        self.state(node).down = down;
+        let image = observe::oracle(|oracle| oracle.image().clone());
+        let lost = self
+            .state(node)
+            .host
+            .disks()
+            .get(1)
+            .map(|disk| sights.on_second_disk(nodes::owner(node).node, disk, &image))
+            .unwrap_or_default();
+        self.go_down(node, End::PowerLoss);
+        let (state, keeps_first) = (self.state(node), matches!(fault, Fault::LoseSecondDisk { .. }));
+        *if keeps_first { &mut state.second_disks } else { &mut state.formats } += 1;
+        let (host, formats, seconds) = (state.host.clone(), state.formats, state.second_disks);
+        let directories = nodes::directories(&self.plan, node, formats, seconds);
+        if keeps_first {
+            observe::oracle(|oracle| oracle.lost(node, nodes::directories(&self.plan, node, formats, seconds - 1)[1], lost));
+        } else {
+            observe::oracle(|oracle| oracle.formatted(node, directories[0]));
+            let (mut book, id) = (self.book.borrow_mut(), nodes::owner(node).node);
+            book.disks.insert(id, directories[0]);
+            book.replaced.insert(id);
+        }
+        host.exchange(self.formatted(node, host.pace(), (0..).zip(directories).skip(usize::from(keeps_first))).await);
+        self.state(node).ledger.another_disk(host.bites());
+        true
+    }
+
+    /// What a node fetches of the metadata log within that time from now comes to it at its end.
+    fn hold_metadata(&self, node: u32, during: Range<u64>) {
+        for voter in self.plan.voters() {
+            self.hold_fetches(node, (voter, controller_endpoint(voter).port), during.clone());
+        }
+    }
+
+    fn hold_fetches(&self, node: u32, (from, port): (u32, u16), during: Range<u64>) {
+        let during = Duration::from_nanos(during.start)..Duration::from_nanos(during.end);
+        weather::hold_fetches(self.party(node).machine, (host::ip(from), port).into(), during);
+    }
+
+    pub(super) fn pause(&mut self, machine: NodeId, until: u64) {
+        self.madsim.pause(machine);
+        self.alarm(until, Alarm::Resume(machine));
+    }
+
+    /// Cuts a node from a client, or in a cluster one time in two from another node; what was sent comes when the cut heals. One cut in three is in
+    /// one direction only: then no connection can be made either way, since each needs both.
+    fn cut(&mut self, node: u32, client: Option<Party>, until: u64) -> bool {
+        let is_among_nodes = self.plan.nodes > 1 && self.rng.random_bool(0.5);
+        let Some(other) = is_among_nodes.then(|| self.another(node)).map(|other| self.party(other)).or(client) else { return false };
+        let node = self.party(node);
+        let (is_one_way, is_refusing) = (self.cuts.random_ratio(1, 3), self.cuts.random_bool(0.5));
+        let barrier = if is_refusing && !is_one_way { Barrier::Refuses } else { Barrier::Swallows };
+        let (from, to) = if self.cuts.random_bool(0.5) { (node, other) } else { (other, node) };
+        self.hold(from, to, barrier, until);
+        if !is_one_way {
+            self.hold(to, from, barrier, until);
+        }
+        true
+    }
+
+    /// Holds what one sends to the other, and lets neither connect.
+    pub(super) fn hold(&mut self, from: Party, to: Party, barrier: Barrier, until: u64) {
+        weather::bar(from.machine, to.ip, Some(barrier));
+        weather::bar(to.machine, from.ip, Some(barrier));
+        NetSim::current().clog_link(from.machine, to.machine);
+        self.alarm(until, Alarm::Mend(from, to));
+    }
+
+    pub(super) fn mend(one: Party, other: Party) {
+        for (from, to) in [(one, other), (other, one)] {
+            weather::bar(from.machine, to.ip, None);
+            NetSim::current().unclog_link(from.machine, to.machine);
+        }
+    }
+
+    fn another(&mut self, node: u32) -> u32 {
+        let others: Vec<u32> = self.plan.nodes().filter(|other| *other != node).collect();
+        others[self.rng.random_range(0..others.len())]
+    }
+
+    pub(super) fn party(&self, node: u32) -> Party {
+        Party { machine: self.states[&node].machine, ip: host::ip(node) }
+    }
+}
+
+impl NodeState {
+    pub(super) fn has_lost_a_disk(&self) -> bool {
+        self.formats + self.second_disks > 0
+    }
+
+    /// Asks it to stop, and to start again after `down`; says whether it was there to be asked.
+    pub(super) fn restart(&mut self, down: u64) -> bool {
+        let Some(life) = self.alive else { return false };
+        self.down = down;
+        self.host.stop(life);
+        true
+    }
+
+    fn heal(&mut self) {
+        self.host.pace().calm();
+        for disk in self.host.disks() {
+            disk.faults(|faults| *faults = Default::default());
+            self.ledger.wants_restart |= disk.restore("");
+        }
+        self.ledger.is_filled = false;
+        if self.ledger.wants_restart {
+            self.restart(injection::HALTED_DOWN);
+        }
+    }
+}

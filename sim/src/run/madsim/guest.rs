@@ -1,0 +1,124 @@
+//! A client as a machine of madsim: an actor of the workload on the production client driver, with real frames.
+
+use super::{Party, SharedTrace, observe};
+use crate::model::reference::Question;
+use crate::world::actor::BoxedActor;
+use crate::world::actor::{ClientId, FromClient, ToClient};
+use klamm::client::driver::{Client, Machine};
+use klamm::clock::Clock;
+use klamm_core::client::{Effect, Input};
+use klamm_core::collections::SortedMap;
+use klamm_core::id::{CallId, ConnId};
+use klamm_core::time::{Instant, Now};
+use madsim::runtime::Handle;
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr};
+
+// madsim wants `Send` of what starts a node, though all of it runs on this thread; actors share their book without locks.
+thread_local! {
+    static WINGS: RefCell<SortedMap<ClientId, BoxedActor>> = const { RefCell::new(SortedMap::new()) };
+}
+
+/// Makes the client's machine, and lets it begin.
+pub(super) fn build(madsim: &Handle, id: ClientId, actor: BoxedActor, clock: &Clock, log: &SharedTrace) -> Party {
+    WINGS.with_borrow_mut(|wings| wings.insert(id, actor));
+    let (clock, log) = (clock.clone(), log.clone());
+    let live = move || {
+        let actor = WINGS.with_borrow_mut(|wings| wings.remove(&id)).expect("a client has one life");
+        let puppet = Puppet { id, actor, log: log.clone(), now: Now::default(), nodes: SortedMap::new(), questions: SortedMap::new() };
+        let clock = clock.clone();
+        async move {
+            let mut client = Client::new(puppet, clock, &format!("client-{}", id.0));
+            loop {
+                client.turn().await;
+            }
+        }
+    };
+    let [high, low] = u16::try_from(id.0).expect("few clients").to_be_bytes();
+    let ip = IpAddr::V4(Ipv4Addr::new(10, 1, high, low));
+    let machine = madsim.create_node().name(format!("client-{}", id.0)).ip(ip).init(live).build().id();
+    Party { machine, ip }
+}
+
+/// An actor as the client driver wants it.
+struct Puppet {
+    id: ClientId,
+    actor: BoxedActor,
+    log: SharedTrace,
+    /// Of the last input.
+    now: Now,
+    /// The node at the other end of each connection.
+    nodes: SortedMap<ConnId, u32>,
+    /// For the reference model: the unanswered requests, with their connections.
+    questions: SortedMap<CallId, (ConnId, Question)>,
+}
+
+impl Puppet {
+    fn forget(&mut self, conn: ConnId) {
+        self.nodes.remove(&conn);
+        self.questions.retain(|_, (of, _)| *of != conn);
+    }
+
+    fn note(&self, kind: &str, what: &impl std::hash::Hash) {
+        let mut log = self.log.lock().expect("nothing panics holding it");
+        log.trace.note(self.now.at.0, self.id.0, kind, what);
+    }
+}
+
+impl Machine for Puppet {
+    type Command = Infallible;
+    type Event = Infallible;
+
+    fn handle(&mut self, now: Now, input: Input<Infallible>) {
+        self.now = now;
+        let input = match input {
+            Input::Tick => ToClient::Tick,
+            Input::Connected { conn } => {
+                self.note("connected", &conn);
+                ToClient::Connected { conn }
+            }
+            Input::Closed { conn } => {
+                self.note("closed", &conn);
+                self.forget(conn);
+                ToClient::Closed { conn }
+            }
+            Input::Answer { call, response } => {
+                self.note("answer", &*response);
+                if let Some((node, question)) = self.questions.remove(&call).and_then(|(conn, it)| Some((*self.nodes.get(&conn)?, it))) {
+                    observe::oracle(|oracle| oracle.answered(node, &question, &response));
+                }
+                ToClient::Answer { call, response }
+            }
+            // The actor takes that for granted as soon as it has sent something.
+            Input::Written { .. } => return,
+            Input::App(never) => match never {},
+            _ => unreachable!("the driver has no other inputs"),
+        };
+        self.actor.handle(now, input);
+    }
+
+    fn poll(&mut self) -> Option<Effect<Infallible>> {
+        Some(match self.actor.poll()? {
+            FromClient::Connect { conn, to } => {
+                self.nodes.extend(to.host.strip_prefix("node-").and_then(|number| number.parse().ok()).map(|node| (conn, node)));
+                Effect::Connect { conn, to }
+            }
+            FromClient::Send { conn, call, version, request, answered } => {
+                self.note("send", &*request);
+                self.log.lock().expect("nothing panics holding it").counts.inputs += 1;
+                let question = answered.then(|| observe::oracle(|oracle| oracle.asked(&request))).flatten();
+                self.questions.extend(question.map(|question| (call, (conn, question))));
+                Effect::Send { conn, call, version, request, answered }
+            }
+            FromClient::Close { conn } => {
+                self.forget(conn);
+                Effect::Close { conn, why: "the actor says so" }
+            }
+        })
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.actor.deadline()
+    }
+}

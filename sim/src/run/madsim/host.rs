@@ -1,0 +1,259 @@
+//! A node under test as a machine of madsim: what survives its deaths, and what it starts with in each life.
+
+use super::pace::Pace;
+use crate::check::at_rest::Resources;
+use crate::plan::current::Plan;
+use crate::plan::security::{SASL_LISTENER, SASL_PORT, SESSION};
+use crate::plan::{CLUSTER, LOG_DIRS, nodes};
+use crate::world::disk::{Bites, Disk};
+use klamm::clock::{Clock, Skew};
+use klamm::config::given::Given;
+use klamm::config::{self, Config};
+use klamm::{Node, Sizes, Stopped, Viewer, World};
+use klamm_core::broker::View;
+use klamm_core::client::io::Address;
+use madsim::net::NetSim;
+use madsim::runtime::Handle;
+use madsim::task::NodeId;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+
+/// A node that shows nothing within this is paused.
+const SIGHT_WITHIN: Duration = Duration::from_millis(1);
+
+/// Little enough for a few large requests to exhaust it.
+const REQUEST_MEMORY: usize = 300_000;
+
+/// What the runner hears of a node.
+#[derive(Debug)]
+pub(super) enum News {
+    /// The disk operation has come with which it was to crash; it does nothing any more.
+    Crashed { node: u32, power: bool },
+    /// A life ended by itself: as the node was told, or with these words.
+    Ended { node: u32, life: u64, outcome: Result<(), String> },
+}
+
+/// Where clients and brokers reach a node.
+pub(super) fn address(node: u32) -> Address {
+    Address { host: name(node), port: 9092 }
+}
+
+fn name(node: u32) -> String {
+    format!("node-{node}")
+}
+
+pub(super) fn ip(node: u32) -> IpAddr {
+    let [high, low] = u16::try_from(node).expect("the number of nodes is limited").to_be_bytes();
+    IpAddr::V4(Ipv4Addr::new(10, 0, high, low))
+}
+
+/// `connections.max.idle.ms`, in the runs that set it.
+pub(super) fn idle_max(plan: &Plan) -> Option<Duration> {
+    plan.seed.is_multiple_of(2).then_some(Duration::from_secs(12))
+}
+
+/// The machine.
+pub(super) struct Host {
+    number: u32,
+    config: Config,
+    sizes: Sizes,
+    seed: u64,
+    disks: Mutex<Vec<Disk>>,
+    /// Of the last life that came to serve.
+    viewer: Mutex<Option<Viewer>>,
+    pace: Arc<Pace>,
+    skew: Skew,
+    wall_ms: AtomicI64,
+    drift_ppm: AtomicI64,
+    lives: AtomicU64,
+    /// The last life that was asked to stop.
+    stop: watch::Sender<u64>,
+    tell: mpsc::UnboundedSender<News>,
+}
+
+impl Host {
+    pub(super) fn new(plan: &Plan, number: u32, disks: Vec<Disk>, pace: Arc<Pace>, tell: mpsc::UnboundedSender<News>) -> Self {
+        let sizes = Sizes { tail_bytes: plan.tail_bytes, reserve_bytes: nodes::RESERVE_BYTES, store: nodes::store_options(plan) };
+        Self {
+            number,
+            config: configure(plan, number),
+            sizes,
+            seed: nodes::seed_of(plan, number),
+            disks: Mutex::new(disks),
+            viewer: Mutex::default(),
+            pace,
+            skew: Skew::default(),
+            wall_ms: AtomicI64::new(0),
+            drift_ppm: AtomicI64::new(0),
+            lives: AtomicU64::new(1),
+            stop: watch::Sender::new(0),
+            tell,
+        }
+    }
+
+    /// Its disks, in the life that is under way or comes next.
+    pub(super) fn disks(&self) -> Vec<Disk> {
+        self.disks.lock().expect("nothing panics holding it").clone()
+    }
+
+    /// It has these in the place of its last ones.
+    pub(super) fn exchange(&self, others: Vec<Disk>) {
+        let mut disks = self.disks.lock().expect("nothing panics holding it");
+        let kept = disks.len() - others.len();
+        disks.splice(kept.., others);
+    }
+
+    /// What its node shows, if that runs.
+    pub(super) async fn look<T: Send + 'static>(&self, with: impl FnOnce(View<'_>) -> T + Send + 'static) -> Option<T> {
+        let viewer = self.viewer.lock().expect("nothing panics holding it").clone()?;
+        tokio::time::timeout(SIGHT_WITHIN, viewer.look(with)).await.ok()?
+    }
+
+    pub(super) async fn resources(&self) -> Option<Resources> {
+        let viewer = self.viewer.lock().expect("nothing panics holding it").clone()?;
+        let mut resources = tokio::time::timeout(SIGHT_WITHIN, viewer.look(Resources::of)).await.ok()??;
+        resources.connection_counts.push(("the listeners", viewer.admitted_connections()));
+        (resources.budgeted_bytes, resources.disks) = (viewer.budgeted_bytes(), self.disks());
+        Some(resources)
+    }
+
+    /// The run is over.
+    pub(super) fn release(&self) {
+        self.disks.lock().expect("nothing panics holding it").clear();
+        self.viewer.lock().expect("nothing panics holding it").take();
+    }
+
+    pub(super) fn bites(&self) -> Bites {
+        self.disks().iter().map(Disk::bites).fold(Bites::default(), Bites::and)
+    }
+
+    pub(super) fn pace(&self) -> &Arc<Pace> {
+        &self.pace
+    }
+
+    /// Lives begun.
+    pub(super) fn lives(&self) -> u64 {
+        self.lives.load(Ordering::Relaxed)
+    }
+
+    /// Counts one life more; returns its number.
+    pub(super) fn next_life(&self) -> u64 {
+        self.lives.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// What the life that has ended left unsynced is at chance's mercy, if power was lost.
+    pub(super) fn crash(&self, power: bool) {
+        self.disks.lock().expect("nothing panics holding it").iter_mut().for_each(|disk| *disk = disk.crash(power));
+    }
+
+    /// Asks the node to stop cleanly, if it still lives this life.
+    pub(super) fn stop(&self, life: u64) {
+        self.stop.send_replace(life);
+    }
+
+    /// Moves the wall clock by so many ms.
+    pub(super) fn jump_clock(&self, by: i64) {
+        self.skew.set_wall(self.wall_ms.fetch_add(by, Ordering::Relaxed) + by);
+    }
+
+    /// Sets the wall clock this far ahead of the true time.
+    pub(super) fn set_wall_offset(&self, ms: i64) {
+        self.jump_clock(ms - self.wall_ms.load(Ordering::Relaxed));
+    }
+
+    /// Its monotonic clock runs faster by so many millionths, from its next start on.
+    pub(super) fn drift(&self, by: i64) {
+        self.drift_ppm.store(by, Ordering::Relaxed);
+    }
+
+    /// One life.
+    async fn live(&self) {
+        let life = self.lives();
+        let outcome = self.serve(life).await;
+        drop(self.tell.send(News::Ended { node: self.number, life, outcome }));
+    }
+
+    async fn serve(&self, life: u64) -> Result<(), String> {
+        self.skew.set_drift(self.drift_ppm.load(Ordering::Relaxed));
+        let world = World {
+            disks: self.disks(),
+            cluster: CLUSTER.to_owned(),
+            clock: Clock::skewed(self.skew.clone()),
+            seed: self.seed.wrapping_add(life),
+            sizes: self.sizes,
+            run_store: Box::new(|store| {
+                tokio::spawn(store);
+                Ok(())
+            }),
+        };
+        let mut stop = self.stop.subscribe();
+        let mut node = Node::start(&self.config, world).await?;
+        *self.viewer.lock().expect("nothing panics holding it") = Some(node.viewer());
+        let stopped = tokio::select! {
+            biased;
+            stopped = node.stopped() => stopped,
+            // What that gives holds a lock, for which a second request to stop would wait for ever.
+            () = async { drop(stop.wait_for(|asked| *asked == life).await) } => {
+                node.stop();
+                node.stopped().await
+            }
+        };
+        match stopped {
+            Stopped::Clean => Ok(()),
+            Stopped::Failed(why) => Err(why),
+        }
+    }
+}
+
+/// Makes the machine, and starts its first life.
+pub(super) fn build(madsim: &Handle, host: &Arc<Host>) -> NodeId {
+    let (name, ip) = (name(host.number), ip(host.number));
+    NetSim::current().add_dns_record(&name, ip);
+    let host = Arc::clone(host);
+    let live = move || {
+        let host = Arc::clone(&host);
+        async move { host.live().await }
+    };
+    madsim.create_node().name(name).ip(ip).init(live).build().id()
+}
+
+fn configure(plan: &Plan, node: u32) -> Config {
+    let mut given = Given::default();
+    let host = name(node);
+    let (clients, quorum) = (format!("PLAINTEXT://{host}:9092"), format!("CONTROLLER://{host}:9093"));
+    let clients = if plan.security().is_some() { format!("{clients},{SASL_LISTENER}://{host}:{SASL_PORT}") } else { clients };
+    let (roles, listeners) = match plan.controllers {
+        0 if plan.nodes == 1 => ("broker,controller", clients),
+        0 => ("broker,controller", format!("{clients},{quorum}")),
+        controllers if node <= controllers => ("controller", quorum),
+        _ => ("broker", clients),
+    };
+    let dirs = LOG_DIRS[..plan.disks as usize].join(",");
+    let own = [("node.id", node.to_string()), ("process.roles", roles.to_owned()), ("log.dirs", dirs), ("listeners", listeners)];
+    let mut of_plan = nodes::properties(plan, node);
+    of_plan.push(("queued.max.request.bytes", REQUEST_MEMORY.to_string()));
+    of_plan.extend(idle_max(plan).map(|limit| ("connections.max.idle.ms", limit.as_millis().to_string())));
+    let of_sasl = plan.security().into_iter().flat_map(|_| sasl_properties());
+    for (key, value) in own.into_iter().chain(of_plan).chain(of_sasl) {
+        given.option(&format!("{key}={value}")).expect("it has an equals sign");
+    }
+    config::read(given).unwrap_or_else(|problems| panic!("properties of ours: {problems:?}")).config
+}
+
+/// Nodes log in to each other too, and renew their sessions during a run.
+fn sasl_properties() -> [(&'static str, String); 8] {
+    let login = r#"org.apache.kafka.common.security.plain.PlainLoginModule required username="node" password="p" user_node="p";"#;
+    [
+        ("listener.security.protocol.map", "CONTROLLER:SASL_PLAINTEXT".to_owned()),
+        ("inter.broker.listener.name", SASL_LISTENER.to_owned()),
+        ("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256".to_owned()),
+        ("sasl.mechanism.controller.protocol", "PLAIN".to_owned()),
+        ("sasl.mechanism.inter.broker.protocol", "PLAIN".to_owned()),
+        ("sasl.jaas.config", login.to_owned()),
+        ("connections.max.reauth.ms", "15000".to_owned()),
+        ("listener.name.sasl_plaintext.scram-sha-256.connections.max.reauth.ms", SESSION.as_millis().to_string()),
+    ]
+}

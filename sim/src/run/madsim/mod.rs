@@ -1,0 +1,518 @@
+//! The second tier: whole nodes (driver, connections, listeners, peer links, store task) and the client driver on madsim's runtime, network and
+//! time, over the same faulty disks, plan, clients and checks as the mesh.
+//!
+//! Decides when the nodes live and what follows from their ends; what a node does is the node's. One thread for each run.
+
+mod faults;
+mod guest;
+mod host;
+mod notes;
+mod observe;
+mod pace;
+mod sight;
+mod sockets;
+mod tier;
+
+pub use crate::compat::faults::madsim::{record, run};
+
+use crate::check::{Oracle, Progress};
+use crate::cluster::mesh::{Counts, Swaps};
+use crate::plan::current::{Plan, Spoilt};
+use crate::plan::{SECOND, nodes};
+use crate::report::outcome::{Ending, Outcome};
+use crate::report::{Recorder, Recording, State};
+use crate::run::injection::{self, Ledger};
+use crate::run::phases::recovery::Recovery;
+use crate::run::phases::{self, CALM, HEALED_AFTER, Patience, REPLICAS_LIMIT};
+use crate::workload::Book;
+use crate::workload::elect::Elect;
+use crate::workload::task::TaskClient;
+use crate::workload::{clients, final_clients};
+use crate::world::actor::BoxedActor;
+use crate::world::actor::ClientId;
+use crate::world::chance::Chance;
+use crate::world::disk::Disk;
+use crate::world::trace::Trace;
+use host::{Host, News};
+use klamm::clock::Clock;
+use klamm::net::weather;
+use klamm::store::MetaProperties;
+use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
+use klamm_core::id::Uuid;
+use klamm_core::rng::{self, Rng};
+use klamm_core::time::Instant;
+use madsim::runtime::{Handle, Runtime};
+use madsim::task::NodeId;
+use pace::Pace;
+use sight::{Sight, Sights};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// How often the runner looks at what the clients have reached.
+const LOOK: u64 = 50_000_000;
+/// Between a kill and the next start, for what is left of the killed life to go.
+const GONE: u64 = 1_000_000;
+/// Of each message, this part is lost once and sent again.
+const PACKET_LOSS: f64 = 0.0005;
+
+/// The trace, which clients, disk and runner write together.
+pub(super) type SharedTrace = Arc<Mutex<Log>>;
+
+/// The trace, and counts of what is in it.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    trace: Trace,
+    counts: Counts,
+}
+
+/// Runs a plan, and records lives, faults and what clients did. The calling thread should be a fresh one: what libraries keep in it would
+/// leak into the run.
+#[must_use]
+pub fn run_plan(plan: Plan, recorder: &Recorder) -> Outcome {
+    let recorder = recorder.clone();
+    let plan = plan.of_whole_nodes();
+    let mut config = madsim::Config::default();
+    config.net.send_latency = Duration::from_nanos(plan.delay.0)..Duration::from_nanos(plan.delay.1);
+    config.net.packet_loss_rate = PACKET_LOSS;
+    let runtime = Runtime::with_seed_and_config(plan.seed, config);
+    // With high latency, a small window would limit the bandwidth so that followers fall behind.
+    weather::set_window(if plan.delay.1 > 1_000_000 { 256 << 10 } else { 4 << 10 });
+    let notes = notes::Notes::default();
+    let _guard = tracing::subscriber::set_default(notes.clone());
+    let outcome = runtime.block_on(async move {
+        let mut runner = Runner::new(plan, &notes, recorder).await;
+        Box::pin(runner.run_phases()).await;
+        let release = runner.release();
+        let outcome = runner.judge(&notes);
+        release.await;
+        outcome
+    });
+    observe::stop();
+    weather::stop_tearing();
+    outcome
+}
+
+/// Something the runner set for later.
+#[derive(Clone, Copy, Debug)]
+enum Alarm {
+    Inject(usize),
+    Start(u32),
+    /// A node stops, and stays down for so long.
+    Restart(u32, u64),
+    /// The same, just after it has started.
+    Recall(u32, u64),
+    Resume(NodeId),
+    /// What one machine sends reaches the other again.
+    Mend(Party, Party),
+    Unslow(u32),
+    Empty(u32),
+    /// A node's second disk works again.
+    Repair(u32),
+}
+
+/// How a node's process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    /// By itself.
+    Exit,
+    Crash,
+    PowerLoss,
+}
+
+impl End {
+    fn of_crash(power: bool) -> Self {
+        if power { Self::PowerLoss } else { Self::Crash }
+    }
+}
+
+/// A machine, and its address.
+#[derive(Clone, Copy, Debug)]
+struct Party {
+    machine: NodeId,
+    ip: IpAddr,
+}
+
+struct Runner {
+    plan: Plan,
+    madsim: Handle,
+    clock: Clock,
+    log: SharedTrace,
+    news: mpsc::UnboundedReceiver<News>,
+    /// By node.
+    states: SortedMap<u32, NodeState>,
+    clients: SortedMap<ClientId, Party>,
+    book: Book,
+    /// What producers that are not idempotent do: judged by the broker's own invariants only.
+    side: Book,
+    alarms: BTreeMap<(u64, u64), Alarm>,
+    next_alarm: u64,
+    /// What the next node that starts is to find spoilt.
+    at_start: Vec<(Spoilt, u64)>,
+    /// Connections that were reset.
+    torn: u64,
+    violations: Vec<String>,
+    is_healed: bool,
+    chance: Chance,
+    rng: Rng,
+    /// Decides of what kind cuts are.
+    cuts: Rng,
+    /// Keeps what happens, if anybody wants a report.
+    recorder: Recorder,
+}
+
+/// What the runner keeps of one node.
+struct NodeState {
+    host: Arc<Host>,
+    machine: NodeId,
+    /// The life that is under way.
+    alive: Option<u64>,
+    /// How long the node stays down when it goes down next.
+    down: u64,
+    /// How often it has lost all its disks.
+    formats: u32,
+    /// And its second one alone.
+    second_disks: u32,
+    ledger: Ledger,
+}
+
+impl Runner {
+    async fn new(plan: Plan, notes: &notes::Notes, recorder: Recorder) -> Self {
+        let (clock, log) = (Clock::new(), SharedTrace::default());
+        notes.begin(clock.clone());
+        let (tell, news) = mpsc::unbounded_channel();
+        let mut runner = Self {
+            madsim: Handle::current(),
+            clock,
+            log,
+            news,
+            states: SortedMap::new(),
+            clients: SortedMap::new(),
+            book: Book::default(),
+            side: Book::default(),
+            alarms: BTreeMap::new(),
+            next_alarm: 0,
+            at_start: Vec::new(),
+            torn: 0,
+            violations: Vec::new(),
+            is_healed: false,
+            chance: Chance::of_seed(plan.seed),
+            rng: rng::stream(plan.seed, "runner"),
+            cuts: rng::stream(plan.seed, "cuts"),
+            recorder,
+            plan,
+        };
+        runner.recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
+        let mut oracle = Oracle::new(nodes::first_voters(&runner.plan), runner.plan.durability);
+        oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
+        oracle.follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
+        runner.plan.nodes().for_each(|node| oracle.formatted(node, nodes::directory(node)));
+        observe::start(oracle, runner.clock.clone(), Swaps::of_plan(&runner.plan, runner.chance.clone()));
+        for node in runner.plan.nodes() {
+            let state = runner.start_node(node, &tell).await;
+            notes.know(state.machine, node);
+            runner.states.insert(node, state);
+            runner.note(node, "start", 1);
+            runner.turns(node, State::Up, "starts");
+        }
+        let initial = clients::initial(&runner.plan, &runner.addresses(), &runner.book, &runner.side, &Chance::of_seed(runner.plan.seed));
+        initial.into_iter().for_each(|(id, actor)| runner.add_client(id, actor));
+        for at in 0..runner.plan.faults.len() {
+            runner.alarm(runner.plan.faults[at].0, Alarm::Inject(at));
+        }
+        runner
+    }
+
+    /// Makes a node on a disk that was just formatted, and starts it.
+    async fn start_node(&self, node: u32, tell: &mpsc::UnboundedSender<News>) -> NodeState {
+        let pace = Arc::new(Pace::new(node, Chance::of_seed(self.plan.seed), self.clock.clone(), self.log.clone(), tell.clone()));
+        let disks = self.formatted(node, &pace, (0..).zip(nodes::directories(&self.plan, node, 0, 0))).await;
+        self.book.borrow_mut().disks.insert(nodes::owner(node).node, nodes::directory(node));
+        let host = Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()));
+        observe::add_node(node, host.clone());
+        let machine = host::build(&self.madsim, &host);
+        NodeState { host, machine, alive: Some(1), down: 0, formats: 0, second_disks: 0, ledger: Ledger::default() }
+    }
+
+    /// New disks of a node, by their numbers and the ids of their directories. Only its very first one names voters.
+    async fn formatted(&self, node: u32, pace: &Arc<Pace>, directories: impl Iterator<Item = (u32, Uuid)>) -> Vec<Disk> {
+        let mut disks = Vec::new();
+        for (number, directory) in directories {
+            let disk = Disk::new(Chance::of_seed(self.plan.seed), node, number, pace.clone());
+            if let Some(bytes) = nodes::first_checkpoint(&self.plan, node).filter(|_| directory == nodes::directory(node)) {
+                klamm::store::put_checkpoint(&disk, bytes).await.expect("an empty disk without faults");
+            }
+            klamm::store::format(&disk, &MetaProperties { directory, ..nodes::meta(node) }).await.expect("an empty disk without faults");
+            disks.push(disk);
+        }
+        disks
+    }
+
+    async fn sights(&self) -> Sights {
+        let mut sights = Sights::default();
+        for (node, state) in &self.states {
+            sights.0.extend(state.host.look(Sight::of).await.map(|sight| (nodes::owner(*node).node, sight)));
+        }
+        sights
+    }
+
+    fn add_client(&mut self, id: ClientId, actor: BoxedActor) {
+        let client = guest::build(&self.madsim, id, actor, &self.clock, &self.log);
+        self.clients.insert(id, client);
+    }
+
+    /// Where clients find the nodes.
+    fn addresses(&self) -> Vec<Address> {
+        self.plan.brokers().map(host::address).collect()
+    }
+
+    fn state(&mut self, node: u32) -> &mut NodeState {
+        self.states.get_mut(&node).expect("a node of this run")
+    }
+
+    fn now(&self) -> u64 {
+        self.clock.now().at.0
+    }
+
+    fn alarm(&mut self, at: u64, alarm: Alarm) {
+        self.alarms.insert((at, self.next_alarm), alarm);
+        self.next_alarm += 1;
+    }
+
+    fn note(&self, node: u32, kind: &str, what: u64) {
+        self.log.lock().expect("nothing panics holding it").trace.note(self.now(), node, kind, &what);
+    }
+
+    /// A node does something else: for the report.
+    fn turns(&self, node: u32, state: State, why: &str) {
+        self.recorder.keep(|recording| recording.turn(self.now(), node, state, why));
+    }
+
+    // --- phases ---------------------------------------------------------------------------------------------------------------------------
+
+    /// Returns `None` at the first violation, because what follows from it says nothing.
+    async fn run_phases(&mut self) -> Option<()> {
+        let is_clean = |runner: &Self| runner.violations.is_empty().then_some(());
+        self.load().await;
+        is_clean(self)?;
+        self.heal().await;
+        self.calm().await;
+        is_clean(self)?;
+        let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
+        let mut recovery = Recovery { plan, book, side, addresses: self.addresses(), is_stranded: false, tier: self };
+        recovery.drain().await?;
+        recovery.read_all().await?;
+        recovery.settle_groups().await?;
+        recovery.settle_replicas().await?;
+        recovery.compare_files().await?;
+        let (plan, book) = (self.plan.clone(), self.book.clone());
+        phases::idle::run(self, &plan, &book).await;
+        is_clean(self)
+    }
+
+    async fn load(&mut self) {
+        let until = self.plan.load;
+        while self.step(until).await {}
+    }
+
+    async fn calm(&mut self) {
+        phases::calm([&self.book, &self.side], u64::MAX);
+        let healed = self.now() + HEALED_AFTER;
+        while self.step(healed).await {}
+        // Until what was lost or given up is filled anew, fewer may be in sync than a topic asks for.
+        if self.states.values().any(|state| state.host.bites().rotten > 0 || state.has_lost_a_disk()) {
+            self.await_re_replication().await;
+        }
+        let healed = self.now();
+        phases::calm([&self.book, &self.side], healed);
+        while self.step(healed + CALM).await {}
+    }
+
+    async fn await_re_replication(&mut self) {
+        let Some((id, actor)) = final_clients::whole(&self.plan, &self.addresses(), &self.book) else { return };
+        self.add_client(ClientId(id.0 + 1), actor);
+        let (mut patience, mut progress) = (Patience::new(self.now(), REPLICAS_LIMIT), Progress::towards(self.sights().await.ends()));
+        let full_speed_until = self.now() + phases::FULL_SPEED;
+        while self.violations.is_empty() && !self.book.borrow().missing.is_empty() {
+            let (sights, now) = (self.sights().await, self.now());
+            if now >= patience.until(now, progress.look(sights.ends())) {
+                break;
+            }
+            if now > full_speed_until {
+                phases::rest([&self.book, &self.side], Duration::from_secs(1));
+                self.elect(&sights);
+            }
+            while !self.book.borrow().missing.is_empty() && self.step(now + SECOND).await {}
+        }
+        phases::rest([&self.book, &self.side], Duration::ZERO);
+        let missing = std::mem::take(&mut self.book.borrow_mut().missing);
+        self.violations.extend(missing.into_iter().map(|what| format!("liveness: long after all faults ended, {what}")));
+    }
+
+    /// An operator has leaders elected where a lost disk has left nobody, and nothing to lose.
+    fn elect(&mut self, sights: &Sights) {
+        let (operator, stillborn) = (ClientId(462), sights.stillborn());
+        if !stillborn.is_empty() && !self.clients.contains_key(&operator) {
+            self.add_client(operator, Box::new(TaskClient::new(self.addresses(), Elect::new(stillborn))));
+        }
+    }
+
+    /// Goes on until something has happened; false when `limit` is reached, or a violation ends the run.
+    async fn step(&mut self, limit: u64) -> bool {
+        let due = self.alarms.first_key_value().map_or(limit, |((at, _), _)| *at);
+        let until = due.min(limit).min(self.now() + LOOK);
+        tokio::select! {
+            biased;
+            Some(news) = self.news.recv() => self.hear(news),
+            () = self.clock.sleep_until(Instant(until)) => {}
+        }
+        let now = self.now();
+        self.recorder.keep(|recording| recording.hear(now));
+        while let Some(entry) = self.alarms.first_entry()
+            && entry.key().0 <= now
+        {
+            let alarm = entry.remove();
+            self.ring(alarm).await;
+        }
+        for state in self.states.values_mut() {
+            state.ledger.count(state.host.bites());
+        }
+        self.violations.extend(observe::oracle(Oracle::found));
+        [&self.book, &self.side].into_iter().for_each(|book| self.violations.append(&mut book.borrow_mut().violations));
+        self.violations.is_empty() && now < limit
+    }
+
+    async fn ring(&mut self, alarm: Alarm) {
+        match alarm {
+            Alarm::Inject(at) => self.inject(at).await,
+            Alarm::Start(node) => self.start(node),
+            Alarm::Restart(node, down) => drop(self.state(node).restart(down)),
+            Alarm::Recall(node, down) => {
+                if self.state(node).restart(down) {
+                    self.state(node).ledger.bit("recall");
+                }
+            }
+            Alarm::Resume(machine) => self.madsim.resume(machine),
+            Alarm::Mend(one, other) => Self::mend(one, other),
+            Alarm::Unslow(node) => self.states[&node].host.pace().slow_down(1.0),
+            Alarm::Empty(node) => {
+                let state = self.state(node);
+                state.ledger.is_filled = false;
+                state.host.disks().iter().for_each(|disk| disk.faults(crate::world::disk::Faults::make_room));
+            }
+            Alarm::Repair(node) => self.states[&node].host.disks()[1].faults(|faults| faults.broken = false),
+        }
+    }
+
+    // --- the nodes' lives -----------------------------------------------------------------------------------------------------------------
+
+    fn start(&mut self, node: u32) {
+        let (spoils, bounds) = (std::mem::take(&mut self.at_start), injection::SpoilBounds::of(&self.plan, node));
+        let state = self.state(node);
+        for (what, pick) in spoils {
+            if injection::spoil(&state.host.disks(), what, pick, bounds) {
+                state.ledger.bit("spoil");
+            }
+        }
+        assert!(state.alive.is_none(), "a node that is up is not started");
+        // A second directory that has no space to replay its journal stays offline until the operator restarts the node.
+        state.ledger.wants_restart |= state.ledger.is_filled && state.host.disks().len() > 1;
+        let (life, machine) = (state.host.next_life(), state.machine);
+        state.alive = Some(life);
+        self.note(node, "start", life);
+        self.turns(node, State::Up, "starts");
+        weather::lighten(host::ip(node));
+        self.madsim.restart(machine);
+        if !self.is_healed {
+            self.inject_after_restart(node);
+        }
+    }
+
+    /// Ends a node's life, if it has not ended already.
+    fn go_down(&mut self, node: u32, end: End) {
+        let (state, power) = (self.state(node), end == End::PowerLoss);
+        if state.alive.take().is_none() {
+            return;
+        }
+        observe::oracle(|oracle| oracle.on_exit(node));
+        if end != End::Exit {
+            observe::on_crash(node);
+        }
+        if power {
+            observe::oracle(|oracle| oracle.without_power(node));
+        }
+        state.host.pace().disarm();
+        if power {
+            weather::darken(host::ip(node));
+        }
+        let (machine, down) = (state.machine, state.down.max(GONE));
+        // Closes its sockets too, of whichever death it died.
+        self.madsim.kill(machine);
+        self.states[&node].host.crash(power);
+        self.note(node, "down", u64::from(power));
+        self.turns(node, State::Down, if power { "lost power" } else { "process exited" });
+        let at = self.now() + down;
+        self.alarm(at, Alarm::Start(node));
+    }
+
+    fn hear(&mut self, news: News) {
+        match news {
+            News::Crashed { node, power } => self.go_down(node, End::of_crash(power)),
+            News::Ended { node, life, .. } if self.states[&node].alive != Some(life) => {}
+            News::Ended { node, outcome: Ok(()), .. } => self.go_down(node, End::Exit),
+            News::Ended { node, outcome: Err(why), .. } => {
+                let state = self.state(node);
+                let (bites, is_restored) = (state.host.bites(), injection::restore_state_file(&state.host.disks()[0], &why));
+                match if is_restored { Ok(false) } else { state.ledger.halted(&why, bites) } {
+                    Ok(power) => {
+                        state.down = injection::HALTED_DOWN;
+                        self.go_down(node, if power { End::PowerLoss } else { End::Exit });
+                    }
+                    Err(violation) => self.violations.push(format!("node {node}: {violation}")),
+                }
+            }
+        }
+    }
+
+    // --- the end --------------------------------------------------------------------------------------------------------------------------
+
+    /// Frees the memory of all machines, when it is awaited. madsim leaks the tasks that are alive when its runtime ends.
+    fn release(&self) -> impl Future<Output = ()> + use<> {
+        let machines: Vec<NodeId> = self.states.values().map(|it| it.machine).chain(self.clients.values().map(|it| it.machine)).collect();
+        let hosts: Vec<Arc<Host>> = self.states.values().map(|state| state.host.clone()).collect();
+        async move {
+            machines.into_iter().for_each(|machine| Handle::current().kill(machine));
+            tokio::time::sleep(Duration::from_nanos(GONE)).await;
+            hosts.iter().for_each(|host| host.release());
+        }
+    }
+
+    fn judge(self, notes: &notes::Notes) -> Outcome {
+        let virtual_ns = self.now();
+        let log = std::mem::take(&mut *self.log.lock().expect("nothing panics holding it"));
+        let crashes = self.states.values().map(|state| state.host.lives() - 1).sum();
+        let may_lose_unsynced = self.plan.nodes > 1 || self.states.values().any(|state| state.host.bites().has_lost());
+        let counts = Counts { resets: self.torn, crashes, ..log.counts };
+        self.recorder.keep(Recording::keep_histories);
+        let book = std::mem::take(&mut *self.book.borrow_mut());
+        let side = std::mem::take(&mut *self.side.borrow_mut());
+        Outcome::of(Ending {
+            seed: self.plan.seed,
+            violations: self.violations,
+            book,
+            side,
+            may_lose_unsynced,
+            is_unread: false,
+            restarts: Default::default(),
+            trace: log.trace,
+            virtual_ns,
+            failover_ns: None,
+            counts,
+            faults: injection::totals(self.states.into_values().map(|state| state.ledger)),
+            notes: notes.take(),
+        })
+    }
+}

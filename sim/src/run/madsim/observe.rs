@@ -1,0 +1,132 @@
+//! Shows the oracle what the production drivers of a run do, and triggers the `swap` and `delay-message` faults.
+//! Nodes and clients run on the runner's thread.
+
+use super::host::{self, Host};
+use crate::check::Oracle;
+use crate::cluster::delays::{Delays, Sent};
+use crate::cluster::mesh::Swaps;
+use klamm::clock::Clock;
+use klamm::net::weather::{self, Message};
+use klamm::observer::{self, Activity};
+use klamm_core::broker::{Effect, Input, View};
+use klamm_core::collections::SortedMap;
+use klamm_core::id::LogId;
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+struct Observed {
+    oracle: Oracle,
+    clock: Clock,
+    nodes: SortedMap<u32, Node>,
+    swaps: Option<Swaps>,
+    /// How often `swaps` has struck.
+    swapped: u64,
+    delays: Delays,
+}
+
+struct Node {
+    host: Arc<Host>,
+    /// The last life that the oracle has seen.
+    life: u64,
+    broker_epoch: Option<i64>,
+    /// The driver's entries for connections.
+    connections: usize,
+    /// The log whose compaction has completed with the current input.
+    compacted: Option<LogId>,
+}
+
+thread_local! {
+    static OBSERVED: RefCell<Option<Observed>> = const { RefCell::new(None) };
+}
+
+fn observed<T>(with: impl FnOnce(&mut Observed) -> T) -> T {
+    OBSERVED.with_borrow_mut(|observed| with(observed.as_mut().expect("a run is being observed")))
+}
+
+pub(super) fn start(oracle: Oracle, clock: Clock, swaps: Option<Swaps>) {
+    OBSERVED.set(Some(Observed { oracle, clock, nodes: SortedMap::new(), swaps, swapped: 0, delays: Delays::default() }));
+    weather::set_message_delay(|message| OBSERVED.with_borrow_mut(|observed| observed.as_mut()?.delay(message)));
+    observer::install(Some(Box::new(|view, step| observed(|observed| observed.on_step(view, step)))));
+}
+
+pub(super) fn stop() {
+    observer::install(None);
+    OBSERVED.set(None);
+}
+
+/// Returns how many there were.
+pub(super) fn stop_swaps() -> u64 {
+    observed(|observed| observed.swaps.take().map_or(0, |_| observed.swapped))
+}
+
+pub(super) fn delays<T>(with: impl FnOnce(&mut Delays) -> T) -> T {
+    observed(|observed| with(&mut observed.delays))
+}
+
+pub(super) fn add_node(node: u32, host: Arc<Host>) {
+    observed(|observed| observed.nodes.insert(node, Node { host, life: 0, broker_epoch: None, connections: 0, compacted: None }));
+}
+
+/// The oracle, at the current time.
+pub(super) fn oracle<T>(with: impl FnOnce(&mut Oracle) -> T) -> T {
+    observed(|observed| {
+        observed.oracle.advance(observed.clock.now().at.0);
+        with(&mut observed.oracle)
+    })
+}
+
+/// A node's process has ended without a clean shutdown.
+pub(super) fn on_crash(node: u32) {
+    observed(|observed| observed.oracle.on_crash(node, observed.nodes.get_mut(&node).and_then(|known| known.broker_epoch.take())));
+}
+
+pub(super) fn driver_connections(node: u32) -> usize {
+    observed(|observed| observed.nodes[&node].connections)
+}
+
+impl Observed {
+    fn delay(&mut self, Message { api, is_response, client, server, .. }: Message) -> Option<Duration> {
+        let node_at = |ip| self.nodes.keys().copied().find(|node| host::ip(*node) == ip);
+        let (now, sent) = (self.clock.now().at.0, Sent { api, is_response, caller: node_at(client), server: node_at(server)? });
+        self.delays.hold(now, sent, &mut self.oracle).map(|until| Duration::from_nanos(until - now))
+    }
+
+    fn on_step(&mut self, view: View<'_>, step: Activity<'_>) {
+        let (node, oracle) = (view.id().0.cast_unsigned(), &mut self.oracle);
+        let known = self.nodes.get_mut(&node).expect("a node of this run");
+        let life = known.host.lives();
+        oracle.advance(self.clock.now().at.0);
+        if std::mem::replace(&mut known.life, life) != life {
+            oracle.opened(node, &known.host.disks()[0]);
+        }
+        match step {
+            Activity::Recovered(recovered) => oracle.on_recovered(node, &known.host.disks(), recovered),
+            Activity::Input(Input::Stored { ticket, outcome }) => {
+                oracle.on_store_result(node, &known.host.disks(), *ticket, outcome);
+                oracle.stored(node, *ticket, outcome.is_ok());
+                let disks = known.host.disks();
+                oracle.see_epochs(node, *ticket, outcome.is_ok(), &disks);
+                known.compacted = oracle.cleaned(node, *ticket);
+            }
+            Activity::Input(input) => oracle.input(node, input),
+            Activity::Effect(effect) => {
+                oracle.on_effect(node, life, view, effect);
+                if let Effect::Store { op, .. } = effect
+                    && let Some((after, power)) = self.swaps.as_ref().and_then(|swaps| swaps.crashes_in(node, op))
+                {
+                    known.host.pace().arm(after, madsim::plugin::node(), power);
+                    self.swapped += 1;
+                }
+            }
+            Activity::Settled { connections } => {
+                (known.connections, known.broker_epoch) = (connections, view.broker_epoch());
+                oracle.look(node, life, view);
+                if let Some(log) = known.compacted.take() {
+                    oracle.compare_files(node, view, &known.host.disks(), Some(log));
+                }
+            }
+            _ => {}
+        }
+    }
+}

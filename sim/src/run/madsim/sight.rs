@@ -1,0 +1,98 @@
+//! A look into whole nodes, by the way that their metrics take: what the cluster can spare, and how far replicas have come. Checks nothing.
+
+use crate::check::is_at_hand;
+use crate::world::disk::Disk;
+use klamm_core::broker::View;
+use klamm_core::collections::SortedMap;
+use klamm_core::controller::Image;
+use klamm_core::controller::image::Partition as Decided;
+use klamm_core::id::{BrokerId, DirId, Offset, PartitionIndex, Uuid};
+use klamm_core::partition::{Partition, PartitionId};
+use klamm_core::quorum::{Replica, Voter};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What one node shows.
+pub(super) struct Sight {
+    incarnation: Uuid,
+    applied: Offset,
+    image: Image,
+    voters: BTreeSet<Replica>,
+    /// Of the logs that are open.
+    ends: SortedMap<PartitionId, Offset>,
+    on_second_disk: BTreeSet<PartitionId>,
+}
+
+impl Sight {
+    pub(super) fn of(view: View<'_>) -> Self {
+        let end = |partition: &Partition| Some((partition.id, partition.open_log()?.end()));
+        Self {
+            incarnation: view.incarnation(),
+            applied: view.applied(),
+            image: view.image().clone(),
+            voters: view.quorum_voters().iter().flat_map(|voters| voters.iter().map(Voter::replica)).collect(),
+            ends: view.partitions().filter_map(end).collect(),
+            on_second_disk: view.held_in(DirId(1)).collect(),
+        }
+    }
+}
+
+/// What the nodes show that run.
+#[derive(Default)]
+pub(super) struct Sights(pub(super) SortedMap<BrokerId, Sight>);
+
+impl Sights {
+    /// The replicas that a node has on `disk`, its second. One that is still starting has neither opened their logs nor applied `image`.
+    pub(super) fn on_second_disk(&self, node: BrokerId, disk: &Disk, image: &Image) -> BTreeSet<PartitionId> {
+        let Some(sight) = self.0.get(&node) else { return BTreeSet::new() };
+        let files = disk.files();
+        let has_folder = |folder: String| files.iter().any(|(path, _)| path.starts_with(&folder));
+        let unopened = partitions(image).filter(|(_, id, _)| !sight.ends.contains_key(id));
+        let found = unopened.filter(|(topic, id, _)| has_folder(format!("{topic}-{}/", id.index)));
+        found.map(|(_, id, _)| id).chain(sight.on_second_disk.iter().copied()).collect()
+    }
+
+    /// Where the log of each replica ends.
+    pub(super) fn ends(&self) -> impl Iterator<Item = (PartitionId, BrokerId, Offset)> {
+        self.0.iter().flat_map(|(node, sight)| sight.ends.iter().map(|(id, end)| (*id, *node, *end)))
+    }
+
+    /// Whether each partition on that node has another member of ISR or ELR, whose log is open, and of whose present life the controller knows.
+    pub(super) fn can_spare(&self, node: BrokerId) -> bool {
+        let Some(image) = self.newest() else { return false };
+        let keeps = |id, decided: &Decided, member: &BrokerId| {
+            let Some((sight, known)) = self.0.get(member).zip(image.brokers().get(member)) else { return false };
+            let is_there = sight.incarnation == known.incarnation && sight.ends.contains_key(&id) && is_at_hand(image, decided, *member);
+            *member != node && is_there && !decided.removing.contains(member)
+        };
+        let mut held = partitions(image).filter(|(_, _, decided)| decided.replicas.contains(&node));
+        held.all(|(_, id, decided)| decided.isr.iter().chain(&decided.elr).any(|member| keeps(id, decided, member)))
+    }
+
+    /// Whether that node is one of three voters or more, whom all know, who are committed, and who have the `disks` with which they vote.
+    pub(super) fn can_spare_voter(&self, node: BrokerId, disks: &BTreeMap<BrokerId, Uuid>) -> bool {
+        let Some(Sight { voters, .. }) = self.0.get(&node) else { return false };
+        let is_committed = self.0.values().any(|sight| sight.ends.get(&View::METADATA) == Some(&sight.applied));
+        let are_known = is_committed && self.0.values().all(|sight| sight.voters == *voters);
+        let have_disks = voters.iter().all(|(id, disk)| disks.get(id) == Some(disk));
+        are_known && have_disks && voters.len() >= 3 && voters.iter().any(|(id, _)| *id == node)
+    }
+
+    /// Partitions that nobody may lead until an operator says who, and of which no replica holds anything: a topic was made while its only live replica
+    /// had just died with its disk.
+    pub(super) fn stillborn(&self) -> Vec<(String, PartitionIndex)> {
+        let is_stranded = |p: &Decided| p.isr.is_empty() && p.elr.is_empty() && p.last_known_elr.is_empty();
+        let is_empty = |id| self.ends().all(|(of, _, end)| of != id || end == Offset::ZERO);
+        let all = self.newest().into_iter().flat_map(partitions);
+        all.filter(|(_, id, decided)| is_stranded(decided) && is_empty(*id)).map(|(topic, id, _)| (topic.to_owned(), id.index)).collect()
+    }
+
+    fn newest(&self) -> Option<&Image> {
+        self.0.values().max_by_key(|sight| sight.applied).map(|sight| &sight.image)
+    }
+}
+
+fn partitions(image: &Image) -> impl Iterator<Item = (&str, PartitionId, &Decided)> {
+    image.topics().flat_map(|topic| {
+        topic.partitions.iter().map(|(index, decided)| (&*topic.name, PartitionId { topic: topic.id, index: *index }, decided))
+    })
+}

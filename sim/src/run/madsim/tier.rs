@@ -1,0 +1,139 @@
+//! The idle phases on whole nodes.
+
+use super::{End, Runner, host, observe, sockets};
+use crate::check::Oracle;
+use crate::check::at_rest::Resources;
+use crate::plan::SECOND;
+use crate::run::phases::idle::{Disruption, Exit, Tier};
+use crate::world::actor::{Actor, ClientId};
+use crate::world::disk::Disk;
+use crate::world::health::Outage;
+use klamm::net::weather::{self, Barrier};
+use klamm_core::broker::View;
+use klamm_core::id::BrokerId;
+use std::time::Duration;
+
+/// The victim stays away for longer than the run lasts.
+const FOR_GOOD: u64 = 1_000 * SECOND;
+/// A broker that restarts is unfenced within this.
+const COMING_BACK: u64 = 20 * SECOND;
+
+impl Tier for Runner {
+    const HAS_DRIVER: bool = true;
+
+    fn now(&self) -> u64 {
+        Self::now(self)
+    }
+
+    fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T {
+        observe::oracle(with)
+    }
+
+    async fn inspect<T: Send + 'static>(&mut self, node: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T> {
+        let host = &self.states[&node].host;
+        let disks = host.disks();
+        host.look(move |view| observe::oracle(|oracle| with(oracle, view, &disks))).await
+    }
+
+    async fn step(&mut self, limit: u64) -> bool {
+        Self::step(self, limit).await
+    }
+
+    fn has_failed(&self) -> bool {
+        !self.violations.is_empty()
+    }
+
+    async fn run_until(&mut self, time: u64) -> bool {
+        while self.step(time).await {}
+        self.violations.is_empty()
+    }
+
+    fn report(&mut self, violation: String) {
+        self.violations.push(violation);
+    }
+
+    fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {
+        Self::add_client(self, id, actor);
+    }
+
+    fn remove_clients(&mut self, which: fn(ClientId) -> bool) {
+        self.clients.extract_if(.., |id, _| which(*id)).for_each(|(_, client)| self.madsim.kill(client.machine));
+    }
+
+    fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64) {
+        let until = self.now() + lasts;
+        match disruption {
+            Disruption::Down(exit) => Tier::restart(self, node, exit, lasts),
+            Disruption::Pause => self.pause(self.party(node).machine, until),
+            Disruption::Cut { other, refuses } => {
+                for (from, to) in [(node, other), (other, node)] {
+                    self.hold(self.party(from), self.party(to), if refuses { Barrier::Refuses } else { Barrier::Swallows }, until);
+                }
+            }
+            Disruption::SlowLink { other, by } => {
+                for (from, to) in [(node, other), (other, node)] {
+                    weather::slow_down(self.party(to).machine, host::ip(from), Duration::from_nanos(by), Duration::from_nanos(lasts));
+                }
+            }
+        }
+    }
+
+    fn set_wall_offset(&mut self, ms: i64) {
+        self.states.values().for_each(|state| state.host.set_wall_offset(ms));
+    }
+
+    async fn misuse_sockets(&mut self, node: u32) {
+        let client = sockets::start(&self.madsim, &self.plan, host::ip(node));
+        while !client.is_finished() && self.run_until(self.now() + SECOND / 10).await {}
+        if self.violations.is_empty() {
+            self.violations
+                .extend(client.await.expect("the client is not killed").err().map(|what| format!("sockets: node {node}: {what}")));
+        }
+    }
+
+    async fn resources(&mut self, node: u32) -> Option<Resources> {
+        let mut resources = self.states[&node].host.resources().await?;
+        resources.connection_counts.push(("the driver", observe::driver_connections(node)));
+        Some(resources)
+    }
+
+    fn restart(&mut self, node: u32, exit: Exit, down: u64) {
+        self.state(node).down = down;
+        match exit {
+            Exit::Shutdown => _ = self.state(node).restart(down),
+            Exit::Crash => self.go_down(node, End::Crash),
+            Exit::PowerLoss => self.go_down(node, End::PowerLoss),
+        }
+    }
+
+    async fn prepare(&mut self, outage: Outage) -> bool {
+        let Outage::CrashWhileJoining(victim) = outage else { return true };
+        let id = BrokerId(victim.cast_signed());
+        let active_epoch = || observe::oracle(|oracle| oracle.image().brokers().get(&id).filter(|it| it.is_active()).map(|it| it.epoch));
+        let (before, limit) = (active_epoch(), self.now() + COMING_BACK);
+        self.state(victim).restart(SECOND / 10);
+        // Leaders add it to their ISRs as soon as it is unfenced.
+        while active_epoch() <= before {
+            if self.now() > limit || !self.run_until(self.now() + SECOND / 200).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn inject(&mut self, outage: Outage) {
+        let until = self.now() + FOR_GOOD;
+        let (one, others) = match outage {
+            Outage::Cut(one, other) => (one, vec![other]),
+            Outage::Isolation(victim) => (victim, self.plan.nodes().filter(|node| *node != victim).collect()),
+            Outage::Pause(victim) => return self.pause(self.party(victim).machine, until),
+            Outage::Crash(victim) | Outage::CrashWhileJoining(victim) | Outage::PowerLoss(victim) => {
+                self.state(victim).down = FOR_GOOD;
+                return self.go_down(victim, if outage == Outage::PowerLoss(victim) { End::PowerLoss } else { End::Crash });
+            }
+        };
+        for (from, to) in others.into_iter().flat_map(|other| [(one, other), (other, one)]) {
+            self.hold(self.party(from), self.party(to), Barrier::Swallows, until);
+        }
+    }
+}

@@ -1,0 +1,398 @@
+//! Injects the plan's faults into the mesh, and counts those that take effect.
+
+use super::{Alarm, NodeState, Runner, formatted, with_second};
+use crate::cluster::mesh::{Garble, TriggeredCrash};
+use crate::plan::current::Fault;
+use crate::plan::{NODE, SECOND, nodes};
+use crate::random::Random as _;
+use crate::run::injection::{self, ROLLING_PAUSE, Relay};
+use crate::world::chance::Matter;
+use crate::world::disk::Bites;
+use klamm_core::config::Durability;
+use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::id::{DirId, Offset};
+
+impl Runner {
+    pub(super) fn inject(&mut self, at: usize) {
+        let (time, fault) = self.plan.faults[at];
+        (self.fault_time, self.rng) = (time, self.chance.rng(Matter::Strike { at: time }));
+        let now = self.mesh.now();
+        let node = if let Fault::Rot { node, .. } = fault { node } else { self.some_node() };
+        // The metadata of the active controller is never old.
+        let is_exempt = matches!(fault, Fault::Laggards { .. }) && self.active_controller() == Some(node);
+        let node = if is_exempt { self.another(node) } else { node };
+        self.state(node).ledger.planned(fault.name());
+        if self.healed {
+            return;
+        }
+        self.mesh.befell(node, format!("fault {}", fault.words()));
+        self.mesh.oracle().health().on_fault(now, node, fault);
+        let until = now + fault.lasts().unwrap_or(0);
+        self.recorder.keep(|recording| recording.band((now, until), (node, None), fault.name(), fault.words()));
+        let up = self.mesh.node(node).broker().is_some();
+        let client = self.some_client();
+        match fault {
+            Fault::Kill { after, down } | Fault::PowerLoss { after, down } if up => {
+                self.state(node).down = down;
+                self.mesh.crash_after(node, after, matches!(fault, Fault::PowerLoss { .. }));
+                self.state(node).ledger.bit(fault.name());
+            }
+            // While it recovers there are no effects to count: it dies at once.
+            Fault::Kill { down, .. } | Fault::PowerLoss { down, .. } => {
+                self.state(node).down = down;
+                self.mesh.crash(node, matches!(fault, Fault::PowerLoss { .. }));
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::Restart { down } if up => {
+                self.state(node).down = down;
+                self.mesh.stop(node);
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::Restart { .. } => {}
+            Fault::Pause(lasts) => {
+                self.mesh.pause(node, now + lasts);
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::PauseClient(lasts) => {
+                self.mesh.pause_client(client, now + lasts);
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::Cut(lasts) => {
+                match self.some_other(node) {
+                    Some(other) => self.mesh.cut_nodes(node, other, now + lasts),
+                    None => self.mesh.cut(client, node, now + lasts),
+                }
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::Reset(count) => {
+                let before = self.mesh.counts().resets;
+                (0..count).for_each(|_| self.mesh.reset_one(&mut self.rng));
+                if self.mesh.counts().resets > before {
+                    self.state(node).ledger.bit(fault.name());
+                }
+            }
+            Fault::SlowDisk { factor, lasts } => {
+                self.mesh.node(node).pace().slow_down(f64::from(factor));
+                self.alarm(now + lasts, Alarm::Unslow(node));
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::FailSync => self.fail(node, true, |faults| faults.failing_syncs = 1),
+            Fault::FailWrite => self.fail(node, false, |faults| faults.failing_writes = 1),
+            Fault::FailReads(count) => {
+                self.state(node).ledger.wants_restart = true;
+                self.fail(node, false, |faults| faults.failing_reads = count);
+            }
+            Fault::BreakDisk { lasts } => {
+                let Some(disk) = self.mesh.node(node).disks().get(1) else { return };
+                disk.faults(|faults| faults.broken = true);
+                self.has_two_losses |= up && self.mesh.oracle().is_loss_untold(node);
+                self.state(node).ledger.wants_restart = true;
+                self.alarm(now + lasts, Alarm::Mend(node));
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::FillDisk { lasts, files: true, .. } => {
+                self.fill_disks(node, fault, 0, now + lasts, |faults, _| faults.no_new_files = true)
+            }
+            Fault::FillDisk { left, lasts, .. } => {
+                self.fill_disks(node, fault, 0, now + lasts, |faults, used| faults.capacity = Some(used + left));
+            }
+            Fault::FillSecondDisk { lasts } => self.fill_disks(node, fault, 1, now + lasts, |faults, _| faults.capacity = Some(0)),
+            Fault::Rot { pick, misreads, .. } => {
+                let disk = self.mesh.node(node).disk().clone();
+                if self.may_take_copies(node)
+                    && let corruptions = injection::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node))
+                    && !corruptions.is_empty()
+                {
+                    corruptions.into_iter().for_each(|corruption| self.mesh.oracle().on_corrupted(node, corruption));
+                    self.has_taken_copies = true;
+                    self.state(node).ledger.bit(fault.name());
+                }
+            }
+            Fault::Ambush { salt, after, down, power } => {
+                let victim = if salt.is_some() { self.some_other(node).unwrap_or(node) } else { node };
+                self.state(victim).down = down;
+                self.mesh.arm_crash(node, TriggeredCrash { salt, victim, after, power });
+            }
+            Fault::ClockJump(by) => {
+                self.mesh.jump_clock(node, by);
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::Spoil { .. } | Fault::Relocate => self.at_start.push(fault),
+            Fault::DelayMessage { .. } => self.mesh.delays().arm(fault, self.plan.load),
+            Fault::Garble { answers, of_snapshots } => self.mesh.garble(node, Garble { answers, of_snapshots, pick: self.rng.random() }),
+            Fault::OneWay(_)
+            | Fault::Ring(_)
+            | Fault::SlowLink { .. }
+            | Fault::Stall(_)
+            | Fault::LateMetadata(_)
+            | Fault::Laggards { .. }
+            | Fault::Refuse(_)
+            | Fault::Drift(_)
+            | Fault::KillMany { .. }
+            | Fault::Wipe { .. }
+            | Fault::WipeVoter { .. }
+            | Fault::LoseSecondDisk { .. }
+            | Fault::Rolling { .. }
+            | Fault::RebootInProposal { .. } => self.inject_into_cluster(fault, node),
+        }
+    }
+
+    /// What strikes several nodes, or what is between them.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`inject` keeps those that strike one node")]
+    fn inject_into_cluster(&mut self, fault: Fault, node: u32) {
+        let now = self.mesh.now();
+        let other = self.another(node);
+        match fault {
+            Fault::OneWay(lasts) => self.mesh.cut_one_way(node, other, now + lasts),
+            Fault::Ring(lasts) => {
+                injection::apart_in_ring(&self.plan, node).for_each(|(one, other)| self.mesh.cut_nodes(one, other, now + lasts))
+            }
+            Fault::Stall(lasts) => {
+                if !self.mesh.stall_one(now + lasts, &mut self.rng) {
+                    return;
+                }
+            }
+            Fault::LateMetadata(lasts) => {
+                self.mesh.hold_metadata(node, now..now + lasts);
+                // So it may have followers that lag, and decide on them by what is no longer true.
+                if self.rng.random_bool(0.5) {
+                    self.mesh.cut_nodes(node, other, now + lasts);
+                }
+            }
+            Fault::Laggards { lasts, late } => {
+                let (from, until) = (now + lasts.saturating_sub(late), now + lasts);
+                self.mesh.hold_metadata(node, from..until);
+                self.plan.brokers().for_each(|follower| self.mesh.hold_records(node, follower, self.rng.random_range(from..=until)));
+            }
+            Fault::SlowLink { by, lasts } => self.mesh.slow_link(node, other, now + lasts, by),
+            Fault::Refuse(lasts) => self.mesh.refuse(node, now + lasts),
+            Fault::Drift(by) => self.mesh.drift(node, by),
+            Fault::KillMany { all, power, down } => {
+                for victim in self.plan.nodes().filter(|victim| all || *victim == node || *victim == other).collect::<Vec<_>>() {
+                    self.state(victim).down = self.rng.random_range(1_000_000..=down);
+                    self.mesh.crash(victim, power);
+                }
+            }
+            Fault::Wipe { down } => {
+                let brokers: Vec<u32> = self.plan.brokers().collect();
+                let victim = brokers[self.rng.random_range(0..brokers.len())];
+                return self.wipe(victim, down, fault.name());
+            }
+            Fault::WipeVoter { down } => {
+                let voters: Vec<u32> = self.plan.voters().filter(|node| self.mesh.oracle().can_spare_voter(*node)).collect();
+                let Some(victim) = voters.get(self.rng.random_range(0..voters.len().max(1))) else { return };
+                return self.wipe(*victim, down, fault.name());
+            }
+            Fault::LoseSecondDisk { within, down } => {
+                self.second_disk_goes = Some((now + within, down));
+                return;
+            }
+            Fault::Rolling { down } => {
+                for (at, victim) in (0..).zip(self.plan.nodes()) {
+                    self.alarm(now + at * (down + ROLLING_PAUSE), Alarm::Restart(victim, down));
+                }
+            }
+            Fault::RebootInProposal { away, down, is_lost } => return self.await_joiner(away, down, is_lost),
+            other => unreachable!("{other:?} strikes one node"),
+        }
+        self.state(node).ledger.bit(fault.name());
+    }
+
+    /// A node loses its disk, if that takes nothing from the cluster for ever.
+    fn wipe(&mut self, node: u32, down: u64, name: &'static str) {
+        if !self.can_spare(node) || !self.may_take_copies(node) || self.mesh.node(node).broker().is_none() {
+            return;
+        }
+        self.has_taken_copies = true;
+        self.mesh.crash(node, true);
+        self.count_bites(node);
+        let state = self.state(node);
+        (state.down, state.formats) = (down, state.formats + 1);
+        state.ledger.another_disk(Bites::default());
+        let formats = state.formats;
+        self.mesh.replace(node, formatted(&self.plan, &self.chance, node, formats));
+        self.mesh.oracle().formatted(node, nodes::metadata_directory(node, formats));
+        self.tell_disk(node, formats);
+        self.state(node).ledger.bit(name);
+    }
+
+    /// A second disk is to be lost when a replica has moved there, and nobody was told yet.
+    pub(super) fn lose_second_disk(&mut self) {
+        let Some((until, down)) = self.second_disk_goes else { return };
+        if self.healed || self.mesh.now() > until {
+            self.second_disk_goes = None;
+            return;
+        }
+        let has_moved = |node: &u32| self.mesh.node(*node).broker().is_some_and(|broker| broker.view().has_moved_untold(DirId(1)));
+        let Some(node) = self.plan.brokers().find(has_moved) else { return };
+        if !self.can_spare(node) {
+            return;
+        }
+        self.second_disk_goes = None;
+        let lost = self.mesh.node(node).broker().map(|broker| broker.view().held_in(DirId(1)).collect()).unwrap_or_default();
+        self.mesh.crash(node, true);
+        let NodeState { formats, second_disks, .. } = *self.state(node);
+        self.mesh.oracle().lost(node, nodes::directories(&self.plan, node, formats, second_disks)[1], lost);
+        self.count_bites(node);
+        let state = self.state(node);
+        (state.down, state.second_disks) = (down, state.second_disks + 1);
+        let seconds = state.second_disks;
+        state.ledger.bit(Fault::LoseSecondDisk { within: 0, down }.name());
+        self.mesh.befell(node, "lost its second disk".to_owned());
+        let anew = with_second(&self.plan, &self.chance, node, self.mesh.node(node), formats, seconds);
+        self.mesh.replace(node, anew);
+        let left = self.mesh.node(node).bites();
+        self.state(node).ledger.another_disk(left);
+    }
+
+    /// A node is about to start: what has waited for that strikes.
+    pub(super) fn inject_before_start(&mut self, node: u32) {
+        for fault in std::mem::take(&mut self.at_start) {
+            if let Fault::Spoil { what, pick } = fault {
+                if !injection::spoil(self.mesh.node(node).disks(), what, pick, injection::SpoilBounds::of(&self.plan, node)) {
+                    continue;
+                }
+            } else {
+                self.mesh.relocate(node);
+            }
+            self.mesh.befell(node, format!("applied fault {}", fault.words()));
+            self.state(node).ledger.bit(fault.name());
+        }
+    }
+
+    /// Asks a node to stop, and to start again after `down`.
+    pub(super) fn restart(&mut self, node: u32, down: u64) -> bool {
+        let is_there = self.mesh.node(node).broker().is_some() && !self.healed;
+        if is_there {
+            self.state(node).down = down;
+            self.mesh.stop(node);
+        }
+        is_there
+    }
+
+    /// The node's disks from that one on are full, until then.
+    fn fill_disks(&mut self, node: u32, fault: Fault, from: usize, until: u64, fill: impl Fn(&mut crate::world::disk::Faults, u64)) {
+        for disk in self.mesh.node(node).disks().iter().skip(from) {
+            let used = disk.used();
+            disk.faults(|faults| fill(faults, used));
+        }
+        self.state(node).ledger.is_filled = true;
+        self.alarm(until, Alarm::Empty(node));
+        self.state(node).ledger.bit(fault.name());
+    }
+
+    /// Up to where the log in that folder of a node has a good copy on another one. What is not committed may have none.
+    fn copied_below(&mut self, folder: &str, node: u32) -> Offset {
+        // A broker that does not vote can always fetch the metadata again; a voter needs a majority without itself.
+        let is_held = if folder == METADATA_FOLDER {
+            self.plan.controllers > 0 || (self.plan.quorum.is_none() && self.plan.nodes >= 3)
+        } else {
+            self.is_held_elsewhere(folder, node)
+        };
+        if is_held { self.mesh.oracle().committed(folder) } else { Offset::ZERO }
+    }
+
+    /// Whether every broker that is up knows of another holder of all that is committed: in ISR or ELR.
+    fn is_held_elsewhere(&self, folder: &str, node: u32) -> bool {
+        let mut up = self.plan.brokers().filter_map(|id| self.mesh.node(id).broker()).peekable();
+        up.peek().is_some() && up.all(|broker| broker.holders(folder).iter().any(|holder| holder.0 != node as i32))
+    }
+
+    /// A node is back, and has not learned yet what it missed: another one dies meanwhile, or all others do.
+    pub(super) fn pass_on(&mut self, node: u32) {
+        if self.healed || self.mesh.now() < SECOND {
+            return;
+        }
+        let Some(Relay { victims, after, power, down }) = injection::relay(&self.plan, &self.chance, node) else { return };
+        for other in victims {
+            self.state(other).down = down;
+            self.state(other).ledger.planned("relay");
+            if self.mesh.node(other).broker().is_some() {
+                self.state(other).ledger.bit("relay");
+                self.mesh.crash_after(other, after, power);
+            }
+        }
+    }
+
+    /// A node is back, and is told to stop: perhaps before it has read what it had.
+    pub(super) fn recall(&mut self, node: u32) {
+        let now = self.mesh.now();
+        if self.healed || now < SECOND {
+            return;
+        }
+        let Some((wait, down)) = injection::recall(&self.plan, &self.chance, node) else { return };
+        self.state(node).ledger.planned("recall");
+        self.alarm(now + wait, Alarm::Recall(node, down));
+    }
+
+    /// A node, by chance.
+    fn some_node(&mut self) -> u32 {
+        let nodes = self.plan.nodes;
+        let drawn = if nodes == 1 { NODE } else { self.rng.random_range(1..=nodes) };
+        self.victim(drawn, |_| true)
+    }
+
+    /// Another one than this, unless a plan was shrunk to one node.
+    fn another(&mut self, node: u32) -> u32 {
+        let drawn = (node + self.rng.random_range(1..self.plan.nodes.max(2)) - 1) % self.plan.nodes + 1;
+        self.victim(drawn, |other| other != node)
+    }
+
+    /// The node that a tape names, if it is there and fits; else the one that was drawn.
+    fn victim(&self, drawn: u32, fits: impl Fn(u32) -> bool) -> u32 {
+        let named = u32::try_from(self.chance.decide(Matter::Victim { at: self.fault_time }, |_| drawn.into())).ok();
+        named.filter(|node| (1..=self.plan.nodes).contains(node) && fits(*node)).unwrap_or(drawn)
+    }
+
+    /// In a cluster one cut in two is between nodes.
+    fn some_other(&mut self, node: u32) -> Option<u32> {
+        if self.plan.nodes == 1 || self.rng.random_bool(0.5) {
+            return None;
+        }
+        Some(self.some_node()).filter(|other| *other != node)
+    }
+
+    /// Whether a broker that starts without one of its two disks may have lost something, and leaves ISR and ELR (KIP-966).
+    fn loses_by_starting(&self) -> bool {
+        self.plan.disks > 1 && self.plan.durability == Durability::PageCache
+    }
+
+    /// Whether a node's disk may go: everything is elsewhere too, and can be read there. Whoever cannot read a record gives up its copy for another one.
+    fn can_spare(&mut self, node: u32) -> bool {
+        let others = self.plan.brokers().filter(|other| *other != node).flat_map(|other| self.mesh.node(other).disks());
+        let mut fails = false;
+        others.for_each(|disk| disk.faults(|faults| fails |= faults.broken || faults.failing_reads > 0));
+        !fails && self.mesh.oracle().can_spare(node)
+    }
+
+    /// Whether copies on a node may be gone for good. What brokers lose that start without one of two disks must be known by then: whoever is up has
+    /// registered, and whoever is down will have both.
+    fn may_take_copies(&self, node: u32) -> bool {
+        let is_known = |other: &u32| self.mesh.node(*other).broker().is_some_and(|broker| broker.view().broker_epoch().is_some());
+        let mut others = self.plan.brokers().filter(|other| *other != node);
+        !self.loses_by_starting() || others.all(|other| self.mesh.node(other).is_down() || is_known(&other))
+    }
+
+    /// Once copies are gone for good a broker that starts might be the last one there: what has not struck its second disk by then is over.
+    pub(super) fn spare_start(&self, node: u32) {
+        let is_last = self.has_taken_copies && self.loses_by_starting();
+        if let Some(second) = self.mesh.node(node).disks().get(1).filter(|_| is_last) {
+            second.faults(|faults| (faults.failing_syncs, faults.failing_writes, faults.failing_reads) = (0, 0, 0));
+        }
+    }
+
+    /// A disk of a node fails. Without the one of its metadata it stops; without another one it goes on, until it is started anew.
+    fn fail(&mut self, node: u32, anew: bool, change: impl FnOnce(&mut crate::world::disk::Faults)) {
+        let second = self.plan.disks > 1 && self.rng.random_bool(0.5);
+        // Else it would start without that disk.
+        if second && self.has_taken_copies && self.loses_by_starting() && self.mesh.node(node).broker().is_none() {
+            return;
+        }
+        if second {
+            self.state(node).ledger.wants_restart = true;
+        } else {
+            self.state(node).ledger.disk_fault(anew);
+        }
+        self.mesh.node(node).disks()[usize::from(second)].faults(change);
+    }
+}

@@ -1,0 +1,630 @@
+//! One run on the mesh: builds the cluster of a plan, injects its faults under load, and runs the shared phases.
+
+pub(super) mod apps;
+mod failover;
+mod faults;
+pub(super) mod large;
+mod reboot;
+mod tier;
+
+use crate::check::Oracle;
+use crate::check::Progress;
+use crate::cluster::mesh::{Counts, Mesh, Step, Swaps, Weather};
+use crate::cluster::node::{Node, Spec};
+use crate::cluster::pace::DiskPace;
+use crate::plan::current::{Fault, Plan};
+use crate::plan::security::{SASL_LISTENER, SASL_PORT};
+use crate::plan::{CLUSTER, LOG_DIRS, NODE, SECOND, controller_endpoint, nodes};
+use crate::report::Recorder;
+use crate::report::outcome::{Ending, Outcome};
+use crate::run::injection::{self, Ledger};
+use crate::run::phases::{self, CALM, HEALED_AFTER, Patience, REPLICAS_LIMIT, UP_LIMIT};
+use crate::show;
+use crate::workload::Book;
+use crate::workload::clients;
+use crate::workload::elect::Elect;
+use crate::workload::task::TaskClient;
+use crate::world::actor::ClientId;
+use crate::world::chance::{Chance, Matter};
+use crate::world::disk::Disk;
+use klamm::store::MetaProperties;
+use klamm_core::broker::io::Level;
+use klamm_core::broker::{Broker, Config};
+use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
+use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
+use klamm_core::id::{BrokerId, Uuid};
+use klamm_core::partition::{Loss, PartitionId, Role};
+use klamm_core::quorum::Replica as Voter;
+use klamm_core::rng;
+use reboot::Reboot;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// Something the runner set for later.
+#[derive(Clone, Copy, Debug)]
+enum Alarm {
+    Inject(usize),
+    Start(u32),
+    Unslow(u32),
+    Empty(u32),
+    Mend(u32),
+    Restart(u32, u64),
+    Recall(u32, u64),
+    Reboot,
+    Look,
+}
+
+struct Runner {
+    mesh: Mesh,
+    plan: Plan,
+    book: Book,
+    /// What producers that are not idempotent do: judged by the broker's own invariants only.
+    side: Book,
+    alarms: SortedMap<u64, Alarm>,
+    next_alarm: u64,
+    /// By node.
+    states: SortedMap<u32, NodeState>,
+    violations: Vec<String>,
+    healed: bool,
+    /// Some partition has nobody left who may lead it, and that by right: what clients want of the healed cluster is not asked for.
+    is_stranded: bool,
+    chance: Chance,
+    /// The random stream of the latest fault.
+    rng: rng::Rng,
+    /// The planned time of the latest fault.
+    fault_time: u64,
+    /// Until when a second disk may be lost with what has just moved there, and for how long its node is down then.
+    second_disk_goes: Option<(u64, u64)>,
+    /// A machine is to lose power as its broker is about to be in sync again, or just did.
+    reboot: Option<Reboot>,
+    /// What the next node that starts is to find.
+    at_start: Vec<Fault>,
+    /// What the mesh had counted when the ledger was last told.
+    counted: Counts,
+    /// How long it took until others led what a dead broker had led.
+    failover_ns: Option<u64>,
+    /// Copies are gone for good with a disk, or by rot.
+    has_taken_copies: bool,
+    /// A disk broke while the loss of another one was not known yet: both replicas of a partition may leave ISR and ELR.
+    has_two_losses: bool,
+    /// Empty partitions for which an operator has asked for a leader.
+    stillborn: BTreeSet<PartitionId>,
+    /// Keeps what happens, if anybody wants a report.
+    recorder: Recorder,
+    /// Applications that are at work instead of the usual clients.
+    apps: Vec<ClientId>,
+}
+
+/// What the runner keeps of one node.
+#[derive(Default)]
+struct NodeState {
+    start_is_set: bool,
+    /// How long the node stays down when it goes down next.
+    down: u64,
+    /// How often its disk was formatted anew.
+    formats: u32,
+    /// How often it got another second disk.
+    second_disks: u32,
+    ledger: Ledger,
+}
+
+impl Plan {
+    /// Runs the plan on the mesh; what chance decides comes from its seed.
+    #[must_use]
+    pub fn run(self) -> Outcome {
+        let chance = Chance::of_seed(self.seed);
+        run_plan(self, &chance, &Recorder::default())
+    }
+}
+
+/// Runs a plan as chance decides, and keeps what happens. Nothing happens otherwise because it is kept.
+#[must_use]
+pub fn run_plan(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
+    let mut runner = Runner::new(plan, chance.clone(), recorder);
+    runner.add_clients();
+    let acts: [fn(&mut Runner); 8] = [
+        Runner::load,
+        Runner::heal,
+        Runner::drain,
+        |runner| if runner.is_stranded { runner.give_up() } else { runner.read_all() },
+        |runner| {
+            if !runner.is_stranded {
+                runner.settle_groups()
+            }
+        },
+        Runner::settle_replicas,
+        Runner::compare_derived,
+        Runner::idle_phases,
+    ];
+    for act in acts {
+        // What follows from a violation says nothing.
+        if runner.violations.is_empty() {
+            act(&mut runner);
+        }
+    }
+    runner.judge()
+}
+
+impl Runner {
+    fn new(plan: Plan, chance: Chance, recorder: &Recorder) -> Self {
+        let weather = Weather { delay: plan.delay, bytes: plan.codec, ..Default::default() };
+        let mut mesh = Mesh::new(chance.clone(), weather, Oracle::new(nodes::first_voters(&plan), plan.durability));
+        let mut states = SortedMap::new();
+        for node in plan.nodes() {
+            mesh.oracle().formatted(node, nodes::directory(node));
+            mesh.add_node(node, formatted(&plan, &chance, node, 0));
+            states.insert(node, NodeState::default());
+        }
+        let mut runner = Self {
+            mesh,
+            book: Book::default(),
+            side: Book::default(),
+            alarms: SortedMap::new(),
+            next_alarm: 0,
+            states,
+            violations: Vec::new(),
+            healed: false,
+            is_stranded: false,
+            rng: chance.rng(Matter::Strike { at: 0 }),
+            fault_time: 0,
+            second_disk_goes: None,
+            reboot: None,
+            at_start: Vec::new(),
+            counted: Counts::default(),
+            failover_ns: None,
+            has_taken_copies: false,
+            has_two_losses: false,
+            stillborn: BTreeSet::new(),
+            recorder: recorder.clone(),
+            apps: Vec::new(),
+            plan,
+            chance,
+        };
+        runner.mesh.oracle().follow(&runner.plan, runner.book.borrow().operations.clone());
+        runner.mesh.oracle().follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
+        runner.mesh.record(recorder.clone());
+        recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
+        runner.mesh.die_in_swaps(Swaps::of_plan(&runner.plan, runner.chance.clone()));
+        runner.plan.nodes().for_each(|node| runner.tell_disk(node, 0));
+        if runner.plan.faults.iter().any(|(_, fault)| *fault == Fault::Relocate) {
+            // Else the first address that a node leaves would be its name.
+            runner.plan.nodes().for_each(|node| runner.mesh.relocate(node));
+        }
+        runner.plan.nodes().for_each(|node| runner.mesh.start(node));
+        let faults = runner.plan.faults.clone();
+        for (at, (time, _)) in faults.iter().enumerate() {
+            runner.alarm(*time, Alarm::Inject(at));
+        }
+        if let Some(at) = runner.plan.look_at {
+            runner.alarm(at, Alarm::Look);
+        }
+        runner
+    }
+
+    fn add_clients(&mut self) {
+        let initial = clients::initial(&self.plan, &self.addresses(), &self.book, &self.side, &self.chance);
+        initial.into_iter().for_each(|(id, actor)| self.mesh.add_actor(id, actor));
+    }
+
+    /// The operators know the disks of the nodes, as often as they formatted them.
+    fn tell_disk(&mut self, node: u32, formats: u32) {
+        let (mut book, id) = (self.book.borrow_mut(), BrokerId(node as i32));
+        book.disks.insert(id, nodes::metadata_directory(node, formats));
+        if formats > 0 {
+            book.replaced.insert(id);
+        }
+    }
+
+    /// Where clients find the nodes.
+    fn addresses(&self) -> Vec<Address> {
+        self.plan.brokers().map(Mesh::address).collect()
+    }
+
+    fn alarm(&mut self, at: u64, alarm: Alarm) {
+        self.alarms.insert(self.next_alarm, alarm);
+        self.mesh.call_at(at, self.next_alarm);
+        self.next_alarm += 1;
+    }
+
+    // --- phases ---------------------------------------------------------------------------------------------------------------------------
+
+    fn load(&mut self) {
+        let until = self.plan.load;
+        while self.mesh.now() < until && self.step(until) {}
+    }
+
+    fn heal(&mut self) {
+        self.healed = true;
+        self.at_start.clear();
+        self.mesh.die_in_swaps(None);
+        let mut is_starting = Vec::new();
+        for node in self.plan.nodes() {
+            self.mesh.drift(node, 0);
+            self.mesh.disarm(node);
+            self.mesh.node(node).pace().slow_down(1.0);
+            self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(|faults| *faults = Default::default()));
+            let state = self.state(node);
+            state.ledger.is_filled = false;
+            let wants_restart = state.ledger.wants_restart;
+            if wants_restart && self.mesh.node(node).broker().is_some() {
+                self.start_anew(node);
+            } else if wants_restart && !self.mesh.node(node).is_down() {
+                is_starting.push(node);
+            }
+        }
+        // What is begun before all nodes are up need not end well.
+        phases::calm([&self.book, &self.side], u64::MAX);
+        let healed = self.mesh.now() + HEALED_AFTER;
+        while self.step(healed - HEALED_AFTER / 2) {}
+        self.await_snapshots(healed);
+        // Thousands of segments take their time to be closed, and to be looked at by the next life.
+        let mut limit = healed + UP_LIMIT;
+        while self.are_down() && self.step(limit) {}
+        if !is_starting.is_empty() && !self.are_down() {
+            // What its disk refused while it started is offline.
+            is_starting.into_iter().for_each(|node| self.start_anew(node));
+            limit = self.mesh.now() + UP_LIMIT;
+            while self.are_down() && self.step(limit) {}
+        }
+        if self.are_down() {
+            self.violations.push("liveness: a node is still down long after all faults ended".to_owned());
+        }
+        // As in Kafka a process is refused until the session of the one before it has ended, which a new controller grants anew.
+        let limit = self.mesh.now() + 2 * self.plan.session_ms * 1_000_000 + HEALED_AFTER;
+        while self.are_out() && self.step(limit) {}
+        if self.are_out() {
+            self.violations.push("liveness: a broker is still unregistered long after all faults ended".to_owned());
+        }
+        self.elect_stillborn();
+        self.fill_anew();
+        self.is_stranded = self.has_stranded();
+        if self.is_stranded {
+            return;
+        }
+        let calm = self.mesh.now().max(healed);
+        phases::calm([&self.book, &self.side], calm);
+        let until = calm + CALM;
+        while self.step(until) {}
+    }
+
+    /// Goes on `until` then, and beyond that while somebody still fetches a snapshot: in pieces of 50 bytes over a slow network that takes seconds.
+    fn await_snapshots(&mut self, until: u64) {
+        for until in (until..until + phases::SNAPSHOTS_LIMIT).step_by(HEALED_AFTER as usize / 2) {
+            let pieces = self.mesh.counts().pieces;
+            while self.step(until) {}
+            if self.mesh.counts().pieces == pieces {
+                return;
+            }
+        }
+    }
+
+    /// Whether some partition has nobody left who may lead it, and that by right. It may be known only when the last session of a former life has ended.
+    fn has_stranded(&mut self) -> bool {
+        let oracle = self.mesh.oracle();
+        (self.plan.may_strand() || self.has_two_losses) && oracle.stranded().keys().any(|id| !oracle.is_empty(*id))
+    }
+
+    /// Stops a node, so that it starts with disks that work.
+    fn start_anew(&mut self, node: u32) {
+        self.state(node).down = 100_000_000;
+        self.mesh.stop(node);
+    }
+
+    /// What was lost, or rots, is filled anew before all counts as healed: until then fewer may be in sync than a topic asks for. How much there is to fill
+    /// nobody bounds, and what it does not come to is told in the end. Where it takes long, producers send less: of segments as small as those here a
+    /// follower gets one with each fetch, and might come no nearer for thousands of seconds.
+    fn fill_anew(&mut self) {
+        if !self.plan.fills_anew() {
+            return;
+        }
+        let brokers: Vec<u32> = self.plan.brokers().collect();
+        let mut until = self.mesh.now();
+        let full_speed_until = until + phases::FULL_SPEED;
+        let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), Progress::towards(self.mesh.oracle().ends()));
+        let mut reached = progress.look(self.mesh.oracle().ends());
+        while self.violations.is_empty() && !self.has_stranded() && self.is_damaged(&brokers) && until < patience.until(until, reached) {
+            until += SECOND / 10;
+            while self.step(until) {}
+            reached = progress.look(self.mesh.oracle().ends());
+            brokers.iter().for_each(|node| self.restore(*node));
+            self.elect_stillborn();
+            if until > full_speed_until {
+                phases::rest([&self.book, &self.side], Duration::from_secs(1));
+            }
+        }
+        phases::rest([&self.book, &self.side], Duration::ZERO);
+    }
+
+    /// A copy that had rotted may have become the last one, with `min.insync.replicas=1`. Where it does not open, the partition waits for its operator,
+    /// who puts the segment back from a backup and starts the node again: then everything must be there.
+    fn restore(&mut self, node: u32) {
+        injection::delete_corrupt_files(self.mesh.node(node).disk());
+        let Some(view) = self.mesh.node(node).broker().map(Broker::view) else { return };
+        let is_last = |id| view.image().partition(id).is_some_and(|decided| decided.isr == [view.id()] && decided.elr.is_empty());
+        let stuck = view.partitions().filter(|p| matches!(p.role, Role::Offline { loss: Loss::Log, .. }) && is_last(p.id));
+        if stuck.filter(|partition| self.mesh.node(node).disk().restore(&(partition.folder() + "/"))).count() > 0 {
+            self.mesh.befell(node, "restored the corrupt files of partitions that have no other replica".to_owned());
+            self.start_anew(node);
+        }
+    }
+
+    fn is_damaged(&mut self, brokers: &[u32]) -> bool {
+        let is_rotten = brokers.iter().any(|node| self.mesh.node(*node).disks().iter().any(Disk::is_rotten));
+        // Of a read that went astray nothing is left on the disk, and the metadata tells of it only when the controller has given that replica up.
+        let holds_damage = |broker: &Broker| broker.view().partitions().any(|partition| partition.holds_damage());
+        let is_found = brokers.iter().any(|node| self.mesh.node(*node).broker().is_some_and(holds_damage));
+        is_rotten || is_found || !self.mesh.oracle().incomplete(brokers).is_empty()
+    }
+
+    fn are_down(&self) -> bool {
+        self.violations.is_empty()
+            && self.plan.nodes().any(|node| self.mesh.node(node).broker().is_none_or(|broker| broker.view().is_on_its_way_down()))
+    }
+
+    /// Whether a broker is not registered yet in this life.
+    fn are_out(&self) -> bool {
+        let is_out = |node| self.mesh.node(node).broker().is_none_or(|broker| broker.view().broker_epoch().is_none());
+        self.violations.is_empty() && self.plan.brokers().any(is_out)
+    }
+
+    /// An operator has leaders elected where nobody is known to hold everything. What clients were told of those partitions may not hold any more, and
+    /// of groups whose offsets lie there: so all that is asked then is that the cluster becomes whole again.
+    fn give_up(&mut self) {
+        let judges: Vec<ClientId> = self.mesh.clients().filter(|client| !clients::is_operator(*client)).collect();
+        judges.into_iter().for_each(|client| self.mesh.remove_client(client));
+        let stranded = self.mesh.oracle().stranded();
+        stranded.keys().for_each(|id| self.mesh.oracle().give_up(*id));
+        self.elect(ClientId(461), stranded);
+    }
+
+    /// An operator has leaders elected where a lost disk has left nobody, and nothing to lose. That is known when its broker has told where it lies now.
+    fn elect_stillborn(&mut self) {
+        const OPERATOR: ClientId = ClientId(462);
+        let oracle = self.mesh.oracle();
+        let empty: BTreeMap<PartitionId, String> = oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect();
+        if empty.keys().any(|id| !self.stillborn.contains(id)) {
+            self.stillborn.extend(empty.keys());
+            self.mesh.remove_client(OPERATOR);
+            self.elect(OPERATOR, empty);
+        }
+    }
+
+    fn elect(&mut self, operator: ClientId, stranded: BTreeMap<PartitionId, String>) {
+        if !stranded.is_empty() {
+            let elect = Elect::new(stranded.into_iter().map(|(id, topic)| (topic, id.index)).collect());
+            self.mesh.add_actor(operator, Box::new(TaskClient::new(self.addresses(), elect)));
+        }
+    }
+
+    /// Goes on by one event; false when nothing more comes before `limit`, or a violation ends the run.
+    fn step(&mut self, limit: u64) -> bool {
+        match self.mesh.step(limit) {
+            Step::Idle if self.mesh.is_dead() => {
+                let nodes: Vec<String> = self.plan.nodes().map(|node| self.mesh.node(node).describe()).collect();
+                self.violations.push(format!("the simulation has no more events to run: {}", show::list(nodes)));
+                return false;
+            }
+            Step::Idle => return false,
+            Step::Event => {}
+            Step::Opened(node) => {
+                // A second directory that has no space to replay its journal stays offline until the operator restarts the node.
+                let opened = self.mesh.node(node);
+                let is_offline = opened.broker().is_some_and(|broker| !broker.view().offline_directories().is_empty());
+                let was_full = opened.disks().get(1).is_some_and(|disk| disk.bites().full > 0);
+                self.state(node).ledger.wants_restart |= is_offline && was_full;
+                self.pass_on(node);
+                self.recall(node);
+            }
+            Step::Due(number) => {
+                if let Some(alarm) = self.alarms.remove(&number) {
+                    self.ring(alarm);
+                }
+            }
+            Step::Halted(node, why) => self.halted(node, &why),
+        }
+        self.recorder.keep(|recording| recording.hear(self.mesh.now()));
+        self.lose_second_disk();
+        self.look_for_joiner();
+        self.look_at_nodes();
+        self.violations.extend(self.mesh.oracle().found());
+        for book in [&self.book, &self.side] {
+            self.violations.append(&mut book.borrow_mut().violations);
+        }
+        self.violations.is_empty()
+    }
+
+    fn state(&mut self, node: u32) -> &mut NodeState {
+        self.states.get_mut(&node).expect("a node of this run")
+    }
+
+    /// Injected errors that a node's disks have made are counted, at the latest before they are replaced.
+    fn count_bites(&mut self, node: u32) {
+        let bites = self.mesh.node(node).bites();
+        self.state(node).ledger.count(bites);
+    }
+
+    /// Who is down starts again in time; what bit is counted.
+    fn look_at_nodes(&mut self) {
+        let now = self.mesh.now();
+        let before = std::mem::replace(&mut self.counted, self.mesh.counts());
+        for _ in before.swaps..self.counted.swaps {
+            let ledger = &mut self.state(NODE).ledger;
+            ledger.planned("swap");
+            ledger.bit("swap");
+        }
+        for _ in before.ambushes..self.counted.ambushes {
+            self.state(NODE).ledger.bit("ambush");
+        }
+        for _ in 0..self.mesh.delays().take_count() {
+            self.state(NODE).ledger.bit("delay-message");
+        }
+        for _ in before.garbled..self.counted.garbled {
+            self.state(NODE).ledger.bit("garble");
+        }
+        for node in self.mesh.take_stopped() {
+            let is_down = self.mesh.node(node).is_down();
+            let state = self.state(node);
+            if is_down && !std::mem::replace(&mut state.start_is_set, is_down) {
+                let at = now + state.down.max(1_000_000);
+                self.alarm(at, Alarm::Start(node));
+            }
+        }
+    }
+
+    fn ring(&mut self, alarm: Alarm) {
+        match alarm {
+            Alarm::Inject(at) => self.inject(at),
+            Alarm::Start(node) => {
+                self.state(node).start_is_set = false;
+                if self.mesh.node(node).is_down() {
+                    self.spare_start(node);
+                    self.inject_before_start(node);
+                    self.mesh.start(node);
+                }
+            }
+            Alarm::Restart(node, down) => drop(self.restart(node, down)),
+            Alarm::Recall(node, down) => {
+                if self.restart(node, down) {
+                    self.state(node).ledger.bit("recall");
+                }
+            }
+            Alarm::Reboot => self.go_on_to_reboot(),
+            Alarm::Look => {
+                let stands: Vec<(u32, String)> = self.plan.nodes().map(|node| (node, self.stands(node))).collect();
+                stands.into_iter().for_each(|(node, text)| self.mesh.befell(node, text));
+            }
+            Alarm::Unslow(node) => self.mesh.node(node).pace().slow_down(1.0),
+            Alarm::Mend(node) => self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(|faults| faults.broken = false)),
+            Alarm::Empty(node) => {
+                self.state(node).ledger.is_filled = false;
+                self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(crate::world::disk::Faults::make_room));
+            }
+        }
+    }
+
+    /// A node stopped itself: as it was asked to, or since a disk failed.
+    fn halted(&mut self, node: u32, why: &str) {
+        if why == "stopped" {
+            return;
+        }
+        let (bites, is_restored) = (self.mesh.node(node).bites(), injection::restore_state_file(self.mesh.node(node).disk(), why));
+        match if is_restored { Ok(false) } else { self.state(node).ledger.halted(why, bites) } {
+            Err(violation) => self.violations.push(format!("node {node}: {violation}")),
+            Ok(power) => {
+                self.state(node).down = injection::HALTED_DOWN;
+                if power {
+                    self.mesh.power_off(node);
+                }
+            }
+        }
+    }
+
+    // --- the end --------------------------------------------------------------------------------------------------------------------------
+
+    /// Where a node stands.
+    fn stands(&self, node: u32) -> String {
+        let summary = self.mesh.node(node).broker().map_or_else(|| self.mesh.node(node).describe(), Broker::summary);
+        let voters = self.mesh.node(node).broker().and_then(|broker| broker.view().quorum_voters());
+        let voters: Vec<Voter> = voters.into_iter().flat_map(|all| all.iter().map(klamm_core::quorum::Voter::replica)).collect();
+        format!("{summary}\n  quorum voters {}", show::voters(&voters))
+    }
+
+    fn judge(mut self) -> Outcome {
+        self.mesh.look_at_everything();
+        self.violations.extend(self.mesh.oracle().found());
+        self.plan.nodes().for_each(|node| self.count_bites(node));
+        let mut notes = self.mesh.notes().to_vec();
+        // For `--notes` of a run that went wrong: where the nodes stand.
+        for node in self.plan.nodes().filter(|_| !self.violations.is_empty()) {
+            notes.push((self.mesh.now(), node, Level::Info, self.stands(node)));
+        }
+        self.recorder.keep(crate::report::Recording::keep_histories);
+        let book = std::mem::take(&mut *self.book.borrow_mut());
+        let side = std::mem::take(&mut *self.side.borrow_mut());
+        let restarts = self.mesh.oracle().restarts().iter();
+        let restarts =
+            restarts.filter_map(|(part, at)| Some((crate::workload::key_of(part)?, klamm_jepsen::history::Offset(at.0)))).collect();
+        Outcome::of(Ending {
+            seed: self.plan.seed,
+            violations: self.violations,
+            book,
+            side,
+            may_lose_unsynced: self.plan.nodes > 1 || self.plan.nodes().any(|node| self.mesh.node(node).bites().has_lost()),
+            is_unread: self.is_stranded,
+            restarts,
+            trace: *self.mesh.trace(),
+            virtual_ns: self.mesh.now(),
+            failover_ns: self.failover_ns,
+            counts: self.mesh.counts(),
+            faults: injection::totals(self.states.into_values().map(|state| state.ledger)),
+            notes,
+        })
+    }
+}
+
+/// A node on disks that were formatted for the so manieth time.
+fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
+    let pace = DiskPace::new(chance.clone(), node);
+    let disks: Vec<Disk> = (0..plan.disks).map(|disk| Disk::new(chance.clone(), node, disk, Arc::new(pace.clone()))).collect();
+    let directories = nodes::directories(plan, node, formats, 0);
+    // Later it is one that joins the quorum, if it is made a voter.
+    let checkpoint = nodes::first_checkpoint(plan, node).filter(|_| formats == 0);
+    wait_for(&pace, async { if let Some(bytes) = checkpoint { klamm::store::put_checkpoint(&disks[0], bytes).await } else { Ok(()) } });
+    disks.iter().zip(&directories).for_each(|(disk, directory)| format(node, *directory, disk, &pace));
+    Node::new(spec(plan, node, &directories), disks, pace)
+}
+
+/// A node that has another second disk, for the so manieth time.
+fn with_second(plan: &Plan, chance: &Chance, number: u32, node: &Node, formats: u32, seconds: u32) -> Node {
+    let (pace, directories) = (node.pace().clone(), nodes::directories(plan, number, formats, seconds));
+    let second = Disk::new(chance.clone(), number, 1, Arc::new(pace.clone()));
+    format(number, directories[1], &second, &pace);
+    Node::new(spec(plan, number, &directories), vec![node.disks()[0].clone(), second], pace)
+}
+
+fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
+    let mut fixed: Properties = nodes::properties(plan, node).into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let is_broker = plan.brokers().any(|broker| broker == node);
+    if plan.controllers > 0 {
+        fixed.insert("process.roles".to_owned(), if is_broker { "broker" } else { "controller" }.to_owned());
+    }
+    let endpoint = |name: &str, port| Endpoint { name: name.to_owned(), host: format!("node-{node}"), port, security: 0 };
+    let dirs = LOG_DIRS.into_iter().zip(directories).map(|(path, id)| LogDir { path: path.to_owned(), id: *id }).collect();
+    let sasl = plan.security().map(|_| Endpoint { security: 2, ..endpoint(SASL_LISTENER, SASL_PORT) });
+    let clients = if is_broker { [endpoint("PLAINTEXT", 9092)].into_iter().chain(sasl).collect() } else { Vec::new() };
+    let id = BrokerId(node as i32);
+    let mut broker = BrokerConfig::new(id, CLUSTER, clients, dirs, fixed).expect("properties of ours");
+    broker.unadvertised.extend(broker.endpoints.get(1).map(|sasl| sasl.name.clone()));
+    if plan.nodes > 1 && plan.voters().any(|voter| voter == node) {
+        broker.controllers = vec![controller_endpoint(node)];
+    }
+    Spec {
+        config: Config { tail_bytes_max: plan.tail_bytes, reserve_bytes: nodes::RESERVE_BYTES, ..Config::new(broker) },
+        identity: nodes::owner(node),
+        options: nodes::store_options(plan),
+        seed: nodes::seed_of(plan, node),
+    }
+}
+
+/// Formats a disk, before time begins.
+fn format(node: u32, directory: Uuid, disk: &Disk, pace: &DiskPace) {
+    let properties = MetaProperties { directory, ..nodes::meta(node) };
+    wait_for(pace, klamm::store::format(disk, &properties));
+}
+
+/// Has a disk do something, in no time.
+pub(crate) fn wait_for(pace: &DiskPace, work: impl Future<Output = std::io::Result<()>>) {
+    let mut work = Box::pin(work);
+    let mut cx = Context::from_waker(Waker::noop());
+    let done = loop {
+        match work.as_mut().poll(&mut cx) {
+            Poll::Ready(done) => break done,
+            Poll::Pending => pace.begun().into_iter().for_each(|(number, _)| pace.finish(number)),
+        }
+    };
+    done.expect("a new disk takes what a format writes");
+}

@@ -1,0 +1,18 @@
+//! Runs plans: a runner for each tier, the phases that they share, and the searches that are built on them.
+
+pub(crate) mod conformance;
+pub mod damage;
+mod injection;
+#[cfg(madsim)]
+pub mod madsim;
+mod mesh;
+mod phases;
+pub mod shrink;
+pub mod tape;
+
+pub use crate::compat::faults::{run, run_by};
+pub use mesh::apps::Ended;
+pub(crate) use mesh::apps::{Apps, run_apps};
+pub use mesh::large::{Size, run_large};
+pub use mesh::run_plan;
+pub(crate) use mesh::wait_for;

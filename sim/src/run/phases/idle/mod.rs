@@ -1,0 +1,248 @@
+//! The end of a run on both tiers, when the cluster has recovered and the workload has been checked.
+//!
+//! 1. All clients leave. After a long outage in some runs, scenarios talk to the idle cluster.
+//! 2. Every node must return to its baseline.
+//! 3. A generated sequence runs, with restarts between its steps.
+//! 4. A fault strikes that is never healed, and canaries must make progress without its victim.
+
+mod long_outage;
+mod sequence;
+
+pub(crate) use sequence::Exit;
+
+use crate::check::Oracle;
+use crate::check::at_rest::Resources;
+use crate::plan::SECOND;
+use crate::plan::current::Plan;
+use crate::random::Random as _;
+use crate::workload::clients::{IDLE_PHASES, SCENARIOS};
+use crate::workload::scenarios::{self, Scenario, Start};
+use crate::workload::{Book, canary};
+use crate::world::actor::{Actor, ClientId};
+use crate::world::disk::Disk;
+use crate::world::health::Outage;
+use klamm_core::broker::View;
+use klamm_core::config::Durability;
+use klamm_core::id::PartitionIndex;
+use klamm_core::rng::{self, Rng};
+use rand::seq::IndexedRandom as _;
+
+/// How often the idle phases look at what they wait for.
+const POLL: u64 = SECOND / 10;
+/// Retired segments are closed after three checks of a second each.
+const REST_LIMIT: u64 = 8 * SECOND;
+/// No rule waits longer for the recovery from an outage.
+const OUTAGE_LIMIT: u64 = 200 * SECOND;
+
+/// A fault of one node that ends by itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Disruption {
+    Down(Exit),
+    Pause,
+    /// With `refuses`, connection attempts fail at once on madsim. The mesh always holds them.
+    Cut {
+        other: u32,
+        #[cfg_attr(not(madsim), expect(dead_code, reason = "only the madsim tier reads it"))]
+        refuses: bool,
+    },
+    /// Messages take up to `by` ns longer.
+    SlowLink {
+        other: u32,
+        by: u64,
+    },
+}
+
+/// What the phases after the load need of a runner.
+pub(crate) trait Tier {
+    /// Whether its nodes run the production driver.
+    const HAS_DRIVER: bool = false;
+
+    fn now(&self) -> u64;
+    fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T;
+    /// Looks into a node, if it is running.
+    async fn inspect<T: Send + 'static>(&mut self, node: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T>;
+    /// Runs until something has happened. Returns false at `limit`, and once there is a violation.
+    async fn step(&mut self, limit: u64) -> bool;
+    fn has_failed(&self) -> bool;
+    /// Runs until then. Returns false once there is a violation.
+    async fn run_until(&mut self, time: u64) -> bool;
+    fn report(&mut self, violation: String);
+    fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>);
+    fn remove_clients(&mut self, which: fn(ClientId) -> bool);
+    fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64);
+    /// Sets all nodes' wall clocks this far ahead of the true time.
+    fn set_wall_offset(&mut self, ms: i64);
+    /// Runs the clients that misuse sockets, if the tier has sockets.
+    async fn misuse_sockets(&mut self, _node: u32) {}
+    async fn resources(&mut self, node: u32) -> Option<Resources>;
+    /// Ends a node's process, and starts another after `down` ns.
+    fn restart(&mut self, node: u32, exit: Exit, down: u64);
+    /// Prepares the outage. Returns false if its moment has not come.
+    async fn prepare(&mut self, outage: Outage) -> bool;
+    async fn inject(&mut self, outage: Outage);
+}
+
+struct IdlePhases<'a, T> {
+    tier: &'a mut T,
+    plan: &'a Plan,
+    book: &'a Book,
+    rng: Rng,
+    /// The broker that scenarios send their requests to, and another one.
+    entry: u32,
+    silent: Option<u32>,
+}
+
+pub(crate) async fn run(tier: &mut impl Tier, plan: &Plan, book: &Book) {
+    if !plan.absent.contains(&IDLE_PHASES) {
+        let (mut rng, brokers) = (rng::stream(plan.seed, "finale"), plan.brokers().collect::<Vec<_>>());
+        let entry = *brokers.choose(&mut rng).expect("a plan has a broker");
+        IdlePhases { tier, plan, book, rng, entry, silent: None }.run().await;
+    }
+}
+
+impl<T: Tier> IdlePhases<'_, T> {
+    /// Returns `None` at the first violation.
+    async fn run(&mut self) -> Option<()> {
+        self.tier.remove_clients(|_| true);
+        self.book.borrow().operations.lock().clear();
+        self.tier.set_wall_offset(0);
+        self.wait(SECOND).await?;
+        self.inject_healed_faults().await?;
+        self.tier.oracle(|oracle| oracle.health().on_idle());
+
+        let outage = self.choose_outage();
+        if let Some(Outage::Pause(victim) | Outage::Isolation(victim)) = outage {
+            self.silent = Some(victim).filter(|victim| *victim != self.entry && self.rng.random_bool(0.5));
+        }
+        self.play(&[(0, scenarios::SETUP)]).await?;
+        let chosen: Vec<_> = (1..).zip(scenarios::AT_REST).filter(|(_, (_, one_in))| self.rng.random_ratio(1, *one_in)).collect();
+        self.play(&chosen.into_iter().map(|(number, (scenario, _))| (number, scenario)).collect::<Vec<_>>()).await?;
+        if rng::stream(self.plan.seed, "single replica and quotas").random_ratio(1, 3) {
+            self.play(&[(17, scenarios::SINGLE_REPLICA), (18, scenarios::QUOTAS)]).await?;
+        }
+        if self.plan.has_small_limits() {
+            self.play(&[(19, scenarios::LIMITS)]).await?;
+        }
+        if self.rng.random_ratio(1, 3) {
+            self.tier.misuse_sockets(self.entry).await;
+            if T::HAS_DRIVER {
+                self.play(&[(22, scenarios::TIMERS)]).await?;
+            }
+        }
+        self.rest().await?;
+        if self.rng.random_ratio(1, 5) {
+            self.play(&[(20, scenarios::AGEING)]).await?;
+            self.rest().await?;
+        }
+        self.run_sequence().await?;
+
+        canary::clients(self.plan, self.book, canary::AT_THE_END).into_iter().for_each(|(id, actor)| self.add_client(id, actor));
+        self.wait(2 * SECOND).await?;
+        let outage = outage.or_else(|| self.choose_cut())?;
+        self.survive(outage).await
+    }
+
+    async fn wait(&mut self, ns: u64) -> Option<()> {
+        self.tier.run_until(self.tier.now() + ns).await.then_some(())
+    }
+
+    fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {
+        if !self.plan.absent.contains(&id.0) {
+            self.tier.add_client(id, actor);
+        }
+    }
+
+    fn start(&mut self, (number, scenario): (u32, Scenario)) {
+        let (image, controller) = self.tier.oracle(|oracle| (oracle.image().clone(), oracle.quorum().map_or(1, |(node, _)| node)));
+        let id = ClientId(SCENARIOS + number);
+        let actor = scenario.client(id, self.plan, self.book, Start { image, controller, entry: self.entry, silent: self.silent });
+        self.tier.add_client(id, actor);
+    }
+
+    /// Runs scenarios side by side, until all have ended. Each of their requests has a timeout.
+    async fn play(&mut self, scenarios: &[(u32, Scenario)]) -> Option<()> {
+        scenarios.iter().for_each(|scenario| self.start(*scenario));
+        let (mut until, mut offset) = (self.tier.now(), self.book.borrow().wall_offset_ms);
+        while self.book.borrow().scenarios > 0 {
+            until += POLL;
+            self.tier.run_until(until).await.then_some(())?;
+            if offset != self.book.borrow().wall_offset_ms {
+                offset = self.book.borrow().wall_offset_ms;
+                self.tier.set_wall_offset(offset);
+            }
+        }
+        self.tier.run_until(until).await.then_some(())
+    }
+
+    async fn rest(&mut self) -> Option<()> {
+        let mut until = self.tier.now();
+        for node in self.plan.nodes() {
+            let (limit, deleted) = (until + REST_LIMIT, self.tier.resources(node).await.map(|it| it.deleted_files()).unwrap_or_default());
+            let excess = |held: Option<Resources>| held.map_or(Some("is not running".to_owned()), |it| it.excess(self.plan, &deleted));
+            while let Some(excess) = excess(self.tier.resources(node).await) {
+                if until >= limit {
+                    self.tier.report(format!("at-rest: node {node} {excess}"));
+                }
+                until += POLL;
+                self.tier.run_until(until).await.then_some(())?;
+            }
+        }
+        Some(())
+    }
+
+    /// An outage of a broker that the quorum can do without.
+    fn choose_outage(&mut self) -> Option<Outage> {
+        let voters = self.tier.oracle(|oracle| Some(oracle.quorum()?.1.to_vec()))?;
+        let has_majority = |node: &u32| voters.iter().filter(|voter| *voter != node).count() > voters.len() / 2;
+        let victim = *self.plan.brokers().filter(has_majority).collect::<Vec<_>>().choose(&mut self.rng)?;
+        match self.rng.random_range(0..12) {
+            0..=3 => Some(Outage::CrashWhileJoining(victim)),
+            4 if self.plan.durability == Durability::Fsync => Some(Outage::PowerLoss(victim)),
+            4..=6 => Some(Outage::Crash(victim)),
+            7..=8 => Some(Outage::Pause(victim)),
+            9 => Some(Outage::Isolation(victim)),
+            _ => None,
+        }
+    }
+
+    /// A cut between the leader and a follower of a canary's partition. Both still reach the active controller.
+    fn choose_cut(&mut self) -> Option<Outage> {
+        let has_writer = !self.plan.absent.contains(&canary::AT_THE_END);
+        self.tier.oracle(|oracle| {
+            let (state, controller) = (oracle.image().topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0))?, oracle.quorum()?.0);
+            let leader = state.leader.map(|id| id.0.cast_unsigned()).filter(|leader| has_writer && *leader != controller)?;
+            let follower = state.isr.iter().map(|id| id.0.cast_unsigned()).find(|node| ![leader, controller].contains(node))?;
+            Some(Outage::Cut(leader, follower))
+        })
+    }
+
+    /// No leader has added the restarted broker to an ISR. That is right only if there was none to add it to.
+    async fn await_recovery(&mut self) -> Option<()> {
+        self.wait(SECOND).await?;
+        let brokers: Vec<u32> = self.plan.brokers().collect();
+        let missing = self.tier.oracle(|oracle| oracle.incomplete(&brokers)).into_iter().next()?;
+        self.tier.report(format!("progress: long after a clean restart, {missing}"));
+        None
+    }
+
+    async fn survive(&mut self, outage: Outage) -> Option<()> {
+        if !self.tier.prepare(outage).await {
+            return self.await_recovery().await;
+        }
+        let began = self.tier.now();
+        self.tier.oracle(|oracle| oracle.health().on_outage(began, outage));
+        if self.silent.is_some() {
+            self.start((21, scenarios::SILENT_FOLLOWER));
+        }
+        self.tier.inject(outage).await;
+        let mut until = self.tier.now();
+        while self.book.borrow().scenarios > 0 || self.tier.oracle(|oracle| oracle.is_recovering()) {
+            if until > began + OUTAGE_LIMIT {
+                self.tier.report(format!("progress: the cluster does not come to rest after {}", outage.describe()));
+            }
+            until += POLL;
+            self.tier.run_until(until).await.then_some(())?;
+        }
+        Some(())
+    }
+}

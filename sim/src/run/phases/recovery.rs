@@ -1,0 +1,224 @@
+//! What both tiers require once the faults have ended: clients finish, everything can be read, groups settle, and replicas and their files agree.
+//!
+//! Each phase returns `None` once there is a violation.
+
+use crate::check::{Oracle, Progress};
+use crate::plan::SECOND;
+use crate::plan::current::Plan;
+use crate::run::phases::idle::Tier;
+use crate::run::phases::{self, DRAIN_LIMIT, GROUPS_LIMIT, IDLE, Patience, READ_LIMIT, REPLICAS_LIMIT};
+use crate::show;
+use crate::workload::Book;
+use crate::workload::final_clients;
+use crate::world::disk::Disk;
+use klamm_core::broker::View;
+use klamm_core::client::io::Address;
+use klamm_core::partition::Partition;
+use klamm_core::quorum::{Replica, Voter};
+use std::collections::BTreeSet;
+
+/// Returns what is wrong with one node.
+type NodeCheck = fn(&mut Oracle, View<'_>, &[Disk]) -> Vec<String>;
+
+pub(crate) struct Recovery<'a, T> {
+    pub(crate) tier: &'a mut T,
+    pub(crate) plan: Plan,
+    pub(crate) book: Book,
+    /// The history of the producers that are not idempotent.
+    pub(crate) side: Book,
+    pub(crate) addresses: Vec<Address>,
+    /// A partition has no electable replica, which the faults of this run allow.
+    pub(crate) is_stranded: bool,
+}
+
+impl<T: Tier> Recovery<'_, T> {
+    pub(crate) async fn drain(&mut self) -> Option<()> {
+        phases::drain([&self.book, &self.side]);
+        let limit = self.tier.now() + DRAIN_LIMIT;
+        while self.pending_sends() > 0 && self.tier.step(limit).await {}
+        self.report((self.pending_sends() > 0).then(|| "liveness: sends are still pending long after all faults ended".to_owned()))
+    }
+
+    pub(crate) async fn read_all(&mut self) -> Option<()> {
+        let readers = final_clients::last_readers(&self.plan, &self.addresses, &self.book, &self.side);
+        let all = self.finished_readers() + readers.len() as u32;
+        readers.into_iter().for_each(|(id, actor)| self.tier.add_client(id, actor));
+        let mut patience = Patience::new(self.tier.now(), READ_LIMIT);
+        while self.finished_readers() < all {
+            if !self.tier.step(patience.until(self.tier.now(), final_clients::shown(&self.book, &self.side))).await {
+                return self.report([final_clients::unshown(&self.book, &self.side)]);
+            }
+        }
+        Some(())
+    }
+
+    pub(crate) async fn settle_groups(&mut self) -> Option<()> {
+        self.watch_groups(0).await?;
+        if self.plan.idles {
+            self.tier.run_until(self.tier.now() + IDLE).await.then_some(())?;
+            self.watch_groups(1).await?;
+            // The retention of a group's offsets starts when its last member leaves. Another client keeps fetching them.
+            self.tier.remove_clients(|client| (500..600).contains(&client.0));
+            self.tier.run_until(self.tier.now() + IDLE / 3).await.then_some(())?;
+        }
+        Some(())
+    }
+
+    /// The deadline restarts whenever a replica makes progress.
+    pub(crate) async fn settle_replicas(&mut self) -> Option<()> {
+        self.report([])?;
+        final_clients::whole(&self.plan, &self.addresses, &self.book).into_iter().for_each(|(id, actor)| self.tier.add_client(id, actor));
+        let mut until = self.tier.now();
+        let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), self.tier.oracle(|it| Progress::towards(it.ends())));
+        let (mut reached, mut is_catching_up) = (self.tier.oracle(|oracle| progress.look(oracle.ends())), false);
+        loop {
+            if !is_catching_up {
+                let unsettled = self.unsettled().await;
+                if unsettled.is_empty() || until >= patience.until(until, reached) {
+                    let replayed = self.tier.oracle(|oracle| oracle.replayed());
+                    return self
+                        .report(unsettled.iter().map(|it| format!("liveness: long after all faults ended, {it}")).chain(replayed.err()));
+                }
+            }
+            until += SECOND / 10;
+            self.tier.run_until(until).await.then_some(())?;
+            let before = std::mem::replace(&mut reached, self.tier.oracle(|oracle| progress.look(oracle.ends())));
+            is_catching_up = reached > before;
+        }
+    }
+
+    /// Indexes and snapshots match their logs, and compaction has removed only what it may.
+    pub(crate) async fn compare_files(&mut self) -> Option<()> {
+        let check: NodeCheck = |oracle, view, disks| {
+            oracle.compare_files(view.id().0.cast_unsigned(), view, disks, None);
+            disks
+                .iter()
+                .flat_map(crate::check::derived::wrong)
+                .map(|what| format!("node {}: {what}", view.id()))
+                .chain(oracle.found())
+                .collect()
+        };
+        let wrong = self.check_brokers(check).await;
+        self.report(wrong)
+    }
+
+    /// Reports nothing after an earlier violation, of which these would only be consequences.
+    fn report(&mut self, violations: impl IntoIterator<Item = String>) -> Option<()> {
+        if !self.tier.has_failed() {
+            violations.into_iter().for_each(|violation| self.tier.report(violation));
+        }
+        (!self.tier.has_failed()).then_some(())
+    }
+
+    fn pending_sends(&self) -> u32 {
+        let book = self.book.borrow();
+        // These writers retry forever.
+        let writing = if self.is_stranded { 0 } else { book.writing };
+        book.open + writing + self.side.borrow().open
+    }
+
+    fn finished_readers(&self) -> u32 {
+        self.book.borrow().finished + self.side.borrow().finished
+    }
+
+    async fn watch_groups(&mut self, round: u32) -> Option<()> {
+        let Some((id, actor)) = final_clients::watch(&self.plan, round, &self.addresses, &self.book) else { return Some(()) };
+        self.tier.add_client(id, actor);
+        let limit = self.tier.now() + GROUPS_LIMIT;
+        while !self.book.borrow().groups_settled && self.tier.step(limit).await {}
+        self.report(final_clients::unsettled(&self.book))
+    }
+
+    async fn unsettled(&mut self) -> Vec<String> {
+        let brokers: Vec<u32> = self.plan.brokers().collect();
+        let mut all = self.tier.oracle(|oracle| oracle.unsettled(&brokers));
+        all.extend(self.book.borrow().missing.iter().cloned());
+        all.extend(self.wrong_voters().await);
+        // A transaction can hang if its coordinator's log was lost.
+        if !self.is_stranded {
+            all.extend(self.check_brokers(|_, view, _| hanging_transactions(view)).await);
+        }
+        // Listing the files is slow.
+        if all.is_empty() {
+            all = self.check_brokers(|_, view, disks| [duplicate_logs(view, disks), undeleted_segments(view, disks)].concat()).await;
+            if self.plan.rots() {
+                all.extend(self.check_brokers(|_, view, disks| corrupt_segments(view, &disks[0])).await);
+            }
+        }
+        if self.plan.imbalance_s <= 4 {
+            all.extend(self.tier.oracle(|oracle| oracle.unbalanced()));
+        }
+        all
+    }
+
+    async fn check_brokers(&mut self, check: NodeCheck) -> Vec<String> {
+        let mut all = Vec::new();
+        for node in self.plan.brokers() {
+            all.extend(self.tier.inspect(node, check).await.unwrap_or_else(|| vec![format!("node {node} is not running")]));
+        }
+        all
+    }
+
+    /// In a dynamic quorum, every node must know the voters that the operator has restored.
+    async fn wrong_voters(&mut self) -> Vec<String> {
+        let mut wrong = Vec::new();
+        if self.plan.quorum.is_none() {
+            return wrong;
+        }
+        let Some(voters) = self.book.borrow().voters.clone() else {
+            return vec!["the admin client could not restore the quorum's voter set".to_owned()];
+        };
+        // A node that was not formatted with the initial voters learns of them only from the log.
+        let may_be_unknown = !self.tier.oracle(|oracle| oracle.names_voters());
+        for node in self.plan.nodes() {
+            let known: Option<BTreeSet<Replica>> =
+                self.tier.inspect(node, |_, view, _| Some(view.quorum_voters()?.iter().map(Voter::replica).collect())).await.flatten();
+            if !known.as_ref().is_some_and(|known| *known == voters || (known.is_empty() && may_be_unknown)) {
+                let known = show::or_none(known.as_ref().map(show::voters));
+                wrong.push(format!("node {node} has the voters {known}, expected {}", show::voters(&voters)));
+            }
+        }
+        wrong
+    }
+}
+
+/// All clients have stopped, so each transaction must end or time out.
+fn hanging_transactions(view: View<'_>) -> Vec<String> {
+    let open = view.partitions().filter_map(|p| Some((p.folder(), p.open_log()?.producers().transactions().oldest()?.0)));
+    open.map(|(folder, first)| format!("{folder} has a hanging transaction from offset {first} on node {}", view.id())).collect()
+}
+
+fn duplicate_logs(view: View<'_>, disks: &[Disk]) -> Vec<String> {
+    let [one, two] = disks else { return Vec::new() };
+    let folders = |disk: &Disk| -> BTreeSet<String> {
+        let logs = disk.files().into_iter().filter(|(path, _)| path.ends_with(".log"));
+        logs.filter_map(|(path, _)| Some(path.split_once('/')?.0.to_owned())).filter(|folder| !folder.ends_with("-stray")).collect()
+    };
+    folders(one).intersection(&folders(two)).map(|it| format!("{it} exists in both log directories of node {}", view.id())).collect()
+}
+
+fn undeleted_segments(view: View<'_>, disks: &[Disk]) -> Vec<String> {
+    let files: Vec<_> = disks.iter().map(Disk::files).collect();
+    let keeps_some = |partition: &&Partition| {
+        let Some(log) = partition.open_log().filter(|_| partition.id != View::METADATA) else { return false };
+        let (all, folder) = (log.segments().all(), partition.folder());
+        let files = &files[usize::from(partition.dir.0)];
+        all.get(1).is_some_and(|next| next.base <= log.start())
+            || files.iter().filter_map(|(path, _)| segment_base(path, &folder)).any(|base| base < all[0].base.0)
+    };
+    view.partitions().filter(keeps_some).map(|it| format!("{} still has deleted data on node {}", it.folder(), view.id())).collect()
+}
+
+/// Leaves out a segment that starts below the log start offset, because nothing reads all of it.
+fn corrupt_segments(view: View<'_>, disk: &Disk) -> Vec<String> {
+    let holds = |partition: &Partition, path: &str| {
+        partition.open_log().zip(segment_base(path, &partition.folder())).is_some_and(|(log, base)| base >= log.start().0)
+    };
+    let in_use = disk.flipped().into_iter().filter(|path| view.partitions().any(|partition| holds(partition, path)));
+    in_use.map(|path| format!("{path} is still corrupt on node {}", view.id())).collect()
+}
+
+/// Where the segment at `path` begins, if it is one of the log in that folder.
+fn segment_base(path: &str, folder: &str) -> Option<i64> {
+    path.strip_prefix(folder)?.strip_prefix('/')?.strip_suffix(".log")?.parse().ok()
+}

@@ -1,0 +1,452 @@
+//! The clients that a plan starts with, and their settings.
+
+use crate::plan::SECOND;
+use crate::plan::current::{Fault, Plan};
+use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
+use crate::plan::{CompactionKnobs, DRIFT_MAX, GroupKnobs, ProducerKnobs, TopicKnobs};
+use crate::random::Random as _;
+use crate::workload::admin::{AdminActor, NewTopic};
+use crate::workload::compacted::{self, reader::Reader as KeyReader, writer::Writer as KeyWriter};
+use crate::workload::dir_moves::DirMoves;
+use crate::workload::ends::Ends;
+use crate::workload::gone::{Gone, Retention};
+use crate::workload::group::holdings::Holdings;
+use crate::workload::group::member::{MemberActor, Options as MemberOptions};
+use crate::workload::group::onlooker::Onlooker;
+use crate::workload::minimum::Minimum;
+use crate::workload::moves::Moves;
+use crate::workload::nearby::Racks;
+use crate::workload::operator::Operator;
+use crate::workload::producer::{Options as ProducerOptions, ProducerActor};
+use crate::workload::reader::{Options as ReaderOptions, ReaderActor};
+use crate::workload::sequence::{self, Sequences};
+use crate::workload::sessions::SessionReader;
+use crate::workload::task::{Task, TaskClient};
+use crate::workload::throttle::Throttle;
+use crate::workload::times::Times;
+use crate::workload::topic_churn::TopicChurn;
+use crate::workload::trim::Trim;
+use crate::workload::voters::Voters;
+use crate::workload::{Book, PARTITIONS, canary, security, transactions};
+use crate::world::actor::BoxedActor;
+use crate::world::actor::{ClientId, node_address};
+use crate::world::chance::{Chance, Matter};
+use klamm_core::client::consumer::{GroupConfig, Protocol};
+use klamm_core::client::io::{Address, Common};
+use klamm_core::client::producer::{Acks, Config as ProducerConfig};
+use klamm_core::id::BrokerId;
+use klamm_core::rng::Rng;
+use klamm_core::time::Instant;
+use klamm_jepsen::history::Key;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The number of the client that makes the topics.
+pub(crate) const ADMIN: u32 = 100;
+/// And of the first producer.
+pub(crate) const FIRST_PRODUCER: u32 = 200;
+/// Stands for the idle phases in a plan's absent clients.
+pub(crate) const IDLE_PHASES: u32 = 899;
+/// The first client id of the scenarios.
+pub(crate) const SCENARIOS: u32 = 840;
+/// Members of groups that stand in a rack ask their leaders so often who is near.
+const NEAR_FOR: Duration = Duration::from_secs(5);
+/// At most this many brokers get clients of their own.
+const BROKERS_WITH_CLIENTS: u32 = 20;
+/// Under light traffic a producer sends about so often.
+const LIGHT_RECORD_EVERY: Duration = Duration::from_millis(40);
+
+/// The clients of a run, who find the nodes `at` those addresses. What producers do that are not idempotent is written into `side`.
+pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, chance: &Chance) -> Vec<(ClientId, BoxedActor)> {
+    for book in [book, side] {
+        let book = &mut *book.borrow_mut();
+        (book.gone, book.misdates, book.rots) = (gone(plan), is_misdating(plan), plan.rots());
+    }
+    let at = at.to_vec();
+    let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
+    all.push((ClientId(ADMIN), Box::new(AdminActor::new(at.clone(), new_topics(plan), book.clone()))));
+    for (number, knobs) in plan.producers.iter().enumerate() {
+        let (keys, book) = if knobs.idempotent { (keys(plan), book) } else { (side_keys(plan), side) };
+        let options = producer_options(plan, knobs, at.clone(), keys);
+        let actor = ProducerActor::new(options, book.clone(), plan.seed ^ (number as u64 + 1));
+        all.push((ClientId(FIRST_PRODUCER + number as u32), Box::new(actor)));
+    }
+    for number in 0..plan.readers {
+        let mut rng = chance.rng(Matter::Reader { number });
+        let max_wait = Duration::from_millis(rng.random_range(0..1_000));
+        let think = Duration::from_millis(rng.random_range(1..300));
+        for (part, keys) in reading(plan, keys(plan)).into_iter().enumerate() {
+            let (retention, from_followers) = (plan.trim.is_some(), number % 2 == 1);
+            let options =
+                ReaderOptions { from: at.clone(), keys, think, max_wait, until_end: false, retention, from_followers, racks: None };
+            all.push((ClientId(300 + number + 10 * part as u32), Box::new(ReaderActor::new(options, book.clone()))));
+        }
+    }
+    for (part, keys) in side_reading(plan).into_iter().enumerate() {
+        let (think, max_wait) = (Duration::from_millis(50), Duration::from_millis(300));
+        let options = ReaderOptions {
+            from: at.clone(),
+            keys,
+            think,
+            max_wait,
+            until_end: false,
+            retention: plan.trim.is_some(),
+            from_followers: false,
+            racks: None,
+        };
+        all.push((ClientId(380 + part as u32), Box::new(ReaderActor::new(options, side.clone()))));
+    }
+    all.extend(near_readers(plan, &at, book, (Duration::from_millis(100), Duration::from_millis(700)), false, 340));
+    all.extend(task_clients(plan, &at, book));
+    all.extend(dir_movers(plan, &at, book));
+    all.extend(of_compacted(plan, &at, book));
+    all.extend(transactions::clients(plan, &at, book));
+    all.extend(security::clients(plan, &at, book));
+    if plan.has_canaries() {
+        all.extend(canary::clients(plan, book, canary::DURING_LOAD));
+    }
+    if plan.nodes > 1 {
+        all.extend(questioners(plan, &at, book));
+    }
+    for number in groups_with_members(plan) {
+        let (knobs, first) = (&plan.groups[number], members(plan, number).start);
+        let members = (0..knobs.members + u32::from(knobs.rival)).map(|member| (first + member, member));
+        for (id, member) in members {
+            let options = member_options(plan, knobs, number, member, at.clone());
+            all.push((ClientId(id), Box::new(MemberActor::new(options, book.clone(), plan.seed ^ u64::from(id)))));
+        }
+        let mut book = book.borrow_mut();
+        let ledger = book.groups.entry(group_name(number)).or_default();
+        // The oracle does not see the tombstones in a partition that has had an unclean election.
+        (ledger.may_be_behind, ledger.may_begin_anew) = (plan.nodes > 1, plan.may_strand());
+        // A node's clock may be a little fast.
+        let session = plan.consumer_session().filter(|_| knobs.consumer.is_some()).map(|session| session.as_nanos() as u64 / 10 * 9);
+        ledger.holdings = session.map(Holdings::of);
+    }
+    all.retain(|(id, _)| !plan.absent.contains(&id.0));
+    all
+}
+
+/// The ids of the clients that a plan starts with, and of the idle phases.
+pub(crate) fn ids(plan: &Plan) -> BTreeSet<u32> {
+    let (book, side) = (Book::default(), Book::default());
+    let at: Vec<Address> = plan.brokers().map(node_address).collect();
+    let idle_phases = Some(IDLE_PHASES).filter(|id| !plan.absent.contains(id));
+    initial(plan, &at, &book, &side, &Chance::of_seed(plan.seed)).into_iter().map(|(id, _)| id.0).chain(idle_phases).collect()
+}
+
+/// Who reads every key from the nearest replica, with these pauses and waits, where somebody stands in a rack.
+pub(super) fn near_readers(
+    plan: &Plan,
+    at: &[Address],
+    book: &Book,
+    (think, max_wait): (Duration, Duration),
+    until_end: bool,
+    first: u32,
+) -> Vec<(ClientId, BoxedActor)> {
+    let brokers: Vec<(BrokerId, String)> = plan.brokers().filter_map(|node| Some((BrokerId(node as i32), plan.rack_of(node)?))).collect();
+    let reader = |key: Key| -> Option<(ClientId, BoxedActor)> {
+        let racks = Some(Racks { own: plan.rack_of(key.0)?, brokers: brokers.clone() });
+        let (from, keys, retention) = (at.to_vec(), vec![key], plan.trim.is_some());
+        let options = ReaderOptions { from, keys, think, max_wait, until_end, retention, from_followers: false, racks };
+        Some((ClientId(first + key.0), Box::new(ReaderActor::new(options, book.clone()))))
+    };
+    keys(plan).into_iter().filter_map(reader).collect()
+}
+
+fn new_topics(plan: &Plan) -> Vec<NewTopic> {
+    let named = |(number, knobs): (usize, &TopicKnobs)| NewTopic {
+        name: format!("t{number}"),
+        partitions: PARTITIONS,
+        replication: knobs.replication,
+        configs: topic_configs(plan, knobs),
+    };
+    let mut all: Vec<NewTopic> = plan.topics.iter().enumerate().map(named).collect();
+    // What a new replica is not sent any more it knows no producers of: what is known beforehand of a sequence holds as long as nothing is deleted.
+    let kept = Plan { trim: plan.trim.filter(|_| plan.nodes == 1), ..plan.clone() };
+    let knobs = TopicKnobs { replication: plan.replication, min_isr: i16::try_from(plan.min_isr).expect("few"), unclean: false };
+    let (name, configs) = (sequence::TOPIC.to_owned(), topic_configs(&kept, &knobs));
+    all.push(NewTopic { name, partitions: PARTITIONS, replication: plan.replication, configs });
+    if plan.has_canaries() {
+        let configs = vec![("message.timestamp.after.max.ms", i64::MAX.to_string())];
+        all.push(NewTopic { name: canary::TOPIC.to_owned(), partitions: canary::PARTITIONS, replication: plan.replication, configs });
+    }
+    all.extend(plan.compaction.map(|compaction| compacted_topic(plan, &knobs, &compaction)));
+    all.extend(plan.transactions().into_iter().flat_map(|_| transaction_topics(plan, &knobs)));
+    all
+}
+
+fn transaction_topics(plan: &Plan, knobs: &TopicKnobs) -> [NewTopic; 3] {
+    let topic = |name: &str, mut configs: Vec<_>, policy: &str| {
+        configs.extend([("cleanup.policy", policy.to_owned()), ("message.timestamp.after.max.ms", i64::MAX.to_string())]);
+        configs.extend(plan.transactions().filter(|it| it.is_recompressed).map(|_| ("compression.type", "snappy".to_owned())));
+        NewTopic { name: name.to_owned(), partitions: PARTITIONS, replication: plan.replication, configs }
+    };
+    let kept = || topic_configs(&Plan { trim: None, ..plan.clone() }, knobs);
+    let segment_bytes = plan.compaction.map_or(plan.segment_bytes, |compaction| compaction.segment_bytes);
+    let keyed = topic_configs(&Plan { segment_bytes, ..plan.clone() }, knobs);
+    let policy = if plan.compaction.is_some() { "compact,delete" } else { "delete" };
+    [topic(INPUT, kept(), "delete"), topic(OUTPUT, kept(), "delete"), topic(KEYED, keyed, policy)]
+}
+
+fn compacted_topic(plan: &Plan, knobs: &TopicKnobs, compaction: &CompactionKnobs) -> NewTopic {
+    let mut configs = topic_configs(&Plan { trim: None, segment_bytes: compaction.segment_bytes, ..plan.clone() }, knobs);
+    // However far the node's clock falls behind: its writer knows only one way on.
+    configs.push(("message.timestamp.after.max.ms", i64::MAX.to_string()));
+    configs.push(match compaction.retention_ms {
+        None => ("cleanup.policy", "compact".to_owned()),
+        Some(_) => ("cleanup.policy", "compact,delete".to_owned()),
+    });
+    configs.extend(compaction.retention_ms.map(|keep| ("retention.ms", keep.to_string())));
+    NewTopic { name: compacted::TOPIC.to_owned(), partitions: PARTITIONS, replication: plan.replication, configs }
+}
+
+fn topic_configs(plan: &Plan, knobs: &TopicKnobs) -> Vec<(&'static str, String)> {
+    let mut configs = vec![("internal.segment.bytes", plan.segment_bytes.to_string())];
+    configs.extend(plan.trim.and_then(|trim| trim.retention).map(|retention| match retention {
+        Retention::Ms(ms) => ("retention.ms", ms.to_string()),
+        Retention::Bytes(bytes) => ("retention.bytes", bytes.to_string()),
+    }));
+    if plan.nodes > 1 {
+        configs.push(("min.insync.replicas", knobs.min_isr.to_string()));
+    }
+    if plan.throttle.is_some() {
+        configs
+            .extend(["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"].map(|key| (key, "*".to_owned())));
+    }
+    if knobs.unclean {
+        configs.push(("unclean.leader.election.enable", "true".to_owned()));
+    }
+    configs
+}
+
+/// By how many ms the node's wall clock jumps, each time.
+fn jumps(plan: &Plan) -> impl Iterator<Item = i64> {
+    plan.faults.iter().map(|(_, fault)| if let Fault::ClockJump(by) = fault { *by } else { 0 })
+}
+
+/// The node's clock may fall so far behind that it refuses records as dated too far ahead.
+fn is_misdating(plan: &Plan) -> bool {
+    const AHEAD_MAX_MS: i64 = 3_600_000;
+    let spread = plan.producers.iter().map(|knobs| knobs.time_spread_ms).max().unwrap_or(0);
+    spread - jumps(plan).map(|by| by.min(0)).sum::<i64>() >= AHEAD_MAX_MS
+}
+
+/// By how many ms a clock is wrong in the end that ran too fast or too slow all the time.
+fn drifted(plan: &Plan) -> i64 {
+    (plan.load / 1_000_000) as i64 * DRIFT_MAX / 1_000_000
+}
+
+fn gone(plan: &Plan) -> Gone {
+    // A jump that was planned may not strike, so only those count that go forward.
+    let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(by) if *by > 0));
+    let drifted = if drifts { drifted(plan) } else { 0 };
+    let skew_ms = jumps(plan).map(|by| by.max(0)).sum::<i64>() + drifted;
+    Gone::new(plan.trim.and_then(|trim| trim.retention), skew_ms)
+}
+
+/// For how long records of the compacted topic are kept. One node may say from when on a tombstone may go, and another one when that is.
+pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
+    let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_)));
+    let drifted = if drifts { 2 * drifted(plan) } else { 0 };
+    let kept = compacted::Kept::new(knobs, jumps(plan).map(i64::abs).sum::<i64>() + drifted);
+    // As in Kafka, a consumer can read a value from one replica after another has removed its tombstone. `check::compacted` checks each replica.
+    if plan.brokers().count() > 1 && knobs.has_short_retention() { compacted::Kept { tombstones_ms: 0, ..kept } } else { kept }
+}
+
+/// Who writes to the compacted topic, and who reads it all the time.
+fn of_compacted(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+    let Some(knobs) = plan.compaction else { return Vec::new() };
+    let (knobs, slower) = if plan.is_light { (CompactionKnobs { think_ms: knobs.think_ms.max(300), ..knobs }, 8) } else { (knobs, 1) };
+    let clients = |partition: u32| -> [(ClientId, BoxedActor); 2] {
+        let (index, think) = (partition as i32, slower * Duration::from_millis(if partition == 0 { 10 } else { 50 }));
+        let writer = KeyWriter::new(index, knobs, book.clone(), plan.seed);
+        let reader = KeyReader::new(index, think, kept(plan, &knobs), false, book.clone());
+        [
+            (ClientId(610 + partition), Box::new(TaskClient::new(at.to_vec(), writer))),
+            (ClientId(620 + partition), Box::new(TaskClient::new(at.to_vec(), reader))),
+        ]
+    };
+    (0..PARTITIONS).flat_map(clients).collect()
+}
+
+/// Clients that ask each node of a cluster the same.
+fn questioners(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+    let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
+    for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
+        let think = Duration::from_millis(300);
+        let rng = klamm_core::rng::stream(plan.seed, &format!("ends of {node}"));
+        all.push((ClientId(700 + node), Box::new(TaskClient::new(vec![at.clone()], Ends::new(keys(plan), think, book.clone(), rng)))));
+    }
+    all
+}
+
+/// Clients that move replicas between the disks of each broker.
+fn dir_movers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+    let Some(every) = plan.move_dirs.map(Duration::from_nanos) else { return Vec::new() };
+    let mover = |(node, at): (u32, &Address)| -> (ClientId, BoxedActor) {
+        (ClientId(720 + node), Box::new(TaskClient::new(vec![at.clone()], DirMoves::of_plan(plan, node, every, book.clone()))))
+    };
+    (0..BROKERS_WITH_CLIENTS).zip(at).map(mover).collect()
+}
+
+/// Clients that ask one thing after the other.
+fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+    fn client(at: &[Address], task: impl Task + 'static) -> BoxedActor {
+        Box::new(TaskClient::new(at.to_vec(), task))
+    }
+    let think = Duration::from_millis(400);
+    let mut all = vec![
+        (ClientId(600), client(at, Times::new(keys(plan), think, book.clone(), plan.seed))),
+        (ClientId(604), client(at, Sequences::new(think, book.clone(), plan.seed))),
+    ];
+    let groups: Vec<_> = groups_with_members(plan).into_iter().map(group_name).collect();
+    if !groups.is_empty() {
+        all.push((ClientId(609), client(at, Onlooker::new(groups, keys(plan), think, book.clone(), plan.seed))));
+    }
+    if let Some(every) = plan.trim.and_then(|trim| trim.every) {
+        let unclean = if may_lose_side(plan) { side_keys(plan) } else { Vec::new() };
+        all.push((ClientId(601), client(at, Trim::new(keys(plan), unclean, Duration::from_nanos(every), book.clone(), plan.seed))));
+    }
+    if let Some(every) = plan.reassign.map(Duration::from_nanos) {
+        all.push((ClientId(605), client(at, Moves::of_plan(plan, every, book.clone()))));
+    }
+    if let Some(every) = plan.minimum.map(Duration::from_nanos) {
+        all.push((ClientId(608), client(at, Minimum::of_plan(plan, every, book.clone()))));
+    }
+    all.extend(plan.throttle.map(|rate| (ClientId(740), client(at, Throttle::of_plan(plan, rate, book.clone())))));
+    if let Some(knobs) = plan.quorum {
+        let operators = if knobs.rival { 2 } else { 1 };
+        all.extend((0..operators).map(|number| (ClientId(606 + number), client(at, Voters::of_plan(plan, knobs, number, book.clone())))));
+    }
+    if let Some(every) = plan.operator.map(Duration::from_nanos) {
+        let topics = (0..plan.keys.div_ceil(PARTITIONS)).map(|topic| format!("t{topic}")).collect();
+        all.extend(SessionReader::of_seed(plan.seed, book.clone()).map(|reader| (ClientId(630), client(at, reader))));
+        all.push((ClientId(602), client(at, Operator::new(topics, every, book.clone(), plan.seed))));
+        let least = if plan.loses_a_copy() { 2 } else { 1 };
+        all.push((ClientId(603), client(at, TopicChurn::new(every, least..=plan.replication, book.clone(), plan.seed))));
+    }
+    all
+}
+
+/// Whether a client puts things in order, where others produce, read, and compare what they are told.
+pub(crate) fn is_operator(client: ClientId) -> bool {
+    matches!(client.0, 602..=603 | 605..=608 | 720..canary::DURING_LOAD)
+}
+
+pub(super) fn group_name(number: usize) -> String {
+    format!("g{number}")
+}
+
+fn member_options(plan: &Plan, knobs: &GroupKnobs, group: usize, member: u32, at: Vec<Address>) -> MemberOptions {
+    let is_rival = member == knobs.members;
+    let instance = if is_rival { Some(0) } else { Some(member).filter(|member| *member < knobs.statics || (*member == 0 && knobs.rival)) };
+    let protocol = match &knobs.consumer {
+        None => Protocol::Classic,
+        Some(knobs) => Protocol::Consumer { assignor: knobs.assignor.clone() },
+    };
+    let config = GroupConfig {
+        protocol,
+        instance: instance.map(|instance| format!("i{instance}")),
+        session_timeout: knobs.session,
+        // Who hears of a rebalance only when it is over is thrown out, and begins the next one: two such members take turns for ever, in Kafka too.
+        heartbeat_interval: (knobs.session / 4).min(knobs.max_poll_interval),
+        max_poll_interval: knobs.max_poll_interval,
+        assignors: knobs.assignors.clone(),
+        auto_commit: knobs.auto_commit,
+        ..GroupConfig::new(group_name(group))
+    };
+    // Every other member stands in a rack.
+    let rack = plan.rack_of(group as u32 + member / 2).filter(|_| member.is_multiple_of(2));
+    let common = Common { request_timeout: Duration::from_secs(3), auto_create_topics: false, ..Common::new(at) };
+    MemberOptions {
+        common: if rack.is_some() { Common { metadata_max_age: NEAR_FOR, ..common } } else { common },
+        rack: rack.unwrap_or_default(),
+        group: config,
+        topics: (0..plan.keys.div_ceil(PARTITIONS)).map(|topic| format!("t{topic}").into()).collect(),
+        max_records: knobs.max_records,
+        think: knobs.think,
+        mood: knobs.mood,
+        is_mixed: knobs.consumer.as_ref().is_some_and(|knobs| knobs.is_mixed),
+        claims_old: knobs.claims_old,
+        begins: Instant(if is_rival { 8 * SECOND } else { u64::from(member) * SECOND }),
+    }
+}
+
+fn producer_options(plan: &Plan, knobs: &ProducerKnobs, at: Vec<Address>, keys: Vec<Key>) -> ProducerOptions {
+    let common = Common { request_timeout: knobs.request_timeout, auto_create_topics: false, ..Common::new(at) };
+    let acks = match knobs.acks {
+        0 => Acks::None,
+        1 => Acks::Leader,
+        _ => Acks::All,
+    };
+    let config = ProducerConfig {
+        acks,
+        idempotent: knobs.idempotent,
+        linger: knobs.linger,
+        batch_size: knobs.batch_size,
+        buffer_memory: knobs.buffer_memory,
+        compression: knobs.compression,
+        delivery_timeout: knobs.delivery_timeout,
+        ..ProducerConfig::new(common)
+    };
+    ProducerOptions {
+        config,
+        processes: knobs.processes,
+        keys,
+        think: knobs.think,
+        beat: plan.is_light.then(|| LIGHT_RECORD_EVERY * knobs.processes as u32),
+        record_bytes: knobs.record_bytes,
+        time_spread_ms: knobs.time_spread_ms,
+        doubts: knobs.doubts,
+        records: knobs.records,
+    }
+}
+
+pub(super) fn keys(plan: &Plan) -> Vec<Key> {
+    (0..plan.keys).map(Key).collect()
+}
+
+/// Keys of producers that are not idempotent.
+fn side_keys(plan: &Plan) -> Vec<Key> {
+    let first = plan.keys.next_multiple_of(PARTITIONS);
+    (first..first + PARTITIONS).map(Key).collect()
+}
+
+/// The client ids of a group's members, without its rival.
+fn members(plan: &Plan, group: usize) -> std::ops::Range<u32> {
+    let first = 500 + 20 * group as u32;
+    first..first + plan.groups[group].members
+}
+
+/// The numbers of the groups that are checked. Shrinking can leave a group without members, which would never consume anything.
+pub(super) fn groups_with_members(plan: &Plan) -> Vec<usize> {
+    (0..plan.groups.len()).filter(|group| members(plan, *group).any(|id| !plan.absent.contains(&id))).collect()
+}
+
+/// Which keys one reader reads: it speaks to one node at a time, and so in a cluster to the leader of one key.
+pub(super) fn reading(plan: &Plan, keys: Vec<Key>) -> Vec<Vec<Key>> {
+    if plan.nodes == 1 { vec![keys] } else { keys.into_iter().map(|key| vec![key]).collect() }
+}
+
+/// Whether an unclean election may take what producers write that are not idempotent.
+fn may_lose_side(plan: &Plan) -> bool {
+    plan.topics.last().is_some_and(|knobs| knobs.unclean)
+}
+
+/// The same, of what producers write that are not idempotent.
+pub(super) fn side_reading(plan: &Plan) -> Vec<Vec<Key>> {
+    // What an unclean election takes was readable before.
+    let is_written = plan.producers.iter().any(|knobs| !knobs.idempotent);
+    if is_written && !may_lose_side(plan) { reading(plan, side_keys(plan)) } else { Vec::new() }
+}
+
+/// A producer, reader or member, by chance.
+pub(crate) fn some_client(plan: &Plan, rng: &mut Rng) -> ClientId {
+    let producers = (0..plan.producers.len() as u32).map(|at| FIRST_PRODUCER + at);
+    let readers = (0..plan.readers).map(|at| 300 + at);
+    let members = (0..plan.groups.len()).flat_map(|group| members(plan, group));
+    let near = (0..plan.keys).filter(|_| plan.racks > 0).map(|at| 340 + at);
+    let all: Vec<u32> = producers.chain(readers).chain(members).chain(near).collect();
+    ClientId(all[rng.random_range(0..all.len())])
+}

@@ -1,0 +1,531 @@
+//! The `Fs` over the faulty state: each operation takes its time, then happens at once.
+
+use super::descriptors::{Descriptor, Descriptors};
+use super::watch::Change;
+use super::{Bites, Cost, Faults, NameChange, Pace, State, below, folder_of};
+use crate::world::chance::{Chance, Matter};
+use crate::world::disk::inode::Inode;
+use bytes::Bytes;
+use klamm::fs::{Entry, File, Fs, Open, Space};
+use std::io::{Error, ErrorKind, Result};
+use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::Semaphore;
+
+/// What a disk without a bound says of its size.
+const UNBOUNDED_BYTES: u64 = 1 << 50;
+
+/// A disk; clones are the same one, and it survives the node that uses it.
+#[derive(Clone)]
+pub struct Disk {
+    pub(super) state: Arc<Mutex<State>>,
+    pace: Arc<dyn Pace>,
+    /// The life in which this handle of the disk was taken; after a crash it is dead.
+    life: u64,
+    descriptors: Descriptors,
+    /// The threads for `together`. `None` on one of them.
+    threads: Option<Arc<Semaphore>>,
+}
+
+/// An open file.
+#[derive(Clone)]
+pub struct Handle {
+    disk: Disk,
+    ino: u64,
+    _descriptor: Arc<Descriptor>,
+    /// Dropping the last clone gives the lock back.
+    _lock: Option<Arc<Lock>>,
+}
+
+struct Lock {
+    disk: Disk,
+    path: String,
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let mut state = self.disk.lock_state();
+        if state.life == self.disk.life {
+            state.locked.remove(&self.path);
+        }
+    }
+}
+
+impl std::fmt::Debug for Disk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Disk(life {})", self.life)
+    }
+}
+
+impl Disk {
+    /// The empty disk of that number of a node.
+    pub fn new(chance: Chance, node: u32, disk: u32, pace: Arc<dyn Pace>) -> Self {
+        let (loss, torn) = (chance.about(Matter::Loss { node, disk }), chance.about(Matter::Torn { node, disk }));
+        Self { state: Arc::new(Mutex::new(State::new(loss, torn))), pace, life: 0, descriptors: Descriptors::default(), threads: threads() }
+    }
+
+    pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no operation panics while it holds the disk")
+    }
+
+    /// The node dies; with `power` the machine loses power too, and everything unsynced is at chance's mercy.
+    /// Handles of before are dead. Returns the disk for the next life.
+    pub fn crash(&self, power: bool) -> Self {
+        let mut state = self.lock_state();
+        state.crash(!power);
+        Self { life: state.life, descriptors: Descriptors::default(), threads: threads(), ..self.clone() }
+    }
+
+    /// Switches faults on or off.
+    pub fn faults(&self, change: impl FnOnce(&mut Faults)) {
+        change(&mut self.lock_state().faults);
+    }
+
+    /// How often faults bit.
+    pub fn bites(&self) -> Bites {
+        self.lock_state().bites
+    }
+
+    /// Bytes that are in use.
+    pub fn used(&self) -> u64 {
+        self.lock_state().used
+    }
+
+    /// The former paths of the files that have no name any more, and that the process keeps open.
+    pub(crate) fn deleted_but_open(&self) -> Vec<String> {
+        let (open, state) = (self.descriptors.files(), self.lock_state());
+        let deleted = open.into_iter().filter(|(ino, _)| state.inodes.get(ino).is_some_and(|inode| inode.path.is_none()));
+        // Compaction replaces a file of the same name again and again.
+        deleted.map(|(ino, path)| format!("{path}, inode {ino:?}")).collect()
+    }
+
+    /// The most files that the process has had open at once, and the last of them.
+    pub(crate) fn peak_descriptors(&self) -> (usize, String) {
+        self.descriptors.peak()
+    }
+
+    /// All files, with their sizes, in order of their paths.
+    pub fn files(&self) -> Vec<(String, u64)> {
+        let state = self.lock_state();
+        let file = |(path, ino): (&String, &Option<u64>)| Some((path.clone(), state.inodes[&(*ino)?].size()));
+        state.names.iter().filter_map(file).collect()
+    }
+
+    /// Whether the path of some file satisfies `is_wanted`.
+    pub(crate) fn has_file(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
+        self.lock_state().names.iter().any(|(path, ino)| ino.is_some() && is_wanted(path))
+    }
+
+    /// Whether of the logs in that folder bytes are not durable yet.
+    #[must_use]
+    pub fn has_unsynced(&self, folder: &str) -> bool {
+        let state = self.lock_state();
+        let is_log = |path: &str| path.ends_with(".log") && path.rsplit_once('/').is_some_and(|(of, _)| of == folder);
+        let mut logs = state.names.iter().filter(|(path, _)| is_log(path)).filter_map(|(_, ino)| state.inodes.get(&(*ino)?));
+        logs.any(|log| log.dirty() > 0)
+    }
+
+    /// A file's bytes, as the running process sees them.
+    #[must_use]
+    pub fn content(&self, path: &str) -> Option<Bytes> {
+        let state = self.lock_state();
+        let ino = (*state.names.get(path)?)?;
+        Some(Bytes::copy_from_slice(state.inodes[&ino].bytes()))
+    }
+
+    /// The same, if no loss of power can take its name or any of them.
+    #[must_use]
+    pub fn durable_content(&self, path: &str) -> Option<Bytes> {
+        let state = self.lock_state();
+        let ino = (*state.names.get(path).filter(|ino| state.durable.get(path) == Some(ino))?)?;
+        Some(&state.inodes[&ino]).filter(|file| file.dirty() == 0).map(|file| Bytes::copy_from_slice(file.bytes()))
+    }
+
+    /// A file's bytes as of its last sync.
+    pub(crate) fn synced_content(&self, path: &str) -> Option<Bytes> {
+        let state = self.lock_state();
+        let ino = (*state.durable.get(path)?)?;
+        Some(Bytes::copy_from_slice(state.inodes[&ino].synced_bytes()))
+    }
+
+    /// The files of a folder with their bytes, as the running process sees them.
+    #[must_use]
+    pub fn contents(&self, folder: &str) -> Vec<(String, Bytes)> {
+        let state = self.lock_state();
+        let file = |(path, ino): (&String, &Option<u64>)| Some((path.clone(), Bytes::copy_from_slice(state.inodes[&(*ino)?].bytes())));
+        below(&state.names, folder).filter_map(file).collect()
+    }
+
+    /// A file's bytes as they would be without rot.
+    pub(crate) fn written_content(&self, path: &str) -> Option<Bytes> {
+        let state = self.lock_state();
+        Some(state.inodes[&state.file(path).ok()?].written_bytes().into())
+    }
+
+    /// The same for the files of a folder.
+    pub(crate) fn written_contents(&self, folder: &str) -> Vec<(String, Bytes)> {
+        let state = self.lock_state();
+        below(&state.names, folder).filter_map(|(path, ino)| Some((path.clone(), state.inodes[&(*ino)?].written_bytes().into()))).collect()
+    }
+
+    /// One bit of the file flips, durably.
+    pub fn rot(&self, path: &str, at: u64) {
+        self.rot_bit(path, at, 4);
+    }
+
+    /// The same for one of the byte's eight bits.
+    pub(crate) fn rot_bit(&self, path: &str, at: u64, bit: u64) {
+        self.spoil(path, |inode| inode.rot(at, 1 << bit));
+    }
+
+    /// Flips a bit while no process runs. Like an edit, this does not count as rot.
+    pub(crate) fn spoil_bit(&self, path: &str, at: usize, bit: u64) {
+        self.edit(path, |bytes| bytes[at] ^= 1 << bit);
+        let mut state = self.lock_state();
+        let ino = state.file(path).expect("it was just edited");
+        state.change_file(ino, |inode| inode.spoilt.push((at, 1 << bit)));
+    }
+
+    /// Whether `spoil_bit` has changed the file.
+    pub(crate) fn is_spoilt(&self, path: &str) -> bool {
+        !self.spoilt_bytes(path).is_empty()
+    }
+
+    /// The positions that `spoil_bit` has changed.
+    pub(crate) fn spoilt_bytes(&self, path: &str) -> Vec<usize> {
+        let state = self.lock_state();
+        state.file(path).iter().flat_map(|ino| &state.inodes[ino].spoilt).map(|(at, _)| *at).collect()
+    }
+
+    /// Undoes `spoil_bit` in a file that has not been written since.
+    pub(crate) fn unspoil(&self, path: &str) {
+        let mut state = self.lock_state();
+        let ino = state.file(path).expect("a file that is there");
+        state.change_file(ino, |inode| {
+            std::mem::take(&mut inode.spoilt).into_iter().for_each(|(at, mask)| inode.edit(|bytes| bytes[at] ^= mask))
+        });
+    }
+
+    /// Somebody changes a file while no process runs, durably. That does not count as rot, which excuses something.
+    pub fn edit(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
+        let mut state = self.lock_state();
+        let ino = state.file(path).expect("a file that is there");
+        state.change_file(ino, |inode| inode.edit(change));
+        state.notify(path, Change::Tampered);
+    }
+
+    /// As after a failed sync without a reboot: the file's unsynced writes stay readable, but never become durable.
+    pub fn forget_writes(&self, path: &str) {
+        let mut state = self.lock_state();
+        let ino = state.file(path).expect("a file that is there");
+        state.change_file(ino, |inode| inode.synced(inode.changes(), true));
+    }
+
+    /// Somebody removes a file while no process runs, and syncs its folder.
+    pub fn take_away(&self, path: &str) {
+        let mut state = self.lock_state();
+        state.notify(path, Change::Tampered);
+        state.change(NameChange::Remove { path: path.to_owned() });
+        state.sync_names(folder_of(path));
+    }
+
+    /// So many reads of the file get the bytes of another sector.
+    pub fn misdirect(&self, path: &str, reads: u32) {
+        self.spoil(path, |inode| inode.misreads = Some(reads));
+    }
+
+    fn spoil(&self, path: &str, how: impl FnOnce(&mut Inode)) {
+        let mut state = self.lock_state();
+        let Some(Some(ino)) = state.names.get(path).copied() else { return };
+        how(state.inodes.get_mut(&ino).expect("a name has its inode"));
+        state.bites.rotten += 1;
+    }
+
+    /// The files whose paths begin so are as they were written; says whether any had rotted.
+    pub fn restore(&self, prefix: &str) -> bool {
+        let State { names, inodes, .. } = &mut *self.lock_state();
+        let meant = names.iter().filter(|(path, _)| path.starts_with(prefix)).filter_map(|(_, ino)| *ino);
+        meant.filter(|ino| inodes.get_mut(ino).is_some_and(Inode::restore)).count() > 0
+    }
+
+    /// Whether a file still holds a bit that flipped.
+    #[must_use]
+    pub fn is_rotten(&self) -> bool {
+        let state = self.lock_state();
+        state.bites.rotten > 0 && state.names.values().flatten().any(|ino| state.inodes[ino].is_rotten())
+    }
+
+    /// The paths of the files that hold a bit that flipped.
+    #[must_use]
+    pub fn flipped(&self) -> Vec<String> {
+        let state = self.lock_state();
+        state
+            .names
+            .iter()
+            .filter(|(_, ino)| ino.is_some_and(|ino| state.inodes[&ino].has_flipped()))
+            .map(|(path, _)| path.clone())
+            .collect()
+    }
+
+    fn alive(&self) -> Result<MutexGuard<'_, State>> {
+        let state = self.lock_state();
+        if state.life != self.life {
+            return Err(Error::other("the node has crashed"));
+        }
+        if state.faults.broken { Err(io_error()) } else { Ok(state) }
+    }
+
+    fn handle(&self, ino: u64, path: &str) -> Handle {
+        Handle { disk: self.clone(), ino, _descriptor: Arc::new(self.descriptors.open(ino, path)), _lock: None }
+    }
+}
+
+impl State {
+    fn file(&self, path: &str) -> Result<u64> {
+        match self.names.get(path) {
+            Some(Some(ino)) => Ok(*ino),
+            Some(None) => Err(ErrorKind::IsADirectory.into()),
+            None => Err(ErrorKind::NotFound.into()),
+        }
+    }
+
+    fn make(&mut self, path: &str) -> Result<u64> {
+        let folder = folder_of(path);
+        if !folder.is_empty() && self.names.get(folder) != Some(&None) {
+            return Err(ErrorKind::NotFound.into());
+        }
+        self.find_room_for_one()?;
+        let ino = self.next_ino;
+        self.next_ino += 1;
+        self.inodes.insert(ino, Inode::default());
+        self.change(NameChange::Add { path: path.to_owned(), ino: Some(ino) });
+        Ok(ino)
+    }
+
+    fn find_room_for_one(&mut self) -> Result<()> {
+        if self.faults.no_new_files {
+            self.bites.full += 1;
+            return Err(ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
+    /// Counts down a fault; true when it bites.
+    fn bites(&mut self, which: fn(&mut Faults) -> &mut u32) -> bool {
+        let left = which(&mut self.faults);
+        let hit = *left > 0;
+        *left -= u32::from(hit);
+        self.bites.io_errors += u64::from(hit);
+        hit
+    }
+
+    fn free(&self) -> u64 {
+        self.faults.capacity.map_or(UNBOUNDED_BYTES, |capacity| capacity.saturating_sub(self.used))
+    }
+}
+
+/// As many as a real node has.
+fn threads() -> Option<Arc<Semaphore>> {
+    Some(Arc::new(Semaphore::new(24)))
+}
+
+fn io_error() -> Error {
+    Error::other("an injected I/O error")
+}
+
+impl Fs for Disk {
+    type File = Handle;
+
+    async fn together<T, W>(&self, work: impl FnOnce(Self) -> W + Send + 'static) -> Result<T>
+    where
+        T: Send + 'static,
+        W: Future<Output = Result<T>> + Send,
+    {
+        let _thread = match &self.threads {
+            Some(threads) => threads.acquire().await.ok(),
+            None => None,
+        };
+        work(Self { threads: None, ..self.clone() }).await
+    }
+
+    async fn open(&self, path: &str, how: Open) -> Result<Handle> {
+        self.pace.pass(Cost::Meta).await;
+        let mut state = self.alive()?;
+        let there = state.file(path);
+        let ino = match (how, there) {
+            (Open::Existing | Open::Empty, Ok(ino)) => ino,
+            (Open::New, Ok(_)) => return Err(ErrorKind::AlreadyExists.into()),
+            (Open::New | Open::Empty, Err(e)) if e.kind() == ErrorKind::NotFound => state.make(path)?,
+            (_, Err(e)) => return Err(e),
+        };
+        if how == Open::Empty {
+            state.write_file(ino, 0, |inode| inode.set_len(0)).expect("a name has its inode");
+        }
+        Ok(self.handle(ino, path))
+    }
+
+    async fn rename(&self, from: &str, to: &str) -> Result<()> {
+        self.pace.pass(Cost::Meta).await;
+        let mut state = self.alive()?;
+        if !state.names.contains_key(from) {
+            return Err(ErrorKind::NotFound.into());
+        }
+        state.change(NameChange::Rename { from: from.to_owned(), to: to.to_owned() });
+        Ok(())
+    }
+
+    async fn remove_file(&self, path: &str) -> Result<()> {
+        self.pace.pass(Cost::Meta).await;
+        let mut state = self.alive()?;
+        state.file(path)?;
+        state.change(NameChange::Remove { path: path.to_owned() });
+        Ok(())
+    }
+
+    async fn create_dir(&self, path: &str) -> Result<()> {
+        self.pace.pass(Cost::Meta).await;
+        let mut state = self.alive()?;
+        if state.names.contains_key(path) {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        let folder = folder_of(path);
+        if !folder.is_empty() && state.names.get(folder) != Some(&None) {
+            return Err(ErrorKind::NotFound.into());
+        }
+        state.find_room_for_one()?;
+        state.change(NameChange::Add { path: path.to_owned(), ino: None });
+        Ok(())
+    }
+
+    async fn remove_dir(&self, path: &str) -> Result<()> {
+        self.pace.pass(Cost::Meta).await;
+        let mut state = self.alive()?;
+        if state.names.get(path) != Some(&None) {
+            return Err(ErrorKind::NotFound.into());
+        }
+        if below(&state.names, path).next().is_some() {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
+        state.change(NameChange::Remove { path: path.to_owned() });
+        Ok(())
+    }
+
+    async fn list(&self, path: &str) -> Result<Vec<Entry>> {
+        self.pace.pass(Cost::Meta).await;
+        let state = self.alive()?;
+        if !path.is_empty() && state.names.get(path) != Some(&None) {
+            return Err(ErrorKind::NotFound.into());
+        }
+        let all: Box<dyn Iterator<Item = _> + Send> =
+            if path.is_empty() { Box::new(state.names.iter()) } else { Box::new(below(&state.names, path)) };
+        let inside = all.filter(|(other, _)| folder_of(other) == path);
+        let entry = |(other, node): (&String, &Option<u64>)| Entry {
+            name: other.rsplit('/').next().expect("a split has a last part").to_owned(),
+            is_dir: node.is_none(),
+            len: node.map_or(0, |ino| state.inodes[&ino].size()),
+        };
+        Ok(inside.map(entry).collect())
+    }
+
+    async fn sync_dir(&self, path: &str) -> Result<()> {
+        let count = self.alive()?.changes.get(path).map_or(0, Vec::len);
+        self.pace.pass(Cost::Sync(64 * count as u64)).await;
+        let mut state = self.alive()?;
+        if state.bites(|faults| &mut faults.failing_syncs) {
+            state.poisoned = true;
+            return Err(io_error());
+        }
+        state.sync_names(path);
+        Ok(())
+    }
+
+    async fn space(&self) -> Result<Space> {
+        self.pace.pass(Cost::Meta).await;
+        let state = self.alive()?;
+        Ok(Space { total: state.faults.capacity.unwrap_or(UNBOUNDED_BYTES), free: state.free() })
+    }
+
+    async fn lock(&self, path: &str) -> Result<Handle> {
+        self.pace.pass(Cost::Meta).await;
+        let mut state = self.alive()?;
+        let ino = match state.file(path) {
+            Ok(ino) => ino,
+            Err(_) => state.make(path)?,
+        };
+        if !state.locked.insert(path.to_owned()) {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        let lock = Lock { disk: self.clone(), path: path.to_owned() };
+        Ok(Handle { _lock: Some(Arc::new(lock)), ..self.handle(ino, path) })
+    }
+}
+
+impl Handle {
+    fn change(&self, state: &mut State, from: u64, change: impl FnOnce(&mut Inode)) -> Result<()> {
+        state.write_file(self.ino, from, change).ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    fn inode<'a>(&self, state: &'a mut State) -> Result<&'a mut Inode> {
+        state.inodes.get_mut(&self.ino).ok_or_else(|| ErrorKind::NotFound.into())
+    }
+}
+
+impl File for Handle {
+    async fn write_at(&self, at: u64, pieces: &[Bytes]) -> Result<()> {
+        let mut bytes = Vec::with_capacity(pieces.iter().map(Bytes::len).sum());
+        pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
+        self.disk.descriptors.while_writing(self.disk.pace.pass(Cost::Write(bytes.len() as u64))).await;
+        let mut state = self.disk.alive()?;
+        let size = self.inode(&mut state)?.size();
+        let growth = (at + bytes.len() as u64).saturating_sub(size);
+        let free = state.free();
+        if growth > free {
+            state.bites.full += 1;
+            // What fitted is there.
+            bytes.truncate(bytes.len() - usize::try_from(growth - free).expect("fewer bytes than were given"));
+            self.change(&mut state, at, |inode| inode.write(at, bytes))?;
+            return Err(ErrorKind::StorageFull.into());
+        }
+        if state.bites(|faults| &mut faults.failing_writes) {
+            let kept = state.torn.part_of(bytes.len());
+            bytes.truncate(kept);
+            self.change(&mut state, at, |inode| inode.write(at, bytes))?;
+            return Err(io_error());
+        }
+        self.change(&mut state, at, |inode| inode.write(at, bytes))
+    }
+
+    async fn read_at(&self, at: u64, len: usize) -> Result<Bytes> {
+        self.disk.pace.pass(Cost::Read(len as u64)).await;
+        let mut state = self.disk.alive()?;
+        if state.bites(|faults| &mut faults.failing_reads) {
+            return Err(io_error());
+        }
+        Ok(self.inode(&mut state)?.read(at, len).into())
+    }
+
+    async fn set_len(&self, len: u64) -> Result<()> {
+        self.disk.pace.pass(Cost::Meta).await;
+        let mut state = self.disk.alive()?;
+        self.change(&mut state, len, |inode| inode.set_len(len))
+    }
+
+    async fn sync(&self) -> Result<()> {
+        let (count, dirty) = {
+            let mut state = self.disk.alive()?;
+            let inode = self.inode(&mut state)?;
+            (inode.changes(), inode.dirty())
+        };
+        self.disk.pace.pass(Cost::Sync(dirty)).await;
+        let mut state = self.disk.alive()?;
+        let failed = state.bites(|faults| &mut faults.failing_syncs);
+        state.poisoned |= failed;
+        self.inode(&mut state)?.synced(count, failed);
+        if failed { Err(io_error()) } else { Ok(()) }
+    }
+
+    async fn size(&self) -> Result<u64> {
+        self.disk.pace.pass(Cost::Meta).await;
+        let mut state = self.disk.alive()?;
+        Ok(self.inode(&mut state)?.size())
+    }
+}

@@ -1,0 +1,261 @@
+//! What a process holds while it lives: client machines of the core with their connections, alarms, and the one who waits for them.
+//!
+//! Machines name connections and calls by numbers of their own. Outside each has the number of its machine in front.
+
+use crate::world::actor::{FromClient, ToClient};
+use klamm::client::driver::Machine;
+use klamm_core::client::{Effect, Input};
+use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::id::{CallId, ConnId};
+use klamm_core::time::{Instant, Now};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+
+/// A machine has so many bits for its numbers.
+const BITS: u32 = 32;
+
+/// A client machine, and what it has told.
+pub(super) struct Slot<M: Machine> {
+    machine: M,
+    /// Of the last input.
+    now: Now,
+    events: VecDeque<M::Event>,
+}
+
+/// A machine, whatever it is.
+trait Runs {
+    fn hear(&mut self, now: Now, input: ToClient);
+    fn poll(&mut self) -> Option<FromClient>;
+    fn deadline(&self) -> Option<Instant>;
+}
+
+impl<M: Machine> Runs for Slot<M> {
+    fn hear(&mut self, now: Now, input: ToClient) {
+        let input = match input {
+            ToClient::Tick => Input::Tick,
+            ToClient::Connected { conn } => Input::Connected { conn },
+            ToClient::Closed { conn } => Input::Closed { conn },
+            ToClient::Answer { call, response } => Input::Answer { call, response },
+        };
+        self.now = now;
+        self.machine.handle(now, input);
+    }
+
+    fn poll(&mut self) -> Option<FromClient> {
+        loop {
+            return Some(match self.machine.poll()? {
+                Effect::Connect { conn, to } => FromClient::Connect { conn, to },
+                Effect::Send { conn, call, version, request, answered } => {
+                    if !answered {
+                        self.machine.handle(self.now, Input::Written { call });
+                    }
+                    FromClient::Send { conn, call, version, request, answered }
+                }
+                Effect::Close { conn, .. } => FromClient::Close { conn },
+                Effect::Event(event) => {
+                    self.events.push_back(event);
+                    continue;
+                }
+                _ => unreachable!("the process handles every effect"),
+            });
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.machine.deadline()
+    }
+}
+
+/// All that a process holds.
+#[derive(Default)]
+pub(super) struct Shell {
+    now: Now,
+    next: u64,
+    machines: SortedMap<u64, Rc<RefCell<dyn Runs>>>,
+    conns: SortedSet<ConnId>,
+    alarms: SortedSet<Instant>,
+    waiting: Vec<Waker>,
+    out: VecDeque<FromClient>,
+}
+
+impl Shell {
+    /// One whose machines are numbered from `next` on: numbers are not used again in another life.
+    pub(super) fn new(now: Now, next: u64) -> Self {
+        Self { now, next, ..Self::default() }
+    }
+
+    pub(super) fn now(&self) -> Now {
+        self.now
+    }
+
+    /// The number of the next machine.
+    pub(super) fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// Something happened to the process.
+    pub(super) fn hear(&mut self, now: Now, input: ToClient) {
+        self.now = now;
+        let number = match &input {
+            ToClient::Tick => return self.tick(),
+            ToClient::Connected { conn } => conn.0 >> BITS,
+            ToClient::Closed { conn } => {
+                self.conns.remove(conn);
+                conn.0 >> BITS
+            }
+            ToClient::Answer { call, .. } => call.0 >> BITS,
+        };
+        let own = |id: u64| id & ((1 << BITS) - 1);
+        self.turn(
+            number,
+            match input {
+                ToClient::Tick => ToClient::Tick,
+                ToClient::Connected { conn } => ToClient::Connected { conn: ConnId(own(conn.0)) },
+                ToClient::Closed { conn } => ToClient::Closed { conn: ConnId(own(conn.0)) },
+                ToClient::Answer { call, response } => ToClient::Answer { call: CallId(own(call.0)), response },
+            },
+        );
+    }
+
+    fn tick(&mut self) {
+        let now = self.now.at;
+        self.alarms.retain(|at| *at > now);
+        let is_due = |machine: &Rc<RefCell<dyn Runs>>| machine.borrow().deadline().is_some_and(|at| at <= now);
+        let due: Vec<u64> = self.machines.iter().filter(|(_, machine)| is_due(machine)).map(|(number, _)| *number).collect();
+        due.into_iter().for_each(|number| self.turn(number, ToClient::Tick));
+        self.wake();
+    }
+
+    /// Tells one machine, and does what it wants.
+    fn turn(&mut self, number: u64, input: ToClient) {
+        if let Some(machine) = self.machines.get(&number).cloned() {
+            machine.borrow_mut().hear(self.now, input);
+            self.drain(number);
+        }
+    }
+
+    fn drain(&mut self, number: u64) {
+        let Some(machine) = self.machines.get(&number).cloned() else { return };
+        let (conn_of, call_of) = (|conn: ConnId| ConnId(number << BITS | conn.0), |call: CallId| CallId(number << BITS | call.0));
+        while let Some(effect) = machine.borrow_mut().poll() {
+            let effect = match effect {
+                FromClient::Connect { conn, to } => {
+                    self.conns.insert(conn_of(conn));
+                    FromClient::Connect { conn: conn_of(conn), to }
+                }
+                FromClient::Close { conn } => {
+                    self.conns.remove(&conn_of(conn));
+                    FromClient::Close { conn: conn_of(conn) }
+                }
+                FromClient::Send { conn, call, version, request, answered } => {
+                    FromClient::Send { conn: conn_of(conn), call: call_of(call), version, request, answered }
+                }
+            };
+            self.out.push_back(effect);
+        }
+        self.wake();
+    }
+
+    fn wake(&mut self) {
+        self.waiting.drain(..).for_each(Waker::wake);
+    }
+
+    /// The next thing that the process does.
+    pub(super) fn poll(&mut self) -> Option<FromClient> {
+        self.out.pop_front()
+    }
+
+    /// When to tick it.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let machines = self.machines.values().filter_map(|machine| machine.borrow().deadline());
+        machines.chain(self.alarms.first().copied()).min()
+    }
+
+    /// The process is gone: the operating system closes its connections behind what was sent.
+    pub(super) fn die(&mut self) -> VecDeque<FromClient> {
+        self.machines.clear();
+        let conns = std::mem::take(&mut self.conns);
+        self.out.extend(conns.into_iter().map(|conn| FromClient::Close { conn }));
+        std::mem::take(&mut self.out)
+    }
+
+    /// Wakes whoever waits at that time, or when anything happens.
+    pub(super) fn wait(&mut self, waker: &Waker, until: Option<Instant>) {
+        self.waiting.push(waker.clone());
+        self.alarms.extend(until);
+    }
+}
+
+/// An application's hold on one of its machines. Dropped, the machine is gone and its connections end.
+pub(super) struct Hold<M: Machine> {
+    shell: Rc<RefCell<Shell>>,
+    number: u64,
+    slot: Rc<RefCell<Slot<M>>>,
+}
+
+impl<M: Machine + 'static> Hold<M> {
+    pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: M) -> Self {
+        let slot = Rc::new(RefCell::new(Slot { machine, now: shell.borrow().now, events: VecDeque::new() }));
+        let number = {
+            let mut shell = shell.borrow_mut();
+            shell.next += 1;
+            let number = shell.next;
+            shell.machines.insert(number, slot.clone());
+            number
+        };
+        let held = Self { shell: shell.clone(), number, slot };
+        held.shell.borrow_mut().turn(number, ToClient::Tick);
+        held
+    }
+
+    /// Asks the machine for something.
+    pub(super) fn tell(&self, command: M::Command) {
+        let mut shell = self.shell.borrow_mut();
+        self.slot.borrow_mut().machine.handle(shell.now, Input::App(command));
+        shell.drain(self.number);
+    }
+
+    /// What the machine has told and nobody has taken yet.
+    pub(super) fn take_event(&self) -> Option<M::Event> {
+        self.slot.borrow_mut().events.pop_front()
+    }
+
+    /// The next thing that the machine tells.
+    pub(super) async fn event(&self) -> M::Event {
+        poll_fn(|cx| {
+            let event = self.take_event();
+            if event.is_none() {
+                self.wait(cx.waker());
+            }
+            event.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Looks at the machine.
+    pub(super) fn look<T>(&self, look: impl FnOnce(&M) -> T) -> T {
+        look(&self.slot.borrow().machine)
+    }
+
+    /// Wakes `waker` when anything has happened.
+    pub(super) fn wait(&self, waker: &Waker) {
+        self.shell.borrow_mut().wait(waker, None);
+    }
+}
+
+impl<M: Machine> Drop for Hold<M> {
+    fn drop(&mut self) {
+        // A process that dies lets go of everything at once, and its shell sees to that.
+        let Ok(mut shell) = self.shell.try_borrow_mut() else { return };
+        shell.machines.remove(&self.number);
+        let (ends, number) = (self.number << BITS, self.number);
+        let conns: Vec<ConnId> = shell.conns.range(ConnId(ends)..).take_while(|conn| conn.0 >> BITS == number).copied().collect();
+        for conn in conns {
+            shell.conns.remove(&conn);
+            shell.out.push_back(FromClient::Close { conn });
+        }
+    }
+}
