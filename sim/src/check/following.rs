@@ -43,6 +43,11 @@ impl Oracle {
         behind.map(|node| format!("node {node} has not caught up with the metadata log")).or_else(incomplete)
     }
 
+    /// The number of FetchSnapshot requests so far.
+    pub(crate) fn snapshot_fetches(&self) -> u64 {
+        self.rules.as_ref().map_or(0, |rules| rules.run.snapshot_fetches)
+    }
+
     pub(crate) fn health(&mut self) -> &mut Health {
         &mut self.rules.as_mut().expect("runners call `follow` first").run.health
     }

@@ -36,6 +36,7 @@ pub(in crate::check) struct Run {
     /// When an operator last asked to change the voters, and to move replicas between directories.
     pub(super) voters_changed: u64,
     pub(super) directories_changed: u64,
+    pub(in crate::check) snapshot_fetches: u64,
 }
 
 impl Run {
@@ -43,10 +44,23 @@ impl Run {
         let mut health = Health::default();
         plan.nodes().for_each(|node| health.set_serving(0, node, false));
         let (bounds, voters, plan, applied) = (plan.bounds(), plan.first_voters(), plan.clone(), SortedMap::new());
-        Self { health, controller: None, now: 0, plan, bounds, operations, voters, applied, voters_changed: 0, directories_changed: 0 }
+        Self {
+            health,
+            controller: None,
+            now: 0,
+            plan,
+            bounds,
+            operations,
+            voters,
+            applied,
+            voters_changed: 0,
+            directories_changed: 0,
+            snapshot_fetches: 0,
+        }
     }
 
     pub(super) fn on_request(&mut self, header: &RequestHeader, request: &Request) {
+        self.snapshot_fetches += u64::from(header.api == ApiKey::FetchSnapshot);
         if matches!(header.api, ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter) {
             self.voters_changed = self.now;
         } else if matches!(request, Request::AlterReplicaLogDirs(_)) {

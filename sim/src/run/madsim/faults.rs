@@ -328,10 +328,6 @@ impl Runner {
 }
 
 impl NodeState {
-    pub(super) fn has_lost_a_disk(&self) -> bool {
-        self.formats + self.second_disks > 0
-    }
-
     /// Asks it to stop, and to start again after `down`; says whether it was there to be asked.
     pub(super) fn restart(&mut self, down: u64) -> bool {
         let Some(life) = self.alive else { return false };
@@ -346,9 +342,6 @@ impl NodeState {
             disk.faults(|faults| *faults = Default::default());
             self.ledger.wants_restart |= disk.restore("");
         }
-        self.ledger.is_filled = false;
-        if self.ledger.wants_restart {
-            self.restart(injection::HALTED_DOWN);
-        }
+        (self.ledger.is_filled, self.ledger.wants_restart) = (false, self.ledger.wants_restart && self.alive.is_some());
     }
 }

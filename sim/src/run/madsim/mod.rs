@@ -15,19 +15,16 @@ mod tier;
 
 pub use crate::compat::faults::madsim::{record, run};
 
-use crate::check::{Oracle, Progress};
+use crate::check::Oracle;
 use crate::cluster::mesh::{Counts, Swaps};
 use crate::plan::current::{Plan, Spoilt};
-use crate::plan::{SECOND, nodes};
+use crate::plan::nodes;
 use crate::report::outcome::{Ending, Outcome};
 use crate::report::{Recorder, Recording, State};
 use crate::run::injection::{self, Ledger};
-use crate::run::phases::recovery::Recovery;
-use crate::run::phases::{self, CALM, HEALED_AFTER, Patience, REPLICAS_LIMIT};
+use crate::run::phases::Phases;
 use crate::workload::Book;
-use crate::workload::elect::Elect;
-use crate::workload::task::TaskClient;
-use crate::workload::{clients, final_clients};
+use crate::workload::clients;
 use crate::world::actor::BoxedActor;
 use crate::world::actor::ClientId;
 use crate::world::chance::Chance;
@@ -293,71 +290,10 @@ impl Runner {
 
     // --- phases ---------------------------------------------------------------------------------------------------------------------------
 
-    /// Returns `None` at the first violation, because what follows from it says nothing.
-    async fn run_phases(&mut self) -> Option<()> {
-        let is_clean = |runner: &Self| runner.violations.is_empty().then_some(());
-        self.load().await;
-        is_clean(self)?;
-        self.heal().await;
-        self.calm().await;
-        is_clean(self)?;
+    async fn run_phases(&mut self) {
+        while self.step(self.plan.load).await {}
         let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
-        let mut recovery = Recovery { plan, book, side, addresses: self.addresses(), is_stranded: false, tier: self };
-        recovery.drain().await?;
-        recovery.read_all().await?;
-        recovery.settle_groups().await?;
-        recovery.settle_replicas().await?;
-        recovery.compare_files().await?;
-        let (plan, book) = (self.plan.clone(), self.book.clone());
-        phases::idle::run(self, &plan, &book).await;
-        is_clean(self)
-    }
-
-    async fn load(&mut self) {
-        let until = self.plan.load;
-        while self.step(until).await {}
-    }
-
-    async fn calm(&mut self) {
-        phases::calm([&self.book, &self.side], u64::MAX);
-        let healed = self.now() + HEALED_AFTER;
-        while self.step(healed).await {}
-        // Until what was lost or given up is filled anew, fewer may be in sync than a topic asks for.
-        if self.states.values().any(|state| state.host.bites().rotten > 0 || state.has_lost_a_disk()) {
-            self.await_re_replication().await;
-        }
-        let healed = self.now();
-        phases::calm([&self.book, &self.side], healed);
-        while self.step(healed + CALM).await {}
-    }
-
-    async fn await_re_replication(&mut self) {
-        let Some((id, actor)) = final_clients::whole(&self.plan, &self.addresses(), &self.book) else { return };
-        self.add_client(ClientId(id.0 + 1), actor);
-        let (mut patience, mut progress) = (Patience::new(self.now(), REPLICAS_LIMIT), Progress::towards(self.sights().await.ends()));
-        let full_speed_until = self.now() + phases::FULL_SPEED;
-        while self.violations.is_empty() && !self.book.borrow().missing.is_empty() {
-            let (sights, now) = (self.sights().await, self.now());
-            if now >= patience.until(now, progress.look(sights.ends())) {
-                break;
-            }
-            if now > full_speed_until {
-                phases::rest([&self.book, &self.side], Duration::from_secs(1));
-                self.elect(&sights);
-            }
-            while !self.book.borrow().missing.is_empty() && self.step(now + SECOND).await {}
-        }
-        phases::rest([&self.book, &self.side], Duration::ZERO);
-        let missing = std::mem::take(&mut self.book.borrow_mut().missing);
-        self.violations.extend(missing.into_iter().map(|what| format!("liveness: long after all faults ended, {what}")));
-    }
-
-    /// An operator has leaders elected where a lost disk has left nobody, and nothing to lose.
-    fn elect(&mut self, sights: &Sights) {
-        let (operator, stillborn) = (ClientId(462), sights.stillborn());
-        if !stillborn.is_empty() && !self.clients.contains_key(&operator) {
-            self.add_client(operator, Box::new(TaskClient::new(self.addresses(), Elect::new(stillborn))));
-        }
+        Phases { plan, book, side, addresses: self.addresses(), is_stranded: false, tier: self }.run().await;
     }
 
     /// Goes on until something has happened; false when `limit` is reached, or a violation ends the run.

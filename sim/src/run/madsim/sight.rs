@@ -6,7 +6,7 @@ use klamm_core::broker::View;
 use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
 use klamm_core::controller::image::Partition as Decided;
-use klamm_core::id::{BrokerId, DirId, Offset, PartitionIndex, Uuid};
+use klamm_core::id::{BrokerId, DirId, Offset, Uuid};
 use klamm_core::partition::{Partition, PartitionId};
 use klamm_core::quorum::{Replica, Voter};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,11 +51,6 @@ impl Sights {
         found.map(|(_, id, _)| id).chain(sight.on_second_disk.iter().copied()).collect()
     }
 
-    /// Where the log of each replica ends.
-    pub(super) fn ends(&self) -> impl Iterator<Item = (PartitionId, BrokerId, Offset)> {
-        self.0.iter().flat_map(|(node, sight)| sight.ends.iter().map(|(id, end)| (*id, *node, *end)))
-    }
-
     /// Whether each partition on that node has another member of ISR or ELR, whose log is open, and of whose present life the controller knows.
     pub(super) fn can_spare(&self, node: BrokerId) -> bool {
         let Some(image) = self.newest() else { return false };
@@ -75,15 +70,6 @@ impl Sights {
         let are_known = is_committed && self.0.values().all(|sight| sight.voters == *voters);
         let have_disks = voters.iter().all(|(id, disk)| disks.get(id) == Some(disk));
         are_known && have_disks && voters.len() >= 3 && voters.iter().any(|(id, _)| *id == node)
-    }
-
-    /// Partitions that nobody may lead until an operator says who, and of which no replica holds anything: a topic was made while its only live replica
-    /// had just died with its disk.
-    pub(super) fn stillborn(&self) -> Vec<(String, PartitionIndex)> {
-        let is_stranded = |p: &Decided| p.isr.is_empty() && p.elr.is_empty() && p.last_known_elr.is_empty();
-        let is_empty = |id| self.ends().all(|(of, _, end)| of != id || end == Offset::ZERO);
-        let all = self.newest().into_iter().flat_map(partitions);
-        all.filter(|(_, id, decided)| is_stranded(decided) && is_empty(*id)).map(|(topic, id, _)| (topic.to_owned(), id.index)).collect()
     }
 
     fn newest(&self) -> Option<&Image> {

@@ -1,10 +1,10 @@
-//! The idle phases on whole nodes.
+//! Whole nodes as a tier of the shared phases.
 
 use super::{End, Runner, host, observe, sockets};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
 use crate::plan::SECOND;
-use crate::run::phases::idle::{Disruption, Exit, Tier};
+use crate::run::phases::tier::{Disruption, Exit, Tier};
 use crate::world::actor::{Actor, ClientId};
 use crate::world::disk::Disk;
 use crate::world::health::Outage;
@@ -50,6 +50,15 @@ impl Tier for Runner {
 
     fn report(&mut self, violation: String) {
         self.violations.push(violation);
+    }
+
+    async fn end_faults(&mut self) -> bool {
+        self.heal().await;
+        false
+    }
+
+    fn take_restart_request(&mut self, node: u32) -> bool {
+        std::mem::take(&mut self.state(node).ledger.wants_restart)
     }
 
     fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {

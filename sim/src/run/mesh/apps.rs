@@ -46,9 +46,9 @@ pub(crate) fn run_apps(plan: Plan, apps: Apps<'_>) -> Result<Ended, String> {
         runner.mesh.add_actor(id, actor);
     }
     runner.load();
-    runner.heal();
+    runner.run_phases(async |phases| phases.heal().await);
     runner.wait_until(apps.is_done);
-    runner.settle_replicas();
+    runner.run_phases(async |phases| phases.settle_replicas().await);
     if let Some(what) = runner.violations.into_iter().next() {
         return Err(what);
     }

@@ -6,7 +6,7 @@ use crate::plan::SECOND;
 use crate::plan::current::Plan;
 use crate::report::Recorder;
 use crate::report::outcome::Outcome;
-use crate::run::phases;
+use crate::run::phases::tier::Tier as _;
 use crate::workload::clients::SCENARIOS;
 use crate::workload::many_topics;
 use crate::world::actor::ClientId;
@@ -37,11 +37,11 @@ pub fn run_large(seed: u64, size: Size, on_phase: &mut dyn FnMut(&str, u64)) -> 
     let plan = Plan { nodes: CONTROLLERS + size.brokers, controllers: CONTROLLERS, racks: RACKS, fetchers, ..Plan::plain(seed, 3) };
     let mut large = Large { runner: Runner::new(plan, Chance::of_seed(seed), &Recorder::default()), on_phase, clients: 0 };
     if large.run(size.topics).is_some() {
-        let acts: [fn(&mut Runner); 3] = [Runner::drain, Runner::read_all, Runner::settle_replicas];
-        acts.into_iter().for_each(|act| {
-            if large.runner.violations.is_empty() {
-                act(&mut large.runner)
-            }
+        large.runner.run_phases(async |phases| {
+            phases.require_success(phases.tier.now());
+            phases.drain().await?;
+            phases.read_all().await?;
+            phases.settle_replicas().await
         });
     }
     large.runner.judge()
@@ -77,9 +77,7 @@ impl Large<'_> {
         })?;
         rack.iter().chain([&controller]).for_each(|node| self.runner.mesh.start(*node));
         self.wait("the rack is back in all ISRs", is_complete)?;
-        self.write(others[0], topics..topics + 1, "all topics and a new one are written")?;
-        phases::calm([&self.runner.book, &self.runner.side], self.runner.mesh.now());
-        Some(())
+        self.write(others[0], topics..topics + 1, "all topics and a new one are written")
     }
 
     fn crash(&mut self, node: u32, power: bool) {

@@ -8,22 +8,18 @@ mod reboot;
 mod tier;
 
 use crate::check::Oracle;
-use crate::check::Progress;
 use crate::cluster::mesh::{Counts, Mesh, Step, Swaps, Weather};
 use crate::cluster::node::{Node, Spec};
 use crate::cluster::pace::DiskPace;
 use crate::plan::current::{Fault, Plan};
 use crate::plan::security::{SASL_LISTENER, SASL_PORT};
-use crate::plan::{CLUSTER, LOG_DIRS, NODE, SECOND, controller_endpoint, nodes};
+use crate::plan::{CLUSTER, LOG_DIRS, NODE, controller_endpoint, nodes};
 use crate::report::Recorder;
 use crate::report::outcome::{Ending, Outcome};
 use crate::run::injection::{self, Ledger};
-use crate::run::phases::{self, CALM, HEALED_AFTER, Patience, REPLICAS_LIMIT, UP_LIMIT};
 use crate::show;
 use crate::workload::Book;
 use crate::workload::clients;
-use crate::workload::elect::Elect;
-use crate::workload::task::TaskClient;
 use crate::world::actor::ClientId;
 use crate::world::chance::{Chance, Matter};
 use crate::world::disk::Disk;
@@ -34,15 +30,12 @@ use klamm_core::client::io::Address;
 use klamm_core::collections::SortedMap;
 use klamm_core::config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::id::{BrokerId, Uuid};
-use klamm_core::partition::{Loss, PartitionId, Role};
 use klamm_core::quorum::Replica as Voter;
 use klamm_core::rng;
 use reboot::Reboot;
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 /// Something the runner set for later.
 #[derive(Clone, Copy, Debug)]
@@ -91,8 +84,6 @@ struct Runner {
     has_taken_copies: bool,
     /// A disk broke while the loss of another one was not known yet: both replicas of a partition may leave ISR and ELR.
     has_two_losses: bool,
-    /// Empty partitions for which an operator has asked for a leader.
-    stillborn: BTreeSet<PartitionId>,
     /// Keeps what happens, if anybody wants a report.
     recorder: Recorder,
     /// Applications that are at work instead of the usual clients.
@@ -126,26 +117,8 @@ impl Plan {
 pub fn run_plan(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
     let mut runner = Runner::new(plan, chance.clone(), recorder);
     runner.add_clients();
-    let acts: [fn(&mut Runner); 8] = [
-        Runner::load,
-        Runner::heal,
-        Runner::drain,
-        |runner| if runner.is_stranded { runner.give_up() } else { runner.read_all() },
-        |runner| {
-            if !runner.is_stranded {
-                runner.settle_groups()
-            }
-        },
-        Runner::settle_replicas,
-        Runner::compare_derived,
-        Runner::idle_phases,
-    ];
-    for act in acts {
-        // What follows from a violation says nothing.
-        if runner.violations.is_empty() {
-            act(&mut runner);
-        }
-    }
+    runner.load();
+    runner.run_phases(async |phases| phases.run().await);
     runner.judge()
 }
 
@@ -178,7 +151,6 @@ impl Runner {
             failover_ns: None,
             has_taken_copies: false,
             has_two_losses: false,
-            stillborn: BTreeSet::new(),
             recorder: recorder.clone(),
             apps: Vec::new(),
             plan,
@@ -235,169 +207,6 @@ impl Runner {
     fn load(&mut self) {
         let until = self.plan.load;
         while self.mesh.now() < until && self.step(until) {}
-    }
-
-    fn heal(&mut self) {
-        self.healed = true;
-        self.at_start.clear();
-        self.mesh.die_in_swaps(None);
-        let mut is_starting = Vec::new();
-        for node in self.plan.nodes() {
-            self.mesh.drift(node, 0);
-            self.mesh.disarm(node);
-            self.mesh.node(node).pace().slow_down(1.0);
-            self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(|faults| *faults = Default::default()));
-            let state = self.state(node);
-            state.ledger.is_filled = false;
-            let wants_restart = state.ledger.wants_restart;
-            if wants_restart && self.mesh.node(node).broker().is_some() {
-                self.start_anew(node);
-            } else if wants_restart && !self.mesh.node(node).is_down() {
-                is_starting.push(node);
-            }
-        }
-        // What is begun before all nodes are up need not end well.
-        phases::calm([&self.book, &self.side], u64::MAX);
-        let healed = self.mesh.now() + HEALED_AFTER;
-        while self.step(healed - HEALED_AFTER / 2) {}
-        self.await_snapshots(healed);
-        // Thousands of segments take their time to be closed, and to be looked at by the next life.
-        let mut limit = healed + UP_LIMIT;
-        while self.are_down() && self.step(limit) {}
-        if !is_starting.is_empty() && !self.are_down() {
-            // What its disk refused while it started is offline.
-            is_starting.into_iter().for_each(|node| self.start_anew(node));
-            limit = self.mesh.now() + UP_LIMIT;
-            while self.are_down() && self.step(limit) {}
-        }
-        if self.are_down() {
-            self.violations.push("liveness: a node is still down long after all faults ended".to_owned());
-        }
-        // As in Kafka a process is refused until the session of the one before it has ended, which a new controller grants anew.
-        let limit = self.mesh.now() + 2 * self.plan.session_ms * 1_000_000 + HEALED_AFTER;
-        while self.are_out() && self.step(limit) {}
-        if self.are_out() {
-            self.violations.push("liveness: a broker is still unregistered long after all faults ended".to_owned());
-        }
-        self.elect_stillborn();
-        self.fill_anew();
-        self.is_stranded = self.has_stranded();
-        if self.is_stranded {
-            return;
-        }
-        let calm = self.mesh.now().max(healed);
-        phases::calm([&self.book, &self.side], calm);
-        let until = calm + CALM;
-        while self.step(until) {}
-    }
-
-    /// Goes on `until` then, and beyond that while somebody still fetches a snapshot: in pieces of 50 bytes over a slow network that takes seconds.
-    fn await_snapshots(&mut self, until: u64) {
-        for until in (until..until + phases::SNAPSHOTS_LIMIT).step_by(HEALED_AFTER as usize / 2) {
-            let pieces = self.mesh.counts().pieces;
-            while self.step(until) {}
-            if self.mesh.counts().pieces == pieces {
-                return;
-            }
-        }
-    }
-
-    /// Whether some partition has nobody left who may lead it, and that by right. It may be known only when the last session of a former life has ended.
-    fn has_stranded(&mut self) -> bool {
-        let oracle = self.mesh.oracle();
-        (self.plan.may_strand() || self.has_two_losses) && oracle.stranded().keys().any(|id| !oracle.is_empty(*id))
-    }
-
-    /// Stops a node, so that it starts with disks that work.
-    fn start_anew(&mut self, node: u32) {
-        self.state(node).down = 100_000_000;
-        self.mesh.stop(node);
-    }
-
-    /// What was lost, or rots, is filled anew before all counts as healed: until then fewer may be in sync than a topic asks for. How much there is to fill
-    /// nobody bounds, and what it does not come to is told in the end. Where it takes long, producers send less: of segments as small as those here a
-    /// follower gets one with each fetch, and might come no nearer for thousands of seconds.
-    fn fill_anew(&mut self) {
-        if !self.plan.fills_anew() {
-            return;
-        }
-        let brokers: Vec<u32> = self.plan.brokers().collect();
-        let mut until = self.mesh.now();
-        let full_speed_until = until + phases::FULL_SPEED;
-        let (mut patience, mut progress) = (Patience::new(until, REPLICAS_LIMIT), Progress::towards(self.mesh.oracle().ends()));
-        let mut reached = progress.look(self.mesh.oracle().ends());
-        while self.violations.is_empty() && !self.has_stranded() && self.is_damaged(&brokers) && until < patience.until(until, reached) {
-            until += SECOND / 10;
-            while self.step(until) {}
-            reached = progress.look(self.mesh.oracle().ends());
-            brokers.iter().for_each(|node| self.restore(*node));
-            self.elect_stillborn();
-            if until > full_speed_until {
-                phases::rest([&self.book, &self.side], Duration::from_secs(1));
-            }
-        }
-        phases::rest([&self.book, &self.side], Duration::ZERO);
-    }
-
-    /// A copy that had rotted may have become the last one, with `min.insync.replicas=1`. Where it does not open, the partition waits for its operator,
-    /// who puts the segment back from a backup and starts the node again: then everything must be there.
-    fn restore(&mut self, node: u32) {
-        injection::delete_corrupt_files(self.mesh.node(node).disk());
-        let Some(view) = self.mesh.node(node).broker().map(Broker::view) else { return };
-        let is_last = |id| view.image().partition(id).is_some_and(|decided| decided.isr == [view.id()] && decided.elr.is_empty());
-        let stuck = view.partitions().filter(|p| matches!(p.role, Role::Offline { loss: Loss::Log, .. }) && is_last(p.id));
-        if stuck.filter(|partition| self.mesh.node(node).disk().restore(&(partition.folder() + "/"))).count() > 0 {
-            self.mesh.befell(node, "restored the corrupt files of partitions that have no other replica".to_owned());
-            self.start_anew(node);
-        }
-    }
-
-    fn is_damaged(&mut self, brokers: &[u32]) -> bool {
-        let is_rotten = brokers.iter().any(|node| self.mesh.node(*node).disks().iter().any(Disk::is_rotten));
-        // Of a read that went astray nothing is left on the disk, and the metadata tells of it only when the controller has given that replica up.
-        let holds_damage = |broker: &Broker| broker.view().partitions().any(|partition| partition.holds_damage());
-        let is_found = brokers.iter().any(|node| self.mesh.node(*node).broker().is_some_and(holds_damage));
-        is_rotten || is_found || !self.mesh.oracle().incomplete(brokers).is_empty()
-    }
-
-    fn are_down(&self) -> bool {
-        self.violations.is_empty()
-            && self.plan.nodes().any(|node| self.mesh.node(node).broker().is_none_or(|broker| broker.view().is_on_its_way_down()))
-    }
-
-    /// Whether a broker is not registered yet in this life.
-    fn are_out(&self) -> bool {
-        let is_out = |node| self.mesh.node(node).broker().is_none_or(|broker| broker.view().broker_epoch().is_none());
-        self.violations.is_empty() && self.plan.brokers().any(is_out)
-    }
-
-    /// An operator has leaders elected where nobody is known to hold everything. What clients were told of those partitions may not hold any more, and
-    /// of groups whose offsets lie there: so all that is asked then is that the cluster becomes whole again.
-    fn give_up(&mut self) {
-        let judges: Vec<ClientId> = self.mesh.clients().filter(|client| !clients::is_operator(*client)).collect();
-        judges.into_iter().for_each(|client| self.mesh.remove_client(client));
-        let stranded = self.mesh.oracle().stranded();
-        stranded.keys().for_each(|id| self.mesh.oracle().give_up(*id));
-        self.elect(ClientId(461), stranded);
-    }
-
-    /// An operator has leaders elected where a lost disk has left nobody, and nothing to lose. That is known when its broker has told where it lies now.
-    fn elect_stillborn(&mut self) {
-        const OPERATOR: ClientId = ClientId(462);
-        let oracle = self.mesh.oracle();
-        let empty: BTreeMap<PartitionId, String> = oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect();
-        if empty.keys().any(|id| !self.stillborn.contains(id)) {
-            self.stillborn.extend(empty.keys());
-            self.mesh.remove_client(OPERATOR);
-            self.elect(OPERATOR, empty);
-        }
-    }
-
-    fn elect(&mut self, operator: ClientId, stranded: BTreeMap<PartitionId, String>) {
-        if !stranded.is_empty() {
-            let elect = Elect::new(stranded.into_iter().map(|(id, topic)| (topic, id.index)).collect());
-            self.mesh.add_actor(operator, Box::new(TaskClient::new(self.addresses(), elect)));
-        }
     }
 
     /// Goes on by one event; false when nothing more comes before `limit`, or a violation ends the run.

@@ -1,10 +1,10 @@
-//! The recovery checks and the idle phases on the mesh.
+//! The mesh as a tier of the shared phases.
 
 use super::Runner;
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
-use crate::run::phases::idle::{self, Disruption, Exit, Tier};
-use crate::run::phases::recovery::Recovery;
+use crate::run::phases::Phases;
+use crate::run::phases::tier::{Disruption, Exit, Tier};
 use crate::world::actor::{Actor, ClientId};
 use crate::world::disk::Disk;
 use crate::world::health::Outage;
@@ -12,42 +12,13 @@ use klamm_core::broker::View;
 use std::task::{Context, Waker};
 
 impl Runner {
-    pub(super) fn idle_phases(&mut self) {
-        // An operator has given up data, which scenarios would miss.
-        if !self.is_stranded {
-            let (plan, book) = (self.plan.clone(), self.book.clone());
-            complete(idle::run(self, &plan, &book));
-        }
-    }
-
-    pub(super) fn drain(&mut self) {
-        complete(self.recovery().drain());
-    }
-
-    pub(super) fn read_all(&mut self) {
-        complete(self.recovery().read_all());
-    }
-
-    pub(super) fn settle_groups(&mut self) {
-        complete(self.recovery().settle_groups());
-    }
-
-    pub(super) fn settle_replicas(&mut self) {
-        complete(self.recovery().settle_replicas());
-    }
-
-    pub(super) fn compare_derived(&mut self) {
-        complete(self.recovery().compare_files());
-    }
-
-    fn recovery(&mut self) -> Recovery<'_, Self> {
+    pub(super) fn run_phases(&mut self, which: impl AsyncFnOnce(&mut Phases<'_, Self>) -> Option<()>) {
         let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
-        Recovery { plan, book, side, addresses: self.addresses(), is_stranded: self.is_stranded, tier: self }
+        let mut phases = Phases { plan, book, side, addresses: self.addresses(), is_stranded: self.is_stranded, tier: self };
+        let is_complete = Box::pin(which(&mut phases)).as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        assert!(is_complete, "nothing on the mesh waits for a waker");
+        self.is_stranded = phases.is_stranded;
     }
-}
-
-fn complete(phase: impl Future) {
-    assert!(Box::pin(phase).as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready(), "nothing on the mesh waits for a waker");
 }
 
 impl Tier for Runner {
@@ -78,6 +49,26 @@ impl Tier for Runner {
 
     fn report(&mut self, violation: String) {
         self.violations.push(violation);
+    }
+
+    async fn end_faults(&mut self) -> bool {
+        self.healed = true;
+        self.at_start.clear();
+        self.mesh.die_in_swaps(None);
+        for node in self.plan.nodes() {
+            self.mesh.drift(node, 0);
+            self.mesh.disarm(node);
+            self.mesh.node(node).pace().slow_down(1.0);
+            self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(|faults| *faults = Default::default()));
+            let is_down = self.mesh.node(node).is_down();
+            let ledger = &mut self.state(node).ledger;
+            (ledger.is_filled, ledger.wants_restart) = (false, ledger.wants_restart && !is_down);
+        }
+        self.has_two_losses
+    }
+
+    fn take_restart_request(&mut self, node: u32) -> bool {
+        std::mem::take(&mut self.state(node).ledger.wants_restart)
     }
 
     fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {

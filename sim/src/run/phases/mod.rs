@@ -1,69 +1,88 @@
-//! The phases after the load, which both tiers run with the same code and deadlines.
+//! The phases after the load, which both tiers run with the same code and deadlines. Each returns `None` once there is a violation.
 
-pub(super) mod idle;
-pub(super) mod recovery;
+mod heal;
+mod idle;
+mod recovery;
+pub(super) mod tier;
 
 use crate::plan::SECOND;
+use crate::plan::current::Plan;
 use crate::workload::Book;
-use std::time::Duration;
+use klamm_core::client::io::Address;
+use tier::Tier;
 
-/// So long after the last fault everything is taken to be healed: connections stand again, and cuts and pauses are over.
-pub(crate) const HEALED_AFTER: u64 = 6 * SECOND;
-/// All nodes must be up within this, once all is healed: a disk may hold more than a hundred thousand segments by then.
-pub(crate) const UP_LIMIT: u64 = DRAIN_LIMIT;
-/// Fetching snapshots of the metadata in tiny pieces excuses a healed cluster for so long at most.
-pub(crate) const SNAPSHOTS_LIMIT: u64 = 20 * SECOND;
-/// Then clients go on for so long; what they begin must end well.
-pub(crate) const CALM: u64 = 2 * SECOND;
-/// After the load everything must have settled within this.
-pub(crate) const DRAIN_LIMIT: u64 = 400 * SECOND;
-/// Groups must be stable and have committed everything within this, once all is healed.
-pub(crate) const GROUPS_LIMIT: u64 = 120 * SECOND;
-/// So long groups that have settled are left alone where their offsets may be thought to have expired.
-pub(crate) const IDLE: u64 = 75 * SECOND;
-/// All replicas must be in sync and the same within this, once all is healed, and on the mesh, or after a lost disk, once they get no further: how much there is to fill anew,
-/// nobody bounds.
-pub(crate) const REPLICAS_LIMIT: u64 = 60 * SECOND;
-/// For so long replicas are filled anew under the full load; then producers send less.
-pub(crate) const FULL_SPEED: u64 = 10 * SECOND;
-/// A healed cluster must show something more within this, until it has shown everything: how much there is to read, nobody bounds.
-pub(crate) const READ_LIMIT: u64 = 60 * SECOND;
+/// How often a phase looks at what it waits for.
+const POLL: u64 = SECOND / 10;
+/// The time that nodes get to start. A disk may hold more than a hundred thousand segments.
+const UP_LIMIT: u64 = 400 * SECOND;
+/// The additional time for metadata snapshots that are fetched in tiny chunks.
+const SNAPSHOTS_LIMIT: u64 = 20 * SECOND;
+/// How long replicas that are not in sync may make no progress.
+const REPLICAS_LIMIT: u64 = 60 * SECOND;
 
-/// Faults have ended: `from` then on what clients begin must end well.
-pub(crate) fn calm(books: [&Book; 2], from: u64) {
-    books.into_iter().for_each(|book| book.borrow_mut().calm_from = Some(from));
+pub(super) struct Phases<'a, T> {
+    pub(super) tier: &'a mut T,
+    pub(super) plan: Plan,
+    pub(super) book: Book,
+    /// The history of the producers that are not idempotent.
+    pub(super) side: Book,
+    pub(super) addresses: Vec<Address>,
+    /// A partition has no electable replica, which the faults of this run allow.
+    pub(super) is_stranded: bool,
 }
 
-/// How much longer producers rest between two sends from now on.
-pub(crate) fn rest(books: [&Book; 2], rest: Duration) {
-    books.into_iter().for_each(|book| book.borrow_mut().rest = rest);
-}
+impl<T: Tier> Phases<'_, T> {
+    pub(super) async fn run(&mut self) -> Option<()> {
+        self.heal().await?;
+        self.drain().await?;
+        if self.is_stranded {
+            self.give_up();
+        } else {
+            self.read_all().await?;
+            self.settle_groups().await?;
+        }
+        self.settle_replicas().await?;
+        self.compare_files().await?;
+        // Scenarios would miss the records that the operator has given up.
+        if !self.is_stranded {
+            idle::run(self.tier, &self.plan, &self.book).await;
+        }
+        self.report([])
+    }
 
-/// Nothing more is begun.
-pub(crate) fn drain(books: [&Book; 2]) {
-    for book in books {
-        let mut book = book.borrow_mut();
-        book.draining = true;
-        // Whoever was deposed has heard of it by now.
-        book.groups.values_mut().for_each(|ledger| ledger.may_be_behind = false);
+    /// Every send that starts at `from` or later must succeed.
+    pub(super) fn require_success(&self, from: u64) {
+        self.books().for_each(|book| book.borrow_mut().calm_from = Some(from));
+    }
+
+    fn books(&self) -> impl Iterator<Item = &Book> {
+        [&self.book, &self.side].into_iter()
+    }
+
+    /// Reports nothing after an earlier violation, of which these would only be consequences.
+    fn report(&mut self, violations: impl IntoIterator<Item = String>) -> Option<()> {
+        if !self.tier.has_failed() {
+            violations.into_iter().for_each(|violation| self.tier.report(violation));
+        }
+        (!self.tier.has_failed()).then_some(())
     }
 }
 
-/// Waits as long as something gets on, however slowly.
+/// A deadline that restarts whenever there is progress.
 #[derive(Debug)]
-pub(crate) struct Patience {
+struct Patience {
     lasts: u64,
     reached: usize,
     until: u64,
 }
 
 impl Patience {
-    pub(crate) fn new(now: u64, lasts: u64) -> Self {
+    fn new(now: u64, lasts: u64) -> Self {
         Self { lasts, reached: 0, until: now + lasts }
     }
 
-    /// Until when is waited, now that it has come so far.
-    pub(crate) fn until(&mut self, now: u64, reached: usize) -> u64 {
+    /// The deadline, given the progress so far.
+    fn until(&mut self, now: u64, reached: usize) -> u64 {
         if reached > self.reached {
             (self.reached, self.until) = (reached, now + self.lasts);
         }
@@ -76,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_gets_on_is_waited_for_and_who_stands_still_is_not() {
+    fn only_progress_restarts_the_deadline() {
         let mut patience = Patience::new(100, 60);
         assert_eq!(patience.until(100, 0), 160);
         assert_eq!(patience.until(150, 1), 210);

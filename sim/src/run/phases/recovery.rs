@@ -1,39 +1,36 @@
-//! What both tiers require once the faults have ended: clients finish, everything can be read, groups settle, and replicas and their files agree.
-//!
-//! Each phase returns `None` once there is a violation.
+//! What must hold once the cluster has healed: clients finish, everything can be read, groups settle, and replicas and their files agree.
 
+use super::tier::Tier;
+use super::{POLL, Patience, Phases, REPLICAS_LIMIT};
 use crate::check::{Oracle, Progress};
 use crate::plan::SECOND;
-use crate::plan::current::Plan;
-use crate::run::phases::idle::Tier;
-use crate::run::phases::{self, DRAIN_LIMIT, GROUPS_LIMIT, IDLE, Patience, READ_LIMIT, REPLICAS_LIMIT};
 use crate::show;
-use crate::workload::Book;
 use crate::workload::final_clients;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
-use klamm_core::client::io::Address;
 use klamm_core::partition::Partition;
 use klamm_core::quorum::{Replica, Voter};
 use std::collections::BTreeSet;
 
+/// The time for the open sends to end.
+const DRAIN_LIMIT: u64 = 400 * SECOND;
+/// How long the last readers may make no progress.
+const READ_LIMIT: u64 = 60 * SECOND;
+/// The time for groups to become stable and commit everything.
+const GROUPS_LIMIT: u64 = 120 * SECOND;
+/// How long settled groups idle in a plan whose offsets expire after a minute.
+const IDLE: u64 = 75 * SECOND;
+
 /// Returns what is wrong with one node.
 type NodeCheck = fn(&mut Oracle, View<'_>, &[Disk]) -> Vec<String>;
 
-pub(crate) struct Recovery<'a, T> {
-    pub(crate) tier: &'a mut T,
-    pub(crate) plan: Plan,
-    pub(crate) book: Book,
-    /// The history of the producers that are not idempotent.
-    pub(crate) side: Book,
-    pub(crate) addresses: Vec<Address>,
-    /// A partition has no electable replica, which the faults of this run allow.
-    pub(crate) is_stranded: bool,
-}
-
-impl<T: Tier> Recovery<'_, T> {
+impl<T: Tier> Phases<'_, T> {
     pub(crate) async fn drain(&mut self) -> Option<()> {
-        phases::drain([&self.book, &self.side]);
+        for mut book in self.books().map(|book| book.borrow_mut()) {
+            book.draining = true;
+            // Every deposed coordinator knows that by now.
+            book.groups.values_mut().for_each(|ledger| ledger.may_be_behind = false);
+        }
         let limit = self.tier.now() + DRAIN_LIMIT;
         while self.pending_sends() > 0 && self.tier.step(limit).await {}
         self.report((self.pending_sends() > 0).then(|| "liveness: sends are still pending long after all faults ended".to_owned()))
@@ -80,7 +77,7 @@ impl<T: Tier> Recovery<'_, T> {
                         .report(unsettled.iter().map(|it| format!("liveness: long after all faults ended, {it}")).chain(replayed.err()));
                 }
             }
-            until += SECOND / 10;
+            until += POLL;
             self.tier.run_until(until).await.then_some(())?;
             let before = std::mem::replace(&mut reached, self.tier.oracle(|oracle| progress.look(oracle.ends())));
             is_catching_up = reached > before;
@@ -100,14 +97,6 @@ impl<T: Tier> Recovery<'_, T> {
         };
         let wrong = self.check_brokers(check).await;
         self.report(wrong)
-    }
-
-    /// Reports nothing after an earlier violation, of which these would only be consequences.
-    fn report(&mut self, violations: impl IntoIterator<Item = String>) -> Option<()> {
-        if !self.tier.has_failed() {
-            violations.into_iter().for_each(|violation| self.tier.report(violation));
-        }
-        (!self.tier.has_failed()).then_some(())
     }
 
     fn pending_sends(&self) -> u32 {

@@ -8,9 +8,8 @@
 mod long_outage;
 mod sequence;
 
-pub(crate) use sequence::Exit;
-
-use crate::check::Oracle;
+use super::POLL;
+use super::tier::{Disruption, Exit, Tier};
 use crate::check::at_rest::Resources;
 use crate::plan::SECOND;
 use crate::plan::current::Plan;
@@ -19,68 +18,16 @@ use crate::workload::clients::{IDLE_PHASES, SCENARIOS};
 use crate::workload::scenarios::{self, Scenario, Start};
 use crate::workload::{Book, canary};
 use crate::world::actor::{Actor, ClientId};
-use crate::world::disk::Disk;
 use crate::world::health::Outage;
-use klamm_core::broker::View;
 use klamm_core::config::Durability;
 use klamm_core::id::PartitionIndex;
 use klamm_core::rng::{self, Rng};
 use rand::seq::IndexedRandom as _;
 
-/// How often the idle phases look at what they wait for.
-const POLL: u64 = SECOND / 10;
 /// Retired segments are closed after three checks of a second each.
 const REST_LIMIT: u64 = 8 * SECOND;
 /// No rule waits longer for the recovery from an outage.
 const OUTAGE_LIMIT: u64 = 200 * SECOND;
-
-/// A fault of one node that ends by itself.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Disruption {
-    Down(Exit),
-    Pause,
-    /// With `refuses`, connection attempts fail at once on madsim. The mesh always holds them.
-    Cut {
-        other: u32,
-        #[cfg_attr(not(madsim), expect(dead_code, reason = "only the madsim tier reads it"))]
-        refuses: bool,
-    },
-    /// Messages take up to `by` ns longer.
-    SlowLink {
-        other: u32,
-        by: u64,
-    },
-}
-
-/// What the phases after the load need of a runner.
-pub(crate) trait Tier {
-    /// Whether its nodes run the production driver.
-    const HAS_DRIVER: bool = false;
-
-    fn now(&self) -> u64;
-    fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T;
-    /// Looks into a node, if it is running.
-    async fn inspect<T: Send + 'static>(&mut self, node: u32, with: fn(&mut Oracle, View<'_>, &[Disk]) -> T) -> Option<T>;
-    /// Runs until something has happened. Returns false at `limit`, and once there is a violation.
-    async fn step(&mut self, limit: u64) -> bool;
-    fn has_failed(&self) -> bool;
-    /// Runs until then. Returns false once there is a violation.
-    async fn run_until(&mut self, time: u64) -> bool;
-    fn report(&mut self, violation: String);
-    fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>);
-    fn remove_clients(&mut self, which: fn(ClientId) -> bool);
-    fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64);
-    /// Sets all nodes' wall clocks this far ahead of the true time.
-    fn set_wall_offset(&mut self, ms: i64);
-    /// Runs the clients that misuse sockets, if the tier has sockets.
-    async fn misuse_sockets(&mut self, _node: u32) {}
-    async fn resources(&mut self, node: u32) -> Option<Resources>;
-    /// Ends a node's process, and starts another after `down` ns.
-    fn restart(&mut self, node: u32, exit: Exit, down: u64);
-    /// Prepares the outage. Returns false if its moment has not come.
-    async fn prepare(&mut self, outage: Outage) -> bool;
-    async fn inject(&mut self, outage: Outage);
-}
 
 struct IdlePhases<'a, T> {
     tier: &'a mut T,

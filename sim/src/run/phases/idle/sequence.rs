@@ -1,6 +1,6 @@
 //! Runs a generated sequence on the idle cluster, and restarts nodes between its steps.
 
-use super::{IdlePhases, POLL, Tier};
+use super::{Exit, IdlePhases, POLL, Tier};
 use crate::plan::SECOND;
 use crate::random::Random as _;
 use crate::workload::scenarios;
@@ -11,14 +11,6 @@ use klamm_core::rng::{self, Rng};
 /// A cluster that has been complete for this long has recovered. A new controller may fence brokers until the shorter sessions have passed.
 const STABLE_FOR: u64 = 4 * SECOND;
 const RECOVERY_LIMIT: u64 = 120 * SECOND;
-
-/// How a process ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Exit {
-    Shutdown,
-    Crash,
-    PowerLoss,
-}
 
 impl<T: Tier> IdlePhases<'_, T> {
     pub(super) async fn run_sequence(&mut self) -> Option<()> {

@@ -1,0 +1,186 @@
+//! Ends the faults, and waits until the cluster counts as healed (docs/simulation/fault-bounds.md).
+
+use super::tier::{Exit, Tier};
+use super::{POLL, Patience, Phases, REPLICAS_LIMIT, SNAPSHOTS_LIMIT, UP_LIMIT};
+use crate::check::{Oracle, Progress};
+use crate::plan::SECOND;
+use crate::run::injection;
+use crate::workload::clients;
+use crate::workload::elect::Elect;
+use crate::workload::task::TaskClient;
+use crate::world::actor::ClientId;
+use crate::world::disk::Disk;
+use klamm_core::broker::View;
+use klamm_core::partition::{Loss, PartitionId, Role};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+/// The time for connections to be established again after the last fault.
+const HEALED_AFTER: u64 = 6 * SECOND;
+/// How long clients continue on the healed cluster.
+const CALM: u64 = 2 * SECOND;
+/// How long replicas are rebuilt under full load, before producers slow down.
+const FULL_SPEED: u64 = 10 * SECOND;
+/// The client that requests unclean elections of partitions with records.
+const OPERATOR: ClientId = ClientId(461);
+/// The clients that request them of empty partitions, one after the other.
+const OPERATORS_OF_EMPTY: Range<u32> = 462..470;
+
+type NodeState = fn(&mut Oracle, View<'_>, &[Disk]) -> bool;
+
+impl<T: Tier> Phases<'_, T> {
+    pub(crate) async fn heal(&mut self) -> Option<()> {
+        self.report([])?;
+        let may_strand = self.tier.end_faults().await || self.plan.may_strand();
+        self.restart_as_needed().await;
+        self.require_success(u64::MAX);
+        let healed = self.tier.now() + HEALED_AFTER;
+        self.await_snapshots(healed).await?;
+        self.await_start().await?;
+        // A node that was still starting may have met the end of a disk fault.
+        if self.restart_as_needed().await {
+            self.await_start().await?;
+        }
+        self.await_registration().await?;
+        self.await_re_replication(may_strand).await?;
+        if self.is_stranded {
+            return Some(());
+        }
+        let calm = self.tier.now().max(healed);
+        self.require_success(calm);
+        self.tier.run_until(calm + CALM).await.then_some(())
+    }
+
+    /// An operator elects leaders for the stranded partitions. Clients may then miss records and offsets, so only the cluster's convergence is checked.
+    pub(super) fn give_up(&mut self) {
+        self.tier.remove_clients(|client| !clients::is_operator(client));
+        let stranded = self.tier.oracle(|oracle| oracle.stranded());
+        self.tier.oracle(|oracle| stranded.keys().for_each(|id| oracle.give_up(*id)));
+        self.elect(OPERATOR, stranded);
+    }
+
+    /// Restarts the running nodes that a disk fault has left with offline logs. Returns whether there was one.
+    async fn restart_as_needed(&mut self) -> bool {
+        let mut has_restarted = false;
+        for node in self.plan.nodes() {
+            if self.tier.inspect(node, |_, _, _| ()).await.is_some() && self.tier.take_restart_request(node) {
+                self.tier.restart(node, Exit::Shutdown, SECOND / 10);
+                has_restarted = true;
+            }
+        }
+        has_restarted
+    }
+
+    /// Runs until `healed`, and beyond that while a node fetches a snapshot. In chunks of 50 bytes that takes seconds.
+    async fn await_snapshots(&mut self, healed: u64) -> Option<()> {
+        self.tier.run_until(healed - HEALED_AFTER / 2).await.then_some(())?;
+        for until in (healed..healed + SNAPSHOTS_LIMIT).step_by(HEALED_AFTER as usize / 2) {
+            let before = self.tier.oracle(|oracle| oracle.snapshot_fetches());
+            self.tier.run_until(until).await.then_some(())?;
+            if self.tier.oracle(|oracle| oracle.snapshot_fetches()) == before {
+                break;
+            }
+        }
+        Some(())
+    }
+
+    async fn await_start(&mut self) -> Option<()> {
+        self.await_nodes(self.plan.nodes().collect(), UP_LIMIT, |_, view, _| !view.is_on_its_way_down(), "a node is still down").await
+    }
+
+    /// As in Kafka, a process can register only after the session of its predecessor, which a new controller renews once.
+    async fn await_registration(&mut self) -> Option<()> {
+        let (brokers, limit) = (self.plan.brokers().collect(), 2 * self.plan.session_ms * 1_000_000 + HEALED_AFTER);
+        self.await_nodes(brokers, limit, |_, view, _| view.broker_epoch().is_some(), "a broker is still unregistered").await
+    }
+
+    async fn await_nodes(&mut self, nodes: Vec<u32>, limit: u64, is_ready: NodeState, otherwise: &str) -> Option<()> {
+        let began = self.tier.now();
+        for until in (began..=began + limit).step_by(POLL as usize).skip(1) {
+            self.tier.run_until(until).await.then_some(())?;
+            if self.all(&nodes, is_ready).await {
+                return Some(());
+            }
+        }
+        self.report([format!("liveness: {otherwise} long after all faults ended")])
+    }
+
+    /// False if one of the nodes is not running.
+    async fn all(&mut self, nodes: &[u32], holds: NodeState) -> bool {
+        for node in nodes {
+            if self.tier.inspect(*node, holds).await != Some(true) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Until lost and corrupt replicas are rebuilt, an ISR may be below `min.insync.replicas`. If that stalls, a later phase reports it.
+    ///
+    /// A follower gets one tiny segment per fetch, and might never catch up under full load. So producers slow down after a while.
+    async fn await_re_replication(&mut self, may_strand: bool) -> Option<()> {
+        let (brokers, mut elected): (Vec<u32>, _) = (self.plan.brokers().collect(), Elections::default());
+        let (began, mut until) = (self.tier.now(), self.tier.now());
+        let (mut patience, mut progress) = (Patience::new(began, REPLICAS_LIMIT), self.tier.oracle(|it| Progress::towards(it.ends())));
+        loop {
+            self.elect_for_empty_partitions(&mut elected);
+            self.is_stranded = may_strand && self.tier.oracle(|oracle| oracle.stranded().keys().any(|id| !oracle.is_empty(*id)));
+            let is_stalled = until >= patience.until(until, self.tier.oracle(|oracle| progress.look(oracle.ends())));
+            let is_done = self.is_stranded || is_stalled || !self.plan.fills_anew() || self.is_repaired(&brokers).await;
+            let rest = if is_done || until <= began + FULL_SPEED { Duration::ZERO } else { Duration::from_secs(1) };
+            self.books().for_each(|book| book.borrow_mut().rest = rest);
+            if is_done {
+                return Some(());
+            }
+            until += POLL;
+            self.tier.run_until(until).await.then_some(())?;
+            for node in &brokers {
+                if self.tier.inspect(*node, restore_last_copies).await == Some(true) {
+                    self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
+                }
+            }
+        }
+    }
+
+    async fn is_repaired(&mut self, brokers: &[u32]) -> bool {
+        // A misdirected read leaves nothing on the disk, and the metadata shows it only when the controller has given up that replica.
+        let is_intact: NodeState = |_, view, disks| !disks.iter().any(Disk::is_rotten) && !view.partitions().any(|it| it.holds_damage());
+        self.tier.oracle(|oracle| oracle.incomplete(brokers).is_empty()) && self.all(brokers, is_intact).await
+    }
+
+    /// A topic may have been created just after its only live replica lost its disk. An unclean election then loses nothing.
+    fn elect_for_empty_partitions(&mut self, elected: &mut Elections) {
+        let empty: BTreeMap<PartitionId, String> =
+            self.tier.oracle(|oracle| oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect());
+        if empty.keys().any(|id| !elected.partitions.contains(id)) {
+            elected.partitions.extend(empty.keys());
+            self.tier.remove_clients(|client| OPERATORS_OF_EMPTY.contains(&client.0));
+            self.elect(ClientId(OPERATORS_OF_EMPTY.start + elected.count % OPERATORS_OF_EMPTY.len() as u32), empty);
+            elected.count += 1;
+        }
+    }
+
+    fn elect(&mut self, operator: ClientId, partitions: BTreeMap<PartitionId, String>) {
+        if !partitions.is_empty() {
+            let elect = Elect::new(partitions.into_iter().map(|(id, topic)| (topic, id.index)).collect());
+            self.tier.add_client(operator, Box::new(TaskClient::new(self.addresses.clone(), elect)));
+        }
+    }
+}
+
+/// The unclean elections that were requested for empty partitions.
+#[derive(Default)]
+struct Elections {
+    partitions: BTreeSet<PartitionId>,
+    count: u32,
+}
+
+/// With `min.insync.replicas=1`, a corrupt replica can become the last one. If it does not open, the operator restores its segments from a backup.
+/// Returns whether that happened, so that the node needs a restart.
+fn restore_last_copies(_: &mut Oracle, view: View<'_>, disks: &[Disk]) -> bool {
+    injection::delete_corrupt_files(&disks[0]);
+    let is_last = |id| view.image().partition(id).is_some_and(|decided| decided.isr == [view.id()] && decided.elr.is_empty());
+    let stuck = view.partitions().filter(|it| matches!(it.role, Role::Offline { loss: Loss::Log, .. }) && is_last(it.id));
+    stuck.filter(|partition| disks[0].restore(&(partition.folder() + "/"))).count() > 0
+}
