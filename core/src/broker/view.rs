@@ -173,6 +173,13 @@ impl<'a> View<'a> {
         self.broker.cx.now()
     }
 
+    /// The wall clock time that the driver passed with the last input.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wall(&self) -> crate::time::Timestamp {
+        self.broker.cx.wall()
+    }
+
     /// The state of the coordinator that has loaded this partition, as one record per key. An offset in an open transaction comes with its
     /// producer, and any other record with `ProducerId::NONE`. A classic group has no value while it rebalances, because that state is never written.
     #[doc(hidden)]

@@ -15,12 +15,15 @@ pub mod derived;
 mod epochs;
 mod following;
 mod markers;
+mod min_isr;
 mod producer_ids;
 mod quorum;
 mod quotas;
 mod replica;
+mod retention;
 mod rules;
 mod settled;
+mod stale_logs;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -38,7 +41,7 @@ use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
 use klamm_core::controller::image::{Resource, ResourceKind};
 use klamm_core::controller::{Image, directory};
-use klamm_core::id::{BrokerId, LeaderEpoch, LogId, Offset, ProducerId, Ticket, Uuid};
+use klamm_core::id::{BrokerId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
 use klamm_core::invariant::{self, Given, Rising, Verdict};
 use klamm_core::partition::isr::Isr;
 use klamm_core::partition::leader::Leader;
@@ -69,6 +72,8 @@ struct Led {
     since: Moment,
     /// Who counts for its high watermark.
     counted: BTreeSet<BrokerId>,
+    /// Its ISR has been below the minimum, and its metadata has not shown the end of that.
+    is_below_min: bool,
 }
 
 /// What is known of one node.
@@ -85,6 +90,9 @@ struct Seen {
     /// Producer snapshots on their way there.
     snapshots: SortedMap<Ticket, epochs::Snapshot>,
     switches: SortedMap<Ticket, copies::Switch>,
+    creations: SortedMap<Ticket, stale_logs::Creation>,
+    /// The highest offset of a DeleteRecords request to it, by topic and partition.
+    deletions: SortedMap<(String, PartitionIndex), Offset>,
     decisions: SortedMap<ProducerId, markers::Decision>,
     /// Logs that are on their way to begin anew.
     restarting: SortedMap<Ticket, PartitionId>,
@@ -276,6 +284,9 @@ impl Oracle {
             it.on_input(oracle, node, input);
             Ok(())
         });
+        if let Input::Request { body: Request::DeleteRecords(request), .. } = input {
+            self.on_delete_records(node, request);
+        }
         if let Input::Closed { conn } = input {
             self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn));
         }
@@ -333,6 +344,7 @@ impl Oracle {
                 if let Some(partition) = view.by_log(*log) {
                     seen.stopped.remove(&partition.id);
                     seen.logs.insert(*log, partition.id);
+                    seen.creations.extend(stale_logs::Creation::of(view, partition).map(|it| (ticket, it)));
                     seen.replicas.insert(partition.id, Replica::default());
                     seen.fingerprints.remove(&partition.id);
                 }
@@ -447,6 +459,7 @@ impl Oracle {
             seen.saving.clear();
             seen.snapshots.clear();
             seen.switches.clear();
+            seen.creations.clear();
             seen.decisions.clear();
             seen.restarting.clear();
             seen.cleaning.clear();
@@ -501,7 +514,9 @@ impl Oracle {
                 // It may have led, learned what is committed, and stepped down within one event, and even have been elected in that one.
                 let led =
                     partition.leader().is_some() || before.is_some_and(|(.., leads)| leads.is_some()) || view.was_elected(partition.id);
-                let verdict = self.see(node, view, partition, led);
+                let kept_leading = before.and_then(|it| it.4).zip(fingerprint.4).is_some_and(|(before, now)| before.0 == now.0);
+                let verdict = if kept_leading { self.see_log_start(node, view, partition, fingerprint.0) } else { Ok(()) };
+                let verdict = verdict.and(self.see(node, view, partition, led));
                 self.judge(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
             }
         }
@@ -571,7 +586,10 @@ impl Oracle {
         if let Some(leader) = partition.leader() {
             match leader.isr() {
                 None => self.see_quorum_high(node, leader, known, high > high_before)?,
-                Some(isr) => self.see_leader(node, partition, leader, isr)?,
+                Some(isr) => {
+                    self.see_leader(node, partition, leader, isr)?;
+                    self.see_min_isr(node, view, partition, isr, high > high_before)?;
+                }
             }
         }
         if is_metadata {
@@ -606,7 +624,7 @@ impl Oracle {
             format!("two leaders in epoch {}: {} and {node}", leader.epoch, show::or_none(self.leaders.get(&(id, leader.epoch))))
         })?;
         let (epoch, now) = (leader.epoch, self.reference.now());
-        let anew = || Led { epoch, since: now, counted: BTreeSet::new() };
+        let anew = || Led { epoch, since: now, counted: BTreeSet::new(), is_below_min: false };
         let led = self.seen(node).led.entry(id).or_insert_with(anew);
         if led.epoch != epoch {
             *led = anew();

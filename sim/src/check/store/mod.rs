@@ -51,6 +51,7 @@ impl Oracle {
     /// A node's broker is about to get the result of an operation.
     pub(crate) fn on_store_result(&mut self, node: u32, disks: &[Disk], ticket: Ticket, outcome: &Outcome) {
         self.stores.on_completed(node, ticket, outcome);
+        self.see_creation(node, ticket, outcome.is_ok(), disks);
         self.see_copy(node, ticket, outcome.is_ok(), disks);
     }
 }

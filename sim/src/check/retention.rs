@@ -1,0 +1,45 @@
+//! A leader advances its log start offset only as far as a DeleteRecords request or the topic's retention allows.
+
+use super::Oracle;
+use super::replica::Replica;
+use klamm_core::broker::View;
+use klamm_core::config::TopicConfig;
+use klamm_core::id::Offset;
+use klamm_core::invariant::Verdict;
+use klamm_core::partition::Partition;
+use klamm_core::time::Timestamp;
+use klamm_core::wire::api::delete_records::DeleteRecordsRequest;
+
+/// In a DeleteRecords request.
+const HIGH_WATERMARK: Offset = Offset(-1);
+
+impl Oracle {
+    pub(super) fn on_delete_records(&mut self, node: u32, request: &DeleteRecordsRequest) {
+        for (topic, partition) in request.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
+            let below = if partition.offset == HIGH_WATERMARK { Offset(i64::MAX) } else { partition.offset };
+            let known = self.seen(node).deletions.entry((topic.name.clone(), partition.partition_index)).or_default();
+            *known = below.max(*known);
+        }
+    }
+
+    /// A replica that was leader before this event now starts at `start`.
+    pub(super) fn see_log_start(&mut self, node: u32, view: View<'_>, partition: &Partition, start: Offset) -> Verdict {
+        let (seen, id) = (self.seen(node), partition.id);
+        let Some(replica) = seen.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA) else { return Ok(()) };
+        let requested = seen.deletions.get(&(partition.topic.to_string(), id.index)).copied().unwrap_or_default();
+        if start <= requested || is_expired(replica, requested.max(replica.start)..start, &partition.config, view.wall()) {
+            return Ok(());
+        }
+        Err(format!("the log start offset moved from {} to {start}, which neither retention nor DeleteRecords allows", replica.start))
+    }
+}
+
+/// Whether retention may delete these offsets. A compacted log is known with batches that may be gone, so only its oldest one must be old enough.
+fn is_expired(replica: &Replica, offsets: std::ops::Range<Offset>, config: &TopicConfig, wall: Timestamp) -> bool {
+    let headers = || replica.content.values().filter_map(|held| Some(held.batch.as_ref()?.header()));
+    let remaining: u64 = headers().filter(|it| it.next_offset() > offsets.end).map(|it| u64::from(it.bytes)).sum();
+    let deleted = headers().filter(|it| it.next_offset() > offsets.start && it.base_offset < offsets.end).map(|it| it.max_timestamp);
+    let decisive = if config.cleanup.compact { deleted.min() } else { deleted.max() };
+    let by_time = config.retention_ms.is_some_and(|keep| decisive.is_none_or(|time| wall.0.saturating_sub(time.0) > keep));
+    config.cleanup.delete && (by_time || config.retention_bytes.is_some_and(|keep| remaining >= keep))
+}
