@@ -1,6 +1,6 @@
 //! The plan and the faults that the simulator uses. Both can grow; the types of the same names in [`super`] are fixed subsets of them.
 
-pub use super::fault::{Fault, Spoilt};
+pub use super::fault::{Fault, FileKind, Spoilt};
 
 use super::{
     CompactionKnobs, FetcherKnobs, GroupKnobs, MetadataKnobs, PatienceKnobs, ProducerKnobs, QuorumKnobs, TopicKnobs, Traffic, Trim,
@@ -123,6 +123,7 @@ impl Plan {
         let jumps = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::ClockJump(by) if *by > 5_000));
         let idles = rng::stream(seed, "idle").random_ratio(1, 4) && !plan.groups.is_empty() && !jumps;
         let faults = fault::with_spoilt_files(plan.faults, plan.trim.is_some(), &mut rng::stream(seed, "spoilt files"));
+        let faults = fault::with_missing_space(faults, plan.durability, &mut rng::stream(seed, "missing space"));
         let plan = Self { idles, faults, ..plan }.under(Traffic::Mixed);
         if rng::stream(seed, "disks").random_ratio(1, 4) { plan.with_two_disks() } else { plan }
     }

@@ -31,6 +31,9 @@ impl Fault {
             Self::FillDisk { files: true, .. } => ("the disk is out of inodes".into(), None),
             Self::FillDisk { left, .. } => (format!("the disk has {left} bytes free"), None),
             Self::FillSecondDisk { .. } => ("the second disk is full".into(), None),
+            Self::NoSpaceFor { files, restarts, .. } => {
+                (format!("no space for files named *{}*, with {restarts} restarts", files.pattern()), None)
+            }
             Self::BreakDisk { .. } => ("all I/O on the second disk fails".into(), None),
             Self::ClockJump(by) => (format!("the wall clock jumps by {by} ms"), None),
             Self::Rot { node, misreads: 0, .. } => (format!("a bit flips in a flushed batch on node {node}"), None),

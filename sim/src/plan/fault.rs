@@ -195,6 +195,42 @@ pub enum Fault {
         /// By how long, in ns.
         by: u64,
     },
+    /// A node's disks have no space whenever it creates one kind of file. A full disk rarely fails exactly those, and usually stops the node.
+    NoSpaceFor {
+        /// The kind.
+        files: FileKind,
+        /// For how long, in ns.
+        lasts: u64,
+        /// How often the node is restarted meanwhile.
+        restarts: u8,
+    },
+}
+
+/// Files beside the segments of data partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum FileKind {
+    /// Leader epoch checkpoints.
+    Epochs,
+    /// Producer snapshots.
+    Producers,
+    /// Transaction indexes.
+    Transactions,
+    /// The checkpoints of high watermarks, log start offsets and recovery points.
+    Offsets,
+}
+
+impl FileKind {
+    /// What the names of these files and of their temporary files contain.
+    pub(crate) fn pattern(self) -> &'static str {
+        match self {
+            Self::Epochs => "leader-epoch-checkpoint",
+            Self::Producers => ".snapshot",
+            Self::Transactions => ".txnindex",
+            Self::Offsets => "offset-checkpoint",
+        }
+    }
 }
 
 /// Files that a node must be able to do without.
@@ -234,6 +270,7 @@ impl Fault {
             Self::FailReads(_) => "fail-reads",
             Self::FillDisk { .. } => "fill-disk",
             Self::FillSecondDisk { .. } => "fill-second-disk",
+            Self::NoSpaceFor { .. } => "no-space-for",
             Self::BreakDisk { .. } => "break-disk",
             Self::ClockJump(_) => "clock-jump",
             Self::Rot { misreads: 0, .. } => "rot",
@@ -278,6 +315,7 @@ impl Fault {
             | Self::SlowDisk { lasts, .. }
             | Self::FillDisk { lasts, .. }
             | Self::FillSecondDisk { lasts }
+            | Self::NoSpaceFor { lasts, .. }
             | Self::BreakDisk { lasts }
             | Self::SlowLink { lasts, .. } => Some(lasts),
             Self::Kill { .. }
@@ -351,6 +389,19 @@ pub(super) fn with_used_up_inodes(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) 
         if let Fault::FillDisk { files, .. } = fault {
             *files = rng.random_ratio(1, 3);
         }
+    }
+    faults
+}
+
+/// In a fifth of the runs with `log.durability=fsync`, one kind of file cannot be created for a while.
+pub(super) fn with_missing_space(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &mut Rng) -> Vec<(u64, Fault)> {
+    if durability == Durability::Fsync && rng.random_ratio(1, 5) {
+        let files = *pick(rng, &[FileKind::Epochs, FileKind::Producers, FileKind::Transactions, FileKind::Offsets]);
+        for _ in 0..rng.random_range(1..=2) {
+            let (lasts, restarts) = (rng.random_range(2 * SECOND..12 * SECOND), rng.random_range(0..=2));
+            faults.push((rng.random_range(2 * SECOND..LOAD - lasts), Fault::NoSpaceFor { files, lasts, restarts }));
+        }
+        faults.shared_sort();
     }
     faults
 }
@@ -514,7 +565,10 @@ pub(super) fn with_lost_second_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rn
 /// good copy may go. The atlas allows none of them beside a wipe.
 pub(super) fn beside_wipes(faults: &mut Vec<(u64, Fault)>) {
     faults.retain(|(_, fault)| {
-        !matches!(fault, Fault::FillDisk { .. } | Fault::FillSecondDisk { .. } | Fault::FailReads(_) | Fault::Rot { .. })
+        !matches!(
+            fault,
+            Fault::FillDisk { .. } | Fault::FillSecondDisk { .. } | Fault::NoSpaceFor { .. } | Fault::FailReads(_) | Fault::Rot { .. }
+        )
     });
 }
 

@@ -3,7 +3,7 @@
 //! A profile changes nothing of a run. Of so many seeds in a row it takes the one whose general plan has most of the matter. So whatever it finds is replayed by
 //! that seed alone, and no plan comes about that the atlas does not allow.
 
-use super::current::{Fault, Plan};
+use super::current::{Fault, FileKind, Plan};
 use super::{MS, SECOND};
 use clap::ValueEnum;
 use klamm_core::config::Durability;
@@ -88,7 +88,7 @@ impl Profile {
             Self::CatchUps => interrupted_catch_ups(plan),
             Self::Timeouts if plan.session_ms.min(plan.lag_ms) < 9_000 || plan.security().is_some() => return 0,
             Self::Timeouts => doubled_by(&[plan.is_light, plan.quorum.is_none()]),
-            Self::FullDisks => faults * usize::from(plan.recall > 0),
+            Self::FullDisks => faults * usize::from(plan.recall > 0) + 8 * starts_without_epochs(plan),
             Self::Moves => {
                 let changes = [plan.reassign, plan.move_dirs, plan.minimum, plan.quorum.map(|quorum| quorum.every)];
                 changes.into_iter().flatten().map(|every| if every <= 2_000_000_000 { 4 } else { 2 }).sum()
@@ -146,7 +146,7 @@ impl Profile {
             Self::Metadata => matches!(fault, F::Laggards { .. }),
             Self::Directories => matches!(fault, F::BreakDisk { .. } | F::LoseSecondDisk { .. }),
             Self::Returns => matches!(fault, F::BreakDisk { .. }),
-            Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. }),
+            Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. } | F::NoSpaceFor { .. }),
             Self::Consumers | Self::Copies | Self::CatchUps | Self::Timeouts => false,
             Self::Rot => matches!(fault, F::Rot { misreads: 0, .. }),
             Self::PageCache => matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. }),
@@ -166,6 +166,12 @@ fn may_lead_with_less(plan: &Plan) -> bool {
     let deletes = plan.trim.is_some_and(|trim| trim.every.is_some());
     let is_written = plan.producers.iter().any(|knobs| !knobs.idempotent);
     plan.relay > 0 && deletes && is_written && plan.topics.last().is_some_and(|topic| topic.unclean && topic.replication > 1)
+}
+
+/// Counts the restarts during which a node cannot save its leader epochs.
+fn starts_without_epochs(plan: &Plan) -> usize {
+    let restarts = |fault| if let Fault::NoSpaceFor { files: FileKind::Epochs, restarts, .. } = fault { restarts } else { 0 };
+    plan.faults.iter().map(|(_, fault)| usize::from(restarts(*fault))).sum()
 }
 
 /// Each condition that holds doubles the weight.

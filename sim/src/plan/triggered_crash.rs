@@ -65,7 +65,7 @@ impl Fault {
             Self::Kill { .. } | Self::PowerLoss { .. } | Self::Ambush { .. } | Self::KillMany { .. } => true,
             Self::Wipe { .. } | Self::WipeVoter { .. } | Self::LoseSecondDisk { .. } | Self::RebootInProposal { .. } => true,
             Self::FailSync | Self::FailWrite | Self::FailReads(_) => true,
-            Self::FillDisk { .. } | Self::FillSecondDisk { .. } | Self::BreakDisk { .. } => true,
+            Self::FillDisk { .. } | Self::FillSecondDisk { .. } | Self::NoSpaceFor { .. } | Self::BreakDisk { .. } => true,
             Self::Restart { .. } | Self::Pause(_) | Self::PauseClient(_) | Self::Cut(_) => false,
             Self::OneWay(_)
             | Self::Ring(_)

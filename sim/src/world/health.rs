@@ -80,7 +80,7 @@ impl Health {
             F::Reset(_) => self.affect_all(until),
             // These take effect at any later time, or leave replicas offline.
             F::FailSync | F::FailWrite | F::FailReads(_) | F::Rot { .. } | F::Garble { .. } => self.affect(node, u64::MAX),
-            F::FillDisk { .. } | F::FillSecondDisk { .. } | F::BreakDisk { .. } => self.affect(node, u64::MAX),
+            F::FillDisk { .. } | F::FillSecondDisk { .. } | F::NoSpaceFor { .. } | F::BreakDisk { .. } => self.affect(node, u64::MAX),
             F::Wipe { .. } | F::WipeVoter { .. } | F::LoseSecondDisk { .. } | F::RebootInProposal { .. } | F::Relocate => {
                 self.affect_all(u64::MAX)
             }

@@ -26,3 +26,9 @@ pub(crate) fn apart_in_ring(plan: &Plan, first: u32) -> impl Iterator<Item = (u3
     let at = move |place: u32| (first + place - 1) % count + 1;
     pairs.filter(move |(one, other)| is_apart(other - one)).map(move |(one, other)| (at(one), at(other)))
 }
+
+/// `count` times that divide the `lasts` ns after `from` into equal parts.
+pub(super) fn spread(from: u64, lasts: u64, count: u8) -> impl Iterator<Item = u64> {
+    let count = u64::from(count);
+    (1..=count).map(move |number| from + lasts * number / (count + 1))
+}

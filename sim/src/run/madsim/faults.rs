@@ -168,6 +168,12 @@ impl Runner {
                 state.ledger.is_filled = true;
                 self.alarm(now + lasts, Alarm::Empty(node));
             }
+            Fault::NoSpaceFor { files, lasts, restarts } => {
+                state.host.disks().iter().for_each(|disk| disk.deny_space_for(Some(files.pattern())));
+                state.ledger.is_filled = true;
+                self.alarm(now + lasts, Alarm::Empty(node));
+                injection::spread(now, lasts, restarts).for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
+            }
             Fault::DelayMessage { .. } => {
                 observe::delays(|delays| delays.arm(fault, self.plan.load));
                 return false;
@@ -339,7 +345,7 @@ impl NodeState {
     fn heal(&mut self) {
         self.host.pace().calm();
         for disk in self.host.disks() {
-            disk.faults(|faults| *faults = Default::default());
+            disk.heal();
             self.ledger.wants_restart |= disk.restore("");
         }
         (self.ledger.is_filled, self.ledger.wants_restart) = (false, self.ledger.wants_restart && self.alive.is_some());

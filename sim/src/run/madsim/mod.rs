@@ -337,7 +337,7 @@ impl Runner {
             Alarm::Empty(node) => {
                 let state = self.state(node);
                 state.ledger.is_filled = false;
-                state.host.disks().iter().for_each(|disk| disk.faults(crate::world::disk::Faults::make_room));
+                state.host.disks().iter().for_each(Disk::make_room);
             }
             Alarm::Repair(node) => self.states[&node].host.disks()[1].faults(|faults| faults.broken = false),
         }

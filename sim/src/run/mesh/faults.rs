@@ -97,6 +97,11 @@ impl Runner {
                 self.fill_disks(node, fault, 0, now + lasts, |faults, used| faults.capacity = Some(used + left));
             }
             Fault::FillSecondDisk { lasts } => self.fill_disks(node, fault, 1, now + lasts, |faults, _| faults.capacity = Some(0)),
+            Fault::NoSpaceFor { files, lasts, restarts } => {
+                self.mesh.node(node).disks().iter().for_each(|disk| disk.deny_space_for(Some(files.pattern())));
+                self.fill_disks(node, fault, 0, now + lasts, |_, _| {});
+                injection::spread(now, lasts, restarts).for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
+            }
             Fault::Rot { pick, misreads, .. } => {
                 let disk = self.mesh.node(node).disk().clone();
                 if self.may_take_copies(node)

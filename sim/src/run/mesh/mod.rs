@@ -310,7 +310,7 @@ impl Runner {
             Alarm::Mend(node) => self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(|faults| faults.broken = false)),
             Alarm::Empty(node) => {
                 self.state(node).ledger.is_filled = false;
-                self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(crate::world::disk::Faults::make_room));
+                self.mesh.node(node).disks().iter().for_each(Disk::make_room);
             }
         }
     }

@@ -59,7 +59,7 @@ impl Tier for Runner {
             self.mesh.drift(node, 0);
             self.mesh.disarm(node);
             self.mesh.node(node).pace().slow_down(1.0);
-            self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(|faults| *faults = Default::default()));
+            self.mesh.node(node).disks().iter().for_each(Disk::heal);
             let is_down = self.mesh.node(node).is_down();
             let ledger = &mut self.state(node).ledger;
             (ledger.is_filled, ledger.wants_restart) = (false, ledger.wants_restart && !is_down);

@@ -7,6 +7,7 @@ use crate::world::chance::{Chance, Matter};
 use crate::world::disk::inode::Inode;
 use bytes::Bytes;
 use klamm::fs::{Entry, File, Fs, Open, Space};
+use klamm_core::config::quorum::METADATA_FOLDER;
 use std::io::{Error, ErrorKind, Result};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Semaphore;
@@ -78,6 +79,23 @@ impl Disk {
     /// Switches faults on or off.
     pub fn faults(&self, change: impl FnOnce(&mut Faults)) {
         change(&mut self.lock_state().faults);
+    }
+
+    /// Fails the creation of files whose names contain `pattern`, as a full disk would. The metadata log is spared.
+    pub(crate) fn deny_space_for(&self, pattern: Option<&'static str>) {
+        self.lock_state().no_space_for = pattern;
+    }
+
+    /// The disk is no longer full.
+    pub(crate) fn make_room(&self) {
+        self.faults(Faults::make_room);
+        self.deny_space_for(None);
+    }
+
+    /// Ends all faults.
+    pub(crate) fn heal(&self) {
+        self.faults(|faults| *faults = Faults::default());
+        self.deny_space_for(None);
     }
 
     /// How often faults bit.
@@ -293,7 +311,7 @@ impl State {
         if !folder.is_empty() && self.names.get(folder) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
         }
-        self.find_room_for_one()?;
+        self.find_room_for(path)?;
         let ino = self.next_ino;
         self.next_ino += 1;
         self.inodes.insert(ino, Inode::default());
@@ -301,8 +319,9 @@ impl State {
         Ok(ino)
     }
 
-    fn find_room_for_one(&mut self) -> Result<()> {
-        if self.faults.no_new_files {
+    fn find_room_for(&mut self, path: &str) -> Result<()> {
+        let is_denied = self.no_space_for.is_some_and(|pattern| path.contains(pattern) && !path.starts_with(METADATA_FOLDER));
+        if self.faults.no_new_files || is_denied {
             self.bites.full += 1;
             return Err(ErrorKind::StorageFull.into());
         }
@@ -391,7 +410,7 @@ impl Fs for Disk {
         if !folder.is_empty() && state.names.get(folder) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
         }
-        state.find_room_for_one()?;
+        state.find_room_for(path)?;
         state.change(NameChange::Add { path: path.to_owned(), ino: None });
         Ok(())
     }

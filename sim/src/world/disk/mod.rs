@@ -136,6 +136,8 @@ struct State {
     /// before the machine has.
     poisoned: bool,
     faults: Faults,
+    /// There is no space for new files whose names contain this, outside the metadata log's folder.
+    no_space_for: Option<&'static str>,
     bites: Bites,
     /// Bytes of all files that have a name: asked for at every write to a disk that is filling up.
     used: u64,
@@ -189,6 +191,7 @@ impl State {
             locked: BTreeSet::new(),
             poisoned: false,
             faults: Faults::default(),
+            no_space_for: None,
             bites: Bites::default(),
             used: 0,
             watcher: None,
