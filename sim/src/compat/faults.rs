@@ -105,7 +105,8 @@ macro_rules! released_plan {
 
         impl From<Plan> for current::Plan {
             fn from(plan: Plan) -> Self {
-                Self { $($field: plan.$field,)* faults: plan.faults.into_iter().map(|(at, fault)| (at, fault.into())).collect() }
+                let faults = plan.faults.into_iter().map(|(at, fault)| (at, fault.into())).collect();
+                Self { $($field: plan.$field,)* faults, shares_topics: false }
             }
         }
 

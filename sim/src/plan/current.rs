@@ -104,6 +104,9 @@ pub struct Plan {
     /// The compacted topic, if there is one, and how eagerly logs are cleaned.
     #[serde(default)]
     pub compaction: Option<CompactionKnobs>,
+    /// Clients also use the partitions of other workloads, so that their features meet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shares_topics: bool,
     /// When it is noted where all nodes stand.
     pub look_at: Option<u64>,
     /// How long clients are at work before the run heals and drains, in ns.
@@ -188,6 +191,7 @@ impl Plan {
             idles: false,
             fetch_sessions: *pick(&mut rng::stream(seed, "fetch sessions"), &[None, None, None, None, None, None, Some(0), Some(3)]),
             compaction: compaction::compaction(&mut rng::stream(seed, "compaction")),
+            shares_topics: rng::stream(seed, "shared topics").random_ratio(2, 3),
             look_at: None,
             load: LOAD,
             absent: BTreeSet::new(),

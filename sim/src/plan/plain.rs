@@ -27,6 +27,7 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.metadata = None,
     |plan| plan.fetch_sessions = None,
     |plan| plan.compaction = None,
+    |plan| plan.shares_topics = false,
     |plan| plan.codec = false,
     |plan| plan.segment_bytes = 1 << 20,
     |plan| plan.tail_bytes = 16 << 20,

@@ -22,8 +22,6 @@ const CLIENTS_END: u32 = 680;
 pub(crate) const USERS: [&str; 2] = ["ann", "bob"];
 /// The topics that ACLs are about. They never exist, so that no other client is affected.
 pub(crate) const TOPICS: [&str; 3] = ["secured-a", "secured-ab", "secured-b"];
-/// A topic with records that users also fetch. It gets ACLs only if the other clients are super users.
-pub(crate) const SHARED_TOPIC: &str = "t0";
 /// The size of the batches that users send.
 pub(crate) const BATCH_BYTES: usize = 74;
 
@@ -38,6 +36,8 @@ pub(crate) struct SecurityKnobs {
     pub(crate) allows_by_default: bool,
     /// The longest pause between two changes.
     pub(crate) think: Duration,
+    /// A topic with records that users also fetch. It gets ACLs only if the other clients are super users.
+    pub(crate) shared_topic: &'static str,
 }
 
 impl Plan {
@@ -45,7 +45,11 @@ impl Plan {
     pub(crate) fn security(&self) -> Option<SecurityKnobs> {
         let rng = &mut rng::stream(self.seed, "security");
         let think = Duration::from_nanos(self.operator?);
-        rng.random::<bool>().then(|| SecurityKnobs { allows_by_default: rng.random(), think })
+        rng.random::<bool>().then(|| SecurityKnobs {
+            allows_by_default: rng.random(),
+            think,
+            shared_topic: self.shared_topic().unwrap_or("t0"),
+        })
     }
 }
 

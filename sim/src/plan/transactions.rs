@@ -42,6 +42,11 @@ impl Plan {
         })
     }
 
+    /// The topic of the transactional workload on which other clients may write, delete records and change configs.
+    pub(crate) fn shared_topic(&self) -> Option<&'static str> {
+        self.transactions().filter(|_| self.shares_topics).map(|_| KEYED)
+    }
+
     /// The topics that only a plan with transactions has.
     pub(crate) fn transaction_topics(&self) -> impl Iterator<Item = &'static str> + use<> {
         self.transactions().into_iter().flat_map(|_| [INPUT, OUTPUT, KEYED, klamm_core::partition::TRANSACTIONS_TOPIC])

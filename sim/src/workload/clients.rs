@@ -26,6 +26,7 @@ use crate::workload::throttle::Throttle;
 use crate::workload::times::Times;
 use crate::workload::topic_churn::TopicChurn;
 use crate::workload::trim::Trim;
+use crate::workload::visitor::Visitor;
 use crate::workload::voters::Voters;
 use crate::workload::{Book, PARTITIONS, canary, security, transactions};
 use crate::world::actor::BoxedActor;
@@ -319,8 +320,12 @@ fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
         let operators = if knobs.rival { 2 } else { 1 };
         all.extend((0..operators).map(|number| (ClientId(606 + number), client(at, Voters::of_plan(plan, knobs, number, book.clone())))));
     }
+    if plan.shares_topics {
+        all.push((ClientId(631), client(at, Visitor::new(plan, book.clone()))));
+    }
     if let Some(every) = plan.operator.map(Duration::from_nanos) {
-        let topics = (0..plan.keys.div_ceil(PARTITIONS)).map(|topic| format!("t{topic}")).collect();
+        let topics =
+            (0..plan.keys.div_ceil(PARTITIONS)).map(|topic| format!("t{topic}")).chain(plan.shared_topic().map(str::to_owned)).collect();
         all.extend(SessionReader::of_seed(plan.seed, book.clone()).map(|reader| (ClientId(630), client(at, reader))));
         all.push((ClientId(602), client(at, Operator::new(topics, every, book.clone(), plan.seed))));
         let least = if plan.loses_a_copy() { 2 } else { 1 };

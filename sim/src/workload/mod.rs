@@ -34,6 +34,7 @@ pub mod times;
 pub mod topic_churn;
 pub(crate) mod transactions;
 pub mod trim;
+pub(crate) mod visitor;
 pub mod voters;
 pub mod whole;
 

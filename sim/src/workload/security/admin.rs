@@ -1,7 +1,7 @@
 //! An administrator who adds and removes ACLs, SCRAM credentials and quotas at random.
 
 use super::{pick, salted_password};
-use crate::plan::security::{FIRST_CONTROLLER_USER, FIRST_USER, SHARED_TOPIC, SecurityKnobs, TOPICS, USERS};
+use crate::plan::security::{FIRST_CONTROLLER_USER, FIRST_USER, SecurityKnobs, TOPICS, USERS};
 use crate::random::Random as _;
 use crate::workload::Book;
 use crate::workload::connection::Line;
@@ -43,7 +43,7 @@ impl Admin {
         let rng = &mut self.rng;
         let (pattern, name) = match rng.random_range(0..6) {
             0 if !self.knobs.allows_by_default => (PatternType::LITERAL, WILDCARD),
-            3 if !self.knobs.allows_by_default => (PatternType::LITERAL, SHARED_TOPIC),
+            3 if !self.knobs.allows_by_default => (PatternType::LITERAL, self.knobs.shared_topic),
             1 | 2 => (PatternType::PREFIXED, pick(rng, &["secured-", "secured-a"])),
             _ => (PatternType::LITERAL, pick(rng, &TOPICS)),
         };
@@ -63,7 +63,7 @@ impl Admin {
     fn filter(&mut self) -> DeleteAclsFilter {
         DeleteAclsFilter {
             resource_type_filter: ResourceType::TOPIC.0,
-            resource_name_filter: Some(pick(&mut self.rng, &[&TOPICS[..], &[SHARED_TOPIC]].concat()).to_owned()),
+            resource_name_filter: Some(pick(&mut self.rng, &[&TOPICS[..], &[self.knobs.shared_topic]].concat()).to_owned()),
             pattern_type_filter: pick(&mut self.rng, &[PatternType::LITERAL, PatternType::MATCH]).0,
             principal_filter: None,
             host_filter: None,

@@ -4,7 +4,7 @@
 //! is authorized as its own.
 
 use super::{pick, salted_password};
-use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SHARED_TOPIC, SecurityKnobs, TOPICS, user_of};
+use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
 use crate::random::Random as _;
 use crate::workload::Book;
 use crate::workload::connection::{Heard, Line};
@@ -70,7 +70,7 @@ impl User {
     pub(super) fn new(id: u32, at: Vec<Address>, seed: u64, knobs: SecurityKnobs, book: Book) -> Self {
         let (name, mut rng) = (user_of(id).expect("it is one of the users"), rng::stream(seed, &format!("user {id}")));
         let (session, zero) = (if id >= FIRST_CONTROLLER_USER { Session::NotNeeded } else { Session::None }, Instant::default());
-        let partitions = TOPICS.into_iter().chain([SHARED_TOPIC]).map(|topic| (topic.to_owned(), Uuid::ZERO, PartitionIndex(0)));
+        let partitions = TOPICS.into_iter().chain([knobs.shared_topic]).map(|topic| (topic.to_owned(), Uuid::ZERO, PartitionIndex(0)));
         let fetches = sessions::Session::new(partitions.collect(), &mut rng);
         Self { name, knobs, book, rng, line: Line::new(at), session, fetches, next: zero, sent: zero, throttled_until: zero }
     }

@@ -57,6 +57,8 @@ pub(crate) struct Ledger {
     transactions: Vec<Transaction>,
     /// The highest offset at which any reader has seen each key of `KEYED`.
     keyed: SortedMap<u32, i64>,
+    /// The highest offset below which a client has asked to delete the records of a partition of `KEYED`.
+    pub(crate) deleted_below: i64,
     /// Counts the starts of producers, to order them.
     clock: u64,
     /// For each transactional id, the producers that were ready before this time are fenced.
@@ -128,6 +130,10 @@ impl Ledger {
         if is_new { Ok(()) } else { Err(format!("not exactly once: {topic} shows record {id} twice")) }
     }
 
+    fn may_be_deleted(&self, key: u32) -> bool {
+        self.keyed.get(&key).copied().unwrap_or(0) < self.deleted_below
+    }
+
     /// What a reader has yet to read of the committed transactions.
     pub(super) fn missing(&self, reading: &Reading, is_trimmed: bool) -> Option<String> {
         if let Some(writer) = self.writers.first() {
@@ -139,7 +145,11 @@ impl Ledger {
         records.find_map(|(id, key)| match key {
             None if !reading.input.contains(&id) => Some(format!("{INPUT} lacks record {id} of a committed transaction")),
             None if self.is_processed && !reading.output.contains(&id) => Some(format!("{OUTPUT} lacks record {id}")),
-            Some(key) if !is_trimmed && reading.keyed.get(&key).is_none_or(|last| Some(last) < self.keyed.get(&key)) => {
+            Some(key)
+                if !is_trimmed
+                    && !self.may_be_deleted(key)
+                    && reading.keyed.get(&key).is_none_or(|last| Some(last) < self.keyed.get(&key)) =>
+            {
                 Some(format!("{KEYED} lacks the last committed record of key {key}"))
             }
             None | Some(_) => None,

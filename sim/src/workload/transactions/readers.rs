@@ -6,6 +6,7 @@ use super::{Setting, pause};
 use crate::plan::PARTITIONS;
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::random::Random as _;
+use crate::workload::visitor;
 use crate::world::process::{Consumer, Process};
 use klamm_core::client::TopicPartition;
 use klamm_core::client::consumer::{Command, Event, GroupConfig, Isolation};
@@ -54,6 +55,9 @@ impl Reader {
             let Event::Records { records } = event else { return None };
             self.is_polling = false;
             for (part, record) in records.iter().flat_map(|(part, records)| records.iter().map(move |record| (part, record))) {
+                if record.payload.key.as_ref().is_some_and(|key| key.starts_with(visitor::KEY_PREFIX.as_bytes())) {
+                    continue;
+                }
                 let text = String::from_utf8_lossy(record.payload.value.as_deref().unwrap_or_default());
                 setting.check(|ledger| ledger.on_read(&mut self.reading, &part.topic, record.offset.0, &text));
                 count += 1;
