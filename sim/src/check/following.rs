@@ -1,6 +1,7 @@
 //! Connects the oracle to the rules about time and causes, which need a plan.
 
 use super::Oracle;
+use super::features::Features;
 use super::rules::{Rules, Run};
 use crate::plan::current::Plan;
 use crate::workload::operation::Operations;
@@ -41,6 +42,15 @@ impl Oracle {
         let behind = plan.nodes().find(|node| self.nodes.get(node).is_none_or(|seen| seen.has_exited || seen.applied < applied));
         let incomplete = || self.incomplete(&plan.brokers().collect::<Vec<_>>()).into_iter().next();
         behind.map(|node| format!("node {node} has not caught up with the metadata log")).or_else(incomplete)
+    }
+
+    /// The load and its faults have ended.
+    pub(crate) fn end_load(&mut self) {
+        self.features.close();
+    }
+
+    pub(crate) fn take_features(&mut self) -> Features {
+        std::mem::take(&mut self.features)
     }
 
     /// The number of FetchSnapshot requests so far.

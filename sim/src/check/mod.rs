@@ -13,6 +13,7 @@ mod copies;
 pub(crate) mod corruption;
 pub mod derived;
 mod epochs;
+pub(crate) mod features;
 mod following;
 mod markers;
 mod min_isr;
@@ -157,6 +158,7 @@ pub struct Oracle {
     restarts: Vec<(TopicPartition, Offset)>,
     reference: Reference,
     rules: Option<Box<rules::Rules>>,
+    features: features::Features,
     found: Vec<String>,
 }
 
@@ -187,6 +189,7 @@ impl Oracle {
             restarts: Vec::new(),
             reference: Reference::default(),
             rules: None,
+            features: features::Features::default(),
             found: Vec::new(),
         }
     }
@@ -277,6 +280,7 @@ impl Oracle {
         }
         if let Input::Request { conn, header, body, .. } = input {
             self.access.on_request(node, *conn, header);
+            self.features.on_request((node, &self.newest.1), header.version, body);
             self.rules.iter_mut().for_each(|rules| rules.on_request(node, *conn, header, body));
         }
         self.rules.iter_mut().for_each(|rules| rules.on_input(node, input));
@@ -304,6 +308,7 @@ impl Oracle {
             self.rules.iter_mut().for_each(|rules| rules.on_response((node, *conn, *correlation), &self.newest.1, body));
         }
         self.rules.iter_mut().for_each(|rules| rules.on_effect(node, view, effect));
+        self.features.on_effect(view, effect);
         self.check_coordinators(node, |it, oracle| it.on_effect(oracle, node, view, effect));
         if let Effect::Halt { .. } = effect {
             self.on_exit(node);
@@ -706,6 +711,7 @@ impl Oracle {
         }
         let before = std::mem::replace(&mut self.newest, (applied, image.clone())).1;
         self.rules.iter_mut().for_each(|rules| rules.on_metadata(&before, image));
+        self.features.on_metadata(&before, image);
         let mut changed: Vec<_> = image.changed_topics(&before).collect();
         if before.counts().0 + changed.iter().filter(|topic| before.topic_by_id(topic.id).is_none()).count() != image.counts().0 {
             self.deleted.extend(before.topics().filter(|topic| image.topic_by_id(topic.id).is_none()).map(|topic| topic.name.to_string()));

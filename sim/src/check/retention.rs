@@ -27,7 +27,11 @@ impl Oracle {
         let (seen, id) = (self.seen(node), partition.id);
         let Some(replica) = seen.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA) else { return Ok(()) };
         let requested = seen.deletions.get(&(partition.topic.to_string(), id.index)).copied().unwrap_or_default();
-        if start <= requested || is_expired(replica, requested.max(replica.start)..start, &partition.config, view.wall()) {
+        if start <= requested {
+            return Ok(());
+        }
+        if is_expired(replica, requested.max(replica.start)..start, &partition.config, view.wall()) {
+            self.features.on_retention(view.image(), id);
             return Ok(());
         }
         Err(format!("the log start offset moved from {} to {start}, which neither retention nor DeleteRecords allows", replica.start))

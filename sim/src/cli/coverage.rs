@@ -1,4 +1,5 @@
 //! Which probes a sweep passes, and for which a scenario vouches by `passes!`. A cold one is a rare branch that nothing tests.
+//! Also reports the pairs of features and faults that never met.
 
 use super::How;
 use super::sweep::run_through;
@@ -41,6 +42,8 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
         };
         println!("probe {hits:7} {name}{remark}");
     }
+    summary.pairs.report().iter().for_each(|line| println!("{line}"));
+    summary.failed.iter().for_each(|(seed, violations)| println!("seed {seed} failed: {}", violations[0]));
     println!(
         "{} seeds, {} failed, {} probes, {scripted} covered only by a test, {cold} not hit",
         summary.seeds.len(),

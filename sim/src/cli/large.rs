@@ -29,7 +29,7 @@ pub(super) fn large(&Large { seed, brokers, topics }: &Large) -> ExitCode {
     };
     let (outcome, wall) = timed(|| caught(None, || run_large(seed, Size { brokers, topics }, &mut on_phase)));
     outcome.iter().for_each(|outcome| on_phase("the run has ended", outcome.virtual_ns));
-    tell(&Job::of_plan(Plan::general(seed), Tier::Mesh), &Ran { outcome, wall, cpu: wall })
+    tell(&Job::of_plan(Plan::general(seed), Tier::Mesh), &Ran { outcome, features: Default::default(), wall, cpu: wall })
 }
 
 /// In KiB, where the system reports it.

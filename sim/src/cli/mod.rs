@@ -9,6 +9,7 @@ mod large;
 mod merge;
 mod meta;
 mod mutants;
+mod pairs;
 mod report;
 mod shard;
 mod speed;
@@ -16,6 +17,7 @@ mod summary;
 mod sweep;
 mod tapes;
 
+use crate::check::features::Features;
 use crate::plan::current::Plan;
 use crate::plan::profile::Profile;
 use crate::plan::{NODES_MAX, Traffic};
@@ -226,6 +228,7 @@ fn mutant(text: &str) -> Result<Mutation, String> {
 /// One seed's outcome, or the panic it ended in.
 struct Ran {
     outcome: Result<Outcome, String>,
+    features: Features,
     wall: Duration,
     /// CPU time of the run's thread.
     cpu: Duration,
@@ -321,13 +324,14 @@ impl Job {
         let cpu_before = cpu_time();
         let (outcome, wall) = timed(|| caught(self.mutant, || self.run_tier(recorder)));
         let cpu = cpu_time().zip(cpu_before).map_or(wall, |(after, before)| after.saturating_sub(before));
-        Ran { outcome, wall, cpu }
+        let (outcome, features) = outcome.map_or_else(|panic| (Err(panic), Features::default()), |(it, features)| (Ok(it), features));
+        Ran { outcome, features, wall, cpu }
     }
 
-    fn run_tier(&self, recorder: &Recorder) -> Outcome {
+    fn run_tier(&self, recorder: &Recorder) -> (Outcome, Features) {
         let plan = self.tape.plan.clone();
         match self.tier {
-            Tier::Mesh => run::run_plan(plan, &self.chance, recorder),
+            Tier::Mesh => run::run_with_features(plan, &self.chance, recorder),
             Tier::Madsim => madsim_tier(plan, recorder),
         }
     }
@@ -359,12 +363,12 @@ fn cpu_time() -> Option<Duration> {
 }
 
 #[cfg(madsim)]
-fn madsim_tier(plan: Plan, recorder: &Recorder) -> Outcome {
-    run::madsim::run_plan(plan, recorder)
+fn madsim_tier(plan: Plan, recorder: &Recorder) -> (Outcome, Features) {
+    run::madsim::run_with_features(plan, recorder)
 }
 
 #[cfg(not(madsim))]
-fn madsim_tier(_: Plan, _: &Recorder) -> Outcome {
+fn madsim_tier(_: Plan, _: &Recorder) -> (Outcome, Features) {
     eprintln!("this build does not include the madsim tier; use `cargo sim` with RUSTFLAGS unset");
     std::process::exit(2)
 }

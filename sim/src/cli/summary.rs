@@ -1,5 +1,6 @@
 //! The totals of many runs, and their report.
 
+use super::pairs::Pairs;
 use super::{How, Ran};
 use klamm_core::collections::SharedSort as _;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,9 @@ pub(super) struct Summary {
     faults: BTreeMap<String, (u64, u64)>,
     /// By probe, how many seeds passed it.
     pub(super) probes: BTreeMap<String, u64>,
+    /// Only `coverage` reports these, and it neither resumes nor merges.
+    #[serde(skip)]
+    pub(super) pairs: Pairs,
 }
 
 impl Summary {
@@ -45,11 +49,26 @@ impl Summary {
             let sum = self.faults.entry((*name).to_owned()).or_default();
             (sum.0, sum.1) = (sum.0 + planned, sum.1 + bit);
         }
+        self.pairs.add(&ran.features.combinations(), &outcome.faults);
         outcome.probes.keys().for_each(|name| *self.probes.entry((*name).to_owned()).or_default() += 1);
     }
 
     pub(super) fn merge(&mut self, other: Self) {
-        let Self { seeds, failed, small, inputs, small_inputs, virtual_ns, failovers, cpu_ns, acknowledged, bites, faults, probes } = other;
+        let Self {
+            seeds,
+            failed,
+            small,
+            inputs,
+            small_inputs,
+            virtual_ns,
+            failovers,
+            cpu_ns,
+            acknowledged,
+            bites,
+            faults,
+            probes,
+            pairs: _,
+        } = other;
         self.seeds.extend(seeds);
         self.failed.extend(failed);
         self.small += small;

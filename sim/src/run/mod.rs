@@ -15,4 +15,4 @@ pub use mesh::apps::Ended;
 pub(crate) use mesh::apps::{Apps, run_apps};
 pub use mesh::large::{Size, run_large};
 pub use mesh::run_plan;
-pub(crate) use mesh::wait_for;
+pub(crate) use mesh::{run_with_features, wait_for};

@@ -16,6 +16,7 @@ mod tier;
 pub use crate::compat::faults::madsim::{record, run};
 
 use crate::check::Oracle;
+use crate::check::features::Features;
 use crate::cluster::mesh::{Counts, Swaps};
 use crate::plan::current::{Plan, Spoilt};
 use crate::plan::nodes;
@@ -70,6 +71,10 @@ pub(super) struct Log {
 /// leak into the run.
 #[must_use]
 pub fn run_plan(plan: Plan, recorder: &Recorder) -> Outcome {
+    run_with_features(plan, recorder).0
+}
+
+pub(crate) fn run_with_features(plan: Plan, recorder: &Recorder) -> (Outcome, Features) {
     let recorder = recorder.clone();
     let plan = plan.of_whole_nodes();
     let mut config = madsim::Config::default();
@@ -86,7 +91,7 @@ pub fn run_plan(plan: Plan, recorder: &Recorder) -> Outcome {
         let release = runner.release();
         let outcome = runner.judge(&notes);
         release.await;
-        outcome
+        (outcome, observe::oracle(Oracle::take_features))
     });
     observe::stop();
     weather::stop_tearing();

@@ -8,6 +8,7 @@ mod reboot;
 mod tier;
 
 use crate::check::Oracle;
+use crate::check::features::Features;
 use crate::cluster::mesh::{Counts, Mesh, Step, Swaps, Weather};
 use crate::cluster::node::{Node, Spec};
 use crate::cluster::pace::DiskPace;
@@ -115,11 +116,16 @@ impl Plan {
 /// Runs a plan as chance decides, and keeps what happens. Nothing happens otherwise because it is kept.
 #[must_use]
 pub fn run_plan(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
+    run_with_features(plan, chance, recorder).0
+}
+
+pub(crate) fn run_with_features(plan: Plan, chance: &Chance, recorder: &Recorder) -> (Outcome, Features) {
     let mut runner = Runner::new(plan, chance.clone(), recorder);
     runner.add_clients();
     runner.load();
     runner.run_phases(async |phases| phases.run().await);
-    runner.judge()
+    let features = runner.mesh.oracle().take_features();
+    (runner.judge(), features)
 }
 
 impl Runner {

@@ -32,6 +32,7 @@ type NodeState = fn(&mut Oracle, View<'_>, &[Disk]) -> bool;
 impl<T: Tier> Phases<'_, T> {
     pub(crate) async fn heal(&mut self) -> Option<()> {
         self.report([])?;
+        self.tier.oracle(Oracle::end_load);
         let may_strand = self.tier.end_faults().await || self.plan.may_strand();
         self.restart_as_needed().await;
         self.require_success(u64::MAX);
