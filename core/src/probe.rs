@@ -465,6 +465,8 @@ mutants! {
     QuotaPerConnection = "quota-per-connection",
     /// The backoff before reconnecting to a peer doubles without limit.
     PeerBackoffUncapped = "peer-backoff-uncapped",
+    /// A delayed fetch of a follower's earlier process counts as the position of its current one (KAFKA-15221).
+    StaleFetchCounts = "stale-fetch-counts",
 }
 
 #[cfg(feature = "sim")]

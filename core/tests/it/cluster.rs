@@ -355,6 +355,25 @@ fn the_size_of_a_directorys_file_system_is_told_and_what_is_free_of_it() {
     assert!(!dirs.is_empty() && dirs.iter().all(|dir| (dir.total_bytes, dir.usable_bytes) == (1 << 41, 1 << 40)), "{dirs:?}");
 }
 
+/// KAFKA-15221: the follower may have lost those records when it restarted.
+#[test]
+fn a_fetch_with_an_outdated_broker_epoch_commits_nothing() {
+    passes!("a fetch comes from an earlier process of a follower");
+    let mut pair = Pair::new(&[]);
+    let topic = pair.create(&[1, 2], &[("min.insync.replicas", "2")]);
+    let partitions = vec![ListOffsetsPartition { timestamp: Timestamp(-1), ..Default::default() }];
+    let topics = vec![ListOffsetsTopic { name: "t".to_owned(), partitions }];
+    let latest = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
+    let high_watermark = |pair: &mut Pair| answer!(ListOffsets, pair.bench.ask(7, latest.clone())).topics[0].partitions[0].offset;
+    pair.bench.send_records(CLIENT, 0, 1_000, &[1, 2, 3]);
+    pair.epoch -= 1;
+    assert_eq!(pair.fetch(topic, 3, CLIENT), Err(E::NOT_LEADER_OR_FOLLOWER));
+    assert_eq!(high_watermark(&mut pair), Offset(0));
+    pair.epoch += 1;
+    assert_eq!(pair.fetch(topic, 3, CLIENT), Ok(0));
+    assert_eq!(high_watermark(&mut pair), Offset(3));
+}
+
 #[test]
 fn the_size_of_a_replica_is_told_whatever_its_role() {
     let mut pair = Pair::new(&[]);

@@ -3,11 +3,12 @@
 use super::Cluster;
 use crate::plan::CLUSTER;
 use crate::workload::canary;
-use crate::workload::script::{Outcome, require};
+use crate::workload::script::{Outcome, ReplicaFetch, require};
 use klamm_core::error::ErrorCode as E;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_core::wire::api::allocate_producer_ids::AllocateProducerIdsRequest;
 use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
+use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ReplicaState};
 use klamm_core::wire::api::{alter_partition, begin_quorum_epoch, describe_quorum, end_quorum_epoch, vote};
 
 const METADATA: &str = "__cluster_metadata";
@@ -65,6 +66,16 @@ async fn stale_broker(cluster: &Cluster) -> Outcome {
         (member(broker_id, 0), changed(&|it| it.new_isr_with_epochs.push(member(broker_id, 0))), E::INVALID_REQUEST),
     ];
     if let Some(follower) = partition.isr.iter().copied().find(|id| *id != broker_id) {
+        let topics = vec![FetchTopic {
+            topic_id: topic.id,
+            partitions: vec![FetchPartition { partition: *index, ..Default::default() }],
+            ..Default::default()
+        }];
+        let replica_state = ReplicaState { replica_id: follower, replica_epoch: epoch_of(follower) - 1 };
+        let response =
+            cluster.call(broker_id.0.cast_unsigned(), ReplicaFetch(FetchRequest { replica_state, topics, ..Default::default() })).await?;
+        let code = response.responses.iter().flat_map(|topic| &topic.partitions).next().map(|it| it.error_code);
+        require("a Fetch with an old broker epoch", code.unwrap_or(response.error_code), E::NOT_LEADER_OR_FOLLOWER)?;
         cases.push((member(follower, 0), shrink.clone(), E::INVALID_REQUEST));
         cases.push((member(broker_id, 0), changed(&|it| it.new_isr_with_epochs = vec![member(follower, 0)]), E::INVALID_REQUEST));
         cases.push((member(broker_id, 0), changed(&|it| it.new_isr_with_epochs.push(member(follower, 1))), E::INELIGIBLE_REPLICA));

@@ -5,7 +5,7 @@ mod members;
 mod steps;
 mod transport;
 
-pub(crate) use api::Api;
+pub(crate) use api::{Api, ReplicaFetch};
 pub(crate) use members::{ClassicMember, ConsumerMember, Transactor};
 pub(crate) use steps::{batch, produce_request, require, require_ok};
 pub(crate) use transport::ScriptTransport;

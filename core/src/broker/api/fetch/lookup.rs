@@ -80,6 +80,12 @@ impl<'a> Logs<'a> {
             // A sender that knows the leader epoch may have newer metadata than this broker.
             return Err(if request.leader_epoch.0 < 0 { ErrorCode::NOT_LEADER_OR_FOLLOWER } else { ErrorCode::UNKNOWN_LEADER_EPOCH });
         }
+        // KAFKA-15221: the follower's current process may have fewer records than an earlier one, whose fetch was delayed.
+        let is_replaced = |(replica, epoch)| self.metadata.image().brokers().get(&replica).is_some_and(|it| (0..it.epoch).contains(&epoch));
+        if partition.id != METADATA && sender.replica.is_some_and(is_replaced) && !mutant!(StaleFetchCounts) {
+            probe!("a fetch comes from an earlier process of a follower");
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
         if let Some(replica) =
             sender.rack.as_ref().and_then(|rack| preferred_replica(self.cx, self.metadata.image(), partition, request.offset, rack))
         {

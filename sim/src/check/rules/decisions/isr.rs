@@ -131,7 +131,8 @@ impl Leadership {
     fn on_fetch(&mut self, step: Step<'_>, partition: &Partition, sender: &ReplicaState, position: &FetchPartition) -> Verdict {
         let (id, offset) = (sender.replica_id, position.fetch_offset);
         let Some(((leader, isr), follower)) = leading(partition).zip(self.followers.get_mut(&id)) else { return Ok(()) };
-        if !continues_log(leader, position) {
+        let is_replaced = step.view.image().brokers().get(&id).is_some_and(|broker| (0..broker.epoch).contains(&sender.replica_epoch));
+        if is_replaced || !continues_log(leader, position) {
             return Ok(());
         }
         let (end, is_member) = (leader.log.end(), isr.confirmed().contains(&id));
