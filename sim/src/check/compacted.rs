@@ -18,6 +18,7 @@ use klamm_core::log::Log;
 use klamm_core::log::clean::Terms;
 use klamm_core::log::producers::Producers;
 use klamm_core::partition::{OFFSETS_TOPIC, Partition};
+use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::Batch;
 use klamm_core::wire::record::Record;
 use klamm_core::wire::records::marker::Marker;
@@ -106,6 +107,11 @@ impl Keys {
         let mut left = left.into_iter().peekable();
         let is_right = |record: Record| left.next_if_eq(&record).is_some() || self.may_go(&record, expired);
         records_of(batch).into_iter().all(is_right) && left.next().is_none()
+    }
+
+    /// The largest timestamp among the records of a committed batch that no cleaner may remove.
+    pub(super) fn newest_kept(&self, batch: &Batch) -> Option<Timestamp> {
+        records_of(batch).iter().filter(|record| !self.may_go(record, &self.expired)).map(|record| record.timestamp).max()
     }
 
     /// In words, the first record of `whole` that is not in `left`, and may not go.

@@ -1,6 +1,7 @@
 //! A leader advances its log start offset only as far as a DeleteRecords request or the topic's retention allows.
 
 use super::Oracle;
+use super::compacted::Keys;
 use super::replica::Replica;
 use klamm_core::broker::View;
 use klamm_core::config::TopicConfig;
@@ -9,6 +10,8 @@ use klamm_core::invariant::Verdict;
 use klamm_core::partition::Partition;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::delete_records::DeleteRecordsRequest;
+use klamm_core::wire::batch::Batch;
+use std::ops::Range;
 
 /// In a DeleteRecords request.
 const HIGH_WATERMARK: Offset = Offset(-1);
@@ -24,13 +27,14 @@ impl Oracle {
 
     /// A replica that was leader before this event now starts at `start`.
     pub(super) fn see_log_start(&mut self, node: u32, view: View<'_>, partition: &Partition, start: Offset) -> Verdict {
-        let (seen, id) = (self.seen(node), partition.id);
+        let (seen, id) = (&self.nodes[&node], partition.id);
         let Some(replica) = seen.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA) else { return Ok(()) };
         let requested = seen.deletions.get(&(partition.topic.to_string(), id.index)).copied().unwrap_or_default();
         if start <= requested {
             return Ok(());
         }
-        if is_expired(replica, requested.max(replica.start)..start, &partition.config, view.wall()) {
+        let keys = self.truths.get(&id).and_then(|truth| truth.keys.as_ref());
+        if is_expired(replica, keys, requested.max(replica.start)..start, &partition.config, view.wall()) {
             self.features.on_retention(view.image(), id);
             return Ok(());
         }
@@ -38,12 +42,12 @@ impl Oracle {
     }
 }
 
-/// Whether retention may delete these offsets. A compacted log is known with batches that may be gone, so only its oldest one must be old enough.
-fn is_expired(replica: &Replica, offsets: std::ops::Range<Offset>, config: &TopicConfig, wall: Timestamp) -> bool {
-    let headers = || replica.content.values().filter_map(|held| Some(held.batch.as_ref()?.header()));
-    let remaining: u64 = headers().filter(|it| it.next_offset() > offsets.end).map(|it| u64::from(it.bytes)).sum();
-    let deleted = headers().filter(|it| it.next_offset() > offsets.start && it.base_offset < offsets.end).map(|it| it.max_timestamp);
-    let decisive = if config.cleanup.compact { deleted.min() } else { deleted.max() };
-    let by_time = config.retention_ms.is_some_and(|keep| decisive.is_none_or(|time| wall.0.saturating_sub(time.0) > keep));
+/// Whether retention may delete these offsets. `keys` says what compaction may have removed already.
+fn is_expired(replica: &Replica, keys: Option<&Keys>, offsets: Range<Offset>, config: &TopicConfig, wall: Timestamp) -> bool {
+    let batches = || replica.content.values().filter_map(|held| held.batch.as_ref());
+    let remaining: u64 = batches().map(Batch::header).filter(|it| it.next_offset() > offsets.end).map(|it| u64::from(it.bytes)).sum();
+    let newest = |batch: &Batch| keys.map_or(Some(batch.header().max_timestamp), |keys| keys.newest_kept(batch));
+    let deleted = batches().filter(|it| it.header().next_offset() > offsets.start && it.header().base_offset < offsets.end);
+    let by_time = config.retention_ms.is_some_and(|keep| deleted.filter_map(newest).all(|time| wall.0.saturating_sub(time.0) > keep));
     config.cleanup.delete && (by_time || config.retention_bytes.is_some_and(|keep| remaining >= keep))
 }

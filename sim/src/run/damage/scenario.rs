@@ -367,7 +367,7 @@ impl Scenario {
 
     fn check_kinds(&self) -> Outcome {
         let unknown = NODES.into_iter().flat_map(|node| paths(&self.cluster, node)).find(|path| !is_known(kind_of(path)));
-        unknown.map_or(Ok(()), |path| Err(format!("{path} is a new kind of file; add it to KINDS in sim/src/damage/targets.rs")))
+        unknown.map_or(Ok(()), |path| Err(format!("{path} is a new kind of file; add it to KINDS in sim/src/run/damage/targets.rs")))
     }
 
     fn attempt(&mut self, nodes: &[u32], holds: Condition) {
