@@ -31,7 +31,10 @@ impl ReplicaManager {
     #[must_use]
     pub(crate) fn prepare_copy(&mut self, cx: &Context, image: &Image, id: PartitionId) -> bool {
         let Some(follower) = self.table.get(&id).and_then(Partition::follower) else { return false };
-        is_in_sync(cx, image, id) || self.storage.set_risk(follower.log.name(), Risk::Copied(follower.epoch))
+        let is_ready = is_in_sync(cx, image, id) || self.storage.set_risk(follower.log.name(), Risk::Copied(follower.epoch));
+        self.storage.set_copy_waiting(follower.log.name(), !is_ready);
+        self.clear_risk_if_in_sync(cx, image, id);
+        is_ready
     }
 
     /// Returns whether a follower may truncate its log now. If not, it has to ask again later.
@@ -59,7 +62,7 @@ impl ReplicaManager {
     }
 
     pub(super) fn clear_risk_if_in_sync(&mut self, cx: &Context, image: &Image, id: PartitionId) {
-        if let Some(partition) = self.table.get(&id).filter(|_| self.storage.has_risks() && is_in_sync(cx, image, id)) {
+        if let Some(partition) = self.table.get(&id).filter(|it| self.storage.has_risks() && self.is_risk_over(cx, image, it)) {
             self.storage.clear_risk(&partition.folder());
         }
     }
@@ -67,7 +70,14 @@ impl ReplicaManager {
     /// Removes the entries of deleted replicas, and of those that were in the ISR at startup.
     pub(super) fn prune_risks(&mut self, cx: &Context, image: &Image) {
         if self.storage.has_risks() {
-            self.storage.retain_risks(&self.table.values().filter(|p| !is_in_sync(cx, image, p.id)).map(Partition::folder).collect());
+            self.storage.retain_risks(&self.table.values().filter(|it| !self.is_risk_over(cx, image, it)).map(Partition::folder).collect());
         }
+    }
+
+    /// An empty follower can join the ISR and be removed again as lagging before it repeats its fetch. If that cleared the entry for which it is
+    /// waiting, its copy might never begin.
+    fn is_risk_over(&self, cx: &Context, image: &Image, partition: &Partition) -> bool {
+        let is_waiting = partition.follower().is_some_and(|it| self.storage.is_copy_waiting(it.log.name(), it.epoch));
+        is_in_sync(cx, image, partition.id) && !is_waiting
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct CatchUpFile {
     changed: BTreeSet<String>,
     /// The changes that the write in flight saves.
     writing: BTreeSet<String>,
+    /// The logs whose first append has waited for its entry, and has not been repeated yet.
+    waiting: BTreeSet<String>,
     /// The last write failed, and no retry is due yet.
     is_paused: bool,
 }
@@ -92,13 +94,28 @@ impl LogManager {
         !file.changed.contains(folder) && !file.writing.contains(folder)
     }
 
+    pub(crate) fn set_copy_waiting(&mut self, folder: &str, is_waiting: bool) {
+        if is_waiting {
+            self.catch_up.waiting.insert(folder.to_owned());
+        } else {
+            self.catch_up.waiting.remove(folder);
+        }
+    }
+
+    /// Whether a copy from the leader of `epoch` has yet to make use of its entry.
+    pub(crate) fn is_copy_waiting(&self, folder: &str, epoch: LeaderEpoch) -> bool {
+        self.catch_up.waiting.contains(folder) && self.risk(folder) == Some(Risk::Copied(epoch))
+    }
+
     pub(crate) fn clear_risk(&mut self, folder: &str) {
         let file = &mut self.catch_up;
+        file.waiting.remove(folder);
         file.changed.extend(file.risks.remove_entry(folder).map(|(folder, _)| folder));
     }
 
     pub(crate) fn retain_risks(&mut self, folders: &BTreeSet<String>) {
         let file = &mut self.catch_up;
+        file.waiting.retain(|folder| folders.contains(folder));
         file.changed.extend(file.risks.extract_if(.., |folder, _| !folders.contains(folder)).map(|(folder, _)| folder));
     }
 

@@ -200,6 +200,20 @@ fn a_copy_does_not_begin_until_the_checkpoint_is_saved() {
 }
 
 #[test]
+fn a_copy_begins_although_the_replica_joined_and_left_the_isr_while_it_waited() {
+    let mut follower = returning(Recovered::empty(), "compact");
+    follower.respond(data(), vec![batch(0, 0)]);
+    for isr in [&[PEER, ME][..], &[PEER]] {
+        follower.f.flush();
+        follower.f.apply([partition(T0, &[ME, PEER], isr, 2)]);
+    }
+    follower.f.flush();
+    follower.end_backoff();
+    follower.respond(data(), vec![batch(0, 0)]);
+    assert_eq!(follower.log_end(), 1);
+}
+
+#[test]
 fn a_member_of_the_isr_begins_and_truncates_its_log_without_a_checkpoint() {
     let mut follower = Follower::on(Fixture::hosting(&[ME, PEER], &[PEER, ME]));
     follower.respond(data(), vec![batch(0, 0), batch(1, 0)]);
