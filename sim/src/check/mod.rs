@@ -323,6 +323,7 @@ impl Oracle {
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
                 clients::fetched(view, fetch).for_each(|verdict| self.judge(node, verdict));
             }
+            Effect::Reply { body: Response::DeleteRecords(response), .. } => self.on_records_deleted(node, view, response),
             Effect::Call { body: Request::BrokerRegistration(asked), .. } => {
                 let verdict = claims::registers(asked.previous_broker_epoch, self.seen(node).died);
                 self.judge(node, verdict);

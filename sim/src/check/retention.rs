@@ -9,19 +9,30 @@ use klamm_core::id::Offset;
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::Partition;
 use klamm_core::time::Timestamp;
-use klamm_core::wire::api::delete_records::DeleteRecordsRequest;
+use klamm_core::wire::api::delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
 use klamm_core::wire::batch::Batch;
 use std::ops::Range;
 
 /// In a DeleteRecords request.
 const HIGH_WATERMARK: Offset = Offset(-1);
+/// Stands for that until the response, because the request may wait while the log grows.
+const UNTIL_ANSWERED: Offset = Offset(i64::MAX);
 
 impl Oracle {
     pub(super) fn on_delete_records(&mut self, node: u32, request: &DeleteRecordsRequest) {
         for (topic, partition) in request.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it))) {
-            let below = if partition.offset == HIGH_WATERMARK { Offset(i64::MAX) } else { partition.offset };
+            let below = if partition.offset == HIGH_WATERMARK { UNTIL_ANSWERED } else { partition.offset };
             let known = self.seen(node).deletions.entry((topic.name.clone(), partition.partition_index)).or_default();
             *known = below.max(*known);
+        }
+    }
+
+    pub(super) fn on_records_deleted(&mut self, node: u32, view: View<'_>, response: &DeleteRecordsResponse) {
+        for (name, index) in response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.partition_index))) {
+            let replica = view.partitions().find(|it| *it.topic == **name && it.id.index == index);
+            if let Some(below) = self.seen(node).deletions.get_mut(&(name.clone(), index)).filter(|below| **below == UNTIL_ANSWERED) {
+                *below = replica.and_then(|it| view.log(it)).map_or(Offset::ZERO, |log| log.end());
+            }
         }
     }
 

@@ -106,8 +106,7 @@ impl Visitor {
     fn delete_records(&mut self, topic: &str) -> (i16, Request) {
         let wanted = |partition_index| {
             let offset = *self.offsets.get(&(topic.to_owned(), partition_index))?;
-            let deleted_below = &mut self.book.borrow_mut().transactions.deleted_below;
-            *deleted_below = offset.0.max(*deleted_below);
+            self.book.borrow_mut().transactions.on_delete_records(partition_index, offset.0);
             Some(DeleteRecordsPartition { partition_index, offset })
         };
         let topics = vec![DeleteRecordsTopic { name: topic.to_owned(), partitions: indexes().filter_map(wanted).collect() }];

@@ -1,6 +1,6 @@
 //! The faults that were injected into a node, and what they excuse.
 
-use crate::world::disk::Bites;
+use crate::world::disk::{Bites, Disk};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
@@ -64,6 +64,15 @@ impl Ledger {
             return Ok(false);
         }
         self.halt_is_due.take().ok_or_else(|| format!("the node shut down although no disk fault was injected: {why}"))
+    }
+
+    /// The node's disks are no longer full. `no-space-for` has taken effect only if it failed something.
+    pub(crate) fn make_room(&mut self, disks: &[Disk]) {
+        self.is_filled = false;
+        disks.iter().for_each(Disk::make_room);
+        if disks.iter().filter(|disk| disk.take_denial()).count() > 0 {
+            self.bit("no-space-for");
+        }
     }
 
     /// Injected I/O errors bite when the store runs into them.

@@ -173,6 +173,7 @@ impl Runner {
                 state.ledger.is_filled = true;
                 self.alarm(now + lasts, Alarm::Empty(node));
                 injection::spread(now, lasts, restarts).for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
+                return false;
             }
             Fault::DelayMessage { .. } => {
                 observe::delays(|delays| delays.arm(fault, self.plan.load));

@@ -341,8 +341,7 @@ impl Runner {
             Alarm::Unslow(node) => self.states[&node].host.pace().slow_down(1.0),
             Alarm::Empty(node) => {
                 let state = self.state(node);
-                state.ledger.is_filled = false;
-                state.host.disks().iter().for_each(Disk::make_room);
+                state.ledger.make_room(&state.host.disks());
             }
             Alarm::Repair(node) => self.states[&node].host.disks()[1].faults(|faults| faults.broken = false),
         }

@@ -99,7 +99,8 @@ impl Runner {
             Fault::FillSecondDisk { lasts } => self.fill_disks(node, fault, 1, now + lasts, |faults, _| faults.capacity = Some(0)),
             Fault::NoSpaceFor { files, lasts, restarts } => {
                 self.mesh.node(node).disks().iter().for_each(|disk| disk.deny_space_for(Some(files.pattern())));
-                self.fill_disks(node, fault, 0, now + lasts, |_, _| {});
+                self.state(node).ledger.is_filled = true;
+                self.alarm(now + lasts, Alarm::Empty(node));
                 injection::spread(now, lasts, restarts).for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
             }
             Fault::Rot { pick, misreads, .. } => {

@@ -315,8 +315,8 @@ impl Runner {
             Alarm::Unslow(node) => self.mesh.node(node).pace().slow_down(1.0),
             Alarm::Mend(node) => self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(|faults| faults.broken = false)),
             Alarm::Empty(node) => {
-                self.state(node).ledger.is_filled = false;
-                self.mesh.node(node).disks().iter().for_each(Disk::make_room);
+                let disks = self.mesh.node(node).disks().to_vec();
+                self.state(node).ledger.make_room(&disks);
             }
         }
     }

@@ -51,6 +51,10 @@ impl Tier for Runner {
         self.violations.push(violation);
     }
 
+    fn log_action(&mut self, node: u32, action: &str) {
+        self.mesh.befell(node, action.to_owned());
+    }
+
     async fn end_faults(&mut self) -> bool {
         self.healed = true;
         self.at_start.clear();

@@ -117,7 +117,7 @@ impl<T: Tier> Phases<'_, T> {
         true
     }
 
-    /// Until lost and corrupt replicas are rebuilt, an ISR may be below `min.insync.replicas`. If that stalls, a later phase reports it.
+    /// Until lost and corrupt replicas are rebuilt, an ISR may be below `min.insync.replicas`. Corruption that no node has found yet is left to a later phase.
     ///
     /// A follower gets one tiny segment per fetch, and might never catch up under full load. So producers slow down after a while.
     async fn await_re_replication(&mut self, may_strand: bool) -> Option<()> {
@@ -128,6 +128,10 @@ impl<T: Tier> Phases<'_, T> {
             self.elect_for_empty_partitions(&mut elected);
             self.is_stranded = may_strand && self.tier.oracle(|oracle| oracle.stranded().keys().any(|id| !oracle.is_empty(*id)));
             let is_stalled = until >= patience.until(until, self.tier.oracle(|oracle| progress.look(oracle.ends())));
+            if is_stalled && !self.is_stranded {
+                let incomplete = self.tier.oracle(|oracle| oracle.incomplete(&brokers));
+                self.report(incomplete.iter().map(|what| format!("liveness: long after all faults ended, {what}")))?;
+            }
             let is_done = self.is_stranded || is_stalled || !self.plan.fills_anew() || self.is_repaired(&brokers).await;
             let rest = if is_done || until <= began + FULL_SPEED { Duration::ZERO } else { Duration::from_secs(1) };
             self.books().for_each(|book| book.borrow_mut().rest = rest);
@@ -138,6 +142,7 @@ impl<T: Tier> Phases<'_, T> {
             self.tier.run_until(until).await.then_some(())?;
             for node in &brokers {
                 if self.tier.inspect(*node, restore_last_copies).await == Some(true) {
+                    self.tier.log_action(*node, "restored the corrupt files of partitions that have no other replica");
                     self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
                 }
             }

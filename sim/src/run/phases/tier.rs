@@ -47,6 +47,8 @@ pub(crate) trait Tier {
     /// Runs until then. Returns false once there is a violation.
     async fn run_until(&mut self, time: u64) -> bool;
     fn report(&mut self, violation: String);
+    /// Adds an operator's action to the timeline, if the tier keeps one.
+    fn log_action(&mut self, _node: u32, _action: &str) {}
     /// Ends all faults. Returns whether two disk failures overlapped, which may leave a partition without an electable replica.
     async fn end_faults(&mut self) -> bool;
     /// Whether the node's process has met a disk fault from which only a restart recovers. Returns true once.

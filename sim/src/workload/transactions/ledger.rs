@@ -2,6 +2,7 @@
 
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::id::PartitionIndex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -57,8 +58,10 @@ pub(crate) struct Ledger {
     transactions: Vec<Transaction>,
     /// The highest offset at which any reader has seen each key of `KEYED`.
     keyed: SortedMap<u32, i64>,
-    /// The highest offset below which a client has asked to delete the records of a partition of `KEYED`.
-    pub(crate) deleted_below: i64,
+    /// The partition of each of those keys.
+    partitions: SortedMap<u32, PartitionIndex>,
+    /// For each partition of `KEYED`, the highest offset of a DeleteRecords request.
+    deleted_below: SortedMap<PartitionIndex, i64>,
     /// Counts the starts of producers, to order them.
     clock: u64,
     /// For each transactional id, the producers that were ready before this time are fenced.
@@ -108,7 +111,13 @@ impl Ledger {
     }
 
     /// A reader has read a record.
-    pub(super) fn on_read(&mut self, reading: &mut Reading, topic: &str, offset: i64, text: &str) -> Result<(), String> {
+    pub(super) fn on_read(
+        &mut self,
+        reading: &mut Reading,
+        (topic, index): (&str, PartitionIndex),
+        offset: i64,
+        text: &str,
+    ) -> Result<(), String> {
         let is_known = |id: &RecordId| self.transactions.get(id.txn).is_some_and(|txn| id.at < txn.records.len());
         let id = RecordId::parse(text).filter(is_known).ok_or_else(|| format!("{topic} has the record {text:?}, which nobody wrote"))?;
         let txn = &mut self.transactions[id.txn];
@@ -122,6 +131,7 @@ impl Ledger {
             (OUTPUT, None) => reading.output.insert(id),
             (KEYED, Some(key)) => {
                 reading.keyed.insert(key, offset);
+                self.partitions.insert(key, index);
                 self.keyed.entry(key).and_modify(|highest| *highest = offset.max(*highest)).or_insert(offset);
                 true
             }
@@ -130,8 +140,15 @@ impl Ledger {
         if is_new { Ok(()) } else { Err(format!("not exactly once: {topic} shows record {id} twice")) }
     }
 
+    pub(crate) fn on_delete_records(&mut self, index: PartitionIndex, offset: i64) {
+        let below = self.deleted_below.entry(index).or_default();
+        *below = offset.max(*below);
+    }
+
+    /// A key that no reader has seen may be in any partition.
     fn may_be_deleted(&self, key: u32) -> bool {
-        self.keyed.get(&key).copied().unwrap_or(0) < self.deleted_below
+        let (partition, highest) = (self.partitions.get(&key), self.keyed.get(&key).copied().unwrap_or(0));
+        self.deleted_below.iter().any(|(index, below)| partition.is_none_or(|it| it == index) && highest < *below)
     }
 
     /// What a reader has yet to read of the committed transactions.
@@ -170,12 +187,12 @@ mod tests {
 
     #[test]
     fn only_transactions_whose_commit_was_requested_may_be_read_and_only_once() {
-        let read = |fate| ledger(fate).on_read(&mut Reading::default(), INPUT, 0, "0.1");
+        let read = |fate| ledger(fate).on_read(&mut Reading::default(), (INPUT, PartitionIndex(0)), 0, "0.1");
         assert!(read(Fate::Open).unwrap_err().starts_with("uncommitted read"));
         assert!(read(Fate::Aborted).unwrap_err().starts_with("aborted read"));
         let (mut ledger, mut reading) = (ledger(Fate::Committing), Reading::default());
-        ledger.on_read(&mut reading, OUTPUT, 0, "0.1").unwrap();
-        assert!(ledger.on_read(&mut reading, OUTPUT, 1, "0.1").unwrap_err().starts_with("not exactly once"));
+        ledger.on_read(&mut reading, (OUTPUT, PartitionIndex(0)), 0, "0.1").unwrap();
+        assert!(ledger.on_read(&mut reading, (OUTPUT, PartitionIndex(0)), 1, "0.1").unwrap_err().starts_with("not exactly once"));
         assert!(ledger.set_fate(0, Fate::Aborted).unwrap_err().starts_with("aborted read"));
     }
 
@@ -184,13 +201,17 @@ mod tests {
         let (mut ledger, mut reading) = (ledger(Fate::Committing), Reading::default());
         assert_eq!(ledger.missing(&reading, false), None);
         for (topic, text) in [(INPUT, "0.0"), (INPUT, "0.1"), (OUTPUT, "0.0"), (OUTPUT, "0.1")] {
-            ledger.on_read(&mut reading, topic, 0, text).unwrap();
+            ledger.on_read(&mut reading, (topic, PartitionIndex(0)), 0, text).unwrap();
             assert!(ledger.missing(&reading, false).is_some());
         }
-        ledger.on_read(&mut reading, KEYED, 5, "0.2").unwrap();
+        ledger.on_read(&mut reading, (KEYED, PartitionIndex(0)), 5, "0.2").unwrap();
         assert_eq!(ledger.missing(&reading, false), None);
-        ledger.on_read(&mut Reading::default(), KEYED, 6, "0.2").unwrap();
+        ledger.on_read(&mut Reading::default(), (KEYED, PartitionIndex(0)), 6, "0.2").unwrap();
         assert!(ledger.missing(&reading, false).is_some() && ledger.missing(&reading, true).is_none());
+        for (index, below, is_missing) in [(1, 9, true), (0, 6, true), (0, 7, false)] {
+            ledger.on_delete_records(PartitionIndex(index), below);
+            assert_eq!(ledger.missing(&reading, false).is_some(), is_missing, "partition {index} below {below}");
+        }
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl Reader {
                     continue;
                 }
                 let text = String::from_utf8_lossy(record.payload.value.as_deref().unwrap_or_default());
-                setting.check(|ledger| ledger.on_read(&mut self.reading, &part.topic, record.offset.0, &text));
+                setting.check(|ledger| ledger.on_read(&mut self.reading, (&part.topic, part.partition), record.offset.0, &text));
                 count += 1;
             }
         }

@@ -86,6 +86,11 @@ impl Disk {
         self.lock_state().no_space_for = pattern;
     }
 
+    /// Whether that has failed a creation since the last call.
+    pub(crate) fn take_denial(&self) -> bool {
+        std::mem::take(&mut self.lock_state().has_denied)
+    }
+
     /// The disk is no longer full.
     pub(crate) fn make_room(&self) {
         self.faults(Faults::make_room);
@@ -321,6 +326,7 @@ impl State {
 
     fn find_room_for(&mut self, path: &str) -> Result<()> {
         let is_denied = self.no_space_for.is_some_and(|pattern| path.contains(pattern) && !path.starts_with(METADATA_FOLDER));
+        self.has_denied |= is_denied;
         if self.faults.no_new_files || is_denied {
             self.bites.full += 1;
             return Err(ErrorKind::StorageFull.into());

@@ -138,6 +138,8 @@ struct State {
     faults: Faults,
     /// There is no space for new files whose names contain this, outside the metadata log's folder.
     no_space_for: Option<&'static str>,
+    /// Whether that has failed a creation since it was last asked.
+    has_denied: bool,
     bites: Bites,
     /// Bytes of all files that have a name: asked for at every write to a disk that is filling up.
     used: u64,
@@ -192,6 +194,7 @@ impl State {
             poisoned: false,
             faults: Faults::default(),
             no_space_for: None,
+            has_denied: false,
             bites: Bites::default(),
             used: 0,
             watcher: None,
