@@ -214,6 +214,18 @@ fn a_copy_begins_although_the_replica_joined_and_left_the_isr_while_it_waited() 
 }
 
 #[test]
+fn the_entry_of_a_copy_that_begins_in_the_isr_is_removed_with_its_first_append() {
+    let mut follower = returning(Recovered::empty(), "compact");
+    follower.respond(data(), vec![batch(0, 0)]);
+    follower.f.flush();
+    follower.f.apply([partition(T0, &[ME, PEER], &[PEER, ME], 2)]);
+    assert!(follower.f.replicas.storage().has_risks());
+    follower.end_backoff();
+    follower.respond(data(), vec![batch(0, 0)]);
+    assert_eq!((follower.log_end(), follower.f.replicas.storage().has_risks()), (1, false));
+}
+
+#[test]
 fn a_member_of_the_isr_begins_and_truncates_its_log_without_a_checkpoint() {
     let mut follower = Follower::on(Fixture::hosting(&[ME, PEER], &[PEER, ME]));
     follower.respond(data(), vec![batch(0, 0), batch(1, 0)]);
