@@ -10,4 +10,4 @@ pub mod pace;
 mod peers;
 
 #[cfg(madsim)]
-pub use crate::run::madsim;
+pub use crate::compat::madsim;

@@ -10,6 +10,9 @@ mod node;
 pub(crate) mod profile;
 pub mod solo;
 
+#[cfg(madsim)]
+pub use crate::run::madsim;
+
 /// The released name of [`topic_churn`](crate::workload::topic_churn).
 pub mod fleeting {
     pub use crate::workload::topic_churn::TopicChurn as Fleeting;

@@ -69,7 +69,7 @@ fn only_compat_modules_use_the_adapters() {
     };
     let found = Workspace::new(ROOTS.map(|root| (name(root), workspace_crate(root)))).uses_of_adapters();
     // The names of the released keys are part of the tape format.
-    let allowed = ["klamm_sim::chance uses klamm_core::compat::messages::ApiKey"];
+    let allowed = ["klamm_sim::world::chance uses klamm_core::compat::messages::ApiKey"];
     assert_eq!(found, allowed, "use the current types instead; docs/COMPATIBILITY.md lists them");
 }
 
