@@ -16,7 +16,7 @@ use klamm_core::client::io::Address;
 use klamm_jepsen::history::Key;
 use std::time::Duration;
 
-/// Who waits for all groups when all is healed; nobody if there is none.
+/// The client that waits for all groups to settle, if the plan has any.
 pub(crate) fn watch(plan: &Plan, round: u32, at: &[Address], book: &Book) -> Option<(ClientId, BoxedActor)> {
     let groups: Vec<_> = groups_with_members(plan).into_iter().map(group_name).collect();
     if groups.is_empty() {
@@ -27,7 +27,7 @@ pub(crate) fn watch(plan: &Plan, round: u32, at: &[Address], book: &Book) -> Opt
     Some((ClientId(450 + round), Box::new(Watch::new(at.to_vec(), groups, keys, book.clone()))))
 }
 
-/// Who waits until a cluster is whole; nobody if there is but one node.
+/// The client that waits until all brokers and replicas are back. A single node has none.
 pub(crate) fn whole(plan: &Plan, at: &[Address], book: &Book) -> Option<(ClientId, BoxedActor)> {
     if plan.nodes == 1 {
         return None;
