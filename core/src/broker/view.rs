@@ -4,9 +4,12 @@ use super::Broker;
 use super::context::{Phase, SecurityCounts};
 use super::maintenance::ScrubGauges;
 use super::replica::METADATA;
+use crate::config::limits::Limits;
 use crate::controller::Image;
 use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Uuid};
 use crate::log::Log;
+use crate::partition::isr::Isr;
+use crate::partition::leader::Leader;
 use crate::partition::{OFFSETS_TOPIC, Partition, PartitionId, TRANSACTIONS_TOPIC};
 use crate::quorum::{Quorum, Voters};
 
@@ -190,6 +193,22 @@ impl<'a> View<'a> {
             TRANSACTIONS_TOPIC => self.broker.transactions.coordinator().dump(partition.id.index),
             _ => None,
         }
+    }
+
+    /// Names a dynamic config whose value in use is not the one that follows from `image`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outdated_config(&self) -> Option<String> {
+        let (cx, image, replicas) = (&self.broker.cx, self.image(), &self.broker.replicas);
+        let is_outdated = |partition: &&Partition| {
+            let min_isr = partition.leader().and_then(Leader::isr).map(Isr::min);
+            image.topic_by_id(partition.id.topic).is_some()
+                && (*partition.config != image.topic_config(&partition.topic, cx.config())
+                    || min_isr.is_some_and(|min| min != partition.config.min_insync_replicas as usize))
+        };
+        let limits = (replicas.limits() != Limits::new(image.layers(cx.config()))).then_some("the limits");
+        let rates = (!replicas.has_current_quotas(cx, image)).then_some("the replication quotas");
+        limits.or(rates).map(str::to_owned).or_else(|| self.partitions().find(is_outdated).map(Partition::folder))
     }
 
     pub(super) fn holders(&self, folder: &str) -> Option<Vec<BrokerId>> {

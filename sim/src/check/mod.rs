@@ -8,6 +8,7 @@ mod catch_up;
 mod claims;
 mod clients;
 mod compacted;
+mod configs;
 mod coordinators;
 mod copies;
 pub(crate) mod corruption;
@@ -102,6 +103,8 @@ struct Seen {
     /// Logs that are being deleted.
     deleting: SortedMap<Ticket, (PartitionId, Replica)>,
     applied: Offset,
+    /// The hash of the configs that were last compared with those in use.
+    configs: Option<u64>,
     /// It lost what was durable. The registration of a process that began since then says so; one of a process before may still be decided.
     has_lost: bool,
     /// What it lost with its second disk, the same way.
@@ -502,7 +505,7 @@ impl Oracle {
         let applied = view.applied();
         if std::mem::replace(&mut self.seen(node).applied, applied) != applied {
             self.access.on_applied(node, applied);
-            let verdict = self.see_image(node, applied, view.image());
+            let verdict = self.see_image(node, applied, view.image()).and_then(|()| self.see_configs(node, view));
             self.judge(node, verdict);
         }
         for partition in view.touched() {

@@ -14,7 +14,7 @@ use klamm_core::time::{Instant, Now};
 use klamm_core::wire::api::alter_partition_reassignments::{AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic};
 use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_core::wire::api::list_partition_reassignments::{ListPartitionReassignmentsRequest, OngoingPartitionReassignment};
-use rand::seq::SliceRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use std::time::Duration;
 
 /// Moves replicas.
@@ -28,6 +28,8 @@ pub struct Moves {
     book: Book,
     rng: Rng,
     next: Instant,
+    /// A reassignment that was listed as in progress. The next request cancels or replaces it.
+    ongoing: Option<(String, PartitionIndex)>,
 }
 
 impl Moves {
@@ -44,7 +46,16 @@ impl Moves {
         let nodes: Vec<BrokerId> = plan.brokers().map(|node| BrokerId(node as i32)).collect();
         // Where the only copy may be the one that is gone, or rots.
         let least = if plan.loses_a_copy() || plan.rots() { nodes.len().min(2) } else { 1 };
-        Self { topics, nodes, least, every, book, rng: rng::stream(plan.seed, "moves"), next: Instant::default().after(every) }
+        Self {
+            topics,
+            nodes,
+            least,
+            every,
+            book,
+            rng: rng::stream(plan.seed, "moves"),
+            next: Instant::default().after(every),
+            ongoing: None,
+        }
     }
 
     /// The new replicas of a topic that was made with so many: sometimes one more or less.
@@ -94,9 +105,13 @@ impl Task for Moves {
         if !self.book.borrow().topics_made || is_late {
             return;
         }
-        let (name, made) = self.topics[self.rng.random_range(0..self.topics.len())].clone();
-        let partition_index = PartitionIndex(self.rng.random_range(0..PARTITIONS as i32));
-        match self.rng.random_range(0..8) {
+        let (mut name, mut made) = self.topics[self.rng.random_range(0..self.topics.len())].clone();
+        let (mut partition_index, mut acts) = (PartitionIndex(self.rng.random_range(0..PARTITIONS as i32)), 10);
+        if let Some((topic, index)) = self.ongoing.take() {
+            made = self.topics.iter().find(|(name, _)| *name == topic).map_or(made, |(_, made)| *made);
+            (name, partition_index, acts) = (topic, index, 2);
+        }
+        match self.rng.random_range(0..acts) {
             act @ 0..=4 => {
                 let replicas = if act == 0 { None } else { Some(self.replicas(made)) };
                 let partitions = vec![ReassignablePartition { partition_index, replicas }];
@@ -104,7 +119,7 @@ impl Task for Moves {
                 let request = AlterPartitionReassignmentsRequest { timeout_ms: 5_000, topics, ..Default::default() };
                 line.ask(now, 1, Request::AlterPartitionReassignments(request));
             }
-            5 => {
+            5 | 8.. => {
                 let request = ListPartitionReassignmentsRequest { timeout_ms: 5_000, topics: None };
                 line.ask(now, 0, Request::ListPartitionReassignments(request));
             }
@@ -116,10 +131,16 @@ impl Task for Moves {
         }
     }
 
-    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
+    fn hear(&mut self, now: Now, _: &mut Line, response: &Response) {
         if let Response::ListPartitionReassignments(response) = response {
             let moving = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (&topic.name, partition)));
-            moving.for_each(|(topic, partition)| self.look(topic, partition));
+            let moving: Vec<_> = moving.collect();
+            moving.iter().for_each(|(topic, partition)| self.look(topic, partition));
+            // Those that last are the ones that a fault holds up.
+            self.ongoing = moving.choose(&mut self.rng).map(|(topic, partition)| ((*topic).clone(), partition.partition_index));
+            if self.ongoing.is_some() {
+                self.next = now.at;
+            }
         }
         let mut codes = Vec::new();
         if let Response::AlterPartitionReassignments(response) = response {

@@ -16,6 +16,9 @@ use std::time::Duration;
 
 /// A topic, as the requests about settings number it.
 const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+/// A cluster default that no client notices.
+const DEFAULT: &str = "log.index.interval.bytes";
 /// A topic grows up to so many partitions.
 const PARTITIONS_MAX: i32 = PARTITIONS as i32 + 3;
 /// Settings that may change at any time, with some of their values.
@@ -60,6 +63,12 @@ impl Operator {
         line.ask(now, 3, Request::CreatePartitions(CreatePartitionsRequest { topics, timeout_ms: 5_000, ..Default::default() }));
     }
 
+    /// Sets or removes a cluster default, which every replica must take up. It is often the only one.
+    fn change_default(&mut self, now: Now, line: &mut Line, value: Option<&str>) {
+        self.asked = None;
+        line.ask(now, 1, alter((BROKER, ""), DEFAULT, value));
+    }
+
     /// What was said to be set must be shown, at once; in a cluster, another node may be behind.
     fn look(&mut self, now: Now, line: &mut Line, topic: String, name: &'static str, value: &'static str) {
         let configuration_keys = Some(vec![name.to_owned()]);
@@ -80,6 +89,14 @@ impl Operator {
     }
 }
 
+/// Sets a config of a resource, or removes it.
+fn alter((resource_type, resource): (i8, &str), name: &str, value: Option<&str>) -> Request {
+    let configs =
+        vec![AlterableConfig { name: name.to_owned(), config_operation: value.is_none().into(), value: value.map(str::to_owned) }];
+    let resources = vec![AlterConfigsResource { resource_type, resource_name: resource.to_owned(), configs }];
+    IncrementalAlterConfigsRequest { resources, ..Default::default() }.into()
+}
+
 impl Task for Operator {
     fn next(&self) -> Option<Instant> {
         Some(self.next).filter(|_| !self.book.borrow().draining)
@@ -93,13 +110,15 @@ impl Task for Operator {
         if self.rng.random_ratio(1, 5) && self.count < PARTITIONS_MAX {
             return self.grow(now, line);
         }
+        if self.rng.random_ratio(1, 3) {
+            let value = self.rng.random_bool(0.5).then_some("2048");
+            return self.change_default(now, line, value);
+        }
         let topic = self.topics[self.rng.random_range(0..self.topics.len())].clone();
         let (name, values) = SETTINGS[self.rng.random_range(0..SETTINGS.len())];
-        let value = values[self.rng.random_range(0..values.len())];
-        let configs = vec![AlterableConfig { name: name.to_owned(), config_operation: 0, value: Some(value.to_owned()) }];
-        let resources = vec![AlterConfigsResource { resource_type: TOPIC, resource_name: topic.clone(), configs }];
-        self.asked = Some(Asked::Change { topic, name, value });
-        line.ask(now, 1, Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest { resources, ..Default::default() }));
+        let value = values.get(self.rng.random_range(0..=values.len())).copied();
+        line.ask(now, 1, alter((TOPIC, &topic), name, value));
+        self.asked = value.map(|value| Asked::Change { topic, name, value });
     }
 
     fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {

@@ -70,16 +70,27 @@ impl Quotas {
     }
 }
 
+/// The rates for leaders, for followers and for moves between directories.
+fn configured_rates(cx: &Context, image: &Image) -> [u64; 3] {
+    ["leader.replication.throttled.rate", "follower.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second"].map(
+        |name| {
+            let key = broker::key(name).expect("the property is in the key table");
+            image.layers(cx.config()).of(key).0.and_then(|text| text.parse().ok()).unwrap_or(UNLIMITED)
+        },
+    )
+}
+
 impl ReplicaManager {
     /// Reads the rates from the broker configs.
     pub(crate) fn configure_quotas(&mut self, cx: &Context, image: &Image) {
-        let rate = |name: &str| {
-            let key = broker::key(name).expect("the property is in the key table");
-            image.layers(cx.config()).of(key).0.and_then(|text| text.parse().ok()).unwrap_or(UNLIMITED)
-        };
-        self.quotas.leader.set(rate("leader.replication.throttled.rate"));
-        self.quotas.follower.set(rate("follower.replication.throttled.rate"));
-        self.quotas.moves.set(rate("replica.alter.log.dirs.io.max.bytes.per.second"));
+        let [leader, follower, moves] = configured_rates(cx, image);
+        self.quotas.leader.set(leader);
+        self.quotas.follower.set(follower);
+        self.quotas.moves.set(moves);
+    }
+
+    pub(crate) fn has_current_quotas(&self, cx: &Context, image: &Image) -> bool {
+        [self.quotas.leader.rate, self.quotas.follower.rate, self.quotas.moves.rate] == configured_rates(cx, image)
     }
 
     /// Whether this leader must withhold records from `follower` for now.

@@ -1,7 +1,8 @@
 //! Checks the group and transaction coordinators against their logs, whenever they make a promise.
 //!
-//! This file passes on what the oracle sees. The rules are in [`replay`], [`transactions`] and [`fencing`].
+//! This file passes on what the oracle sees. The rules are in [`replay`], [`transactions`], [`fencing`] and [`abandoned`].
 
+mod abandoned;
 mod fencing;
 mod replay;
 mod requests;
@@ -13,6 +14,7 @@ use super::Oracle;
 use crate::model::reference::records_of;
 use crate::plan::current::{Fault, Plan};
 use crate::workload::group_deletions::GroupDeletions;
+use abandoned::Abandoned;
 use fencing::{Fencing, Received};
 use klamm_core::broker::{Effect, Input, View};
 use klamm_core::collections::{SharedSort as _, SortedMap, SortedSet};
@@ -34,6 +36,7 @@ const EXPIRATION_MS: u64 = 604_800_000;
 pub(super) struct Coordinators {
     replays: SortedMap<PartitionId, Replay>,
     transactions: Transactions,
+    abandoned: Abandoned,
     processes: SortedMap<u32, Process>,
     /// Partitions that may have lost committed records.
     unclean: SortedSet<PartitionId>,
@@ -79,6 +82,32 @@ impl Oracle {
         let setback_ms = jumps.fold(0, i64::saturating_sub);
         let expiration_ms = plan.transactions().map_or(EXPIRATION_MS, |knobs| knobs.id_expiration_ms).cast_signed();
         self.coordinators = Some(Box::new(Coordinators { setback_ms, expiration_ms, deletions, ..Coordinators::default() }));
+    }
+
+    /// The workload's clients have gone for good.
+    pub(crate) fn on_clients_gone(&mut self, plan: &Plan) {
+        let session_ms = i64::try_from(plan.consumer_session_or_default().as_millis()).unwrap_or(i64::MAX);
+        let Some(Coordinators { replays, abandoned, unclean, .. }) = self.coordinators.as_deref_mut() else { return };
+        for (id, replay) in replays.iter().filter(|(id, _)| !unclean.contains(id)) {
+            self.newest.1.topic_by_id(id.topic).into_iter().for_each(|topic| abandoned.add((&topic.name, *id), replay, session_ms));
+        }
+    }
+
+    /// The cluster is idle, and has recovered from its last fault.
+    pub(crate) fn on_idle(&mut self) {
+        self.health().on_idle();
+        let now_ms = self.now_ms();
+        self.coordinators.iter_mut().for_each(|it| it.abandoned.restart_timeouts(now_ms));
+    }
+
+    /// Checks, on the idle cluster, that what those clients left behind has expired in time.
+    pub(crate) fn check_abandoned(&mut self) {
+        let late = self.coordinators.as_ref().and_then(|it| it.abandoned.check(self.now_ms(), &it.replays).err());
+        self.found.extend(late.map(|what| format!("timeouts: {what}")));
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.rules.as_ref().map_or(0, |rules| rules.run.now / 1_000_000).cast_signed()
     }
 
     /// Runs one of the checks, which may read the rest of the oracle.
@@ -138,6 +167,7 @@ impl Coordinators {
                 // The scrubber and fetches load batches too.
                 let is_loading = |it: &&Partition| is_coordinated(it) && it.leader().is_some() && view.coordinator_records(it).is_none();
                 if let Some(partition) = view.by_log(*log).filter(is_loading) {
+                    self.abandoned.restart_timeouts(oracle.now_ms());
                     let process = self.process(node);
                     process.fencing.on_load();
                     process.compared.remove(&partition.id);
@@ -147,9 +177,8 @@ impl Coordinators {
             Effect::Store { op: StoreOp::Append { log, batches, .. }, .. } => {
                 self.process(node).appended.extend(batches.iter().map(|batch| (*log, batch.header().base_offset)));
                 let Some(partition) = led(log).filter(|partition| &*partition.topic == TRANSACTIONS_TOPIC) else { return Ok(()) };
-                let now_ms = oracle.rules.as_ref().map_or(0, |rules| rules.run.now / 1_000_000).cast_signed();
                 let is_own = |batch: &&Batch| partition.leader().is_some_and(|leader| leader.epoch == batch.header().leader_epoch);
-                return batches.iter().filter(is_own).try_for_each(|batch| self.on_append(now_ms, node, partition.id, batch));
+                return batches.iter().filter(is_own).try_for_each(|batch| self.on_append(oracle.now_ms(), node, partition.id, batch));
             }
             _ => {}
         }

@@ -44,6 +44,15 @@ impl Replay {
         self.0.extend(value.map(|value| ((key, ProducerId::NONE), (offset, value))));
     }
 
+    /// The key, offset and value of each record that has taken effect.
+    pub(super) fn records(&self) -> impl Iterator<Item = (&Bytes, Offset, &Bytes)> {
+        self.0.iter().filter(|((_, producer), _)| *producer == ProducerId::NONE).map(|((key, _), (offset, value))| (key, *offset, value))
+    }
+
+    pub(super) fn offset_of(&self, key: &Bytes) -> Option<Offset> {
+        self.0.get(&(key.clone(), ProducerId::NONE)).map(|(offset, _)| *offset)
+    }
+
     /// The group that has ended with the deletion of this key. One that changes its protocol continues under another key.
     pub(super) fn deleted_group(&self, key: Bytes) -> Option<String> {
         use CoordinatorRecord::{ConsumerGroupMetadata, GroupMetadata};

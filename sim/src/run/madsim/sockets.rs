@@ -1,4 +1,4 @@
-//! A client that misuses sockets: it trickles a frame, never reads, says nothing, and announces too much. The node must serve it and others as documented.
+//! A client that misuses sockets: it trickles a frame, never reads, closes at once, says nothing, and announces too much. The node must serve it and others as documented.
 
 use super::host;
 use crate::plan::current::Plan;
@@ -7,7 +7,7 @@ use crate::workload::script::{Outcome, batch, produce_request, require};
 use bytes::{Buf as _, Bytes, BytesMut};
 use klamm::net::{self, Reader, Writer};
 use klamm_core::id::CorrelationId;
-use klamm_core::protocol::{Request, RequestHeader, encode_request};
+use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::api_versions::ApiVersionsRequest;
 use klamm_core::wire::record::Identity;
@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// More requests than a connection may have in progress.
 const PIPELINED: i32 = 300;
+const PRODUCE_VERSION: i16 = 11;
 
 pub(super) fn start(madsim: &Handle, plan: &Plan, node: IpAddr) -> JoinHandle<Outcome> {
     let machine = madsim.create_node().name("raw-client").ip(IpAddr::V4(Ipv4Addr::new(10, 2, 0, 1))).build();
@@ -27,6 +28,7 @@ pub(super) fn start(madsim: &Handle, plan: &Plan, node: IpAddr) -> JoinHandle<Ou
     machine.spawn(async move {
         client.trickles().await?;
         client.reads_late().await?;
+        client.closes_at_once().await?;
         client.announces_too_much().await?;
         client.says_nothing().await
     })
@@ -84,6 +86,29 @@ impl Client {
         tokio::try_join!(send(&mut writer, &all), reads).map(drop)
     }
 
+    /// Requests with acks=0 that were sent before the connection closed are all appended.
+    async fn closes_at_once(&self) -> Outcome {
+        let Some(before) = self.append().await? else { return Ok(()) };
+        let (incoming, mut writer) = self.connect().await?;
+        send(&mut writer, &vec![produce(-1, 0, 8); PIPELINED as usize].concat()).await?;
+        drop((incoming, writer));
+        sleep(Duration::from_secs(1) + 4 * self.slack).await;
+        let appended = self.append().await?.map(|after| after - before - 1);
+        require("the records appended from a connection that closed after sending them", appended, Some(PIPELINED.into()))
+    }
+
+    /// Appends a record. Returns its offset if the node is the leader.
+    async fn append(&self) -> Outcome<Option<i64>> {
+        let (mut incoming, mut writer) = self.connect().await?;
+        send(&mut writer, &produce(0, 1, 8)).await?;
+        let frame = timeout(2 * self.slack, incoming.frame()).await.ok().flatten().ok_or("a Produce request is not answered")?;
+        let Ok((_, Response::Produce(response))) = decode_response(ApiKey::Produce, PRODUCE_VERSION, frame) else {
+            return Err("a Produce response is malformed".to_owned());
+        };
+        let mut results = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+        Ok(results.find(|result| result.error_code.is_none()).map(|result| result.base_offset.0))
+    }
+
     async fn is_leader(&self) -> Outcome<bool> {
         let (mut incoming, mut writer) = self.connect().await?;
         send(&mut writer, &[produce(-1, 0, 8), frame(1, 3, api_versions())].concat()).await?;
@@ -117,12 +142,16 @@ struct Incoming {
 impl Incoming {
     /// The correlation id of the next response, or `None` if the connection has closed.
     async fn next(&mut self) -> Option<i32> {
+        Some(self.frame().await?.get_i32())
+    }
+
+    async fn frame(&mut self) -> Option<Bytes> {
         while self.buffer.len() < 4 || self.buffer.len() < 4 + (&self.buffer[..]).get_u32() as usize {
             self.buffer.reserve(1 << 10);
             self.reader.read(&mut self.buffer).await.ok().filter(|read| *read > 0)?;
         }
         let len = self.buffer.get_u32() as usize;
-        Some(self.buffer.split_to(len).get_i32())
+        Some(self.buffer.split_to(len).freeze())
     }
 }
 
@@ -144,5 +173,5 @@ fn api_versions() -> Request {
 }
 
 fn produce(id: i32, acks: i16, bytes: usize) -> Bytes {
-    frame(id, 11, produce_request((canary::TOPIC, 1), acks, &batch(Timestamp(0), bytes).finish(Identity::NONE)).into())
+    frame(id, PRODUCE_VERSION, produce_request((canary::TOPIC, 1), acks, &batch(Timestamp(0), bytes).finish(Identity::NONE)).into())
 }

@@ -133,25 +133,25 @@ impl ConsumerMember {
 /// A producer of the original transaction protocol, which writes to partition 0 of one topic.
 #[derive(Clone, Debug)]
 pub(crate) struct Transactor {
-    pub(crate) id: &'static str,
+    pub(crate) id: String,
     pub(crate) producer: ProducerId,
     pub(crate) epoch: ProducerEpoch,
     sequence: i32,
 }
 
 impl Transactor {
-    pub(crate) async fn init(script: &Script, node: u32, id: &'static str, timeout: Duration) -> Outcome<Result<Self, ErrorCode>> {
+    pub(crate) async fn init(script: &Script, node: u32, id: &str, timeout: Duration) -> Outcome<Result<Self, ErrorCode>> {
         let request =
             InitProducerIdRequest { transactional_id: Some(id.to_owned()), transaction_timeout_ms: millis(timeout), ..Default::default() };
         let response = script.call(node, request).await?;
-        let started = Self { id, producer: response.producer_id, epoch: response.producer_epoch, sequence: 0 };
+        let started = Self { id: id.to_owned(), producer: response.producer_id, epoch: response.producer_epoch, sequence: 0 };
         Ok(if response.error_code.is_none() { Ok(started) } else { Err(response.error_code) })
     }
 
     /// Repeats the request while the previous transaction completes, as clients do. A coordinator that is cut off never completes it.
     pub(crate) async fn add(&self, script: &Script, node: u32, topic: &str) -> Outcome<ErrorCode> {
         let request = AddPartitionsToTxnRequest {
-            v3_and_below_transactional_id: self.id.to_owned(),
+            v3_and_below_transactional_id: self.id.clone(),
             v3_and_below_producer_id: self.producer,
             v3_and_below_producer_epoch: self.epoch,
             v3_and_below_topics: vec![AddPartitionsToTxnTopic { name: topic.to_owned(), partitions: vec![PartitionIndex(0)] }],
@@ -174,7 +174,7 @@ impl Transactor {
             sequence: Sequence(self.sequence),
         });
         let mut request = produce_request((topic, 0), -1, &batch);
-        request.transactional_id = Some(self.id.to_owned());
+        request.transactional_id = Some(self.id.clone());
         let code = script.try_produce(leader, request).await?.error_code;
         self.sequence += i32::from(code.is_none());
         Ok(code)
@@ -182,7 +182,7 @@ impl Transactor {
 
     pub(crate) async fn end(&self, script: &Script, node: u32, committed: bool) -> Outcome<ErrorCode> {
         let request =
-            EndTxnRequest { transactional_id: self.id.to_owned(), producer_id: self.producer, producer_epoch: self.epoch, committed };
+            EndTxnRequest { transactional_id: self.id.clone(), producer_id: self.producer, producer_epoch: self.epoch, committed };
         Ok(script.call(node, request).await?.error_code)
     }
 }

@@ -8,6 +8,7 @@
 //! Writers commit, abort and abandon transactions, in both protocol versions. Every process crashes now and then, rivals fence them, and some of their
 //! requests are duplicated. The [`Ledger`] has the rules.
 
+mod abandoner;
 mod aborter;
 mod duplicates;
 mod ledger;
@@ -99,7 +100,8 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
     let readers = settings(2).map(|setting| setting.spawn("reader", 0, at, readers::read_along));
     let watcher = settings(1).map(|setting| setting.spawn("offset watcher", 0, at, readers::watch_offsets));
     let aborter = settings(1).map(|setting| aborter::client(setting, plan));
-    (FIRST..).map(ClientId).zip(readers.chain(writers).chain(processors).chain(watcher).chain(aborter)).collect()
+    let abandoner = settings(1).map(|setting| abandoner::client(setting, plan));
+    (FIRST..).map(ClientId).zip(readers.chain(writers).chain(processors).chain(watcher).chain(aborter).chain(abandoner)).collect()
 }
 
 /// The reader that waits until everything that must be visible is.

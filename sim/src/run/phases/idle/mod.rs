@@ -10,6 +10,7 @@ mod sequence;
 
 use super::POLL;
 use super::tier::{Disruption, Exit, Tier};
+use crate::check::Oracle;
 use crate::check::at_rest::Resources;
 use crate::plan::SECOND;
 use crate::plan::current::Plan;
@@ -54,8 +55,9 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.book.borrow().operations.lock().clear();
         self.tier.set_wall_offset(0);
         self.wait(SECOND).await?;
+        self.tier.oracle(|oracle| oracle.on_clients_gone(self.plan));
         self.inject_healed_faults().await?;
-        self.tier.oracle(|oracle| oracle.health().on_idle());
+        self.tier.oracle(Oracle::on_idle);
 
         let outage = self.choose_outage();
         if let Some(Outage::Pause(victim) | Outage::Isolation(victim)) = outage {
@@ -82,6 +84,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.rest().await?;
         }
         self.run_sequence().await?;
+        self.tier.oracle(Oracle::check_abandoned);
 
         canary::clients(self.plan, self.book, canary::AT_THE_END).into_iter().for_each(|(id, actor)| self.add_client(id, actor));
         self.wait(2 * SECOND).await?;

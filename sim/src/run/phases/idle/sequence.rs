@@ -1,6 +1,7 @@
 //! Runs a generated sequence on the idle cluster, and restarts nodes between its steps.
 
 use super::{Exit, IdlePhases, POLL, Tier};
+use crate::check::Oracle;
 use crate::plan::SECOND;
 use crate::random::Random as _;
 use crate::workload::scenarios;
@@ -40,6 +41,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         };
         let epoch = |tier: &mut T| tier.oracle(|oracle| oracle.image().brokers().get(&BrokerId(node.cast_signed())).map(|it| it.epoch));
         let (before, began) = (epoch(self.tier), self.tier.now());
+        self.tier.oracle(Oracle::check_abandoned);
         self.tier.oracle(|oracle| oracle.health().on_busy());
         self.tier.restart(node, exit, rng.random_range(SECOND / 5..SECOND));
         let (mut until, mut stable_since) = (began, began);
@@ -55,7 +57,7 @@ impl<T: Tier> IdlePhases<'_, T> {
                 }
             }
         }
-        self.tier.oracle(|oracle| oracle.health().on_idle());
+        self.tier.oracle(Oracle::on_idle);
         Some(())
     }
 }
