@@ -467,6 +467,8 @@ mutants! {
     PeerBackoffUncapped = "peer-backoff-uncapped",
     /// A delayed fetch of a follower's earlier process counts as the position of its current one (KAFKA-15221).
     StaleFetchCounts = "stale-fetch-counts",
+    /// When all replicas have restarted uncleanly, the last leader is elected although another replica has a longer log (KIP-966).
+    LastLeaderElected = "last-leader-elected",
 }
 
 #[cfg(feature = "sim")]

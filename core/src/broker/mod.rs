@@ -9,7 +9,7 @@
 //!   3  metadata, fetcher, alter_partition, maintenance
 //!   2  replica                                    roles, appends, high watermarks, the storage lifecycle of each replica
 //!   1  storage                                    log directories, checkpoints, folder names
-//!   0  context, config, io, effect                time, randomness, the outbox
+//!   0  context, config, io, effect, log_ends      time, randomness, the outbox
 //! ```
 //!
 //! A component calls only lower layers, which it gets as parameters. It reports upwards by queueing events, which `Broker` delivers in one loop.
@@ -28,6 +28,7 @@ mod input;
 mod inputs;
 pub mod io;
 mod lifecycle;
+mod log_ends;
 mod maintenance;
 mod metadata;
 mod metrics;

@@ -1,6 +1,5 @@
 //! Routes each request through admission to its handler, with the components that the handler needs.
 
-use super::Broker;
 use super::api::Origin;
 use super::api::admission::Ruling;
 use super::api::authentication::Sender;
@@ -10,6 +9,7 @@ use super::api::connections::QueuedRequest;
 use super::api::transactions::coordinator::CoordinatorRequest;
 use super::api::transactions::markers::MarkerTargets;
 use super::api::transactions::{inspect, offsets};
+use super::{Broker, log_ends};
 use crate::broker::api::{
     describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, log_level, security,
     topic_metadata, versions,
@@ -171,7 +171,7 @@ impl Broker {
             Request::CreatePartitions(body) => self.plan(token, |planner| planner.create_partitions(&body)),
             Request::AlterConfigs(body) => self.plan(token, |planner| planner.alter_configs(&body)),
             Request::IncrementalAlterConfigs(body) => self.plan(token, |planner| planner.incremental_alter_configs(&body)),
-            Request::ElectLeaders(body) => self.plan(token, |planner| planner.elect_leaders(&body)),
+            Request::ElectLeaders(body) => controller.handle_elect_leaders(cx, metadata, replicas, token, &body),
             Request::AlterPartitionReassignments(body) => self.plan(token, |planner| planner.alter_partition_reassignments(&body)),
             Request::UpdateFeatures(body) if features::is_kraft_upgrade(version, &body) => {
                 let outcome = metadata.upgrade_kraft_version(cx, replicas, body.validate_only);
@@ -184,6 +184,9 @@ impl Broker {
             Request::AllocateProducerIds(body) => self.plan(token, |planner| planner.allocate_producer_ids(&body)),
             Request::ControllerRegistration(body) => self.plan(token, |planner| planner.register_controller(&body)),
             Request::AssignReplicasToDirs(body) => self.plan(token, |planner| planner.assign_replicas_to_dirs(&body)),
+            Request::Vote(body) if log_ends::is_report(metadata.image(), &body) => {
+                controller.handle_log_ends(cx, metadata, replicas, token, &log_ends::decode(&body))
+            }
 
             // The metadata quorum.
             Request::Vote(body) => metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.vote(now.at, token, body, tail)),

@@ -1,7 +1,7 @@
 //! Computes a partition's next state: leader, ISR, ELR, and the completion of a reassignment. All partition changes go through here.
 //!
 //! ```text
-//!   ISR ──fenced, lagging──► ELR (only while |ISR| < min ISR) ──unclean shutdown──► nothing
+//!   ISR ──fenced, lagging──► ELR (only while |ISR| < min ISR) ──unclean shutdown──► last known ELR
 //!    ▲ ▲                      │
 //!    │ └──── caught up ───────┤
 //!    └── elected, ISR empty ──┘
@@ -96,7 +96,18 @@ impl Target {
 /// The record that brings `partition` as near to its target as the rules allow; `None` if nothing changes.
 #[must_use]
 pub fn change(id: PartitionId, partition: &Partition, target: Target, rules: &Rules<'_>) -> Option<PartitionChangeRecord> {
-    let (lost, emptied) = (target.lost, target.emptied);
+    change_with(id, partition, target, rules, false)
+}
+
+/// With `compares_logs`, the last known ELR has all replicas that were eligible, and not only the last leader (`log_ends.rs`).
+pub(super) fn change_with(
+    id: PartitionId,
+    partition: &Partition,
+    target: Target,
+    rules: &Rules<'_>,
+    compares_logs: bool,
+) -> Option<PartitionChangeRecord> {
+    let (lost, emptied, compares_logs) = (target.lost, target.emptied, compares_logs && rules.has_elr);
     let target = complete(target);
     let keeps_last = !rules.has_elr || mutant!(LastReplicaStanding);
     let (election, is_touched) = (target.election, target.is_touched);
@@ -110,13 +121,18 @@ pub fn change(id: PartitionId, partition: &Partition, target: Target, rules: &Ru
         ..partition.clone()
     };
     next.elr = eligible(partition, &next, lost, rules);
-    elect(partition, &mut next, election, emptied, rules);
+    if compares_logs {
+        next.last_known_elr = formerly_eligible(partition, &next, rules);
+    }
+    next.last_known_elr.retain(|id| Some(*id) != emptied);
+    let is_unclean = elect(partition, &mut next, election, rules);
     if next.isr.is_empty() && keeps_last {
         // Before KIP-966 the last member stays, whatever became of it: somebody must know who was in sync.
         next.isr = partition.isr.iter().copied().filter(|id| next.replicas.contains(id)).collect();
         next.elr.clear();
     }
-    next.last_known_elr = last_known(partition, &next, rules);
+    next.last_known_elr =
+        if compares_logs && !is_unclean { formerly_eligible(partition, &next, rules) } else { last_known(partition, &next, rules) };
     next.last_known_elr.retain(|id| Some(*id) != emptied);
     // KIP-455: who is no replica any more must learn that it is not, even if the leader stays. And whoever gives up its log may have asked for more
     // before: what it asked under the older epoch tells of records that it has no more, and is refused.
@@ -163,8 +179,8 @@ fn eligible(partition: &Partition, next: &Partition, lost: Option<BrokerId>, rul
     elr
 }
 
-/// Sets the leader, and what follows from an election for ISR and ELR.
-fn elect(partition: &Partition, next: &mut Partition, election: Election, emptied: Option<BrokerId>, rules: &Rules<'_>) {
+/// Sets the leader, and what follows from an election for ISR and ELR. Returns whether the election was unclean.
+fn elect(partition: &Partition, next: &mut Partition, election: Election, rules: &Rules<'_>) -> bool {
     let is_eligible = |id: &BrokerId| next.isr.contains(id) || (next.isr.is_empty() && next.elr.contains(id));
     let is_valid = |id: &&BrokerId| is_eligible(id) && (rules.may_lead)(**id);
     let preferred = next.replicas.first().filter(|_| election == Election::Preferred);
@@ -175,7 +191,7 @@ fn elect(partition: &Partition, next: &mut Partition, election: Election, emptie
         if !next.isr.contains(&preferred) {
             next.isr.push(preferred);
         }
-        return;
+        return false;
     }
     let stays = partition.leader.as_ref().filter(is_valid);
     let another = || next.replicas.iter().find(|id| is_valid(id) && Some(**id) != partition.leader);
@@ -195,10 +211,9 @@ fn elect(partition: &Partition, next: &mut Partition, election: Election, emptie
             }
         }
         next.leader = Some(leader);
-        return;
+        return false;
     }
-    let unclean =
-        last_leader(partition, next, emptied, rules).or_else(|| if election == Election::Unclean { any_alive(next, rules) } else { None });
+    let unclean = last_leader(next, rules).or_else(|| if election == Election::Unclean { any_alive(next, rules) } else { None });
     next.leader = unclean;
     if let Some(leader) = unclean {
         probe!("an unclean leader is elected");
@@ -207,17 +222,33 @@ fn elect(partition: &Partition, next: &mut Partition, election: Election, emptie
         // KIP-704: nobody may join it before it has found out what its log holds.
         next.is_recovering = true;
     }
+    unclean.is_some()
 }
 
-/// The last leader, where nobody is in sync or eligible: of all replicas it lost the least (KIP-966). Its directory must be the one it led with: a
-/// disk that was replaced holds nothing, and everybody would be cut to nothing.
-fn last_leader(partition: &Partition, next: &Partition, emptied: Option<BrokerId>, rules: &Rules<'_>) -> Option<BrokerId> {
-    match partition.last_known_elr.as_slice() {
+/// If no replica is eligible and the last known ELR has one member, that one has lost the least (KIP-966). A replica on a new disk is never a member.
+fn last_leader(next: &Partition, rules: &Rules<'_>) -> Option<BrokerId> {
+    match next.last_known_elr.as_slice() {
         [last] if next.isr.is_empty() && next.elr.is_empty() && next.replicas.contains(last) => {
-            Some(*last).filter(|id| Some(*id) != emptied && (rules.may_lead)(*id))
+            Some(*last).filter(|id| (rules.may_lead)(*id))
         }
         _ => None,
     }
+}
+
+/// The replicas that have left the ISR and the ELR since the ISR was last sufficient, so that nothing was committed without them. While there is no
+/// leader, the last one comes first even if it is in the ELR, as in Kafka.
+fn formerly_eligible(partition: &Partition, next: &Partition, rules: &Rules<'_>) -> Vec<BrokerId> {
+    if next.isr.len() >= next.min_isr(rules.min_isr) {
+        return Vec::new();
+    }
+    let left = partition.isr.iter().chain(&partition.elr).filter(|id| !next.elr.contains(id));
+    let mut members = Vec::new();
+    for id in partition.leader.iter().filter(|_| next.isr.is_empty()).chain(&partition.last_known_elr).chain(left) {
+        if next.replicas.contains(id) && !next.isr.contains(id) && next.directory(*id) != Some(LOST) && !members.contains(id) {
+            members.push(*id);
+        }
+    }
+    members
 }
 
 /// Any live replica, whatever it lost.

@@ -1,13 +1,14 @@
 //! A plan in progress: the image plus the records planned so far, so that later steps see the effect of earlier ones.
 
 use super::change::{self, Election, Rules, Target};
-use super::features::ISR_CONFIRMATION;
+use super::features::{ISR_CONFIRMATION, LOG_END_REPORTS};
 use super::image::{Image, Partition, Registration, Resource};
 use super::plan::Planner;
 use super::record::Record;
 use crate::collections::SortedMap;
 use crate::config::{BrokerConfig, Value, topic};
 use crate::id::{BrokerId, Uuid};
+use crate::mutant;
 use crate::partition::PartitionId;
 use std::collections::BTreeMap;
 
@@ -100,24 +101,39 @@ impl<'a> Draft<'a> {
     /// The replicas that stay in the ISR may be down as well, and may come back corrupt. So those that leave it stay eligible, whatever
     /// `min.insync.replicas` is, until a leader confirms the new ISR.
     pub(super) fn change(&mut self, id: PartitionId, target: Target) -> bool {
-        let confirms = |id: &BrokerId| self.broker(*id).is_none_or(|broker| broker.features.contains_key(ISR_CONFIRMATION.0));
-        let least = if target.replicas.iter().all(confirms) { usize::MAX } else { 1 };
-        self.change_with(id, target, least)
+        self.change_with(id, self.least_min_isr(&target), target, None)
+    }
+
+    /// Makes `leader` the leader of a partition that has none, whatever its log holds.
+    pub(super) fn elect_uncleanly(&mut self, id: PartitionId, leader: BrokerId) -> bool {
+        let Some(target) = self.partition(id).map(|partition| Target { election: Election::Unclean, ..Target::of(partition) }) else {
+            return false;
+        };
+        self.change_with(id, self.least_min_isr(&target), target, Some(leader))
+    }
+
+    fn least_min_isr(&self, target: &Target) -> usize {
+        if self.all_announce(&target.replicas, ISR_CONFIRMATION.0) { usize::MAX } else { 1 }
+    }
+
+    fn all_announce(&self, brokers: &[BrokerId], feature: &str) -> bool {
+        brokers.iter().all(|id| self.broker(*id).is_none_or(|broker| broker.features.contains_key(feature)))
     }
 
     /// Like [`Self::change`], for an ISR that the partition's leader asked for.
     pub(super) fn change_for_leader(&mut self, id: PartitionId, target: Target) -> bool {
-        self.change_with(id, target, 1)
+        self.change_with(id, 1, target, None)
     }
 
-    fn change_with(&mut self, id: PartitionId, target: Target, least_min_isr: usize) -> bool {
+    fn change_with(&mut self, id: PartitionId, least_min_isr: usize, target: Target, only_candidate: Option<BrokerId>) -> bool {
         let rules = self.rules_of(id.topic);
         let min_isr = rules.min_isr.max(least_min_isr);
         let Some(partition) = self.partition(id) else { return false };
-        let may_lead = |broker| self.may_lead(partition, &target, broker);
+        let may_lead = |broker| only_candidate.is_none_or(|only| only == broker) && self.may_lead(partition, &target, broker);
         let directory = |broker| self.directory(broker);
         let rules = Rules { may_lead: &may_lead, directory: &directory, min_isr, has_elr: self.image.has_elr() };
-        let Some(record) = change::change(id, partition, target.clone(), &rules) else { return false };
+        let compares_logs = self.all_announce(&target.replicas, LOG_END_REPORTS.0) && !mutant!(LastLeaderElected);
+        let Some(record) = change::change_with(id, partition, target.clone(), &rules, compares_logs) else { return false };
         let after = partition.changed(&record);
         self.partitions.insert(id, after);
         self.records.push(Record::PartitionChange(record));

@@ -2,6 +2,7 @@
 
 use super::change::{Election, Target};
 use super::draft::Draft;
+use super::log_ends::LogEnds;
 use super::plan::{Plan, Planner, Refusal, outcome};
 use crate::error::ErrorCode;
 use crate::id::PartitionIndex;
@@ -11,6 +12,11 @@ use crate::wire::api::elect_leaders::{ElectLeadersRequest, ElectLeadersResponse,
 impl Planner<'_> {
     /// Plans the elections that can be held; in a request for all partitions those that need none are not mentioned.
     pub fn elect_leaders(&mut self, request: &ElectLeadersRequest) -> Plan<ElectLeadersResponse> {
+        self.elect_leaders_with(request, &LogEnds::default())
+    }
+
+    /// The same, where an unclean election chooses the longest of the reported logs.
+    pub(crate) fn elect_leaders_with(&mut self, request: &ElectLeadersRequest, ends: &LogEnds) -> Plan<ElectLeadersResponse> {
         let election = match request.election_type {
             0 => Election::Preferred,
             1 => Election::Unclean,
@@ -21,13 +27,13 @@ impl Planner<'_> {
         match &request.topic_partitions {
             Some(asked) => {
                 for topic in asked {
-                    let outcomes = topic.partitions.iter().map(|index| (*index, elect(&mut draft, &topic.topic, *index, election)));
+                    let outcomes = topic.partitions.iter().map(|index| (*index, elect(&mut draft, ends, &topic.topic, *index, election)));
                     results.push(result(&topic.topic, outcomes.collect()));
                 }
             }
             None => {
                 for topic in self.image.topics() {
-                    let outcomes = topic.partitions.keys().map(|index| (*index, elect(&mut draft, &topic.name, *index, election)));
+                    let outcomes = topic.partitions.keys().map(|index| (*index, elect(&mut draft, ends, &topic.name, *index, election)));
                     let told = outcomes.filter(|(_, o)| !matches!(o, Err(no) if no.code == ErrorCode::ELECTION_NOT_NEEDED)).collect();
                     results.push(result(&topic.name, told));
                 }
@@ -38,7 +44,7 @@ impl Planner<'_> {
     }
 }
 
-fn elect(draft: &mut Draft<'_>, topic: &str, index: PartitionIndex, election: Election) -> Result<(), Refusal> {
+fn elect(draft: &mut Draft<'_>, ends: &LogEnds, topic: &str, index: PartitionIndex, election: Election) -> Result<(), Refusal> {
     let unknown = |words: String| Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, words));
     let Some(found) = draft.image().topic(topic) else { return unknown(format!("No such topic as {topic}")) };
     let id = PartitionId { topic: found.id, index };
@@ -54,7 +60,9 @@ fn elect(draft: &mut Draft<'_>, topic: &str, index: PartitionIndex, election: El
         return Err(Refusal::new(ErrorCode::ELECTION_NOT_NEEDED, "Leader election not needed for topic partition."));
     }
     let target = Target { election, ..Target::of(partition) };
-    draft.change(id, target);
+    if election != Election::Unclean || ends.elect_longest(draft, id).is_none() {
+        draft.change(id, target);
+    }
     let elected = draft.partition(id).and_then(|partition| partition.leader);
     let is_done = match election {
         Election::Preferred => elected == preferred,

@@ -39,6 +39,9 @@ pub(crate) fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i
 /// confirms the ISR with AlterPartition (docs/adr/0008).
 pub(crate) const ISR_CONFIRMATION: (&str, i16, i16) = ("klamm.isr.confirmation", 0, 1);
 
+/// Announced in a broker's registration, and never finalized: the broker reports the log ends of partitions without a leader (docs/adr/0019).
+pub(crate) const LOG_END_REPORTS: (&str, i16, i16) = ("klamm.log.end.reports", 0, 1);
+
 /// Announced in the registrations of brokers and controllers, and never finalized: the node can read the records of ACLs, SCRAM credentials
 /// and quotas.
 pub(crate) const SECURITY_RECORDS: (&str, i16, i16) = ("klamm.security.records", 0, 1);

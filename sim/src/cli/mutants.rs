@@ -131,7 +131,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::SameEpochLeader | M::IsrJoinBelowEpochStart | M::EpochUnknownFallback | M::EpochCacheNotCut => Profile::Elections,
         M::RenounceNoSnapshot | M::SnapshotAboveHigh | M::CommitOldEpoch | M::VoteForgotten | M::FencedInIsr => Profile::Elections,
         M::IsrStaleBroker | M::ProposalNamesNewest => Profile::Rejoins,
-        M::LossForgotten | M::CleanWhileLoading => Profile::PageCache,
+        M::LossForgotten | M::CleanWhileLoading | M::LastLeaderElected => Profile::PageCache,
         M::EmptiedLeads | M::VoidForgotten | M::MoveUntold | M::StoppedEarly | M::UntoldCounts => Profile::Directories,
         M::ElrClearedUntold | M::TwoChangesAtOnce | M::WipedVotesTwice | M::HwNotVoters => Profile::Moves,
         M::StaleGenerationCommit | M::StaticNotFenced | M::OwnedOfOldGeneration | M::OffsetsExpireLive | M::LoadNotFinished => {

@@ -40,9 +40,9 @@ const SHORT_RETENTION_MS: i64 = 500;
 const LONG_RETENTION_MS: i64 = 600_000;
 
 impl CompactionKnobs {
-    pub(super) fn on_cluster(self, may_die: bool) -> Self {
+    pub(super) fn on_cluster(self) -> Self {
         let delete_retention_ms = if self.has_short_retention() { self.delete_retention_ms } else { LONG_RETENTION_MS };
-        Self { delete_retention_ms, deadly: self.deadly && may_die, ..self }
+        Self { delete_retention_ms, ..self }
     }
 
     pub(crate) fn has_short_retention(&self) -> bool {

@@ -227,22 +227,16 @@ impl Plan {
         self.faults.iter().any(|(_, fault)| takes(fault))
     }
 
-    /// Whether a partition may be left with nobody who is known to hold everything. In page-cache mode a process that ends without a clean stop
-    /// counts as unclean, and leaves ISR and ELR as who lost its disk does (KIP-966): then an operator has to say who leads.
+    /// Whether a partition may be left without an electable replica: a second disk may break just after another node has lost a disk.
     #[must_use]
     pub fn may_strand(&self) -> bool {
-        let any = |is_meant: fn(Fault) -> bool| self.faults.iter().any(|(_, fault)| is_meant(*fault));
-        let wipes = any(|fault| matches!(fault, Fault::Wipe { .. }));
-        let ends_others = any(|fault| fault.may_end_badly() && !matches!(fault, Fault::Wipe { .. } | Fault::WipeVoter { .. }));
-        let in_swaps = self.metadata.is_some_and(|knobs| knobs.deadly) || self.compaction.is_some_and(|knobs| knobs.deadly);
-        let is_deadly = self.relay > 0 || in_swaps;
-        self.durability == Durability::PageCache && wipes && (ends_others || is_deadly)
+        let faults = || self.faults.iter().map(|(_, fault)| *fault);
+        faults().any(Fault::takes_a_disk) && faults().any(|fault| matches!(fault, Fault::BreakDisk { .. }))
     }
 
-    /// What whole nodes on madsim carry of it. Disks are lost only under fsync: else partitions may strand, and only the mesh knows what must hold then.
+    /// What whole nodes on madsim carry of it.
     #[must_use]
     pub fn of_whole_nodes(mut self) -> Self {
-        self.faults.retain(|(_, fault)| !fault.takes_a_disk() || self.durability == Durability::Fsync);
         self.faults.retain(|(_, fault)| !matches!(fault, Fault::Garble { .. } | Fault::Relocate));
         for (_, fault) in &mut self.faults {
             // Nobody sees there what a leader asks.
@@ -323,9 +317,7 @@ impl Plan {
         let voters = if controllers == 0 { nodes } else { controllers };
         let mut rng_of_quorum = rng::stream(self.seed, "voters");
         let mut quorum = quorum::quorum(voters, &mut rng_of_quorum);
-        // A node that is both loses topics with its votes, and in page-cache mode whoever else has them all counts as unclean once it is killed.
-        let may_wipe = quorum.is_some() && (controllers > 0 || self.durability == Durability::Fsync);
-        let voter_wipes = if may_wipe { quorum::wipes(voters, &mut rng_of_quorum) } else { Vec::new() };
+        let voter_wipes = if quorum.is_some() { quorum::wipes(voters, &mut rng_of_quorum) } else { Vec::new() };
         if let Some(quorum) = &mut quorum {
             quorum.wipes_until = voter_wipes.iter().map(|(at, _)| *at).max().unwrap_or(0);
         }
@@ -347,11 +339,6 @@ impl Plan {
             topics.iter_mut().for_each(|topic| topic.min_isr = 2);
             triggered_crash::as_it_joins(&mut faults, &topics, &mut rng::stream(self.seed, "reboot in proposal"));
         }
-        // In page-cache mode a broker that starts without one of its disks may have lost something, and leaves ISR and ELR: there might be nobody left.
-        let is_cached = self.durability == Durability::PageCache;
-        if is_cached && faults.iter().any(|(_, fault)| matches!(fault, Fault::Wipe { .. } | Fault::WipeVoter { .. } | Fault::Rot { .. })) {
-            faults.retain(|(_, fault)| !matches!(fault, Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. }));
-        }
         faults = fault::with_stalls(faults, &mut rng::stream(self.seed, "stalls"));
         faults.extend(super::delays::delays(self.transactions().is_some(), &mut rng::stream(self.seed, "message delays")));
         faults = fault::with_late_metadata(faults, &mut rng::stream(self.seed, "late metadata"));
@@ -360,7 +347,6 @@ impl Plan {
         faults = fault::with_relocations(faults, &mut rng::stream(self.seed, "relocations"));
         faults = fault::with_garbles(faults, &mut rng::stream(self.seed, "garbles"));
         faults.shared_sort();
-        let metadata = self.metadata.map(|knobs| MetadataKnobs { deadly: knobs.deadly && !loses_one, ..knobs });
         let mut producers = self.producers;
         if self.trim.is_some() {
             // A follower that begins where its leader's log does knows nothing of producers before: as in Kafka, what is deleted may be written again.
@@ -378,16 +364,15 @@ impl Plan {
             fetchers: fetchers::fetchers(self.delay.1, &mut rng::stream(self.seed, "fetchers")),
             topics,
             racks: *pick(&mut rng::stream(self.seed, "near"), &[2, 3, 0, 0]),
-            metadata,
             imbalance_s: *pick(&mut rng, &[300, 300, 1, 4]),
             quorum,
             patience: quorum::patience(self.delay.1, &mut rng::stream(self.seed, "patience")),
             // Where disks are lost it may well be that for a moment only an empty one is there.
-            relay: if loses_one { 0 } else { *pick(&mut rng, if is_emptied { &[0, 60, 60] } else { &[0, 0, 60] }) },
-            reassign: moves.filter(|_| !loses_one),
+            relay: *pick(&mut rng, if is_emptied { &[0, 60, 60] } else { &[0, 0, 60] }),
+            reassign: moves,
             minimum: *pick(&mut rng::stream(self.seed, "minimum"), &[None, Some(SECOND), Some(4 * SECOND)]),
             idles: false,
-            compaction: self.compaction.map(|knobs| knobs.on_cluster(!loses_one)),
+            compaction: self.compaction.map(CompactionKnobs::on_cluster),
             producers,
             faults,
             ..self

@@ -559,17 +559,10 @@ pub(super) fn with_lost_second_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rn
     faults
 }
 
-/// What remains of the faults beside those that take the disk of a broker. A broker that starts on a full disk cannot write down under which epoch it is
-/// registered, so that its next start counts as unclean, and it leaves ISR and ELR (KIP-966): while another one's disk is lost, it might be the last. One
-/// that cannot read a replica gives it up, to have it filled anew from one that the controller may not know to be lost yet; and of a batch that rots the
-/// good copy may go. The atlas allows none of them beside a wipe.
+/// Removes the faults that cannot be combined with a lost disk. A broker gives up a replica that it cannot read, in favor of one that the controller may
+/// not know to be lost yet. And the lost disk may have had the only intact copy of a corrupt batch.
 pub(super) fn beside_wipes(faults: &mut Vec<(u64, Fault)>) {
-    faults.retain(|(_, fault)| {
-        !matches!(
-            fault,
-            Fault::FillDisk { .. } | Fault::FillSecondDisk { .. } | Fault::NoSpaceFor { .. } | Fault::FailReads(_) | Fault::Rot { .. }
-        )
-    });
+    faults.retain(|(_, fault)| !matches!(fault, Fault::FailReads(_) | Fault::Rot { .. }));
 }
 
 fn of_cluster(kind: u32, durability: Durability, rng: &mut Rng) -> Fault {

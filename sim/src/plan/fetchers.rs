@@ -28,8 +28,7 @@ pub(super) fn fetchers(delay: u64, rng: &mut Rng) -> Option<FetcherKnobs> {
     let knobs = FetcherKnobs {
         partition_bytes,
         response_bytes: *pick(rng, if is_near { &[0, 2_000, 10 << 20] } else { &[10 << 20] }),
-        // A minimum that no partition can reach is waited for each time, as in Kafka: one batch in each wait is less than is produced.
-        min_bytes: u64::min(min_bytes, partition_bytes.max(1)),
+        min_bytes,
         wait_ms,
     };
     rng.random_ratio(1, 4).then_some(knobs)

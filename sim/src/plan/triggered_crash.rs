@@ -28,21 +28,23 @@ pub(super) fn with(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &
     faults
 }
 
-/// In page-cache mode a machine may lose its power as long as it is the only one that loses anything (KIP-966: fewer than `min.insync.replicas`): all
-/// other faults that end a process without a clean stop are left out.
+/// In page-cache mode one machine loses its power, and nothing else destroys a copy (KIP-966: fewer than `min.insync.replicas` lose data). In half of
+/// these runs all processes are killed just before.
 pub(super) fn losing_one(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
-    faults.retain(|(_, fault)| !fault.may_end_badly());
-    let (after, down) = (rng.random_range(0..200), rng.random_range(MS..SECOND));
-    faults.push((rng.random_range(4 * SECOND..LOAD - 2 * SECOND), Fault::PowerLoss { after, down }));
+    faults.retain(|(_, fault)| !fault.takes_a_disk() && !matches!(fault, Fault::FailReads(_)));
+    let (at, after, down) = (rng.random_range(4 * SECOND..LOAD - 2 * SECOND), rng.random_range(0..200), rng.random_range(MS..SECOND));
+    faults.push((at, Fault::PowerLoss { after, down }));
+    faults.extend(rng.random_bool(0.5).then_some((at - 1, Fault::KillMany { all: true, power: false, down: SECOND })));
     faults.shared_sort();
     faults
 }
 
-/// In three of four of those runs in which enough are in sync without it, the machine loses its power as its broker is about to be in sync again.
+/// In three of four of the other runs in which enough are in sync without it, the machine loses its power as its broker is about to be in sync again.
 /// Else the broker would be eligible, and leave the ELR by its next registration: then the question is void whatever it names.
 pub(super) fn as_it_joins(faults: &mut [(u64, Fault)], topics: &[TopicKnobs], rng: &mut Rng) {
     let is_spared = |topic: &TopicKnobs| i32::from(topic.replication) > i32::from(topic.min_isr);
-    if !topics.iter().any(is_spared) || rng.random_ratio(1, 4) {
+    let follows_kills = faults.windows(2).any(|pair| pair[1].1.takes_power() && pair[0].0 + 1 == pair[1].0);
+    if follows_kills || !topics.iter().any(is_spared) || rng.random_ratio(1, 4) {
         return;
     }
     for (_, fault) in faults {
@@ -58,29 +60,6 @@ impl Fault {
     pub(super) fn takes_power(self) -> bool {
         matches!(self, Self::PowerLoss { .. } | Self::RebootInProposal { .. })
     }
-
-    /// Whether the process may end by it without a clean stop.
-    pub(super) fn may_end_badly(self) -> bool {
-        match self {
-            Self::Kill { .. } | Self::PowerLoss { .. } | Self::Ambush { .. } | Self::KillMany { .. } => true,
-            Self::Wipe { .. } | Self::WipeVoter { .. } | Self::LoseSecondDisk { .. } | Self::RebootInProposal { .. } => true,
-            Self::FailSync | Self::FailWrite | Self::FailReads(_) => true,
-            Self::FillDisk { .. } | Self::FillSecondDisk { .. } | Self::NoSpaceFor { .. } | Self::BreakDisk { .. } => true,
-            Self::Restart { .. } | Self::Pause(_) | Self::PauseClient(_) | Self::Cut(_) => false,
-            Self::OneWay(_)
-            | Self::Ring(_)
-            | Self::SlowLink { .. }
-            | Self::Stall(_)
-            | Self::DelayMessage { .. }
-            | Self::LateMetadata(_)
-            | Self::Laggards { .. }
-            | Self::Refuse(_)
-            | Self::Drift(_)
-            | Self::Rolling { .. } => false,
-            Self::Reset(_) | Self::SlowDisk { .. } | Self::ClockJump(_) | Self::Rot { .. } => false,
-            Self::Spoil { .. } | Self::Garble { .. } | Self::Relocate => false,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -93,10 +72,10 @@ mod tests {
         let is_meant = |fault: &Fault| matches!(fault, Fault::RebootInProposal { .. });
         let plans = (0..400).map(|seed| Plan::general(seed).on(3));
         let meant: Vec<Plan> = plans.filter(|plan| plan.faults.iter().any(|(_, fault)| is_meant(fault))).collect();
-        assert!(meant.len() > 10, "{} of them", meant.len());
+        assert!(meant.len() > 5, "{} of them", meant.len());
         for plan in meant {
-            let ends_badly = plan.faults.iter().filter(|(_, fault)| fault.may_end_badly()).count();
-            assert_eq!((ends_badly, plan.durability, plan.relay), (1, Durability::PageCache, 0), "seed {}", plan.seed);
+            let losses = plan.faults.iter().filter(|(_, fault)| fault.takes_power() || fault.takes_a_disk()).count();
+            assert_eq!((losses, plan.durability), (1, Durability::PageCache), "seed {}", plan.seed);
             assert!(plan.loses_a_copy() && plan.topics.iter().all(|topic| topic.min_isr > 1));
         }
     }

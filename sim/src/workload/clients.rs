@@ -118,8 +118,7 @@ pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, cha
         }
         let mut book = book.borrow_mut();
         let ledger = book.groups.entry(group_name(number)).or_default();
-        // The oracle does not see the tombstones in a partition that has had an unclean election.
-        (ledger.may_be_behind, ledger.may_begin_anew) = (plan.nodes > 1, plan.may_strand());
+        ledger.may_be_behind = plan.nodes > 1;
         // A node's clock may be a little fast.
         let session = plan.consumer_session().filter(|_| knobs.consumer.is_some()).map(|session| session.as_nanos() as u64 / 10 * 9);
         ledger.holdings = session.map(Holdings::of);

@@ -1,12 +1,15 @@
 //! Automatic leader elections: back to the preferred replica (`auto.leader.rebalance.enable`), and unclean ones once they are allowed
-//! (`unclean.leader.election.enable`). Source: the periodic tasks of Kafka's `QuorumController`.
+//! (`unclean.leader.election.enable`) or the replicas have reported their log ends. Source: the periodic tasks of Kafka's `QuorumController`.
 
 use super::{QuorumController, Timer};
 use crate::broker::config::period;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use crate::controller::Plan;
+use crate::controller::{LogEnd, Plan};
+use crate::request::Token;
+use crate::wire::api::elect_leaders::ElectLeadersRequest;
+use crate::wire::api::vote::VoteResponse;
 use crate::{mutant, probe};
 use std::time::Duration;
 
@@ -14,6 +17,46 @@ use std::time::Duration;
 const NEXT_BATCH: Duration = Duration::from_millis(10);
 
 impl QuorumController {
+    pub(crate) fn handle_elect_leaders(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        token: Token,
+        body: &ElectLeadersRequest,
+    ) {
+        let plan = cx.planner(metadata.planned()).elect_leaders_with(body, &self.log_ends);
+        self.propose(cx, metadata, replicas, token, plan);
+    }
+
+    /// The response carries nothing. Brokers repeat their reports until their metadata shows a leader.
+    pub(crate) fn handle_log_ends(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        token: Token,
+        reports: &[LogEnd],
+    ) {
+        cx.reply(token, VoteResponse::default());
+        if self.sessions.is_none() {
+            return;
+        }
+        let Plan { records, response: elected } = self.log_ends.report(&cx.planner(metadata.planned()), reports);
+        for LogEnd { partition, broker, offset, .. } in elected {
+            probe!("the replica with the longest log is elected");
+            let topic = metadata.planned().topic_by_id(partition.topic).map_or("", |topic| &topic.name);
+            let why = "all eligible replicas have restarted uncleanly";
+            cx.warn(format!(
+                "{topic}-{}: {why}; electing broker {broker}, which has the longest log (end offset {offset})",
+                partition.index
+            ));
+        }
+        if !records.is_empty() {
+            metadata.propose(cx, replicas, records);
+        }
+    }
+
     pub(super) fn start_elections(&mut self, cx: &Context) {
         if cx.config().auto_leader_rebalance {
             self.timers.reset(cx, period(cx.config().leader_imbalance_check_ms), Timer::ElectPreferredLeaders);

@@ -11,7 +11,7 @@ use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use crate::collections::{SortedMap, SortedSet};
 use crate::controller::image::ResourceKind;
-use crate::controller::{Change, CommitId, Entry, Plan, Planner};
+use crate::controller::{Change, CommitId, Entry, LogEnds, Plan, Planner};
 use crate::id::ConnId;
 use crate::id::{BrokerId, LeaderEpoch};
 use crate::partition::PartitionId;
@@ -70,6 +70,7 @@ struct HeldResponse {
 pub(crate) struct QuorumController {
     /// `Some` while this node is the active controller.
     sessions: Option<sessions::Sessions>,
+    log_ends: LogEnds,
     awaiting_commit: SortedMap<CommitId, HeldResponse>,
     /// Committed requests that wait for these local logs to be created.
     awaiting_logs: Vec<(SortedSet<PartitionId>, HeldResponse)>,
@@ -113,6 +114,7 @@ impl QuorumController {
         probe!("a controller is no longer active");
         cx.info(format!("this node is no longer the active controller: {}", resignation_reason(cx, metadata.quorum())));
         metadata.deactivate();
+        self.log_ends = LogEnds::default();
         [Timer::ExpireSessions, Timer::ElectPreferredLeaders, Timer::ElectUncleanLeaders]
             .into_iter()
             .for_each(|timer| self.timers.cancel_all(timer));

@@ -78,7 +78,8 @@ impl Fetcher {
             } else {
                 i32::MAX
             }),
-            min_bytes: config.replica_fetch_min_bytes,
+            // A minimum that one partition cannot reach would make each fetch wait for its whole timeout.
+            min_bytes: config.replica_fetch_min_bytes.min(config.replica_fetch_max_bytes.max(1)),
             max_bytes: config.replica_fetch_response_max_bytes,
             session_id: self.session_id,
             session_epoch: self.session_epoch,

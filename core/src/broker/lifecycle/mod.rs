@@ -8,6 +8,7 @@
 mod controller_registration;
 mod epoch_file;
 mod heartbeat;
+mod log_reports;
 mod registration;
 mod shutdown;
 
@@ -37,6 +38,7 @@ enum Call {
     RegisterBroker,
     Heartbeat,
     RegisterController,
+    ReportLogEnds,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +48,7 @@ enum Timer {
     RegisterController,
     StartRegistrationTimeout,
     RegistrationTimeout,
+    ReportLogEnds,
 }
 
 impl TimerKind for Timer {
@@ -55,6 +58,7 @@ impl TimerKind for Timer {
             Self::ShutdownTimeout => "controlled shutdown timeout",
             Self::RegisterController => "controller registration",
             Self::StartRegistrationTimeout | Self::RegistrationTimeout => "initial registration timeout",
+            Self::ReportLogEnds => "report of log ends",
         }
     }
 }
@@ -65,6 +69,8 @@ pub(crate) struct Lifecycle {
     registration: registration::RegistrationState,
     heartbeats: heartbeat::Heartbeats,
     shutdown: shutdown::Shutdown,
+    /// A metadata change has brought the next report of log ends forward.
+    is_report_due: bool,
     calls: Calls<Call>,
     timers: Timers<Timer>,
     events: VecDeque<LifecycleEvent>,
@@ -77,6 +83,7 @@ impl Lifecycle {
             registration: registration::RegistrationState::default(),
             heartbeats: heartbeat::Heartbeats::default(),
             shutdown: shutdown::Shutdown::default(),
+            is_report_due: false,
             calls: Calls::default(),
             timers: Timers::default(),
             events: VecDeque::new(),
@@ -100,6 +107,7 @@ impl Lifecycle {
     pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
         self.serve_if_unfenced(cx, metadata, replicas);
         self.log_fencing(cx, metadata.image());
+        self.report_log_ends_soon(cx, metadata.image());
         // A controlled shutdown completes when all other brokers have reported its last leader change. They need not wait for their next heartbeat.
         if metadata.image().brokers().values().any(|broker| broker.is_stopping && !broker.is_fenced) {
             probe!("a broker sends a heartbeat at once while another one shuts down");
@@ -117,6 +125,7 @@ impl Lifecycle {
         if replicas.storage().offline_dirs().next().is_some() {
             self.heartbeat_now(cx);
         }
+        self.report_log_ends_soon(cx, metadata.image());
         self.events.push_back(LifecycleEvent::Serving);
     }
 
@@ -137,6 +146,7 @@ impl Lifecycle {
                 self.timers.set(cx, ms(cx.config().registration_timeout_ms.into()), Timer::RegistrationTimeout);
             }
             Some(Timer::RegistrationTimeout) => self.on_registration_timeout(cx, metadata, replicas),
+            Some(Timer::ReportLogEnds) => self.report_log_ends(cx, metadata.image(), replicas),
             None => {}
         }
     }
@@ -157,7 +167,7 @@ impl Lifecycle {
             Some(Call::RegisterBroker) => self.on_registration_response(cx, outcome),
             Some(Call::Heartbeat) => self.on_heartbeat_response(cx, metadata, replicas, outcome),
             Some(Call::RegisterController) => self.on_controller_registration_response(cx),
-            None => {}
+            Some(Call::ReportLogEnds) | None => {}
         }
     }
 }

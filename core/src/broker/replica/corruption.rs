@@ -4,8 +4,8 @@
 //!   corrupt batch found ──► reported as lost (`assignments.rs`) ──► written off by the controller ──► emptied ──► follows the leader
 //! ```
 //!
-//! A corrupt log may be the best copy left, so it is deleted only once another broker has shown that its own log is open. For a log that was in use, a
-//! fetch has shown that. For one that could not be opened, the leader must first answer `ListOffsets`.
+//! A corrupt log may be the best copy left, so it is deleted only once the leader has shown that its own log is open, by answering `ListOffsets`.
+//! An earlier fetch is no proof: that broker may have lost its disk since.
 
 use super::events::{MetadataLogEvent, ReplicaEvent};
 use super::log_state::LogState;
@@ -105,9 +105,6 @@ impl ReplicaManager {
             let Partition { topic, config, .. } = self.remove_replica(id).expect("it has a source");
             self.create_when_unblocked(cx, image, &ReplicaSpec { id, topic, config });
             return self.prune_stale_logs(cx, image);
-        }
-        if self.is_corrupt(id) {
-            return self.delete_corrupt_log(cx, id, leader);
         }
         let call = Call::ProbeLeader(id, epoch);
         if self.calls.is_in_flight(&call) {

@@ -5,6 +5,7 @@ mod configs;
 mod isr;
 mod liveness;
 mod lives;
+mod log_ends;
 mod moves;
 mod properties;
 mod safety;

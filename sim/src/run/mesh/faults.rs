@@ -8,7 +8,6 @@ use crate::random::Random as _;
 use crate::run::injection::{self, ROLLING_PAUSE, Relay};
 use crate::world::chance::Matter;
 use crate::world::disk::Bites;
-use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, Offset};
 
@@ -105,12 +104,9 @@ impl Runner {
             }
             Fault::Rot { pick, misreads, .. } => {
                 let disk = self.mesh.node(node).disk().clone();
-                if self.may_take_copies(node)
-                    && let corruptions = injection::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node))
-                    && !corruptions.is_empty()
-                {
+                let corruptions = injection::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node));
+                if !corruptions.is_empty() {
                     corruptions.into_iter().for_each(|corruption| self.mesh.oracle().on_corrupted(node, corruption));
-                    self.has_taken_copies = true;
                     self.state(node).ledger.bit(fault.name());
                 }
             }
@@ -206,10 +202,9 @@ impl Runner {
 
     /// A node loses its disk, if that takes nothing from the cluster for ever.
     fn wipe(&mut self, node: u32, down: u64, name: &'static str) {
-        if !self.can_spare(node) || !self.may_take_copies(node) || self.mesh.node(node).broker().is_none() {
+        if !self.can_spare(node) || self.mesh.node(node).broker().is_none() {
             return;
         }
-        self.has_taken_copies = true;
         self.mesh.crash(node, true);
         self.count_bites(node);
         let state = self.state(node);
@@ -358,11 +353,6 @@ impl Runner {
         Some(self.some_node()).filter(|other| *other != node)
     }
 
-    /// Whether a broker that starts without one of its two disks may have lost something, and leaves ISR and ELR (KIP-966).
-    fn loses_by_starting(&self) -> bool {
-        self.plan.disks > 1 && self.plan.durability == Durability::PageCache
-    }
-
     /// Whether a node's disk may go: everything is elsewhere too, and can be read there. Whoever cannot read a record gives up its copy for another one.
     fn can_spare(&mut self, node: u32) -> bool {
         let others = self.plan.brokers().filter(|other| *other != node).flat_map(|other| self.mesh.node(other).disks());
@@ -371,29 +361,9 @@ impl Runner {
         !fails && self.mesh.oracle().can_spare(node)
     }
 
-    /// Whether copies on a node may be gone for good. What brokers lose that start without one of two disks must be known by then: whoever is up has
-    /// registered, and whoever is down will have both.
-    fn may_take_copies(&self, node: u32) -> bool {
-        let is_known = |other: &u32| self.mesh.node(*other).broker().is_some_and(|broker| broker.view().broker_epoch().is_some());
-        let mut others = self.plan.brokers().filter(|other| *other != node);
-        !self.loses_by_starting() || others.all(|other| self.mesh.node(other).is_down() || is_known(&other))
-    }
-
-    /// Once copies are gone for good a broker that starts might be the last one there: what has not struck its second disk by then is over.
-    pub(super) fn spare_start(&self, node: u32) {
-        let is_last = self.has_taken_copies && self.loses_by_starting();
-        if let Some(second) = self.mesh.node(node).disks().get(1).filter(|_| is_last) {
-            second.faults(|faults| (faults.failing_syncs, faults.failing_writes, faults.failing_reads) = (0, 0, 0));
-        }
-    }
-
     /// A disk of a node fails. Without the one of its metadata it stops; without another one it goes on, until it is started anew.
     fn fail(&mut self, node: u32, anew: bool, change: impl FnOnce(&mut crate::world::disk::Faults)) {
         let second = self.plan.disks > 1 && self.rng.random_bool(0.5);
-        // Else it would start without that disk.
-        if second && self.has_taken_copies && self.loses_by_starting() && self.mesh.node(node).broker().is_none() {
-            return;
-        }
         if second {
             self.state(node).ledger.wants_restart = true;
         } else {

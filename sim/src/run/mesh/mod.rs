@@ -81,8 +81,6 @@ struct Runner {
     counted: Counts,
     /// How long it took until others led what a dead broker had led.
     failover_ns: Option<u64>,
-    /// Copies are gone for good with a disk, or by rot.
-    has_taken_copies: bool,
     /// A disk broke while the loss of another one was not known yet: both replicas of a partition may leave ISR and ELR.
     has_two_losses: bool,
     /// Keeps what happens, if anybody wants a report.
@@ -155,7 +153,6 @@ impl Runner {
             at_start: Vec::new(),
             counted: Counts::default(),
             failover_ns: None,
-            has_taken_copies: false,
             has_two_losses: false,
             recorder: recorder.clone(),
             apps: Vec::new(),
@@ -296,7 +293,6 @@ impl Runner {
             Alarm::Start(node) => {
                 self.state(node).start_is_set = false;
                 if self.mesh.node(node).is_down() {
-                    self.spare_start(node);
                     self.inject_before_start(node);
                     self.mesh.start(node);
                 }

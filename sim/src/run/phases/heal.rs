@@ -33,7 +33,7 @@ impl<T: Tier> Phases<'_, T> {
     pub(crate) async fn heal(&mut self) -> Option<()> {
         self.report([])?;
         self.tier.oracle(Oracle::end_load);
-        let may_strand = self.tier.end_faults().await || self.plan.may_strand();
+        let may_strand = self.tier.end_faults().await;
         self.restart_as_needed().await;
         self.require_success(u64::MAX);
         let healed = self.tier.now() + HEALED_AFTER;
@@ -90,9 +90,11 @@ impl<T: Tier> Phases<'_, T> {
         self.await_nodes(self.plan.nodes().collect(), UP_LIMIT, |_, view, _| !view.is_on_its_way_down(), "a node is still down").await
     }
 
-    /// As in Kafka, a process can register only after the session of its predecessor, which a new controller renews once.
+    /// As in Kafka, a process on a new disk can register only after the session of its predecessor, which a new controller renews once.
     async fn await_registration(&mut self) -> Option<()> {
-        let (brokers, limit) = (self.plan.brokers().collect(), 2 * self.plan.session_ms * 1_000_000 + HEALED_AFTER);
+        let is_wiped = self.plan.faults.iter().any(|(_, fault)| fault.takes_a_disk());
+        let session = if is_wiped { self.plan.session_ms * 1_000_000 } else { SECOND };
+        let (brokers, limit) = (self.plan.brokers().collect(), 2 * session + HEALED_AFTER);
         self.await_nodes(brokers, limit, |_, view, _| view.broker_epoch().is_some(), "a broker is still unregistered").await
     }
 
@@ -119,7 +121,7 @@ impl<T: Tier> Phases<'_, T> {
 
     /// Until lost and corrupt replicas are rebuilt, an ISR may be below `min.insync.replicas`. Corruption that no node has found yet is left to a later phase.
     ///
-    /// A follower gets one tiny segment per fetch, and might never catch up under full load. So producers slow down after a while.
+    /// With small fetch sizes a follower might never catch up under full load, so producers slow down after a while.
     async fn await_re_replication(&mut self, may_strand: bool) -> Option<()> {
         let (brokers, mut elected): (Vec<u32>, _) = (self.plan.brokers().collect(), Elections::default());
         let (began, mut until) = (self.tier.now(), self.tier.now());
@@ -133,7 +135,8 @@ impl<T: Tier> Phases<'_, T> {
                 self.report(incomplete.iter().map(|what| format!("liveness: long after all faults ended, {what}")))?;
             }
             let is_done = self.is_stranded || is_stalled || !self.plan.fills_anew() || self.is_repaired(&brokers).await;
-            let rest = if is_done || until <= began + FULL_SPEED { Duration::ZERO } else { Duration::from_secs(1) };
+            let is_slowed = !is_done && self.plan.fetchers.is_some() && until > began + FULL_SPEED;
+            let rest = if is_slowed { Duration::from_secs(1) } else { Duration::ZERO };
             self.books().for_each(|book| book.borrow_mut().rest = rest);
             if is_done {
                 return Some(());

@@ -24,7 +24,7 @@ use crate::{mutant, probe};
 
 /// A follower that lacks more segments than this gets several per response. Kafka sends one per round trip, so a log with small segments can grow faster
 /// than it is fetched. Below this a follower catches up soon anyway, and the other partitions wait for one lookup only.
-const FAR_BEHIND: usize = 256;
+const FAR_BEHIND: usize = 2;
 /// Segments per partition and response.
 const SEGMENTS_MAX: usize = 32;
 /// Bytes of the metadata log that are loaded for one response.

@@ -1,0 +1,52 @@
+//! While a local partition has no leader, the broker reports where its log ends, so that the controller can elect the longest one.
+
+use super::{Call, Lifecycle, Timer};
+use crate::broker::config::period;
+use crate::broker::context::{Context, Phase};
+use crate::broker::io::Lane;
+use crate::broker::log_ends::{self, REPORTS_MAX};
+use crate::broker::replica::ReplicaManager;
+use crate::controller::{Image, LogEnd};
+use crate::id::LeaderEpoch;
+use crate::partition::Partition;
+use std::time::Duration;
+
+/// Metadata changes within this time share one report.
+const DELAY: Duration = Duration::from_millis(100);
+
+impl Lifecycle {
+    pub(super) fn report_log_ends_soon(&mut self, cx: &Context, image: &Image) {
+        if !image.leaderless().is_empty() && !std::mem::replace(&mut self.is_report_due, true) {
+            self.timers.reset(cx, DELAY, Timer::ReportLogEnds);
+        }
+    }
+
+    /// Reports are repeated, because the controller keeps them in memory only.
+    pub(super) fn report_log_ends(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
+        self.is_report_due = false;
+        let replicated = image.leaderless().iter().filter(|id| image.partition(**id).is_some_and(|state| state.replicas.len() > 1));
+        let local: Vec<&Partition> = replicated.filter_map(|id| replicas.get(*id)).collect();
+        if local.is_empty() {
+            return;
+        }
+        self.timers.reset(cx, period(cx.config().heartbeat_interval_ms.into()), Timer::ReportLogEnds);
+        if cx.phase() != Phase::Running || self.calls.is_in_flight(&Call::ReportLogEnds) {
+            return;
+        }
+        let report = |partition: &&Partition| {
+            let follower = partition.follower().filter(|follower| follower.leader.is_none())?;
+            Some(LogEnd {
+                partition: partition.id,
+                broker: cx.me(),
+                incarnation: cx.status().incarnation(),
+                leader_epoch: follower.epoch,
+                last_epoch: follower.log.epochs().latest().unwrap_or(LeaderEpoch(-1)),
+                offset: follower.log.end(),
+            })
+        };
+        for reports in local.iter().filter_map(report).collect::<Vec<_>>().chunks(REPORTS_MAX) {
+            let request = log_ends::encode(&cx.config().cluster, image, reports);
+            self.calls.send_to_controller(cx, Lane::Control, request, Call::ReportLogEnds);
+        }
+    }
+}

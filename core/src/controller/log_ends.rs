@@ -1,0 +1,79 @@
+//! Elects the replica with the longest log when none is known to have all committed records (KIP-966, docs/adr/0019).
+//!
+//! A replica that restarts uncleanly moves from the ISR or ELR to the last known ELR. If one of its members has lost nothing, the longest log has
+//! every committed record. So the election waits until all of them have reported where their logs end.
+
+use super::draft::Draft;
+use super::image::Image;
+use super::plan::{Plan, Planner};
+use crate::collections::SortedMap;
+use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
+use crate::partition::PartitionId;
+
+/// The end of a replica's log. It cannot change while its partition has no leader.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogEnd {
+    pub(crate) partition: PartitionId,
+    pub(crate) broker: BrokerId,
+    /// The process that reported it. The next one may have less.
+    pub(crate) incarnation: Uuid,
+    /// The partition's leader epoch.
+    pub(crate) leader_epoch: LeaderEpoch,
+    /// The epoch of the last record, or -1.
+    pub(crate) last_epoch: LeaderEpoch,
+    pub(crate) offset: Offset,
+}
+
+impl LogEnd {
+    fn is_current(&self, image: &Image) -> bool {
+        let Some((state, broker)) = image.partition(self.partition).zip(image.brokers().get(&self.broker)) else { return false };
+        state.leader.is_none()
+            && state.replicas.contains(&self.broker)
+            && (state.leader_epoch, broker.incarnation) == (self.leader_epoch, self.incarnation)
+    }
+}
+
+/// The reports that the active controller has received: at most one for each replica of a partition without a leader.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LogEnds(SortedMap<(PartitionId, BrokerId), LogEnd>);
+
+impl LogEnds {
+    /// Takes in reports, and plans the elections that waited for them. Returns the logs of the new leaders.
+    pub(crate) fn report(&mut self, planner: &Planner<'_>, reports: &[LogEnd]) -> Plan<Vec<LogEnd>> {
+        let image = planner.image;
+        self.0.retain(|_, end| end.is_current(image));
+        self.0.extend(reports.iter().filter(|end| end.is_current(image)).map(|end| ((end.partition, end.broker), *end)));
+        let (mut draft, mut elected) = (Draft::new(planner), Vec::new());
+        for id in reports.iter().map(|end| end.partition) {
+            let Some(state) = draft.partition(id).filter(|state| state.isr.is_empty() && state.elr.is_empty()) else { continue };
+            let has_reported = |member: &BrokerId| self.candidates(image, id).any(|end| end.broker == *member);
+            let mut registered = state.last_known_elr.iter().filter(|member| image.brokers().contains_key(*member));
+            if !state.last_known_elr.is_empty() && registered.all(has_reported) {
+                elected.extend(self.elect_longest(&mut draft, id));
+            }
+        }
+        Plan { records: draft.finish(), response: elected }
+    }
+
+    /// Plans an unclean election of the longest log that has been reported, if there is one.
+    pub(super) fn elect_longest(&self, draft: &mut Draft<'_>, id: PartitionId) -> Option<LogEnd> {
+        let (image, state) = (draft.image(), draft.partition(id).filter(|state| state.leader.is_none())?);
+        // A log without an epoch is empty, and everything below its end was committed and deleted.
+        let deleted = self.candidates(image, id).filter(|end| end.last_epoch.0 < 0).map(|end| end.offset).max();
+        let rank = |end: &LogEnd| (Some(end.offset) >= deleted, end.last_epoch, end.offset, state.last_known_elr.contains(&end.broker));
+        // The last of equal logs wins, which should be the preferred replica.
+        let longest = self.candidates(image, id).rev().max_by_key(rank)?;
+        draft.elect_uncleanly(id, longest.broker).then_some(longest)
+    }
+
+    /// The reported logs of the replicas that can lead, in the order of the assignment.
+    fn candidates<'a>(&'a self, image: &'a Image, id: PartitionId) -> impl DoubleEndedIterator<Item = LogEnd> + 'a {
+        let live = image.partition(id).into_iter().flat_map(move |state| {
+            state
+                .replicas
+                .iter()
+                .filter(move |broker| image.brokers().get(*broker).is_some_and(|it| it.may_lead(state.directory(**broker))))
+        });
+        live.filter_map(move |broker| self.0.get(&(id, *broker)).copied()).filter(move |end| end.is_current(image))
+    }
+}

@@ -1,0 +1,88 @@
+//! Elections when every eligible replica has restarted uncleanly.
+
+use super::cluster::{Cluster, ids};
+use crate::controller::features::{ISR_CONFIRMATION, LOG_END_REPORTS};
+use crate::controller::{LogEnd, LogEnds};
+use crate::id::{BrokerId, LeaderEpoch, Offset};
+use crate::partition::PartitionId;
+use crate::wire::api::broker_registration::Feature;
+use crate::wire::api::elect_leaders::ElectLeadersRequest;
+use crate::wire::api::unregister_broker::UnregisterBrokerRequest;
+
+fn start_uncleanly(c: &mut Cluster, id: i32, life: u8) {
+    let mut request = Cluster::registration(id, life, -1);
+    for (name, min_supported_version, max_supported_version) in [ISR_CONFIRMATION, LOG_END_REPORTS] {
+        request.features.push(Feature { name: name.to_owned(), min_supported_version, max_supported_version });
+    }
+    c.register(&request);
+    c.beat(id);
+}
+
+/// Broker 1 leads a partition with three replicas. Then all crash, and start again in the order of their ids.
+fn after_a_crash() -> (Cluster, PartitionId, LogEnds) {
+    let mut c = Cluster::empty();
+    (1..=3).for_each(|id| start_uncleanly(&mut c, id, 1));
+    let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
+    [3, 2, 1].into_iter().for_each(|id| c.fence(id));
+    (1..=3).for_each(|id| start_uncleanly(&mut c, id, 2));
+    assert_eq!((c.state(t), &c.partition(t).last_known_elr), ((None, vec![], vec![]), &ids(&[1, 2, 3])));
+    (c, t, LogEnds::default())
+}
+
+fn log_end(c: &Cluster, partition: PartitionId, (broker, last_epoch, offset): (i32, i32, i64)) -> LogEnd {
+    let (incarnation, leader_epoch) = (c.broker(broker).incarnation, c.partition(partition).leader_epoch);
+    LogEnd { partition, broker: BrokerId(broker), incarnation, leader_epoch, last_epoch: LeaderEpoch(last_epoch), offset: Offset(offset) }
+}
+
+/// Returns the leader afterwards.
+fn report(c: &mut Cluster, ends: &mut LogEnds, end: LogEnd) -> Option<i32> {
+    c.bench.run(|planner| ends.report(planner, &[end]));
+    c.state(end.partition).0
+}
+
+fn report_all(c: &mut Cluster, t: PartitionId, ends: &mut LogEnds, logs: &[(i32, i32, i64)]) -> Vec<Option<i32>> {
+    let logs: Vec<LogEnd> = logs.iter().map(|log| log_end(c, t, *log)).collect();
+    logs.into_iter().map(|end| report(c, ends, end)).collect()
+}
+
+#[test]
+fn the_longest_log_is_elected_once_all_have_reported() {
+    for (logs, leader) in [
+        ([(1, 0, 5), (2, 0, 9), (3, 0, 7)], 2),
+        ([(1, 0, 9), (2, 0, 9), (3, 1, 7)], 3),
+        ([(3, 0, 9), (2, 0, 9), (1, 0, 9)], 1),
+        ([(1, 0, 5), (2, -1, 9), (3, -1, 0)], 2),
+    ] {
+        let (mut c, t, mut ends) = after_a_crash();
+        assert_eq!(report_all(&mut c, t, &mut ends, &logs), [None, None, Some(leader)], "{logs:?}");
+        assert!(c.partition(t).is_recovering && c.partition(t).last_known_elr.is_empty());
+    }
+}
+
+#[test]
+fn the_report_of_an_earlier_process_does_not_count() {
+    let (mut c, t, mut ends) = after_a_crash();
+    let stale = log_end(&c, t, (2, 0, 9));
+    report(&mut c, &mut ends, stale);
+    start_uncleanly(&mut c, 2, 3);
+    assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 5), (3, 0, 7)]), [None, None]);
+    assert_eq!(report(&mut c, &mut ends, stale), None);
+    assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 6)]), [Some(3)]);
+}
+
+#[test]
+fn an_operator_can_stop_waiting_for_a_replica() {
+    for unregisters in [false, true] {
+        let (mut c, t, mut ends) = after_a_crash();
+        c.fence(3);
+        assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 5), (2, 0, 9)]), [None, None]);
+        if unregisters {
+            c.bench.run(|planner| planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(3) }));
+            report_all(&mut c, t, &mut ends, &[(1, 0, 5)]);
+        } else {
+            let request = ElectLeadersRequest { election_type: 1, topic_partitions: None, ..Default::default() };
+            c.bench.run(|planner| planner.elect_leaders_with(&request, &ends));
+        }
+        assert_eq!(c.state(t).0, Some(2));
+    }
+}
