@@ -33,9 +33,15 @@ pub struct Reader {
     held_until: Option<tokio::time::Instant>,
 }
 
-/// The sending half of a connection, and whether its last write was partial.
+/// The sending half of a connection.
 #[derive(Debug)]
-pub struct Writer(WriteHalf<TcpStream>, Arc<Wire>, bool, Frames);
+pub struct Writer {
+    half: WriteHalf<TcpStream>,
+    wire: Arc<Wire>,
+    frames: Frames,
+    was_partial: bool,
+    has_unflushed: bool,
+}
 
 /// A file that a connection can send from.
 pub trait Sendable: fs::File {}
@@ -160,7 +166,10 @@ pub(super) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
 pub(super) fn split(stream: TcpStream) -> (Reader, Writer) {
     let wire = Arc::new(Wire::of(&stream));
     let (reader, writer) = tokio::io::split(stream);
-    (Reader { half: reader, wire: Arc::clone(&wire), held_until: None }, Writer(writer, wire, false, Frames::default()))
+    (
+        Reader { half: reader, wire: Arc::clone(&wire), held_until: None },
+        Writer { half: writer, wire, frames: Frames::default(), was_partial: false, has_unflushed: false },
+    )
 }
 
 impl Drop for Reader {
@@ -208,14 +217,14 @@ impl Writer {
     pub async fn write(&mut self, pieces: &[IoSlice<'_>], _more: bool) -> io::Result<usize> {
         let api = pieces.first().and_then(|frame| frame.get(4..6));
         let is_sasl = [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].iter().any(|key| api == Some(&key.number().to_be_bytes()));
-        if !is_sasl && !self.2 {
-            self.1.fetches.get_or_init(|| api == Some(&(ApiKey::Fetch as i16).to_be_bytes()));
+        if !is_sasl && !self.was_partial {
+            self.wire.fetches.get_or_init(|| api == Some(&(ApiKey::Fetch as i16).to_be_bytes()));
         }
         let all: usize = pieces.iter().map(|piece| piece.len()).sum();
         let wanted = if all > 1 && thread_rng().gen_ratio(1, PARTIAL_ONE_IN) { thread_rng().gen_range(1..all) } else { all };
         let taken = wanted.min(self.room().await?);
         let is_partial = taken < all;
-        self.2 = is_partial;
+        self.was_partial = is_partial;
         self.send(pieces, taken).await?;
         if is_partial {
             self.flush().await?;
@@ -228,9 +237,13 @@ impl Writer {
     /// # Errors
     /// The connection broke.
     pub async fn flush(&mut self) -> io::Result<()> {
-        match self.0.flush().await {
+        // madsim would send an empty packet, which fails if the peer has closed the connection.
+        if !std::mem::take(&mut self.has_unflushed) {
+            return Ok(());
+        }
+        match self.half.flush().await {
             Ok(()) => Ok(()),
-            Err(error) => self.1.undelivered(error),
+            Err(error) => self.wire.undelivered(error),
         }
     }
 
@@ -251,7 +264,7 @@ impl Writer {
 
     /// Like `send_file`, but returns `None` if the socket is full.
     pub(crate) async fn try_send_file(&mut self, file: &impl Sendable, position: u64, len: usize) -> io::Result<Option<usize>> {
-        if self.1.outgoing.room() == 0 {
+        if self.wire.outgoing.room() == 0 {
             return Ok(None);
         }
         self.send_file(file, position, len).await.map(Some)
@@ -263,21 +276,22 @@ impl Writer {
     }
 
     async fn room(&mut self) -> io::Result<usize> {
-        if self.1.outgoing.room() == 0 {
+        if self.wire.outgoing.room() == 0 {
             self.flush().await?;
         }
-        Ok(self.1.outgoing.wait_for_room().await)
+        Ok(self.wire.outgoing.wait_for_room().await)
     }
 
     /// Writes the first `len` bytes of `pieces`, unless the connection breaks within them: then what is before the break still arrives.
     async fn send(&mut self, pieces: &[IoSlice<'_>], len: usize) -> io::Result<()> {
         let torn = weather::torn_within(len);
         let mut left = torn.unwrap_or(len);
-        self.1.outgoing.on_written(left);
+        self.wire.outgoing.on_written(left);
+        self.has_unflushed = true;
         for piece in pieces {
             let part = left.min(piece.len());
-            self.3.on_sent(&self.1, &piece[..part]);
-            self.0.write_all(&piece[..part]).await?;
+            self.frames.on_sent(&self.wire, &piece[..part]);
+            self.half.write_all(&piece[..part]).await?;
             left -= part;
         }
         if torn.is_none() {
