@@ -469,6 +469,8 @@ mutants! {
     StaleFetchCounts = "stale-fetch-counts",
     /// When all replicas have restarted uncleanly, the last leader is elected although another replica has a longer log (KIP-966).
     LastLeaderElected = "last-leader-elected",
+    /// Recovery syncs what it finds in the page cache without writing it again, although an earlier sync of it may have failed.
+    PageCacheTrusted = "page-cache-trusted",
 }
 
 #[cfg(feature = "sim")]

@@ -49,6 +49,8 @@ struct State {
     length: u64,
     writes: u64,
     flushed: u64,
+    /// Until [`Bounds::reset`], a record that was read may be only in the page cache.
+    is_reset: bool,
 }
 
 impl Bounds {
@@ -56,7 +58,7 @@ impl Bounds {
     pub(crate) async fn read(fs: AnyFs) -> io::Result<Self> {
         let content = read_at_most(&fs, BOUNDS_FILE, LARGE_BYTES).await?.unwrap_or_default();
         let (bounds, slots, free) = Default::default();
-        let mut state = State { file: None, bounds, slots, free, length: 0, writes: 0, flushed: 0 };
+        let mut state = State { file: None, bounds, slots, free, length: 0, writes: 0, flushed: 0, is_reset: false };
         for slot in content.chunks_exact(SLOT_BYTES) {
             if let Some((folder, bound)) = Bound::decode(slot) {
                 state.slots.insert(folder.clone(), state.length);
@@ -85,10 +87,11 @@ impl Bounds {
     /// Changes the bound of a log and writes it, without a sync.
     pub(crate) async fn update(&self, folder: &str, change: impl FnOnce(&mut Bound)) -> io::Result<()> {
         let _turn = self.writing.acquire().await;
+        let is_reset = lock(&self.state).is_reset;
         let changed = lock(&self.state).bounds.get_mut(folder).and_then(|bound| {
             let before = *bound;
             change(bound);
-            (*bound != before).then_some(*bound)
+            (*bound != before || !is_reset).then_some(*bound)
         });
         match changed {
             Some(bound) => self.write(folder, bound).await,
@@ -120,7 +123,7 @@ impl Bounds {
             let by_slot: SortedMap<u64, Bytes> = state.slots.iter().map(|(folder, slot)| (*slot, bounds[folder].encode(folder))).collect();
             let content: Vec<u8> = (0..state.length).flat_map(|slot| by_slot.get(&slot).map_or(&FREE_SLOT[..], |it| it)).copied().collect();
             let without_slot: Vec<_> = bounds.clone().into_iter().filter(|(folder, _)| !state.slots.contains_key(folder)).collect();
-            state.bounds = bounds;
+            (state.bounds, state.is_reset) = (bounds, true);
             (content, without_slot)
         };
         if !content.is_empty() {

@@ -13,6 +13,7 @@ pub(crate) use snapshots::STALE_LOGS_FILE;
 
 use super::Options;
 use super::bound::Bound;
+use super::cursor::Cursor;
 use super::deletions::log_deletion;
 use super::dir::Dir;
 use super::files::Kind;
@@ -293,15 +294,12 @@ impl Loader<'_> {
             let mut cursor = self.cursor(inventory, base, bytes, SCAN_BYTES).await?;
             let mut walk = walk(Walk::empty(base), &mut cursor, self.rules(true), Some(&mut replay)).await;
             self.unsynced.push(cursor.window().file().clone());
-            drop(cursor);
             next = walk.next;
-            if let Some(stop) = &walk.stopped {
-                if next < synced || stop.unreadable || mutant!(TornTakenForCorruption) {
-                    probe!("recovery found damage below the recovery point");
-                    return Err(damaged(next, &stop.why));
-                }
-                probe!("recovery cut a torn tail");
-                self.cut(&walk).await?;
+            if let Some(stop) = &walk.stopped
+                && (next < synced || stop.unreadable || mutant!(TornTakenForCorruption))
+            {
+                probe!("recovery found damage below the recovery point");
+                return Err(damaged(next, &stop.why));
             }
             // A crash may take a sealed segment's end at the border of a batch.
             let following = scanned.get(at + 1).map_or(next, |(following, _)| *following);
@@ -310,6 +308,14 @@ impl Loader<'_> {
             if broken && next < synced {
                 probe!("a segment ended below the recovery point");
                 return Err(damaged(next, format!("a segment ends there, but the log was synced up to offset {synced}")));
+            }
+            if next >= synced && !mutant!(PageCacheTrusted) {
+                self.rewrite_unsynced(&mut cursor, &walk, bytes).await?;
+            }
+            drop(cursor);
+            if walk.stopped.is_some() {
+                probe!("recovery cut a torn tail");
+                self.cut(&walk).await?;
             }
             if !broken {
                 next = following;
@@ -328,6 +334,36 @@ impl Loader<'_> {
         }
         replay.reach(next);
         Ok((walks, replay))
+    }
+
+    /// Writes the valid batches above the synced offset again, and the file's length. After a failed sync the page cache has changes that the disk
+    /// lacks, and another sync would skip them. The batches are verified again, because their pages may have been evicted since the walk.
+    async fn rewrite_unsynced(&self, cursor: &mut Cursor, walk: &Walk, file_bytes: u64) -> Result<(), StoreFault> {
+        let (synced, end, file) = (self.synced(), walk.segment.bytes, cursor.window().file().clone());
+        let check = |outcome: io::Result<()>| match outcome {
+            // A full copy-on-write file system refuses even this. The log must open, or no records could be deleted to free space.
+            Err(error) if !crate::sys::fs::is_full(&error) => {
+                Err(self.offline("rewriting", &Kind::Log.path(self.folder, walk.segment.base), &error))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        };
+        if walk.next > synced && end > 0 {
+            let unreadable = |why| damaged(synced.max(walk.segment.base), why);
+            cursor.rewind();
+            if let Some(entry) = walk.tail.floors(synced).first() {
+                cursor.jump(*entry).await.map_err(unreadable)?;
+            }
+            cursor.find(synced).await.map_err(unreadable)?;
+            while cursor.position() < end {
+                let (position, mut bytes) = (cursor.position(), Vec::new());
+                while cursor.position() < end && bytes.len() < SCAN_BYTES {
+                    let batch = cursor.next_batch().await.map_err(unreadable)?.expect("the file does not end before the walk");
+                    batch.pieces().for_each(|piece| bytes.extend_from_slice(piece));
+                }
+                check(file.write_at(position, &[bytes.into()]).await)?;
+            }
+        }
+        check(file.set_len(file_bytes).await)
     }
 
     /// Removes the segments behind `base`, newest first.

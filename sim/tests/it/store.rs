@@ -108,6 +108,7 @@ fn each_missing_guard_is_noticed() {
     for mutant in [
         Mutation::TornTailKept,
         Mutation::FsyncErrorIgnored,
+        Mutation::PageCacheTrusted,
         Mutation::RenameNoDirsync,
         Mutation::SnapshotLostNoReplay,
         Mutation::TimeIndexStale,

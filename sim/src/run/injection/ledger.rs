@@ -30,7 +30,7 @@ impl Ledger {
         self.counts.entry(name).or_default().1 += 1;
     }
 
-    /// A disk fault strikes after which the node may stop itself; with `power`, what the operating system holds can then no longer be trusted.
+    /// A disk fault strikes after which the node may stop itself; with `power`, its machine is then rebooted.
     pub(crate) fn disk_fault(&mut self, power: bool) {
         self.halt_is_due = Some(power || self.halt_is_due == Some(true));
     }

@@ -119,7 +119,8 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::Unslow(node));
             }
             Fault::FailSync => {
-                state.ledger.disk_fault(true);
+                let power = self.rng.random_ratio(1, 4);
+                self.state(node).ledger.disk_fault(power);
                 disk.faults(|faults| faults.failing_syncs = 1);
                 return false;
             }

@@ -75,7 +75,10 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::Unslow(node));
                 self.state(node).ledger.bit(fault.name());
             }
-            Fault::FailSync => self.fail(node, true, |faults| faults.failing_syncs = 1),
+            Fault::FailSync => {
+                let power = self.rng.random_ratio(1, 4);
+                self.fail(node, power, |faults| faults.failing_syncs = 1);
+            }
             Fault::FailWrite => self.fail(node, false, |faults| faults.failing_writes = 1),
             Fault::FailReads(count) => {
                 self.state(node).ledger.wants_restart = true;

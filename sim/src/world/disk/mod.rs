@@ -132,9 +132,6 @@ struct State {
     /// Unsynced changes in order, by folder.
     changes: SortedMap<String, Vec<NameChange>>,
     locked: BTreeSet<String>,
-    /// A sync has failed in this life: what the operating system shows is no longer what the disk holds, so that no process may start on it again
-    /// before the machine has.
-    poisoned: bool,
     faults: Faults,
     /// There is no space for new files whose names contain this, outside the metadata log's folder.
     no_space_for: Option<&'static str>,
@@ -191,7 +188,6 @@ impl State {
             durable: SortedMap::new(),
             changes: SortedMap::new(),
             locked: BTreeSet::new(),
-            poisoned: false,
             faults: Faults::default(),
             no_space_for: None,
             has_denied: false,
@@ -281,9 +277,7 @@ impl State {
     fn crash(&mut self, keep_all: bool) {
         self.life += 1;
         self.locked.clear();
-        // The machine starts anew either way, so that the next process that dies alone loses nothing again.
-        let poisoned = std::mem::take(&mut self.poisoned);
-        if keep_all && !poisoned {
+        if keep_all {
             // The page cache outlives the process; nothing becomes durable by its death either.
             return;
         }
@@ -431,21 +425,8 @@ mod tests {
             let file = now(written(&disk, true));
             assert_eq!(now(content(&disk)), "synced unsynced", "still readable");
             now(file.sync()).unwrap();
-            // With the process the machine is started anew.
-            assert_eq!(now(content(&disk.crash(false))), "synced ");
-        }
-    }
-
-    #[test]
-    fn a_machine_that_started_anew_has_forgotten_the_failed_sync() {
-        for seed in 0..40 {
-            let disk = disk(seed);
-            let file = now(written(&disk, true));
-            drop(file);
-            let disk = disk.crash(true);
-            let file = now(disk.open("a", Open::Existing)).unwrap();
-            now(file.write_at(7, &[Bytes::from_static(b"again")])).unwrap();
-            assert_eq!(now(content(&disk.crash(false))), "synced again");
+            assert_eq!(now(content(&disk.crash(false))), "synced unsynced", "the page cache outlives the process");
+            assert_eq!(now(content(&disk.crash(true))), "synced ");
         }
     }
 

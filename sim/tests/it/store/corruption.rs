@@ -2,7 +2,7 @@
 
 use super::pace::Slow;
 use bytes::Bytes;
-use klamm::fs::Fs as _;
+use klamm::fs::{File as _, Fs as _, Open};
 use klamm::store::repair::Directory;
 use klamm::store::{BOUNDS_FILE, Identity, MetaProperties, Opened, Options, Store, contract, format, open};
 use klamm_core::broker::EPOCH_FILE;
@@ -302,4 +302,36 @@ fn the_segments_of_a_dropped_metadata_log_are_kept() {
     node.crash(true);
     assert_eq!(node.start().state.expect("it is empty").end, Offset(0));
     assert_eq!(node.disk.content(&format!("{path}.1.corrupt")), original);
+}
+
+impl Node {
+    /// Runs an operation whose sync fails, and restarts the process without a reboot.
+    fn fail_sync_and_restart(&mut self, op: StoreOp) -> Offset {
+        self.disk.faults(|faults| faults.failing_syncs = 1);
+        assert!(matches!(self.try_ask(op), Err(StoreFault::Offline { .. })));
+        self.crash(false);
+        self.start().state.expect("the page cache has the log").end
+    }
+}
+
+#[test]
+fn records_that_are_recovered_after_a_failed_sync_survive_a_power_loss() {
+    let mut node = Node::filled("t-0");
+    node.append(60);
+    assert_eq!(node.fail_sync_and_restart(StoreOp::Sync { log: node.log }), Offset(70));
+    node.crash(true);
+    assert_eq!(node.start().state.expect("recovery has made the records durable").end, Offset(70));
+}
+
+#[test]
+fn a_truncation_that_is_recovered_after_a_failed_sync_survives_a_power_loss() {
+    let mut node = Node::filled("t-0");
+    let synced = node.disk.content(&segment(40)).expect("it is there").len();
+    node.append(60);
+    // The bound stays at offset 60, so the truncation syncs only the segment.
+    node.slow.block_on(async { node.disk.open(&segment(40), Open::Existing).await?.sync().await }).expect("a healthy disk");
+    node.ask(StoreOp::Space { dir: DIR });
+    assert_eq!(node.fail_sync_and_restart(StoreOp::Truncate { log: node.log, to: Offset(60) }), Offset(60));
+    node.crash(true);
+    assert_eq!(node.disk.content(&segment(40)).map(|bytes| bytes.len()), Some(synced));
 }

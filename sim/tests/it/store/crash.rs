@@ -198,7 +198,8 @@ impl World {
                 }
                 self.advance(slow, u64::MAX)?;
                 self.disk.faults(|faults| faults.failing_syncs = 0);
-                self.crash(true);
+                let power = self.rng.random_bool(0.25);
+                self.crash(power);
             }
         }
         Ok(())
