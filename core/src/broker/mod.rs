@@ -54,7 +54,7 @@ pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 pub use maintenance::ScrubGauges;
 pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges, UsageCounter};
 pub use replica::{PENDING_MOVES_FILE, Traffic};
-pub use storage::CATCH_UP_FILE;
+pub use storage::{CATCH_UP_FILE, DIR_IDS_FILE};
 pub use view::View;
 
 use crate::controller::Image;
@@ -76,7 +76,7 @@ use maintenance::LogMaintenance;
 use metadata::MetadataManager;
 use replica::ReplicaManager;
 use std::time::Duration;
-use storage::{DIR_IDS_FILE, LogManager, STALE_LOGS_FILE, restore_dir_ids};
+use storage::{LogManager, STALE_LOGS_FILE, restore_dir_ids};
 
 /// The small files that a broker keeps in its log directories, besides those of the metadata log, the scrubber's position,
 /// [`CATCH_UP_FILE`] and [`PENDING_MOVES_FILE`].

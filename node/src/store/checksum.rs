@@ -5,7 +5,7 @@
 
 use super::meta::{MetaProperties, parent, read_small, remove_if_there};
 use crate::sys::fs::{AnyFs, Entry, Open, is_full};
-use klamm_core::broker::CATCH_UP_FILE;
+use klamm_core::broker::{CATCH_UP_FILE, DIR_IDS_FILE};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::{mutant, probe};
 use std::io;
@@ -19,7 +19,7 @@ const REPLACEABLE: [&str; 8] = [
     "log-start-offset-checkpoint",
     "replication-offset-checkpoint",
     "broker-epoch",
-    "directory-ids",
+    DIR_IDS_FILE,
 ];
 /// Files that are the only source of their content.
 const ESSENTIAL: [&str; 4] = [MetaProperties::FILE, "quorum-state", "recovery-floor", "void-logs"];

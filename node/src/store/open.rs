@@ -17,7 +17,7 @@ use super::tasks::{Tasks, at_most, lock};
 use super::{Desk, Logs, OpenFiles, Options, Shared, Store, dir, journal, reconcile, sync, write};
 use crate::sys::fs::{AnyFile, AnyFs, Boxed, Fs, is_full};
 use bytes::Bytes;
-use klamm_core::broker::{CATCH_UP_FILE, EPOCH_FILE, ran_with_fsync};
+use klamm_core::broker::{CATCH_UP_FILE, DIR_IDS_FILE, EPOCH_FILE, ran_with_fsync};
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, LogId, Offset, Uuid};
@@ -270,8 +270,9 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
             Ok(()) | Err(_) => saved.insert(STARTS_FILE.to_owned(), rebuilt),
         };
     }
-    if !checksums.of(CATCH_UP_FILE).is_empty() {
-        saved.entry(CATCH_UP_FILE.to_owned()).or_default();
+    // The broker must not take these for absent if they are corrupt or lost.
+    for name in [CATCH_UP_FILE, DIR_IDS_FILE].into_iter().filter(|name| !checksums.of(name).is_empty()) {
+        saved.entry(name.to_owned()).or_default();
     }
     let (points, starts) = (decode_offsets(saved.remove(dir::POINTS_FILE).as_ref()), decode_offsets(saved.get(STARTS_FILE)));
     let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO);

@@ -9,8 +9,8 @@ use crate::id::Uuid;
 use crate::store::op::StoreOp;
 use bytes::Bytes;
 
-/// In the directory of the metadata log. Each line has an id and a path.
-pub(crate) const DIR_IDS_FILE: &str = "directory-ids";
+/// The file with the id and path of each log directory, in the directory of the metadata log. The store reports a corrupt or lost one as empty.
+pub const DIR_IDS_FILE: &str = "directory-ids";
 /// The last line of the file, from the loss of a directory until the logs that were lost with it are recorded.
 const LOST_LINE: &str = "lost\n";
 
@@ -33,7 +33,7 @@ pub(super) fn has_lost_dir(dirs: &[LogDir], files: &SmallFiles) -> bool {
     // Without both files, the directory of the metadata log is new itself.
     let Some(file) = files.get(DIR_IDS_FILE) else { return dirs.len() > 1 && !files.contains_key(EPOCH_FILE) };
     let is_present = |line: &str| dirs.iter().any(|dir| line.starts_with(&dir.id.to_string()));
-    !String::from_utf8_lossy(file).lines().all(is_present)
+    file.is_empty() || !String::from_utf8_lossy(file).lines().all(is_present)
 }
 
 impl LogManager {
@@ -81,6 +81,7 @@ mod tests {
         let all = dirs([1, 2, 3]);
         assert!(is_lost(&dirs([1, 9, 3]), DIR_IDS_FILE, encode(&all)) && is_lost(&all[..1], DIR_IDS_FILE, encode(&all)));
         assert!(is_lost(&all, DIR_IDS_FILE, LOST_LINE.into()) && has_lost_dir(&all, &SmallFiles::new()));
+        assert!(is_lost(&all, DIR_IDS_FILE, Bytes::new()), "a corrupt file cannot show that none was lost");
         assert!(!is_lost(&all, DIR_IDS_FILE, encode(&all[..2])) && !is_lost(&all, EPOCH_FILE, Bytes::new()));
     }
 

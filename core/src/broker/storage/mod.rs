@@ -12,7 +12,8 @@ mod stale_logs;
 pub use catch_up::CATCH_UP_FILE;
 pub(crate) use catch_up::Risk;
 pub(crate) use checkpoints::{CheckpointFile, start_to_checkpoint};
-pub(crate) use dir_ids::{DIR_IDS_FILE, restore_dir_ids};
+pub use dir_ids::DIR_IDS_FILE;
+pub(crate) use dir_ids::restore_dir_ids;
 pub(crate) use stale_logs::{AfterSave, STALE_LOGS_FILE, StaleLog, StaleLogs};
 
 use super::config::{RecoveredNode, SmallFiles};

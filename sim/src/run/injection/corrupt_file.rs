@@ -49,7 +49,7 @@ impl SpoilBounds {
     fn spare(self, disk: &Disk, path: &str) -> bool {
         let is_bounded = |path: &str| BOUNDED_FILES.iter().any(|name| path.ends_with(name));
         match path {
-            EPOCH_FILE | "directory-ids" => self.loses_replicas,
+            EPOCH_FILE => self.loses_replicas,
             BOUNDS_FILE => self.rots || disk.files().iter().any(|(path, _)| is_bounded(path) && disk.is_spoilt(path)),
             _ if is_bounded(path) => disk.is_spoilt(BOUNDS_FILE),
             _ if ESSENTIAL_FILES.contains(&path) => self.loses_replicas && self.is_cached,

@@ -309,7 +309,7 @@ fn a_lowered_log_start_checkpoint_exposes_no_deleted_records() {
 
 #[test]
 fn a_flipped_state_file_never_reaches_the_broker() {
-    let optional = [HIGHS_FILE, "broker-epoch", "directory-ids"].map(|name| (name, true));
+    let optional = [HIGHS_FILE, "broker-epoch"].map(|name| (name, true));
     for (name, opens) in optional.into_iter().chain(["void-logs", "t-0/quorum-state", "t-0/recovery-floor"].map(|name| (name, false))) {
         let mut node = Node::empty();
         ["4", "5"].into_iter().for_each(|text| node.save(name, text));
@@ -320,18 +320,18 @@ fn a_flipped_state_file_never_reaches_the_broker() {
 }
 
 #[test]
-fn a_flipped_or_lost_catch_up_checkpoint_reaches_the_broker_empty() {
-    use klamm_core::broker::CATCH_UP_FILE;
-    for is_lost in [false, true] {
+fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker_empty() {
+    use klamm_core::broker::{CATCH_UP_FILE, DIR_IDS_FILE};
+    for (name, is_lost) in [CATCH_UP_FILE, DIR_IDS_FILE].into_iter().flat_map(|name| [(name, false), (name, true)]) {
         let mut node = Node::empty();
-        node.save(CATCH_UP_FILE, "0\nt-0 unknown\n");
+        node.save(name, "0\nt-0 unknown\n");
         node.stop(Stop::Kill);
         if is_lost {
-            node.disk.take_away(CATCH_UP_FILE);
+            node.disk.take_away(name);
         } else {
-            node.flip(CATCH_UP_FILE, 4, 1);
+            node.flip(name, 4, 1);
         }
-        assert!(node.open().expect("the file is not essential").saved[CATCH_UP_FILE].is_empty());
+        assert!(node.open().expect("the file is not essential").saved[name].is_empty());
     }
 }
 
