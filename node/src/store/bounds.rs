@@ -10,12 +10,13 @@ use super::tasks::lock;
 use crate::sys::fs::{AnyFile, AnyFs, Open, is_full};
 use bytes::Bytes;
 use klamm_core::collections::{SortedMap, SortedSet};
-use klamm_core::id::Offset;
+use klamm_core::id::{LeaderEpoch, Offset, Uuid};
 use klamm_core::probe;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 use tokio::sync::Semaphore;
+use tracing::warn;
 
 /// The file with the synced range of each log. A release that does not maintain it removes `.tmp` files at start, so a downgrade leaves no stale bounds.
 pub const BOUNDS_FILE: &str = "durable-bounds.tmp";
@@ -45,6 +46,8 @@ struct State {
     /// The position of each log's record, in slots. A log has none before its first write.
     slots: SortedMap<String, u64>,
     free: SortedSet<u64>,
+    /// The slots that are neither valid nor free, until [`Bounds::reset`].
+    corrupt: Vec<u64>,
     /// The length of the file, in slots.
     length: u64,
     writes: u64,
@@ -57,14 +60,17 @@ impl Bounds {
     /// Reads the directory's file, if there is one.
     pub(crate) async fn read(fs: AnyFs) -> io::Result<Self> {
         let content = read_at_most(&fs, BOUNDS_FILE, LARGE_BYTES).await?.unwrap_or_default();
-        let (bounds, slots, free) = Default::default();
-        let mut state = State { file: None, bounds, slots, free, length: 0, writes: 0, flushed: 0, is_reset: false };
+        let (bounds, slots, free, corrupt) = Default::default();
+        let mut state = State { file: None, bounds, slots, free, corrupt, length: 0, writes: 0, flushed: 0, is_reset: false };
         for slot in content.chunks_exact(SLOT_BYTES) {
             if let Some((folder, bound)) = Bound::decode(slot) {
                 state.slots.insert(folder.clone(), state.length);
                 state.bounds.insert(folder, bound);
-            } else {
+            } else if slot == FREE_SLOT {
                 state.free.insert(state.length);
+            } else {
+                warn!("{BOUNDS_FILE}: record {} is corrupt; a log without a valid record will not be truncated", state.length);
+                state.corrupt.push(state.length);
             }
             state.length += 1;
         }
@@ -77,6 +83,18 @@ impl Bounds {
 
     pub(crate) fn all(&self) -> SortedMap<String, Bound> {
         lock(&self.state).bounds.clone()
+    }
+
+    /// Whether the log's record may be one of the corrupt ones.
+    pub(crate) fn may_be_lost(&self, folder: &str) -> bool {
+        let state = lock(&self.state);
+        !state.corrupt.is_empty() && !state.slots.contains_key(folder)
+    }
+
+    /// Records that a log was synced at least up to `end`, without a sync.
+    pub(crate) async fn raise(&self, folder: &str, end: Offset, epoch: LeaderEpoch) -> io::Result<()> {
+        lock(&self.state).bounds.entry(folder.to_owned()).or_insert(Bound::up_to(Uuid::ZERO, Offset::ZERO));
+        self.update(folder, |bound| (bound.end, bound.epoch) = (bound.end, bound.epoch).max((end, epoch))).await
     }
 
     /// Starts to track a new log. Nothing is written until its bound changes.
@@ -123,6 +141,7 @@ impl Bounds {
             let by_slot: SortedMap<u64, Bytes> = state.slots.iter().map(|(folder, slot)| (*slot, bounds[folder].encode(folder))).collect();
             let content: Vec<u8> = (0..state.length).flat_map(|slot| by_slot.get(&slot).map_or(&FREE_SLOT[..], |it| it)).copied().collect();
             let without_slot: Vec<_> = bounds.clone().into_iter().filter(|(folder, _)| !state.slots.contains_key(folder)).collect();
+            state.free.extend(state.corrupt.drain(..));
             (state.bounds, state.is_reset) = (bounds, true);
             (content, without_slot)
         };
@@ -204,7 +223,7 @@ impl Bounds {
         file.set_len(0).await?;
         {
             let state = &mut *lock(&self.state);
-            (state.slots, state.free, state.length) = Default::default();
+            (state.slots, state.free, state.corrupt, state.length) = Default::default();
             state.writes += 1;
         }
         self.flush().await

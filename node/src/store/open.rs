@@ -275,7 +275,8 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
         saved.entry(name.to_owned()).or_default();
     }
     let (points, starts) = (decode_offsets(saved.remove(dir::POINTS_FILE).as_ref()), decode_offsets(saved.get(STARTS_FILE)));
-    let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO);
+    // A bound of which only the end is known can be far too low for a voter to rely on.
+    let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO && *bound != Bound::up_to(bound.topic, bound.end));
     saved.extend(synced.map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
     let dir = Arc::new(Dir::new(id, fs, Some(held), points, bounds));
     Ok(Ready { dir, properties, clean, saved, logs: ready_logs, starts, leftovers })

@@ -13,15 +13,18 @@ pub(crate) use snapshots::STALE_LOGS_FILE;
 
 use super::Options;
 use super::bound::Bound;
+use super::bounds::BOUNDS_FILE;
 use super::cursor::Cursor;
 use super::deletions::log_deletion;
 use super::dir::Dir;
 use super::files::Kind;
 use super::index::{TIME_ENTRY, TimeEntry};
 use super::inventory::Inventory;
+use super::layout::Layout;
 use super::log::Body;
 use super::meta::{LARGE_BYTES, read_at_most, remove_if_there, replace, sync_dir, sync_file};
 use super::replay::Replay;
+use super::salvage::salvage;
 use super::side::unlink;
 use super::swap::{self, Compacted};
 use super::walk::{Rules, Walk, walk};
@@ -265,6 +268,7 @@ impl Loader<'_> {
             if mutant!(TornTailKept) {
                 walk.segment.bytes = *bytes;
             } else {
+                self.require_bound(inventory, walk.next).await?;
                 probe!("a tail was cut that had not been scanned");
                 self.cut(&walk).await?;
             }
@@ -309,6 +313,9 @@ impl Loader<'_> {
                 probe!("a segment ended below the recovery point");
                 return Err(damaged(next, format!("a segment ends there, but the log was synced up to offset {synced}")));
             }
+            if broken {
+                self.require_bound(inventory, next).await?;
+            }
             if next >= synced && !mutant!(PageCacheTrusted) {
                 self.rewrite_unsynced(&mut cursor, &walk, bytes).await?;
             }
@@ -334,6 +341,25 @@ impl Loader<'_> {
         }
         replay.reach(next);
         Ok((walks, replay))
+    }
+
+    /// Before a truncation to `end`. If the log's bound is corrupt, what follows may have been synced. A new bound, which covers all intact
+    /// batches, keeps the log corrupt at later starts and lets a repair salvage them.
+    async fn require_bound(&self, inventory: &Inventory, end: Offset) -> Result<(), StoreFault> {
+        if !self.dir.bounds.may_be_lost(self.folder) {
+            return Ok(());
+        }
+        let (base, bytes) = inventory.logs.last_key_value().expect("a log has a segment");
+        let file = self.open(Kind::Log, *base).await?;
+        let found = async {
+            let content = file.read_at(0, *bytes as usize).await?;
+            salvage(&content, *base..base.plus(1 << 31), LeaderEpoch(0), Layout::new(*base, None)).await
+        };
+        let found = found.await.map_err(|error| self.offline("reading a segment of", self.folder, &error))?;
+        let last = found.batches.last().map_or(*base, |(_, batch)| batch.header().next_offset());
+        self.dir.bounds.raise(self.folder, last.max(end.plus(1)), LeaderEpoch(-1)).await.map_err(|error| self.dir.bounds_failed(&error))?;
+        self.dir.flush_bounds().await?;
+        Err(damaged(end, format!("the batch there is invalid or missing, and may have been synced: {BOUNDS_FILE} has a corrupt record")))
     }
 
     /// Writes the valid batches above the synced offset again, and the file's length. After a failed sync the page cache has changes that the disk

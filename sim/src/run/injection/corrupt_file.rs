@@ -4,7 +4,7 @@ use crate::check::corruption::ESSENTIAL_FILES;
 use crate::plan::current::{Fault, Plan, Spoilt};
 use crate::random::Random as _;
 use crate::world::disk::Disk;
-use klamm::store::{BOUNDS_FILE, MetaProperties};
+use klamm::store::{BOUNDS_FILE, CLEAN_FILE, MetaProperties};
 use klamm_core::broker::EPOCH_FILE;
 use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;
@@ -50,6 +50,8 @@ impl SpoilBounds {
         let is_bounded = |path: &str| BOUNDED_FILES.iter().any(|name| path.ends_with(name));
         match path {
             EPOCH_FILE => self.loses_replicas,
+            // Without its bound, a log with a torn write counts as corrupt, and it may be the only replica.
+            BOUNDS_FILE if disk.content(CLEAN_FILE).is_none() => true,
             BOUNDS_FILE => self.rots || disk.files().iter().any(|(path, _)| is_bounded(path) && disk.is_spoilt(path)),
             _ if is_bounded(path) => disk.is_spoilt(BOUNDS_FILE),
             _ if ESSENTIAL_FILES.contains(&path) => self.loses_replicas && self.is_cached,

@@ -4,7 +4,7 @@ use super::descriptors::{Descriptor, Descriptors};
 use super::watch::Change;
 use super::{Bites, Cost, Faults, NameChange, Pace, State, below, folder_of};
 use crate::world::chance::{Chance, Matter};
-use crate::world::disk::inode::Inode;
+use crate::world::disk::inode::{Inode, SECTOR};
 use bytes::Bytes;
 use klamm::fs::{Entry, File, Fs, Open, Space};
 use klamm_core::config::quorum::METADATA_FOLDER;
@@ -502,16 +502,19 @@ impl File for Handle {
         let size = self.inode(&mut state)?.size();
         let growth = (at + bytes.len() as u64).saturating_sub(size);
         let free = state.free();
+        // A write of whole sectors does not stop within one.
+        let unit = if (at as usize).is_multiple_of(SECTOR) && bytes.len().is_multiple_of(SECTOR) { SECTOR } else { 1 };
         if growth > free {
             state.bites.full += 1;
             // What fitted is there.
-            bytes.truncate(bytes.len() - usize::try_from(growth - free).expect("fewer bytes than were given"));
+            let kept = bytes.len() - usize::try_from(growth - free).expect("fewer bytes than were given");
+            bytes.truncate(kept - kept % unit);
             self.change(&mut state, at, |inode| inode.write(at, bytes))?;
             return Err(ErrorKind::StorageFull.into());
         }
         if state.bites(|faults| &mut faults.failing_writes) {
             let kept = state.torn.part_of(bytes.len());
-            bytes.truncate(kept);
+            bytes.truncate(kept - kept % unit);
             self.change(&mut state, at, |inode| inode.write(at, bytes))?;
             return Err(io_error());
         }

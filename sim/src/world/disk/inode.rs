@@ -6,7 +6,7 @@ use rand::seq::SliceRandom as _;
 use std::sync::Arc;
 
 /// A write is torn at multiples of this.
-const SECTOR: usize = 512;
+pub(super) const SECTOR: usize = 512;
 
 /// A change of a file's bytes that is not durable yet.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use klamm_core::broker::EPOCH_FILE;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::FoundLog;
-use klamm_core::log::checkpoint::{HIGHS_FILE, RECOVERY_FLOOR_FILE, STARTS_FILE};
+use klamm_core::log::checkpoint::{HIGHS_FILE, RECOVERY_FLOOR_FILE, STARTS_FILE, SYNCED_METADATA};
 use klamm_core::passes;
 use klamm_core::store::{StoreFault, StoreOp, Stored};
 use klamm_sim::chance::Chance;
@@ -334,4 +334,38 @@ fn a_truncation_that_is_recovered_after_a_failed_sync_survives_a_power_loss() {
     assert_eq!(node.fail_sync_and_restart(StoreOp::Truncate { log: node.log, to: Offset(60) }), Offset(60));
     node.crash(true);
     assert_eq!(node.disk.content(&segment(40)).map(|bytes| bytes.len()), Some(synced));
+}
+
+#[test]
+fn a_log_whose_bound_is_corrupt_is_not_truncated() {
+    let mut node = Node::killed();
+    node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
+    node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1);
+    node.assert_corrupt("a corrupt bound and batch");
+    assert_eq!(node.repaired("t-0"), (vec![(40, 50)], vec![0, 10, 20, 30, 50, 60]));
+}
+
+#[test]
+fn a_corrupt_bound_of_an_intact_log_is_replaced() {
+    let mut node = Node::killed();
+    node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
+    assert_eq!(node.start().state.expect("the segments are intact").end, Offset(60));
+    node.append(60);
+    node.crash(false);
+    node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
+    assert_eq!(node.start().state.expect("a torn tail").end, Offset(60));
+}
+
+#[test]
+fn a_corrupt_bound_gives_a_voter_no_recovery_floor() {
+    let mut node = Node::filled(METADATA_FOLDER);
+    node.crash(false);
+    node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
+    node.disk.edit(&format!("{METADATA_FOLDER}/{:020}.log", 40), |bytes| bytes[70] ^= 1);
+    for _ in 0..2 {
+        let mut opened = node.slow.block_on(open(vec![(DIR, node.disk.clone())], &identity(), Options::default()));
+        let dir = opened.dirs.remove(0).1.expect("it opens");
+        assert!(dir.logs[0].state.is_err() && !dir.saved.contains_key(SYNCED_METADATA));
+        node.crash(true);
+    }
 }
