@@ -243,7 +243,8 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     let checksums = Checksums::among(&fs.list("").await.map_err(disk)?);
     is_usable(&fs, &checksums, MetaProperties::FILE, properties.encode().as_bytes()).await.map_err(disk)?;
     let clean = take_mark(&fs).await.map_err(disk)?;
-    let leftovers = journal::replay(&fs).await.map_err(|error| disk(format!("replaying the journal: {error}")))?;
+    let bounds = Bounds::read(fs.clone()).await.map_err(disk)?;
+    let leftovers = journal::replay(&fs, &bounds).await.map_err(|error| disk(format!("replaying the journal: {error}")))?;
     let mut ready_logs = Vec::new();
     let mut saved = BTreeMap::new();
     for entry in fs.list("").await.map_err(disk)? {
@@ -262,7 +263,6 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     }
     let folders = ready_logs.clone();
     saved.extend(fs.together(|fs| other_files(fs, folders)).await.map_err(disk)?);
-    let bounds = Bounds::read(fs.clone()).await.map_err(disk)?;
     if !saved.contains_key(STARTS_FILE) && !checksums.of(STARTS_FILE).is_empty() {
         let rebuilt = reconcile::starts_file(bounds.all());
         match replace(&fs, STARTS_FILE, rebuilt.clone()).await {

@@ -100,7 +100,7 @@ impl<F: Fs> Directory<F> {
             let held = self.fs.lock(LOCK_FILE).await?;
             *lock(&self.lock) = Some(held);
         }
-        let leftovers = journal::replay(&self.fs).await?;
+        let leftovers = journal::replay(&self.fs, &self.bounds).await?;
         *lock(&self.journal) = Overlay::default();
         Ok(leftovers)
     }

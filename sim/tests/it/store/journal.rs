@@ -5,7 +5,7 @@ use bytes::Bytes;
 use klamm::fs::{Fs as _, Open};
 use klamm::store::repair::Directory;
 use klamm::store::takeover::take_over;
-use klamm::store::{Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store, contract, format, open};
+use klamm::store::{BOUNDS_FILE, Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store, contract, format, open};
 use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_core::passes;
 use klamm_core::store::{StoreFault, StoreOp};
@@ -338,4 +338,22 @@ fn a_torn_journal_is_not_kept() {
     node.disk.edit(JOURNAL_FILES[0], |bytes| bytes.truncate(1536));
     node.assert_recovers();
     assert_eq!(node.files(|path| path.starts_with("journal-")).len(), 0);
+}
+
+#[test]
+fn a_corrupt_frame_is_reported_even_if_a_power_loss_has_taken_the_bound() {
+    for (frame, is_bound_flushed) in [(0, false), (1, false), (1, true)] {
+        let mut node = Node::new(1, 1);
+        node.commit(1000);
+        let bounds = node.disk.content(BOUNDS_FILE).filter(|_| is_bound_flushed).unwrap_or_default();
+        (0..2).for_each(|_| node.commit(1000));
+        node.lose_segments();
+        node.disk.edit(BOUNDS_FILE, |bytes| *bytes = bounds.to_vec());
+        node.disk.edit(JOURNAL_FILES[0], |bytes| bytes[1100 * frame + 500] ^= 1);
+        for _ in 0..2 {
+            let end = node.start().expect("the directory opens").remove(0);
+            assert!(matches!(end, Err(StoreFault::Damaged { at, .. }) if at == Offset(frame as i64)), "frame {frame}: {end:?}");
+            node.crash(true);
+        }
+    }
 }
