@@ -14,6 +14,8 @@ pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type Io<'a, T> = Boxed<'a, io::Result<T>>;
 type Work = Box<dyn FnOnce(AnyFs) -> Io<'static, Box<dyn Any + Send>> + Send>;
 
+const READ_ATTEMPTS: u32 = 3;
+
 /// Any implementation of [`Fs`].
 #[derive(Clone)]
 pub(crate) struct AnyFs(Arc<dyn DynFs>);
@@ -52,11 +54,32 @@ impl AnyFile {
         Self(Arc::new(Erased(file)))
     }
 
+    /// [`File::read_at`], with retries.
+    pub(crate) async fn read_at(&self, at: u64, len: usize) -> io::Result<Bytes> {
+        retry(|| self.0.read_at(at, len)).await
+    }
+
+    /// [`File::warm`], with retries.
+    pub(crate) async fn warm(&self, at: u64, len: usize) -> io::Result<()> {
+        retry(|| self.0.warm(at, len)).await
+    }
+
     /// The file as its own type. Panics unless it was opened by an `F`.
     pub(crate) fn downcast<F: Fs>(&self) -> &F::File {
         let file: &dyn Any = &*self.0;
         &file.downcast_ref::<Erased<F::File>>().expect("all directories of a store have one type").0
     }
+}
+
+/// A read that fails for good costs a replica or a log directory, which a transient error must not.
+async fn retry<'a, T>(read: impl Fn() -> Io<'a, T>) -> io::Result<T> {
+    for _ in 1..READ_ATTEMPTS {
+        match read().await {
+            Ok(done) => return Ok(done),
+            Err(error) => tracing::warn!("retrying a failed read from a log directory: {error}"),
+        }
+    }
+    read().await
 }
 
 impl Deref for AnyFs {

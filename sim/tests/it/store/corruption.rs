@@ -369,3 +369,13 @@ fn a_corrupt_bound_gives_a_voter_no_recovery_floor() {
         node.crash(true);
     }
 }
+
+#[test]
+fn a_read_reports_corruption_only_if_it_keeps_failing() {
+    let mut node = Node::filled("t-0");
+    for (failures, is_corrupt) in [(2, false), (3, true)] {
+        node.disk.faults(|faults| faults.failing_reads = failures);
+        let read = node.try_ask(StoreOp::Load { log: node.log, from: Offset(0), until: Offset(60), max_bytes: 1 << 20 });
+        assert!(if is_corrupt { matches!(read, Err(StoreFault::Damaged { .. })) } else { read.is_ok() }, "{read:?}");
+    }
+}
