@@ -532,6 +532,7 @@ impl Loader<'_> {
         if mutant!(SpoiltProducersNone) {
             return Ok(Some(Producers::default()));
         }
+        warn!("deleting the corrupt producer snapshot {path}; a retry of a batch in an already deleted segment may be appended again");
         self.remove(&path).await?;
         Ok(None)
     }
