@@ -595,7 +595,7 @@ fn fault(kind: u32, rng: &mut Rng) -> Fault {
         7 => Fault::SlowDisk { factor: rng.random_range(3..60), lasts },
         8 => Fault::FailSync,
         9 => Fault::FailWrite,
-        10 => Fault::FailReads(rng.random_range(1..=3)),
+        10 => Fault::FailReads(rng.random_range(1..=6)),
         11 => Fault::FillDisk { left: rng.random_range(0..20_000), lasts, files: false },
         12 => Fault::ClockJump(*pick(rng, &[-3_600_000, -5_000, -50, 50, 5_000, 3_000_000])),
         _ => unreachable!("thirteen kinds"),

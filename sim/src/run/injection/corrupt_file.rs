@@ -4,16 +4,15 @@ use crate::check::corruption::ESSENTIAL_FILES;
 use crate::plan::current::{Fault, Plan, Spoilt};
 use crate::random::Random as _;
 use crate::world::disk::Disk;
-use klamm::store::{BOUNDS_FILE, CLEAN_FILE, MetaProperties};
+use klamm::store::{BOUNDS_FILE, MetaProperties};
 use klamm_core::broker::EPOCH_FILE;
-use klamm_core::config::Durability;
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::snapshot;
 use klamm_core::id::Offset;
 use klamm_core::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use klamm_core::log::snapshot::{CHECKPOINT, SnapshotId};
 use klamm_core::rng;
-use klamm_core::wire::batch::CRC_FROM;
+use klamm_core::wire::batch::{Batch, CRC_FROM};
 use rand::seq::IteratorRandom as _;
 
 const TOPIC_FILE: &str = "partition.metadata";
@@ -27,10 +26,8 @@ const BOUNDED_FILES: [&str; 3] = [STARTS_FILE, TOPIC_FILE, "compaction-checkpoin
 pub(crate) struct SpoilBounds {
     /// Its segments are corrupted, and verified against the leader epoch checkpoints and the durable bounds.
     rots: bool,
-    /// Replicas are lost, so an unclean start could take the last complete one out of the ISR and ELR.
-    loses_replicas: bool,
-    /// A start that is refused makes the next one unclean.
-    is_cached: bool,
+    /// Some node's segments are corrupted, so an unclean start could leave only that node's replica eligible.
+    any_rots: bool,
     /// It can drop its metadata log and fetch it again.
     may_lose_metadata: bool,
 }
@@ -40,24 +37,38 @@ impl SpoilBounds {
         let rots = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Rot { node: victim, .. } if *victim == node));
         Self {
             rots,
-            loses_replicas: plan.loses_a_copy() || plan.fills_anew(),
-            is_cached: plan.durability == Durability::PageCache,
-            may_lose_metadata: rots && (plan.controllers > 0 || (plan.quorum.is_none() && plan.nodes >= 3)),
+            any_rots: plan.rots(),
+            may_lose_metadata: if plan.controllers > 0 {
+                node > plan.controllers
+            } else {
+                rots && plan.quorum.is_none() && plan.nodes >= 3
+            },
         }
     }
 
     fn spare(self, disk: &Disk, path: &str) -> bool {
         let is_bounded = |path: &str| BOUNDED_FILES.iter().any(|name| path.ends_with(name));
         match path {
-            EPOCH_FILE => self.loses_replicas,
+            EPOCH_FILE => self.any_rots,
             // Without its bound, a log with a torn write counts as corrupt, and it may be the only replica.
-            BOUNDS_FILE if disk.content(CLEAN_FILE).is_none() => true,
+            BOUNDS_FILE if has_torn_log(disk) => true,
             BOUNDS_FILE => self.rots || disk.files().iter().any(|(path, _)| is_bounded(path) && disk.is_spoilt(path)),
             _ if is_bounded(path) => disk.is_spoilt(BOUNDS_FILE),
-            _ if ESSENTIAL_FILES.contains(&path) => self.loses_replicas && self.is_cached,
             _ => self.rots && path.ends_with(ending(Spoilt::Epochs)),
         }
     }
+}
+
+/// Whether a segment ends within a batch, or before the next one begins.
+fn has_torn_log(disk: &Disk) -> bool {
+    let mut previous: Option<(String, i64)> = None;
+    disk.files().iter().filter_map(|(path, _)| Some((path, path.strip_suffix(".log")?.rsplit_once('/')?))).any(|(path, (folder, base))| {
+        let (bytes, base) = (disk.content(path).unwrap_or_default(), base.parse().unwrap_or(-1));
+        let batches = Batch::readable(&bytes).0;
+        let is_whole = batches.iter().map(|batch| batch.header().bytes as usize).sum::<usize>() == bytes.len();
+        let end = batches.last().map_or(base, |batch| batch.header().next_offset().0);
+        !is_whole || previous.replace((folder.to_owned(), end)).is_some_and(|(of, end)| of == folder && end != base)
+    })
 }
 
 /// Damages files of one kind. Half of the time it also damages a state file, and half of the time two indexes. Returns whether there was a file.
