@@ -198,7 +198,7 @@ impl ReplicaFetchers {
             },
         }
         if let Some(first) = batches.first().filter(|first| replicas.log(id).is_some_and(|log| log.begins_within(first))) {
-            return replicas.restart_with(cx, id, first);
+            return replicas.restart_with(cx, id, first, data.log_start_offset);
         }
         append_batches(cx, replicas, id, batches);
         replicas.count_fetched(cx, image, id, size_of_all(batches));

@@ -31,7 +31,6 @@ use crate::partition::{Loss, Owner, Partition, PartitionId, Role, Shape};
 use crate::probe;
 use crate::store::StoreFault;
 use crate::store::op::{StoreOp, Stored};
-use crate::wire::batch::Batch;
 
 const CORRUPTION_ADVICE: &str =
     "Its files are kept until another replica can replace them. If there is none, stop the partition's leader and run `klamm repair` there";
@@ -123,6 +122,7 @@ impl ReplicaManager {
 
     pub(super) fn remove_replica(&mut self, id: PartitionId) -> Option<Partition> {
         self.states.0.remove(&id);
+        self.restarts.remove(id);
         self.table.remove(id)
     }
 
@@ -171,16 +171,6 @@ impl ReplicaManager {
         let Some(partition) = self.get(id).filter(|partition| partition.open_log().is_some()) else { return };
         log_restart(cx, partition, at);
         self.replace_log(cx, id, at);
-    }
-
-    /// Restarts a follower's log with a batch that straddles the leader's log start offset. The batch is kept until the log is online, because the
-    /// leader would reject a fetch below its start. (Kafka: `UnexpectedAppendOffsetException`.)
-    pub(crate) fn restart_with(&mut self, cx: &mut Context, id: PartitionId, first: &Batch) {
-        probe!("a follower restarts with a batch that straddles its leader's log start");
-        if let Some(partition) = self.table.get_mut(id) {
-            partition.first = Some(first.clone());
-            self.restart_at(cx, id, first.header().base_offset);
-        }
     }
 
     /// Enters `Replacing`: the log, online or not, is replaced by an empty one at `at`.
@@ -265,20 +255,23 @@ impl ReplicaManager {
     pub(super) fn on_opened(&mut self, cx: &mut Context, image: &Image, id: PartitionId, found: Recovered) {
         let Some(partition) = self.table.get_mut(id) else { return };
         let log = Log::new(partition.log, partition.folder(), partition.owner.durability(cx.config().durability), found);
-        let (first, was_refused) = (partition.first.take(), partition.refused.take().is_some());
+        let was_refused = partition.refused.take().is_some();
         self.go_online(id, log);
         if id == METADATA {
             return self.events.push_back(ReplicaEvent::MetadataLog(MetadataLogEvent::Opened));
         }
-        if let Some(first) = first {
-            self.append_as_follower(cx, id, &first, false);
-        }
+        let committed = self.finish_restart(cx, id);
         if was_refused {
             probe!("a log operation that a full disk refused is completed");
             cx.info(format!("{} is online again: its log directory has free space", self.table[&id].folder()));
         }
         self.restart_move(cx, image, id);
         self.update_role(cx, image, id);
+        // This follows the role change, which resets the leader's log start offset.
+        if let Some(committed) = committed {
+            self.follow_high_watermark(id, committed.end);
+            self.follow_log_start(cx, id, committed.start);
+        }
         self.check_assignment(cx, image, id);
     }
 

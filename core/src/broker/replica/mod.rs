@@ -22,6 +22,7 @@ mod pending_moves;
 mod producer_limits;
 mod provision;
 mod quotas;
+mod restart;
 mod roles;
 mod stale_logs;
 mod strays;
@@ -134,6 +135,7 @@ pub(crate) struct ReplicaManager {
     storage: LogManager,
     table: ReplicaTable,
     states: log_state::LogStates,
+    restarts: restart::Restarts,
     provisioning: provision::Provisioning,
     not_found: lost_logs::NotFound,
     assignments: assignments::Assignments,
@@ -157,6 +159,7 @@ impl ReplicaManager {
             storage,
             table: ReplicaTable::default(),
             states: log_state::LogStates::default(),
+            restarts: restart::Restarts::default(),
             provisioning: provision::Provisioning::default(),
             not_found: lost_logs::NotFound::default(),
             assignments: assignments::Assignments::default(),

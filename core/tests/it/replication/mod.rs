@@ -4,6 +4,7 @@ mod corrupt_controller;
 mod damage;
 mod directories;
 mod recovery;
+mod restart;
 
 use crate::answer;
 use crate::cluster::reassigned;
