@@ -471,6 +471,8 @@ mutants! {
     LastLeaderElected = "last-leader-elected",
     /// Recovery syncs what it finds in the page cache without writing it again, although an earlier sync of it may have failed.
     PageCacheTrusted = "page-cache-trusted",
+    /// A follower that restarts its log at the leader's log start offset does not copy the producer state, as in Kafka.
+    RestartForgetsProducers = "restart-forgets-producers",
 }
 
 #[cfg(feature = "sim")]

@@ -11,8 +11,8 @@ use super::api::transactions::markers::MarkerTargets;
 use super::api::transactions::{inspect, offsets};
 use super::{Broker, log_ends};
 use crate::broker::api::{
-    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, log_level, security,
-    topic_metadata, versions,
+    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, log_level, producer_snapshots,
+    security, topic_metadata, versions,
 };
 use crate::controller::security::{Planned, credentials, quotas};
 use crate::controller::{Plan, Planner, features, lists};
@@ -73,6 +73,9 @@ impl Broker {
             Request::ListOffsets(body) => api.list_offsets.handle(cx, metadata.image(), replicas, origin, &body),
             Request::OffsetForLeaderEpoch(body) => {
                 cx.reply(token, list_offsets::offset_for_leader_epoch(metadata.image(), replicas, &body))
+            }
+            Request::FetchSnapshot(body) if !origin.is_controller_listener(cx) => {
+                cx.reply(token, producer_snapshots::fetch(metadata.image(), replicas, &body))
             }
             Request::DeleteRecords(body) => api.delete_records.handle(cx, metadata.image(), replicas, token, &body),
             Request::InitProducerId(body) if body.transactional_id.is_some() => self.coordinate(origin, CoordinatorRequest::Init(body)),

@@ -49,6 +49,9 @@ pub(crate) const SECURITY_RECORDS: (&str, i16, i16) = ("klamm.security.records",
 /// Announced like `SECURITY_RECORDS`: the node validates and applies dynamic TLS configs.
 pub(crate) const SECURITY_CONFIGS: (&str, i16, i16) = ("klamm.security.configs", 0, 1);
 
+/// Announced in a broker's registration, and never finalized: as leader, the broker answers FetchSnapshot with a partition's producer state.
+pub(crate) const PRODUCER_SNAPSHOTS: (&str, i16, i16) = ("klamm.producer.snapshots", 0, 1);
+
 /// What is done to a feature (Kafka's `FeatureUpdate.UpgradeType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Direction {

@@ -252,6 +252,11 @@ impl Log {
         &self.producers
     }
 
+    /// Whether it may have restarted without the producers of earlier offsets: it has neither batches nor producers, and ends above 0.
+    pub(crate) fn may_lack_producers(&self) -> bool {
+        self.end > Offset::ZERO && self.segments.all()[0].base == self.end && self.producers.is_empty()
+    }
+
     /// The last stable offset, given the high watermark: every transaction that began below it has a committed marker.
     #[must_use]
     pub fn stable(&self, high: Offset) -> Offset {
@@ -436,7 +441,7 @@ impl Log {
     /// The snapshot file of the producers as of the log's end.
     #[must_use]
     pub fn snapshot(&self) -> (String, Bytes) {
-        (self.snapshot_name(self.end), self.producers.encode())
+        (snapshot_path(&self.name, self.end), self.producers.encode())
     }
 
     /// Whether a sync is due; the caller must then issue it. At most one is under way: the next covers all that came meanwhile.
@@ -544,11 +549,7 @@ impl Log {
         // The store has moved the entries of joined segments into the index of the segment that remains.
         forgotten.retain(|base| self.segments.all().binary_search_by_key(base, |segment| segment.base).is_err());
         let indexes = forgotten.into_iter().map(|base| aborted::index_path(&self.name, base));
-        gone.into_iter().map(|at| self.snapshot_name(at)).chain(indexes).collect()
-    }
-
-    fn snapshot_name(&self, at: Offset) -> String {
-        format!("{}/{:020}.snapshot", self.name, at.0)
+        gone.into_iter().map(|at| snapshot_path(&self.name, at)).chain(indexes).collect()
     }
 
     fn epoch_checkpoint(&self) -> SmallFile {
@@ -564,6 +565,11 @@ impl Log {
         let is_held = |(_, at): &(LeaderEpoch, Offset)| *at < self.end || *at == self.start;
         assert!(self.epochs.entries().last().is_none_or(is_held), "{} knows an epoch that begins behind its end {}", self.name, self.end);
     }
+}
+
+/// The path of the producer snapshot at offset `at`.
+pub(crate) fn snapshot_path(folder: &str, at: Offset) -> String {
+    format!("{folder}/{:020}.snapshot", at.0)
 }
 
 /// A small file of a log's folder.

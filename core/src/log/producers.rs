@@ -19,6 +19,9 @@ use std::collections::VecDeque;
 /// How many batches of a producer are remembered; a client has at most so many in flight.
 pub const BATCHES_REMEMBERED: usize = 5;
 
+/// The largest snapshot that a leader sends and a follower accepts. It holds at least 250,000 producers.
+pub(crate) const COPIED_BYTES_MAX: usize = 64 << 20;
+
 const VERSION: i16 = 1;
 const ENTRY_BYTES: usize = 8 + 2 + 4 + 8 + 4 + 8 + 4 + 8;
 
@@ -259,6 +262,13 @@ impl Producers {
         Self { by_id, transactions }
     }
 
+    /// The state for a replica whose log restarts at `offset`. It has no open transactions: a replay reopens those that have records left, and the
+    /// others have nothing to hide from consumers.
+    pub(crate) fn for_restart_at(&self, offset: Offset) -> Self {
+        let Self { by_id, transactions } = self.before(offset);
+        Self { by_id, transactions: transactions.before(Offset::ZERO) }
+    }
+
     /// The snapshot file's bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -347,6 +357,16 @@ mod tests {
     fn a_duplicate_from_before_the_open_transaction_is_recognized() {
         assert!(matches!(in_transaction().judge(&header(0, 10, false)), Ok(Verdict::Duplicate { base: Offset(0), .. })));
         assert_eq!(in_transaction().judge(&header(3, 10, false)), Err(ErrorCode::INVALID_TXN_STATE));
+    }
+
+    #[test]
+    fn a_restarted_log_gets_the_earlier_batches_but_no_open_transaction() {
+        let mut copy = in_transaction().for_restart_at(Offset(2));
+        assert_eq!(copy.transactions().oldest(), None);
+        assert!(matches!(copy.judge(&header(1, 30, true)), Ok(Verdict::Duplicate { base: Offset(1), .. })));
+        assert_eq!(copy.judge(&header(2, 20, true)), Ok(Verdict::Accept));
+        copy.replay(&header(2, 20, true));
+        assert_eq!(copy.transactions().oldest(), Some((Offset(2), ProducerId(1))));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use klamm_core::id::{
     BrokerId, CallId, ConnId, CorrelationId, DirId, LeaderEpoch, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid,
 };
 use klamm_core::log::checkpoint::{SYNCED_METADATA, encode_tail};
+use klamm_core::log::producers::Producers;
 use klamm_core::log::segments::Segment;
 use klamm_core::log::{FoundDir, FoundLog, Recovered};
 use klamm_core::protocol::{ApiKey, Request, RequestHeader, Response};
@@ -31,6 +32,8 @@ struct MemoryLog {
     name: String,
     topic: Uuid,
     base: Offset,
+    /// The producer snapshot that was saved at `base`.
+    producers: Producers,
     batches: Vec<Batch>,
     /// Where segments begin.
     rolls: BTreeSet<Offset>,
@@ -48,6 +51,7 @@ impl MemoryLog {
             return Err(StoreFault::Damaged { at, why: "a bit has rotted".to_owned() });
         }
         let mut found = Recovered { start: self.base, segments: vec![Segment::empty(self.base)], ..Recovered::empty() };
+        found.producers = self.producers.clone();
         for batch in &self.batches {
             let header = batch.header();
             found.epochs.assign(header.leader_epoch, header.base_offset);
@@ -601,7 +605,7 @@ impl Trio {
         self.begin_produce_as(node, topic, records, acks, Identity::NONE)
     }
 
-    fn begin_produce_as(&mut self, node: i32, topic: &str, records: usize, acks: i16, identity: Identity) -> CorrelationId {
+    pub(crate) fn begin_produce_as(&mut self, node: i32, topic: &str, records: usize, acks: i16, identity: Identity) -> CorrelationId {
         let mut builder = BatchBuilder::new(Compression::None, None);
         (0..records).for_each(|_| builder.push(self.now.wall, &Payload { key: None, value: Some("x".into()), headers: vec![] }));
         let data = PartitionProduceData { index: PartitionIndex(0), ..Default::default() };
@@ -770,7 +774,16 @@ impl Member {
             StoreOp::Create { log, name, topic, dir } => {
                 self.logs.insert(
                     log,
-                    MemoryLog { dir, name, topic, base: Offset::ZERO, batches: Vec::new(), rolls: BTreeSet::new(), damage: None },
+                    MemoryLog {
+                        dir,
+                        name,
+                        topic,
+                        base: Offset::ZERO,
+                        producers: Producers::default(),
+                        batches: Vec::new(),
+                        rolls: BTreeSet::new(),
+                        damage: None,
+                    },
                 );
                 Stored::Done
             }
@@ -794,7 +807,7 @@ impl Member {
             StoreOp::Restart { log: id, at } => {
                 self.rotten.remove(&id);
                 let log = self.logs.get_mut(&id).ok_or(StoreFault::Gone)?;
-                (log.base, log.damage) = (at, None);
+                (log.base, log.producers, log.damage) = (at, Producers::default(), None);
                 log.batches.clear();
                 Stored::Reopened(Box::new(log.state()?))
             }
@@ -829,6 +842,11 @@ impl Member {
             }
             StoreOp::FindTime { .. } => Stored::Found(None),
             StoreOp::Save { dir, name, bytes } => {
+                for log in
+                    self.logs.values_mut().filter(|log| log.dir == dir && name == format!("{}/{:020}.snapshot", log.name, log.base.0))
+                {
+                    log.producers = Producers::decode(bytes.clone()).expect("a valid snapshot");
+                }
                 self.saved.insert((dir, name), bytes);
                 Stored::Done
             }

@@ -12,13 +12,14 @@ use std::ops::Range;
 pub(crate) const ESSENTIAL_FILES: [&str; 4] = [ELECTION_FILE, RECOVERY_FLOOR_FILE, "void-logs", MetaProperties::FILE];
 
 /// Reports that name no log, and the faults that can cause each. No crash can: files are replaced atomically, and frames are synced in order.
-const CAUSES: [(&str, &[&str]); 8] = [
+const CAUSES: [(&str, &[&str]); 9] = [
     ("a checkpoint file was no good", &["spoil"]),
     ("a producer snapshot was no good", &["spoil"]),
     ("a metadata snapshot is corrupt at startup", &["spoil"]),
     ("a metadata snapshot is found corrupt while it is sent", &["spoil"]),
     ("a journal has a corrupt frame", &[]),
     ("a fetched snapshot is corrupt", &["garble"]),
+    ("a fetched producer snapshot is corrupt", &["garble"]),
     ("a fetched batch of the metadata log is corrupt", &["garble"]),
     ("a fetched batch is corrupt", &["garble", "rot", "misdirected-read"]),
 ];

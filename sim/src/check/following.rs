@@ -53,7 +53,7 @@ impl Oracle {
         std::mem::take(&mut self.features)
     }
 
-    /// The number of FetchSnapshot requests so far.
+    /// The number of FetchSnapshot requests for the metadata log so far.
     pub(crate) fn snapshot_fetches(&self) -> u64 {
         self.rules.as_ref().map_or(0, |rules| rules.run.snapshot_fetches)
     }

@@ -37,7 +37,6 @@ use crate::show;
 use crate::world::disk::Disk;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{Effect, Input, View};
-use klamm_core::client::TopicPartition;
 use klamm_core::collections::{SortedMap, SortedSet};
 use klamm_core::config::Durability;
 use klamm_core::controller::image::Partition as Decided;
@@ -157,8 +156,6 @@ pub struct Oracle {
     newest: (Offset, Image),
     /// The names of topics that were deleted.
     deleted: BTreeSet<String>,
-    /// Where replicas have begun anew, and so forgot the producers of all before.
-    restarts: Vec<(TopicPartition, Offset)>,
     reference: Reference,
     rules: Option<Box<rules::Rules>>,
     features: features::Features,
@@ -189,7 +186,6 @@ impl Oracle {
             images: Given::new("metadata of offset"),
             newest: (Offset(-1), Image::default()),
             deleted: BTreeSet::new(),
-            restarts: Vec::new(),
             reference: Reference::default(),
             rules: None,
             features: features::Features::default(),
@@ -249,11 +245,6 @@ impl Oracle {
     #[must_use]
     pub fn applied(&self) -> Offset {
         self.newest.0
-    }
-
-    /// Where replicas have begun anew.
-    pub(crate) fn restarts(&self) -> &[(TopicPartition, Offset)] {
-        &self.restarts
     }
 
     /// What is wrong, since the last time.
@@ -388,7 +379,6 @@ impl Oracle {
                     let partition = view.by_log(*log).expect("found above");
                     seen.stopped.remove(&partition.id);
                     seen.restarting.insert(ticket, partition.id);
-                    self.restarts.push((TopicPartition::new(&*partition.topic, partition.id.index.0), *at));
                 }
             }
             StoreOp::Delete { log, .. } => {

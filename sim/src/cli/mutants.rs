@@ -142,7 +142,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::SessionsUnresumed | M::TargetsUndated | M::LateJoinRevokes | M::ToldOnce => Profile::Consumers,
         M::EpochBumpKeepsSeq | M::AlterpartNoEpoch | M::LedForgotten => Profile::Network,
         M::StartForgotten | M::FormerLifeLeads | M::StoppedBrokerUnusable => Profile::Restarts,
-        M::MoveForgetsAborts | M::MoveEndsEarly => Profile::Moves,
+        M::MoveForgetsAborts | M::MoveEndsEarly | M::RestartForgetsProducers => Profile::Moves,
         M::MoveForgetsProducers | M::MoveWhileCompacting => Profile::Copies,
         M::CatchUpMissesTombstones | M::CatchUpForgotten => Profile::CatchUps,
         M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored => Profile::Spoilt,

@@ -347,11 +347,6 @@ impl Plan {
         faults = fault::with_relocations(faults, &mut rng::stream(self.seed, "relocations"));
         faults = fault::with_garbles(faults, &mut rng::stream(self.seed, "garbles"));
         faults.shared_sort();
-        let mut producers = self.producers;
-        if self.trim.is_some() {
-            // A follower that begins where its leader's log does knows nothing of producers before: as in Kafka, what is deleted may be written again.
-            producers.iter_mut().for_each(ProducerKnobs::be_brief);
-        }
         let is_emptied = self.durability == Durability::Fsync && faults.iter().any(|(_, fault)| fault.takes_a_disk());
         let moves = *pick(&mut rng::stream(self.seed, "reassign"), &[None, Some(2 * SECOND), Some(5 * SECOND)]);
         Self {
@@ -373,7 +368,6 @@ impl Plan {
             minimum: *pick(&mut rng::stream(self.seed, "minimum"), &[None, Some(SECOND), Some(4 * SECOND)]),
             idles: false,
             compaction: self.compaction.map(CompactionKnobs::on_cluster),
-            producers,
             faults,
             ..self
         }

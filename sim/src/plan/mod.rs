@@ -112,14 +112,6 @@ pub struct ProducerKnobs {
     pub records: Option<u64>,
 }
 
-impl ProducerKnobs {
-    /// What is not acknowledged within a second or two is given up: sooner than it is deleted.
-    fn be_brief(&mut self) {
-        self.request_timeout = self.request_timeout.min(Duration::from_millis(500));
-        self.delivery_timeout = self.delivery_timeout.min(3 * self.request_timeout);
-    }
-}
-
 /// Mostly few: a bug seldom needs more, and shows sooner among them. One run in sixteen has up to nine brokers and five controllers.
 fn some_nodes(rng: &mut Rng) -> u32 {
     let few = *pick(rng, &[1, 2, 3, 3, 3, 4, 5]);

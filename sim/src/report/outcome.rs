@@ -2,13 +2,13 @@
 
 use crate::plan::SECOND;
 use crate::report::Witness;
+use crate::workload::Shared;
 use crate::workload::gone::Gone;
-use crate::workload::{Shared, rewritten};
 use crate::world::trace::Trace;
 use klamm_core::broker::io::Level;
-use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::collections::SortedMap;
 use klamm_jepsen::check::{self, Report, Verdict as Judgement};
-use klamm_jepsen::history::{Action, History, Key, Mop, Offset, Op, Process, Stage};
+use klamm_jepsen::history::{Action, History, Mop, Op, Process, Stage};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Counts of a run, for the proof that a seed has a size.
@@ -77,8 +77,6 @@ pub(crate) struct Ending {
     pub(crate) may_lose_unsynced: bool,
     /// Nobody read everything in the end.
     pub(crate) is_unread: bool,
-    /// Where replicas have begun anew, as far as somebody saw it.
-    pub(crate) restarts: SortedSet<(Key, Offset)>,
     pub(crate) trace: Trace,
     pub(crate) virtual_ns: u64,
     pub(crate) failover_ns: Option<u64>,
@@ -97,7 +95,6 @@ impl Outcome {
             side,
             may_lose_unsynced,
             is_unread,
-            restarts,
             trace,
             virtual_ns,
             failover_ns,
@@ -113,7 +110,7 @@ impl Outcome {
             let mut allow: BTreeSet<check::Kind> = is_unread.then_some(check::Kind::Unseen).into_iter().collect();
             // Nor does anybody say then how much of a log is deleted.
             allow.extend(Some(check::Kind::LostWrite).filter(|_| is_unread && book.gone.may_delete()));
-            let judged = rewritten::told_apart(without_gone(&history, &book.gone), &restarts);
+            let judged = without_gone(&history, &book.gone);
             let mut found = judge(&judged, &book.group_processes, allow);
             found.extend(judge_reads(&side.recorder.finish(), may_lose_unsynced));
             witness = found.first().map(|(_, witness)| witness.clone());

@@ -162,10 +162,8 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
         configs: topic_configs(plan, knobs),
     };
     let mut all: Vec<NewTopic> = plan.topics.iter().enumerate().map(named).collect();
-    // What a new replica is not sent any more it knows no producers of: what is known beforehand of a sequence holds as long as nothing is deleted.
-    let kept = Plan { trim: plan.trim.filter(|_| plan.nodes == 1), ..plan.clone() };
     let knobs = TopicKnobs { replication: plan.replication, min_isr: i16::try_from(plan.min_isr).expect("few"), unclean: false };
-    let (name, configs) = (sequence::TOPIC.to_owned(), topic_configs(&kept, &knobs));
+    let (name, configs) = (sequence::TOPIC.to_owned(), topic_configs(plan, &knobs));
     all.push(NewTopic { name, partitions: PARTITIONS, replication: plan.replication, configs });
     if plan.has_canaries() {
         let configs = vec![("message.timestamp.after.max.ms", i64::MAX.to_string())];

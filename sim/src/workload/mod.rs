@@ -21,7 +21,6 @@ pub(crate) mod operation;
 pub mod operator;
 pub mod producer;
 pub mod reader;
-pub(crate) mod rewritten;
 pub(crate) mod scenarios;
 pub(crate) mod script;
 pub(crate) mod security;

@@ -125,7 +125,9 @@ impl Admission {
         sender: &Sender,
         api: ApiKey,
     ) -> Option<&'static str> {
-        if origin.token.conn != LOCAL && !is_served_on_listener(api, origin.is_controller_listener(cx)) {
+        // Followers fetch producer snapshots on a broker listener, although `ApiVersions` does not list the API there.
+        let is_served = api == ApiKey::FetchSnapshot || is_served_on_listener(api, origin.is_controller_listener(cx));
+        if origin.token.conn != LOCAL && !is_served {
             return Some("the API is not served on this listener");
         }
         match sender {

@@ -26,6 +26,7 @@ pub(crate) mod log_level;
 mod max_timestamp;
 pub(crate) mod produce;
 pub(crate) mod producer_ids;
+pub(crate) mod producer_snapshots;
 pub(crate) mod security;
 mod security_configs;
 mod throttling;

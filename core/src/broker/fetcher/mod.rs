@@ -4,6 +4,7 @@
 
 mod compacted;
 mod out_of_range;
+mod producers;
 mod request;
 mod response;
 mod source_check;
@@ -16,10 +17,11 @@ use super::replica::{LogBound, ReplicaManager};
 use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
 use crate::id::{BrokerId, CallId, LeaderEpoch, Offset};
+use crate::log::Log;
 use crate::partition::{Owner, Partition, PartitionId};
-use crate::probe;
 use crate::time::Instant;
 use crate::wire::batch::Batch;
+use crate::{mutant, probe};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -59,6 +61,7 @@ struct Fetcher {
     /// Partitions left out until the backoff timer expires.
     delayed: SortedSet<PartitionId>,
     out_of_range: out_of_range::OutOfRange,
+    missing_producers: producers::MissingProducers,
     source_checks: SortedMap<PartitionId, source_check::SourceCheck>,
     session_id: i32,
     session_epoch: i32,
@@ -89,6 +92,7 @@ impl Fetcher {
 enum Call {
     Fetch(BrokerId),
     ListOffsets(BrokerId, LogBound),
+    FetchSnapshot(BrokerId),
 }
 
 /// Ends the backoff of the fetcher for this leader.
@@ -117,6 +121,9 @@ impl ReplicaFetchers {
         fetcher.outdated.insert(id);
         fetcher.delayed.remove(&id);
         fetcher.source_checks.remove(&id);
+        if replicas.log(id).is_some_and(Log::may_lack_producers) && !mutant!(RestartForgetsProducers) {
+            fetcher.missing_producers.insert(id);
+        }
         if replicas.log(id).is_some_and(|log| log.durable() < log.end()) {
             probe!("a follower changes its leader epoch before its log is durable");
             fetcher.flushing.insert(id);
@@ -137,10 +144,12 @@ impl ReplicaFetchers {
         fetcher.flushing.remove(&id);
         fetcher.awaiting_space.remove(&id);
         fetcher.out_of_range.remove(id);
+        fetcher.missing_producers.remove(id);
         fetcher.source_checks.remove(&id);
         if fetcher.partitions.is_empty() {
             self.fetchers.remove(&leader);
-            for call in [Call::Fetch(leader), Call::ListOffsets(leader, LogBound::Start), Call::ListOffsets(leader, LogBound::End)] {
+            let [start, end] = [LogBound::Start, LogBound::End].map(|bound| Call::ListOffsets(leader, bound));
+            for call in [Call::Fetch(leader), Call::FetchSnapshot(leader), start, end] {
                 self.calls.cancel(cx, &call);
             }
         } else {
@@ -228,6 +237,7 @@ impl ReplicaFetchers {
                 let ends = replicas.listed_offsets(&outcome);
                 self.on_log_ends(cx, image, replicas, leader, &ends);
             }
+            Some(Call::FetchSnapshot(leader)) => self.on_producers(cx, image, replicas, leader, outcome),
             None => {}
         }
     }

@@ -44,6 +44,12 @@ impl ReplicaFetchers {
         let (Some(peer), Some(broker_epoch)) = (broker_peer(cx, image, leader, Lane::Replica), cx.status().broker_epoch()) else {
             return self.back_off(cx, leader);
         };
+        // Ahead of the fetch, which shares the connection.
+        if !self.calls.is_in_flight(&Call::FetchSnapshot(leader))
+            && let Some(request) = fetcher.producers_request(cx, image, replicas, leader)
+        {
+            self.calls.send(cx, peer.clone(), request, timeout(cx), Call::FetchSnapshot(leader));
+        }
         let request = fetcher.request(cx, replicas, leader, broker_epoch);
         fetcher.is_in_flight = true;
         self.calls.send(cx, peer, request, timeout(cx), Call::Fetch(leader));
@@ -66,7 +72,8 @@ impl Fetcher {
         std::mem::take(&mut self.forgotten).into_iter().for_each(|id| forgotten.entry(id.topic).or_default().push(id.index));
         // A follower that retention has overtaken must catch up before the next segments are deleted. If it sat out the long poll of the other
         // partitions after every restart of its log, it might never.
-        let expects_partition = self.out_of_range.len() > 0 || replicas.expects_follower_back(leader);
+        let expects_partition =
+            self.out_of_range.len() > 0 || self.missing_producers.is_requested() || replicas.expects_follower_back(leader);
         if expects_partition {
             probe!("a fetch waits briefly, for a partition that is about to be added");
         }
@@ -116,7 +123,7 @@ impl Fetcher {
             let checking = self.source_checks.get(id).and_then(SourceCheck::fetch_offset);
             let last_fetched_epoch = log.epochs().latest().filter(|_| checking.is_none()).unwrap_or(LeaderEpoch(-1));
             let position = Position { offset: log.end(), checking, leader_epoch: follower.epoch, last_fetched_epoch, log_start, is_full };
-            if self.delayed.contains(id) || self.out_of_range.contains(*id) {
+            if self.delayed.contains(id) || self.out_of_range.contains(*id) || self.missing_producers.contains(*id) {
                 return true;
             }
             if *sent == Some(position) {

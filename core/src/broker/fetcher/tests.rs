@@ -221,6 +221,16 @@ fn a_restarting_follower_shortens_the_long_poll_of_other_partitions() {
 }
 
 #[test]
+fn a_leader_that_has_not_registered_the_feature_is_not_asked_for_producers() {
+    let empty = Recovered { start: Offset(40), end: Offset(40), segments: vec![Segment::empty(Offset(40))], ..Recovered::empty() };
+    let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(empty))], &[])).running();
+    f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER], 1)]);
+    let mut follower = Follower::on(f);
+    assert_eq!(follower.next_fetch(), (500, vec![0]));
+    assert!(follower.list_offsets_in_flight.is_empty(), "nothing but the fetch is sent");
+}
+
+#[test]
 fn a_truncation_shortens_the_long_poll_only_until_it_fails() {
     let mut follower = Follower::of(&[T0, T1]);
     follower.sent();

@@ -3,7 +3,7 @@
 //! ```text
 //!  provision ──► Opening ──────► Online ◄──► Truncating    the log diverges from the leader's
 //!                   ▲             │  ▲ ▲
-//!                   └─────────────┘  │ └───► Replacing     the log is dropped and restarts empty
+//!                   └─────────────┘  │ └───► Replacing     the log restarts empty, or saves its producers
 //!              an append hit a full  └─────► Moving        a future log in another directory takes over
 //!              disk: recover the log
 //!
@@ -235,6 +235,9 @@ impl ReplicaManager {
             (Shape::Create, Ok(_)) => self.on_opened(cx, image, id, Recovered::empty()),
             // A full disk refused the truncation, and the log had to be reopened first.
             (Shape::Truncate { to }, Ok(Stored::Reopened(found))) if found.end > to => self.submit_shape(cx, id, shape),
+            (Shape::Restart { at }, Ok(Stored::Reopened(found))) if found.producers.is_empty() && self.restarts.has_producers(id, at) => {
+                self.save_restart_producers(cx, id);
+            }
             (_, Ok(Stored::Reopened(found))) => {
                 self.on_opened(cx, image, id, *found);
                 if let (Shape::Restart { .. }, Some(dir)) = (shape, self.get(id).map(|partition| partition.dir)) {
@@ -377,7 +380,7 @@ impl ReplicaManager {
 }
 
 /// The leader that a replica fetcher polls for this replica.
-fn fetches_from(partition: &Partition) -> Option<BrokerId> {
+pub(super) fn fetches_from(partition: &Partition) -> Option<BrokerId> {
     partition.follower().filter(|_| partition.id != METADATA)?.leader
 }
 

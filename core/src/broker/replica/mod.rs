@@ -42,7 +42,7 @@ use super::context::{CallOutcome, Calls, Context, Deadline, Operations, StoreOut
 use super::storage::{LogManager, StorageEvent};
 use crate::controller::Image;
 use crate::error::ErrorCode;
-use crate::id::{CallId, LeaderEpoch, Offset, PartitionIndex, Ticket, Uuid};
+use crate::id::{CallId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
 use crate::log::Log;
 use crate::log::tail::Tails;
 use crate::mutant;
@@ -74,6 +74,13 @@ enum Operation {
     },
     SaveProducers {
         id: PartitionId,
+        life: u32,
+        at: Offset,
+    },
+    /// The producer snapshot of a log that has restarted at `at`.
+    SaveRestartProducers {
+        id: PartitionId,
+        log: LogId,
         life: u32,
         at: Offset,
     },
@@ -312,6 +319,7 @@ impl ReplicaManager {
             Operation::Write { id, life }
             | Operation::Sync { id, life }
             | Operation::SaveProducers { id, life, .. }
+            | Operation::SaveRestartProducers { id, life, .. }
             | Operation::SaveIndex { id, life, .. }
             | Operation::SaveEpochs { id, life }
                 if !self.is_current(id, life) => {}
@@ -322,6 +330,7 @@ impl ReplicaManager {
                 Err(fault) => self.on_write_failed(cx, image, id, &fault),
             },
             Operation::SaveProducers { id, at, .. } => self.on_producers_saved(cx, id, at, &outcome),
+            Operation::SaveRestartProducers { id, log, at, .. } => self.on_restart_producers_saved(cx, image, (id, log), at, &outcome),
             Operation::SaveIndex { .. } if outcome.is_ok() => {}
             Operation::SaveIndex { id, base, .. } => self.table.log_mut(id).into_iter().for_each(|log| log.index_refused(base)),
             Operation::SaveEpochs { id, .. } => self.table.log_mut(id).into_iter().for_each(|log| log.epochs_saved(outcome.is_ok())),

@@ -1,12 +1,23 @@
 //! What a follower's restarted log must have before the follower fetches again. That fetch can add it to the ISR, and so make it leader.
+//!
+//! The producers of the deleted records are saved as the snapshot of the first segment, and the log is then recovered from its files. The replica is
+//! `Replacing` meanwhile. A crash leaves either that snapshot, or an empty log without producers, for which the fetcher asks the leader again.
 
-use super::ReplicaManager;
-use crate::broker::context::Context;
+use super::log_state::{LogState, fetches_from};
+use super::{Operation, ReplicaManager};
+use crate::broker::context::{Context, StoreOutcome};
 use crate::collections::SortedMap;
-use crate::id::Offset;
-use crate::partition::PartitionId;
+use crate::controller::Image;
+use crate::error::ErrorCode;
+use crate::id::{LogId, Offset};
+use crate::log::producers::Producers;
+use crate::log::snapshot_path;
+use crate::partition::{PartitionId, Shape};
 use crate::probe;
+use crate::store::StoreFault;
+use crate::store::op::StoreOp;
 use crate::wire::batch::Batch;
+use bytes::Bytes;
 use std::ops::Range;
 
 /// The state that is kept until a log is online again.
@@ -14,11 +25,27 @@ use std::ops::Range;
 pub(super) struct Restarts {
     /// The leader's log start offset, for each log that has a `Partition::first`.
     leader_starts: SortedMap<PartitionId, Offset>,
+    /// The offset and the content of the producer snapshot that each log is to start with.
+    producers: SortedMap<PartitionId, (Offset, Bytes)>,
 }
 
 impl Restarts {
+    /// Returns `false`, and keeps nothing, if no producer has batches or markers below `at`.
+    fn keep_producers(&mut self, id: PartitionId, at: Offset, producers: &Producers) -> bool {
+        let producers = producers.for_restart_at(at);
+        if !producers.is_empty() {
+            self.producers.insert(id, (at, producers.encode()));
+        }
+        !producers.is_empty()
+    }
+
+    pub(super) fn has_producers(&self, id: PartitionId, at: Offset) -> bool {
+        self.producers.get(&id).is_some_and(|(offset, _)| *offset == at)
+    }
+
     pub(super) fn remove(&mut self, id: PartitionId) {
         self.leader_starts.remove(&id);
+        self.producers.remove(&id);
     }
 }
 
@@ -30,7 +57,49 @@ impl ReplicaManager {
         let Some(partition) = self.table.get_mut(id) else { return };
         partition.first = Some(first.clone());
         self.restarts.leader_starts.insert(id, leader_start);
-        self.restart_at(cx, id, first.header().base_offset);
+        let at = first.header().base_offset;
+        if let Some(log) = partition.open_log() {
+            self.restarts.keep_producers(id, at, log.producers());
+        }
+        self.restart_at(cx, id, at);
+    }
+
+    /// Gives a follower's empty log the producers that its leader has sent. Unless there are none, the log is suspended until they are durable.
+    pub(crate) fn adopt_producers(&mut self, cx: &mut Context, id: PartitionId, producers: &Producers) {
+        let Some(at) = self.follower(id).filter(|follower| follower.log.may_lack_producers()).map(|follower| follower.log.end()) else {
+            return;
+        };
+        if self.restarts.keep_producers(id, at, producers) {
+            probe!("a follower copies the producers of deleted records");
+            let next = LogState::Replacing { leader: fetches_from(&self.table[&id]), awaits_checkpoint: None };
+            self.suspend(cx, id, next, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            self.save_restart_producers(cx, id);
+        }
+    }
+
+    pub(super) fn save_restart_producers(&mut self, cx: &mut Context, id: PartitionId) {
+        let (partition, (at, bytes)) = (&self.table[&id], self.restarts.producers[&id].clone());
+        let save = StoreOp::Save { dir: partition.dir, name: snapshot_path(&partition.folder(), at), bytes };
+        self.operations.submit(cx, save, Operation::SaveRestartProducers { id, log: partition.log, life: partition.life, at });
+    }
+
+    /// Both outcomes count as those of a restart at `at`, so that all steps are repeated if a full disk refuses one.
+    pub(super) fn on_restart_producers_saved(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        (id, log): (PartitionId, LogId),
+        at: Offset,
+        outcome: &StoreOutcome,
+    ) {
+        // The replica may have been deleted and assigned again.
+        let Some(dir) = self.get(id).filter(|partition| partition.log == log).map(|partition| partition.dir) else { return };
+        let shape = Shape::Restart { at };
+        let Err(fault) = outcome else { return self.operations.submit(cx, StoreOp::Reopen { log }, Operation::Shape { id, shape }) };
+        if *fault == StoreFault::Full {
+            self.storage.mark_full(cx, dir);
+        }
+        self.on_open_failed(cx, image, id, shape, fault);
     }
 
     /// Appends the straddling batch, if there is one, to a log that has just come online. If the leader has deleted a part of it, it is committed, and

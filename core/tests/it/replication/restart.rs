@@ -2,9 +2,15 @@
 
 use super::{deletion, with_records};
 use crate::answer;
-use crate::trio::Trio;
+use crate::cluster::reassigned;
+use crate::trio::{Trio, flip};
 use klamm_core::error::ErrorCode as E;
-use klamm_core::protocol::Response;
+use klamm_core::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+use klamm_core::passes;
+use klamm_core::protocol::{ApiKey, Response};
+use klamm_core::store::op::StoreOp;
+use klamm_core::wire::api::fetch_snapshot::{FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, SnapshotId, TopicSnapshot};
+use klamm_core::wire::record::Identity;
 use std::time::Duration;
 
 /// Takes a follower down, writes with `write`, and deletes the records below `start`. Returns the follower.
@@ -36,4 +42,143 @@ fn the_deleted_part_of_a_straddling_batch_is_hidden_before_the_next_fetch_respon
     trio.pass(Duration::from_secs(20));
     assert!(trio.isr("t").contains(&late));
     assert_eq!((trio.bases(late, "t"), trio.ends(late, "t")), (vec![4], [6, 8, 8, 8]));
+}
+
+const WAIT: Duration = Duration::from_secs(10);
+
+/// Sends a producer's first batch, of four records. Returns its offset.
+fn write(trio: &mut Trio, producer: i64) -> i64 {
+    let identity = Identity { id: ProducerId(producer), epoch: ProducerEpoch(0), sequence: Sequence(0) };
+    let sent = trio.begin_produce_as(trio.leader("t"), "t", 4, -1, identity);
+    trio.pass(Duration::from_secs(1));
+    let response = answer!(Produce, trio.answer(sent).expect("in time")).responses.remove(0).partition_responses.remove(0);
+    assert_eq!(response.error_code, E::NONE);
+    response.base_offset.0
+}
+
+/// As `overtaken`, with batches of producers 1 and 2 at offsets 4 and 8.
+fn with_producers(start: i64) -> (Trio, i32) {
+    overtaken(start, |trio| assert_eq!([write(trio, 1), write(trio, 2)], [4, 8]))
+}
+
+/// Makes the follower leader, and returns the offsets at which it acknowledges the retries of both producers.
+fn retry_at(trio: &mut Trio, late: i32) -> [i64; 2] {
+    trio.pass(WAIT);
+    let leader = trio.leader("t");
+    let other = trio.followers("t").into_iter().find(|node| *node != late).expect("there are two");
+    trio.ask(other, 0, reassigned(&[late, other, leader]));
+    trio.stop(leader);
+    trio.pass(WAIT);
+    assert_eq!(trio.leader("t"), late);
+    [write(trio, 1), write(trio, 2)]
+}
+
+fn is_snapshot(op: &StoreOp, at: i64) -> bool {
+    matches!(op, StoreOp::Save { name, .. } if *name == format!("t-0/{at:020}.snapshot"))
+}
+
+fn snapshots(response: &mut Response) -> impl Iterator<Item = &mut PartitionSnapshotResult> {
+    let topics = if let Response::FetchSnapshot(response) = response { &mut response.topics[..] } else { &mut [] };
+    topics.iter_mut().filter(|topic| topic.name == "t").flat_map(|topic| &mut topic.partitions)
+}
+
+#[test]
+fn a_restarted_replica_recognizes_the_retry_of_a_deleted_batch() {
+    passes!("a follower copies the producers of deleted records");
+    // At a batch, within one, and at the log end offset.
+    for start in [8, 10, 12] {
+        let (mut trio, late) = with_producers(start);
+        trio.start(late);
+        trio.pass(WAIT);
+        trio.kill(late);
+        trio.lose(late, ApiKey::FetchSnapshot);
+        trio.start(late);
+        assert_eq!(retry_at(&mut trio, late), [4, 8], "log start offset {start}");
+    }
+}
+
+#[test]
+fn a_follower_that_crashes_before_its_producers_are_durable_copies_them_again() {
+    for (start, snapshot) in [(12, 12), (10, 10), (10, 8)] {
+        let (mut trio, late) = with_producers(start);
+        trio.hold(late, move |op| is_snapshot(op, snapshot));
+        trio.start(late);
+        trio.pass(WAIT);
+        assert!(!trio.isr("t").contains(&late) && trio.bases(late, "t").is_empty());
+        trio.kill(late);
+        trio.let_go(late);
+        trio.start(late);
+        assert_eq!(retry_at(&mut trio, late), [4, 8], "log start offset {start}");
+    }
+}
+
+#[test]
+fn a_follower_that_shuts_down_without_its_producers_copies_them_later() {
+    let (mut trio, late) = with_producers(12);
+    trio.lose(late, ApiKey::FetchSnapshot);
+    trio.start(late);
+    trio.pass(WAIT);
+    assert_eq!((trio.ends(late, "t"), trio.isr("t").contains(&late)), ([12; 4], false));
+    trio.stop(late);
+    trio.pass(WAIT);
+    trio.lose_nothing();
+    trio.start(late);
+    assert_eq!(retry_at(&mut trio, late), [4, 8]);
+}
+
+#[test]
+fn a_follower_stays_out_of_the_isr_until_its_disk_has_room_for_the_producers() {
+    for snapshot in [10, 8] {
+        let (mut trio, late) = with_producers(10);
+        trio.hold(late, move |op| is_snapshot(op, snapshot));
+        trio.start(late);
+        trio.pass(WAIT);
+        trio.fill_disk(late);
+        trio.let_go(late);
+        trio.pass(WAIT);
+        assert!(!trio.isr("t").contains(&late));
+        trio.make_room(late);
+        assert_eq!(retry_at(&mut trio, late), [4, 8]);
+    }
+}
+
+#[test]
+fn a_corrupt_producer_snapshot_is_fetched_again() {
+    passes!("a fetched producer snapshot is corrupt");
+    let (mut trio, late) = with_producers(12);
+    trio.tamper(late, Some(|response| snapshots(response).for_each(|it| flip(&mut it.unaligned_records))));
+    trio.start(late);
+    trio.pass(WAIT);
+    assert!(!trio.isr("t").contains(&late));
+    trio.tamper(late, None);
+    assert_eq!(retry_at(&mut trio, late), [4, 8]);
+}
+
+#[test]
+fn a_follower_warns_and_continues_if_the_producer_state_is_too_large() {
+    let (mut trio, late) = with_producers(8);
+    trio.tamper(late, Some(|response| snapshots(response).for_each(|it| it.error_code = E::MESSAGE_TOO_LARGE)));
+    trio.start(late);
+    assert_eq!(retry_at(&mut trio, late), [12, 8]);
+    assert!(trio.notes.iter().any(|(node, text)| *node == late && text.starts_with("t-0: replicating without the producer state")));
+}
+
+#[test]
+fn only_the_current_leader_serves_a_producer_snapshot_and_only_whole() {
+    let (mut trio, late) = with_producers(8);
+    let leader = trio.leader("t");
+    let follower = trio.followers("t").into_iter().find(|node| *node != late).expect("there are two");
+    let mut ask = |node, name: &str, epoch, position, max_bytes| {
+        let snapshot_id = SnapshotId { end_offset: Offset(8), epoch: LeaderEpoch(-1) };
+        let partition = PartitionSnapshot { current_leader_epoch: LeaderEpoch(epoch), snapshot_id, position, ..Default::default() };
+        let topics = vec![TopicSnapshot { name: name.to_owned(), partitions: vec![partition] }];
+        let request = FetchSnapshotRequest { max_bytes, topics, ..Default::default() };
+        answer!(FetchSnapshot, trio.ask(node, 1, request)).topics[0].partitions[0].error_code
+    };
+    assert_eq!(ask(leader, "t", -1, 0, 100), E::NONE);
+    assert_eq!(ask(leader, "t", -1, 0, 20), E::MESSAGE_TOO_LARGE);
+    assert_eq!(ask(leader, "t", -1, 1, 100), E::POSITION_OUT_OF_RANGE);
+    assert_eq!(ask(leader, "t", 99, 0, 100), E::UNKNOWN_LEADER_EPOCH);
+    assert_eq!(ask(leader, "other", -1, 0, 100), E::UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(ask(follower, "t", -1, 0, 100), E::NOT_LEADER_OR_FOLLOWER);
 }

@@ -33,6 +33,7 @@ async fn reference_is_current() {
 
 The Kafka APIs that klamm serves. A request for any other API, or on a listener that does not serve it, closes the connection.
 As in Kafka, ApiVersions also advertises Produce versions 0 to 2, which are not served: older librdkafka releases do not compress otherwise.
+Broker listeners also serve FetchSnapshot, for [producer snapshots](../PROTOCOL.md#producer-snapshots), but do not advertise it.
 See also [the protocol](../PROTOCOL.md) and the [differences from Kafka](../KAFKA-DIFFERENCES.md).
 
 {apis}

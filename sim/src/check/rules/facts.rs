@@ -8,6 +8,7 @@ use klamm_core::broker::View;
 use klamm_core::collections::SortedMap;
 use klamm_core::controller::Image;
 use klamm_core::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_core::partition::METADATA_TOPIC;
 use klamm_core::protocol::{ApiKey, Request, RequestHeader};
 use std::ops::Deref;
 use std::time::Duration;
@@ -60,7 +61,9 @@ impl Run {
     }
 
     pub(super) fn on_request(&mut self, header: &RequestHeader, request: &Request) {
-        self.snapshot_fetches += u64::from(header.api == ApiKey::FetchSnapshot);
+        if let Request::FetchSnapshot(fetch) = request {
+            self.snapshot_fetches += u64::from(fetch.topics.iter().any(|topic| topic.name == METADATA_TOPIC));
+        }
         if matches!(header.api, ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter) {
             self.voters_changed = self.now;
         } else if matches!(request, Request::AlterReplicaLogDirs(_)) {

@@ -446,7 +446,6 @@ impl Runner {
             side,
             may_lose_unsynced,
             is_unread: false,
-            restarts: Default::default(),
             trace: log.trace,
             virtual_ns,
             failover_ns: None,

@@ -356,9 +356,6 @@ impl Runner {
         self.recorder.keep(crate::report::Recording::keep_histories);
         let book = std::mem::take(&mut *self.book.borrow_mut());
         let side = std::mem::take(&mut *self.side.borrow_mut());
-        let restarts = self.mesh.oracle().restarts().iter();
-        let restarts =
-            restarts.filter_map(|(part, at)| Some((crate::workload::key_of(part)?, klamm_jepsen::history::Offset(at.0)))).collect();
         Outcome::of(Ending {
             seed: self.plan.seed,
             violations: self.violations,
@@ -366,7 +363,6 @@ impl Runner {
             side,
             may_lose_unsynced: self.plan.nodes > 1 || self.plan.nodes().any(|node| self.mesh.node(node).bites().has_lost()),
             is_unread: self.is_stranded,
-            restarts,
             trace: *self.mesh.trace(),
             virtual_ns: self.mesh.now(),
             failover_ns: self.failover_ns,

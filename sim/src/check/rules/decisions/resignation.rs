@@ -6,7 +6,7 @@ use klamm_core::broker::View;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, LeaderEpoch};
 use klamm_core::invariant::Verdict;
-use klamm_core::partition::Partition;
+use klamm_core::partition::{METADATA_TOPIC, Partition};
 use klamm_core::protocol::Request;
 use klamm_core::quorum::{Replica, Voters};
 use klamm_core::time::Instant;
@@ -69,7 +69,7 @@ impl Resignation {
 /// Who fetches the metadata log or a snapshot of it, and in which epoch.
 fn fetcher(request: &Request) -> Option<(Replica, LeaderEpoch)> {
     if let Request::FetchSnapshot(fetch) = request {
-        let partition = fetch.topics.first()?.partitions.first()?;
+        let partition = fetch.topics.first().filter(|topic| topic.name == METADATA_TOPIC)?.partitions.first()?;
         return Some(((fetch.replica_id, partition.replica_directory_id), partition.current_leader_epoch));
     }
     let Request::Fetch(fetch) = request else { return None };
