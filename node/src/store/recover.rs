@@ -512,6 +512,10 @@ impl Loader<'_> {
                 first
             }
         };
+        // The same holds for all that is replayed: a full disk may have kept a truncation from reaching the checkpoint.
+        if begin < until && !mutant!(EpochCacheNotCut) {
+            epochs.iter_mut().for_each(|epochs| epochs.cut_end(begin));
+        }
         let synced = self.bound().filter(|bound| bound.epoch.0 >= 0).map(|bound| (bound.end, bound.epoch));
         Ok((Replay { epochs: epochs.unwrap_or_default(), noted, synced, next: begin, snapshots, ..Replay::default() }, begin))
     }

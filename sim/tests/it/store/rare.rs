@@ -4,7 +4,7 @@ use super::pace::Slow;
 use bytes::Bytes;
 use klamm::fs::{File as _, Fs as _, Open};
 use klamm::store::{Identity, MetaProperties, Opened, Options, Outcome, Store, contract, format, open};
-use klamm_core::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_core::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_core::log::Recovered;
 use klamm_core::log::checkpoint::{self, STARTS_FILE};
 use klamm_core::log::clean::Terms;
@@ -208,6 +208,15 @@ fn no_producer_snapshot_is_saved_until_the_epochs_are_that_a_full_disk_refused()
     scene.done(epochs);
     scene.done(snapshot);
     assert!(scene.disk.durable_content(SNAPSHOT).is_some());
+}
+
+/// The checkpoint is from before a truncation to offset 10, because a full disk refused the newer one.
+#[test]
+fn replayed_batches_correct_an_outdated_epoch_checkpoint() {
+    let mut scene = Scene::new();
+    scene.done(save("t-0/leader-epoch-checkpoint", "0\n2\n7 0\n8 10\n"));
+    scene.overwrite(POINTS_FILE, checkpoint_at(40));
+    assert_eq!(scene.start().expect("the log is intact").epochs.entries(), [(LeaderEpoch(7), Offset(0))]);
 }
 
 #[test]
