@@ -107,6 +107,16 @@ fn partitions_with_records_move_to_the_end_and_only_changes_are_sent() {
 }
 
 #[test]
+fn a_partition_whose_read_fails_moves_to_the_end() {
+    let (mut sessions, mut rng) = (Sessions::new(1), rng::stream(7, "fetch sessions"));
+    let (context, entries) = sessions.open(&sender(false), request(0, 0, &[0, 1], &[]), arrival(Instant(0)), &mut rng).expect("a session");
+    let results = vec![PartitionData { error_code: ErrorCode::KAFKA_STORAGE_ERROR, ..Default::default() }, PartitionData::default()];
+    let id = sessions.answer(13, context, &entries, results).session_id;
+    let (_, entries) = sessions.open(&sender(false), request(id, 1, &[], &[]), arrival(Instant(0)), &mut rng).expect("a session");
+    assert_eq!(numbers(&entries), [1, 0]);
+}
+
+#[test]
 fn an_idle_partition_is_examined_again_when_it_changes_is_named_or_is_reviewed() {
     let (mut sessions, mut rng) = (Sessions::new(1), rng::stream(7, "fetch sessions"));
     let partition = |index| PartitionId { topic: TOPIC, index: PartitionIndex(index) };
