@@ -234,13 +234,14 @@ impl Target {
 
     /// All checks that need no records. Returns the replica and its log start offset.
     fn check<'a>(self, image: &Image, replicas: &'a ReplicaManager, submitted: &Submitted) -> Result<(&'a Partition, Offset), Refused> {
-        if !(-1..=1).contains(&self.acks) {
-            return Err(ErrorCode::INVALID_REQUIRED_ACKS.into());
-        }
         if let Some(denial) = denial(submitted) {
             return Err(denial.clone());
         }
-        let partition = self.replica(image, replicas)?;
+        let partition = match self.replica(image, replicas) {
+            Err(code @ (ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)) => Err(code),
+            _ if !(-1..=1).contains(&self.acks) => Err(ErrorCode::INVALID_REQUIRED_ACKS),
+            found => found,
+        }?;
         let candidate = submitted.as_ref().map_err(Refused::clone)?;
         let leader = match &partition.role {
             Role::Leader(leader) => leader,
