@@ -1,4 +1,5 @@
-//! A leader advances its log start offset only as far as a DeleteRecords request or the topic's retention allows.
+//! A leader advances its log start offset only as far as a DeleteRecords request or the topic's retention allows, and acknowledges such a
+//! request only when the new offset is durable.
 
 use super::Oracle;
 use super::compacted::Keys;
@@ -28,8 +29,18 @@ impl Oracle {
     }
 
     pub(super) fn on_records_deleted(&mut self, node: u32, view: View<'_>, response: &DeleteRecordsResponse) {
-        for (name, index) in response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it.partition_index))) {
+        for (name, result) in response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it))) {
+            let (index, low) = (result.partition_index, result.low_watermark);
             let replica = view.partitions().find(|it| *it.topic == **name && it.id.index == index);
+            // Another partition may have held up the response, and this one may have changed since.
+            let is_alone = response.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() == 1;
+            let durable = replica.filter(|_| is_alone).and_then(|it| self.stores.durable_start(node, it.dir, &it.folder()));
+            if let Some(durable) = durable.filter(|durable| *durable < low) {
+                self.judge(
+                    node,
+                    Err(format!("{name}-{index}: DeleteRecords was acknowledged up to {low}, but the checkpoint has {durable}")),
+                );
+            }
             if let Some(below) = self.seen(node).deletions.get_mut(&(name.clone(), index)).filter(|below| **below == UNTIL_ANSWERED) {
                 *below = replica.and_then(|it| view.log(it)).map_or(Offset::ZERO, |log| log.end());
             }

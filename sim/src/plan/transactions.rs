@@ -26,6 +26,8 @@ pub(crate) struct TransactionKnobs {
     pub(crate) id_expiration_ms: u64,
     /// Whether the brokers recompress the batches.
     pub(crate) is_recompressed: bool,
+    /// Whether an operator sets `transaction.version` to 0, which an upgraded cluster has.
+    pub(crate) is_downgraded: bool,
 }
 
 impl Plan {
@@ -39,6 +41,7 @@ impl Plan {
             has_rivals: rng.random(),
             id_expiration_ms: *pick(rng, &[2_000, 604_800_000, 604_800_000]),
             is_recompressed: rng.random_ratio(1, 3),
+            is_downgraded: rng.random_ratio(1, 4),
         })
     }
 

@@ -369,7 +369,7 @@ impl ReaderActor {
         }
         if answer.error_code == ErrorCode::NONE {
             let (high, start) = (answer.high_watermark.0, answer.log_start_offset.0);
-            // A deletion is not durable when it is answered, as in Kafka: after a crash a log may begin earlier again.
+            // Retention takes effect before it is durable, and a new leader may not have seen a deletion: a log may begin earlier again.
             // A follower may have given up its copy, and fill it anew.
             let is_behind = self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
             let is_sent_on = answer.preferred_read_replica.0 >= 0;

@@ -28,6 +28,8 @@ pub(super) struct Fencing {
     answered: Vec<(Received, ApiKey, Vec<Outcome>)>,
     /// The producers whose own `InitProducerId` has made their id's last change. They may repeat it (KIP-360).
     bumped: SortedMap<String, Producer>,
+    /// The producer of each id's last appended state.
+    appended: SortedMap<String, Producer>,
 }
 
 impl Fencing {
@@ -46,15 +48,18 @@ impl Fencing {
     /// As in Kafka, the log does not say who has bumped an epoch.
     pub(super) fn on_load(&mut self) {
         self.bumped.clear();
+        self.appended.clear();
     }
 
     /// The coordinator appends a state. `is_overdue` says whether the transaction may have timed out.
     pub(super) fn on_append(&mut self, id: &str, state: &State, is_overdue: bool) -> Verdict {
+        // A producer that is not fenced by its timeout could go on, and commit the rest of its transaction.
+        let is_timeout = self.appended.insert(id.to_owned(), state.producer()) != Some(state.producer()) && is_overdue;
         match state.status {
             Status::Complete { .. } => return Ok(()),
             Status::Empty | Status::Ongoing | Status::Prepare { .. } | Status::Dead => self.bumped.remove(id),
         };
-        if matches!(state.status, Status::Ongoing | Status::Dead) || (is_overdue && state.decision() == Some(false)) {
+        if matches!(state.status, Status::Ongoing | Status::Dead) || (is_timeout && state.decision() == Some(false)) {
             return Ok(());
         }
         let requests = self.pending.values().map(|received| &received.operation).chain(&self.abandoned);

@@ -14,12 +14,13 @@ mod tests;
 
 use super::Oracle;
 use crate::world::disk::Disk;
-use crate::world::disk::watch::Watched;
+use crate::world::disk::watch::{Image, Watched};
 use directory::{Directory, Findings, Issued};
 use klamm_core::broker::RecoveredNode;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{DirId, LogId, Offset, Ticket};
 use klamm_core::invariant::Verdict;
+use klamm_core::log::checkpoint::{self, STARTS_FILE};
 use klamm_core::store::op::{Outcome, StoreOp};
 use std::sync::Arc;
 
@@ -81,6 +82,13 @@ impl Stores {
         let Some(store) = self.nodes.get_mut(&node) else { return };
         let Some((id, issued)) = store.pending.remove(&ticket) else { return };
         store.dirs[&id].with(|dir, image| dir.on_completed(image, issued, outcome, store.clock));
+    }
+
+    /// The log start offset that a power loss would leave in the checkpoint, unless the store is not checked.
+    pub(super) fn durable_start(&self, node: u32, dir: DirId, folder: &str) -> Option<Offset> {
+        let saved = |image: Image<'_>| checkpoint::decode(&String::from_utf8_lossy(image.durable_file(STARTS_FILE)?.synced_bytes()));
+        let starts = self.nodes.get(&node)?.dirs.get(&dir)?.with(|_, image| saved(image));
+        Some(starts.and_then(|starts| starts.get(folder).copied()).unwrap_or_default())
     }
 
     /// A log that ends at `end` is about to be replaced by its copy in another directory.

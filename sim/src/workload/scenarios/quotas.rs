@@ -1,4 +1,4 @@
-//! Byte rate quotas also hold for a client that opens a new connection for each request.
+//! Byte rate quotas also hold for a client that opens a new connection for each request, and a throttled connection is served again.
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, batch, require, require_ok};
@@ -24,10 +24,11 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let leader = cluster.create_topic(PARTITION.0, 1, &[("compression.type", "producer")]).await?;
 
     let since = cluster.now();
-    for _ in 0..2 {
-        cluster.fork().produce(leader, PARTITION, -1, &record).await?;
-    }
+    cluster.fork().produce(leader, PARTITION, -1, &record).await?;
+    let throttled = cluster.fork();
+    throttled.produce(leader, PARTITION, -1, &record).await?;
     cluster.took("a write over the quota", since, Duration::from_secs(1), super::TIMEOUT)?;
+    throttled.leader(leader, PARTITION).await?;
     for expected in [(true, false), (false, true)] {
         let response = cluster.fork().call(leader, Script::fetch_request(PARTITION, Offset::ZERO)).await?;
         let mut records = response.responses.iter().flat_map(|topic| &topic.partitions).filter_map(|it| it.records.as_ref());

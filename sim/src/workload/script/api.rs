@@ -91,5 +91,6 @@ apis! {
     Produce v 11: produce::{ProduceRequest, ProduceResponse};
     SyncGroup v 5: sync_group::{SyncGroupRequest, SyncGroupResponse};
     TxnOffsetCommit v 3: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+    UpdateFeatures v 1: update_features::{UpdateFeaturesRequest, UpdateFeaturesResponse};
     Vote v 2: vote::{VoteRequest, VoteResponse};
 }

@@ -10,6 +10,7 @@
 
 mod abandoner;
 mod aborter;
+mod downgrade;
 mod duplicates;
 mod ledger;
 mod readers;
@@ -101,7 +102,11 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
     let watcher = settings(1).map(|setting| setting.spawn("offset watcher", 0, at, readers::watch_offsets));
     let aborter = settings(1).map(|setting| aborter::client(setting, plan));
     let abandoner = settings(1).map(|setting| abandoner::client(setting, plan));
-    (FIRST..).map(ClientId).zip(readers.chain(writers).chain(processors).chain(watcher).chain(aborter).chain(abandoner)).collect()
+    let operator = settings(1).filter(|setting| setting.knobs.is_downgraded).map(|setting| downgrade::client(setting, plan));
+    (FIRST..)
+        .map(ClientId)
+        .zip(readers.chain(writers).chain(processors).chain(watcher).chain(aborter).chain(abandoner).chain(operator))
+        .collect()
 }
 
 /// The reader that waits until everything that must be visible is.
