@@ -3,7 +3,7 @@
 use super::Oracle;
 use super::features::Features;
 use super::rules::{Rules, Run};
-use crate::plan::current::Plan;
+use crate::plan::current::{Fault, Plan, Spoilt};
 use crate::workload::operation::Operations;
 use crate::world::health::Health;
 use klamm_core::id::Offset;
@@ -13,6 +13,7 @@ impl Oracle {
     /// Switches the rules on.
     pub(crate) fn follow(&mut self, plan: &Plan, operations: Operations) {
         self.rules = Some(Box::new(Rules::new(Run::new(plan, operations))));
+        self.keeps_producers = !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Spoil { what: Spoilt::Producers, .. }));
     }
 
     /// The run's clock has reached `now`, in ns.

@@ -19,6 +19,7 @@ mod following;
 mod markers;
 mod min_isr;
 mod producer_ids;
+mod producers;
 mod quorum;
 mod quotas;
 mod replica;
@@ -145,6 +146,8 @@ pub struct Oracle {
     /// What was durable of the metadata log on disks that are lost.
     lost_disks: SortedMap<Voter, Offset>,
     producer_ids: producer_ids::ProducerIds,
+    /// No fault destroys producer snapshots, which are the only record of the producers of deleted batches.
+    keeps_producers: bool,
     access: access::Access,
     stores: store::Stores,
     coordinators: Option<Box<coordinators::Coordinators>>,
@@ -178,6 +181,7 @@ impl Oracle {
             voter_epochs: Rising::new("the voter's epoch"),
             lost_disks: SortedMap::new(),
             producer_ids: producer_ids::ProducerIds::new(),
+            keeps_producers: false,
             access: access::Access::default(),
             stores: store::Stores::default(),
             coordinators: None,
@@ -586,6 +590,9 @@ impl Oracle {
             match leader.isr() {
                 None => self.see_quorum_high(node, leader, known, high > high_before)?,
                 Some(isr) => {
+                    if self.nodes[&node].led.get(&id).is_none_or(|led| led.epoch != leader.epoch) {
+                        self.see_producers(partition, log, view.wall())?;
+                    }
                     self.see_leader(node, partition, leader, isr)?;
                     self.see_min_isr(node, view, partition, isr, high > high_before)?;
                 }

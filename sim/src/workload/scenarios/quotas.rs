@@ -28,7 +28,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let throttled = cluster.fork();
     throttled.produce(leader, PARTITION, -1, &record).await?;
     cluster.took("a write over the quota", since, Duration::from_secs(1), super::TIMEOUT)?;
-    throttled.leader(leader, PARTITION).await?;
+    throttled.produce(leader, PARTITION, -1, &batch(cluster.wall(), 1).finish(Identity::NONE)).await?;
     for expected in [(true, false), (false, true)] {
         let response = cluster.fork().call(leader, Script::fetch_request(PARTITION, Offset::ZERO)).await?;
         let mut records = response.responses.iter().flat_map(|topic| &topic.partitions).filter_map(|it| it.records.as_ref());

@@ -180,7 +180,9 @@ impl Model {
         if claimed.is_none_or(|it| it == producer.1) {
             producer.1.0 += 1;
         } else {
-            check(claimed == transaction.previous_epoch, ErrorCode::PRODUCER_FENCED)?;
+            // The previous epoch is not in the coordinator's log.
+            let is_forgotten = call.after_reload && !actual.error_code.is_none();
+            check(claimed == transaction.previous_epoch && !is_forgotten, ErrorCode::PRODUCER_FENCED)?;
         }
         *transaction = Transaction { producer, previous_epoch: claimed, timeout_ms, started: Some(Timestamp::NONE), ..Default::default() };
         Ok(producer)
