@@ -11,7 +11,7 @@ use crate::workload::task::TaskClient;
 use crate::world::actor::ClientId;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
-use klamm_core::partition::{Loss, PartitionId, Role};
+use klamm_core::partition::{Loss, Partition, PartitionId, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -22,6 +22,8 @@ const HEALED_AFTER: u64 = 6 * SECOND;
 const CALM: u64 = 2 * SECOND;
 /// How long replicas are rebuilt under full load, before producers slow down.
 const FULL_SPEED: u64 = 10 * SECOND;
+/// When an operator restores a corrupt replica that is online, but that no other can replace.
+const OPERATOR_AFTER: u64 = 20 * SECOND;
 /// The client that requests unclean elections of partitions with records.
 const OPERATOR: ClientId = ClientId(461);
 /// The clients that request them of empty partitions, one after the other.
@@ -144,7 +146,8 @@ impl<T: Tier> Phases<'_, T> {
             until += POLL;
             self.tier.run_until(until).await.then_some(())?;
             for node in &brokers {
-                if self.tier.inspect(*node, restore_last_copies).await == Some(true) {
+                let restore = if until > began + OPERATOR_AFTER { restore_all_last_copies } else { restore_offline_last_copies };
+                if self.tier.inspect(*node, restore).await == Some(true) {
                     self.tier.log_action(*node, "restored the corrupt files of partitions that have no other replica");
                     self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
                 }
@@ -185,11 +188,23 @@ struct Elections {
     count: u32,
 }
 
-/// With `min.insync.replicas=1`, a corrupt replica can become the last one. If it does not open, the operator restores its segments from a backup.
-/// Returns whether that happened, so that the node needs a restart.
-fn restore_last_copies(_: &mut Oracle, view: View<'_>, disks: &[Disk]) -> bool {
+fn restore_offline_last_copies(_: &mut Oracle, view: View<'_>, disks: &[Disk]) -> bool {
+    restore_last_copies(view, disks, is_offline)
+}
+
+fn restore_all_last_copies(_: &mut Oracle, view: View<'_>, disks: &[Disk]) -> bool {
+    restore_last_copies(view, disks, |partition| is_offline(partition) || partition.holds_damage())
+}
+
+fn is_offline(partition: &Partition) -> bool {
+    matches!(partition.role, Role::Offline { loss: Loss::Log, .. })
+}
+
+/// With `min.insync.replicas=1`, a corrupt replica can become the last one. If it does not open, or no follower gets past the corrupt batch, the
+/// operator restores its segments from a backup. Returns whether that happened, so that the node needs a restart.
+fn restore_last_copies(view: View<'_>, disks: &[Disk], is_stuck: fn(&Partition) -> bool) -> bool {
     injection::delete_corrupt_files(&disks[0]);
     let is_last = |id| view.image().partition(id).is_some_and(|decided| decided.isr == [view.id()] && decided.elr.is_empty());
-    let stuck = view.partitions().filter(|it| matches!(it.role, Role::Offline { loss: Loss::Log, .. }) && is_last(it.id));
+    let stuck = view.partitions().filter(|it| is_stuck(it) && is_last(it.id));
     stuck.filter(|partition| disks[0].restore(&(partition.folder() + "/"))).count() > 0
 }
