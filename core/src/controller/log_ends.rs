@@ -1,10 +1,11 @@
 //! Elects the replica with the longest log when none is known to have all committed records (KIP-966, docs/adr/0019).
 //!
 //! A replica that restarts uncleanly moves from the ISR or ELR to the last known ELR. If one of its members has lost nothing, the longest log has
-//! every committed record. So the election waits until all of them have reported where their logs end.
+//! every committed record. So the election waits until all of them have reported where their logs end. It can do without one whose log is
+//! unreadable, if `min.insync.replicas` others have reported.
 
 use super::draft::Draft;
-use super::image::Image;
+use super::image::{Image, Partition};
 use super::plan::{Plan, Planner};
 use crate::collections::SortedMap;
 use crate::id::{BrokerId, LeaderEpoch, Offset, Uuid};
@@ -21,6 +22,7 @@ pub(crate) struct LogEnd {
     pub(crate) leader_epoch: LeaderEpoch,
     /// The epoch of the last record, or -1.
     pub(crate) last_epoch: LeaderEpoch,
+    /// `Offset::UNKNOWN` if the log is offline.
     pub(crate) offset: Offset,
 }
 
@@ -45,14 +47,25 @@ impl LogEnds {
         self.0.extend(reports.iter().filter(|end| end.is_current(image)).map(|end| ((end.partition, end.broker), *end)));
         let (mut draft, mut elected) = (Draft::new(planner), Vec::new());
         for id in reports.iter().map(|end| end.partition) {
-            let Some(state) = draft.partition(id).filter(|state| state.isr.is_empty() && state.elr.is_empty()) else { continue };
-            let has_reported = |member: &BrokerId| self.candidates(image, id).any(|end| end.broker == *member);
-            let mut registered = state.last_known_elr.iter().filter(|member| image.brokers().contains_key(*member));
-            if !state.last_known_elr.is_empty() && registered.all(has_reported) {
+            let min_isr = draft.min_isr(id.topic);
+            if draft.partition(id).is_some_and(|state| self.are_complete(image, id, state, min_isr)) {
                 elected.extend(self.elect_longest(&mut draft, id));
             }
         }
         Plan { records: draft.finish(), response: elected }
+    }
+
+    /// Whether no replica is eligible, and the reports suffice to choose one.
+    fn are_complete(&self, image: &Image, id: PartitionId, state: &Partition, min_isr: usize) -> bool {
+        let has_reported = |member: &BrokerId| self.candidates(image, id).any(|end| end.broker == *member);
+        let (reported, missing): (Vec<BrokerId>, Vec<BrokerId>) = state.last_known_elr.iter().copied().partition(has_reported);
+        let can_be_spared = |member: &BrokerId| {
+            // An operator has given up a broker that is not registered.
+            let Some(broker) = image.brokers().get(member) else { return true };
+            let is_offline = self.0.get(&(id, *member)).is_some_and(|end| end.is_current(image) && end.offset == Offset::UNKNOWN);
+            is_offline && broker.is_active() && reported.len() >= state.min_isr(min_isr)
+        };
+        state.isr.is_empty() && state.elr.is_empty() && !reported.is_empty() && missing.iter().all(can_be_spared)
     }
 
     /// Plans an unclean election of the longest log that has been reported, if there is one.
@@ -74,6 +87,7 @@ impl LogEnds {
                 .iter()
                 .filter(move |broker| image.brokers().get(*broker).is_some_and(|it| it.may_lead(state.directory(**broker))))
         });
-        live.filter_map(move |broker| self.0.get(&(id, *broker)).copied()).filter(move |end| end.is_current(image))
+        live.filter_map(move |broker| self.0.get(&(id, *broker)).copied())
+            .filter(move |end| end.is_current(image) && end.offset != Offset::UNKNOWN)
     }
 }

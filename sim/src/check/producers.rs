@@ -4,8 +4,10 @@ use super::Oracle;
 use klamm_core::collections::SortedMap;
 use klamm_core::invariant::Verdict;
 use klamm_core::log::Log;
+use klamm_core::log::producers::Producer;
 use klamm_core::partition::{Owner, Partition};
 use klamm_core::time::Timestamp;
+use klamm_core::wire::batch::BatchHeader;
 
 /// Half of `producer.id.expiration.ms`, which leaves room for any difference between the nodes' clocks.
 const RECENT_MS: i64 = 12 * 3_600_000;
@@ -23,9 +25,13 @@ impl Oracle {
             kept.for_each(|batch| _ = last.remove(&batch.header().producer_id));
         }
         let mut recent = last.values().filter(|it| !it.is_control() && wall.0 - it.max_timestamp.0 < RECENT_MS);
-        recent.find(|it| log.producers().get(it.producer_id).is_none()).map_or(Ok(()), |it| {
+        let is_known = |batch: &BatchHeader| {
+            let has_batch = |producer: &Producer| producer.batches.back().is_some_and(|last| last.last_offset >= batch.last_offset());
+            log.producers().get(batch.producer_id).is_some_and(|producer| has_batch(producer) || producer.epoch > batch.producer_epoch)
+        };
+        recent.find(|it| !is_known(it)).map_or(Ok(()), |it| {
             Err(format!(
-                "the new leader has no state of producer {}, whose batch at offset {} was deleted",
+                "the new leader does not know the last batch of producer {}, which was deleted at offset {}",
                 it.producer_id.0, it.base_offset
             ))
         })

@@ -4,7 +4,7 @@
 //! that seed alone, and no plan comes about that the atlas does not allow.
 
 use super::current::{Fault, FileKind, Plan};
-use super::{MS, SECOND};
+use super::{MS, SECOND, triggered_crash};
 use clap::ValueEnum;
 use klamm_core::config::Durability;
 
@@ -59,6 +59,10 @@ pub(crate) enum Profile {
     CatchUps,
     /// Writes that time out because a silent follower stays in the ISR.
     Timeouts,
+    /// Reassignments while records are deleted.
+    Deletions,
+    /// A crash of all nodes with unflushed records, of which one loses power.
+    Outages,
 }
 
 impl Profile {
@@ -68,7 +72,7 @@ impl Profile {
         if self == Self::General {
             return number;
         }
-        let block = if matches!(self, Self::Copies | Self::CatchUps) { OF_COMBINED } else { OF };
+        let block = if matches!(self, Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages) { OF_COMBINED } else { OF };
         let first = number.saturating_mul(block);
         let of_all = (first..first.saturating_add(block)).rev();
         of_all.max_by_key(|seed| self.weight(&Plan::general(*seed).on(nodes))).expect("there are some")
@@ -83,9 +87,12 @@ impl Profile {
             Self::Groups => plan.groups.iter().map(|group| group.members as usize).sum(),
             Self::Consumers => plan.groups.iter().filter(|group| group.consumer.is_some()).map(|group| group.members as usize - 1).sum(),
             // Heavy traffic makes these runs very slow.
-            Self::Copies | Self::CatchUps if !plan.is_light => return 0,
+            Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages if !plan.is_light => return 0,
             Self::Copies => moves_during_cleanup(plan),
             Self::CatchUps => interrupted_catch_ups(plan),
+            Self::Deletions => moves_during_deletion(plan),
+            Self::Outages if plan.durability != Durability::PageCache || !triggered_crash::loses_power_after_kills(&plan.faults) => 0,
+            Self::Outages => doubled_by(&[plan.controllers == 0, plan.segment_bytes > 4_000]),
             Self::Timeouts if plan.session_ms.min(plan.lag_ms) < 9_000 || plan.security().is_some() => return 0,
             Self::Timeouts => doubled_by(&[plan.is_light, plan.quorum.is_none()]),
             Self::FullDisks => faults * usize::from(plan.recall > 0) + 8 * starts_without_epochs(plan),
@@ -147,7 +154,7 @@ impl Profile {
             Self::Directories => matches!(fault, F::BreakDisk { .. } | F::LoseSecondDisk { .. }),
             Self::Returns => matches!(fault, F::BreakDisk { .. }),
             Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. } | F::NoSpaceFor { .. }),
-            Self::Consumers | Self::Copies | Self::CatchUps | Self::Timeouts => false,
+            Self::Consumers | Self::Copies | Self::CatchUps | Self::Timeouts | Self::Deletions | Self::Outages => false,
             Self::Rot => matches!(fault, F::Rot { misreads: 0, .. }),
             Self::PageCache => matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. }),
             Self::Spoilt => matches!(fault, F::Spoil { .. }),
@@ -184,6 +191,11 @@ fn moves_during_cleanup(plan: &Plan) -> usize {
     let has_retention = plan.trim.is_some_and(|trim| trim.retention.is_some());
     let (is_slow, has_transactions) = (plan.throttle.is_some(), plan.transactions().is_some());
     doubled_by(&[every <= SECOND, is_slow, has_retention, has_transactions, knobs.segment_bytes <= 1_000, knobs.backoff_ms <= 500])
+}
+
+fn moves_during_deletion(plan: &Plan) -> usize {
+    let Some((trim, every)) = plan.trim.zip(plan.reassign) else { return 0 };
+    doubled_by(&[trim.every.is_some(), trim.retention.is_some(), every <= 2 * SECOND, plan.controllers == 0, plan.segment_bytes <= 4_000])
 }
 
 /// Counts the restarts that closely follow a loss of replicas.

@@ -39,12 +39,15 @@ pub(super) fn losing_one(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u
     faults
 }
 
+pub(super) fn loses_power_after_kills(faults: &[(u64, Fault)]) -> bool {
+    faults.windows(2).any(|pair| pair[1].1.takes_power() && pair[0].0 + 1 == pair[1].0)
+}
+
 /// In three of four of the other runs in which enough are in sync without it, the machine loses its power as its broker is about to be in sync again.
 /// Else the broker would be eligible, and leave the ELR by its next registration: then the question is void whatever it names.
 pub(super) fn as_it_joins(faults: &mut [(u64, Fault)], topics: &[TopicKnobs], rng: &mut Rng) {
     let is_spared = |topic: &TopicKnobs| i32::from(topic.replication) > i32::from(topic.min_isr);
-    let follows_kills = faults.windows(2).any(|pair| pair[1].1.takes_power() && pair[0].0 + 1 == pair[1].0);
-    if follows_kills || !topics.iter().any(is_spared) || rng.random_ratio(1, 4) {
+    if loses_power_after_kills(faults) || !topics.iter().any(is_spared) || rng.random_ratio(1, 4) {
         return;
     }
     for (_, fault) in faults {

@@ -46,7 +46,7 @@ impl QuorumController {
         for LogEnd { partition, broker, offset, .. } in elected {
             probe!("the replica with the longest log is elected");
             let topic = metadata.planned().topic_by_id(partition.topic).map_or("", |topic| &topic.name);
-            let why = "all eligible replicas have restarted uncleanly";
+            let why = "no replica is in the ISR or ELR";
             cx.warn(format!(
                 "{topic}-{}: {why}; electing broker {broker}, which has the longest log (end offset {offset})",
                 partition.index

@@ -7,8 +7,8 @@ use crate::broker::io::Lane;
 use crate::broker::log_ends::{self, REPORTS_MAX};
 use crate::broker::replica::ReplicaManager;
 use crate::controller::{Image, LogEnd};
-use crate::id::LeaderEpoch;
-use crate::partition::Partition;
+use crate::id::{LeaderEpoch, Offset};
+use crate::partition::{Loss, Partition, Role};
 use std::time::Duration;
 
 /// Metadata changes within this time share one report.
@@ -34,14 +34,18 @@ impl Lifecycle {
             return;
         }
         let report = |partition: &&Partition| {
-            let follower = partition.follower().filter(|follower| follower.leader.is_none())?;
+            let (last_epoch, offset) = match &partition.role {
+                Role::Follower(follower) => (follower.log.epochs().latest(), follower.log.end()),
+                Role::Offline { loss: Loss::Log | Loss::Directory, .. } => (None, Offset::UNKNOWN),
+                Role::Opening | Role::Leader(_) | Role::Offline { .. } => return None,
+            };
             Some(LogEnd {
                 partition: partition.id,
                 broker: cx.me(),
                 incarnation: cx.status().incarnation(),
-                leader_epoch: follower.epoch,
-                last_epoch: follower.log.epochs().latest().unwrap_or(LeaderEpoch(-1)),
-                offset: follower.log.end(),
+                leader_epoch: image.partition(partition.id)?.leader_epoch,
+                last_epoch: last_epoch.unwrap_or(LeaderEpoch(-1)),
+                offset,
             })
         };
         for reports in local.iter().filter_map(report).collect::<Vec<_>>().chunks(REPORTS_MAX) {

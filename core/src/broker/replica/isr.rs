@@ -150,7 +150,7 @@ impl ReplicaManager {
         let before = isr.confirmed().clone();
         isr.decided(&state.replicas, &state.isr, state.partition_epoch, cx.now());
         isr.set_placed(is_assigned_to_dir(state, cx.me()));
-        isr.set_has_elr(!state.elr.is_empty());
+        isr.set_has_elr(!state.elr.is_empty() || !state.last_known_elr.is_empty());
         self.confirm_isr(image, id);
         self.on_isr_changed(cx, id, &before);
     }

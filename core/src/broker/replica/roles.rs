@@ -51,7 +51,7 @@ impl ReplicaManager {
         };
         isr.set_min(min_isr(&partition.config));
         isr.set_placed(is_assigned_to_dir(state, cx.me()));
-        isr.set_has_elr(!state.elr.is_empty());
+        isr.set_has_elr(!state.elr.is_empty() || !state.last_known_elr.is_empty());
         let (has_proposal, end) = (isr.proposed().is_some(), log.end());
         partition.role = Role::Leader(Box::new(Leader::new(state.leader_epoch, log, partition.high, Commit::Isr(isr))));
         self.table.record_election(id);

@@ -86,3 +86,20 @@ fn an_operator_can_stop_waiting_for_a_replica() {
         assert_eq!(c.state(t).0, Some(2));
     }
 }
+
+#[test]
+fn an_offline_log_is_not_awaited_if_enough_others_have_reported() {
+    let (mut c, t, mut ends) = after_a_crash();
+    assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 5), (2, -1, -1), (3, -1, -1)]), [None; 3]);
+    assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 9)]), [Some(2)]);
+}
+
+#[test]
+fn unregistering_the_only_eligible_replica_elects_no_other() {
+    let (mut c, mut ends) = (Cluster::empty(), LogEnds::default());
+    (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
+    let t = c.topic("t", &[1, 2], &[]);
+    c.isr(t, &[1]);
+    c.bench.run(|planner| planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(1) }));
+    assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 1)]), [None]);
+}
