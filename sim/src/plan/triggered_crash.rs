@@ -32,7 +32,7 @@ pub(super) fn with(mut faults: Vec<(u64, Fault)>, durability: Durability, rng: &
 /// these runs all processes are killed just before.
 pub(super) fn losing_one(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
     faults.retain(|(_, fault)| !fault.takes_a_disk() && !matches!(fault, Fault::FailReads(_)));
-    let (at, after, down) = (rng.random_range(4 * SECOND..LOAD - 2 * SECOND), rng.random_range(0..200), rng.random_range(MS..SECOND));
+    let (at, after, down) = (rng.random_range(4 * SECOND..LOAD - 2 * SECOND), rng.random_range(0..200), rng.random_range(MS..2 * SECOND));
     faults.push((at, Fault::PowerLoss { after, down }));
     faults.extend(rng.random_bool(0.5).then_some((at - 1, Fault::KillMany { all: true, power: false, down: SECOND })));
     faults.shared_sort();

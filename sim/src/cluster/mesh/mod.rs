@@ -303,6 +303,11 @@ impl Mesh {
     pub fn crash(&mut self, id: u32, power: bool) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         if host.node.is_down() {
+            // The page cache has outlived the process.
+            if power {
+                host.node.crash(true);
+                self.oracle.without_power(id);
+            }
             return;
         }
         host.death = None;
