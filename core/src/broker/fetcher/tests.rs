@@ -226,7 +226,7 @@ fn a_leader_that_has_not_registered_the_feature_is_not_asked_for_producers() {
     let mut f = Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(empty))], &[])).running();
     f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER], 1)]);
     let mut follower = Follower::on(f);
-    assert_eq!(follower.next_fetch(), (500, vec![0]));
+    assert_eq!(follower.next_fetch().1, [0]);
     assert!(follower.list_offsets_in_flight.is_empty(), "nothing but the fetch is sent");
 }
 

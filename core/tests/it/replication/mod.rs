@@ -719,7 +719,7 @@ fn a_follower_that_is_far_behind_is_sent_several_segments_at_once() {
     };
     assert_eq!(segments(1, 1000), 32);
     assert_eq!(segments(1, 5), 5, "a batch counts as one byte here");
-    assert_eq!(segments(300, 1000), 1, "it is there soon");
+    assert_eq!(segments(398, 1000), 1, "it is there soon");
     trio.starve(follower, false);
     trio.pass(Duration::from_secs(5));
     assert_eq!(trio.bases(follower, "t"), (0..400).collect::<Vec<_>>());

@@ -14,8 +14,10 @@ use crate::log::Recovered;
 use crate::log::checkpoint::STARTS_FILE;
 use crate::log::segments::Segment;
 use crate::partition::Loss;
+use crate::protocol::Request;
 use crate::store::StoreFault;
 use crate::store::op::{StoreOp, Stored};
+use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse};
 
 /// The state of `t-0`, after checking the invariants.
 fn state(f: &Fixture) -> LogState {
@@ -117,13 +119,19 @@ fn a_log_that_is_corrupt_at_startup_is_offline_and_keeps_its_files() {
 }
 
 #[test]
-fn a_written_off_log_is_replaced_only_once_another_replica_leads() {
+fn a_written_off_log_is_replaced_only_once_another_leader_has_answered() {
     let mut f = Fixture::hosting(&[ME, PEER], &[ME, PEER]);
     f.replicas.on_read_fault(&mut f.cx, &f.image, T0, &corrupt_at(0));
     assert_eq!(state(&f), LogState::Online);
     f.replicas.on_written_off(&mut f.cx, &f.image, T0);
     assert_eq!(state(&f), LogState::Offline(Loss::Given));
     f.apply([partition(T0, &[ME, PEER], &[PEER], 1)]);
+    assert_eq!(state(&f), LogState::Offline(Loss::Given));
+    let (probe, _) = f.calls().into_iter().rfind(|(_, request)| matches!(request, Request::ListOffsets(_))).expect("the leader is asked");
+    let partitions = vec![ListOffsetsPartitionResponse { offset: Offset(0), ..Default::default() }];
+    let response =
+        ListOffsetsResponse { topics: vec![ListOffsetsTopicResponse { name: "t".to_owned(), partitions }], ..Default::default() };
+    f.replicas.on_response(&mut f.cx, &f.image, probe, Ok(response.into()));
     assert_eq!(state(&f), LogState::Replacing { leader: None, awaits_checkpoint: None });
     f.complete(|op| matches!(op, StoreOp::Restart { at: Offset(0), .. }), reopened(Recovered::empty()));
     assert_eq!(f.replicas.follower(T0).unwrap().leader, Some(PEER));
