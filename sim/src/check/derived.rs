@@ -65,7 +65,8 @@ pub(crate) fn check_recovered(recovered: &Recovered, batches: &[&Batch]) -> Verd
 /// A transaction may have begun with a batch that is gone, so it may start earlier than a replay finds.
 fn wrong_transactions(recovered: &Recovered, batches: &[&Batch]) -> Option<String> {
     let (from, mut replayed) = (recovered.start.max(recovered.cleaned), Producers::default());
-    let is_replayed = |header: &BatchHeader| header.is_transactional() && header.base_offset >= from;
+    // After a corrupt compaction checkpoint, `from` is below batches that compaction has emptied. Their transactions need not be listed.
+    let is_replayed = |header: &BatchHeader| header.is_transactional() && header.base_offset >= from && header.records > 0;
     batches.iter().filter(|batch| is_replayed(batch.header())).for_each(|batch| replayed.replay_batch(batch));
     let (found, expected) = (recovered.producers.transactions(), replayed.transactions());
     let is_wrong = |id: &_| match (found.first_offset(*id), expected.first_offset(*id)) {

@@ -35,6 +35,8 @@ struct Canary {
     slow: u32,
     /// Operations that were checked for steadiness during the outage.
     steady: u32,
+    /// The outage has left too few replicas for its last operation.
+    is_hopeless: bool,
 }
 
 /// A partition's last change, and when all its live replicas had applied it.
@@ -60,9 +62,8 @@ impl Rule for Progress {
     }
 
     fn is_pending(&self, facts: Facts<'_>) -> bool {
-        let is_done = |name| self.canaries.get(name).is_some_and(|canary| canary.steady >= SUCCESSES);
-        let is_hopeless = |operations: &[Operation]| operations.last().is_some_and(|operation| !is_possible(facts, operation));
-        facts.operations.lock().iter().any(|(name, operations)| !is_done(name) && !is_hopeless(operations))
+        let is_done = |name| self.canaries.get(name).is_some_and(|canary| canary.steady >= SUCCESSES || canary.is_hopeless);
+        facts.operations.lock().keys().any(|name| !is_done(name))
     }
 }
 
@@ -85,6 +86,7 @@ impl Progress {
         let clean_since = self.canaries.entry(name).or_default().clean_since;
         let is_steady = clean_since.is_some_and(|since| self.is_undisturbed(facts, operation, since));
         let (canary, took) = (self.canaries.get_mut(name).expect("it was just inserted"), Duration::from_nanos(ended - operation.started));
+        canary.is_hopeless = !is_possible(facts, operation);
         if is_steady {
             if let Some(why) = &operation.failure {
                 return Err(format!("failed without a cause: {why}"));
