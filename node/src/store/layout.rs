@@ -37,6 +37,12 @@ impl Boundary {
     }
 }
 
+/// Whether a layout file has an entry for the end of a segment of this size.
+pub(crate) fn ends_at(file: &[u8], bytes: u64) -> bool {
+    let last = file.chunks(ENTRY_BYTES).filter_map(|entry| Boundary::decode(Offset::ZERO, entry)).next_back();
+    last.is_some_and(|it| it.position == bytes && it.offset < it.before)
+}
+
 /// Entries that are to be written, in the order of their positions.
 #[derive(Debug, Default)]
 pub(crate) struct Entries(Vec<u8>);

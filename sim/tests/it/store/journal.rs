@@ -191,6 +191,22 @@ fn replay_rewrites_what_a_failed_sync_has_left_only_in_the_page_cache() {
 }
 
 #[test]
+fn a_corrupt_compaction_checkpoint_does_not_keep_a_sealed_segment_from_being_restored() {
+    for kept_batches in 0..2 {
+        let mut node = Node::new(1, 1);
+        (0..2).for_each(|_| node.commit(10));
+        node.crash(false);
+        node.disk.edit(&segment(0), |bytes| bytes.truncate(bytes.len() / 2 * kept_batches));
+        for name in ["t-0/00000000000000000002.log", "t-0/compaction-checkpoint"] {
+            node.slow.block_on(node.disk.open(name, Open::Empty)).expect("there is room");
+        }
+        node.assert_recovers();
+        let batch_bytes = contract::batch(0, 1, 1, 1000, 10).header().bytes as usize;
+        assert_eq!(node.disk.content(&segment(0)).map(|bytes| bytes.len()), Some(2 * batch_bytes));
+    }
+}
+
+#[test]
 fn a_repair_sees_the_records_that_only_the_journal_has() {
     let mut node = Node::new(1, 1);
     node.commit(10);
