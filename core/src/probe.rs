@@ -473,6 +473,18 @@ mutants! {
     PageCacheTrusted = "page-cache-trusted",
     /// A follower that restarts its log at the leader's log start offset does not copy the producer state, as in Kafka.
     RestartForgetsProducers = "restart-forgets-producers",
+    /// A broker does not report a stalled, slow or full log directory, and keeps its leaderships and its place in the ISRs, as in Kafka.
+    DemotionMissing = "demotion-missing",
+    /// The controller demotes a slow replica although the others are just as slow.
+    DemotionNeedless = "demotion-needless",
+    /// The controller demotes a replica although the ISR then falls below `min.insync.replicas`.
+    DemotionBelowMin = "demotion-below-min",
+    /// A follower's fetches wait for a stalled log directory, also for the partitions in its other directories.
+    FetcherAwaitsStall = "fetcher-awaits-stall",
+    /// A leader counts the records that it has not written yet towards the lag of its followers.
+    UnwrittenCountsAsLag = "unwritten-counts-as-lag",
+    /// A broker whose metadata log is stalled goes on acting as the leader of partitions that it has lost.
+    DemotedLeaderStays = "demoted-leader-stays",
 }
 
 #[cfg(feature = "sim")]

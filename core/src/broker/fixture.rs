@@ -199,6 +199,15 @@ impl Fixture {
         self.cx.set_clock(Now { at: self.cx.now().after(Duration::from_millis(ms)), wall: Timestamp(self.cx.wall().0 + ms.cast_signed()) });
     }
 
+    /// Lets time pass until the outstanding writes count as stalled.
+    pub(crate) fn stall(&mut self) {
+        for _ in 0..8 {
+            self.advance_ms(250);
+            let now = self.cx.now();
+            self.cx.disks_mut().check(now, Duration::from_secs(2), Duration::from_millis(200));
+        }
+    }
+
     /// `PEER` fetches `t-0` at `offset`.
     pub(crate) fn peer_fetches(&mut self, offset: i64) {
         self.replicas.on_follower_fetch(&mut self.cx, &self.image, T0, (PEER, BROKER_EPOCH), Offset::ZERO..Offset(offset));

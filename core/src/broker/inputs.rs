@@ -3,6 +3,7 @@
 use super::Broker;
 use super::api::connections::QueuedRequest;
 use super::context::{CallOutcome, Deadline, LOCAL, StoreOutcome};
+use super::dir_health::DirHealthMonitor;
 use super::io::{Fetched, Unreachable};
 use crate::id::{CallId, ConnId, CorrelationId, Ticket};
 use crate::protocol::RequestHeader;
@@ -25,6 +26,7 @@ pub(super) enum TimerOwner {
     Groups,
     Transactions,
     Markers,
+    DirHealth,
 }
 
 impl Broker {
@@ -80,6 +82,7 @@ impl Broker {
         consider(TimerOwner::Groups, self.groups.deadline());
         consider(TimerOwner::Transactions, self.transactions.deadline());
         consider(TimerOwner::Markers, self.markers.deadline());
+        consider(TimerOwner::DirHealth, DirHealthMonitor::deadline(&self.cx));
         next
     }
 
@@ -106,6 +109,12 @@ impl Broker {
             TimerOwner::Groups => self.groups.on_timer(cx, metadata.image(), replicas),
             TimerOwner::Transactions => self.transactions.on_timer(cx, metadata.image(), replicas),
             TimerOwner::Markers => self.markers.on_timer(cx, metadata.image()),
+            TimerOwner::DirHealth => {
+                self.dir_health.on_timer(cx, metadata, replicas);
+                self.controller.on_health_checked(cx);
+                self.fetchers.on_health_checked(cx, replicas);
+                self.api.fetch.on_health_checked(cx, metadata, replicas, &self.api.admission.throttling);
+            }
         }
         true
     }
@@ -145,6 +154,8 @@ impl Broker {
             replicas.on_response(cx, metadata.image(), call, outcome);
         } else if self.controller.awaits_call(call) {
             self.controller.on_response(cx, metadata, replicas, call, &outcome);
+        } else if self.dir_health.awaits_call(call) {
+            self.dir_health.on_response(cx, metadata.image(), replicas, call, outcome);
         } else if self.markers.awaits_call(call) {
             self.markers.on_response(cx, call, outcome);
         } else if api.verifier.awaits_call(call) {

@@ -5,11 +5,13 @@
 //! ```text
 //!   6  Broker, view, metrics                      routes inputs (`inputs`), requests (`requests`) and events (`events`)
 //!   5  api                                        connections, admission, request handlers
-//!   4  coordination, controller, lifecycle        group and transaction coordinators; active controller; registration and shutdown
+//!   4  coordination, controller, lifecycle,       group and transaction coordinators; active controller; registration and shutdown;
+//!      dir_health                                 stalled, slow and full log directories
 //!   3  metadata, fetcher, alter_partition, maintenance
 //!   2  replica                                    roles, appends, high watermarks, the storage lifecycle of each replica
 //!   1  storage                                    log directories, checkpoints, folder names
-//!   0  context, config, io, effect, log_ends      time, randomness, the outbox
+//!   0  context, config, io, effect, log_ends,     time, randomness, the outbox
+//!      health_reports
 //! ```
 //!
 //! A component calls only lower layers, which it gets as parameters. It reports upwards by queueing events, which `Broker` delivers in one loop.
@@ -21,9 +23,11 @@ mod config;
 mod context;
 mod controller;
 mod coordination;
+mod dir_health;
 mod effect;
 mod events;
 mod fetcher;
+mod health_reports;
 mod input;
 mod inputs;
 pub mod io;
@@ -48,6 +52,7 @@ pub use api::produce::record_check::{ProduceBatches, RecordCheck};
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
 pub use context::{SecurityCounts, SecurityEvent};
 pub use effect::{Effect, is_for_controller};
+pub use health_reports::HEALTH_TOPIC;
 pub use input::{Input, batches_of, fetched_of};
 pub(crate) use input::{fetched_batches, produced_batches};
 pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
@@ -70,6 +75,7 @@ use api::produce::record_check::checked_before;
 use context::{Context, Phase, earliest};
 use controller::QuorumController;
 use coordination::{GroupRuntime, MarkerSender, TransactionRuntime};
+use dir_health::DirHealthMonitor;
 use fetcher::ReplicaFetchers;
 use lifecycle::Lifecycle;
 use maintenance::LogMaintenance;
@@ -93,6 +99,7 @@ pub struct Broker {
     metadata: MetadataManager,
     controller: QuorumController,
     lifecycle: Lifecycle,
+    dir_health: DirHealthMonitor,
     groups: GroupRuntime,
     transactions: TransactionRuntime,
     markers: MarkerSender,
@@ -125,6 +132,7 @@ impl Broker {
             groups: GroupRuntime::for_groups(&cx, seed),
             transactions: TransactionRuntime::for_transactions(&cx),
             markers: MarkerSender::default(),
+            dir_health: DirHealthMonitor::new(&cx),
             api: Api::new(&cx),
             lifecycle,
             replicas,

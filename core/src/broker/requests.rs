@@ -9,18 +9,20 @@ use super::api::connections::QueuedRequest;
 use super::api::transactions::coordinator::CoordinatorRequest;
 use super::api::transactions::markers::MarkerTargets;
 use super::api::transactions::{inspect, offsets};
-use super::{Broker, log_ends};
+use super::{Broker, health_reports, log_ends};
 use crate::broker::api::{
     describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, log_level, producer_snapshots,
     security, topic_metadata, versions,
 };
 use crate::controller::security::{Planned, credentials, quotas};
 use crate::controller::{Plan, Planner, features, lists};
+use crate::error::ErrorCode;
 use crate::partition::OFFSETS_TOPIC;
 use crate::protocol::{Request, Response};
 use crate::request::Token;
 use crate::security::Identity;
 use crate::wire::api::metadata::MetadataRequest;
+use crate::wire::api::vote::VoteResponse;
 
 impl Broker {
     /// Handles one request that is ready, and returns whether there was one.
@@ -80,7 +82,7 @@ impl Broker {
             Request::DeleteRecords(body) => api.delete_records.handle(cx, metadata.image(), replicas, token, &body),
             Request::InitProducerId(body) if body.transactional_id.is_some() => self.coordinate(origin, CoordinatorRequest::Init(body)),
             Request::InitProducerId(body) => api.producer_ids.handle(cx, token, &body),
-            Request::DescribeLogDirs(body) => cx.reply(token, log_dirs::describe(cx, replicas, &body)),
+            Request::DescribeLogDirs(body) => cx.reply(token, log_dirs::describe(cx, replicas, &self.dir_health, &body)),
             Request::AlterReplicaLogDirs(body) => {
                 let response = log_dirs::alter(cx, metadata.image(), replicas, body);
                 cx.reply(token, response);
@@ -183,15 +185,21 @@ impl Broker {
             }
             Request::UpdateFeatures(body) => self.plan(token, |planner| planner.update_features(version, &body)),
             Request::UnregisterBroker(body) => self.plan(token, |planner| planner.unregister_broker(&body)),
-            Request::AlterPartition(body) => self.plan(token, |planner| planner.alter_partition(&body)),
+            Request::AlterPartition(body) => controller.handle_alter_partition(cx, metadata, replicas, token, &body),
             Request::AllocateProducerIds(body) => self.plan(token, |planner| planner.allocate_producer_ids(&body)),
             Request::ControllerRegistration(body) => self.plan(token, |planner| planner.register_controller(&body)),
             Request::AssignReplicasToDirs(body) => self.plan(token, |planner| planner.assign_replicas_to_dirs(&body)),
+            Request::Vote(ref body) if let Some(report) = health_reports::decode(body) => {
+                controller.handle_health_report(cx, metadata, replicas, token, report)
+            }
             Request::Vote(body) if log_ends::is_report(metadata.image(), &body) => {
                 controller.handle_log_ends(cx, metadata, replicas, token, &log_ends::decode(&body))
             }
 
-            // The metadata quorum.
+            // The metadata quorum. A vote that cannot be saved would hold up the winner's announcement, which follows on the same connection.
+            Request::Vote(_) if cx.is_metadata_stalled() => {
+                cx.reply(token, VoteResponse { error_code: ErrorCode::KAFKA_STORAGE_ERROR, ..Default::default() })
+            }
             Request::Vote(body) => metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.vote(now.at, token, body, tail)),
             Request::BeginQuorumEpoch(body) => {
                 metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.begin_epoch(now.at, token, body, tail))

@@ -5,13 +5,14 @@ use super::context::{Phase, SecurityCounts};
 use super::maintenance::ScrubGauges;
 use super::replica::METADATA;
 use crate::config::limits::Limits;
-use crate::controller::Image;
-use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Uuid};
+use crate::controller::{DirCondition, Image};
+use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
 use crate::log::Log;
 use crate::partition::isr::Isr;
 use crate::partition::leader::Leader;
 use crate::partition::{OFFSETS_TOPIC, Partition, PartitionId, TRANSACTIONS_TOPIC};
 use crate::quorum::{Quorum, Voters};
+use std::time::Duration;
 
 /// A read-only view of a broker.
 #[derive(Clone, Copy, Debug)]
@@ -136,6 +137,36 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn offline_directories(&self) -> Vec<Uuid> {
         self.broker.replicas.storage().offline_dir_ids(&self.broker.cx)
+    }
+
+    /// The path and the condition of each log directory, and how long its writes have recently waited.
+    #[must_use]
+    pub fn dir_health(&self) -> Vec<(String, DirCondition, Duration)> {
+        let Broker { cx, replicas, dir_health, .. } = self.broker;
+        replicas
+            .storage()
+            .dirs()
+            .map(|dir| (cx.dir(dir).path.clone(), dir_health.report_of(dir).condition, dir_health.report_of(dir).wait))
+            .collect()
+    }
+
+    /// The appends that wait for a stalled log directory. Produce requests for it are rejected meanwhile.
+    pub fn stalled_appends(&self) -> impl Iterator<Item = Ticket> + use<'a> {
+        self.broker.cx.disks().stalled_appends()
+    }
+
+    /// Whether the directory of the metadata log is stalled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_metadata_stalled(&self) -> bool {
+        self.broker.cx.is_metadata_stalled()
+    }
+
+    /// Whether a leader waits before it proposes a demoted replica again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn defers_isr_expansion(&self, id: PartitionId) -> bool {
+        self.broker.replicas.defers_expansion(&self.broker.cx, id)
     }
 
     /// Whether a replica has moved to this directory while the local metadata still assigns it to another one.

@@ -3,6 +3,7 @@
 //! Source: Kafka's `ReplicationControlManager`.
 
 use super::change::{Election, Target};
+use super::demotion::Demotions;
 use super::draft::Draft;
 use super::plan::{Plan, Planner};
 use crate::partition::PartitionId;
@@ -14,13 +15,22 @@ impl Planner<'_> {
     /// Elects preferred replicas that are eligible and do not lead, a bounded number. Answers whether there may be more
     /// (`auto.leader.rebalance.enable`; every `leader.imbalance.check.interval.seconds`).
     pub fn balance_leaders(&mut self) -> Plan<bool> {
+        self.balance_leaders_with(&Demotions::default())
+    }
+
+    /// The same, without the replicas whose log directories are not healthy.
+    pub(crate) fn balance_leaders_with(&mut self, demotions: &Demotions) -> Plan<bool> {
         let mut draft = Draft::new(self);
         for id in self.image.imbalanced() {
             if draft.len() >= ELECTIONS_MAX {
                 break;
             }
             let Some(partition) = self.image.partition(*id) else { continue };
-            if partition.replicas.first().is_some_and(|preferred| partition.isr.contains(preferred)) {
+            if partition
+                .replicas
+                .first()
+                .is_some_and(|preferred| partition.isr.contains(preferred) && demotions.is_healthy(&draft, partition, *preferred))
+            {
                 draft.change(*id, Target { election: Election::Preferred, ..Target::of(partition) });
             }
         }

@@ -101,7 +101,12 @@ impl<'a> Draft<'a> {
     /// The replicas that stay in the ISR may be down as well, and may come back corrupt. So those that leave it stay eligible, whatever
     /// `min.insync.replicas` is, until a leader confirms the new ISR.
     pub(super) fn change(&mut self, id: PartitionId, target: Target) -> bool {
-        self.change_with(id, self.least_min_isr(&target), target, None)
+        self.change_and_elect(id, target, None)
+    }
+
+    /// Like [`Self::change`]. With a `leader`, no other replica may lead afterwards.
+    pub(super) fn change_and_elect(&mut self, id: PartitionId, target: Target, leader: Option<BrokerId>) -> bool {
+        self.change_with(id, self.least_min_isr(&target), target, leader)
     }
 
     /// Makes `leader` the leader of a partition that has none, whatever its log holds.
@@ -109,7 +114,7 @@ impl<'a> Draft<'a> {
         let Some(target) = self.partition(id).map(|partition| Target { election: Election::Unclean, ..Target::of(partition) }) else {
             return false;
         };
-        self.change_with(id, self.least_min_isr(&target), target, Some(leader))
+        self.change_and_elect(id, target, Some(leader))
     }
 
     fn least_min_isr(&self, target: &Target) -> usize {

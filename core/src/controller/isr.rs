@@ -2,28 +2,34 @@
 //! KIP-903).
 
 use super::change::Target;
+use super::demotion::Demotions;
 use super::draft::Draft;
 use super::image::Partition;
 use super::plan::{Plan, Planner};
 use crate::collections::SortedSet;
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
-use crate::mutant;
 use crate::partition::PartitionId;
 use crate::wire::api::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerState, PartitionData, PartitionResult, TopicData, TopicResult,
 };
+use crate::{mutant, probe};
 
 impl Planner<'_> {
     /// Plans what leaders may have; the others are refused one by one. The answer shows each partition as it will be.
     pub fn alter_partition(&mut self, request: &AlterPartitionRequest) -> Plan<AlterPartitionResponse> {
+        self.alter_partition_with(request, &Demotions::default())
+    }
+
+    /// The same, without adding the replicas that are demoted.
+    pub(crate) fn alter_partition_with(&mut self, request: &AlterPartitionRequest, demotions: &Demotions) -> Plan<AlterPartitionResponse> {
         let leader = request.broker_id;
         if self.check_broker_epoch(leader, request.broker_epoch).is_err() {
             let error_code = ErrorCode::STALE_BROKER_EPOCH;
             return Plan { records: Vec::new(), response: AlterPartitionResponse { error_code, ..Default::default() } };
         }
         let mut draft = Draft::new(self);
-        let topics = request.topics.iter().map(|topic| alter_topic(&mut draft, leader, topic)).collect();
+        let topics = request.topics.iter().map(|topic| alter_topic(&mut draft, demotions, leader, topic)).collect();
         Plan { records: draft.finish(), response: AlterPartitionResponse { topics, ..Default::default() } }
     }
 
@@ -36,11 +42,11 @@ impl Planner<'_> {
     }
 }
 
-fn alter_topic(draft: &mut Draft<'_>, leader: BrokerId, topic: &TopicData) -> TopicResult {
+fn alter_topic(draft: &mut Draft<'_>, demotions: &Demotions, leader: BrokerId, topic: &TopicData) -> TopicResult {
     let is_known = draft.image().topic_by_id(topic.topic_id).is_some();
     let result = |asked: &PartitionData| {
         let altered = if is_known {
-            alter(draft, leader, PartitionId { topic: topic.topic_id, index: asked.partition_index }, asked)
+            alter(draft, demotions, leader, PartitionId { topic: topic.topic_id, index: asked.partition_index }, asked)
         } else {
             Err(ErrorCode::UNKNOWN_TOPIC_ID)
         };
@@ -49,8 +55,14 @@ fn alter_topic(draft: &mut Draft<'_>, leader: BrokerId, topic: &TopicData) -> To
     TopicResult { topic_id: topic.topic_id, partitions: topic.partitions.iter().map(result).collect() }
 }
 
-fn alter(draft: &mut Draft<'_>, leader: BrokerId, id: PartitionId, asked: &PartitionData) -> Result<PartitionResult, ErrorCode> {
-    let election = draft.election(id.topic);
+fn alter(
+    draft: &mut Draft<'_>,
+    demotions: &Demotions,
+    leader: BrokerId,
+    id: PartitionId,
+    asked: &PartitionData,
+) -> Result<PartitionResult, ErrorCode> {
+    let (election, min_isr) = (draft.election(id.topic), draft.min_isr(id.topic));
     let partition = draft.partition(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let wanted = wanted(asked);
     judge_version(partition, leader, asked)?;
@@ -58,15 +70,15 @@ fn alter(draft: &mut Draft<'_>, leader: BrokerId, id: PartitionId, asked: &Parti
     if !wanted.iter().all(|member| is_eligible(draft, partition, member)) {
         return Err(ErrorCode::INELIGIBLE_REPLICA);
     }
-    // Who asks for what is decided already takes back what it asked before: no copy of that may be granted any more.
-    let is_touched = wanted.iter().map(|member| member.broker_id).collect::<SortedSet<_>>() == partition.isr.iter().copied().collect();
-    let target = Target {
-        is_touched,
-        isr: wanted.iter().map(|member| member.broker_id).collect(),
-        is_recovering: asked.leader_recovery_state == 1,
-        election,
-        ..Target::of(partition)
-    };
+    let wanted: Vec<BrokerId> = wanted.iter().map(|member| member.broker_id).collect();
+    let isr: Vec<BrokerId> = wanted.iter().copied().filter(|id| !demotions.keeps_out(draft, partition, min_isr, &wanted, *id)).collect();
+    // A proposal of the current ISR withdraws the earlier ones: no copy of them may be accepted any more.
+    let is_touched = isr.iter().collect::<SortedSet<_>>() == partition.isr.iter().collect();
+    if is_touched && isr.len() < wanted.len() {
+        probe!("a demoted replica is kept out of the ISR");
+        return Err(ErrorCode::OPERATION_NOT_ATTEMPTED);
+    }
+    let target = Target { is_touched, isr, is_recovering: asked.leader_recovery_state == 1, election, ..Target::of(partition) };
     draft.change_for_leader(id, target);
     let after = draft.partition(id).expect("looked at above");
     if after.leader != Some(leader) {

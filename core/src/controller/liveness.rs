@@ -216,6 +216,12 @@ impl Liveness {
         Plan { records, response: true }
     }
 
+    /// Gives every broker a full session, because the controller itself has been unable to respond.
+    pub(crate) fn renew_all(&mut self, now: Instant) {
+        self.since = now;
+        self.heard.values_mut().for_each(|heard| heard.at = now);
+    }
+
     /// When [`Self::expire`] has to be called next.
     #[must_use]
     pub fn deadline(&self, image: &Image) -> Option<Instant> {

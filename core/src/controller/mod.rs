@@ -16,6 +16,7 @@ pub mod bootstrap;
 pub mod change;
 pub mod create_topics;
 pub mod delete_topics;
+mod demotion;
 pub mod directories;
 mod draft;
 pub mod elect;
@@ -43,6 +44,8 @@ pub mod security;
 pub mod snapshot;
 
 pub use change::Election;
+pub use demotion::DirCondition;
+pub(crate) use demotion::{Demoted, Demotions, DirReport, HealthReport, SLOWER_BY};
 pub use draft::directory;
 pub use image::{Change, Contradiction, Image};
 pub use liveness::Liveness;

@@ -83,7 +83,11 @@ impl Quorum {
         let late: Vec<CallId> = self.calls.iter().filter(|(_, called)| called.until <= now).map(|(call, _)| *call).collect();
         for call in late {
             let Some(called) = self.calls.remove(&call) else { continue };
-            self.emit(Action::HangUp { call });
+            // While a disk is stalled, calls that have never left would pile up.
+            match self.held.iter().position(|(_, action)| matches!(action, Action::Call { call: held, .. } if *held == call)) {
+                Some(at) => drop(self.held.remove(at)),
+                None => self.emit(Action::HangUp { call }),
+            }
             self.ask_again(now, call, called.to);
         }
     }

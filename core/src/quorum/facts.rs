@@ -153,6 +153,13 @@ impl Quorum {
         self.advance(now);
     }
 
+    /// This node cannot write its log. If it leads, and the other voters are a majority, it hands over. Returns whether it did.
+    pub(crate) fn hand_over(&mut self, now: Instant) -> bool {
+        let has_resigned = self.others().len() >= self.voters().majority() && self.step_down(now);
+        self.advance(now);
+        has_resigned
+    }
+
     /// Where the voters record that holds now is.
     pub(super) fn voters_at(&self) -> Offset {
         *self.voters.keys().next_back().expect("the first voters are never cut")

@@ -79,6 +79,22 @@ tests:
               summary: a rejects produce requests because /d is full.
               description: Free disk space or add some.
 
+  - name: KlammLogDirectoryUnresponsive
+    interval: 1m
+    input_series:
+      - { series: 'klamm_log_dir_condition{job="klamm",instance="a",dir="/d",condition="stalled"}', values: 1x70 }
+      - { series: 'klamm_log_dir_condition{job="klamm",instance="b",dir="/d",condition="healthy"}', values: 1x70 }
+      - { series: 'klamm_log_dir_condition{job="klamm",instance="b",dir="/d",condition="slow"}', values: 0x70 }
+    alert_rule_test:
+      - { alertname: KlammLogDirectoryUnresponsive, eval_time: 0m }
+      - alertname: KlammLogDirectoryUnresponsive
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a, job: klamm, dir: /d, condition: stalled }
+            exp_annotations:
+              summary: /d on a is stalled.
+              description: Check its disk. Its replicas leave the ISRs that can spare them, and return when it recovers.
+
   - name: KlammLogDirectoryAlmostFull
     interval: 1m
     input_series:

@@ -42,6 +42,14 @@ groups:
           summary: "{{ $labels.instance }} rejects produce requests because {{ $labels.dir }} is full."
           description: Free disk space or add some.
 
+      - alert: KlammLogDirectoryUnresponsive
+        expr: klamm_log_dir_condition{job="klamm",condition=~"stalled|slow"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.dir }} on {{ $labels.instance }} is {{ $labels.condition }}."
+          description: Check its disk. Its replicas leave the ISRs that can spare them, and return when it recovers.
+
       - alert: KlammLogDirectoryAlmostFull
         expr: klamm_log_dir_free_bytes{job="klamm"} / klamm_log_dir_size_bytes{job="klamm"} < 0.15
         for: 5m

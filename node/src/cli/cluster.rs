@@ -1,5 +1,6 @@
 //! `klamm cluster`: describe, health, config, rebalance, decommission.
 
+mod dirs;
 mod plan;
 mod reassign;
 mod state;
@@ -41,7 +42,7 @@ enum Action {
         #[command(flatten)]
         output: Output,
     },
-    /// Exit with status 0 only if all replicas and voters are in sync
+    /// Exit with status 0 only if all replicas and voters are in sync, and no log directory is stalled, slow or full
     Health {
         /// Keep checking for this long
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
@@ -105,7 +106,7 @@ impl Cluster {
 
 async fn health(admin: &mut Admin, wait: Duration) -> Result<(), String> {
     let deadline = tokio::time::Instant::now() + wait;
-    while let Err(why) = state::State::read(admin).await.and_then(|state| state.check()) {
+    while let Err(why) = state::State::check(admin).await {
         if tokio::time::Instant::now() >= deadline {
             return Err(why);
         }

@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::{error, info, warn};
 
-/// Threads that may wait for the disk at once: enough to keep it busy, few enough to cost no memory.
+/// Threads for long computations and name lookups. Each log directory has its own.
 const BLOCKING_THREADS: usize = 32;
 /// What follows where a start is broken off.
 const SCANS_AGAIN: &str = "stopped while opening the logs; the next start runs log recovery";

@@ -8,6 +8,7 @@ use crate::security::{DynamicSecurity, Security};
 use crate::server::connection_limits::DynamicLimits;
 use crate::server::observer::{self, Activity};
 use crate::server::slow_lane::Admission;
+use crate::server::storage::{StoreDone, StoreQueues};
 use crate::sys::clock::Clock;
 use crate::sys::limiter::{Charge, Limiter};
 use crate::telemetry::logging;
@@ -18,8 +19,7 @@ use klamm_core::collections::SortedMap;
 use klamm_core::id::{ConnId, CorrelationId, ListenerId, Ticket};
 use klamm_core::mutant;
 use klamm_core::protocol::{Request, Response};
-use klamm_core::store::StoreFault;
-use klamm_core::store::op::{StoreOp, Stored};
+use klamm_core::store::op::StoreOp;
 use klamm_core::time::Instant;
 use std::collections::VecDeque;
 use std::fmt;
@@ -95,9 +95,6 @@ pub(crate) enum Out {
     Close { why: &'static str },
 }
 
-/// What the store says.
-pub(crate) type StoreDone = (Ticket, Result<Stored, StoreFault>);
-
 /// The queues of a driver.
 pub(crate) struct Inbox {
     pub(crate) events: mpsc::Receiver<Event>,
@@ -112,7 +109,7 @@ pub(crate) struct Driver {
     clock: Clock,
     conns: SortedMap<ConnId, Link>,
     peers: Peers,
-    store: mpsc::UnboundedSender<(Ticket, StoreOp)>,
+    store: StoreQueues,
     /// The memory of the produce requests whose batches the store is writing, by append.
     appending: SortedMap<Ticket, Arc<Vec<Charge>>>,
     unsent_records: Limiter,
@@ -138,7 +135,7 @@ impl Driver {
         broker: Broker,
         clock: Clock,
         peers: Peers,
-        store: mpsc::UnboundedSender<(Ticket, StoreOp)>,
+        store: StoreQueues,
         unsent_records: Limiter,
         (security, dynamic): (Security, DynamicSecurity),
         events: mpsc::Sender<Event>,
@@ -158,6 +155,10 @@ impl Driver {
         }
         loop {
             inbox.limits.refresh(self.broker.view());
+            // A stalled directory takes no more records, so what it holds is bounded. The budget is needed for other requests.
+            for ticket in self.broker.view().stalled_appends() {
+                self.appending.remove(&ticket);
+            }
             alarm.set(&self.clock, self.broker.deadline().map(|(at, _)| at));
             let turn = wait(&mut inbox, &mut alarm, &mut stored, &mut news, &mut events).await;
             self.broker.fetch_from_files(self.unsent_records.is_exceeded());
@@ -335,7 +336,7 @@ impl Driver {
                     if let (Some(decided), StoreOp::Append { .. }) = (&decided, &op) {
                         self.appending.insert(ticket, Arc::clone(decided));
                     }
-                    self.store.send((ticket, op)).expect("the store outlives the driver");
+                    self.store.submit(ticket, op);
                 }
                 Effect::Call { call, to, version, body } => self.peers.call(self.clock.now().at, call, to, version, body),
                 Effect::HangUp { call } => self.peers.hang_up(self.clock.now().at, call),

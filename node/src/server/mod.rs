@@ -7,3 +7,4 @@ mod driver;
 pub(crate) mod node;
 pub mod observer;
 mod slow_lane;
+mod storage;

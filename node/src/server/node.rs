@@ -8,28 +8,27 @@ use crate::security::{DynamicSecurity, Security};
 use crate::server::acceptor::accept;
 use crate::server::connection::{Budget, Shared};
 use crate::server::connection_limits::{DynamicLimits, Limiter, Limits};
-use crate::server::driver::{Driver, EVENTS_MAX, Event, Inbox, Look, StoreDone};
+use crate::server::driver::{Driver, EVENTS_MAX, Event, Inbox, Look};
 use crate::server::observer::{self, Activity};
 use crate::server::slow_lane::SlowLane;
+use crate::server::storage::{self, StoreShutdown};
 use crate::store::{self, OpenError, SpacePolicy, Store};
 use crate::sys::clock::Clock;
 use crate::sys::fs::{AnyFs, Fs};
 use crate::sys::net::{self, Listener, Sendable};
+use crate::sys::offload::Offload;
 use crate::sys::random;
 use crate::telemetry::latency::Meter;
 use bytes::Bytes;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{self, Broker, RecoveredNode, View};
-use klamm_core::id::{DirId, ListenerId, Offset, Ticket, Uuid};
+use klamm_core::id::{DirId, ListenerId, Offset, Uuid};
 use klamm_core::log::FoundLog;
-use klamm_core::store::StoreFault;
-use klamm_core::store::op::StoreOp;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
 const LOG_TARGET: &str = "klamm::node";
@@ -39,11 +38,6 @@ const FAREWELL: Duration = Duration::from_secs(2);
 
 /// What requests of the quorum in work may hold together.
 const QUORUM_HELD_BYTES: usize = 16 << 20;
-/// Connections that may wait for the disk at once, to send what is not in memory. A part of the threads that may wait, so that syncs find one.
-const COLD_READS_MAX: usize = 8;
-
-/// Operations given to the store before it works on them.
-const OPS_AT_ONCE: usize = 256;
 
 /// The store's work, to be driven to its end by someone.
 pub type StoreTask = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -77,7 +71,7 @@ pub struct World<F> {
     pub seed: u64,
     /// What it holds in memory and on its disks.
     pub sizes: Sizes,
-    /// Drives the store, on a thread of its own or as a task.
+    /// Drives the first log directory, on a thread of its own or as a task. The node starts a thread for each further one.
     pub run_store: Box<dyn FnOnce(StoreTask) -> std::io::Result<()> + Send>,
 }
 
@@ -187,14 +181,11 @@ impl Node {
         let dynamic = DynamicSecurity::start(config, &security);
 
         let (events, from_conns) = mpsc::channel(EVENTS_MAX);
-        let (to_store, ops) = mpsc::unbounded_channel();
         let (done, stored) = mpsc::unbounded_channel();
         let (stop, stopping) = watch::channel(false);
-        let (files, offload) = (store.files(), store.offload());
-        let (close_cleanly, cleanly) = oneshot::channel();
-        let (closed, store_closed) = oneshot::channel();
-        let end = StoreEnd { cleanly, closed };
-        (world.run_store)(Box::pin(keep_store(store, ops, done, end))).map_err(|e| format!("cannot start the store: {e}"))?;
+        let (files, offload) = (store.files(), Offload::new(None));
+        let (to_store, store_shutdown) =
+            storage::start(store, world.run_store, done).map_err(|e| format!("cannot start the store: {e}"))?;
 
         let (news, from_peers) = mpsc::unbounded_channel();
         let inbox = Inbox { events: from_conns, stored, news: from_peers, stop: stopping, limits };
@@ -202,7 +193,7 @@ impl Node {
         // A channel for each listener: tokio wakes several receivers of one in an order that no seed decides.
         let stop_accepting: Vec<_> = listeners.iter().map(|_| watch::Sender::new(false)).collect();
         let (leave, all_left) = mpsc::channel(1);
-        let (pool, cold) = (Pool::default(), Arc::new(Semaphore::new(COLD_READS_MAX)));
+        let pool = Pool::default();
         let meter = Arc::<Meter>::default();
         let shared = |held_bytes_max, is_for_quorum| {
             Arc::new(Shared {
@@ -213,8 +204,6 @@ impl Node {
                 slow_lane: SlowLane::new(),
                 pool: pool.clone(),
                 offload: offload.clone(),
-                fs: disks[0].clone(),
-                cold: Arc::clone(&cold),
                 frame_bytes_max: config.frame_bytes_max,
                 idle_max: config.idle_max,
                 clock: world.clock.clone(),
@@ -255,11 +244,11 @@ impl Node {
                 shut.send_replace(true);
             }
             if matches!(halt, Halt::Stopped | Halt::Unregistered { .. }) {
-                let _ = close_cleanly.send(clean_mark(durability, driver.broker_epoch()));
+                store_shutdown.request(clean_mark(durability, driver.broker_epoch()));
             }
             // Lets go of connections and store: each finishes what it has.
             drop(driver);
-            drop(end.send(wind_up(halt, &remedy, all_left, store_closed).await));
+            drop(end.send(wind_up(halt, &remedy, all_left, store_shutdown).await));
         });
         Ok(Self { addresses, viewer, stop, ended, last: None })
     }
@@ -377,28 +366,16 @@ async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>), String> {
 }
 
 /// After the core's halt: waits until the last answers have left and the store is closed.
-async fn wind_up(
-    halt: Halt,
-    remedy: &str,
-    mut all_left: mpsc::Receiver<()>,
-    store_closed: oneshot::Receiver<Result<(), String>>,
-) -> Stopped {
+async fn wind_up(halt: Halt, remedy: &str, mut all_left: mpsc::Receiver<()>, store: StoreShutdown) -> Stopped {
     drop(tokio::time::timeout(FAREWELL, all_left.recv()).await);
     match halt {
-        Halt::Stopped => closed(store_closed).await.map_or_else(Stopped::Failed, |()| Stopped::Clean),
-        Halt::Unregistered { why } => {
-            Stopped::Failed(closed(store_closed).await.err().map_or(why.clone(), |also| format!("{why}; {also}")))
-        }
+        Halt::Stopped => store.wait().await.map_or_else(Stopped::Failed, |()| Stopped::Clean),
+        Halt::Unregistered { why } => Stopped::Failed(store.wait().await.err().map_or(why.clone(), |also| format!("{why}; {also}"))),
         Halt::DirsOffline { why } => {
             Stopped::Failed(format!("{why}; the node cannot run without that log directory. Repair or replace its disk, then restart"))
         }
         Halt::Metadata { why } => Stopped::Failed(format!("{why}; {remedy}")),
     }
-}
-
-/// Waits until the store is closed.
-async fn closed(store_closed: oneshot::Receiver<Result<(), String>>) -> Result<(), String> {
-    store_closed.await.unwrap_or_else(|_| Err("the storage task ended unexpectedly; this is a bug".to_owned()))
 }
 
 /// What the operator can do where the metadata log cannot be used.
@@ -413,13 +390,6 @@ fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
     format!("{check}. If its data is lost, empty that directory and format it again:\n\n    {line}\n")
 }
 
-/// How the store's task ends.
-struct StoreEnd {
-    /// The content of the clean shutdown file. Sent before the driver lets go, if the end is a clean one.
-    cleanly: oneshot::Receiver<Bytes>,
-    closed: oneshot::Sender<Result<(), String>>,
-}
-
 /// Kafka's `.kafka_cleanshutdown`. Its broker epoch keeps the broker eligible as a leader if Kafka starts next. The third field shows that klamm wrote it.
 fn clean_mark(durability: Durability, broker_epoch: Option<i64>) -> Bytes {
     let durability = match durability {
@@ -427,39 +397,4 @@ fn clean_mark(durability: Durability, broker_epoch: Option<i64>) -> Bytes {
         Durability::PageCache => "page-cache",
     };
     format!("{{\"version\":0,\"brokerEpoch\":{},\"durability\":\"{durability}\"}}", broker_epoch.unwrap_or(-1)).into()
-}
-
-/// Hands operations to the store and its outcomes back, until the driver is gone; then closes it.
-async fn keep_store<F: Fs>(
-    mut store: Store<F>,
-    mut ops: mpsc::UnboundedReceiver<(Ticket, StoreOp)>,
-    done: mpsc::UnboundedSender<StoreDone>,
-    mut end: StoreEnd,
-) {
-    let mut taken = Vec::with_capacity(OPS_AT_ONCE);
-    poll_fn(|cx| {
-        loop {
-            // Operations first: what comes together is written together.
-            let more = ops.poll_recv_many(cx, &mut taken, OPS_AT_ONCE);
-            taken.drain(..).for_each(|(ticket, op)| store.start(ticket, op));
-            while let Poll::Ready(outcome) = store.poll_completion(cx) {
-                drop(done.send(outcome));
-            }
-            match more {
-                Poll::Ready(0) => return Poll::Ready(()),
-                Poll::Ready(_) => {}
-                Poll::Pending => return Poll::Pending,
-            }
-        }
-    })
-    .await;
-    // Only a halt as asked leaves the mark of a clean end.
-    let Ok(mark) = end.cleanly.try_recv() else { return };
-    let outcomes = store.close(mark).await;
-    // A corrupt log was reported when it was found. It only makes the next start scan its directory.
-    let fault = outcomes
-        .into_iter()
-        .filter(|(_, outcome)| !matches!(outcome, Err(StoreFault::Damaged { .. })))
-        .find_map(|(dir, outcome)| outcome.err().map(|fault| format!("cannot close log directory {dir} cleanly: {fault}")));
-    drop(end.closed.send(fault.map_or(Ok(()), Err)));
 }

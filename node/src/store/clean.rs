@@ -104,8 +104,7 @@ pub(crate) fn clean(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, order: Ord
     let (shared, log) = (Arc::clone(shared), Arc::clone(log));
     let spawner = shared.spawner.clone();
     spawner.spawn(async move {
-        let outcome =
-            Cleaner { shared: &shared, log: &log, order: &order, bytes: 0, decoder: Decoder::for_cleaning(&shared, &log) }.run().await;
+        let outcome = Cleaner { shared: &shared, log: &log, order: &order, bytes: 0, decoder: Decoder::for_cleaning(&shared) }.run().await;
         lock(&log.state).cleaning = None;
         log.idle.ring();
         shared.finish(slip, &log.dir, outcome);

@@ -2,7 +2,6 @@
 //! work itself and offloads the rest.
 
 use super::Shared;
-use super::log::Log;
 use crate::sys::fs::AnyFs;
 use crate::sys::limiter::{Charge, Limiter};
 use crate::sys::offload::{INLINE_WORK, Lane, Offload, Step};
@@ -21,21 +20,15 @@ const SEARCHED_BYTES_MAX: usize = 16 << 20;
 /// What one search may spend on the store's thread. Clients can start many at once.
 const SEARCH_WORK: u64 = 64 << 10;
 
-/// What all decoding of a store shares.
+/// What all decoding in a log directory shares.
 pub(super) struct Decoding {
     offload: Offload,
     searched: Limiter,
 }
 
-impl Default for Decoding {
-    fn default() -> Self {
-        Self { offload: Offload::default(), searched: Limiter::new(SEARCHED_BYTES_MAX) }
-    }
-}
-
 impl Decoding {
-    pub(super) fn offload(&self) -> Offload {
-        self.offload.clone()
+    pub(super) fn new(fs: &AnyFs) -> Self {
+        Self { offload: Offload::new(Some(fs.clone())), searched: Limiter::new(SEARCHED_BYTES_MAX) }
     }
 
     /// Waits until a search may load a batch of this size.
@@ -47,23 +40,22 @@ impl Decoding {
 /// Decodes batches of one log, one after the other.
 pub(super) struct Decoder<'a> {
     offload: &'a Offload,
-    fs: &'a AnyFs,
     /// What the store's thread may still spend. Renewed by each hand-over, during which that thread does other work.
     inline: Work,
     units: u64,
 }
 
 impl<'a> Decoder<'a> {
-    pub(super) fn for_cleaning(shared: &'a Shared, log: &'a Log) -> Self {
-        Self::new(shared, log, INLINE_WORK)
+    pub(super) fn for_cleaning(shared: &'a Shared) -> Self {
+        Self::new(shared, INLINE_WORK)
     }
 
-    pub(super) fn for_search(shared: &'a Shared, log: &'a Log) -> Self {
-        Self::new(shared, log, SEARCH_WORK)
+    pub(super) fn for_search(shared: &'a Shared) -> Self {
+        Self::new(shared, SEARCH_WORK)
     }
 
-    fn new(shared: &'a Shared, log: &'a Log, units: u64) -> Self {
-        Self { offload: &shared.decoding.offload, fs: &log.dir.fs, inline: Work::new(units), units }
+    fn new(shared: &'a Shared, units: u64) -> Self {
+        Self { offload: &shared.decoding.offload, inline: Work::new(units), units }
     }
 
     /// [`Newest::take_in`].
@@ -99,7 +91,7 @@ impl<'a> Decoder<'a> {
 
     async fn hand_over<S: Send + 'static, T: Send + 'static>(&mut self, state: S, step: Step<S, T>) -> Result<(S, T), StoreFault> {
         self.inline = Work::new(self.units);
-        let (state, outcome, _) = self.offload.complete(self.fs, Lane::Short, state, step).await.map_err(|_| StoreFault::Gone)?;
+        let (state, outcome, _) = self.offload.complete(Lane::Short, state, step).await.map_err(|_| StoreFault::Gone)?;
         Ok((state, outcome))
     }
 }

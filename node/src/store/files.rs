@@ -54,6 +54,7 @@ type Key = (LogId, Offset, Kind);
 
 struct Place {
     fs: AnyFs,
+    permits: Permits,
     folder: String,
     /// Segments below are being deleted. They are not cached, since that would keep their disk space in use.
     first: Offset,
@@ -70,7 +71,6 @@ struct Inner {
     /// The last version that was given.
     newest: u32,
     retired: Retired,
-    permits: Permits,
     policy: SpacePolicy,
 }
 
@@ -121,6 +121,11 @@ impl<F: Fs> Files<F> {
     pub(crate) fn await_regions(&self, regions: impl Iterator<Item = Region>) -> Awaited {
         self.0.await_regions(regions)
     }
+
+    /// Waits until one more connection may wait for the disk that holds `region`.
+    pub(crate) async fn warm_permit(&self, region: Region) -> Option<OwnedSemaphorePermit> {
+        self.0.permit(region.log, Activity::Warm).await
+    }
 }
 
 /// The store's own handle of the cache behind [`Files`].
@@ -138,7 +143,6 @@ impl OpenFiles {
             versions: SortedMap::new(),
             newest: 0,
             retired: Retired::new(),
-            permits: Permits::new(limit),
             policy: SpacePolicy::default(),
         };
         let inner = Arc::new(Mutex::new(inner));
@@ -167,9 +171,10 @@ impl OpenFiles {
         Awaited { files: self.clone(), segments }
     }
 
-    /// Waits until one more operation of that kind may hold files open.
-    pub(crate) fn permit(&self, activity: Activity) -> impl Future<Output = OwnedSemaphorePermit> + Send + use<> {
-        lock(&self.0).permits.acquire(activity)
+    /// Waits until one more operation of that kind may run in the log's directory. A deleted log has no permits.
+    async fn permit(&self, log: LogId, activity: Activity) -> Option<OwnedSemaphorePermit> {
+        let permit = lock(&self.0).places.get(&log)?.permits.acquire(activity);
+        Some(permit.await)
     }
 
     pub(crate) fn set_policy(&self, policy: SpacePolicy) {
@@ -210,8 +215,10 @@ impl OpenFiles {
         Kind::ALL.into_iter().for_each(|kind| inner.remove((log, base, kind)));
     }
 
-    pub(crate) fn place(&self, log: LogId, fs: &AnyFs, folder: &str) {
-        lock(&self.0).places.insert(log, Place { fs: fs.clone(), folder: folder.to_owned(), first: Offset::ZERO });
+    pub(crate) fn place(&self, log: LogId, fs: &AnyFs, permits: &Permits, folder: &str) {
+        lock(&self.0)
+            .places
+            .insert(log, Place { fs: fs.clone(), permits: permits.clone(), folder: folder.to_owned(), first: Offset::ZERO });
     }
 
     /// Notes the base offset of a log's first segment.
@@ -232,7 +239,7 @@ impl OpenFiles {
                 let place = inner.places.get(&log).ok_or(io::ErrorKind::NotFound)?;
                 (place.fs.clone(), kind.path(&place.folder, base), inner.version(log, base))
             };
-            let _permit = self.permit(Activity::Open).await;
+            let _permit = self.permit(log, Activity::Open).await;
             let file = fs.open(&path, Open::Existing).await?;
             let mut inner = lock(&self.0);
             // Else it may be the one that was replaced meanwhile.
@@ -250,7 +257,7 @@ impl OpenFiles {
             let place = inner.places.get(&log).ok_or(io::ErrorKind::NotFound)?;
             (place.fs.clone(), kind.path(&place.folder, base))
         };
-        let _permit = self.permit(Activity::Open).await;
+        let _permit = self.permit(log, Activity::Open).await;
         let file = fs.open(&path, Open::New).await?;
         lock(&self.0).insert((log, base, kind), file.clone());
         Ok(file)

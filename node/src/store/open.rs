@@ -1,4 +1,4 @@
-//! Startup and shutdown: opens log directories and recovers their logs, and closes them cleanly so that the next start can skip recovery.
+//! Startup: opens log directories and recovers their logs.
 
 use super::bound::Bound;
 use super::bounds::{BOUNDS_FILE, Bounds};
@@ -9,12 +9,14 @@ use super::meta::{
     Identity, LARGE_BYTES, MetaProperties, SMALL_BYTES, is_log_folder, read_at_most, read_small, read_text, remove_if_there, replace,
     sync_dir,
 };
+use super::permits::Permits;
 use super::recover::{EPOCHS_FILE, How, STALE_LOGS_FILE};
 use super::repair::CORRUPT;
+use super::router::{Router, Routes};
 use super::shape::{is_deleted_folder, remove_folder};
 use super::swap::{CLEANED, COMPACTED_FILE, SWAP};
-use super::tasks::{Tasks, at_most, lock};
-use super::{Desk, Logs, OpenFiles, Options, Shared, Store, dir, journal, reconcile, sync, write};
+use super::tasks::{at_most, lock};
+use super::{Directory, OpenFiles, Options, Store, dir, journal, reconcile};
 use crate::sys::fs::{AnyFile, AnyFs, Boxed, Fs, is_full};
 use bytes::Bytes;
 use klamm_core::broker::{CATCH_UP_FILE, DIR_IDS_FILE, EPOCH_FILE, ran_with_fsync};
@@ -27,13 +29,11 @@ use klamm_core::log::{FoundDir, FoundLog};
 use klamm_core::probe;
 use klamm_core::store::StoreFault;
 use klamm_core::wire::records::control::FIRST_CHECKPOINT;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::future::poll_fn;
 use std::io;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex};
-use std::task::Poll;
+use std::sync::Arc;
 
 /// The mark of a clean shutdown.
 pub const CLEAN_FILE: &str = ".kafka_cleanshutdown";
@@ -129,11 +129,11 @@ struct Ready {
 /// Opens the directories and recovers all of their logs.
 pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Options) -> Opened<F> {
     let dirs = dirs.into_iter().map(|(id, fs)| (id, AnyFs::new(fs))).collect();
-    let (shared, tasks, dirs) = open_boxed(dirs, identity, options).await;
-    Opened { store: Store { shared, tasks, fs: PhantomData }, dirs }
+    let (router, directories, files, dirs) = open_boxed(dirs, identity, options).await;
+    Opened { store: Store { router, directories, refused: VecDeque::new(), files, fs: PhantomData }, dirs }
 }
 
-type Parts = (Arc<Shared>, Tasks, Vec<(DirId, Result<FoundDir, OpenError>)>);
+type Parts = (Router, SortedMap<DirId, Directory>, OpenFiles, Vec<(DirId, Result<FoundDir, OpenError>)>);
 
 /// An unboxed future is compiled by each crate that polls it.
 #[inline(never)]
@@ -163,36 +163,28 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
         async move { (at, recover_log(ready, id, folder, &options).await) }
     });
     let recovered = at_most(options.recoveries, recovering).await;
-    let mut logs = Logs { by_id: SortedMap::new(), by_name: SortedMap::new(), leaving: SortedMap::new() };
-    let files = OpenFiles::new(options.open_files);
+    let (files, routes, files_per_dir) = (OpenFiles::new(options.open_files), Routes::default(), options.open_files / ready.len().max(1));
     let mut found: Vec<Vec<(Arc<Log>, FoundLog)>> = ready.iter().map(|_| Vec::new()).collect();
     for (at, recovered) in recovered {
         found[at].push(recovered);
     }
-    let mut store_dirs = SortedMap::new();
-    let mut reports = Vec::new();
+    let (mut directories, mut reports) = (SortedMap::new(), Vec::new());
     for ((id, ready), found) in ready.into_iter().zip(found) {
-        let (opened, found): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+        let (mut opened, found): (Vec<_>, Vec<_>) = found.into_iter().unzip();
         let report = match ready {
             Ok(ready) => {
-                store_dirs.insert(id, Arc::clone(&ready.dir));
-                settle(ready, found, &opened).await
+                let dir = Arc::clone(&ready.dir);
+                let report = settle(ready, found, &opened).await;
+                // The logs of a directory that fails now are not reported, so their ids may be used again.
+                opened.retain(|_| report.is_ok());
+                directories.insert(id, Directory::new(dir, opened, files.clone(), routes.clone(), Permits::new(files_per_dir), options));
+                report
             }
             Err(why) => Err(why),
         };
-        // Of a directory that fails now nobody hears of any log: their numbers are given anew.
-        for log in opened.into_iter().filter(|_| report.is_ok()) {
-            logs.by_name.insert((log.dir.id, log.folder.clone()), log.id);
-            files.place(log.id, &log.dir.fs, &log.folder);
-            logs.by_id.insert(log.id, log);
-        }
         reports.push((id, report));
     }
-    let tasks = Tasks::default();
-    let spawner = tasks.spawner();
-    let decoding = super::decode::Decoding::default();
-    let shared = Shared { dirs: store_dirs, logs: Mutex::new(logs), files, desk: Mutex::new(Desk::default()), spawner, options, decoding };
-    (Arc::new(shared), tasks, reports)
+    (Router::new(directories.keys().copied().collect(), routes), directories, files, reports)
 }
 
 /// Locks a directory until the handle is dropped.
@@ -404,72 +396,6 @@ fn why(fault: StoreFault) -> String {
         StoreFault::Offline { why, .. } | StoreFault::Damaged { why, .. } => why,
         StoreFault::Full | StoreFault::Closed | StoreFault::Gone => fault.to_string(),
     }
-}
-
-impl<F: Fs> Store<F> {
-    /// Finishes what was submitted, makes everything durable and marks each directory as cleanly shut down, with `mark` as the file's content.
-    /// Outcomes that nobody took are lost. A directory that is offline, or holds a damaged log, gets no mark.
-    pub async fn close(mut self, mark: Bytes) -> Vec<(DirId, Result<(), StoreFault>)> {
-        let outcomes = Arc::new(Mutex::new(None));
-        let mut started = false;
-        poll_fn(|cx| {
-            self.tasks.turn(cx);
-            if !started {
-                self.end_cleanings();
-            }
-            if !started && self.outstanding().ops == 0 {
-                started = true;
-                close_dirs(Arc::clone(&self.shared), mark.clone(), Arc::clone(&outcomes));
-                self.tasks.turn(cx);
-            }
-            lock(&outcomes).take().map_or(Poll::Pending, Poll::Ready)
-        })
-        .await
-    }
-
-    /// Nobody waits for a cleaning: the next start takes it up again.
-    fn end_cleanings(&self) {
-        let logs: Vec<Arc<Log>> = lock(&self.shared.logs).by_id.values().cloned().collect();
-        logs.iter().filter(|log| lock(&log.state).cleaning.is_some()).for_each(|log| log.end_cleaning());
-    }
-}
-
-type Closed = Vec<(DirId, Result<(), StoreFault>)>;
-
-fn close_dirs(shared: Arc<Shared>, mark: Bytes, outcomes: Arc<Mutex<Option<Closed>>>) {
-    shared.spawner.clone().spawn(async move {
-        let mut done = Vec::new();
-        for (id, dir) in &shared.dirs {
-            done.push((*id, close_dir(&shared, dir, mark.clone()).await));
-        }
-        *lock(&outcomes) = Some(done);
-    });
-}
-
-async fn close_dir(shared: &Arc<Shared>, dir: &Arc<Dir>, mark: Bytes) -> Result<(), StoreFault> {
-    journal::close(shared, dir).await?;
-    let logs: Vec<Arc<Log>> = lock(&shared.logs).by_id.values().filter(|log| log.dir.id == dir.id).cloned().collect();
-    let closed = at_most(shared.options.recoveries, logs.into_iter().map(|log| close_log(Arc::clone(shared), log))).await;
-    if let Some(fault) = dir.offline() {
-        return Err(fault);
-    }
-    dir.flush_bounds().await?;
-    dir.save_points().await?;
-    if let Some(fault) = closed.into_iter().find_map(Result::err) {
-        return Err(fault);
-    }
-    replace(&dir.fs, CLEAN_FILE, mark)
-        .await
-        .map_err(|error| if is_full(&error) { StoreFault::Full } else { dir.fault("replacing", CLEAN_FILE, &error) })
-}
-
-async fn close_log(shared: Arc<Shared>, log: Arc<Log>) -> Result<(), StoreFault> {
-    log.alone().await;
-    write::seal(&shared, &log, None).await.map_err(|fault| if fault == StoreFault::Gone { lock(&log.state).refusal() } else { fault })?;
-    let Some(round) = lock(&log.state).begin_sync() else { return Err(StoreFault::Gone) };
-    sync::make_durable(&shared, &log, &round).await?;
-    log.dir.set_point(&log.folder, round.end);
-    log.dir.advance_bound(&log.folder, round.end, round.epoch).await
 }
 
 #[cfg(test)]

@@ -16,17 +16,20 @@ pub(crate) enum Activity {
     Sync,
     /// Truncates or recovers a log.
     Recover,
+    /// Reads records into the page cache for a connection. It takes a blocking thread, of which syncs need some.
+    Warm,
 }
 
-/// The permits of one store.
-pub(super) struct Permits([Arc<Semaphore>; 4]);
+/// The permits of one log directory. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Permits(Arc<[Arc<Semaphore>; 5]>);
 
 impl Permits {
-    /// In proportion to the size of the file cache, which follows the descriptor limit.
+    /// In proportion to its share of the file cache, which follows the descriptor limit.
     pub(super) fn new(cached_files: usize) -> Self {
         let unbounded = if mutant!(DescriptorsUnbounded) { 1 << 20 } else { 0 };
         let share = |divisor: usize, min: usize, max: usize| Arc::new(Semaphore::new((cached_files / divisor).clamp(min, max) + unbounded));
-        Self([share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64)])
+        Self(Arc::new([share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64), Arc::new(Semaphore::new(8))]))
     }
 
     pub(super) fn acquire(&self, activity: Activity) -> impl Future<Output = OwnedSemaphorePermit> + Send + use<> {

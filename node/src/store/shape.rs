@@ -58,17 +58,10 @@ pub(crate) async fn create(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, top
             // What stays behind is removed by the next recovery.
             let _ = remove_folder(&log.dir.fs, &hidden).await;
         }
-        let mut logs = lock(&shared.logs);
-        logs.by_id.remove(&log.id);
-        let name = (log.dir.id, log.folder.clone());
-        // A log of the same name may have been issued behind this one's deletion.
-        if logs.by_name.get(&name) == Some(&log.id) {
-            logs.by_name.remove(&name);
-        }
-        drop(logs);
+        shared.unlist(log);
         return shared.finish(slip, &log.dir, Err(fault));
     }
-    shared.files.place(log.id, &log.dir.fs, &log.folder);
+    shared.files.place(log.id, &log.dir.fs, &shared.permits, &log.folder);
     log.dir.bounds.track(&log.folder, Bound::empty(topic, Offset::ZERO));
     {
         let mut state = lock(&log.state);
@@ -276,7 +269,7 @@ pub(crate) async fn restart(shared: &Arc<Shared>, log: &Arc<Log>, slip: Slip, at
 
 /// Holds reads back while `work` changes the files, and takes over what it finds.
 async fn reshape(shared: &Arc<Shared>, log: &Arc<Log>, work: impl Future<Output = Outcome> + Send) -> Outcome {
-    let _permit = shared.files.permit(Activity::Recover).await;
+    let _permit = shared.permits.acquire(Activity::Recover).await;
     {
         let mut state = lock(&log.state);
         state.reshaping = true;

@@ -67,6 +67,7 @@ async fn close(dir: &Dir, files: Vec<AnyFile>) {
 mod tests {
     use super::super::bounds::Bounds;
     use super::super::files::Kind;
+    use super::super::permits::Permits;
     use super::*;
     use crate::sys::fs::{AnyFs, Disk};
     use klamm_core::id::{DirId, LogId, Offset};
@@ -81,7 +82,7 @@ mod tests {
         let (files, region) = (OpenFiles::new(8), Region { log: LogId(0), segment: Offset::ZERO, version: 0, position: 0, len: 0 });
         dir.fs.create_dir("t-0").await.unwrap();
         files.set_policy(policy);
-        files.place(region.log, &dir.fs, "t-0");
+        files.place(region.log, &dir.fs, &Permits::new(8), "t-0");
         files.create(region.log, region.segment, Kind::Log).await.unwrap();
         let _awaited = files.await_regions(is_awaited.then_some(region).into_iter());
         files.retire(region.log, region.segment);

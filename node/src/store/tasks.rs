@@ -1,6 +1,6 @@
-//! A minimal executor that runs the store's futures under one waker, without a runtime.
+//! A minimal executor that runs the futures of one log directory under one waker, without a runtime.
 //!
-//! Only the store's caller polls them, one at a time. The locks exist only to make the store `Send`.
+//! They are polled one at a time. The locks of a directory's state exist only to make it `Send`.
 
 use klamm_core::mutant;
 use std::future::{Future, poll_fn};

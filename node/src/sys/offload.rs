@@ -3,8 +3,9 @@
 //! There are two lanes, each with bounded concurrency. A task in the short lane has a CPU budget; one that exceeds it continues in the long lane.
 //! So cheap tasks never queue behind expensive ones, and few tasks hold a large decompression window at once.
 //!
-//! The threads are those of [`AnyFs::together`]. The simulator's disks run such work in place, which keeps simulations deterministic.
+//! Connections and each log directory have their own lanes and threads. The simulator runs such work in place, which keeps it deterministic.
 
+use crate::sys::blocking;
 use crate::sys::fs::AnyFs;
 use crate::sys::limiter::Limiter;
 use klamm_core::wire::work::{OverBudget, Work};
@@ -24,36 +25,39 @@ pub(crate) enum Lane {
     Long,
 }
 
-/// The lanes of one node. Clones share them.
-#[derive(Clone, Debug)]
+/// Clones share the lanes.
+#[derive(Clone)]
 pub(crate) struct Offload {
     short: Limiter,
     long: Limiter,
+    fs: Option<AnyFs>,
 }
 
 /// An operation on `S` that can be repeated after it has run out of budget.
 pub(crate) type Step<S, T> = fn(&mut S, &mut Work) -> Result<T, OverBudget>;
 
-impl Default for Offload {
-    fn default() -> Self {
-        // A limiter admits one more than its limit.
-        Self { short: Limiter::new(CORES.clamp(1, 8) - 1), long: Limiter::new((*CORES / 4).clamp(1, 4) - 1) }
-    }
-}
-
 impl Offload {
+    /// Uses the threads of `fs`, or else those of the runtime.
+    pub(crate) fn new(fs: Option<AnyFs>) -> Self {
+        // A limiter admits one more than its limit.
+        Self { short: Limiter::new(CORES.clamp(1, 8) - 1), long: Limiter::new((*CORES / 4).clamp(1, 4) - 1), fs }
+    }
+
     /// Runs `task` in `lane`. It keeps its place until it ends, even if the future is dropped.
     ///
     /// # Errors
     /// The runtime is shutting down, or the task panicked.
-    pub(crate) async fn run<T: Send + 'static>(&self, fs: &AnyFs, lane: Lane, task: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    pub(crate) async fn run<T: Send + 'static>(&self, lane: Lane, task: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let place = if lane == Lane::Short { &self.short } else { &self.long }.take(1).await;
-        fs.together(move |_| {
+        let task = move || {
             let outcome = task();
             drop(place);
-            std::future::ready(Ok(outcome))
-        })
-        .await
+            outcome
+        };
+        match &self.fs {
+            Some(fs) => fs.together(|_| std::future::ready(Ok(task()))).await,
+            None => blocking::run(task).await,
+        }
     }
 
     /// Runs `step` to its end, beginning in `lane`. Returns the state, the result, and the work that all attempts took.
@@ -62,7 +66,6 @@ impl Offload {
     /// As `run`.
     pub(crate) async fn complete<S: Send + 'static, T: Send + 'static>(
         &self,
-        fs: &AnyFs,
         mut lane: Lane,
         mut state: S,
         step: Step<S, T>,
@@ -70,7 +73,7 @@ impl Offload {
         let mut spent = 0;
         loop {
             let mut work = if lane == Lane::Short { Work::new(SHORT_WORK) } else { Work::unlimited() };
-            let attempt = self.run(fs, lane, move || (step(&mut state, &mut work), state, work.spent())).await?;
+            let attempt = self.run(lane, move || (step(&mut state, &mut work), state, work.spent())).await?;
             spent += attempt.2;
             match attempt.0 {
                 Ok(outcome) => return Ok((attempt.1, outcome, spent)),
@@ -83,23 +86,22 @@ impl Offload {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::fs::Disk;
     use crate::sys::limiter::tests::poll;
     use std::pin::pin;
 
     #[tokio::test]
     async fn a_short_task_does_not_wait_for_the_long_lane() {
-        let (offload, fs) = (Offload::default(), AnyFs::new(Disk::as_is("unused")));
+        let offload = Offload::new(None);
         let mut busy = offload.long.charge();
         busy.add(usize::MAX / 2);
         let needs_long_lane: Step<bool, ()> = |tried, _| if std::mem::replace(tried, true) { Ok(()) } else { Err(OverBudget) };
-        let mut long = pin!(offload.complete(&fs, Lane::Short, false, needs_long_lane));
+        let mut long = pin!(offload.complete(Lane::Short, false, needs_long_lane));
         while !busy.is_contended() {
             assert!(poll(long.as_mut()).is_none());
             tokio::task::yield_now().await;
         }
         let here = std::thread::current().id();
-        assert_ne!(offload.run(&fs, Lane::Short, || std::thread::current().id()).await.expect("it ran"), here);
+        assert_ne!(offload.run(Lane::Short, || std::thread::current().id()).await.expect("it ran"), here);
         drop(busy);
         assert!(long.await.expect("it ran").0);
     }

@@ -152,6 +152,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
         M::AbortIndexTrusted => Profile::Spoilt,
         M::ProduceTimeoutLate => Profile::Timeouts,
+        M::DemotionBelowMin | M::FetcherAwaitsStall | M::UnwrittenCountsAsLag => Profile::Stalls,
         M::DivergedForEver => Profile::Unclean,
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
         _ => Profile::General,

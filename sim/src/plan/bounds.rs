@@ -1,6 +1,7 @@
 //! How long operations may take, derived from a plan's configuration and network.
 
 use super::current::Plan;
+use crate::world::health::DiskFault;
 use std::time::Duration;
 
 /// Two slow syncs of a healthy disk.
@@ -20,6 +21,8 @@ pub(crate) struct Bounds {
     pub(crate) session: Duration,
     /// `replica.lag.time.max.ms`
     pub(crate) lag: Duration,
+    /// `log.dir.stall.timeout.ms`
+    pub(crate) disk_stall: Duration,
     /// `controller.quorum.fetch.timeout.ms`
     pub(crate) quorum_fetch: Duration,
     /// From the failure of the active controller until all nodes know its successor, with three rounds of voting.
@@ -41,6 +44,7 @@ impl Plan {
             slack: request + RETRANSMISSIONS,
             session: ms(self.session_ms),
             lag: ms(self.lag_ms),
+            disk_stall: ms(if self.seed.is_multiple_of(3) { 500 } else { 2_000 }),
             quorum_fetch: ms(fetch),
             election: 2 * (ms(fetch) + ms(timeout)) + 3 * (2 * ms(election) + ms(backoff)),
         }
@@ -56,6 +60,16 @@ impl Bounds {
     /// From the end of an outage of any length until all replicas of an idle cluster are in sync. A heartbeat and a fetch may have to time out first.
     pub(crate) fn recovery(self) -> Duration {
         self.election + 2 * REQUEST_TIMEOUT + 4 * self.slack
+    }
+
+    /// From the onset of a disk fault until the replicas there have left the ISRs that can spare them. Several checks of 250 ms each lie between.
+    pub(crate) fn demotion(self, fault: DiskFault, needs_election: bool) -> Duration {
+        let noticed = match fault {
+            DiskFault::Hang(_) => self.disk_stall,
+            DiskFault::Slow => Duration::from_secs(9),
+            DiskFault::Full => Duration::from_secs(1),
+        };
+        noticed + Duration::from_secs(2) + 3 * self.slack + if needs_election { self.election } else { Duration::ZERO }
     }
 
     /// From when a leader and a follower stop reaching each other until the follower has left the ISR.

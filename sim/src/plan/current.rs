@@ -340,6 +340,7 @@ impl Plan {
             triggered_crash::as_it_joins(&mut faults, &topics, &mut rng::stream(self.seed, "reboot in proposal"));
         }
         faults = fault::with_stalls(faults, &mut rng::stream(self.seed, "stalls"));
+        faults = fault::with_stalled_disks(faults, &mut rng::stream(self.seed, "stalled disks"));
         faults.extend(super::delays::delays(self.transactions().is_some(), &mut rng::stream(self.seed, "message delays")));
         faults = fault::with_late_metadata(faults, &mut rng::stream(self.seed, "late metadata"));
         let (session_ms, lag_ms) = (*pick(&mut rng, &[1_000, 2_000, 9_000]), *pick(&mut rng, &[1_000, 5_000, 30_000]));

@@ -25,6 +25,8 @@ impl Fault {
             Self::Cut(_) => ("network partition".into(), None),
             Self::Reset(count) => (format!("{count} connections are reset"), None),
             Self::SlowDisk { factor, .. } => (format!("the disk is {factor} times slower"), None),
+            Self::StallDisk { only_syncs: true, .. } => ("the syncs of a disk hang".into(), None),
+            Self::StallDisk { .. } => ("all I/O on a disk hangs".into(), None),
             Self::FailSync => ("the next fsync fails".into(), None),
             Self::FailWrite => ("the next write fails".into(), None),
             Self::FailReads(count) => (format!("the next {count} reads fail"), None),

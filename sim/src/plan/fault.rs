@@ -204,6 +204,15 @@ pub enum Fault {
         /// How often the node is restarted meanwhile.
         restarts: u8,
     },
+    /// One disk of a node stops responding, and then continues.
+    StallDisk {
+        /// For how long, in ns.
+        lasts: u64,
+        /// Writes and reads still work.
+        only_syncs: bool,
+        /// It is the second disk, if there is one.
+        second: bool,
+    },
 }
 
 /// Files beside the segments of data partitions.
@@ -265,6 +274,7 @@ impl Fault {
             Self::Cut(_) => "cut",
             Self::Reset(_) => "reset",
             Self::SlowDisk { .. } => "slow-disk",
+            Self::StallDisk { .. } => "stall-disk",
             Self::FailSync => "fail-sync",
             Self::FailWrite => "fail-write",
             Self::FailReads(_) => "fail-reads",
@@ -313,6 +323,7 @@ impl Fault {
             | Self::Laggards { lasts, .. }
             | Self::Refuse(lasts)
             | Self::SlowDisk { lasts, .. }
+            | Self::StallDisk { lasts, .. }
             | Self::FillDisk { lasts, .. }
             | Self::FillSecondDisk { lasts }
             | Self::NoSpaceFor { lasts, .. }
@@ -468,6 +479,17 @@ pub(super) fn with_stalls(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(
     for _ in 0..rng.random_range(1..=8) {
         let (at, lasts) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(SECOND..16 * SECOND));
         faults.push((at, Fault::Stall(lasts.min(LOAD + STALL_BEYOND_LOAD - at))));
+    }
+    faults
+}
+
+/// In a third of the clusters, disks stop responding for a while.
+pub(super) fn with_stalled_disks(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+    if rng.random_ratio(1, 3) {
+        for _ in 0..rng.random_range(1..=3) {
+            let (at, lasts) = (rng.random_range(2 * SECOND..LOAD - 2 * SECOND), rng.random_range(500 * MS..7 * SECOND));
+            faults.push((at, Fault::StallDisk { lasts: lasts.min(LOAD - at), only_syncs: rng.random(), second: rng.random() }));
+        }
     }
     faults
 }

@@ -116,6 +116,8 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("broker.heartbeat.interval.ms", (plan.session_ms / 4).to_string()));
         all.push(("broker.session.timeout.ms", plan.session_ms.to_string()));
         all.push(("replica.lag.time.max.ms", plan.lag_ms.to_string()));
+        all.push(("log.dir.stall.timeout.ms", plan.bounds().disk_stall.as_millis().to_string()));
+        all.push(("log.dir.probation.ms", "300".to_owned()));
         all.push(("replica.high.watermark.checkpoint.interval.ms", "1000".to_owned()));
         all.push(("leader.imbalance.check.interval.seconds", plan.imbalance_s.to_string()));
     }

@@ -63,6 +63,8 @@ pub(crate) enum Profile {
     Deletions,
     /// A crash of all nodes with unflushed records, of which one loses power.
     Outages,
+    /// Disks that stop responding.
+    Stalls,
 }
 
 impl Profile {
@@ -113,6 +115,7 @@ impl Profile {
             Self::Returns if plan.reassign.is_none() || plan.relay > 0 => return 0,
             Self::Rot if plan.segment_bytes > 4_000 => return 0,
             Self::PageCache if plan.durability != Durability::PageCache || plan.recall == 0 => return 0,
+            Self::Stalls => faults * doubled_by(&[plan.disks > 1, plan.disks > 1, plan.lag_ms <= 1_000]),
             Self::Directories => {
                 let beside = [plan.reassign.is_some(), plan.move_dirs.is_some(), plan.relay > 0, plan.recall > 0];
                 faults * beside.into_iter().filter(|is_there| *is_there).count()
@@ -152,6 +155,7 @@ impl Profile {
             Self::Clocks => matches!(fault, F::ClockJump(_) | F::Drift(_)),
             Self::Metadata => matches!(fault, F::Laggards { .. }),
             Self::Directories => matches!(fault, F::BreakDisk { .. } | F::LoseSecondDisk { .. }),
+            Self::Stalls => matches!(fault, F::StallDisk { .. }),
             Self::Returns => matches!(fault, F::BreakDisk { .. }),
             Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. } | F::NoSpaceFor { .. }),
             Self::Consumers | Self::Copies | Self::CatchUps | Self::Timeouts | Self::Deletions | Self::Outages => false,

@@ -1,8 +1,20 @@
 //! Which nodes are affected by faults, and when. Runners write it, and checks ask it whether a delay or a disruption has a cause.
 
 use crate::plan::current::Fault;
+use crate::world::disk::Stall;
 use klamm_core::collections::SortedMap;
 use std::collections::BTreeSet;
+
+/// How long a directory may count as slow after its last stall, in ns.
+const SLOW_WINDOW: u64 = 6_000_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DiskFault {
+    Hang(Stall),
+    /// It stalls for half a second at a time.
+    Slow,
+    Full,
+}
 
 /// A fault that is never healed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +31,8 @@ pub(crate) enum Outage {
     Isolation(u32),
     /// Two brokers do not reach each other.
     Cut(u32, u32),
+    /// One disk of a node is sick, and the node keeps running.
+    Disk { node: u32, disk: usize, fault: DiskFault },
 }
 
 impl Outage {
@@ -28,6 +42,7 @@ impl Outage {
             Self::Crash(node) | Self::CrashWhileJoining(node) | Self::PowerLoss(node) | Self::Pause(node) | Self::Isolation(node) => {
                 Some(node)
             }
+            Self::Disk { node, .. } => Some(node),
             Self::Cut(..) => None,
         }
     }
@@ -47,6 +62,9 @@ impl Outage {
             Self::Pause(node) => format!("node {node} stopped responding"),
             Self::Isolation(node) => format!("node {node} was cut off from all nodes"),
             Self::Cut(one, other) => format!("nodes {one} and {other} were cut off from each other"),
+            Self::Disk { node, disk, fault: DiskFault::Hang(_) } => format!("disk {disk} of node {node} hung"),
+            Self::Disk { node, disk, fault: DiskFault::Slow } => format!("disk {disk} of node {node} became slow"),
+            Self::Disk { node, disk, fault: DiskFault::Full } => format!("disk {disk} of node {node} filled up"),
         }
     }
 }
@@ -73,6 +91,7 @@ impl Health {
             F::Kill { .. } | F::PowerLoss { .. } | F::Restart { .. } | F::Ambush { .. } | F::KillMany { .. } | F::Rolling { .. } => {}
             F::PauseClient(_) | F::Spoil { .. } | F::Drift(_) | F::DelayMessage { .. } => {}
             F::Pause(_) | F::SlowDisk { .. } | F::ClockJump(_) | F::Refuse(_) => self.affect(node, until),
+            F::StallDisk { .. } => self.affect(node, until + SLOW_WINDOW),
             // These choose further nodes or connections by themselves.
             F::Cut(_) | F::OneWay(_) | F::Ring(_) | F::SlowLink { .. } | F::Stall(_) | F::LateMetadata(_) | F::Laggards { .. } => {
                 self.affect_all(until)

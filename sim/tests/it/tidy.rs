@@ -64,13 +64,13 @@ fn the_modules_within_a_folder_of_the_node_have_no_import_cycles() {
 
 /// The broker's modules from the lowest layer to the highest. `Broker` itself is above all of them.
 const BROKER_LAYERS: [&[&str]; 8] = [
-    &["config", "io"],
+    &["config", "io", "health_reports", "log_ends"],
     &["effect"],
     &["context"],
     &["storage"],
     &["replica"],
     &["metadata", "fetcher", "alter_partition", "maintenance"],
-    &["coordination", "controller", "lifecycle"],
+    &["coordination", "controller", "lifecycle", "dir_health"],
     &["api"],
 ];
 

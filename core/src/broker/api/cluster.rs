@@ -66,11 +66,19 @@ impl<'a> ClusterView<'a> {
 
     /// Source: Kafka's `KRaftMetadataCache.getPartitionMetadata`.
     pub(super) fn leader(&self, id: PartitionId, state: &image::Partition) -> Result<BrokerId, ErrorCode> {
-        let leader = state
+        let leader = self
+            .replicas
+            .current_leader(id, state)
             .leader
-            .filter(|leader| !self.is_offline(id, state, *leader) && !self.is_suspected(*leader))
+            .filter(|leader| state.replicas.contains(leader) && !self.is_offline(id, state, *leader) && !self.is_suspected(*leader))
             .ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?;
         self.node(leader).map(|node| node.id).ok_or(ErrorCode::LISTENER_NOT_FOUND)
+    }
+
+    /// Includes a leader that is newer than the metadata.
+    pub(super) fn isr(&self, id: PartitionId, state: &image::Partition) -> Vec<BrokerId> {
+        let newer = self.replicas.current_leader(id, state).leader.filter(|it| !state.isr.contains(it) && state.replicas.contains(it));
+        state.isr.iter().copied().chain(newer).collect()
     }
 
     /// Source: Kafka's `KRaftMetadataCache.isReplicaOffline`.

@@ -56,7 +56,7 @@ fn find_one(cluster: &ClusterView<'_>, groups: &mut GroupRuntime, key_type: i8, 
             Err((ErrorCode::COORDINATOR_NOT_AVAILABLE, "Transactions are available once every broker has been upgraded."))
         }
         KEY_TRANSACTION => transaction_partition(cluster.image, &key)
-            .and_then(|id| cluster.live_node(cluster.image.partition(id)?.leader?))
+            .and_then(|id| cluster.live_node(cluster.replicas.current_leader(id, cluster.image.partition(id)?).leader?))
             .ok_or((ErrorCode::COORDINATOR_NOT_AVAILABLE, "The coordinator is not available.")),
         KEY_SHARE => Err((ErrorCode::INVALID_REQUEST, "")),
         _ => Err((ErrorCode::INVALID_REQUEST, BAD_REQUEST)),

@@ -79,6 +79,6 @@ fn add_to_fetch(cluster: &ClusterView<'_>, response: &mut fetch::FetchResponse) 
 /// The leader is -1 if there is none, or if it seems to be down. Newer requests have an empty topic name and an id.
 fn current_leader(cluster: &ClusterView<'_>, name: &str, topic: Uuid, index: PartitionIndex) -> Option<(BrokerId, LeaderEpoch)> {
     let id = if name.is_empty() { PartitionId { topic, index } } else { cluster.replicas.resolve(cluster.image, name, index)? };
-    let state = cluster.image.partition(id)?;
-    Some((state.leader.filter(|leader| !cluster.is_suspected(*leader)).unwrap_or(BrokerId(-1)), state.leader_epoch))
+    let current = cluster.replicas.current_leader(id, cluster.image.partition(id)?);
+    Some((current.leader.filter(|leader| !cluster.is_suspected(*leader)).unwrap_or(BrokerId(-1)), current.epoch))
 }

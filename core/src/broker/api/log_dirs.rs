@@ -1,6 +1,8 @@
 //! `DescribeLogDirs` and `AlterReplicaLogDirs` (KIP-113).
 
 use crate::broker::context::Context;
+use crate::broker::dir_health::DirHealthMonitor;
+use crate::broker::health_reports::HEALTH_TOPIC;
 use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::collections::{SortedMap, SortedSet};
 use crate::controller::Image;
@@ -14,14 +16,33 @@ use crate::wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 
-pub(crate) fn describe(cx: &Context, replicas: &ReplicaManager, body: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+pub(crate) fn describe(
+    cx: &Context,
+    replicas: &ReplicaManager,
+    health: &DirHealthMonitor,
+    body: &DescribeLogDirsRequest,
+) -> DescribeLogDirsResponse {
     let requested: Option<SortedSet<(&str, PartitionIndex)>> = body
         .topics
         .as_ref()
         .map(|topics| topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.as_str(), *index))).collect());
     let is_requested =
         |p: &Partition| p.id != METADATA && requested.as_ref().is_none_or(|requested| requested.contains(&(&*p.topic, p.id.index)));
-    let results = cx.config().data_dirs().map(|(dir, _)| describe_dir(cx, replicas, dir, is_requested)).collect();
+    let wants_health = body.topics.iter().flatten().any(|topic| topic.topic == HEALTH_TOPIC);
+    let result = |(dir, _)| {
+        let mut result = describe_dir(cx, replicas, dir, is_requested);
+        let partitions = vec![DescribeLogDirsPartition {
+            partition_index: PartitionIndex(health.report_of(dir).condition as i32),
+            ..Default::default()
+        }];
+        result.topics.extend(wants_health.then(|| DescribeLogDirsTopic {
+            name: HEALTH_TOPIC.to_owned(),
+            partitions,
+            ..Default::default()
+        }));
+        result
+    };
+    let results = cx.config().data_dirs().map(result).collect();
     DescribeLogDirsResponse { results, ..Default::default() }
 }
 

@@ -3,12 +3,14 @@
 //! `Context` holds no partitions, no metadata and no component. Each component keeps its own [`Timers`], [`Operations`] and [`Calls`].
 
 mod calls;
+mod disks;
 mod operations;
 mod security;
 mod status;
 mod timers;
 
 pub(crate) use calls::{CONTROL_TIMEOUT, CallOutcome, Calls, LOCAL, broker_peer};
+pub(crate) use disks::{Disks, Verdict, Write};
 pub(crate) use operations::{Operations, StoreOutcome};
 pub use security::{SecurityCounts, SecurityEvent};
 pub(crate) use status::{Phase, Status};
@@ -47,6 +49,7 @@ pub(crate) struct Context {
     effects: VecDeque<Effect>,
     completions: VecDeque<Completion>,
     tickets: operations::Tickets,
+    disks: Disks,
     network: calls::Network,
     authorizer: Authorizer,
     security: security::Outbox,
@@ -58,6 +61,7 @@ impl Context {
         Self {
             authorizer: Authorizer::new(&config.broker.fixed),
             security: security::Outbox::default(),
+            disks: Disks::new(config.broker.dirs.len()),
             config,
             now: Now::default(),
             status: Status::new(Uuid(rng.random())),
@@ -138,6 +142,18 @@ impl Context {
     /// Only the lifecycle component changes the status.
     pub(crate) fn status_mut(&mut self) -> &mut Status {
         &mut self.status
+    }
+
+    pub(crate) fn disks(&self) -> &Disks {
+        &self.disks
+    }
+
+    pub(crate) fn is_metadata_stalled(&self) -> bool {
+        self.disks.verdict(self.config.quorum.dir).is_stalled
+    }
+
+    pub(crate) fn disks_mut(&mut self) -> &mut Disks {
+        &mut self.disks
     }
 
     pub(crate) fn phase(&self) -> Phase {

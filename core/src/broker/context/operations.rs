@@ -1,9 +1,9 @@
 //! Store operations in flight.
 
-use super::Context;
+use super::{Context, Phase, Write};
 use crate::broker::Effect;
 use crate::collections::{SortedMap, SortedSet};
-use crate::id::Ticket;
+use crate::id::{DirId, Ticket};
 use crate::store::StoreFault;
 use crate::store::op::{StoreOp, Stored};
 
@@ -27,14 +27,26 @@ impl Context {
         if matches!(op, StoreOp::Space { .. } | StoreOp::Clean { .. }) {
             self.tickets.background.insert(ticket);
         }
+        if let StoreOp::Save { dir, name, .. } = &op {
+            let is_urgent = !name.contains('/') || name.ends_with("quorum-state") || self.phase() == Phase::Stopping;
+            self.measure(ticket, *dir, if is_urgent { Write::Flush } else { Write::Background });
+        } else if let StoreOp::Create { dir, .. } = &op {
+            self.measure(ticket, *dir, Write::Flush);
+        }
         self.emit(Effect::Store { ticket, op });
         ticket
+    }
+
+    /// Counts an operation towards the health of its directory. Those that name their directory are counted without this call.
+    pub(crate) fn measure(&mut self, ticket: Ticket, dir: DirId, write: Write) {
+        self.disks.on_submitted(self.now.at, ticket, dir, write);
     }
 
     /// Records that the store has completed an operation.
     pub(crate) fn complete_ticket(&mut self, ticket: Ticket) {
         self.tickets.in_flight = self.tickets.in_flight.checked_sub(1).expect("the store completes each ticket once");
         self.tickets.background.remove(&ticket);
+        self.disks.on_completed(self.now.at, ticket);
     }
 
     /// Whether the process can exit without abandoning a write.
@@ -56,6 +68,22 @@ impl<T> Default for Operations<T> {
 impl<T> Operations<T> {
     pub(crate) fn submit(&mut self, cx: &mut Context, op: StoreOp, purpose: T) {
         self.0.insert(cx.store(op), purpose);
+    }
+
+    /// Like `submit`, for a write to a log in `dir`.
+    pub(crate) fn submit_write(&mut self, cx: &mut Context, dir: DirId, op: StoreOp, purpose: T) {
+        let write = if let StoreOp::Append { batches, .. } = &op {
+            Some(Write::Append { bytes: batches.iter().map(|batch| u64::from(batch.header().bytes)).sum() })
+        } else {
+            matches!(op, StoreOp::Sync { .. }).then_some(Write::Flush)
+        };
+        let ticket = cx.store(op);
+        write.into_iter().for_each(|write| cx.measure(ticket, dir, write));
+        self.0.insert(ticket, purpose);
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Ticket, &T)> {
+        self.0.iter().map(|(ticket, purpose)| (*ticket, purpose))
     }
 
     pub(crate) fn contains(&self, ticket: Ticket) -> bool {

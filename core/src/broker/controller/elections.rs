@@ -66,7 +66,8 @@ impl QuorumController {
     }
 
     pub(super) fn elect_preferred_leaders(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
-        let Plan { records, response: has_more } = cx.planner(metadata.planned()).balance_leaders();
+        self.demotions.expire(cx.now());
+        let Plan { records, response: has_more } = cx.planner(metadata.planned()).balance_leaders_with(&self.demotions);
         if !records.is_empty() {
             probe!("leaders move back to their preferred replicas by themselves");
             metadata.propose(cx, replicas, records);

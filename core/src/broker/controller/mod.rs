@@ -3,6 +3,7 @@
 //!
 //! Which records a request needs is decided by the planners in `crate::controller`.
 
+mod demotions;
 mod elections;
 mod sessions;
 
@@ -11,7 +12,7 @@ use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use crate::collections::{SortedMap, SortedSet};
 use crate::controller::image::ResourceKind;
-use crate::controller::{Change, CommitId, Entry, LogEnds, Plan, Planner};
+use crate::controller::{Change, CommitId, Demotions, Entry, LogEnds, Plan, Planner};
 use crate::id::ConnId;
 use crate::id::{BrokerId, LeaderEpoch};
 use crate::partition::PartitionId;
@@ -71,6 +72,7 @@ pub(crate) struct QuorumController {
     /// `Some` while this node is the active controller.
     sessions: Option<sessions::Sessions>,
     log_ends: LogEnds,
+    demotions: Demotions,
     awaiting_commit: SortedMap<CommitId, HeldResponse>,
     /// Committed requests that wait for these local logs to be created.
     awaiting_logs: Vec<(SortedSet<PartitionId>, HeldResponse)>,
@@ -86,7 +88,7 @@ impl QuorumController {
         probe!("a controller becomes active");
         cx.info(format!("this node is now the active controller (epoch {})", metadata.quorum().map_or(LeaderEpoch(-1), Quorum::epoch)));
         metadata.activate(cx, replicas);
-        self.sessions = Some(sessions::Sessions::new(cx));
+        (self.sessions, self.demotions) = (Some(sessions::Sessions::new(cx)), Demotions::new(cx.now()));
         let mut records: Vec<Entry> = cx.planner(metadata.planned()).activate().into_iter().map(Entry::from).collect();
         // Only a new cluster has any.
         if !records.is_empty() {
@@ -239,6 +241,7 @@ pub(crate) fn is_internal_controller_api(api: ApiKey) -> bool {
 fn resignation_reason(cx: &Context, quorum: Option<&Quorum>) -> String {
     match quorum.map(|quorum| (quorum.role(), quorum.epoch(), quorum.is_voter())) {
         _ if cx.phase() == Phase::Stopping => "it is shutting down".to_owned(),
+        _ if cx.is_metadata_stalled() => "the directory of its metadata log is stalled".to_owned(),
         Some((State::Resigned, _, false)) => "it was removed from the voters".to_owned(),
         Some((State::Resigned, ..)) => "too few of the other voters are fetching from it".to_owned(),
         Some((_, epoch, _)) => format!("epoch {epoch} has begun"),

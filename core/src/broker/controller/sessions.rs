@@ -92,6 +92,13 @@ impl QuorumController {
         }
     }
 
+    /// While the metadata log is stalled, heartbeats queue behind requests that wait for a commit. That is no reason to fence a broker.
+    pub(crate) fn on_health_checked(&mut self, cx: &Context) {
+        if let Some(sessions) = self.sessions.as_mut().filter(|_| cx.is_metadata_stalled()) {
+            sessions.liveness.renew_all(cx.now());
+        }
+    }
+
     pub(crate) fn on_connection_closed(&mut self, cx: &mut Context, image: &Image, conn: ConnId) {
         let Some(sessions) = &mut self.sessions else { return };
         let brokers: Vec<BrokerId> = sessions.connections.extract_if(.., |_, used| *used == conn).map(|(broker, _)| broker).collect();

@@ -152,3 +152,18 @@ fn a_disconnected_broker_is_fenced_as_soon_as_it_refuses_a_probe() {
     t.fail_probe(Unreachable::Refused);
     assert!(t.is_peer_fenced());
 }
+
+#[test]
+fn no_broker_is_fenced_while_the_metadata_log_is_stalled() {
+    let mut t = Test::with_peer();
+    t.request(1, vec![topic("t")], CreateTopicsResponse::default());
+    for _ in 0..10 {
+        t.f.stall();
+        t.controller.on_health_checked(&t.f.cx);
+        t.wait_ms(0);
+    }
+    assert!(t.metadata.planned().is_active(PEER));
+    t.commit();
+    t.wait_ms(9_000);
+    assert!(!t.metadata.planned().is_active(PEER));
+}

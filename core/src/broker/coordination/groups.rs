@@ -93,7 +93,10 @@ impl GroupRuntime {
         let topic = image.topic(OFFSETS_TOPIC)?;
         self.coordinator.set_partitions(partition_count(topic));
         let id = PartitionId { topic: topic.id, index: self.coordinator.partition_of(group) };
-        image.partition(id)?.leader.filter(|leader| *leader != cx.me() || (replicas.leader(id).is_some() && self.coordinator.has(id.index)))
+        replicas
+            .current_leader(id, image.partition(id)?)
+            .leader
+            .filter(|leader| *leader != cx.me() || (replicas.leader(id).is_some() && self.coordinator.has(id.index)))
     }
 }
 

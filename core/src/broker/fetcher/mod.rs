@@ -1,6 +1,7 @@
 //! `ReplicaFetchers`: fetches the partitions that this broker follows, with one request in flight per leader.
 //!
-//! A fetch offset is the follower's durable end, so the next request leaves only when all records of the previous one are durable here.
+//! A fetch offset is the follower's durable end, so the next request leaves only when all records of the previous one are durable here. Partitions in a
+//! stalled or slow log directory are left out instead.
 
 mod compacted;
 mod out_of_range;
@@ -58,6 +59,8 @@ struct Fetcher {
     forgotten: SortedSet<PartitionId>,
     /// Partitions whose fetched records are not durable yet.
     flushing: SortedSet<PartitionId>,
+    /// The same, in a stalled or slow directory. They are left out until they are durable.
+    detached: SortedSet<PartitionId>,
     /// Partitions left out until the backoff timer expires.
     delayed: SortedSet<PartitionId>,
     out_of_range: out_of_range::OutOfRange,
@@ -78,6 +81,17 @@ impl Fetcher {
         self.forgotten.clear();
         self.partitions.values_mut().for_each(|position| *position = None);
         self.outdated = self.partitions.keys().copied().collect();
+    }
+
+    /// Holds back the partition, or else the next request, until its log is durable.
+    fn await_flush(&mut self, cx: &Context, replicas: &ReplicaManager, id: PartitionId) {
+        if replicas.get(id).is_some_and(|partition| cx.disks().verdict(partition.dir).is_lagging()) && !mutant!(FetcherAwaitsStall) {
+            probe!("a follower fetches without the partitions in a stalled or slow directory");
+            self.remove_from_session(id);
+            self.detached.insert(id);
+        } else {
+            self.flushing.insert(id);
+        }
     }
 
     fn remove_from_session(&mut self, id: PartitionId) {
@@ -126,7 +140,7 @@ impl ReplicaFetchers {
         }
         if replicas.log(id).is_some_and(|log| log.durable() < log.end()) {
             probe!("a follower changes its leader epoch before its log is durable");
-            fetcher.flushing.insert(id);
+            fetcher.await_flush(cx, replicas, id);
         }
         if replicas.get(id).is_some_and(|partition| replicas.storage().is_full(partition.dir)) {
             probe!("a follower has no room for what it would fetch");
@@ -142,6 +156,7 @@ impl ReplicaFetchers {
         fetcher.outdated.remove(&id);
         fetcher.delayed.remove(&id);
         fetcher.flushing.remove(&id);
+        fetcher.detached.remove(&id);
         fetcher.awaiting_space.remove(&id);
         fetcher.out_of_range.remove(id);
         fetcher.missing_producers.remove(id);
@@ -178,8 +193,20 @@ impl ReplicaFetchers {
     }
 
     pub(crate) fn on_flushed(&mut self, id: PartitionId, leader: BrokerId) {
-        if self.fetchers.get_mut(&leader).is_some_and(|fetcher| fetcher.flushing.remove(&id) && fetcher.flushing.is_empty()) {
+        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
+        if (fetcher.flushing.remove(&id) | fetcher.detached.remove(&id)) && fetcher.flushing.is_empty() {
             self.ready.insert(leader);
+        }
+    }
+
+    /// Stops waiting for the directories that are stalled or slow.
+    pub(crate) fn on_health_checked(&mut self, cx: &Context, replicas: &ReplicaManager) {
+        if !replicas.storage().dirs().any(|dir| cx.disks().verdict(dir).is_lagging()) {
+            return;
+        }
+        for (leader, fetcher) in self.fetchers.iter_mut() {
+            std::mem::take(&mut fetcher.flushing).into_iter().for_each(|id| fetcher.await_flush(cx, replicas, id));
+            self.ready.insert(*leader);
         }
     }
 

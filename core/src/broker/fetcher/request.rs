@@ -37,8 +37,8 @@ impl ReplicaFetchers {
             }
         }
         let fetcher = self.fetchers.get_mut(&leader).expect("found above");
-        // An empty fetch would be answered at once. The timer that ends the delays is set.
-        if fetcher.partitions.keys().all(|id| fetcher.delayed.contains(id)) {
+        // An empty fetch would be answered at once. The timer that ends the delays is set, or a flush is awaited.
+        if fetcher.partitions.keys().all(|id| fetcher.delayed.contains(id) || fetcher.detached.contains(id)) {
             return;
         }
         let (Some(peer), Some(broker_epoch)) = (broker_peer(cx, image, leader, Lane::Replica), cx.status().broker_epoch()) else {
@@ -77,14 +77,11 @@ impl Fetcher {
         if expects_partition {
             probe!("a fetch waits briefly, for a partition that is about to be added");
         }
-        let config = cx.config();
+        let is_slow = |id: &PartitionId| replicas.get(*id).is_some_and(|partition| !cx.disks().verdict(partition.dir).is_stalled);
+        let (config, awaits_disk) = (cx.config(), awaits_checkpoint || self.detached.iter().any(is_slow));
         FetchRequest {
             replica_state: ReplicaState { replica_id: cx.me(), replica_epoch: broker_epoch },
-            max_wait_ms: config.replica_fetch_wait_max_ms.min(if expects_partition || awaits_checkpoint {
-                SHORT_WAIT_MS
-            } else {
-                i32::MAX
-            }),
+            max_wait_ms: config.replica_fetch_wait_max_ms.min(if expects_partition || awaits_disk { SHORT_WAIT_MS } else { i32::MAX }),
             // A minimum that one partition cannot reach would make each fetch wait for its whole timeout.
             min_bytes: config.replica_fetch_min_bytes.min(config.replica_fetch_max_bytes.max(1)),
             max_bytes: config.replica_fetch_response_max_bytes,
@@ -115,7 +112,7 @@ impl Fetcher {
             // DeleteRecords waits for this offset, so it must survive a crash.
             let is_reported = sent.is_some_and(|sent| sent.log_start == log.start());
             let log_start = if is_reported { log.start() } else { replicas.storage().durable_start(partition.dir, log) };
-            awaits_checkpoint |= log_start < log.start() && !is_full;
+            awaits_checkpoint |= log_start < log.start() && !is_full && !cx.disks().verdict(partition.dir).is_stalled;
             if !is_full {
                 self.awaiting_space.remove(id);
             }
@@ -123,7 +120,11 @@ impl Fetcher {
             let checking = self.source_checks.get(id).and_then(SourceCheck::fetch_offset);
             let last_fetched_epoch = log.epochs().latest().filter(|_| checking.is_none()).unwrap_or(LeaderEpoch(-1));
             let position = Position { offset: log.end(), checking, leader_epoch: follower.epoch, last_fetched_epoch, log_start, is_full };
-            if self.delayed.contains(id) || self.out_of_range.contains(*id) || self.missing_producers.contains(*id) {
+            if self.delayed.contains(id)
+                || self.detached.contains(id)
+                || self.out_of_range.contains(*id)
+                || self.missing_producers.contains(*id)
+            {
                 return true;
             }
             if *sent == Some(position) {

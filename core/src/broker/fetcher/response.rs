@@ -207,7 +207,7 @@ impl ReplicaFetchers {
         if replicas.log(id).is_some_and(|log| log.durable() < log.end())
             && let Some(fetcher) = self.fetchers.get_mut(&leader)
         {
-            fetcher.flushing.insert(id);
+            fetcher.await_flush(cx, replicas, id);
         }
     }
 

@@ -315,3 +315,16 @@ fn a_leader_that_refuses_connections_is_suspected_for_one_second() {
     }
     assert_eq!(follower.count_notes("cannot fetch from leader broker 2"), 1);
 }
+
+#[test]
+fn a_stalled_flush_holds_back_only_its_own_partition() {
+    let mut t = Follower::of(&[T0, T1]);
+    t.deliver(PartitionData::default(), vec![batch(0, 1)]);
+    assert!(t.sent().is_none());
+    t.f.stall();
+    t.fetchers.on_health_checked(&t.f.cx, &t.f.replicas);
+    assert_eq!(t.next_fetch(), (500, vec![1]));
+    t.f.flush();
+    t.respond_empty(0);
+    assert_eq!(t.next_fetch().1.len(), 2);
+}

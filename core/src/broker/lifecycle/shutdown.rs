@@ -5,11 +5,15 @@ use crate::broker::context::{Context, Phase};
 use crate::broker::io::Halt;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use crate::id::DirId;
+use crate::time::Instant;
 use crate::{mutant, probe};
 use std::time::Duration;
 
 /// How long a controlled shutdown waits for the controller.
 const CONTROLLED_SHUTDOWN_MAX: Duration = Duration::from_secs(10);
+/// How long a shutdown waits for a stalled log directory.
+const STALLED_DIR_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, Default)]
 pub(super) enum Shutdown {
@@ -18,7 +22,10 @@ pub(super) enum Shutdown {
     /// The broker waits for the controller's permission.
     Controlled,
     /// `Phase::Stopping`: the broker waits for the store.
-    Draining(Halt),
+    Draining {
+        why: Halt,
+        since: Instant,
+    },
     Halted,
 }
 
@@ -67,18 +74,22 @@ impl Lifecycle {
             }
         }
         cx.status_mut().set_phase(Phase::Stopping);
-        self.shutdown = Shutdown::Draining(why);
+        self.shutdown = Shutdown::Draining { why, since: cx.now() };
         metadata.with_quorum(cx, replicas, |quorum, now, _| quorum.resign(now.at));
         replicas.save_for_shutdown(cx);
     }
 
-    /// Ends a shutdown once no write is in flight.
+    /// Ends a shutdown once no write is in flight, or a stalled directory has had its time.
     pub(crate) fn halt_if_drained(&mut self, cx: &mut Context) {
-        if let Shutdown::Draining(why) = &self.shutdown
-            && cx.is_store_idle()
-        {
+        let Shutdown::Draining { why, since } = &self.shutdown else { return };
+        let stalled = (0..).map(DirId).take(cx.config().dirs.len()).find(|dir| cx.disks().verdict(*dir).is_stalled);
+        if cx.is_store_idle() {
             cx.halt(why.clone());
-            self.shutdown = Shutdown::Halted;
+        } else if let Some(dir) = stalled.filter(|_| cx.now().since(*since) >= STALLED_DIR_MAX) {
+            cx.halt(Halt::DirsOffline { why: format!("cannot shut down cleanly: log directory {} is stalled", cx.dir(dir).path) });
+        } else {
+            return;
         }
+        self.shutdown = Shutdown::Halted;
     }
 }

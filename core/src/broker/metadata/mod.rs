@@ -275,7 +275,7 @@ impl MetadataManager {
                 self.enforce_retention(cx, replicas);
             }
             Some(timer @ (Timer::StartLeaderWatch | Timer::LeaderWatch)) => {
-                let restarts = timer == Timer::StartLeaderWatch || self.quorum().is_some_and(Quorum::is_leader);
+                let restarts = timer == Timer::StartLeaderWatch || self.quorum().is_some_and(Quorum::is_leader) || cx.is_metadata_stalled();
                 let next_check = self.leader_watch.check(cx, restarts);
                 self.timers.set_at(next_check, Timer::LeaderWatch);
             }

@@ -79,6 +79,15 @@ impl MetadataManager {
         true
     }
 
+    /// The log's directory is stalled, so another voter should lead.
+    pub(crate) fn hand_over(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
+        let mut has_resigned = false;
+        self.with_quorum(cx, replicas, |quorum, now, _| has_resigned = quorum.hand_over(now.at));
+        if has_resigned {
+            probe!("a controller resigns because its metadata log is stalled");
+        }
+    }
+
     /// Turns a static quorum into a dynamic one. When this returns, the records are in the log, but not committed.
     pub(crate) fn upgrade_kraft_version(
         &mut self,

@@ -31,6 +31,9 @@ impl View<'_> {
 
     fn without_controller(&self) -> Option<&'static str> {
         let Broker { cx, metadata, .. } = self.broker();
+        if cx.is_metadata_stalled() {
+            return Some("the directory of the metadata log is stalled");
+        }
         if metadata.is_controller_missing() {
             return Some("no active controller for 10 s: a majority of the voters must be running and reachable");
         }

@@ -125,7 +125,7 @@ impl ReplicaManager {
         let (dir, log, life) = (partition.dir, partition.log, partition.life);
         self.storage.count_appends(cx, dir, &ops.writes);
         for op in ops.writes {
-            self.operations.submit(cx, op, Operation::Write { id, life });
+            self.operations.submit_write(cx, dir, op, Operation::Write { id, life });
         }
         for (base, bytes) in partition.open_log_mut().map(Log::take_sealed_indexes).unwrap_or_default() {
             let name = index_path(&partition.folder(), base);
@@ -139,7 +139,7 @@ impl ReplicaManager {
             self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, operation);
         }
         if partition.open_log_mut().is_some_and(Log::wants_sync) {
-            self.operations.submit(cx, StoreOp::Sync { log }, Operation::Sync { id, life });
+            self.operations.submit_write(cx, dir, StoreOp::Sync { log }, Operation::Sync { id, life });
         }
     }
 

@@ -20,6 +20,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+/// The delay before a demoted replica is proposed again.
+const EXPANSION_BACKOFF: Duration = Duration::from_secs(1);
+
 /// What to do after the controller's response to a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IsrResult {
@@ -38,9 +41,9 @@ impl ReplicaManager {
         held: Range<Offset>,
     ) {
         let Some(leader) = self.table.get_mut_unreported(id).and_then(Partition::leader_mut) else { return };
-        let (end, high) = (leader.log.end(), leader.high());
+        let (end, readable, high) = (leader.log.end(), readable_end(leader), leader.high());
         let Some(isr) = leader.isr_mut() else { return };
-        isr.fetched(cx.now(), follower, broker_epoch, held, end);
+        isr.fetched(cx.now(), follower, broker_epoch, held, readable);
         if high != end || !isr.is_whole() {
             self.advance_high_watermark(cx, id);
             self.expand_isr(cx, image, id);
@@ -63,6 +66,9 @@ impl ReplicaManager {
 
     fn expand_isr(&mut self, cx: &Context, image: &Image, id: PartitionId) {
         let Some((leader, isr)) = self.leader(id).and_then(|leader| Some((leader, leader.isr()?))) else { return };
+        if self.defers_expansion(cx, id) {
+            return;
+        }
         let required = if mutant!(IsrJoinBelowEpochStart) { leader.high() } else { leader.high().max(leader.epoch_start) };
         let is_lost =
             |replica| image.partition(id).and_then(|state| state.directory(replica)) == Some(directory::LOST) && !mutant!(GivenUpFollows);
@@ -75,12 +81,19 @@ impl ReplicaManager {
         self.propose_isr(id, expanded);
     }
 
+    /// Whether a leader waits before it proposes a larger ISR again. An ISR below its minimum never does.
+    pub(crate) fn defers_expansion(&self, cx: &Context, id: PartitionId) -> bool {
+        self.deferred_expansions.get(&id).is_some_and(|until| cx.now() < *until)
+            && self.leader(id).and_then(Leader::isr).is_some_and(|isr| !isr.is_under_min())
+    }
+
     /// Proposes to remove the followers that lag by more than `replica.lag.time.max.ms`, and repeats confirmations that were rejected.
     pub(crate) fn shrink_isrs(&mut self, cx: &Context, image: &Image) {
+        self.deferred_expansions.retain(|_, until| cx.now() < *until);
         let leaders = || self.table.values().filter_map(|p| Some((p.id, p.leader()?, p.leader()?.isr()?)));
         let max_lag = if mutant!(IsrShrinkLate) { 4 * max_lag(cx) } else { max_lag(cx) };
         let shrunk: Vec<_> =
-            leaders().filter_map(|(id, leader, isr)| Some((id, isr.shrunk(cx.now(), max_lag, leader.log.end())?))).collect();
+            leaders().filter_map(|(id, leader, isr)| Some((id, isr.shrunk(cx.now(), max_lag, readable_end(leader))?))).collect();
         let unconfirmed: Vec<PartitionId> = leaders().filter(|(.., isr)| isr.is_unconfirmed()).map(|(id, ..)| id).collect();
         for (id, isr) in shrunk {
             probe!("a follower lags and must leave the ISR");
@@ -114,6 +127,9 @@ impl ReplicaManager {
         result: &PartitionResult,
         was_repeated: bool,
     ) -> IsrResult {
+        if result.error_code == ErrorCode::OPERATION_NOT_ATTEMPTED {
+            self.deferred_expansions.insert(id, cx.now().after(EXPANSION_BACKOFF));
+        }
         let Some(leader) = self.table.leader_mut(id) else { return IsrResult::Done };
         let epoch = leader.epoch;
         let Some(isr) = leader.isr_mut() else { return IsrResult::Done };
@@ -123,7 +139,7 @@ impl ReplicaManager {
                 let replicas = image.partition(id).map_or(&[][..], |state| &state.replicas);
                 isr.granted(replicas, &result.isr, result.partition_epoch, cx.now());
             }
-            // A member is fenced or has registered again.
+            // A member is fenced, has registered again, or is demoted.
             ErrorCode::INELIGIBLE_REPLICA | ErrorCode::OPERATION_NOT_ATTEMPTED | ErrorCode::INVALID_REQUEST => {
                 // No copy of such a proposal was accepted, or the metadata would have shown it before the new registration. None will be, either.
                 let is_obsolete = result.error_code == ErrorCode::INELIGIBLE_REPLICA && proposes_outdated_epoch(image, isr);
@@ -166,6 +182,11 @@ impl ReplicaManager {
             self.advance_high_watermark(cx, id);
         }
     }
+}
+
+/// Followers can fetch only what the leader has written, so the leader's own disk never makes them lag.
+fn readable_end(leader: &Leader) -> Offset {
+    if mutant!(UnwrittenCountsAsLag) { leader.log.end() } else { leader.log.written() }
 }
 
 /// `replica.lag.time.max.ms`

@@ -123,6 +123,7 @@ impl ReplicaManager {
     pub(super) fn remove_replica(&mut self, id: PartitionId) -> Option<Partition> {
         self.states.0.remove(&id);
         self.restarts.remove(id);
+        self.newer_leaders.remove(&id);
         self.table.remove(id)
     }
 

@@ -17,6 +17,7 @@ mod isr;
 mod log_state;
 mod lost_logs;
 mod moves;
+mod newer_leaders;
 mod offset_query;
 mod pending_moves;
 mod producer_limits;
@@ -39,7 +40,9 @@ pub(crate) use table::ReplicaTable;
 pub use traffic::Traffic;
 
 use super::context::{CallOutcome, Calls, Context, Deadline, Operations, StoreOutcome, TimerKind, Timers, earliest};
+use super::health_reports::CurrentLeader;
 use super::storage::{LogManager, StorageEvent};
+use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{CallId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
@@ -50,6 +53,7 @@ use crate::partition::follower::Follower;
 use crate::partition::leader::Leader;
 use crate::partition::{Partition, PartitionId, Role, Shape};
 use crate::store::op::Stored;
+use crate::time::Instant;
 use std::collections::VecDeque;
 
 /// The metadata log, with the topic id that Kafka gives it.
@@ -149,6 +153,9 @@ pub(crate) struct ReplicaManager {
     compaction: compaction::Compaction,
     moves: moves::Moves,
     pending_moves: pending_moves::PendingMoves,
+    newer_leaders: SortedMap<PartitionId, CurrentLeader>,
+    /// Until when a leader proposes no larger ISR, because the controller has kept a demoted replica out.
+    deferred_expansions: SortedMap<PartitionId, Instant>,
     /// The newest batches of each log.
     tails: Tails,
     quotas: quotas::Quotas,
@@ -173,6 +180,8 @@ impl ReplicaManager {
             compaction: compaction::Compaction::default(),
             moves: moves::Moves::default(),
             pending_moves: pending_moves::PendingMoves::default(),
+            newer_leaders: SortedMap::new(),
+            deferred_expansions: SortedMap::new(),
             tails: Tails::new(tail_bytes_max),
             quotas: quotas::Quotas::default(),
             producer_limits: producer_limits::ProducerLimits::new(&cx.config().fixed),

@@ -336,7 +336,8 @@ impl ReplicaManager {
         if counts.len() > 1 {
             self.table.values().for_each(|partition| counts[usize::from(partition.dir.0)] += 1);
         }
-        cx.config().data_dirs().map(|(dir, _)| dir).filter(|dir| self.storage.is_online(*dir)).min_by_key(|dir| counts[usize::from(dir.0)])
+        let online = cx.config().data_dirs().map(|(dir, _)| dir).filter(|dir| self.storage.is_online(*dir));
+        online.min_by_key(|dir| (cx.disks().verdict(*dir).is_lagging(), counts[usize::from(dir.0)]))
     }
 
     fn apply_config(&mut self, cx: &mut Context, image: &Image, resource: &Resource) {

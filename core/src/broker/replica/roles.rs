@@ -24,6 +24,13 @@ impl ReplicaManager {
             // The metadata can arrive before the controller's response. If the replica followed with its corrupt log, it would rejoin the ISR.
             return self.on_written_off(cx, image, id);
         }
+        let current = self.current_leader(id, state);
+        if current.epoch > state.leader_epoch {
+            if partition.follower().is_none_or(|follower| follower.epoch != current.epoch) {
+                self.become_follower(cx, id, current.epoch, None);
+            }
+            return;
+        }
         let leader = state.leader.filter(|leader| *leader != me || is_registered(cx, image) || mutant!(FormerLifeLeads));
         // A follower without a directory assignment does not fetch, so nothing is committed on its account.
         let (leads, followed) = (leader == Some(me), leader.filter(|_| is_assigned_to_dir(state, me)));

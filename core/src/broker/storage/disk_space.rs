@@ -94,7 +94,7 @@ impl LogManager {
     }
 
     fn measure(&mut self, cx: &mut Context, dir: DirId) {
-        if self.is_online(dir) {
+        if self.is_online(dir) && !cx.disks().verdict(dir).is_stalled {
             let space = &mut self.dir_mut(dir).space;
             let appended = space.appended;
             space.requested_at = appended;
@@ -145,6 +145,8 @@ impl LogManager {
             return;
         }
         space.marker_bytes = 0;
+        let now = cx.now();
+        cx.disks_mut().schedule_check(now);
         let path = &cx.dir(dir).path;
         if is_full {
             cx.error(format!("log directory {path} has {free} bytes free, less than its reserve of {reserve}: rejecting produce requests"));

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod configs;
+mod demotion;
 mod isr;
 mod liveness;
 mod lives;

@@ -410,7 +410,7 @@ fn a_log_that_there_was_no_room_to_make_is_made_when_there_is() {
 
 #[test]
 fn a_log_that_there_was_no_room_to_cut_is_cut_when_there_is() {
-    let mut trio = with_records(&[], 8);
+    let mut trio = with_records(&[("log.dir.probation.ms", "0")], 8);
     let (former, followers) = (trio.leader("t"), trio.followers("t"));
     followers.iter().for_each(|node| trio.freeze(*node));
     assert_eq!(trio.produce("t", 2, 1), E::NONE);
@@ -426,7 +426,7 @@ fn a_log_that_there_was_no_room_to_cut_is_cut_when_there_is() {
 
 #[test]
 fn a_log_that_there_was_no_room_to_begin_anew_begins_anew_when_there_is() {
-    let mut trio = with_records(&[], 4);
+    let mut trio = with_records(&[("log.dir.probation.ms", "0")], 4);
     let late = trio.followers("t")[0];
     trio.kill(late);
     trio.pass(Duration::from_secs(40));

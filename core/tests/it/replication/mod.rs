@@ -5,6 +5,7 @@ mod damage;
 mod directories;
 mod recovery;
 mod restart;
+mod sick_disks;
 
 use crate::answer;
 use crate::cluster::reassigned;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// Takes a follower down, writes with `write`, and deletes the records below `start`. Returns the follower.
 fn overtaken(start: i64, write: impl FnOnce(&mut Trio)) -> (Trio, i32) {
-    let mut trio = with_records(&[], 4);
+    let mut trio = with_records(&[("log.dir.probation.ms", "0")], 4);
     let late = trio.followers("t")[0];
     trio.kill(late);
     trio.pass(Duration::from_secs(40));

@@ -42,7 +42,7 @@ fn limits_reject_new_ids_and_new_transactions_until_they_are_raised() {
 #[test]
 fn a_transaction_whose_first_batch_found_a_full_disk_ends() {
     for is_v2 in [false, true] {
-        let mut cluster = Cluster::new(&[]);
+        let mut cluster = Cluster::new(&[("log.dir.demotion.enable", "false")]);
         let (producer, leader) = (cluster.init("app", is_v2), cluster.trio.leader("a"));
         fill_disks(&mut cluster, &[leader], 1 << 20);
         cluster.add(producer, "a").unwrap();
@@ -66,7 +66,7 @@ fn a_transaction_commits_when_the_disks_of_all_replicas_are_full() {
 
 #[test]
 fn markers_that_end_nothing_cannot_use_up_the_reserve() {
-    let mut cluster = Cluster::new(&[]);
+    let mut cluster = Cluster::new(&[("log.dir.demotion.enable", "false")]);
     let (open, leader) = (cluster.init("open", true), cluster.trio.leader("a"));
     cluster.write(open, "a", 0, "committed");
     fill_disks(&mut cluster, &[leader], 20_000);

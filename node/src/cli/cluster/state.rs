@@ -1,5 +1,6 @@
 //! The brokers, the controller quorum and the replicas of a cluster, and whether they are in sync.
 
+use super::dirs;
 use crate::cli::ask::{accept, address};
 use crate::cli::output::{Output, Table, ids, outln};
 use crate::client::admin::{Admin, unexpected_response};
@@ -42,10 +43,6 @@ pub(super) fn partitions(metadata: &MetadataResponse) -> impl Iterator<Item = (&
 }
 
 impl State {
-    pub(super) async fn read(admin: &mut Admin) -> Result<Self, String> {
-        Ok(Self { metadata: admin.metadata(None).await?, quorum: quorum(admin).await? })
-    }
-
     /// Prints what is known even if the quorum cannot be described.
     pub(super) async fn describe(admin: &mut Admin, output: Output) -> Result<(), String> {
         let (metadata, quorum) = (admin.metadata(None).await?, quorum(admin).await);
@@ -53,8 +50,15 @@ impl State {
         quorum.map(drop)
     }
 
-    /// An error says what is not in sync.
-    pub(super) fn check(&self) -> Result<(), String> {
+    /// An error says what is not in sync, and which log directories are impaired.
+    pub(super) async fn check(admin: &mut Admin) -> Result<(), String> {
+        let metadata = admin.metadata(None).await?;
+        let mut problems = dirs::problems(admin, &metadata).await;
+        problems.extend(quorum(admin).await.and_then(|quorum| Self { metadata, quorum }.check_sync()).err());
+        if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
+    }
+
+    fn check_sync(&self) -> Result<(), String> {
         let partitions = self.out_of_sync().count();
         let voters = self.quorum.current_voters.iter().filter(|voter| self.is_behind(voter)).count();
         if partitions + voters == 0 {

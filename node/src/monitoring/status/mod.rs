@@ -2,6 +2,7 @@
 //!
 //! They have read-only access to the node, through [`Viewer`].
 
+mod dir_health;
 mod limits;
 mod metrics;
 mod process;
@@ -133,15 +134,17 @@ impl Status {
                 view.internal_partitions_lacking_replicas(),
                 usage,
                 view.scrub_gauges(),
+                view.dir_health(),
             )
         };
-        if let Ok((gauges, transactions, counts, lacking, usage, scrub)) = self.look(all).await {
+        if let Ok((gauges, transactions, counts, lacking, usage, scrub, dirs)) = self.look(all).await {
             limits::add(&mut page, &usage);
             metrics::add_internal_topics(&mut page, &lacking);
             security::add_counts(&mut page, counts);
             metrics::add(&mut page, &gauges);
             metrics::add_transactions(&mut page, &transactions);
             scrubber::add(&mut page, scrub);
+            dir_health::add(&mut page, &dirs);
         }
         let answer = page.answer();
         *last = Some((Instant::now(), answer.body.clone()));

@@ -17,7 +17,7 @@ use crate::server::driver::{Event, Link, Out};
 use crate::server::slow_lane::{Admission, SlowLane};
 use crate::store::Files;
 use crate::sys::clock::Clock;
-use crate::sys::fs::{AnyFs, Fs};
+use crate::sys::fs::Fs;
 use crate::sys::net::{Reader, Sendable, Writer};
 use crate::sys::offload::{INLINE_WORK, Lane, Offload, SHORT_WORK};
 use crate::telemetry::latency::Meter;
@@ -41,7 +41,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 const LOG_TARGET: &str = "klamm::conn";
@@ -65,10 +65,6 @@ pub(crate) struct Shared<F: Fs> {
     pub(crate) gate: Gate,
     pub(crate) pool: Pool,
     pub(crate) offload: Offload,
-    /// Provides the threads for `offload`.
-    pub(crate) fs: AnyFs,
-    /// Places to wait for the disk while sending: the other threads that may wait are for the store.
-    pub(crate) cold: Arc<Semaphore>,
     pub(crate) frame_bytes_max: usize,
     pub(crate) idle_max: Option<Duration>,
     pub(crate) clock: Clock,
@@ -128,7 +124,7 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(shared: &Shared<F>, name: Name,
     let end = tokio::select! {
         biased;
         () = revoked => End::quiet("it was admitted with TLS settings that a dynamic config had replaced"),
-        end = respond(shared, &flow, Sender::new(writer, shared.files.clone(), Arc::clone(&shared.cold)), answers) => end,
+        end = respond(shared, &flow, Sender::new(writer, shared.files.clone()), answers) => end,
         end = ask(shared, &flow, conn, Frames::new(reader, flow.moves(), shared.pool.clone()), &aside, login_bytes_max) => end,
         end = run_checks(shared, &flow, conn, to_check) => end,
         end = watch(shared, &flow) => end,
@@ -195,7 +191,7 @@ impl<F: Fs> Reading<'_, F> {
         let Received { announced, frame, mut charge, mut place, is_expensive } = received;
         let (api, at) = (announced.api, shared.clock.at());
         let decoded = if let Some(lane) = announced.decoding_lane() {
-            shared.offload.run(&shared.fs, lane, move || decode(&announced, frame, is_expensive)).await?
+            shared.offload.run(lane, move || decode(&announced, frame, is_expensive)).await?
         } else {
             decode(&announced, frame, is_expensive)
         };
@@ -271,7 +267,7 @@ fn decode(announced: &Announced, frame: Bytes, is_expensive: bool) -> Result<(Re
 async fn run_checks<F: Fs>(shared: &Shared<F>, flow: &Flow, conn: ConnId, mut checks: mpsc::UnboundedReceiver<Box<RecordCheck>>) -> End {
     let mut lane = Lane::Short;
     while let Some(check) = checks.recv().await {
-        let (check, (), spent) = match shared.offload.complete(&shared.fs, lane, check, |check, work| check.run(work)).await {
+        let (check, (), spent) = match shared.offload.complete(lane, check, |check, work| check.run(work)).await {
             Ok(done) => done,
             Err(error) => return End::fault(format!("cannot check records: {error}")),
         };

@@ -116,11 +116,8 @@ impl Outbox {
                 Out::Reply { correlation, version, body } => {
                     let api = body.api();
                     let encode = move || (encode_response(correlation, version, &body), records_in_memory(&body));
-                    let encoded = if flow.history.take_large_response() {
-                        shared.offload.run(&shared.fs, Lane::Short, encode).await
-                    } else {
-                        Ok(encode())
-                    };
+                    let encoded =
+                        if flow.history.take_large_response() { shared.offload.run(Lane::Short, encode).await } else { Ok(encode()) };
                     let (frame, records) = match encoded {
                         Ok(encoded) => encoded,
                         Err(error) => return self.close = Some(End::fault(format!("cannot encode a response: {error}"))),

@@ -9,8 +9,6 @@ use klamm_core::store::Region;
 use klamm_core::wire::Chunk;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// How much of a file is sent before others get their turn.
 const TURN_BYTES: usize = 512 << 10;
@@ -19,13 +17,11 @@ const TURN_BYTES: usize = 512 << 10;
 pub(crate) struct Sender<F: Fs> {
     writer: Writer,
     files: Files<F>,
-    cold: Arc<Semaphore>,
 }
 
 impl<F: Fs<File: Sendable>> Sender<F> {
-    /// `cold` is a place for each connection that may wait for the disk at the same time.
-    pub(crate) fn new(writer: Writer, files: Files<F>, cold: Arc<Semaphore>) -> Self {
-        Self { writer, files, cold }
+    pub(crate) fn new(writer: Writer, files: Files<F>) -> Self {
+        Self { writer, files }
     }
 
     /// Sends all of `chunks`; empties it.
@@ -63,7 +59,7 @@ impl<F: Fs<File: Sendable>> Sender<F> {
         while at < end {
             if at == seen {
                 seen = end.min(at + TURN_BYTES as u64);
-                warm(&self.cold, &file, at, part(at, seen)).await?;
+                warm(self.files.warm_permit(region), &file, at, part(at, seen)).await?;
             }
             let Some(sent) = self.writer.try_send_file(&file, at, part(at, seen)).await? else {
                 drop(file);
@@ -83,12 +79,12 @@ impl<F: Fs<File: Sendable>> Sender<F> {
 }
 
 /// `sendfile` waits for the disk on the thread of its caller, which many connections share.
-async fn warm(cold: &Semaphore, file: &impl File, at: u64, len: usize) -> io::Result<()> {
+async fn warm(permit: impl Future, file: &impl File, at: u64, len: usize) -> io::Result<()> {
     if file.is_warm(at, len) {
         return Ok(());
     }
     probe!("a region that is sent is not in memory");
-    let _place = cold.acquire().await;
+    let _permit = permit.await;
     file.warm(at, len).await
 }
 
@@ -109,8 +105,9 @@ mod tests {
     use bytes::Bytes;
     use klamm_core::passes;
     use std::pin::pin;
-    use std::sync::Mutex;
+    use std::sync::{Arc, Mutex};
     use std::task::{Context, Poll, Waker};
+    use tokio::sync::Semaphore;
 
     /// A file that knows only which of its parts are in memory.
     #[derive(Clone, Default)]
@@ -146,11 +143,11 @@ mod tests {
         passes!("a region that is sent is not in memory");
         let (places, file, cx) = (Semaphore::new(1), Cached::default(), &mut Context::from_waker(Waker::noop()));
         let another = places.try_acquire().expect("it is free");
-        let mut cold = pin!(warm(&places, &file, 10, 100));
+        let mut cold = pin!(warm(places.acquire(), &file, 10, 100));
         assert!(cold.as_mut().poll(cx).is_pending() && !file.is_warm(10, 100));
         drop(another);
         assert!(matches!(cold.poll(cx), Poll::Ready(Ok(()))) && file.is_warm(10, 100));
         let _another = places.try_acquire().expect("the place was given back");
-        assert!(matches!(pin!(warm(&places, &file, 10, 100)).poll(cx), Poll::Ready(Ok(()))));
+        assert!(matches!(pin!(warm(places.acquire(), &file, 10, 100)).poll(cx), Poll::Ready(Ok(()))));
     }
 }

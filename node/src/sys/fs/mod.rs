@@ -13,6 +13,8 @@ mod lock;
 mod shortage;
 #[cfg(not(madsim))]
 mod spare;
+#[cfg(not(madsim))]
+mod threads;
 
 pub(crate) use erased::{AnyFile, AnyFs, Boxed};
 
@@ -136,6 +138,7 @@ pub use real::{Disk, DiskFile};
 mod real {
     use super::lock::Lock;
     use super::spare::{Claim, SPARE_FILE, Spare};
+    use super::threads::{Closer, Threads};
     use super::{Entry, File, Fs, Open, Space, shortage};
     use crate::sys::syscalls;
     use crate::telemetry::latency::Histogram;
@@ -153,7 +156,6 @@ mod real {
     use std::sync::Arc;
     use std::task::{Context, Poll, Waker};
     use std::time::{Instant, UNIX_EPOCH};
-    use tokio::sync::Semaphore;
 
     /// Reads up to this size are tried in place, if the page cache has them; larger ones go to a thread at once.
     const READ_IN_PLACE_BYTES: usize = 64 << 10;
@@ -164,12 +166,8 @@ mod real {
     /// How many pieces one `pwritev` takes (`IOV_MAX`).
     const PIECES_PER_WRITE: usize = 1024;
 
-    /// Bounds the concurrent calls of `together` to fewer than there are blocking threads. Such a call keeps its thread while it waits for a
-    /// descriptor, and the operations that hold descriptors need a thread to finish.
-    static TOGETHER: Semaphore = Semaphore::const_new(24);
-
-    /// A folder of the real file system. Its futures must be polled within a tokio runtime: what may wait for the disk runs on its blocking threads.
-    /// Writes into the page cache run in place, since the store has a thread of its own.
+    /// A folder of the real file system. What may wait for the disk runs on blocking threads that only its clones share. Writes into the page cache run
+    /// in place, since each log directory has a thread of its own.
     #[derive(Clone, Debug)]
     pub struct Disk {
         root: PathBuf,
@@ -187,14 +185,23 @@ mod real {
         spare: Arc<Spare>,
         claim: Claim,
         /// Declared after `file`, so that it is dropped last.
-        _lock: Option<Arc<Lock>>,
+        _release: Option<Arc<Release>>,
+    }
+
+    /// What happens when the last handle of a file is dropped.
+    #[derive(Debug)]
+    #[expect(dead_code, reason = "the fields act when they are dropped")]
+    enum Release {
+        /// A later close would release the lock of the next holder in this process.
+        Unlock(Lock),
+        Close(Closer),
     }
 
     /// What kind of thread asks.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[derive(Clone, Debug)]
     enum Thread {
         /// Others wait for it: what may wait for the disk goes to another.
-        Shared,
+        Shared(Arc<Threads>),
         /// It may wait itself.
         Waiting,
     }
@@ -214,7 +221,7 @@ mod real {
         #[must_use]
         pub fn as_is(root: impl Into<PathBuf>) -> Self {
             let root = root.into();
-            Self { spare: Arc::new(Spare::new(&root)), root, from: Thread::Shared, syncs: Arc::default() }
+            Self { spare: Arc::new(Spare::new(&root)), root, from: Thread::Shared(Arc::new(Threads::new())), syncs: Arc::default() }
         }
 
         /// How long the syncs of its files took.
@@ -228,8 +235,13 @@ mod real {
             self.root.join(path)
         }
 
-        fn handle(&self, file: Arc<fs::File>, claim: Claim, lock: Option<Arc<Lock>>) -> DiskFile {
-            DiskFile { file, from: self.from, syncs: self.syncs(), spare: Arc::clone(&self.spare), claim, _lock: lock }
+        fn handle(&self, file: Arc<fs::File>, claim: Claim, lock: Option<Lock>) -> DiskFile {
+            let release = lock.map(Release::Unlock).or_else(|| match &self.from {
+                Thread::Shared(threads) => Some(Release::Close(Closer::new(Arc::clone(&file), Arc::clone(threads)))),
+                Thread::Waiting => None,
+            });
+            let (from, spare) = (self.from.clone(), Arc::clone(&self.spare));
+            DiskFile { file, from, syncs: self.syncs(), spare, claim, _release: release.map(Arc::new) }
         }
     }
 
@@ -242,18 +254,15 @@ mod real {
 
     impl Thread {
         /// Runs `work` on a thread that may wait.
-        ///
-        /// Exempt from tokio's budget: the store polls many such futures in one turn, and a future that is pending only because the budget of that
-        /// turn is spent wakes itself at once, so that the turn would never end.
-        async fn wait<T: Send + 'static>(self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-            if self == Self::Waiting {
-                return work();
+        async fn wait<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+            match self {
+                Self::Shared(threads) => threads.run(work).await,
+                Self::Waiting => work(),
             }
-            tokio::task::unconstrained(tokio::task::spawn_blocking(work)).await.unwrap_or_else(|lost| Err(io::Error::other(lost)))
         }
 
         /// Like `wait`, for work that opens a file: it is retried until a descriptor is available. The thread is released between attempts.
-        async fn wait_to_open<T: Send + 'static>(self, mut work: impl Fn() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        async fn wait_to_open<T: Send + 'static>(&self, mut work: impl Fn() -> io::Result<T> + Send + 'static) -> io::Result<T> {
             loop {
                 let attempt = move || match work() {
                     Err(error) if shortage::relieve(&error) => Ok(ControlFlow::Continue(work)),
@@ -284,8 +293,8 @@ mod real {
             W: Future<Output = io::Result<T>> + Send,
         {
             let here = Self { from: Thread::Waiting, ..self.clone() };
-            let permit = match self.from {
-                Thread::Shared => tokio::task::unconstrained(TOGETHER.acquire()).await.ok(),
+            let permit = match &self.from {
+                Thread::Shared(threads) => threads.together_permit().await,
                 Thread::Waiting => None,
             };
             let run = move || {
@@ -348,7 +357,7 @@ mod real {
         async fn lock(&self, path: &str) -> io::Result<DiskFile> {
             let (path, spare) = (self.path(path), Arc::clone(&self.spare));
             let lock = self.from.wait_to_open(move || spare.retry(Claim::All, || Lock::acquire(&path))).await?;
-            Ok(self.handle(lock.file(), Claim::All, Some(Arc::new(lock))))
+            Ok(self.handle(lock.file(), Claim::All, Some(lock)))
         }
 
         async fn modified(&self, path: &str) -> Option<Timestamp> {

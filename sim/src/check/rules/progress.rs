@@ -5,6 +5,7 @@
 
 use super::Rule;
 use super::facts::{Facts, node_of, ns};
+use crate::workload::canary;
 use crate::workload::operation::{Needs, Operation};
 use crate::world::health::Outage;
 use klamm_core::collections::SortedMap;
@@ -136,7 +137,14 @@ fn check_recovery(facts: Facts<'_>, operation: &Operation, ended: u64) -> Verdic
     let (others, outage) = (facts.plan.nodes().filter(|node| facts.health.victim() != Some(*node)), facts.health.outage());
     let since = operation.started.max(facts.health.affected_until(others)).max(outage.map_or(0, |(began, _)| began));
     let is_cut = matches!(outage, Some((_, Outage::Cut(..))));
-    let bound = facts.bounds.failover() + if is_cut { facts.bounds.isr_shrink() } else { Duration::ZERO };
+    let mut bound = facts.bounds.failover() + if is_cut { facts.bounds.isr_shrink() } else { Duration::ZERO };
+    // The node responds, so no request of a writer has to time out.
+    if let Some((began, Outage::Disk { node, disk, fault })) = outage
+        && matches!((operation.needs, &operation.partitions[..]), (Needs::Replication, [(canary::TOPIC, 0)]))
+    {
+        let needs_election = disk == 0 && facts.controller.is_none_or(|active| active.node == node || active.elected > began);
+        bound = facts.bounds.demotion(fault, needs_election) + QUEUEING;
+    }
     if ended.saturating_sub(since) <= ns(bound) || !is_possible(facts, operation) {
         return Ok(());
     }

@@ -26,6 +26,8 @@ impl Rule for Timeouts {
             return Ok(());
         };
         let (what, expected, has_acted) = match outage {
+            // Its phase checks the demotion.
+            Outage::Disk { .. } => return Ok(()),
             Outage::Cut(leader, follower) => ("the ISR shrink", shrink_time(facts), !are_in_sync(facts, leader, follower)),
             Outage::Crash(node)
             | Outage::CrashWhileJoining(node)
@@ -58,9 +60,12 @@ fn fencing_time(facts: Facts<'_>, outage: Outage, was_controller: bool) -> Range
         Outage::Pause(_) | Outage::Isolation(_) if !was_controller => {
             bounds.session.mul_f64(0.7).saturating_sub(bounds.slack)..=bounds.session.mul_f64(1.06) + late
         }
-        Outage::CrashWhileJoining(_) | Outage::PowerLoss(_) | Outage::Pause(_) | Outage::Isolation(_) | Outage::Cut(..) => {
-            Duration::ZERO..=bounds.session.mul_f64(1.06) + late
-        }
+        Outage::CrashWhileJoining(_)
+        | Outage::PowerLoss(_)
+        | Outage::Pause(_)
+        | Outage::Isolation(_)
+        | Outage::Cut(..)
+        | Outage::Disk { .. } => Duration::ZERO..=bounds.session.mul_f64(1.06) + late,
     }
 }
 

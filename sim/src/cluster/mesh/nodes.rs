@@ -237,6 +237,14 @@ impl Mesh {
         Some(with(&mut self.oracle, node.broker()?.view(), node.disks()))
     }
 
+    /// Has a node continue with the operations that a stalled disk has released.
+    pub(crate) fn poll_store(&mut self, id: u32) {
+        let node = &self.hosts[&id].node;
+        if !node.is_down() {
+            self.timeline.after(0, Event::Disk { node: id, life: node.lives(), number: u64::MAX });
+        }
+    }
+
     fn plan_disk(&mut self, id: u32) {
         let host = &self.hosts[&id];
         let life = host.node.lives();

@@ -7,6 +7,7 @@ use crate::plan::{NODE, controller_endpoint, nodes};
 use crate::random::Random as _;
 use crate::run::injection::{self, ROLLING_PAUSE, Relay};
 use crate::workload::clients;
+use crate::world::disk::Stall;
 use klamm::net::weather::{self, Barrier};
 use klamm_core::log::checkpoint::{self, HIGHS_FILE};
 use madsim::net::NetSim;
@@ -74,7 +75,7 @@ impl Runner {
         let held = std::mem::take(&mut self.alarms);
         for (at, alarm) in held {
             match alarm {
-                Alarm::Resume(_) | Alarm::Mend(..) => self.ring(alarm).await,
+                Alarm::Resume(_) | Alarm::Mend(..) | Alarm::Unstall(..) => self.ring(alarm).await,
                 Alarm::Start(_) => drop(self.alarms.insert(at, alarm)),
                 Alarm::Inject(_) | Alarm::Restart(..) | Alarm::Recall(..) | Alarm::Unslow(_) | Alarm::Empty(_) | Alarm::Repair(_) => {}
             }
@@ -117,6 +118,11 @@ impl Runner {
             Fault::SlowDisk { factor, lasts } => {
                 state.host.pace().slow_down(f64::from(factor));
                 self.alarm(now + lasts, Alarm::Unslow(node));
+            }
+            Fault::StallDisk { lasts, only_syncs, second } => {
+                let disk = usize::from(second && state.host.disks().len() > 1);
+                state.host.disks()[disk].set_stall(Some(if only_syncs { Stall::Syncs } else { Stall::Everything }));
+                self.alarm(now + lasts, Alarm::Unstall(node, disk));
             }
             Fault::FailSync => {
                 let power = self.rng.random_ratio(1, 4);

@@ -111,6 +111,7 @@ enum Alarm {
     /// What one machine sends reaches the other again.
     Mend(Party, Party),
     Unslow(u32),
+    Unstall(u32, usize),
     Empty(u32),
     /// A node's second disk works again.
     Repair(u32),
@@ -343,6 +344,7 @@ impl Runner {
                 let state = self.state(node);
                 state.ledger.make_room(&state.host.disks());
             }
+            Alarm::Unstall(node, disk) => self.states[&node].host.disks()[disk].set_stall(None),
             Alarm::Repair(node) => self.states[&node].host.disks()[1].faults(|faults| faults.broken = false),
         }
     }

@@ -6,7 +6,7 @@ use crate::check::at_rest::Resources;
 use crate::plan::SECOND;
 use crate::run::phases::tier::{Disruption, Exit, Tier};
 use crate::world::actor::{Actor, ClientId};
-use crate::world::disk::Disk;
+use crate::world::disk::{Disk, Stall};
 use crate::world::health::Outage;
 use klamm::net::weather::{self, Barrier};
 use klamm_core::broker::View;
@@ -87,6 +87,14 @@ impl Tier for Runner {
         }
     }
 
+    fn disks(&mut self, node: u32) -> Vec<Disk> {
+        self.states[&node].host.disks()
+    }
+
+    fn set_stall(&mut self, node: u32, disk: usize, stall: Option<Stall>) {
+        self.disks(node)[disk].set_stall(stall);
+    }
+
     fn set_wall_offset(&mut self, ms: i64) {
         self.states.values().for_each(|state| state.host.set_wall_offset(ms));
     }
@@ -135,6 +143,7 @@ impl Tier for Runner {
         let (one, others) = match outage {
             Outage::Cut(one, other) => (one, vec![other]),
             Outage::Isolation(victim) => (victim, self.plan.nodes().filter(|node| *node != victim).collect()),
+            Outage::Disk { .. } => unreachable!("its phase injects it"),
             Outage::Pause(victim) => return self.pause(self.party(victim).machine, until),
             Outage::Crash(victim) | Outage::CrashWhileJoining(victim) | Outage::PowerLoss(victim) => {
                 self.state(victim).down = FOR_GOOD;

@@ -7,7 +7,7 @@ use crate::plan::{NODE, SECOND, nodes};
 use crate::random::Random as _;
 use crate::run::injection::{self, ROLLING_PAUSE, Relay};
 use crate::world::chance::Matter;
-use crate::world::disk::Bites;
+use crate::world::disk::{Bites, Stall};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::id::{DirId, Offset};
 
@@ -73,6 +73,12 @@ impl Runner {
             Fault::SlowDisk { factor, lasts } => {
                 self.mesh.node(node).pace().slow_down(f64::from(factor));
                 self.alarm(now + lasts, Alarm::Unslow(node));
+                self.state(node).ledger.bit(fault.name());
+            }
+            Fault::StallDisk { lasts, only_syncs, second } => {
+                let disk = usize::from(second && self.plan.disks > 1);
+                self.mesh.node(node).disks()[disk].set_stall(Some(if only_syncs { Stall::Syncs } else { Stall::Everything }));
+                self.alarm(now + lasts, Alarm::Unstall(node, disk));
                 self.state(node).ledger.bit(fault.name());
             }
             Fault::FailSync => {

@@ -44,6 +44,7 @@ enum Alarm {
     Inject(usize),
     Start(u32),
     Unslow(u32),
+    Unstall(u32, usize),
     Empty(u32),
     Mend(u32),
     Restart(u32, u64),
@@ -309,6 +310,7 @@ impl Runner {
                 stands.into_iter().for_each(|(node, text)| self.mesh.befell(node, text));
             }
             Alarm::Unslow(node) => self.mesh.node(node).pace().slow_down(1.0),
+            Alarm::Unstall(node, disk) => super::phases::tier::Tier::set_stall(self, node, disk, None),
             Alarm::Mend(node) => self.mesh.node(node).disks().iter().for_each(|disk| disk.faults(|faults| faults.broken = false)),
             Alarm::Empty(node) => {
                 let disks = self.mesh.node(node).disks().to_vec();

@@ -6,7 +6,7 @@ use crate::check::at_rest::Resources;
 use crate::run::phases::Phases;
 use crate::run::phases::tier::{Disruption, Exit, Tier};
 use crate::world::actor::{Actor, ClientId};
-use crate::world::disk::Disk;
+use crate::world::disk::{Disk, Stall};
 use crate::world::health::Outage;
 use klamm_core::broker::View;
 use std::task::{Context, Waker};
@@ -64,6 +64,7 @@ impl Tier for Runner {
             self.mesh.disarm(node);
             self.mesh.node(node).pace().slow_down(1.0);
             self.mesh.node(node).disks().iter().for_each(Disk::heal);
+            self.mesh.poll_store(node);
             let is_down = self.mesh.node(node).is_down();
             let ledger = &mut self.state(node).ledger;
             (ledger.is_filled, ledger.wants_restart) = (false, ledger.wants_restart && !is_down);
@@ -97,6 +98,15 @@ impl Tier for Runner {
             Disruption::Cut { other, .. } => self.mesh.cut_nodes(node, other, until),
             Disruption::SlowLink { other, by } => self.mesh.slow_link(node, other, until, by),
         }
+    }
+
+    fn disks(&mut self, node: u32) -> Vec<Disk> {
+        self.mesh.node(node).disks().to_vec()
+    }
+
+    fn set_stall(&mut self, node: u32, disk: usize, stall: Option<Stall>) {
+        self.mesh.node(node).disks()[disk].set_stall(stall);
+        self.mesh.poll_store(node);
     }
 
     fn set_wall_offset(&mut self, ms: i64) {

@@ -3,7 +3,7 @@
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
 use crate::world::actor::{Actor, ClientId};
-use crate::world::disk::Disk;
+use crate::world::disk::{Disk, Stall};
 use crate::world::health::Outage;
 use klamm_core::broker::View;
 
@@ -56,6 +56,9 @@ pub(crate) trait Tier {
     fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>);
     fn remove_clients(&mut self, which: fn(ClientId) -> bool);
     fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64);
+    fn disks(&mut self, node: u32) -> Vec<Disk>;
+    /// Stalls a disk, or lets it continue.
+    fn set_stall(&mut self, node: u32, disk: usize, stall: Option<Stall>);
     /// Sets all nodes' wall clocks this far ahead of the true time.
     fn set_wall_offset(&mut self, ms: i64);
     /// Runs the clients that misuse sockets, if the tier has sockets.

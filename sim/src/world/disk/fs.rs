@@ -68,6 +68,11 @@ impl Disk {
         self.state.lock().expect("no operation panics while it holds the disk")
     }
 
+    async fn pass(&self, cost: Cost) {
+        self.pace.pass(cost).await;
+        self.unstalled(cost).await;
+    }
+
     /// The node dies; with `power` the machine loses power too, and everything unsynced is at chance's mercy.
     /// Handles of before are dead. Returns the disk for the next life.
     pub fn crash(&self, power: bool) -> Self {
@@ -100,6 +105,7 @@ impl Disk {
     /// Ends all faults.
     pub(crate) fn heal(&self) {
         self.faults(|faults| *faults = Faults::default());
+        self.set_stall(None);
         self.deny_space_for(None);
     }
 
@@ -373,7 +379,7 @@ impl Fs for Disk {
     }
 
     async fn open(&self, path: &str, how: Open) -> Result<Handle> {
-        self.pace.pass(Cost::Meta).await;
+        self.pass(Cost::Meta).await;
         let mut state = self.alive()?;
         let there = state.file(path);
         let ino = match (how, there) {
@@ -389,7 +395,7 @@ impl Fs for Disk {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<()> {
-        self.pace.pass(Cost::Meta).await;
+        self.pass(Cost::Meta).await;
         let mut state = self.alive()?;
         if !state.names.contains_key(from) {
             return Err(ErrorKind::NotFound.into());
@@ -399,7 +405,7 @@ impl Fs for Disk {
     }
 
     async fn remove_file(&self, path: &str) -> Result<()> {
-        self.pace.pass(Cost::Meta).await;
+        self.pass(Cost::Meta).await;
         let mut state = self.alive()?;
         state.file(path)?;
         state.change(NameChange::Remove { path: path.to_owned() });
@@ -407,7 +413,7 @@ impl Fs for Disk {
     }
 
     async fn create_dir(&self, path: &str) -> Result<()> {
-        self.pace.pass(Cost::Meta).await;
+        self.pass(Cost::Meta).await;
         let mut state = self.alive()?;
         if state.names.contains_key(path) {
             return Err(ErrorKind::AlreadyExists.into());
@@ -422,7 +428,7 @@ impl Fs for Disk {
     }
 
     async fn remove_dir(&self, path: &str) -> Result<()> {
-        self.pace.pass(Cost::Meta).await;
+        self.pass(Cost::Meta).await;
         let mut state = self.alive()?;
         if state.names.get(path) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
@@ -435,7 +441,7 @@ impl Fs for Disk {
     }
 
     async fn list(&self, path: &str) -> Result<Vec<Entry>> {
-        self.pace.pass(Cost::Meta).await;
+        self.pass(Cost::Meta).await;
         let state = self.alive()?;
         if !path.is_empty() && state.names.get(path) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
@@ -453,7 +459,7 @@ impl Fs for Disk {
 
     async fn sync_dir(&self, path: &str) -> Result<()> {
         let count = self.alive()?.changes.get(path).map_or(0, Vec::len);
-        self.pace.pass(Cost::Sync(64 * count as u64)).await;
+        self.pass(Cost::Sync(64 * count as u64)).await;
         let mut state = self.alive()?;
         if state.bites(|faults| &mut faults.failing_syncs) {
             return Err(io_error());
@@ -463,13 +469,13 @@ impl Fs for Disk {
     }
 
     async fn space(&self) -> Result<Space> {
-        self.pace.pass(Cost::Meta).await;
+        self.pass(Cost::Meta).await;
         let state = self.alive()?;
         Ok(Space { total: state.faults.capacity.unwrap_or(UNBOUNDED_BYTES), free: state.free() })
     }
 
     async fn lock(&self, path: &str) -> Result<Handle> {
-        self.pace.pass(Cost::Meta).await;
+        self.pass(Cost::Meta).await;
         let mut state = self.alive()?;
         let ino = match state.file(path) {
             Ok(ino) => ino,
@@ -497,7 +503,7 @@ impl File for Handle {
     async fn write_at(&self, at: u64, pieces: &[Bytes]) -> Result<()> {
         let mut bytes = Vec::with_capacity(pieces.iter().map(Bytes::len).sum());
         pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
-        self.disk.descriptors.while_writing(self.disk.pace.pass(Cost::Write(bytes.len() as u64))).await;
+        self.disk.descriptors.while_writing(self.disk.pass(Cost::Write(bytes.len() as u64))).await;
         let mut state = self.disk.alive()?;
         let size = self.inode(&mut state)?.size();
         let growth = (at + bytes.len() as u64).saturating_sub(size);
@@ -522,7 +528,7 @@ impl File for Handle {
     }
 
     async fn read_at(&self, at: u64, len: usize) -> Result<Bytes> {
-        self.disk.pace.pass(Cost::Read(len as u64)).await;
+        self.disk.pass(Cost::Read(len as u64)).await;
         let mut state = self.disk.alive()?;
         if state.bites(|faults| &mut faults.failing_reads) {
             return Err(io_error());
@@ -531,7 +537,7 @@ impl File for Handle {
     }
 
     async fn set_len(&self, len: u64) -> Result<()> {
-        self.disk.pace.pass(Cost::Meta).await;
+        self.disk.pass(Cost::Meta).await;
         let mut state = self.disk.alive()?;
         self.change(&mut state, len, |inode| inode.set_len(len))
     }
@@ -542,7 +548,7 @@ impl File for Handle {
             let inode = self.inode(&mut state)?;
             (inode.changes(), inode.dirty())
         };
-        self.disk.pace.pass(Cost::Sync(dirty)).await;
+        self.disk.pass(Cost::Sync(dirty)).await;
         let mut state = self.disk.alive()?;
         let failed = state.bites(|faults| &mut faults.failing_syncs);
         self.inode(&mut state)?.synced(count, failed);
@@ -550,7 +556,7 @@ impl File for Handle {
     }
 
     async fn size(&self) -> Result<u64> {
-        self.disk.pace.pass(Cost::Meta).await;
+        self.disk.pass(Cost::Meta).await;
         let mut state = self.disk.alive()?;
         Ok(self.inode(&mut state)?.size())
     }

@@ -10,10 +10,12 @@
 mod descriptors;
 mod fs;
 mod inode;
+mod stall;
 pub(crate) mod watch;
 
 pub use fs::{Disk, Handle};
 pub(crate) use inode::Inode;
+pub(crate) use stall::Stall;
 
 use crate::random::Random as _;
 use crate::world::chance::Lot;
@@ -133,6 +135,7 @@ struct State {
     changes: SortedMap<String, Vec<NameChange>>,
     locked: BTreeSet<String>,
     faults: Faults,
+    gate: stall::Gate,
     /// There is no space for new files whose names contain this, outside the metadata log's folder.
     no_space_for: Option<&'static str>,
     /// Whether that has failed a creation since it was last asked.
@@ -189,6 +192,7 @@ impl State {
             changes: SortedMap::new(),
             locked: BTreeSet::new(),
             faults: Faults::default(),
+            gate: stall::Gate::default(),
             no_space_for: None,
             has_denied: false,
             bites: Bites::default(),

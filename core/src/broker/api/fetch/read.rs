@@ -11,16 +11,18 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, ReplicaManager};
 use crate::collections::{SharedSort as _, SortedMap};
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, ConnId, LogId, Offset, Ticket};
+use crate::id::{BrokerId, ConnId, DirId, LogId, Offset, Ticket};
 use crate::log::Log;
 use crate::partition::PartitionId;
 use crate::request::Token;
 use crate::store::op::{StoreOp, Stored};
 use crate::store::{Region, StoreFault};
+use crate::time::Instant;
 use crate::wire::api::fetch::{AbortedTransaction, PartitionData};
 use crate::wire::batch::Batch;
 use crate::wire::{Chunk, Records};
 use crate::{mutant, probe};
+use std::time::Duration;
 
 /// A follower that lacks more segments than this gets several per response. Kafka sends one per round trip, so a log with small segments can grow faster
 /// than it is fetched. Below this a follower catches up soon anyway, and the other partitions wait for one lookup only.
@@ -29,6 +31,8 @@ const FAR_BEHIND: usize = 2;
 const SEGMENTS_MAX: usize = 32;
 /// Bytes of the metadata log that are loaded for one response.
 const LOADED_BYTES_MAX: u32 = 1 << 20;
+/// How long a response waits for a lookup in a stalled directory, whose reads may still work.
+const STALLED_WAIT: Duration = Duration::from_millis(200);
 
 /// The store's lookup for one partition of a response.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +46,8 @@ struct Locate {
     may_exceed: bool,
     /// The batches are read into memory.
     loads: bool,
+    dir: DirId,
+    started: Instant,
 }
 
 impl Locate {
@@ -65,6 +71,8 @@ struct PendingRead {
 pub(super) struct Reads {
     pending: SortedMap<Token, PendingRead>,
     locates: Operations<Locate>,
+    /// Lookups that are stuck, and that no response waits for. No further one is started in their directories.
+    abandoned: SortedMap<Ticket, DirId>,
 }
 
 impl Reads {
@@ -98,6 +106,7 @@ impl FetchHandler {
             if let Some((id, log, until)) = readable.filter(|_| budget > 0 || is_first) {
                 let (log, until) = (log.id(), list_aborted(&mut data, log, request.offset, until));
                 let (from, limit) = (request.offset, u64::from(request.max_bytes).min(budget));
+                let dir = replicas.table()[&id].dir;
                 match replicas.tails().share(log, from, until, limit) {
                     // KIP-74: only the first partition may exceed the limit, by one batch, so that a consumer always makes progress.
                     Some(cached) if cached.bytes > limit && !is_first => {}
@@ -106,11 +115,12 @@ impl FetchHandler {
                         data.records = Some(Records(cached.pieces.into_iter().map(Chunk::Bytes).collect()));
                         is_first &= !has_records(&data);
                     }
+                    None if self.reads.abandoned.values().any(|stuck| *stuck == dir) => fail_stalled(&mut data),
                     None => {
                         budget -= limit;
                         let loads = id == METADATA && is_first && !mutant!(CorruptMetadataSent);
                         let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX).min(if loads { LOADED_BYTES_MAX } else { u32::MAX });
-                        let locate = Locate { token, at, id, max_bytes, may_exceed: is_first, loads };
+                        let locate = Locate { token, at, id, max_bytes, may_exceed: is_first, loads, dir, started: cx.now() };
                         locates.push((locate.op(log, from, until), locate));
                         is_first = false;
                     }
@@ -126,7 +136,29 @@ impl FetchHandler {
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
-        self.reads.locates.contains(ticket)
+        self.reads.locates.contains(ticket) || self.reads.abandoned.contains_key(&ticket)
+    }
+
+    /// Sends the responses that wait for a stalled directory, with an error for its partitions.
+    pub(crate) fn on_health_checked(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+        throttling: &Throttling,
+    ) {
+        let is_stuck = |locate: &Locate| cx.disks().verdict(locate.dir).is_stalled && cx.now().since(locate.started) >= STALLED_WAIT;
+        let stuck: Vec<(Ticket, Locate)> =
+            self.reads.locates.iter().filter(|(_, it)| is_stuck(it)).map(|(ticket, it)| (ticket, *it)).collect();
+        for (ticket, locate) in stuck {
+            probe!("a fetch stops waiting for a stalled directory");
+            self.reads.locates.take(ticket);
+            self.reads.abandoned.insert(ticket, locate.dir);
+            if let Some(read) = self.reads.pending.get_mut(&locate.token) {
+                fail_stalled(&mut read.partitions[locate.at]);
+                self.on_located(cx, metadata, replicas, throttling, locate.token);
+            }
+        }
     }
 
     pub(crate) fn on_stored(
@@ -138,6 +170,7 @@ impl FetchHandler {
         ticket: Ticket,
         outcome: StoreOutcome,
     ) {
+        self.reads.abandoned.remove(&ticket);
         let Some(locate) = self.reads.locates.take(ticket) else { return };
         if let Err(fault) = &outcome {
             replicas.on_read_fault(cx, metadata.image(), locate.id, fault);
@@ -146,16 +179,29 @@ impl FetchHandler {
         if let Some((op, next)) = read.add(&Logs { cx, metadata, replicas }, locate, outcome) {
             return self.reads.locates.submit(cx, op, next);
         }
+        self.on_located(cx, metadata, replicas, throttling, locate.token);
+    }
+
+    /// One partition of a pending response is complete.
+    fn on_located(
+        &mut self,
+        cx: &mut Context,
+        metadata: &MetadataManager,
+        replicas: &mut ReplicaManager,
+        throttling: &Throttling,
+        token: Token,
+    ) {
+        let read = self.reads.pending.get_mut(&token).expect("the caller has found it");
         read.locates_in_flight -= 1;
         if read.locates_in_flight > 0 {
             return;
         }
-        let PendingRead { fetch, mut partitions, oversized, .. } = self.reads.pending.remove(&locate.token).expect("found above");
+        let PendingRead { fetch, mut partitions, oversized, .. } = self.reads.pending.remove(&token).expect("found above");
         if let Some((at, region)) = oversized.filter(|_| !partitions.iter().any(has_records)) {
             partitions[at].records = Some(Records(vec![Chunk::Region(region)]));
         }
         enforce_max_bytes(&mut partitions, fetch.max_bytes);
-        self.respond(cx, metadata, replicas, throttling, (locate.token, fetch), partitions);
+        self.respond(cx, metadata, replicas, throttling, (token, fetch), partitions);
     }
 
     fn respond(
@@ -190,6 +236,11 @@ impl FetchHandler {
         cx.reply(token, self.sessions.answer(fetch.sender.version, fetch.session, &fetch.partitions, partitions));
         self.find_idle(cx, metadata, replicas, token, &fetch);
     }
+}
+
+/// Not `KAFKA_STORAGE_ERROR`, from which a follower concludes that the log is corrupt.
+fn fail_stalled(data: &mut PartitionData) {
+    (data.error_code, data.records) = (ErrorCode::REPLICA_NOT_AVAILABLE, Some(Records::default()));
 }
 
 /// The first batch may exceed its partition's limit. If it is on disk, that shows only after the other partitions have got their shares.

@@ -220,6 +220,10 @@ impl Target {
         submitted: Submitted,
     ) -> Result<(PartitionId, Appended, Offset), Refused> {
         let (partition, start) = self.check(image, replicas, &submitted)?;
+        if cx.disks().verdict(partition.dir).are_appends_stalled {
+            probe!("produce is refused by a stalled directory");
+            return Err(refused(ErrorCode::KAFKA_STORAGE_ERROR, "the log directory is stalled"));
+        }
         let (id, with_start) = (partition.id, |refused: Refused| Refused { start, ..refused });
         // This reads records only for a driver that runs no `RecordCheck`.
         let batch = submitted?.complete(Rules { config: &partition.config, wall: cx.wall() }, start)?;

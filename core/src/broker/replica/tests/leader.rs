@@ -1,10 +1,11 @@
 //! Appends, acknowledgements and the ISR.
 
 use crate::broker::fixture::{Fixture, ME, PEER, T0, TOPIC, batch, partition, reopened, token};
+use crate::broker::health_reports::CurrentLeader;
 use crate::broker::replica::ReplicaEvent;
 use crate::controller::Record;
 use crate::error::ErrorCode;
-use crate::id::Offset;
+use crate::id::{LeaderEpoch, Offset};
 use crate::log::Recovered;
 use crate::log::tests::numbered;
 use crate::partition::leader::{Leader, ProduceWait};
@@ -82,4 +83,29 @@ fn traffic_counters_do_not_make_states_differ() {
     let (mut f, same) = (Fixture::loading(), Fixture::loading());
     f.replicas.counters.topic(TOPIC).bytes_in += 1;
     assert_eq!(format!("{:?}", f.replicas), format!("{:?}", same.replicas));
+}
+
+#[test]
+fn records_that_the_leader_has_not_written_make_no_follower_lag() {
+    let mut f = Fixture::hosting(&[ME, PEER], &[ME, PEER]);
+    produce(&mut f, 0, true);
+    for _ in 0..60 {
+        f.advance_ms(1_000);
+        f.peer_fetches(0);
+    }
+    f.flush();
+    f.replicas.shrink_isrs(&f.cx, &f.image);
+    assert_eq!(f.replicas.leader(T0).and_then(Leader::isr).unwrap().proposed(), None);
+}
+
+#[test]
+fn a_leader_that_learns_of_its_successor_does_not_lead_again_on_older_metadata() {
+    let mut f = Fixture::hosting(&[ME, PEER], &[ME, PEER]);
+    produce(&mut f, 0, true);
+    f.replicas.on_leader_ahead_of_metadata(&mut f.cx, &f.image, T0, CurrentLeader { leader: Some(PEER), epoch: LeaderEpoch(2) });
+    assert_eq!(completed(&mut f), [(0, ErrorCode::NOT_LEADER_OR_FOLLOWER)]);
+    f.apply([partition(T0, &[ME, PEER], &[ME], 1)]);
+    assert_eq!(f.replicas.follower(T0).map(|it| (it.epoch, it.leader)), Some((LeaderEpoch(2), None)));
+    f.apply([partition(T0, &[ME, PEER], &[PEER], 2)]);
+    assert_eq!(f.replicas.follower(T0).map(|it| (it.epoch, it.leader)), Some((LeaderEpoch(2), Some(PEER))));
 }

@@ -79,7 +79,8 @@ impl Session {
     }
 
     fn check_deadlines(&mut self, step: Step<'_>, id: BrokerId) -> Verdict {
-        if step.events.requests.iter().any(|(_, it)| matches!(it, Request::BrokerRegistration(it) if it.broker_id == id)) {
+        let has_registered = step.events.requests.iter().any(|(_, it)| matches!(it, Request::BrokerRegistration(it) if it.broker_id == id));
+        if has_registered || step.view.is_metadata_stalled() {
             self.heard.latest = step.now;
         }
         if let Some(heartbeat) = heartbeats(step, id, self.epoch).last() {

@@ -26,7 +26,7 @@ pub(super) struct Isrs {
 struct Leadership {
     epoch: LeaderEpoch,
     epoch_start: Offset,
-    /// The log end offset after the previous step. `None` while the log is closed.
+    /// The written end, which followers can fetch, after the previous step. `None` while the log is closed.
     end: Option<Offset>,
     /// The partition epoch and the pending proposal after the previous step, and since when.
     state: (i32, Option<BTreeSet<BrokerId>>),
@@ -47,7 +47,7 @@ struct Fetch {
     at: Instant,
     offset: Offset,
     broker_epoch: i64,
-    /// The leader's log end offset before and after that step.
+    /// The leader's written end before and after that step.
     ends: (Offset, Offset),
     /// Whether the leader has to count it.
     is_binding: bool,
@@ -97,7 +97,7 @@ impl Isrs {
         let led = self.led.get_mut(&id).expect("it was just inserted");
         if led.end.is_none() {
             // No follower could fetch while the log was closed, so the leader may give each more time.
-            led.end = Some(leader.epoch_start);
+            led.end = Some(leader.epoch_start.min(leader.log.written()));
             for follower in led.followers.values_mut() {
                 follower.caught_up.latest = now;
                 follower.last = follower.last.map(|fetch| Fetch { at: now, is_binding: false, ..fetch });
@@ -121,7 +121,7 @@ impl Leadership {
             if lag <= step.bounds.lag {
                 return Err(format!("proposed to remove a follower that is in sync [broker {id} was caught up {lag:?} ago]"));
             }
-            if follower.last.is_some_and(|fetch| fetch.is_binding && fetch.offset == leader.log.end()) {
+            if follower.last.is_some_and(|fetch| fetch.is_binding && fetch.offset >= leader.log.written()) {
                 return Err(format!("proposed to remove a follower that has the whole log [broker {id}]"));
             }
         }
@@ -135,12 +135,13 @@ impl Leadership {
         if is_replaced || !continues_log(leader, position) {
             return Ok(());
         }
-        let (end, is_member) = (leader.log.end(), isr.confirmed().contains(&id));
+        let (end, is_member) = (leader.log.written(), isr.confirmed().contains(&id));
         // The leader may be unable to verify a log of which it has deleted every record.
         let is_binding = is_member || offset > leader.log.start() || position.log_start_offset >= offset;
         let fetch = Fetch { at: step.now, offset, broker_epoch: sender.replica_epoch, ends: (self.end.unwrap_or(end), end), is_binding };
         follower.on_fetch(fetch);
-        let is_free = isr.proposed().is_none() && self.state == (isr.partition_epoch(), None);
+        let is_free =
+            isr.proposed().is_none() && self.state == (isr.partition_epoch(), None) && !step.view.defers_isr_expansion(partition.id);
         let is_ready = is_binding && offset >= leader.high().max(leader.epoch_start);
         if !is_member && is_free && is_ready && is_eligible(step, partition.id, id, fetch) && !may_reject_itself(step, partition.id) {
             return Err(format!("did not propose to add a follower that has caught up [broker {id} at offset {offset}]"));
@@ -167,8 +168,8 @@ impl Leadership {
         if (self.state.0, self.state.1.as_ref()) != (isr.partition_epoch(), isr.proposed()) {
             (self.state, self.changed) = ((isr.partition_epoch(), isr.proposed().cloned()), now);
         }
-        self.end = Some(leader.log.end());
-        self.followers.values_mut().for_each(|follower| follower.compare(now, leader.log.end()));
+        self.end = Some(leader.log.written());
+        self.followers.values_mut().for_each(|follower| follower.compare(now, leader.log.written()));
     }
 
     /// A leader looks for lagging followers twice per lag time. The fetch of an idle partition counts for a further third of it.
@@ -200,7 +201,7 @@ impl Follower {
     }
 
     fn compare(&mut self, now: Instant, end: Offset) {
-        self.behind = self.behind.or(Some(now)).filter(|_| self.last.is_none_or(|fetch| fetch.offset != end));
+        self.behind = self.behind.or(Some(now)).filter(|_| self.last.is_none_or(|fetch| fetch.offset < end));
     }
 }
 

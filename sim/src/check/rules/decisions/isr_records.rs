@@ -1,31 +1,48 @@
-//! The active controller changes an ISR only as its leader asks, or together with a member's registration, the assignment or an election.
+//! The active controller changes an ISR only as its leader asks, or together with a member's registration, the assignment or an election. It demotes
+//! only a member that reports an impaired directory, and never below `min.insync.replicas`.
 
 use super::Step;
+use klamm_core::broker::HEALTH_TOPIC;
 use klamm_core::collections::SortedMap;
-use klamm_core::controller::Record;
+use klamm_core::controller::image::Resource;
+use klamm_core::controller::{DirCondition, Record};
 use klamm_core::id::BrokerId;
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::PartitionId;
 use klamm_core::protocol::Request;
 
+const MIN_ISR: &str = "min.insync.replicas";
+
 #[derive(Debug, Default)]
 pub(super) struct IsrRecords {
     /// The ISRs that this controller has written, committed or not.
     written: SortedMap<PartitionId, Vec<BrokerId>>,
+    /// The same for the `min.insync.replicas` of topics.
+    minimums: SortedMap<String, Option<String>>,
 }
 
 impl IsrRecords {
     pub(super) fn check(&mut self, step: Step<'_>) -> Verdict {
         for record in &step.events.records {
+            if let Record::Config(config) = record
+                && config.name == MIN_ISR
+            {
+                self.minimums.insert(config.resource_name.clone(), config.value.clone());
+            }
             let Record::PartitionChange(change) = record else { continue };
             let (id, Some(after)) = (PartitionId { topic: change.topic_id, index: change.partition_id }, &change.isr) else { continue };
             let before = self.written.insert(id, after.clone()).or_else(|| Some(step.view.image().partition(id)?.isr.clone()));
-            let Some(before) = before.filter(|_| !is_requested(step, id, after)) else { continue };
+            let Some(before) = before.filter(|_| !is_requested(step, id, after, false)) else { continue };
+            // The controller may leave demoted replicas out of an expansion.
+            if before.iter().all(|member| after.contains(member)) && is_requested(step, id, after, true) {
+                continue;
+            }
             let is_elected_from_outside = after.contains(&change.leader) && !before.contains(&change.leader);
             let may_leave = |member| {
                 is_elected_from_outside
                     || step.events.records.iter().any(|record| deactivates(record, member))
                     || changes_assignment(step, id)
+                    || (reports_impairment(step, member) && after.len() >= self.minimum(step, id))
             };
             let added = after.iter().find(|member| !before.contains(member) && **member != change.leader);
             if let Some(member) = added.or_else(|| before.iter().find(|member| !after.contains(member) && !may_leave(**member))) {
@@ -36,12 +53,33 @@ impl IsrRecords {
         }
         Ok(())
     }
+
+    fn minimum(&self, step: Step<'_>, id: PartitionId) -> usize {
+        let image = step.view.image();
+        let Some((topic, state)) = image.topic_by_id(id.topic).zip(image.partition(id)) else { return 1 };
+        let committed = || image.properties(&Resource::topic(&topic.name)).get(MIN_ISR).cloned();
+        let own = self.minimums.get(&*topic.name).cloned().unwrap_or_else(committed);
+        let configured = own.as_deref().or(step.view.static_setting(MIN_ISR)).and_then(|text| text.parse().ok());
+        // A reassignment may just have removed replicas.
+        state.min_isr(configured.unwrap_or(1)).min(state.replicas.len() - state.removing.len().max(state.adding.len()))
+    }
 }
 
-fn is_requested(step: Step<'_>, id: PartitionId, isr: &[BrokerId]) -> bool {
+fn reports_impairment(step: Step<'_>, broker: BrokerId) -> bool {
+    let is_impaired = |code: i32| code > DirCondition::Probation as i32;
+    if broker == step.view.id() {
+        return step.view.dir_health().iter().any(|(_, condition, _)| is_impaired(*condition as i32));
+    }
+    let votes = step.events.requests.iter().filter_map(|(_, it)| if let Request::Vote(it) = it { Some(&it.topics) } else { None });
+    let mut entries = votes.flatten().filter(|topic| topic.topic_name == HEALTH_TOPIC).flat_map(|topic| topic.partitions.iter().skip(1));
+    entries.any(|entry| entry.replica_id == broker && is_impaired(entry.partition_index.0))
+}
+
+fn is_requested(step: Step<'_>, id: PartitionId, isr: &[BrokerId], may_omit: bool) -> bool {
     // An expansion that completes a reassignment also removes the former replicas.
-    let matches =
-        |asked: Vec<BrokerId>| isr.iter().all(|it| asked.contains(it)) && (asked.len() == isr.len() || changes_assignment(step, id));
+    let matches = |asked: Vec<BrokerId>| {
+        isr.iter().all(|it| asked.contains(it)) && (asked.len() == isr.len() || may_omit || changes_assignment(step, id))
+    };
     let requests = step.events.requests.iter().filter_map(|(_, it)| if let Request::AlterPartition(it) = it { Some(it) } else { None });
     let partitions = requests.flat_map(|it| &it.topics).filter(|topic| topic.topic_id == id.topic).flat_map(|topic| &topic.partitions);
     let remote =

@@ -92,7 +92,7 @@ impl Decisions {
             let matters = super::is_replica_fetch(body)
                 || matches!(
                     header.api,
-                    ApiKey::FetchSnapshot | ApiKey::BrokerHeartbeat | ApiKey::BrokerRegistration | ApiKey::AlterPartition
+                    ApiKey::FetchSnapshot | ApiKey::BrokerHeartbeat | ApiKey::BrokerRegistration | ApiKey::AlterPartition | ApiKey::Vote
                 );
             self.queues.entry(*conn).or_default().push_back((header.correlation, matters.then(|| Box::new(body.clone()))));
             self.start_next(*conn);

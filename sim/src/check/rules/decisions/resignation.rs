@@ -1,5 +1,5 @@
 //! The leader of the metadata quorum resigns exactly when no majority has fetched for 1.5 × `controller.quorum.fetch.timeout.ms` (KAFKA-15489), unless it
-//! shuts down, is removed from the voters or learns of a newer epoch.
+//! shuts down, cannot write its log, is removed from the voters or learns of a newer epoch.
 
 use super::{Since, Step};
 use klamm_core::broker::View;
@@ -34,7 +34,8 @@ impl Resignation {
             let has_resigned = self.epoch.is_none() && metadata.and_then(Partition::follower).map(|it| it.epoch) == led;
             let had_majority = self.has_majority(step, voters, |since| since.earliest);
             self.heard.clear();
-            if has_resigned && had_majority && voters.get(view.id()).is_some() && !view.is_on_its_way_down() {
+            if has_resigned && had_majority && voters.get(view.id()).is_some() && !view.is_on_its_way_down() && !view.is_metadata_stalled()
+            {
                 return Err("resigned, although a majority of the voters was fetching".to_owned());
             }
         }

@@ -22,6 +22,9 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.long_outage(&mut rng).await
         } else if self.plan.nodes > 1 && self.plan.lag_ms <= 1_000 {
             self.slow_replication().await
+        } else if self.plan.nodes > 1 && self.plan.durability == Durability::Fsync && self.plan.bounds().disk_stall > Duration::from_secs(1)
+        {
+            self.slow_down_all_disks().await
         } else {
             Some(())
         }
@@ -66,13 +69,13 @@ impl<T: Tier> IdlePhases<'_, T> {
     }
 
     /// Writes to a new topic with a replica on every broker.
-    fn stream(&mut self, entry: u32, count: u32, interval: Duration) {
+    pub(super) fn stream(&mut self, entry: u32, count: u32, interval: Duration) {
         let replicas = i16::try_from(self.plan.brokers().count()).expect("the number of nodes is limited");
         self.add_client(ClientId(SCENARIOS + 50), Stream { topic: "stream", entry, replicas, count, interval }.client(self.book));
     }
 
     /// Waits for the whole deadline, because the metadata of a cluster without a quorum looks healthy.
-    async fn recover(&mut self, healed: u64, cause: &str) -> Option<()> {
+    pub(super) async fn recover(&mut self, healed: u64, cause: &str) -> Option<()> {
         let (plan, mut until) = (self.plan, healed);
         self.tier.run_until(until).await.then_some(())?;
         self.tier.remove_clients(|_| true);

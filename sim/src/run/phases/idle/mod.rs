@@ -7,6 +7,7 @@
 
 mod long_outage;
 mod sequence;
+mod sick_disks;
 
 use super::POLL;
 use super::tier::{Disruption, Exit, Tier};
@@ -59,7 +60,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.inject_healed_faults().await?;
         self.tier.oracle(Oracle::on_idle);
 
-        let outage = self.choose_outage();
+        let outage = self.choose_outage().map(|outage| self.with_sick_disk(outage));
         if let Some(Outage::Pause(victim) | Outage::Isolation(victim)) = outage {
             self.silent = Some(victim).filter(|victim| *victim != self.entry && self.rng.random_bool(0.5));
         }
@@ -176,6 +177,9 @@ impl<T: Tier> IdlePhases<'_, T> {
     }
 
     async fn survive(&mut self, outage: Outage) -> Option<()> {
+        if let Outage::Disk { node, disk, fault } = outage {
+            return self.survive_sick_disk(node, disk, fault).await;
+        }
         if !self.tier.prepare(outage).await {
             return self.await_recovery().await;
         }

@@ -1,0 +1,57 @@
+//! Takes the brokers' reports about their log directories, and applies them to the ISRs. The decisions are in `crate::controller::Demotions`.
+
+use super::QuorumController;
+use crate::broker::context::Context;
+use crate::broker::health_reports;
+use crate::broker::metadata::MetadataManager;
+use crate::broker::replica::ReplicaManager;
+use crate::controller::{Demoted, HealthReport, Plan};
+use crate::probe;
+use crate::request::Token;
+use crate::wire::api::alter_partition::AlterPartitionRequest;
+use crate::wire::api::vote::VoteResponse;
+
+impl QuorumController {
+    /// The response does not wait for the commit. The broker's next report gets the new leaders.
+    pub(crate) fn handle_health_report(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        token: Token,
+        report: HealthReport,
+    ) {
+        let (broker, worst) = (report.broker, report.dirs.iter().max_by_key(|(_, dir)| dir.condition).copied());
+        cx.reply(
+            token,
+            if report.wants_leaders { health_reports::encode_leaders(metadata.image(), broker) } else { VoteResponse::default() },
+        );
+        // The records would be committed only after the stall, which the other disks may share.
+        if self.sessions.is_none() || cx.is_metadata_stalled() {
+            return;
+        }
+        let Plan { records, response: Demoted { replicas: removed, leaders } } =
+            self.demotions.report(cx.now(), &cx.planner(metadata.planned()), report);
+        if let Some((id, dir)) = worst.filter(|_| !records.is_empty()) {
+            probe!("the replicas in an impaired log directory are demoted");
+            let condition = dir.condition.name();
+            cx.warn(format!(
+                "log directory {id} of broker {broker} is {condition}: removing it from {removed} ISRs, moving {leaders} leaderships"
+            ));
+            metadata.propose(cx, replicas, records);
+        }
+    }
+
+    pub(crate) fn handle_alter_partition(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        token: Token,
+        body: &AlterPartitionRequest,
+    ) {
+        self.demotions.expire(cx.now());
+        let plan = cx.planner(metadata.planned()).alter_partition_with(body, &self.demotions);
+        self.propose(cx, metadata, replicas, token, plan);
+    }
+}

@@ -1,0 +1,99 @@
+//! Demotion of the replicas in stalled, slow and full log directories.
+
+use super::cluster::{Cluster, dir};
+use crate::controller::DirCondition::{self, Full, Healthy, Probation, Slow, Stalled};
+use crate::controller::{Demotions, DirReport, HealthReport};
+use crate::error::ErrorCode;
+use crate::id::BrokerId;
+use crate::partition::PartitionId;
+use std::time::Duration;
+
+/// A partition on brokers 1 to 3, led by broker 1, under a controller that has been active for a second.
+struct Test {
+    c: Cluster,
+    t: PartitionId,
+    demotions: Demotions,
+}
+
+impl Test {
+    fn new(min_isr: &str) -> Self {
+        let mut c = Cluster::of(3);
+        let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", min_isr), ("unclean.leader.election.enable", "true")]);
+        let demotions = Demotions::new(c.now);
+        c.pass(Duration::from_secs(1));
+        Self { c, t, demotions }
+    }
+
+    /// Returns the leader and the ISR afterwards.
+    fn report(&mut self, broker: i32, condition: DirCondition, wait_ms: u64) -> (i32, Vec<i32>) {
+        let (dirs, now) = (vec![(dir(broker), DirReport { condition, wait: Duration::from_millis(wait_ms) })], self.c.now);
+        let report = HealthReport { broker: BrokerId(broker), incarnation: self.c.broker(broker).incarnation, dirs, wants_leaders: false };
+        self.c.bench.run(|planner| self.demotions.report(now, planner, report));
+        let (leader, isr, _) = self.c.state(self.t);
+        (leader.unwrap(), isr)
+    }
+
+    fn propose(&mut self, isr: &[i32]) -> (ErrorCode, Vec<i32>) {
+        let request = self.c.wish(self.t, isr);
+        self.demotions.expire(self.c.now);
+        let response = self.c.bench.run(|planner| planner.alter_partition_with(&request, &self.demotions));
+        (response.topics[0].partitions[0].error_code, self.c.state(self.t).1)
+    }
+}
+
+#[test]
+fn an_impaired_directory_gives_up_its_leadership_and_leaves_the_isr() {
+    for condition in [Stalled, Slow, Full] {
+        assert_eq!(Test::new("2").report(1, condition, 2_000), (2, vec![2, 3]));
+        assert_eq!(Test::new("2").report(3, condition, 2_000), (1, vec![1, 2]));
+    }
+    assert_eq!(Test::new("2").report(1, Probation, 2_000), (1, vec![1, 2, 3]));
+}
+
+#[test]
+fn the_isr_never_falls_below_its_minimum_and_the_leadership_moves_once() {
+    let mut t = Test::new("3");
+    assert_eq!(t.report(1, Stalled, 2_000), (2, vec![1, 2, 3]));
+    t.c.bench.run(|planner| planner.balance_leaders_with(&t.demotions));
+    assert_eq!(t.c.state(t.t).0, Some(2), "the preferred leader is still stalled");
+    assert_eq!(t.report(2, Stalled, 2_000), (3, vec![1, 2, 3]));
+    assert_eq!(t.report(3, Stalled, 2_000), (3, vec![1, 2, 3]));
+
+    let mut t = Test::new("1");
+    t.propose(&[1]);
+    assert_eq!(t.report(1, Stalled, 2_000), (1, vec![1]), "no replica outside the ISR is elected");
+}
+
+#[test]
+fn nothing_moves_unless_the_others_are_much_faster() {
+    let mut t = Test::new("1");
+    t.report(2, Healthy, 501);
+    t.report(3, Healthy, 501);
+    assert_eq!(t.report(1, Stalled, 2_000), (1, vec![1, 2, 3]));
+    t.report(3, Healthy, 500);
+    assert_eq!(t.report(1, Stalled, 2_000), (3, vec![2, 3]), "the faster one leads");
+}
+
+#[test]
+fn a_new_controller_first_waits_for_the_reports_of_the_others() {
+    let mut t = Test::new("2");
+    t.demotions = Demotions::new(t.c.now);
+    assert_eq!(t.report(1, Slow, 500), (1, vec![1, 2, 3]));
+}
+
+#[test]
+fn a_demoted_replica_rejoins_when_it_is_healthy_or_needed() {
+    let mut t = Test::new("2");
+    t.report(3, Slow, 500);
+    t.report(3, Probation, 0);
+    assert_eq!(t.propose(&[1, 2, 3]), (ErrorCode::OPERATION_NOT_ATTEMPTED, vec![1, 2]));
+    t.propose(&[1]);
+    assert_eq!(t.propose(&[1, 2, 3]), (ErrorCode::NONE, vec![1, 2]), "it does not hold up a healthy one");
+    t.propose(&[1]);
+    assert_eq!(t.propose(&[1, 3]), (ErrorCode::NONE, vec![1, 3]));
+
+    let mut t = Test::new("2");
+    t.report(3, Slow, 500);
+    t.c.pass(Duration::from_secs(5));
+    assert_eq!(t.propose(&[1, 2, 3]), (ErrorCode::NONE, vec![1, 2, 3]), "the report has expired");
+}

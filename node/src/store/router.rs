@@ -1,0 +1,60 @@
+//! Finds the log directory of an operation. It never waits for a disk.
+
+use super::tasks::lock;
+use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::id::{DirId, LogId};
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::StoreOp;
+use std::sync::{Arc, Mutex};
+
+/// The directory of each log, from its `Create` until that directory has deleted it or failed to create it.
+#[derive(Clone, Default)]
+pub(super) struct Routes(Arc<Mutex<SortedMap<LogId, DirId>>>);
+
+impl Routes {
+    pub(super) fn insert(&self, log: LogId, dir: DirId) {
+        assert!(lock(&self.0).insert(log, dir).is_none(), "log {log} is created twice");
+    }
+
+    pub(super) fn remove(&self, log: LogId) {
+        lock(&self.0).remove(&log);
+    }
+}
+
+pub(crate) struct Router {
+    dirs: SortedSet<DirId>,
+    routes: Routes,
+}
+
+impl Router {
+    pub(super) fn new(dirs: SortedSet<DirId>, routes: Routes) -> Self {
+        Self { dirs, routes }
+    }
+
+    /// The directory that must be given `op`, or else its outcome.
+    pub(crate) fn route(&mut self, op: &StoreOp) -> Result<DirId, StoreFault> {
+        match op {
+            StoreOp::Create { log, dir, .. } => self.opened(*dir).inspect(|dir| self.routes.insert(*log, *dir)),
+            StoreOp::Save { dir, .. } | StoreOp::Remove { dir, .. } | StoreOp::Read { dir, .. } | StoreOp::Space { dir } => {
+                self.opened(*dir)
+            }
+            StoreOp::Append { log, .. }
+            | StoreOp::Roll { log, .. }
+            | StoreOp::Sync { log }
+            | StoreOp::Truncate { log, .. }
+            | StoreOp::Restart { log, .. }
+            | StoreOp::Discard { log, .. }
+            | StoreOp::Clean { log, .. }
+            | StoreOp::Reopen { log }
+            | StoreOp::Delete { log, .. }
+            | StoreOp::Locate { log, .. }
+            | StoreOp::Load { log, .. }
+            | StoreOp::FindTime { log, .. } => lock(&self.routes.0).get(log).copied().ok_or(StoreFault::Gone),
+            _ => unreachable!("the store handles every operation of its core"),
+        }
+    }
+
+    fn opened(&self, dir: DirId) -> Result<DirId, StoreFault> {
+        if self.dirs.contains(&dir) { Ok(dir) } else { Err(StoreFault::Offline { dir, why: "it could not be opened at startup".into() }) }
+    }
+}
