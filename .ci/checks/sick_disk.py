@@ -1,7 +1,7 @@
 """Makes one disk of three nodes hang, stall repeatedly or fill up, and measures how long clients wait. Needs root and loop devices.
 
-Each node has one log directory on a file system that this check mounts, freezes and thaws. Every node leads and follows partitions, and coordinates
-groups and transactions. Java and librdkafka producers write to all partitions, and everything that was acknowledged is read back.
+Each node has one log directory on a file system that this check mounts, freezes and thaws. Every node leads and follows partitions, and
+coordinates groups and transactions. Java and librdkafka producers write to all partitions, and every acknowledged record is read back.
 """
 
 import contextlib
@@ -227,7 +227,7 @@ def check_layout(binary: Path, folder: Path, port: int, cases: list[tuple[str, b
         stack.callback(java.process.kill)
         rdkafka.start()
         java.start()
-        for name, operation in (item for name in NAMES for item in coordinator_clients(cluster.bootstrap, name).items()):
+        for name, operation in (item for key in NAMES for item in coordinator_clients(cluster.bootstrap, key).items()):
             threading.Thread(target=repeat, args=(operation, successes[name], stop), daemon=True).start()
 
         for fault, on_controller in cases:

@@ -201,7 +201,7 @@ impl Fixture {
 
     /// Lets time pass until the outstanding writes count as stalled.
     pub(crate) fn stall(&mut self) {
-        for _ in 0..8 {
+        for _ in 0..9 {
             self.advance_ms(250);
             let now = self.cx.now();
             self.cx.disks_mut().check(now, Duration::from_secs(2), Duration::from_millis(200));

@@ -111,7 +111,9 @@ impl Broker {
             TimerOwner::Markers => self.markers.on_timer(cx, metadata.image()),
             TimerOwner::DirHealth => {
                 self.dir_health.on_timer(cx, metadata, replicas);
+                replicas.restart_stalled_moves(cx, metadata.image());
                 self.controller.on_health_checked(cx);
+                self.api.connections.on_health_checked(cx);
                 self.fetchers.on_health_checked(cx, replicas);
                 self.api.fetch.on_health_checked(cx, metadata, replicas, &self.api.admission.throttling);
             }

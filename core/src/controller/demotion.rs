@@ -135,6 +135,8 @@ impl Demotions {
         proposed: &[BrokerId],
         member: BrokerId,
     ) -> bool {
+        // A mere suspicion does not leave a partition with one copy.
+        let min_isr = if self.dir_of(draft, partition, member).condition == DirCondition::Probation { min_isr.max(2) } else { min_isr };
         !partition.isr.contains(&member)
             && !self.is_healthy(draft, partition, member)
             && is_enough(&self.healthier(draft, partition, proposed, member), partition, min_isr)
@@ -154,7 +156,8 @@ impl Demotions {
             let wait = if own.condition == DirCondition::Slow { dirs.max().unwrap_or_default() } else { dir.wait };
             let is_faster = own.condition < DirCondition::Slow || wait.saturating_mul(SLOWER_BY) <= own.wait;
             let may_lead = draft.broker(*other).is_some_and(|registration| registration.may_lead(partition.directory(*other)));
-            may_lead && ((dir.condition == DirCondition::Healthy && is_faster) || mutant!(DemotionNeedless))
+            let worst = if own.condition == DirCondition::Stalled { DirCondition::Probation } else { DirCondition::Healthy };
+            may_lead && ((dir.condition <= worst && is_faster) || mutant!(DemotionNeedless))
         };
         partition.replicas.iter().copied().filter(|other| *other != broker && isr.contains(other)).filter(is_healthier).collect()
     }

@@ -11,7 +11,7 @@ use crate::server::connection_limits::{DynamicLimits, Limiter, Limits};
 use crate::server::driver::{Driver, EVENTS_MAX, Event, Inbox, Look};
 use crate::server::observer::{self, Activity};
 use crate::server::slow_lane::SlowLane;
-use crate::server::storage::{self, StoreShutdown};
+use crate::server::storage;
 use crate::store::{self, OpenError, SpacePolicy, Store};
 use crate::sys::clock::Clock;
 use crate::sys::fs::{AnyFs, Fs};
@@ -237,7 +237,7 @@ impl Node {
         let peers = peers.secured(security.to_brokers().clone(), security.to_controllers().clone());
         let mut driver = Driver::new(broker, world.clock, peers, to_store, unsent_records, (security, dynamic), events);
         let (end, ended) = oneshot::channel();
-        let durability = config.durability;
+        let (durability, paths) = (config.durability, config.log_dirs.clone());
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;
             for shut in &stop_accepting {
@@ -248,7 +248,7 @@ impl Node {
             }
             // Lets go of connections and store: each finishes what it has.
             drop(driver);
-            drop(end.send(wind_up(halt, &remedy, all_left, store_shutdown).await));
+            drop(end.send(wind_up(halt, &remedy, all_left, store_shutdown.wait(&paths, durability)).await));
         });
         Ok(Self { addresses, viewer, stop, ended, last: None })
     }
@@ -366,11 +366,11 @@ async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>), String> {
 }
 
 /// After the core's halt: waits until the last answers have left and the store is closed.
-async fn wind_up(halt: Halt, remedy: &str, mut all_left: mpsc::Receiver<()>, store: StoreShutdown) -> Stopped {
+async fn wind_up(halt: Halt, remedy: &str, mut all_left: mpsc::Receiver<()>, closed: impl Future<Output = Result<(), String>>) -> Stopped {
     drop(tokio::time::timeout(FAREWELL, all_left.recv()).await);
     match halt {
-        Halt::Stopped => store.wait().await.map_or_else(Stopped::Failed, |()| Stopped::Clean),
-        Halt::Unregistered { why } => Stopped::Failed(store.wait().await.err().map_or(why.clone(), |also| format!("{why}; {also}"))),
+        Halt::Stopped => closed.await.map_or_else(Stopped::Failed, |()| Stopped::Clean),
+        Halt::Unregistered { why } => Stopped::Failed(closed.await.err().map_or(why.clone(), |also| format!("{why}; {also}"))),
         Halt::DirsOffline { why } => {
             Stopped::Failed(format!("{why}; the node cannot run without that log directory. Repair or replace its disk, then restart"))
         }

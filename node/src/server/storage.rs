@@ -1,6 +1,7 @@
 //! Runs each log directory on a thread of its own, and connects them to the driver.
 
 use super::node::StoreTask;
+use crate::config::Durability;
 use crate::store::{Directory, Router, Store};
 use crate::sys::blocking;
 use crate::sys::fs::Fs;
@@ -11,8 +12,12 @@ use klamm_core::store::StoreFault;
 use klamm_core::store::op::{Outcome, StoreOp};
 use std::future::poll_fn;
 use std::io;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// Operations given to a directory before it works on them.
@@ -39,7 +44,31 @@ impl StoreQueues {
 /// The clean shutdown of the directories.
 pub(super) struct StoreShutdown {
     mark: Arc<OnceLock<Bytes>>,
-    closed: Vec<(DirId, oneshot::Receiver<Result<(), StoreFault>>)>,
+    dirs: Vec<Closing>,
+}
+
+struct Closing {
+    dir: DirId,
+    /// Set whenever one of the directory's system calls returns.
+    has_progressed: Arc<AtomicBool>,
+    closed: oneshot::Receiver<Result<(), StoreFault>>,
+}
+
+impl Closing {
+    /// Gives up after `patience` seconds without progress. They are counted one by one, so that a pause of the process counts only once.
+    async fn wait(mut self, patience: u32) -> Result<(), String> {
+        let mut idle = 0;
+        while idle < patience {
+            match tokio::time::timeout(Duration::from_secs(1), &mut self.closed).await {
+                // A corrupt log was reported when it was found. It only makes the next start scan its directory.
+                Ok(Ok(Ok(()) | Err(StoreFault::Damaged { .. }))) => return Ok(()),
+                Ok(Ok(Err(fault))) => return Err(fault.to_string()),
+                Ok(Err(_)) => return Err("the storage task ended unexpectedly; this is a bug".to_owned()),
+                Err(_) => idle = if self.has_progressed.swap(false, Ordering::Relaxed) { 0 } else { idle + 1 },
+            }
+        }
+        Err(format!("it has made no progress for {patience} s; the next start runs log recovery"))
+    }
 }
 
 impl StoreShutdown {
@@ -49,15 +78,13 @@ impl StoreShutdown {
     }
 
     /// Waits for all directories, and returns the first failure.
-    pub(super) async fn wait(self) -> Result<(), String> {
+    pub(super) async fn wait(self, paths: &[PathBuf], durability: Durability) -> Result<(), String> {
+        // Without syncs before, one sync may have to write a whole segment.
+        let patience = if durability == Durability::Fsync { 20 } else { 120 };
         let mut outcome = Ok(());
-        for (dir, closed) in self.closed {
-            outcome = outcome.and(match closed.await {
-                // A corrupt log was reported when it was found. It only makes the next start scan its directory.
-                Ok(Ok(()) | Err(StoreFault::Damaged { .. })) => Ok(()),
-                Ok(Err(fault)) => Err(format!("cannot close log directory {dir} cleanly: {fault}")),
-                Err(_) => Err("the storage task ended unexpectedly; this is a bug".to_owned()),
-            });
+        for closing in self.dirs {
+            let path = paths[usize::from(closing.dir.0)].display();
+            outcome = outcome.and(closing.wait(patience).await.map_err(|why| format!("cannot close log directory {path} cleanly: {why}")));
         }
         outcome
     }
@@ -70,12 +97,13 @@ pub(super) fn start<F: Fs>(
     done: mpsc::UnboundedSender<StoreDone>,
 ) -> io::Result<(StoreQueues, StoreShutdown)> {
     let ((router, directories), mut run_first) = (store.into_parts(), Some(run_first));
-    let (mut queues, mut shutdown) = (SortedMap::new(), StoreShutdown { mark: Arc::default(), closed: Vec::new() });
+    let (mut queues, mut shutdown) = (SortedMap::new(), StoreShutdown { mark: Arc::default(), dirs: Vec::new() });
     for (dir, directory) in directories {
         let ((queue, ops), (report, closed)) = (mpsc::unbounded_channel(), oneshot::channel());
         queues.insert(dir, queue);
-        shutdown.closed.push((dir, closed));
-        let task = Box::pin(run(directory, ops, done.clone(), Arc::clone(&shutdown.mark), report));
+        let has_progressed = Arc::<AtomicBool>::default();
+        shutdown.dirs.push(Closing { dir, has_progressed: Arc::clone(&has_progressed), closed });
+        let task = Box::pin(run(directory, ops, done.clone(), Arc::clone(&shutdown.mark), has_progressed, report));
         match run_first.take() {
             Some(run_first) => run_first(task)?,
             None => blocking::spawn_thread(format!("store-{dir}"), task)?,
@@ -89,6 +117,7 @@ async fn run(
     mut ops: mpsc::UnboundedReceiver<(Ticket, StoreOp)>,
     done: mpsc::UnboundedSender<StoreDone>,
     mark: Arc<OnceLock<Bytes>>,
+    has_progressed: Arc<AtomicBool>,
     closed: oneshot::Sender<Result<(), StoreFault>>,
 ) {
     let mut taken = Vec::with_capacity(OPS_AT_ONCE);
@@ -110,6 +139,11 @@ async fn run(
     })
     .await;
     if let Some(mark) = mark.get() {
-        drop(closed.send(directory.close(mark.clone()).await));
+        let mut close = pin!(directory.close(mark.clone()));
+        let outcome = poll_fn(|cx| {
+            has_progressed.store(true, Ordering::Relaxed);
+            close.as_mut().poll(cx)
+        });
+        drop(closed.send(outcome.await));
     }
 }

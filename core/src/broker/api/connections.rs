@@ -277,12 +277,23 @@ impl Connections {
         if !image.brokers().iter().any(|(id, broker)| *id != cx.me() && !broker.is_fenced) {
             return;
         }
-        for (conn, connection) in &self.open {
-            if connection.due().is_some_and(|request| !connection.is_served(cx, request)) {
-                probe!("a client is disconnected by a broker that has not joined its cluster");
-                cx.close(*conn, "this broker has not joined its cluster yet");
-            }
+        for conn in self.unserved(cx) {
+            probe!("a client is disconnected by a broker that has not joined its cluster");
+            cx.close(conn, "this broker has not joined its cluster yet");
         }
+    }
+
+    /// A stalled directory delays a shutdown, and clients must not wait for its end.
+    pub(crate) fn on_health_checked(&self, cx: &mut Context) {
+        if cx.phase() == Phase::Stopping && cx.disks().stalled_dir().is_some() {
+            self.unserved(cx).into_iter().for_each(|conn| cx.close(conn, "this broker is shutting down"));
+        }
+    }
+
+    /// The connections whose next request is not served in the current phase.
+    fn unserved(&self, cx: &Context) -> Vec<ConnId> {
+        let is_unserved = |connection: &Connection| connection.due().is_some_and(|request| !connection.is_served(cx, request));
+        self.open.iter().filter(|(_, connection)| is_unserved(connection)).map(|(conn, _)| *conn).collect()
     }
 
     /// The open connections.

@@ -112,6 +112,9 @@ impl Disks {
 
     pub(crate) fn on_submitted(&mut self, now: Instant, ticket: Ticket, dir: DirId, write: Write) {
         let Some(disk) = self.disks.get_mut(usize::from(dir.0)) else { return };
+        if self.writes.get(&ticket).is_some_and(|(_, known)| *known != Write::Background) {
+            return;
+        }
         self.writes.insert(ticket, (dir, write));
         if let Write::Append { bytes } = write {
             disk.second(now).appended_bytes += bytes;
@@ -179,6 +182,10 @@ impl Disks {
 
     pub(crate) fn verdict(&self, dir: DirId) -> Verdict {
         self.disks[usize::from(dir.0)].verdict
+    }
+
+    pub(crate) fn stalled_dir(&self) -> Option<DirId> {
+        (0..).map(DirId).zip(&self.disks).find(|(_, disk)| disk.verdict.is_stalled).map(|(dir, _)| dir)
     }
 
     /// The outstanding appends to the directories whose appends are stalled.

@@ -75,7 +75,7 @@ impl<T> Operations<T> {
         let write = if let StoreOp::Append { batches, .. } = &op {
             Some(Write::Append { bytes: batches.iter().map(|batch| u64::from(batch.header().bytes)).sum() })
         } else {
-            matches!(op, StoreOp::Sync { .. }).then_some(Write::Flush)
+            matches!(op, StoreOp::Sync { .. } | StoreOp::Save { .. }).then_some(Write::Flush)
         };
         let ticket = cx.store(op);
         write.into_iter().for_each(|write| cx.measure(ticket, dir, write));

@@ -48,7 +48,8 @@ impl Lifecycle {
         self.heartbeats.is_due = self.calls.is_in_flight(&Call::RegisterBroker)
             || self.calls.is_in_flight(&Call::Heartbeat)
             || self.epoch_file.blocks_heartbeats();
-        if self.heartbeats.is_due || cx.phase() == Phase::Loading || !cx.quorum_config().roles.broker {
+        // A heartbeat of a broker that is stopping would unfence it.
+        if self.heartbeats.is_due || matches!(cx.phase(), Phase::Loading | Phase::Stopping) || !cx.quorum_config().roles.broker {
             return;
         }
         let offline_log_dirs = replicas.offline_dirs_to_report(cx, metadata.image());

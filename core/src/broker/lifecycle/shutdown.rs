@@ -5,7 +5,6 @@ use crate::broker::context::{Context, Phase};
 use crate::broker::io::Halt;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use crate::id::DirId;
 use crate::time::Instant;
 use crate::{mutant, probe};
 use std::time::Duration;
@@ -82,11 +81,15 @@ impl Lifecycle {
     /// Ends a shutdown once no write is in flight, or a stalled directory has had its time.
     pub(crate) fn halt_if_drained(&mut self, cx: &mut Context) {
         let Shutdown::Draining { why, since } = &self.shutdown else { return };
-        let stalled = (0..).map(DirId).take(cx.config().dirs.len()).find(|dir| cx.disks().verdict(*dir).is_stalled);
         if cx.is_store_idle() {
             cx.halt(why.clone());
-        } else if let Some(dir) = stalled.filter(|_| cx.now().since(*since) >= STALLED_DIR_MAX) {
-            cx.halt(Halt::DirsOffline { why: format!("cannot shut down cleanly: log directory {} is stalled", cx.dir(dir).path) });
+        } else if let Some(dir) = cx.disks().stalled_dir().filter(|_| cx.now().since(*since) >= STALLED_DIR_MAX) {
+            cx.halt(Halt::DirsOffline {
+                why: format!(
+                    "cannot shut down cleanly, so the next start runs log recovery: log directory {} is stalled",
+                    cx.dir(dir).path
+                ),
+            });
         } else {
             return;
         }

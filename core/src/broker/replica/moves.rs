@@ -217,6 +217,19 @@ impl ReplicaManager {
         self.start_move(cx, id, to);
     }
 
+    /// Releases the replicas that wait for a stalled target directory. Their moves continue when it recovers.
+    pub(crate) fn restart_stalled_moves(&mut self, cx: &mut Context, image: &Image) {
+        let stalled = self.moves.active.iter().filter(|(_, m)| cx.disks().verdict(m.to).is_stalled);
+        for (id, stage) in stalled.map(|(id, m)| (*id, m.stage)).collect::<Vec<_>>() {
+            self.update_catch_up(cx, image, id);
+            if matches!(stage, Stage::SavingProducers | Stage::SavingStart) && cx.phase() != Phase::Stopping && self.reopen_replaced_log(id)
+            {
+                self.restart_move(cx, image, id);
+                self.update_role(cx, image, id);
+            }
+        }
+    }
+
     pub(super) fn create_future_log(&mut self, cx: &mut Context, id: PartitionId, number: u64) {
         let (Some(partition), Some(attempt)) = (self.table.get(&id), self.moves.attempt(id, number)) else { return };
         attempt.stage = Stage::Copying;
@@ -233,7 +246,13 @@ impl ReplicaManager {
         } else {
             self.moves.reading.remove(&id);
         }
-        self.operations.submit(cx, op, Operation::Move { id, number: attempt.number, step });
+        let purpose = Operation::Move { id, number: attempt.number, step };
+        // The sync of a whole pass may take long on a healthy disk, so it is timed only while clients wait for it.
+        if attempt.catch_up.pauses_appends || step == Step::SaveProducers {
+            self.operations.submit_write(cx, attempt.to, op, purpose);
+        } else {
+            self.operations.submit(cx, op, purpose);
+        }
     }
 
     fn submit_future_log_ops(&mut self, cx: &mut Context, id: PartitionId, ops: Ops) {
@@ -248,7 +267,7 @@ impl ReplicaManager {
         }
         self.storage.count_appends(cx, dir, &ops.writes);
         for op in ops.writes {
-            self.operations.submit(cx, op, Operation::Move { id, number, step: Step::Write });
+            self.operations.submit_write(cx, dir, op, Operation::Move { id, number, step: Step::Write });
         }
         for (name, bytes) in indexes.into_iter().chain(ops.saves.into_iter().map(|SmallFile { name, bytes, .. }| (name, bytes))) {
             self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, Operation::Move { id, number, step: Step::SaveFile });
@@ -345,9 +364,10 @@ impl ReplicaManager {
         if !attempt.is_busy && future.synced() >= future.end() && (catch_up.goal..current.written()).contains(&future.end()) {
             catch_up = catch_up.next(cx.now(), current.written());
         }
-        // A full disk or an absent controller could make the pause arbitrarily long, and a coordinator cannot wait.
+        // A full or stalled disk or an absent controller could make the pause arbitrarily long, and a coordinator cannot wait.
         let is_coordinator = partition.owner == Owner::Groups && partition.leader().is_some();
-        catch_up.pauses_appends &= !self.storage.is_full(attempt.to) && self.dir_to_report(cx, image, id).is_none() && !is_coordinator;
+        let is_blocked = self.storage.is_full(attempt.to) || cx.disks().verdict(attempt.to).is_stalled;
+        catch_up.pauses_appends &= !is_blocked && self.dir_to_report(cx, image, id).is_none() && !is_coordinator;
         self.moves.active.get_mut(&id).expect("found above").catch_up = catch_up;
     }
 
@@ -474,14 +494,7 @@ impl ReplicaManager {
     }
 
     fn abort_move(&mut self, cx: &mut Context, image: &Image, id: PartitionId, fault: &StoreFault) {
-        let replaced = self.moves.active.get_mut(&id).and_then(|m| m.replaced.take()).filter(|_| self.states.get(id) == LogState::Moving);
-        let is_back_online = replaced.is_some();
-        if let Some(mut log) = replaced {
-            probe!("a move fails after its future log has caught up");
-            // The completions of its producer snapshots were ignored meanwhile.
-            log.forget_snapshots();
-            self.go_online(id, log);
-        }
+        let is_back_online = self.reopen_replaced_log(id);
         cx.warn(format!(
             "{}: the move to another log directory failed, and the replica stays where it is: {fault}",
             self.table[&id].folder()
@@ -490,6 +503,17 @@ impl ReplicaManager {
         if is_back_online {
             self.update_role(cx, image, id);
         }
+    }
+
+    /// Puts the current log back online. Returns whether the move had suspended it.
+    fn reopen_replaced_log(&mut self, id: PartitionId) -> bool {
+        let replaced = self.moves.active.get_mut(&id).and_then(|m| m.replaced.take()).filter(|_| self.states.get(id) == LogState::Moving);
+        let Some(mut log) = replaced else { return false };
+        probe!("a move fails after its future log has caught up");
+        // The completions of its producer snapshots were ignored meanwhile.
+        log.forget_snapshots();
+        self.go_online(id, log);
+        true
     }
 
     /// Whether `log` is the future log of a move that has not begun to switch.

@@ -97,3 +97,13 @@ fn a_demoted_replica_rejoins_when_it_is_healthy_or_needed() {
     t.c.pass(Duration::from_secs(5));
     assert_eq!(t.propose(&[1, 2, 3]), (ErrorCode::NONE, vec![1, 2, 3]), "the report has expired");
 }
+
+#[test]
+fn a_replica_on_probation_is_a_second_copy_and_replaces_a_stalled_leader() {
+    let mut t = Test::new("1");
+    t.propose(&[1]);
+    t.report(3, Probation, 0);
+    assert_eq!(t.propose(&[1, 3]), (ErrorCode::NONE, vec![1, 3]));
+    assert_eq!(t.report(1, Slow, 500), (1, vec![1, 3]));
+    assert_eq!(t.report(1, Stalled, 2_000), (3, vec![3]));
+}

@@ -51,6 +51,20 @@ fn a_failed_move_leaves_the_replica_in_place() {
 }
 
 #[test]
+fn a_stalled_target_does_not_keep_the_replica_suspended() {
+    let mut f = moving();
+    while f.replicas.states.get(T0) != LogState::Moving {
+        assert!(f.flush_one(), "the move is stuck");
+    }
+    f.stall();
+    f.replicas.restart_stalled_moves(&mut f.cx, &f.image);
+    f.check();
+    assert!(f.replicas.leader(T0).is_some());
+    f.flush();
+    assert_eq!(f.replicas.get(T0).unwrap().dir, DirId(1), "the move ends when the disk recovers");
+}
+
+#[test]
 fn exactly_one_of_the_current_and_the_future_log_is_stale() {
     let check = |is_switching, stale_dirs: &[u16]| {
         let mut f = moving();
