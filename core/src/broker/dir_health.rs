@@ -105,9 +105,10 @@ impl DirHealthMonitor {
         if !cx.property::<String>(image, "log.dir.demotion.enable").trim().eq_ignore_ascii_case("true") || mutant!(DemotionMissing) {
             return self.has_reported = false;
         }
-        let report = HealthReport { broker: cx.me(), incarnation: cx.status().incarnation(), dirs, wants_leaders: of_metadata.is_stalled };
+        let is_behind = cx.is_metadata_stalled();
+        let report = HealthReport { broker: cx.me(), incarnation: cx.status().incarnation(), dirs, wants_leaders: is_behind };
         self.send(cx, image, &report);
-        if of_metadata.is_stalled {
+        if is_behind {
             metadata.hand_over(cx, replicas);
         }
     }

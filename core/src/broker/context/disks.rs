@@ -85,6 +85,8 @@ pub(crate) struct Verdict {
     pub(crate) is_stalled: bool,
     pub(crate) are_appends_stalled: bool,
     pub(crate) is_slow: bool,
+    /// Its current wait has reached the slow threshold.
+    pub(crate) is_waiting: bool,
     /// No records were appended in the last two seconds, so `wait` says little about its disk.
     pub(crate) is_idle: bool,
     /// The longest wait of the last two seconds, or the third longest of the window. It rises on all equally slow disks before any is judged slow.
@@ -172,6 +174,7 @@ impl Disks {
                 is_stalled: current >= stall_timeout,
                 are_appends_stalled: of_appends >= stall_timeout,
                 is_slow: (0..WINDOW).filter(is_slow).count() >= WINDOW / 2,
+                is_waiting: current >= slow_threshold,
                 is_idle: history[0].appended_bytes + history[1].appended_bytes == 0,
                 wait: recent.max(waits[WINDOW - 3]),
             };

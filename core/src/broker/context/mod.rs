@@ -148,8 +148,10 @@ impl Context {
         &self.disks
     }
 
+    /// In another directory of a stalled disk, the metadata log begins to wait only with the records of the demotion. It gets no timeout of its own.
     pub(crate) fn is_metadata_stalled(&self) -> bool {
-        self.disks.verdict(self.config.quorum.dir).is_stalled
+        let own = self.disks.verdict(self.config.quorum.dir);
+        own.is_stalled || (own.is_waiting && self.disks.stalled_dir().is_some())
     }
 
     pub(crate) fn disks_mut(&mut self) -> &mut Disks {

@@ -25,7 +25,8 @@ fn a_hung_disk_of_any_node_delays_a_write_by_less_than_four_seconds() {
         trio.hold(hung, |_| true);
         let asked = trio.begin_produce(leader, "t", 1, -1);
         trio.pass(Duration::from_millis(3_900));
-        let code = answer!(Produce, trio.answer(asked).expect("it was answered")).responses[0].partition_responses[0].error_code;
+        let answered = trio.answer(asked).unwrap_or_else(|| panic!("node {hung} hangs, {leader} leads: {:#?}", trio.notes));
+        let code = answer!(Produce, answered).responses[0].partition_responses[0].error_code;
         assert_eq!(code, if hung == leader { E::NOT_LEADER_OR_FOLLOWER } else { E::NONE }, "{:?}", trio.notes);
         assert!(!trio.notes.iter().any(|(_, text)| text.starts_with("fenced broker")), "{:?}", trio.notes);
     }
