@@ -97,6 +97,7 @@ use klamm_core::store::op::{self, StoreOp};
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::marker::PhantomData;
+use std::mem::take;
 use std::task::{Context, Poll};
 
 pub use crate::compat::store::Outcome;
@@ -187,9 +188,9 @@ impl<F: Fs> Store<F> {
 
     /// Finishes what was submitted, makes everything durable and marks each directory as cleanly shut down, with `mark` as the file's content.
     /// Outcomes that nobody took are lost. A directory that is offline, or holds a damaged log, gets no mark.
-    pub async fn close(self, mark: Bytes) -> Vec<(DirId, Result<(), StoreFault>)> {
+    pub async fn close(mut self, mark: Bytes) -> Vec<(DirId, Result<(), StoreFault>)> {
         let mut outcomes = Vec::new();
-        for (dir, directory) in self.directories {
+        for (dir, directory) in take(&mut self.directories) {
             outcomes.push((dir, directory.close(mark.clone()).await));
         }
         outcomes
@@ -200,7 +201,14 @@ impl<F: Fs> Store<F> {
     }
 
     /// For a driver that runs each directory on a thread of its own.
-    pub(crate) fn into_parts(self) -> (Router, SortedMap<DirId, Directory>) {
-        (self.router, self.directories)
+    pub(crate) fn into_parts(mut self) -> (Router, SortedMap<DirId, Directory>) {
+        (take(&mut self.router), take(&mut self.directories))
+    }
+}
+
+impl<F: Fs> Drop for Store<F> {
+    /// Abandons the operations in progress, and frees the files and locks.
+    fn drop(&mut self) {
+        self.directories.clear();
     }
 }

@@ -21,6 +21,7 @@ impl Routes {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Router {
     dirs: SortedSet<DirId>,
     routes: Routes,

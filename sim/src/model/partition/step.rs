@@ -16,6 +16,7 @@ use klamm_core::wire::api::broker_heartbeat::BrokerHeartbeatResponse;
 use klamm_core::wire::api::broker_registration::BrokerRegistrationResponse;
 use klamm_core::wire::api::fetch::{FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData};
 use klamm_core::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_core::wire::api::vote::VoteResponse;
 use klamm_core::wire::batch::{Batch, Compression};
 use klamm_core::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_core::wire::{Chunk, Records};
@@ -24,6 +25,8 @@ use std::rc::Rc;
 
 /// These timers fire of themselves as soon as they are next, while the bound allows: somebody tries again, and it does not matter when.
 const FREE: [&str; 2] = ["replica fetch backoff", "ISR change retry"];
+/// It repeats while a sync is outstanding, so it does not count towards the bound on timers.
+const HEALTH_CHECK: &str = "log directory health check";
 /// A process that has started is up by then.
 const BOOT_STEPS: usize = 64;
 
@@ -105,6 +108,8 @@ impl State {
                 BrokerRegistrationResponse { broker_epoch, ..Default::default() }.into()
             }
             Request::BrokerHeartbeat(_) => BrokerHeartbeatResponse { is_caught_up: true, is_fenced: false, ..Default::default() }.into(),
+            // A health report. `Choice::Shrink` and `Choice::Elect` are what a controller may do about it.
+            Request::Vote(_) => VoteResponse::default().into(),
             body @ Request::AlterPartition(_) => {
                 self.net.push(Rc::new(Message::new(i, CONTROLLER, Some((life, call)), Body::Ask { version, body })));
                 return Ok(());
@@ -258,12 +263,17 @@ impl State {
         Err(format!("node {} did not start: {}", id(i), self.nodes[i].broker.summary()))
     }
 
-    /// The next timer of a node fires.
+    /// The next timer of a node fires, after the health checks that are due before it.
     pub(super) fn pass(&mut self, i: usize) -> Verdict {
-        let node = self.node(i);
-        let Some((at, _)) = node.broker.deadline() else { return Ok(()) };
-        node.clock = node.clock.max(at);
-        self.feed(i, Input::Tick)
+        while let Some((at, why)) = self.nodes[i].broker.deadline() {
+            let node = self.node(i);
+            node.clock = node.clock.max(at);
+            self.feed(i, Input::Tick)?;
+            if why != HEALTH_CHECK {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// A process dies, and another one starts over what is left.
