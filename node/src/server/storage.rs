@@ -2,7 +2,7 @@
 
 use super::node::StoreTask;
 use crate::config::Durability;
-use crate::store::{Directory, Router, Store};
+use crate::store::{Router, Store, Worker};
 use crate::sys::blocking;
 use crate::sys::fs::Fs;
 use bytes::Bytes;
@@ -113,7 +113,7 @@ pub(super) fn start<F: Fs>(
 }
 
 async fn run(
-    mut directory: Directory,
+    mut directory: Worker,
     mut ops: mpsc::UnboundedReceiver<(Ticket, StoreOp)>,
     done: mpsc::UnboundedSender<StoreDone>,
     mark: Arc<OnceLock<Bytes>>,

@@ -807,7 +807,7 @@ async fn leftovers_are_removed<F: Fs + Clone>(fs: &F) {
     let (_, found) = Subject::again(fs).await;
     assert_eq!(found.logs.len(), 1);
     let root: Vec<String> = fs.list("").await.expect("the root").into_iter().map(|entry| entry.name).collect();
-    let root: Vec<_> = root.into_iter().filter(|name| super::checksum::subject(name).is_none()).collect();
+    let root: Vec<_> = root.into_iter().filter(|name| format::checksum::subject(name).is_none()).collect();
     assert_eq!(root, [".lock", super::BOUNDS_FILE, "meta.properties", "recovery-point-offset-checkpoint", "t-0"]);
     let log: Vec<String> = fs.list("t-0").await.expect("its folder").into_iter().map(|entry| entry.name).collect();
     assert!(log.iter().all(|name| name != "x.tmp" && !name.ends_with(".deleted") && !name.starts_with("00000000000000000009")), "{log:?}");

@@ -7,93 +7,70 @@
 //!
 //! Only the public items are generic over `Fs`. All others use `AnyFs`, and are compiled once.
 //!
-//! | File | Holds |
+//! Each layer imports only from those below it, which a test enforces:
+//!
+//! | Layer | Owns |
 //! |---|---|
-//! | `router` `directory` | finding an operation's directory · the operations in progress there |
-//! | `tasks` `close` | the executor of one directory · its clean shutdown |
-//! | `anew` | emptying a log and restarting it at another offset |
-//! | `dir` | one log directory: online state, recovery points |
-//! | `sync` `journal` | group commit · the write-ahead journal for small appends |
-//! | `log` | one log in memory, its queue of writes |
-//! | `write` `shape` `side` `read` | appends and rolls · create, truncate, delete · small files and unlinking · locate, load, find by time |
-//! | `clean` `swap` | compaction: copying the retained records · swapping the copy in |
-//! | `index` `window` `files` | offset and time index · walking batches · the cache of open files |
-//! | `cursor` `layout` `checksum` | verifying batch headers · the recorded gaps of a segment · checksums of small files |
-//! | `permits` `retired` `space` | bounds on operations that hold files · deleted segments that are still open · free-space checks |
-//! | `open` `recover` `inventory` `walk` `replay` | startup: directories · recovering one log · listing its files · scanning its batches · epochs and producers |
-//! | `decode` | reading records for the cleaner and for searches by time, mostly on other threads |
-//! | `write_times` | file times of segments whose records have no timestamps |
-//! | `bound` `bounds` `reconcile` | the synced range of a log · the file that records it · checking a start against it |
-//! | `repair` `salvage` | offline repair of a corrupt log · finding its intact batches |
-//! | `takeover` | preparing directories that Apache Kafka wrote |
-//! | `deletions` | the log line for deleted segments |
-//! | `meta` | small text files, and how one is replaced |
+//! | `open` | startup: locks the directories, recovers their logs and creates their workers |
+//! | `worker` | one directory at run time: its executor, and the dispatch of operations |
+//! | `operations` `close` `router` | create, delete, roll, truncate and restart · the clean shutdown · which directory has a log |
+//! | `commit` `compaction` | group commit, the journal's commits and checkpoints · copying retained records, and the swap |
+//! | `log` `repair` `takeover` | one log: its state, writer, reads and small files · offline repair · preparing Apache Kafka's directories |
+//! | `recovery` | loading one log from its files |
+//! | `directory` `journal` | online state, recovery points, free space · the journal's files and their replay |
+//! | `segment` | indexes, reading batches, the cache of open files, the segments of a log |
+//! | `format` | file names, checksums, small files, durable bounds |
+//! | `completions` `queue` `permits` | outstanding operations · a serial queue · limits on operations that hold files |
+//! | `tasks` `options` | the executor · the settings |
 
-mod anew;
-mod bound;
-mod bounds;
-mod checksum;
-mod clean;
 mod close;
+mod commit;
+mod compaction;
+mod completions;
 #[doc(hidden)]
 pub mod contract;
-mod cursor;
-mod decode;
-mod deletions;
-mod dir;
 mod directory;
-mod files;
-mod first_snapshot;
-mod index;
-mod inventory;
+mod format;
 mod journal;
-mod layout;
 mod log;
-mod meta;
 mod open;
+mod operations;
+mod options;
 mod permits;
-mod read;
-mod reconcile;
-mod recover;
+mod queue;
+mod recovery;
 pub mod repair;
-mod replay;
-mod retired;
 mod router;
-mod salvage;
-mod shape;
-mod side;
-mod space;
-mod swap;
-mod sync;
+mod segment;
 pub mod takeover;
 mod tasks;
-mod walk;
-mod window;
-mod write;
-mod write_times;
+mod worker;
 
-pub use bounds::{BOUNDS_FILE, synced_ends};
-pub use files::Files;
+pub use completions::Outstanding;
+pub use format::bounds::{BOUNDS_FILE, synced_ends};
+pub use format::names::CLEAN_FILE;
+pub use format::properties::{Identity, MetaProperties};
 pub use journal::JOURNAL_FILES;
-pub use meta::{Identity, MetaProperties};
-pub use open::{CLEAN_FILE, OpenError, Opened, format, open, properties, put_checkpoint};
+pub use open::{OpenError, format, properties, put_checkpoint};
+pub use options::Options;
+pub use segment::cache::Files;
 
-pub(crate) use directory::Directory;
-pub(crate) use files::Awaited;
-pub(crate) use meta::replace;
+pub(crate) use format::replace::replace;
 pub(crate) use open::lock_dir;
 pub(crate) use router::Router;
-pub(crate) use space::SpacePolicy;
-pub(crate) use write_times::write_times;
+pub(crate) use segment::cache::Awaited;
+pub(crate) use segment::retired::SpacePolicy;
+pub(crate) use segment::write_times::write_times;
+pub(crate) use worker::Worker;
 
-use crate::sys::fs::Fs;
+use crate::sys::fs::{AnyFs, Fs};
 use bytes::Bytes;
-use directory::{Shared, Slip};
-use files::OpenFiles;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{DirId, Ticket};
+use klamm_core::log::FoundDir;
 use klamm_core::store::StoreFault;
 use klamm_core::store::op::{self, StoreOp};
+use segment::cache::OpenFiles;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::marker::PhantomData;
@@ -102,38 +79,25 @@ use std::task::{Context, Poll};
 
 pub use crate::compat::store::Outcome;
 
-/// What an operator may set.
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// Bytes between two index entries (`index.interval.bytes`).
-    pub index_interval_bytes: u64,
-    /// The index files of the active segment are written when so many entries wait: a reader of the files lags behind, nothing else does.
-    pub index_run: usize,
-    /// How many files are cached, synced or not. The bounds on concurrent reads, syncs and truncations follow from it.
-    pub open_files: usize,
-    /// How many logs are recovered at once.
-    pub recoveries: usize,
+/// A store, and what it found.
+pub struct Opened<F: Fs> {
+    /// The store; directories that could not be opened are offline.
+    pub store: Store<F>,
+    /// What each directory held.
+    pub dirs: Vec<(DirId, Result<FoundDir, OpenError>)>,
 }
 
-impl Default for Options {
-    fn default() -> Self {
-        Self { index_interval_bytes: 4096, index_run: 64, open_files: 512, recoveries: 8 }
-    }
-}
-
-/// What was submitted and has not been answered yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Outstanding {
-    /// Operations.
-    pub ops: usize,
-    /// Bytes to be appended or saved.
-    pub bytes: u64,
+/// Opens the directories and recovers all of their logs.
+pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Options) -> Opened<F> {
+    let dirs = dirs.into_iter().map(|(id, fs)| (id, AnyFs::new(fs))).collect();
+    let (router, workers, files, dirs) = open::open_boxed(dirs, identity, options).await;
+    Opened { store: Store { router, workers, refused: VecDeque::new(), files, fs: PhantomData }, dirs }
 }
 
 /// A store over one or more log directories; see the file header.
 pub struct Store<F: Fs> {
     router: Router,
-    directories: SortedMap<DirId, Directory>,
+    workers: SortedMap<DirId, Worker>,
     /// The outcomes of operations that belong to no directory.
     refused: VecDeque<(Ticket, op::Outcome)>,
     files: OpenFiles,
@@ -144,13 +108,13 @@ impl<F: Fs> Store<F> {
     /// Gives each directory a journal of at most `bytes`, through which syncs of small appends share one disk write. Call it before the first
     /// operation. `salt` must be unpredictable for clients.
     pub fn use_journal(&mut self, bytes: u64, salt: u64) {
-        self.directories.values().for_each(|directory| directory.use_journal(bytes, salt));
+        self.workers.values().for_each(|worker| worker.use_journal(bytes, salt));
     }
 
     /// Begins an operation. Its outcome comes from `completion`, once, whatever happens.
     pub fn start(&mut self, ticket: Ticket, op: StoreOp) {
         match self.router.route(&op) {
-            Ok(dir) => self.directories[&dir].start(ticket, op),
+            Ok(dir) => self.workers[&dir].start(ticket, op),
             Err(fault) => self.refused.push_back((ticket, Err(fault))),
         }
     }
@@ -165,19 +129,19 @@ impl<F: Fs> Store<F> {
         if let Some(done) = self.take_done() {
             return Poll::Ready(done);
         }
-        self.directories.values_mut().for_each(|directory| directory.turn(cx));
+        self.workers.values_mut().for_each(|worker| worker.turn(cx));
         self.take_done().map_or(Poll::Pending, Poll::Ready)
     }
 
     fn take_done(&mut self) -> Option<(Ticket, op::Outcome)> {
-        self.refused.pop_front().or_else(|| self.directories.values().find_map(Directory::take_done))
+        self.refused.pop_front().or_else(|| self.workers.values().find_map(Worker::take_done))
     }
 
     /// What has been submitted and has not ended; outcomes that wait to be taken do not count. A driver holds back when it is too much.
     #[must_use]
     pub fn outstanding(&self) -> Outstanding {
         let add = |sum: Outstanding, more: Outstanding| Outstanding { ops: sum.ops + more.ops, bytes: sum.bytes + more.bytes };
-        self.directories.values().map(Directory::outstanding).fold(Outstanding::default(), add)
+        self.workers.values().map(Worker::outstanding).fold(Outstanding::default(), add)
     }
 
     /// Resolves regions to files; connections hold a clone.
@@ -190,8 +154,8 @@ impl<F: Fs> Store<F> {
     /// Outcomes that nobody took are lost. A directory that is offline, or holds a damaged log, gets no mark.
     pub async fn close(mut self, mark: Bytes) -> Vec<(DirId, Result<(), StoreFault>)> {
         let mut outcomes = Vec::new();
-        for (dir, directory) in take(&mut self.directories) {
-            outcomes.push((dir, directory.close(mark.clone()).await));
+        for (dir, worker) in take(&mut self.workers) {
+            outcomes.push((dir, worker.close(mark.clone()).await));
         }
         outcomes
     }
@@ -201,14 +165,14 @@ impl<F: Fs> Store<F> {
     }
 
     /// For a driver that runs each directory on a thread of its own.
-    pub(crate) fn into_parts(mut self) -> (Router, SortedMap<DirId, Directory>) {
-        (take(&mut self.router), take(&mut self.directories))
+    pub(crate) fn into_parts(mut self) -> (Router, SortedMap<DirId, Worker>) {
+        (take(&mut self.router), take(&mut self.workers))
     }
 }
 
 impl<F: Fs> Drop for Store<F> {
     /// Abandons the operations in progress, and frees the files and locks.
     fn drop(&mut self) {
-        self.directories.clear();
+        self.workers.clear();
     }
 }

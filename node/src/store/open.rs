@@ -1,22 +1,25 @@
 //! Startup: opens log directories and recovers their logs.
 
-use super::bound::Bound;
-use super::bounds::{BOUNDS_FILE, Bounds};
-use super::checksum::{self, Checksums, Verdict};
-use super::dir::Dir;
-use super::log::Log;
-use super::meta::{
-    Identity, LARGE_BYTES, MetaProperties, SMALL_BYTES, is_log_folder, read_at_most, read_small, read_text, remove_if_there, replace,
-    sync_dir,
+use super::directory::Dir;
+use super::format::bound::Bound;
+use super::format::bounds::{BOUNDS_FILE, Bounds};
+use super::format::checksum::{self, Checksums, Verdict};
+use super::format::deletion::remove_folder;
+use super::format::io::{LARGE_BYTES, SMALL_BYTES, read_at_most, read_small, read_text, remove_if_there, sync_dir};
+use super::format::names::{
+    CLEAN_FILE, CLEANED, COMPACTED_FILE, CORRUPT, EPOCHS_FILE, LOCK_FILE, POINTS_FILE, RESTART, SWAP, is_deleted_folder, is_log_folder,
 };
+use super::format::properties::{Identity, MetaProperties};
+use super::format::replace::replace;
+use super::journal::{self, Leftovers};
+use super::log::{DirContext, LogState};
+use super::options::Options;
 use super::permits::Permits;
-use super::recover::{EPOCHS_FILE, How, STALE_LOGS_FILE};
-use super::repair::CORRUPT;
+use super::recovery::{How, STALE_LOGS_FILE, reconcile};
 use super::router::{Router, Routes};
-use super::shape::{is_deleted_folder, remove_folder};
-use super::swap::{CLEANED, COMPACTED_FILE, SWAP};
-use super::tasks::{at_most, lock};
-use super::{Directory, OpenFiles, Options, Store, dir, journal, reconcile};
+use super::segment::cache::OpenFiles;
+use super::tasks::{Tasks, at_most};
+use super::worker::Worker;
 use crate::sys::fs::{AnyFile, AnyFs, Boxed, Fs, is_full};
 use bytes::Bytes;
 use klamm_core::broker::{CATCH_UP_FILE, DIR_IDS_FILE, EPOCH_FILE, ran_with_fsync};
@@ -29,15 +32,10 @@ use klamm_core::log::{FoundDir, FoundLog};
 use klamm_core::probe;
 use klamm_core::store::StoreFault;
 use klamm_core::wire::records::control::FIRST_CHECKPOINT;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
-use std::marker::PhantomData;
 use std::sync::Arc;
-
-/// The mark of a clean shutdown.
-pub const CLEAN_FILE: &str = ".kafka_cleanshutdown";
-pub(crate) const LOCK_FILE: &str = ".lock";
 
 /// Why a log directory cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,14 +58,6 @@ impl fmt::Display for OpenError {
             Self::Foreign(why) | Self::Disk(why) => write!(f, "{why}"),
         }
     }
-}
-
-/// A store, and what it found.
-pub struct Opened<F: Fs> {
-    /// The store; directories that could not be opened are offline.
-    pub store: Store<F>,
-    /// What each directory held.
-    pub dirs: Vec<(DirId, Result<FoundDir, OpenError>)>,
 }
 
 /// Makes a log directory: writes its `meta.properties`, replacing an old one.
@@ -123,21 +113,14 @@ struct Ready {
     saved: BTreeMap<String, Bytes>,
     logs: Vec<String>,
     starts: BTreeMap<String, Offset>,
-    leftovers: journal::Leftovers,
+    leftovers: Leftovers,
 }
 
-/// Opens the directories and recovers all of their logs.
-pub async fn open<F: Fs>(dirs: Vec<(DirId, F)>, identity: &Identity, options: Options) -> Opened<F> {
-    let dirs = dirs.into_iter().map(|(id, fs)| (id, AnyFs::new(fs))).collect();
-    let (router, directories, files, dirs) = open_boxed(dirs, identity, options).await;
-    Opened { store: Store { router, directories, refused: VecDeque::new(), files, fs: PhantomData }, dirs }
-}
-
-type Parts = (Router, SortedMap<DirId, Directory>, OpenFiles, Vec<(DirId, Result<FoundDir, OpenError>)>);
+pub(super) type Parts = (Router, SortedMap<DirId, Worker>, OpenFiles, Vec<(DirId, Result<FoundDir, OpenError>)>);
 
 /// An unboxed future is compiled by each crate that polls it.
 #[inline(never)]
-fn open_boxed(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Options) -> Boxed<'_, Parts> {
+pub(super) fn open_boxed(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Options) -> Boxed<'_, Parts> {
     Box::pin(open_dirs(dirs, identity, options))
 }
 
@@ -149,7 +132,7 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
     infer_bounds(&mut ready);
     let entered = || ready.iter().flat_map(|(_, ready)| ready);
     if entered().any(|ready| ready.saved.contains_key(STALE_LOGS_FILE)) {
-        entered().for_each(|ready| lock(&ready.dir.state).has_moved_logs = true);
+        entered().for_each(|ready| ready.dir.set_has_moved_logs());
     }
     recreate_missing(&mut ready).await;
     let mut work = Vec::new();
@@ -164,20 +147,24 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
     });
     let recovered = at_most(options.recoveries, recovering).await;
     let (files, routes, files_per_dir) = (OpenFiles::new(options.open_files), Routes::default(), options.open_files / ready.len().max(1));
-    let mut found: Vec<Vec<(Arc<Log>, FoundLog)>> = ready.iter().map(|_| Vec::new()).collect();
+    let mut found: Vec<Vec<(LogState, FoundLog)>> = ready.iter().map(|_| Vec::new()).collect();
     for (at, recovered) in recovered {
         found[at].push(recovered);
     }
     let (mut directories, mut reports) = (SortedMap::new(), Vec::new());
     for ((id, ready), found) in ready.into_iter().zip(found) {
-        let (mut opened, found): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+        let (states, found): (Vec<_>, Vec<_>) = found.into_iter().unzip();
         let report = match ready {
             Ok(ready) => {
-                let dir = Arc::clone(&ready.dir);
-                let report = settle(ready, found, &opened).await;
+                let (tasks, mut journal) = (Tasks::default(), Leftovers::default());
+                let cx = DirContext::new(Arc::clone(&ready.dir), options, files.clone(), Permits::new(files_per_dir), tasks.spawner());
+                let report = finish_startup(ready, found, &states, &mut journal).await;
+                let worker = Worker::new(cx, tasks, routes.clone(), journal);
                 // The logs of a directory that fails now are not reported, so their ids may be used again.
-                opened.retain(|_| report.is_ok());
-                directories.insert(id, Directory::new(dir, opened, files.clone(), routes.clone(), Permits::new(files_per_dir), options));
+                for (log, state) in report.iter().flat_map(|dir| &dir.logs).zip(states) {
+                    worker.add_recovered(log.log, log.name.clone(), state);
+                }
+                directories.insert(id, worker);
                 report
             }
             Err(why) => Err(why),
@@ -266,7 +253,7 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     for name in [CATCH_UP_FILE, DIR_IDS_FILE].into_iter().filter(|name| !checksums.of(name).is_empty()) {
         saved.entry(name.to_owned()).or_default();
     }
-    let (points, starts) = (decode_offsets(saved.remove(dir::POINTS_FILE).as_ref()), decode_offsets(saved.get(STARTS_FILE)));
+    let (points, starts) = (decode_offsets(saved.remove(POINTS_FILE).as_ref()), decode_offsets(saved.get(STARTS_FILE)));
     // A bound of which only the end is known can be far too low for a voter to rely on.
     let synced = bounds.get(METADATA_FOLDER).filter(|bound| bound.end > Offset::ZERO && *bound != Bound::up_to(bound.topic, bound.end));
     saved.extend(synced.map(|bound| (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))));
@@ -303,7 +290,7 @@ async fn other_files(fs: AnyFs, folders: Vec<String>) -> io::Result<BTreeMap<Str
 async fn save_others(fs: &AnyFs, folder: &str, saved: &mut BTreeMap<String, Bytes>) -> io::Result<()> {
     // Kafka's `.part` is a snapshot that was not fetched to its end.
     const OWN: [&str; 9] = [".log", ".index", ".timeindex", ".snapshot", ".tmp", ".deleted", ".part", EPOCHS_FILE, "partition.metadata"];
-    const RESHAPING: [&str; 5] = [super::anew::ANEW, SWAP, CLEANED, COMPACTED_FILE, CORRUPT];
+    const RESHAPING: [&str; 5] = [RESTART, SWAP, CLEANED, COMPACTED_FILE, CORRUPT];
     let entries = fs.list(folder).await?;
     let checksums = Checksums::among(&entries);
     for entry in entries {
@@ -348,23 +335,21 @@ fn decode_offsets(file: Option<&Bytes>) -> BTreeMap<String, Offset> {
     file.and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes))).unwrap_or_default()
 }
 
-async fn recover_log(ready: &Ready, id: LogId, folder: String, options: &Options) -> (Arc<Log>, FoundLog) {
+async fn recover_log(ready: &Ready, id: LogId, folder: String, options: &Options) -> (LogState, FoundLog) {
     let dir = &ready.dir;
     let point = dir.point(&folder).unwrap_or_default();
     let start = reconcile::start(dir, &folder, ready.starts.get(&folder).copied().unwrap_or_default());
     let how = if ready.clean.is_some() { How::Trust { point } } else { How::Scan { point } };
     let topic = reconcile::topic(dir, &folder).await;
-    let (body, fault, state) = match reconcile::load(dir, &folder, how, start, options).await {
-        Ok(loaded) => (Some(loaded.body), None, Ok(loaded.recovered)),
-        Err(fault) => (None, Some(fault.clone()), Err(fault)),
+    let (state, found) = match reconcile::load(dir, &folder, how, start, options).await {
+        Ok(loaded) => (LogState::recovered(loaded.recovered.start, Ok(loaded.segments)), Ok(loaded.recovered)),
+        Err(fault) => (LogState::recovered(start, Err(fault.clone())), Err(fault)),
     };
-    let log = Log::new(id, Arc::clone(dir), folder.clone(), body, fault);
-    lock(&log.state).start = state.as_ref().map_or(start, |recovered| recovered.start);
-    (Arc::new(log), FoundLog { log: id, name: folder, topic, state })
+    (state, FoundLog { log: id, name: folder, topic, state: found })
 }
 
-/// Writes the recovery points that were reached.
-async fn settle(ready: Ready, logs: Vec<FoundLog>, opened: &[Arc<Log>]) -> Result<FoundDir, OpenError> {
+/// Saves the bounds and recovery points that recovery has reached. `journal` gets the entries of the logs that did not open.
+async fn finish_startup(ready: Ready, logs: Vec<FoundLog>, states: &[LogState], journal: &mut Leftovers) -> Result<FoundDir, OpenError> {
     let dir = ready.dir;
     dir.keep_points(&ready.logs);
     for found in &logs {
@@ -373,8 +358,9 @@ async fn settle(ready: Ready, logs: Vec<FoundLog>, opened: &[Arc<Log>]) -> Resul
         }
     }
     if dir.offline().is_none() {
-        dir.journal.set_pending(ready.leftovers.settle(&dir.fs, &logs).await.map_err(disk)?);
-        dir.bounds.reset(reconcile::bounds_after(&dir, &logs, opened)).await.map_err(|error| disk(why(dir.bounds_failed(&error))))?;
+        *journal = ready.leftovers.settle(&dir.fs, &logs).await.map_err(disk)?;
+        let bounds = logs.iter().zip(states).map(|(log, state)| (log.name.clone(), reconcile::bound_after(&dir, log, state.segments())));
+        dir.bounds.reset(bounds.collect()).await.map_err(|error| disk(why(dir.bounds_failed(&error))))?;
     }
     match dir.save_points().await {
         Ok(()) => {}

@@ -18,21 +18,24 @@ pub(crate) enum Activity {
     Recover,
     /// Reads records into the page cache for a connection. It takes a blocking thread, of which syncs need some.
     Warm,
+    /// Creates the folder of a log.
+    Create,
 }
 
 /// The permits of one log directory. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Permits(Arc<[Arc<Semaphore>; 5]>);
+pub(crate) struct Permits(Arc<[Arc<Semaphore>; 6]>);
 
 impl Permits {
     /// In proportion to its share of the file cache, which follows the descriptor limit.
-    pub(super) fn new(cached_files: usize) -> Self {
+    pub(crate) fn new(cached_files: usize) -> Self {
         let unbounded = if mutant!(DescriptorsUnbounded) { 1 << 20 } else { 0 };
         let share = |divisor: usize, min: usize, max: usize| Arc::new(Semaphore::new((cached_files / divisor).clamp(min, max) + unbounded));
-        Self(Arc::new([share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64), Arc::new(Semaphore::new(8))]))
+        let fixed = |permits| Arc::new(Semaphore::new(permits));
+        Self(Arc::new([share(16, 8, 32), share(8, 8, 1_024), share(8, 16, 1_024), share(24, 4, 64), fixed(8), fixed(16)]))
     }
 
-    pub(super) fn acquire(&self, activity: Activity) -> impl Future<Output = OwnedSemaphorePermit> + Send + use<> {
+    pub(crate) fn acquire(&self, activity: Activity) -> impl Future<Output = OwnedSemaphorePermit> + Send + use<> {
         let semaphore = Arc::clone(&self.0[activity as usize]);
         async move {
             // Unlike waiting, trying does not use up tokio's poll budget, which all tasks of the store share.

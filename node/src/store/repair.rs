@@ -2,19 +2,19 @@
 
 mod interrupted;
 
-use super::bound::{Bound, CleanedSize};
-use super::bounds::Bounds;
-use super::checksum::{Checksums, Verdict};
-use super::dir::POINTS_FILE;
-use super::files::Kind;
-use super::inventory::Inventory;
+use super::format::bound::{Bound, CleanedSize};
+use super::format::bounds::Bounds;
+use super::format::checksum::{Checksums, Verdict};
+use super::format::deletion::set_aside;
+use super::format::inventory::Inventory;
+use super::format::io::{read_at_most, read_text, remove_if_there, sync_dir, sync_file};
+pub use super::format::names::CORRUPT;
+use super::format::names::{CLEAN_FILE, EPOCHS_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder};
+use super::format::replace::replace;
+use super::format::swap::{Compacted, read_compacted, save_compacted};
 use super::journal::{self, Leftovers, Overlay};
-use super::layout::Layout;
-use super::meta::{is_log_folder, read_at_most, read_text, remove_if_there, replace, sync_dir, sync_file};
-use super::open::{CLEAN_FILE, LOCK_FILE};
-use super::recover::EPOCHS_FILE;
-use super::salvage::{Salvaged, Skipped, salvage};
-use super::swap::{Compacted, read_compacted, save_compacted};
+use super::recovery::salvage::{Salvaged, Skipped, salvage};
+use super::segment::layout::Layout;
 use super::tasks::lock;
 use crate::sys::fs::{AnyFile, AnyFs, Fs, Open};
 use bytes::Bytes;
@@ -36,8 +36,6 @@ use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::Mutex;
 
-/// The suffix of a segment that was set aside. The node never reads or removes such a file.
-pub const CORRUPT: &str = ".corrupt";
 /// A position in an offset index has 32 bits.
 const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
 
@@ -120,7 +118,7 @@ impl<F: Fs> Directory<F> {
     /// As the disk reports.
     pub async fn check(&self, folder: &str) -> io::Result<Option<Damage>> {
         let inventory = self.inventory(folder).await?;
-        if inventory.anew.is_some() || !inventory.swaps.is_empty() {
+        if inventory.restart.is_some() || !inventory.swaps.is_empty() {
             return Err(io::Error::other("a compaction or truncation was interrupted; start the node once to complete it"));
         }
         let first = inventory.logs.keys().next().copied();
@@ -351,16 +349,4 @@ fn empty_batch(offset: Offset, epoch: LeaderEpoch) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None, None);
     builder.push(Timestamp::NONE, &Payload { key: None, value: None, headers: Vec::new() });
     reduce(&builder.finish(Identity::NONE).stamp(offset, epoch), &[], None, true)
-}
-
-/// Renames a segment to an unused name that ends in [`CORRUPT`], removes its indexes, and returns the new path.
-pub(crate) async fn set_aside(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<String> {
-    let taken: BTreeSet<String> = fs.list(folder).await?.into_iter().map(|entry| format!("{folder}/{}", entry.name)).collect();
-    let segment = Kind::Log.path(folder, base);
-    let aside = (1_u32..).map(|n| format!("{segment}.{n}{CORRUPT}")).find(|path| !taken.contains(path)).expect("some number is free");
-    for kind in [Kind::Offsets, Kind::Times, Kind::Layout] {
-        remove_if_there(fs, &kind.path(folder, base)).await?;
-    }
-    fs.rename(&segment, &aside).await?;
-    Ok(aside)
 }

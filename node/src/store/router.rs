@@ -59,3 +59,21 @@ impl Router {
         if self.dirs.contains(&dir) { Ok(dir) } else { Err(StoreFault::Offline { dir, why: "it could not be opened at startup".into() }) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_core::id::Uuid;
+
+    #[test]
+    fn a_log_is_routed_from_its_creation_in_an_open_directory_until_it_is_removed() {
+        let (routes, log) = (Routes::default(), LogId(4));
+        let mut router = Router::new([DirId(1)].into_iter().collect(), routes.clone());
+        let create = |dir| StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid::ZERO };
+        assert!(matches!(router.route(&create(DirId(0))), Err(StoreFault::Offline { dir: DirId(0), .. })));
+        assert_eq!(router.route(&StoreOp::Sync { log }), Err(StoreFault::Gone));
+        assert_eq!([create(DirId(1)), StoreOp::Sync { log }].map(|op| router.route(&op)), [Ok(DirId(1)), Ok(DirId(1))]);
+        routes.remove(log);
+        assert_eq!(router.route(&StoreOp::Sync { log }), Err(StoreFault::Gone));
+    }
+}

@@ -5,16 +5,14 @@
 
 mod aborted;
 
-use super::bounds::BOUNDS_FILE;
-use super::checksum;
-use super::dir::POINTS_FILE;
-use super::files::Kind;
-use super::inventory::Inventory;
+use super::format::bounds::BOUNDS_FILE;
+use super::format::checksum;
+use super::format::inventory::Inventory;
+use super::format::io::{LARGE_BYTES, read_at_most, read_small, read_text, remove_if_there, sync_dir};
+use super::format::names::{CLEAN_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder, snapshot_path};
+use super::format::replace::replace;
+use super::format::swap::{Compacted, read_compacted, save_compacted};
 use super::journal::journal_files;
-use super::meta::{LARGE_BYTES, is_log_folder, read_at_most, read_small, read_text, remove_if_there, replace, sync_dir};
-use super::open::{CLEAN_FILE, LOCK_FILE};
-use super::recover::snapshot_path;
-use super::swap::{Compacted, read_compacted, save_compacted};
 use super::tasks::at_most;
 use crate::sys::fs::{AnyFs, Fs};
 use klamm_core::broker::{EPOCH_FILE, FILES, PENDING_MOVES_FILE, encode_epoch};

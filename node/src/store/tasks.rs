@@ -15,14 +15,14 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// How often one turn looks for tasks that were woken meanwhile.
 const PASSES_PER_TURN: usize = 64;
 
-/// Takes a lock that nobody holds across a panic or an await.
+/// Takes a lock that is never held across a panic or an await.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics while it holds a lock of the store")
 }
 
 #[derive(Default)]
 struct Inbox {
-    born: Vec<Task>,
+    spawned: Vec<Task>,
     woken: Vec<usize>,
     driver: Option<Waker>,
 }
@@ -36,7 +36,7 @@ impl Spawner {
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let driver = {
             let mut inbox = lock(&self.0);
-            inbox.born.push(Box::pin(task));
+            inbox.spawned.push(Box::pin(task));
             inbox.driver.take()
         };
         if let Some(driver) = driver {
@@ -46,16 +46,16 @@ impl Spawner {
 }
 
 /// Wakes one task.
-struct Bell {
+struct TaskWaker {
     slot: usize,
-    /// Whether the slot is among the woken: however often it rings, the task is polled once.
-    rung: AtomicBool,
+    /// Whether the slot is listed as woken. Further wake-ups before its next poll are dropped.
+    is_woken: AtomicBool,
     inbox: Arc<Mutex<Inbox>>,
 }
 
-impl Wake for Bell {
+impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
-        if self.rung.swap(true, Ordering::AcqRel) {
+        if self.is_woken.swap(true, Ordering::AcqRel) {
             return;
         }
         let driver = {
@@ -69,44 +69,43 @@ impl Wake for Bell {
     }
 }
 
-/// The tasks themselves. A late wake of a slot that has a new tenant only polls that one once too often.
+/// The tasks. A late wake-up of a slot that has been reused only causes one needless poll.
 #[derive(Default)]
 pub(crate) struct Tasks {
     spawner: Spawner,
     slots: Vec<Option<Task>>,
-    bells: Vec<(Arc<Bell>, Waker)>,
+    wakers: Vec<(Arc<TaskWaker>, Waker)>,
     free: Vec<usize>,
-    /// What one pass polls. Empty between passes: they change places with the inbox's, so that nobody allocates.
-    born: Vec<Task>,
+    /// What one pass polls. Empty between passes, and swapped with those of the inbox to avoid allocations.
+    spawned: Vec<Task>,
     woken: Vec<usize>,
 }
 
 impl Tasks {
-    /// What starts tasks here.
     pub(crate) fn spawner(&self) -> Spawner {
         self.spawner.clone()
     }
 
-    /// Polls what was started or woken; `cx` will be woken when there is more. Ends after a while even if tasks wake each other without end: what
-    /// they wait for may want the thread (a runtime that doles out polls, for one).
+    /// Polls what was started or woken; `cx` will be woken when there is more. It returns after a bounded number of passes, because what the
+    /// tasks wait for may need the thread, for example to renew tokio's poll budget.
     pub(crate) fn turn(&mut self, cx: &Context<'_>) {
         for _ in 0..PASSES_PER_TURN {
-            let (mut born, mut woken) = {
+            let (mut spawned, mut woken) = {
                 let mut inbox = lock(&self.spawner.0);
-                if inbox.born.is_empty() && inbox.woken.is_empty() {
+                if inbox.spawned.is_empty() && inbox.woken.is_empty() {
                     inbox.driver = Some(cx.waker().clone());
                     return;
                 }
-                (replace(&mut inbox.born, take(&mut self.born)), replace(&mut inbox.woken, take(&mut self.woken)))
+                (replace(&mut inbox.spawned, take(&mut self.spawned)), replace(&mut inbox.woken, take(&mut self.woken)))
             };
             for slot in woken.drain(..) {
                 self.poll(slot);
             }
-            for task in born.drain(..) {
+            for task in spawned.drain(..) {
                 let slot = self.place(task);
                 self.poll(slot);
             }
-            (self.born, self.woken) = (born, woken);
+            (self.spawned, self.woken) = (spawned, woken);
         }
         cx.waker().wake_by_ref();
     }
@@ -114,8 +113,8 @@ impl Tasks {
     /// Drops all tasks.
     pub(crate) fn clear(&mut self) {
         self.slots.clear();
-        let born = take(&mut lock(&self.spawner.0).born);
-        drop(born);
+        let spawned = take(&mut lock(&self.spawner.0).spawned);
+        drop(spawned);
     }
 
     fn place(&mut self, task: Task) -> usize {
@@ -125,15 +124,15 @@ impl Tasks {
         }
         let slot = self.slots.len();
         self.slots.push(Some(task));
-        let bell = Arc::new(Bell { slot, rung: AtomicBool::new(false), inbox: Arc::clone(&self.spawner.0) });
-        self.bells.push((Arc::clone(&bell), bell.into()));
+        let task_waker = Arc::new(TaskWaker { slot, is_woken: AtomicBool::new(false), inbox: Arc::clone(&self.spawner.0) });
+        self.wakers.push((Arc::clone(&task_waker), task_waker.into()));
         slot
     }
 
     fn poll(&mut self, slot: usize) {
-        let (bell, waker) = &self.bells[slot];
-        // Whoever still saw it ring has done its work before the task looks: a plain store might become visible only after that look.
-        bell.rung.swap(false, Ordering::AcqRel);
+        let (task_waker, waker) = &self.wakers[slot];
+        // A swap, so that the task sees the work of every waker that found the flag set.
+        task_waker.is_woken.swap(false, Ordering::AcqRel);
         let Some(task) = &mut self.slots[slot] else { return };
         if task.as_mut().poll(&mut Context::from_waker(waker)).is_ready() {
             self.slots[slot] = None;
@@ -142,19 +141,19 @@ impl Tasks {
     }
 }
 
-/// Lets futures wait until a condition holds that others bring about.
+/// A condition variable for futures.
 #[derive(Default)]
 pub(crate) struct Signal(Mutex<Vec<Waker>>);
 
 impl Signal {
-    /// Makes all who wait look again.
-    pub(crate) fn ring(&self) {
+    /// Makes all waiters check their condition again.
+    pub(crate) fn notify(&self) {
         for waker in take(&mut *lock(&self.0)) {
             waker.wake();
         }
     }
 
-    /// Ends when `ready` says so; it is asked again after each `ring`.
+    /// Waits until `ready` returns true. It is called again after each `notify`.
     pub(crate) async fn until(&self, mut ready: impl FnMut() -> bool) {
         poll_fn(|cx| {
             if ready() {
@@ -174,13 +173,13 @@ impl Signal {
 /// Runs all of `work`, at most `limit` at a time, and gives the results in the order of the work.
 pub(crate) async fn at_most<T, W: Future<Output = T>>(limit: usize, work: impl IntoIterator<Item = W>) -> Vec<T> {
     let limit = if mutant!(DescriptorsUnbounded) { usize::MAX } else { limit };
-    let mut coming = work.into_iter().enumerate();
+    let mut remaining = work.into_iter().enumerate();
     let mut running: Vec<(usize, Pin<Box<W>>)> = Vec::new();
     let mut results: Vec<Option<T>> = Vec::new();
     poll_fn(|cx| {
         loop {
             while running.len() < limit
-                && let Some((index, future)) = coming.next()
+                && let Some((index, future)) = remaining.next()
             {
                 running.push((index, Box::pin(future)));
                 results.push(None);
@@ -203,4 +202,34 @@ pub(crate) async fn at_most<T, W: Future<Output = T>>(limit: usize, work: impl I
     })
     .await;
     results.into_iter().map(|result| result.expect("all of the work has ended")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::AtomicUsize;
+
+    #[test]
+    fn at_most_so_many_futures_run_and_a_signal_wakes_them() {
+        let (mut tasks, cx) = (Tasks::default(), Context::from_waker(Waker::noop()));
+        let shared = Arc::new((Signal::default(), AtomicUsize::new(0), AtomicUsize::new(0), Mutex::new(Vec::new())));
+        let (signal, started, released, results) = &*shared;
+        let task = Arc::clone(&shared);
+        tasks.spawner().spawn(async move {
+            let (signal, started, released, results) = &*task;
+            let work = [1, 0, 2].into_iter().map(|number| async move {
+                started.fetch_add(1, Ordering::Relaxed);
+                signal.until(|| number < released.load(Ordering::Relaxed)).await;
+                number
+            });
+            *lock(results) = at_most(2, work).await;
+        });
+        for (release, expected) in [(0, 2), (1, 3), (3, 3)] {
+            released.store(release, Ordering::Relaxed);
+            signal.notify();
+            tasks.turn(&cx);
+            assert_eq!(started.load(Ordering::Relaxed), expected);
+        }
+        assert_eq!(*lock(results), [1, 0, 2]);
+    }
 }

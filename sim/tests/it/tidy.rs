@@ -62,6 +62,37 @@ fn the_modules_within_a_folder_of_the_node_have_no_import_cycles() {
     }
 }
 
+/// The store's modules from the lowest layer to the highest, as in `node/src/store/mod.rs`.
+const STORE_LAYERS: [&[&str]; 12] = [
+    &["tasks", "options"],
+    &["completions", "queue", "permits"],
+    &["format"],
+    &["segment"],
+    &["directory", "journal"],
+    &["recovery"],
+    &["log", "repair", "takeover"],
+    &["commit", "compaction"],
+    &["operations", "close", "router"],
+    &["worker"],
+    &["open"],
+    &["contract"],
+];
+
+#[test]
+fn store_components_import_only_lower_layers() {
+    let node = workspace_crate("node/src/lib.rs");
+    let layer = |module: &str| {
+        let found = STORE_LAYERS.iter().position(|layer| layer.contains(&module));
+        found.unwrap_or_else(|| panic!("store::{module} is in no layer; add it here and to the table in node/src/store/mod.rs"))
+    };
+    for (from, all) in &node.imports(&["store"]) {
+        let own = layer(from);
+        let wrong: Vec<_> = all.iter().filter(|to| layer(to) >= own).collect();
+        assert!(wrong.is_empty(), "store::{from} imports its own or a higher layer: {wrong:?}");
+        assert_eq!(cycles(&node.imports(&["store", from])), [""; 0], "in node/src/store/{from}");
+    }
+}
+
 /// The broker's modules from the lowest layer to the highest. `Broker` itself is above all of them.
 const BROKER_LAYERS: [&[&str]; 8] = [
     &["config", "io", "health_reports", "log_ends"],

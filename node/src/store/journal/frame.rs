@@ -1,6 +1,6 @@
 //! The journal's files: a sequence of frames, one for each commit, with the appends that it made durable (docs/adr/0014).
 
-use super::super::meta::is_log_folder;
+use crate::store::format::names::is_log_folder;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_core::id::Offset;
 use klamm_core::mutant;
@@ -11,21 +11,21 @@ pub const JOURNAL_FILES: [&str; 2] = ["journal-0.tmp", "journal-1.tmp"];
 const VERSION: u8 = 1;
 const CRC_BYTES: usize = 4;
 /// The checksum, version, generation id and length of the entries.
-pub(super) const HEADER_BYTES: usize = CRC_BYTES + 1 + 8 + 4;
+pub(crate) const HEADER_BYTES: usize = CRC_BYTES + 1 + 8 + 4;
 /// An entry without its folder name and data.
 const ENTRY_BYTES: usize = 2 + 8 + 8 + 4;
 
 /// Bytes that were appended to a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub(super) folder: String,
-    pub(super) segment: Offset,
-    pub(super) position: u64,
-    pub(super) data: Bytes,
+pub(crate) struct Entry {
+    pub(crate) folder: String,
+    pub(crate) segment: Offset,
+    pub(crate) position: u64,
+    pub(crate) data: Bytes,
 }
 
 impl Entry {
-    pub(super) fn encoded_len(folder: &str, data_bytes: usize) -> u64 {
+    pub(crate) fn encoded_len(folder: &str, data_bytes: usize) -> u64 {
         (ENTRY_BYTES + folder.len() + data_bytes) as u64
     }
 
@@ -44,7 +44,7 @@ impl Entry {
 }
 
 /// A frame, in pieces that share the data of the entries.
-pub(super) fn encode(generation: u64, entries: Vec<Entry>) -> Vec<Bytes> {
+pub(crate) fn encode(generation: u64, entries: Vec<Entry>) -> Vec<Bytes> {
     let len: u64 = entries.iter().map(|entry| Entry::encoded_len(&entry.folder, entry.data.len())).sum();
     let mut pieces = Vec::with_capacity(2 * entries.len() + 2);
     let mut header = Vec::with_capacity(HEADER_BYTES);
@@ -69,13 +69,13 @@ pub(super) fn encode(generation: u64, entries: Vec<Entry>) -> Vec<Bytes> {
 }
 
 /// The generation id and the total length of the frame that begins with `bytes`, if it looks like one.
-pub(super) fn peek(bytes: &[u8]) -> Option<(u64, usize)> {
+pub(crate) fn peek(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut header = bytes.get(CRC_BYTES..HEADER_BYTES)?;
     (header.get_u8() == VERSION).then(|| (header.get_u64(), HEADER_BYTES + header.get_u32() as usize))
 }
 
 /// The entries of a whole frame. `None` if it is torn or corrupt.
-pub(super) fn decode(mut frame: Bytes) -> Option<Vec<Entry>> {
+pub(crate) fn decode(mut frame: Bytes) -> Option<Vec<Entry>> {
     if peek(&frame)?.1 != frame.len() || (frame.get_u32() != crc32c::crc32c(&frame) && !mutant!(JournalChecksumIgnored)) {
         return None;
     }

@@ -6,8 +6,8 @@
 //! | `journal-N.unread.tmp` | a replayed file with bytes that are no valid frames | recovery ends |
 //! | `journal-N.corrupt` | either of these, if it may hold lost records; it is never read | the operator deletes it |
 
-use super::super::meta::{remove_if_there, sync_dir};
 use super::frame::JOURNAL_FILES;
+use crate::store::format::io::{remove_if_there, sync_dir};
 use crate::sys::fs::AnyFs;
 use klamm_core::log::FoundLog;
 use klamm_core::store::StoreFault;
@@ -74,7 +74,7 @@ impl Leftovers {
     }
 
     /// Durably deletes the files.
-    pub(super) async fn remove(self, fs: &AnyFs) -> io::Result<()> {
+    pub(crate) async fn remove(self, fs: &AnyFs) -> io::Result<()> {
         for (name, _) in &self.0 {
             remove_if_there(fs, name).await?;
         }

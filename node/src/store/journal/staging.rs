@@ -4,6 +4,28 @@ use super::frame::Entry;
 use crate::sys::limiter::{Charge, Limiter};
 use bytes::Bytes;
 use klamm_core::id::Offset;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A log with more unsynced bytes than this syncs its own segment, which then costs less than writing them twice.
+const LOG_BYTES_MAX: u64 = 64 << 10;
+/// The memory for appends that wait for a commit, in one directory.
+const STAGED_BYTES_MAX: usize = 8 << 20;
+
+/// What the logs of one directory may stage. Nothing, until the journal has a size.
+pub(crate) struct StagingLimits {
+    log_bytes: AtomicU64,
+    memory: Limiter,
+}
+
+impl StagingLimits {
+    pub(crate) fn new() -> Self {
+        Self { log_bytes: AtomicU64::new(0), memory: Limiter::new(STAGED_BYTES_MAX) }
+    }
+
+    pub(crate) fn set_file_bytes(&self, bytes: u64) {
+        self.log_bytes.store(LOG_BYTES_MAX.min(bytes / 4), Ordering::Relaxed);
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Staging {
@@ -26,8 +48,9 @@ enum Pending {
 }
 
 impl Staging {
-    /// Records an append. The journal is bypassed if the log would have more than `bytes_max` pending, or `memory` is used up.
-    pub(super) fn push(&mut self, (segment, position): (Offset, u64), pieces: &[Bytes], bytes_max: usize, memory: &Limiter) {
+    /// Records an append. The journal is bypassed if it exceeds the limits.
+    pub(crate) fn push(&mut self, (segment, position): (Offset, u64), pieces: &[Bytes], limits: &StagingLimits) {
+        let (bytes_max, memory) = (limits.log_bytes.load(Ordering::Relaxed) as usize, &limits.memory);
         let len: usize = pieces.iter().map(Bytes::len).sum();
         if self.staged_bytes().unwrap_or(0) + len > bytes_max || memory.is_exceeded() {
             return self.bypass();
@@ -55,7 +78,7 @@ impl Staging {
     }
 
     /// Takes the pending appends, to be written in `generation`.
-    pub(super) fn take(&mut self, folder: &str, generation: u64) -> Entry {
+    pub(crate) fn take(&mut self, folder: &str, generation: u64) -> Entry {
         let Pending::Appended { segment, position, data, .. } = std::mem::take(&mut self.pending) else {
             unreachable!("only a log with staged bytes joins a commit")
         };
@@ -74,11 +97,33 @@ impl Staging {
         self.unflushed = None;
     }
 
-    pub(super) fn newest(&self) -> Option<u64> {
+    pub(crate) fn newest(&self) -> Option<u64> {
         self.newest
     }
 
-    pub(super) fn unflushed(&self) -> Option<(u64, Offset)> {
+    pub(crate) fn unflushed(&self) -> Option<(u64, Offset)> {
         self.unflushed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_too_many_bytes_the_journal_is_bypassed_until_the_log_is_flushed() {
+        let (mut staging, limits) = (Staging::default(), StagingLimits::new());
+        limits.set_file_bytes(40);
+        let push = |staging: &mut Staging, len| {
+            staging.push((Offset(5), 0), &[Bytes::from(vec![0; len])], &limits);
+            staging.staged_bytes()
+        };
+        assert_eq!([6, 4].map(|len| push(&mut staging, len)), [Some(6), Some(10)]);
+        assert_eq!(staging.take("t-0", 3).data.len(), 10);
+        assert_eq!([11, 1].map(|len| push(&mut staging, len)), [None, None]);
+        staging.on_flush_begun();
+        assert_eq!((push(&mut staging, 1), staging.unflushed()), (Some(1), Some((3, Offset(5)))));
+        staging.on_flushed();
+        assert_eq!((staging.unflushed(), staging.newest()), (None, Some(3)));
     }
 }

@@ -1,9 +1,9 @@
 //! Checks the entries of Kafka's transaction indexes, which have no checksum, against the batches that they name.
 
-use crate::store::cursor::{Cursor, Span};
-use crate::store::files::Kind;
-use crate::store::inventory::Inventory;
-use crate::store::layout::{Layout, if_found};
+use crate::store::format::inventory::Inventory;
+use crate::store::format::names::Kind;
+use crate::store::segment::cursor::{Cursor, Span};
+use crate::store::segment::layout::{Layout, if_found};
 use crate::sys::fs::{AnyFs, Open};
 use klamm_core::id::Offset;
 use klamm_core::log::aborted::Aborted;

@@ -1,0 +1,78 @@
+//! Free-space checks, and closing deleted segments so that their space is freed.
+
+use super::Dir;
+use crate::store::segment::cache::OpenFiles;
+use crate::sys::fs::{AnyFile, Space};
+use klamm_core::store::op::{Outcome, Stored};
+
+/// Executes `StoreOp::Space`.
+pub(crate) async fn check(files: &OpenFiles, dir: &Dir) -> Outcome {
+    let policy = files.policy();
+    close(dir, files.expire_retired(&dir.fs, policy.delay_checks())).await;
+    let Space { total, free } = dir.fs.space().await.map_err(|error| dir.take_offline(format!("querying free space: {error}")))?;
+    if policy.is_low(free) {
+        close(dir, files.expire_retired(&dir.fs, 0)).await;
+    }
+    dir.fs.keep_spare().await;
+    Ok(Stored::Space { total, free })
+}
+
+/// Closes the directory's deleted segments if writing `bytes` would otherwise reach into the reserve.
+pub(crate) async fn make_room(files: &OpenFiles, dir: &Dir, bytes: u64) {
+    let reserve = files.policy().reserve_bytes();
+    if reserve > 0 && files.has_retired(&dir.fs) && dir.fs.space().await.is_ok_and(|space| space.free < reserve.saturating_add(bytes)) {
+        close(dir, files.expire_retired(&dir.fs, 0)).await;
+    }
+}
+
+/// The last close of a deleted file frees its blocks, which can take long: it must not run on the store's thread.
+async fn close(dir: &Dir, files: Vec<AnyFile>) {
+    if !files.is_empty() {
+        let closing = dir.fs.together(|_| async move {
+            drop(files);
+            Ok(())
+        });
+        // The files are closed even if the work never ran.
+        let _ = closing.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::format::names::Kind;
+    use crate::store::permits::Permits;
+    use crate::store::segment::retired::SpacePolicy;
+    use klamm_core::id::{LogId, Offset};
+    use klamm_core::store::Region;
+
+    /// How many checks it takes until a deleted segment is closed.
+    async fn checks_until_closed(policy: SpacePolicy, is_awaited: bool) -> u32 {
+        let (dir, root) = Dir::temporary("retired").await;
+        let (files, region) = (OpenFiles::new(8), Region { log: LogId(0), segment: Offset::ZERO, version: 0, position: 0, len: 0 });
+        dir.fs.create_dir("t-0").await.unwrap();
+        files.set_policy(policy);
+        files.place(region.log, &dir.fs, &Permits::new(8), "t-0");
+        files.create(region.log, region.segment, Kind::Log).await.unwrap();
+        let _awaited = files.await_regions(is_awaited.then_some(region).into_iter());
+        files.retire(region.log, region.segment);
+        files.set_first(region.log, Offset(1));
+        files.get(region.log, region.segment, Kind::Log).await.unwrap();
+        assert_eq!(files.count(), 0, "a file that is opened just before its unlink is not cached");
+        dir.fs.remove_file(&Kind::Log.path("t-0", region.segment)).await.unwrap();
+        let mut checks = 0;
+        while files.resolve(&region).await.is_ok() {
+            check(&files, &dir).await.unwrap();
+            checks += 1;
+        }
+        std::fs::remove_dir_all(&root).unwrap();
+        checks
+    }
+
+    #[tokio::test]
+    async fn a_deleted_segment_stays_open_only_for_a_waiting_reader_and_not_when_space_is_short() {
+        assert_eq!(checks_until_closed(SpacePolicy::new(0, 10_000), false).await, 3);
+        assert_eq!(checks_until_closed(SpacePolicy::new(0, 10_000), true).await, 10);
+        assert_eq!(checks_until_closed(SpacePolicy::new(u64::MAX, 10_000), true).await, 1);
+    }
+}

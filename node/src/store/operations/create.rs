@@ -1,0 +1,64 @@
+//! Creates a log. Its folder is completed under another name, and then renamed.
+
+use crate::store::directory::Dir;
+use crate::store::format::bound::Bound;
+use crate::store::format::deletion::remove_folder;
+use crate::store::format::io::{sync_dir, sync_file};
+use crate::store::format::names::{Kind, deleted_name};
+use crate::store::format::properties::encode_topic;
+use crate::store::log::Log;
+use crate::store::permits::Activity;
+use crate::store::segment::segments::Segments;
+use crate::sys::fs::{AnyFs, Open};
+use klamm_core::id::{Offset, Uuid};
+use klamm_core::probe;
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{Outcome, Stored};
+use std::io;
+use std::sync::Arc;
+
+/// `predecessor` is a log of the same name that is being deleted.
+pub(crate) async fn create(log: &Log, topic: Uuid, predecessor: Option<Arc<Log>>) -> Outcome {
+    if let Some(predecessor) = predecessor {
+        predecessor.idle.until(|| predecessor.state().is_deleted()).await;
+    }
+    let hidden = deleted_name(&log.folder, log.id.0);
+    let permit = log.cx.permits.acquire(Activity::Create).await;
+    let made = make_folder(&log.dir, &log.folder, &hidden, topic).await;
+    drop(permit);
+    if made == Err(StoreFault::Full) {
+        probe!("there was no room for a new log");
+        // The next recovery removes what is left.
+        let _ = remove_folder(&log.dir.fs, &hidden).await;
+    }
+    made?;
+    log.register_files();
+    log.dir.bounds.track(&log.folder, Bound::empty(topic, Offset::ZERO));
+    log.state().open(Segments::empty());
+    // Most of many thousands of logs stay idle.
+    log.shrink_queue();
+    Ok(Stored::Done)
+}
+
+async fn make_folder(dir: &Dir, folder: &str, hidden: &str, topic: Uuid) -> Result<(), StoreFault> {
+    dir.check_online()?;
+    dir.free_point(folder).await?;
+    let (name, hidden) = (folder.to_owned(), hidden.to_owned());
+    let made = dir.fs.together(move |fs| async move { fill_folder(&fs, &name, &hidden, topic).await });
+    made.await.map_err(|error| dir.fault("creating", folder, &error))?;
+    // The folder exists now, so the creation cannot be retried.
+    dir.sync_names().await.map_err(|error| dir.take_offline(format!("creating {folder}: {error}")))
+}
+
+async fn fill_folder(fs: &AnyFs, folder: &str, hidden: &str, topic: Uuid) -> io::Result<()> {
+    fs.create_dir(hidden).await?;
+    let metadata = fs.open(&format!("{hidden}/partition.metadata"), Open::New).await?;
+    metadata.write_at(0, &[encode_topic(topic).into()]).await?;
+    sync_file(&metadata).await?;
+    // Waiting for a descriptor while holding one could deadlock.
+    drop(metadata);
+    // It is empty, so only its name must be synced.
+    fs.open(&Kind::Log.path(hidden, Offset::ZERO), Open::New).await?;
+    sync_dir(fs, hidden).await?;
+    fs.rename(hidden, folder).await
+}

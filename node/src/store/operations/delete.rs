@@ -1,0 +1,75 @@
+//! Deletes a log, or its oldest segments.
+
+use crate::store::commit::Committer;
+use crate::store::completions::Operation;
+use crate::store::format::deletion::{log_deletion, remove_folder};
+use crate::store::format::names::{deleted_name, stray_name};
+use crate::store::log::{FileOp, Log, LogTable};
+use klamm_core::id::Offset;
+use klamm_core::store::StoreFault;
+use klamm_core::store::op::{Outcome, Stored};
+use std::sync::Arc;
+
+/// Durably renames the log's folder and completes `op`. Then it removes the folder, unless it is only set `aside`.
+pub(crate) async fn delete(committer: &Arc<Committer>, table: &LogTable, log: &Arc<Log>, op: Operation, aside: bool) {
+    committer.release(log).await;
+    let hidden = if aside { unused_stray_name(log).await } else { deleted_name(&log.folder, log.id.0) };
+    let outcome = rename_folder(log, &hidden).await;
+    table.end_deletion(log);
+    log.cx.files.forget_log(log.id);
+    log.state().delete();
+    log.idle.notify();
+    let is_renamed = outcome.is_ok();
+    log.finish(op, outcome);
+    if is_renamed
+        && !aside
+        && let Err(error) = remove_folder(&log.dir.fs, &hidden).await
+    {
+        log.dir.take_offline(format!("removing {hidden}: {error}"));
+    }
+}
+
+async fn unused_stray_name(log: &Log) -> String {
+    let entries = log.dir.fs.list("").await.unwrap_or_default();
+    let mut names = (0..=entries.len() as u64).map(|number| stray_name(&log.folder, number));
+    names.find(|name| !entries.iter().any(|entry| entry.name == *name)).expect("some number is free")
+}
+
+async fn rename_folder(log: &Log, hidden: &str) -> Outcome {
+    log.dir.check_online()?;
+    if !log.state().has_folder() {
+        return Err(StoreFault::Gone);
+    }
+    log.dir.bounds.remove(&log.folder).await.map_err(|error| log.dir.bounds_failed(&error))?;
+    let renamed = async {
+        log.dir.fs.rename(&log.folder, hidden).await?;
+        log.dir.sync_names().await
+    };
+    renamed.await.map_err(|error| log.dir.take_offline(format!("renaming {}: {error}", log.folder)))?;
+    log.dir.forget_point(&log.folder);
+    Ok(Stored::Done)
+}
+
+/// Removes the segments that end at or `below` that offset. Their files are deleted concurrently with later writes, and then `op` completes.
+pub(crate) async fn discard(committer: &Arc<Committer>, log: &Arc<Log>, op: Operation, start: Offset, below: Offset) {
+    // No checkpoint syncs a discarded segment, and a crash may still leave its file.
+    let first_kept = log.state().base_of(below);
+    committer.flush_below(log, first_kept).await;
+    let removed = {
+        let mut state = log.state();
+        let (start, refusal) = (state.start().max(start), state.refusal());
+        state.set_start(start);
+        state.segments_mut().map(|segments| (segments.remove_below(below), segments.first_base())).ok_or(refusal)
+    };
+    let (bases, first_kept) = match removed {
+        Ok(removed) => removed,
+        Err(fault) => return log.finish(op, Err(fault)),
+    };
+    bases.iter().for_each(|base| log.cx.files.retire(log.id, *base));
+    log.cx.files.set_first(log.id, first_kept);
+    if bases.is_empty() {
+        return log.finish(op, Ok(Stored::Done));
+    }
+    log_deletion(&log.folder, bases.iter().copied(), format_args!("the log start offset is {start}"));
+    log.enqueue_file_op(FileOp::delete_segments(op, bases, first_kept));
+}

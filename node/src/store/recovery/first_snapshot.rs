@@ -1,0 +1,32 @@
+//! Keeps the producers of deleted segments when a log loses its end.
+//!
+//! Only snapshots know those producers, and the first segment may have none: it was skipped, or the disk was full. So before the last snapshot is
+//! removed, one for the first segment is derived from it.
+
+use crate::store::directory::Dir;
+use crate::store::format::inventory::Inventory;
+use crate::store::format::io::{LARGE_BYTES, read_at_most};
+use crate::store::format::names::snapshot_path;
+use crate::store::format::replace::replace;
+use klamm_core::id::Offset;
+use klamm_core::log::producers::Producers;
+use klamm_core::probe;
+use klamm_core::store::StoreFault;
+
+/// Must precede the removal of the snapshots above `end`, in a log whose first segment is at `first`. Returns whether it has saved one there.
+pub(crate) async fn ensure(dir: &Dir, folder: &str, first: Offset, end: Offset) -> Result<bool, StoreFault> {
+    if first == Offset::ZERO || end < first {
+        return Ok(false);
+    }
+    let entries = dir.fs.list(folder).await.map_err(|error| dir.fault("listing", folder, &error))?;
+    for at in Inventory::of(entries).snapshots.split_off(&first) {
+        let path = snapshot_path(folder, at);
+        let bytes = read_at_most(&dir.fs, &path, LARGE_BYTES).await.map_err(|error| dir.fault("reading", &path, &error))?;
+        let Some(Ok(oldest)) = bytes.map(Producers::decode) else { continue };
+        let Some(producers) = (at > end).then(|| oldest.before(first)).filter(|producers| !producers.is_empty()) else { break };
+        probe!("the producer snapshot of the first segment is derived from a later one");
+        let path = snapshot_path(folder, first);
+        return replace(&dir.fs, &path, producers.encode()).await.map(|()| true).map_err(|error| dir.fault("replacing", &path, &error));
+    }
+    Ok(false)
+}

@@ -1,0 +1,80 @@
+//! Scans one segment file batch by batch, to find its valid length and rebuild its indexes.
+
+use super::replay::Replay;
+use crate::store::segment::cursor::Cursor;
+use crate::store::segment::index::Tail;
+use crate::store::segment::layout::Entries;
+use crate::store::segment::window::Unreadable;
+use klamm_core::id::Offset;
+use klamm_core::log::segments::Segment;
+use klamm_core::wire::batch::BatchHeader;
+
+/// A walk through one segment.
+pub(crate) struct Walk {
+    /// What it has seen of the segment.
+    pub(crate) segment: Segment,
+    /// The indexes of that.
+    pub(crate) tail: Tail,
+    /// The gaps that it has passed.
+    pub(crate) layout: Entries,
+    /// The offset behind the last batch.
+    pub(crate) next: Offset,
+    /// Why the walk ended before the file did.
+    pub(crate) stopped: Option<Stop>,
+}
+
+impl Walk {
+    /// At the start of the segment at `base`.
+    pub(crate) fn empty(base: Offset) -> Self {
+        Self { segment: Segment::empty(base), tail: Tail::new(base), layout: Entries::default(), next: base, stopped: None }
+    }
+}
+
+/// Why a walk ended early.
+pub(crate) struct Stop {
+    /// Whether the disk could not read, which says nothing of what is there: such a tail is never cut.
+    pub(crate) unreadable: bool,
+    /// What is wrong, and where.
+    pub(crate) why: String,
+}
+
+/// What a walk does, and what it takes for whole.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rules {
+    /// Bytes between two index entries.
+    pub(crate) interval: u64,
+    /// Whether checksums are compared.
+    pub(crate) check: bool,
+}
+
+/// Continues a walk to the end of the segment, taking each batch into its indexes. The cursor is where the walk has got to.
+pub(crate) async fn walk(mut walk: Walk, cursor: &mut Cursor, rules: Rules, mut replay: Option<&mut Replay>) -> Walk {
+    loop {
+        let (base, position) = (walk.segment.base, walk.segment.bytes);
+        match step(cursor, rules, replay.as_deref_mut()).await {
+            Ok(Some(header)) => {
+                walk.layout.note_batch(base, position, walk.next, header.base_offset);
+                walk.tail.note(&mut walk.segment, &header, position, rules.interval);
+                walk.next = header.next_offset();
+            }
+            Ok(None) => return walk,
+            Err(why) => {
+                let stop = Stop { unreadable: matches!(why, Unreadable::Io(_)), why: format!("byte {position} of segment {base}: {why}") };
+                return Walk { stopped: Some(stop), ..walk };
+            }
+        }
+    }
+}
+
+async fn step(cursor: &mut Cursor, rules: Rules, replay: Option<&mut Replay>) -> Result<Option<BatchHeader>, Unreadable> {
+    let (position, Some(header)) = (cursor.position(), cursor.peek().await?) else { return Ok(None) };
+    if rules.check {
+        cursor.skip_checked().await?;
+    } else {
+        cursor.skip(&header);
+    }
+    if let Some(replay) = replay {
+        replay.visit(cursor.window(), position, &header).await?;
+    }
+    Ok(Some(header))
+}

@@ -1,0 +1,128 @@
+//! Deleted and replaced segments that stay open briefly, for fetch responses that refer to them. Their disk space is freed when they are closed.
+//!
+//! The store has no clock: age is counted in free-space checks, which the core requests once a second.
+
+use crate::sys::fs::{AnyFile, AnyFs};
+use klamm_core::collections::SortedMap;
+use klamm_core::id::{LogId, Offset};
+use klamm_core::mutant;
+use klamm_core::store::Region;
+use std::collections::VecDeque;
+
+/// How many stay open.
+pub(crate) const RETIRED_FILES: usize = 16;
+/// A file that no connection is waiting to send is closed at this age.
+const UNUSED_CHECKS: u64 = 3;
+
+/// Log, base offset and version of a segment.
+pub(super) type SegmentId = (LogId, Offset, u32);
+
+pub(super) fn segment_of(region: &Region) -> SegmentId {
+    (region.log, region.segment, region.version)
+}
+
+struct Entry {
+    segment: SegmentId,
+    file: AnyFile,
+    /// Identifies its log directory.
+    fs: AnyFs,
+    checks: u64,
+}
+
+/// The files, oldest first.
+pub(super) struct Retired {
+    entries: VecDeque<Entry>,
+    /// How many regions of each segment, retired or not, are in responses that wait for a slow reader.
+    awaited: SortedMap<SegmentId, usize>,
+}
+
+impl Retired {
+    pub(super) fn new() -> Self {
+        Self { entries: VecDeque::new(), awaited: SortedMap::new() }
+    }
+
+    pub(super) fn push(&mut self, segment: SegmentId, file: AnyFile, fs: AnyFs) {
+        self.entries.push_back(Entry { segment, file, fs, checks: 0 });
+        if self.entries.len() > RETIRED_FILES {
+            let unused = self.entries.iter().position(|entry| !self.awaited.contains_key(&entry.segment));
+            self.entries.remove(unused.unwrap_or(0));
+        }
+    }
+
+    pub(super) fn get(&self, segment: SegmentId) -> Option<AnyFile> {
+        self.entries.iter().rev().find(|entry| entry.segment == segment).map(|entry| entry.file.clone())
+    }
+
+    pub(super) fn has_any_in(&self, fs: &AnyFs) -> bool {
+        self.entries.iter().any(|entry| entry.fs.is_same(fs))
+    }
+
+    /// Counts one free-space check of a directory, and takes out its files that are unused or have reached `max_checks`.
+    pub(super) fn expire(&mut self, fs: &AnyFs, max_checks: u64) -> Vec<AnyFile> {
+        let mut expired = Vec::new();
+        for mut entry in std::mem::take(&mut self.entries) {
+            let max = if self.awaited.contains_key(&entry.segment) { max_checks } else { max_checks.min(UNUSED_CHECKS) };
+            let is_here = entry.fs.is_same(fs);
+            entry.checks += u64::from(is_here);
+            if is_here && entry.checks >= max && !mutant!(DeletedFilesStayOpen) {
+                expired.push(entry.file);
+            } else {
+                self.entries.push_back(entry);
+            }
+        }
+        expired
+    }
+
+    /// Takes out all files.
+    pub(super) fn take_all(&mut self) -> Vec<AnyFile> {
+        self.entries.drain(..).map(|entry| entry.file).collect()
+    }
+
+    pub(super) fn add_awaited(&mut self, segments: &[SegmentId]) {
+        segments.iter().for_each(|segment| *self.awaited.entry(*segment).or_default() += 1);
+    }
+
+    pub(super) fn remove_awaited(&mut self, segments: &[SegmentId]) {
+        for segment in segments {
+            let count = self.awaited.get_mut(segment).expect("it was added");
+            *count -= 1;
+            if *count == 0 {
+                self.awaited.remove(segment);
+            }
+        }
+    }
+}
+
+/// When deleted segments are closed even though a response still refers to them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpacePolicy {
+    /// At once, when fewer bytes than this are free.
+    reserve_bytes: u64,
+    /// Otherwise after this many checks.
+    delay_checks: u64,
+}
+
+impl SpacePolicy {
+    /// `delete_delay_ms` is `log.segment.delete.delay.ms`.
+    pub(crate) fn new(reserve_bytes: u64, delete_delay_ms: i64) -> Self {
+        Self { reserve_bytes, delay_checks: u64::try_from(delete_delay_ms / 1_000).unwrap_or(0) }
+    }
+
+    pub(crate) fn is_low(self, free: u64) -> bool {
+        free < self.reserve_bytes
+    }
+
+    pub(crate) fn reserve_bytes(self) -> u64 {
+        self.reserve_bytes
+    }
+
+    pub(crate) fn delay_checks(self) -> u64 {
+        self.delay_checks
+    }
+}
+
+impl Default for SpacePolicy {
+    fn default() -> Self {
+        Self::new(0, 60_000)
+    }
+}
