@@ -69,12 +69,19 @@ fn wrong_transactions(recovered: &Recovered, batches: &[&Batch]) -> Option<Strin
     let is_replayed = |header: &BatchHeader| header.is_transactional() && header.base_offset >= from && header.records > 0;
     batches.iter().filter(|batch| is_replayed(batch.header())).for_each(|batch| replayed.replay_batch(batch));
     let (found, expected) = (recovered.producers.transactions(), replayed.transactions());
+    let headers = || batches.iter().map(|batch| batch.header()).filter(|header| header.is_transactional());
     let is_wrong = |id: &_| match (found.first_offset(*id), expected.first_offset(*id)) {
         (Some(found), Some(expected)) => found > expected,
-        (found, expected) => found != expected,
+        // A follower can have fetched an emptied batch, but not yet its marker.
+        (Some(_), None) => headers().rfind(|header| header.producer_id == *id).is_none_or(|last| last.is_control() || last.records > 0),
+        (None, expected) => expected.is_some(),
     };
     if let Some(id) = replayed.ids().find(is_wrong) {
-        return Some(format!("is wrong about the open transaction of producer {}", id.0));
+        let [found, expected] = [found, expected].map(|it| it.first_offset(id).map_or("none".to_owned(), |offset| offset.to_string()));
+        return Some(format!(
+            "is wrong about the open transaction of producer {}: its first offset is {found} instead of {expected}",
+            id.0
+        ));
     }
     let listed: SortedMap<Offset, Offset> = found.aborted().iter().map(|aborted| (aborted.last, aborted.first)).collect();
     let missing = expected.aborted().iter().find(|aborted| listed.get(&aborted.last).is_none_or(|first| *first > aborted.first))?;

@@ -227,7 +227,7 @@ impl Target {
         let (id, with_start) = (partition.id, |refused: Refused| Refused { start, ..refused });
         // This reads records only for a driver that runs no `RecordCheck`.
         let batch = submitted?.complete(Rules { config: &partition.config, wall: cx.wall() }, start)?;
-        check_size(&batch, &partition.config).map_err(with_start)?;
+        check_size(&batch, &partition.config)?;
         if let Some(log) = partition.open_log().filter(|_| batch.header().is_transactional()) {
             transactional::check(verifier, conn, self.version, id, log, batch.header())?;
         }
