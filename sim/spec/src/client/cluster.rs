@@ -1,8 +1,8 @@
 //! Reads the cluster's facts, and waits for metadata changes to reach every broker.
 
 use super::{Client, FAULT_POLL, Failure, NAMESPACE, Outcome, To};
-use crate::model::TopicPartition;
 use crate::model::cluster::{Cluster, Configs, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::model::{Partition, TopicPartition};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::BrokerId;
 use klamm_core::protocol::ApiKey;
@@ -148,7 +148,9 @@ impl Client<'_> {
         self.propagate().await?;
         let request = metadata_request(self.model().topics.keys().cloned().collect());
         self.call(To::Any, self.newest(ApiKey::Metadata), request).await?;
-        let elected = self.model().used_partitions().into_iter().filter(|(_, it)| it.leader_epoch.0 > 0);
+        // The controller can replace another leader at any time. The sequence elects the preferred one next, and waits then.
+        let stays = |it: &Partition| it.replicas.first() == Some(&it.leader) || self.had_fault();
+        let elected = self.model().used_partitions().into_iter().filter(|(_, it)| it.leader_epoch.0 > 0 && stays(it));
         for partition in Vec::from_iter(elected.map(|(partition, _)| partition)) {
             self.await_high_watermark(&partition).await?;
         }
