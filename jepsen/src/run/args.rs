@@ -128,6 +128,10 @@ impl Run {
         if self.nemesis.contains(&Nemesis::DiskFull) && self.nemesis.contains(&Nemesis::PowerLoss) {
             return Err("--nemesis disk-full and power-loss cannot be combined: choose one".to_owned());
         }
+        if self.nemesis.iter().any(|it| it.freezes()) && self.nemesis.iter().filter(|it| it.conflicts_with_freezing()).count() > 1 {
+            return Err("--nemesis disk-hang and disk-slow cannot be combined with mixed, kill, restart, membership or another disk fault"
+                .to_owned());
+        }
         Ok(())
     }
 

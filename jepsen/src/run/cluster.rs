@@ -1,10 +1,12 @@
 //! The nodes as processes: formatted, started, killed and paused, each by its own id. Decides nothing about when.
 
 mod disk;
+mod freeze;
 mod shape;
 
 use super::world::World;
 use disk::Disk;
+use freeze::Freezer;
 use klamm_core::client::io::Address;
 use klamm_core::rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +14,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
+pub(super) use freeze::Stall;
 pub(super) use shape::Shape;
 use shape::uuid;
 
@@ -24,6 +27,7 @@ const LOOK: Duration = Duration::from_millis(20);
 pub(super) struct Cluster {
     shape: Shape,
     id: String,
+    freezers: Vec<Freezer>,
     nodes: BTreeMap<u32, State>,
     disks: BTreeMap<u32, Disk>,
     /// Nodes that ended although nobody had asked them to, in words.
@@ -50,6 +54,7 @@ impl Cluster {
         let mut cluster = Self {
             shape,
             id,
+            freezers: Vec::new(),
             nodes: BTreeMap::new(),
             disks: BTreeMap::new(),
             deaths: Vec::new(),
@@ -182,6 +187,15 @@ impl Cluster {
         self.shape.set_clock(node, seconds)
     }
 
+    pub(super) fn stall_disk(&mut self, node: u32, stall: Stall) -> Result<(), String> {
+        self.freezers.push(self.disks[&node].stall(stall)?);
+        Ok(())
+    }
+
+    pub(super) fn thaw_disks(&mut self) -> Result<(), String> {
+        self.freezers.drain(..).try_for_each(|mut freezer| freezer.stop())
+    }
+
     /// Leaves a node's disk no room.
     pub(super) fn fill_disk(&mut self, node: u32) -> Result<(), String> {
         self.mourn();
@@ -259,6 +273,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        // A node that waits for a frozen disk cannot be killed.
+        self.freezers.clear();
         for node in self.ids() {
             self.kill(node);
         }

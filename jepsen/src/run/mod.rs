@@ -44,8 +44,13 @@ impl Run {
         if self.nemesis.contains(&nemesis::Nemesis::PowerLoss) {
             world::require(&["python3"])?;
         }
+        let freezes = self.nemesis.iter().any(|nemesis| nemesis.freezes());
+        if freezes {
+            world::require(&["bash", "fsfreeze"])?;
+        }
         if !self.no_namespaces && !world::is_inside() {
-            return Err(world::enter());
+            // The end of a PID namespace would kill the process that thaws a disk.
+            return Err(world::enter(!freezes));
         }
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.map_err(|e| format!("cannot start threads: {e}"))?;

@@ -45,7 +45,7 @@ pub(super) fn require(programs: &[&str]) -> Result<(), String> {
     let is_missing = |program: &&str| !env::split_paths(&path).any(|folder| folder.join(program).is_file());
     let missing: Vec<&str> = programs.iter().copied().filter(is_missing).collect();
     let packages = missing.iter().map(|program| match *program {
-        "unshare" | "nsenter" | "setpriv" => "util-linux",
+        "unshare" | "nsenter" | "setpriv" | "fsfreeze" => "util-linux",
         "ip" | "tc" => "iproute2",
         "nft" => "nftables",
         "mkfs.ext4" => "e2fsprogs",
@@ -61,11 +61,12 @@ pub(super) fn require(programs: &[&str]) -> Result<(), String> {
 }
 
 /// Becomes the same command in namespaces of its own; returns only if that fails, with the reason.
-pub(super) fn enter() -> String {
+pub(super) fn enter(has_pid_namespace: bool) -> String {
     if let Err(why) = require(&["unshare", "nsenter", "mount", "ip", "nft", "tc"]) {
         return format!("{why}, or use --no-namespaces with --nemesis kill,pause,restart");
     }
     let apart = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
+    let apart = if has_pid_namespace { &apart[..] } else { &apart[..2] };
     let as_root = if is_root() { &[][..] } else { &["--user", "--map-root-user"][..] };
     let permitted = Command::new("unshare").args(as_root).args(apart).arg("true").stderr(Stdio::null()).status();
     if !permitted.is_ok_and(|status| status.success()) {

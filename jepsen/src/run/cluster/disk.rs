@@ -1,8 +1,9 @@
-//! Where one node keeps its data: a folder, or a file system of its own, which can get full and lose its power.
+//! Where one node keeps its data: a folder, or a file system of its own, which can stall, get full and lose its power.
 //!
 //! It is ext4 on a loop device, and its power goes as xfstests cut it: from one moment on nothing more reaches the device. What was not synced is
 //! then lost, or not, as on any disk.
 
+use super::freeze::{Freezer, Stall};
 use crate::run::world::run;
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -45,6 +46,13 @@ impl Disk {
         // The error is what this is about.
         while file.write(&chunk).is_ok_and(|written| written > 0) {}
         Ok(())
+    }
+
+    pub(super) fn stall(&self, stall: Stall) -> Result<Freezer, String> {
+        if !self.is_mounted() {
+            return Err(format!("cannot stall the disk: {} is not on a dedicated file system", self.folder.display()));
+        }
+        Freezer::start(&self.folder, stall)
     }
 
     /// Makes room again.

@@ -88,6 +88,8 @@ pub(super) fn fault(kind: Nemesis, ids: &[u32], known: Known, rng: &mut Rng) -> 
         | Nemesis::Membership
         | Nemesis::Deploy
         | Nemesis::DiskFull
+        | Nemesis::DiskHang
+        | Nemesis::DiskSlow
         | Nemesis::PowerLoss => Ways::new(),
     };
     Fault { kind, target, nodes, ways }

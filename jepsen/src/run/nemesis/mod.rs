@@ -7,7 +7,7 @@ mod members;
 mod moves;
 
 use super::book::Book;
-use super::cluster::{Cluster, START_MAX};
+use super::cluster::{Cluster, START_MAX, Stall};
 use super::world::Ways;
 use choose::Fault;
 use clap::ValueEnum;
@@ -76,6 +76,10 @@ pub(super) enum Nemesis {
     DiskFull,
     /// Simulate power loss, discarding unflushed writes
     PowerLoss,
+    /// Make disks hang
+    DiskHang,
+    /// Stall disks for half a second at a time
+    DiskSlow,
 }
 
 impl Nemesis {
@@ -91,7 +95,16 @@ impl Nemesis {
 
     /// Whether it needs nodes with disks of their own.
     pub(super) fn needs_disks(self) -> bool {
-        matches!(self, Self::DiskFull | Self::PowerLoss)
+        matches!(self, Self::DiskFull | Self::PowerLoss) || self.freezes()
+    }
+
+    pub(super) fn freezes(self) -> bool {
+        matches!(self, Self::DiskHang | Self::DiskSlow)
+    }
+
+    /// Whether it may stop a node or use its disk, either of which would wait for a frozen file system.
+    pub(super) fn conflicts_with_freezing(self) -> bool {
+        self.needs_disks() || matches!(self, Self::Mixed | Self::Kill | Self::Restart | Self::Membership)
     }
 
     fn cuts(self) -> bool {
@@ -206,6 +219,8 @@ impl Faults {
             Nemesis::Deploy => self.book.deploy(),
             Nemesis::DiskFull => fault.nodes.iter().try_for_each(|node| self.cluster.fill_disk(*node))?,
             Nemesis::PowerLoss => self.cluster.cut_power(&fault.nodes)?,
+            Nemesis::DiskHang => fault.nodes.iter().try_for_each(|node| self.cluster.stall_disk(*node, Stall::Hang))?,
+            Nemesis::DiskSlow => fault.nodes.iter().try_for_each(|node| self.cluster.stall_disk(*node, Stall::Slow))?,
             Nemesis::Mixed | Nemesis::None => {}
         }
         Ok(())
@@ -226,6 +241,7 @@ impl Faults {
             Nemesis::Membership => self.leave().await?,
             Nemesis::DiskFull => fault.nodes.iter().try_for_each(|node| self.cluster.free_disk(*node))?,
             Nemesis::PowerLoss => fault.nodes.iter().try_for_each(|node| self.cluster.restore_power(*node))?,
+            Nemesis::DiskHang | Nemesis::DiskSlow => self.cluster.thaw_disks()?,
             Nemesis::Restart | Nemesis::Deploy | Nemesis::Mixed | Nemesis::None => {}
         }
         self.book.nemesis(&format!("stop-{}", fault.kind.name()), &fault.to_string());
