@@ -120,6 +120,10 @@ impl Dev {
         ] {
             given.option(&format!("{key}={value}")).expect("it has an equals sign");
         }
+        if self.faults.chaos {
+            // The next fault waits until a stalled broker is in sync again.
+            given.option("log.dir.probation.ms=500").expect("it has an equals sign");
+        }
         files.into_iter().flat_map(Files::node_properties).for_each(|(key, value)| given.fallback(key, value));
         for option in &self.options {
             given.option(option).map_err(|e| vec![e])?;

@@ -3,6 +3,7 @@
 use crate::cli::http::Pages;
 use crate::cli::serve::{disks, world};
 use crate::config::Config;
+use crate::sys::fs::Disk;
 use crate::{Node, Stopped};
 use std::future::poll_fn;
 use std::task::Poll;
@@ -11,7 +12,13 @@ use std::task::Poll;
 pub(super) struct Nodes<'a> {
     configs: &'a [Config],
     cluster: &'a str,
-    started: Vec<(Node, Option<Pages>)>,
+    started: Vec<Started>,
+}
+
+struct Started {
+    node: Node,
+    pages: Option<Pages>,
+    disks: Vec<Disk>,
 }
 
 impl<'a> Nodes<'a> {
@@ -32,7 +39,7 @@ impl<'a> Nodes<'a> {
 
     /// Waits until a node ends by itself, and returns the reason.
     pub(super) async fn first_to_end(&mut self) -> String {
-        let mut waiting: Vec<_> = self.started.iter_mut().map(|(node, _)| Box::pin(node.stopped())).collect();
+        let mut waiting: Vec<_> = self.started.iter_mut().map(|started| Box::pin(started.node.stopped())).collect();
         poll_fn(|cx| {
             for (at, wait) in waiting.iter_mut().enumerate() {
                 if let Poll::Ready(stopped) = wait.as_mut().poll(cx) {
@@ -46,7 +53,7 @@ impl<'a> Nodes<'a> {
 
     /// Shuts one node down, and closes its HTTP port.
     pub(super) async fn stop_one(&mut self, at: usize) -> Result<(), String> {
-        let (node, pages) = &mut self.started[at];
+        let Started { node, pages, .. } = &mut self.started[at];
         node.stop();
         outcome(at, node.stopped().await)?;
         if let Some(pages) = pages.take() {
@@ -61,24 +68,30 @@ impl<'a> Nodes<'a> {
         Ok(())
     }
 
+    /// Makes the disks of one node hang until the result is dropped.
+    pub(super) fn stall_disks(&self, at: usize) -> impl Send + use<> {
+        self.started[at].disks.iter().map(Disk::stall).collect::<Vec<_>>()
+    }
+
     /// Stops all nodes, and returns the first failure.
     pub(super) async fn stop(self) -> Result<(), String> {
-        self.started.iter().for_each(|(node, _)| node.stop());
+        self.started.iter().for_each(|started| started.node.stop());
         let mut first = Ok(());
-        for (at, (mut node, _)) in self.started.into_iter().enumerate() {
+        for (at, Started { mut node, .. }) in self.started.into_iter().enumerate() {
             first = first.and(outcome(at, node.stopped().await));
         }
         first
     }
 
-    async fn launch(&self, at: usize) -> Result<(Node, Option<Pages>), String> {
+    async fn launch(&self, at: usize) -> Result<Started, String> {
         let config = &self.configs[at];
         let disks = disks(config)?;
         let pages = Pages::open(config, &disks).await?;
         let world = world(self.cluster.to_owned(), disks, self.configs.len());
+        let disks = world.disks.clone();
         let node = Node::start(config, world).await.map_err(|why| format!("node {}: {why}", config.node))?;
         pages.iter().for_each(|pages| pages.show(config, &node));
-        Ok((node, pages))
+        Ok(Started { node, pages, disks })
     }
 }
 

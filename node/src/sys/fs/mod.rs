@@ -230,6 +230,11 @@ mod real {
             Arc::clone(&self.syncs)
         }
 
+        /// For `klamm dev --chaos`: until the result is dropped, every operation that needs a blocking thread hangs. That includes all syncs.
+        pub(crate) fn stall(&self) -> impl Send + use<> {
+            if let Thread::Shared(threads) = &self.from { Some(threads.occupy()) } else { None }
+        }
+
         fn path(&self, path: &str) -> PathBuf {
             assert!(!path.split('/').any(|part| part == ".."), "{path:?} leaves its log directory");
             self.root.join(path)

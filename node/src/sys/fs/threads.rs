@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::fs::File;
 use std::io;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -44,6 +44,16 @@ impl Threads {
     /// spent wakes itself at once, so that the turn would never end.
     pub(super) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
         tokio::task::unconstrained(self.runtime().spawn_blocking(work)).await.unwrap_or_else(|lost| Err(io::Error::other(lost)))
+    }
+
+    /// Blocks all threads until the result is dropped.
+    pub(super) fn occupy(&self) -> impl Send + use<> {
+        let block = |_| {
+            let (release, released) = mpsc::channel::<()>();
+            self.runtime().spawn_blocking(move || released.recv());
+            release
+        };
+        (0..THREADS_MAX).map(block).collect::<Vec<_>>()
     }
 
     pub(super) async fn together_permit(&self) -> Option<OwnedSemaphorePermit> {
@@ -90,7 +100,7 @@ mod tests {
         for disk in std::iter::repeat_n(Arc::clone(&disk), 1_000) {
             blocked.runtime().spawn_blocking(move || drop(disk.read()));
         }
-        let (done, is_done) = std::sync::mpsc::channel();
+        let (done, is_done) = mpsc::channel();
         other.runtime().spawn_blocking(move || done.send(()));
         is_done.recv().expect("the work has run");
         drop(blocked);

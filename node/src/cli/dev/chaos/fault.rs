@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 const DURATION_MS_DEFAULT: u64 = 2_000;
+/// Long enough for the leaders to move.
+pub(super) const STALL_MS_DEFAULT: u64 = 4_000;
 const DELAY_MS_DEFAULT: u64 = 500;
 /// The limit of every duration and delay.
 const MILLIS_MAX: u64 = 60_000;
@@ -31,6 +33,16 @@ pub(super) enum Fault {
         /// How long the broker stays offline
         #[arg(long, value_name = "MS", default_value_t = DURATION_MS_DEFAULT)]
         #[serde(default = "default_duration")]
+        duration_ms: u64,
+    },
+    /// Make the disk of a broker hang
+    StallDisk {
+        /// Broker id
+        #[arg(long, value_name = "ID")]
+        broker: i32,
+        /// How long the disk hangs
+        #[arg(long, value_name = "MS", default_value_t = STALL_MS_DEFAULT)]
+        #[serde(default = "default_stall")]
         duration_ms: u64,
     },
     /// Deliver requests but discard the responses, then close the affected connections
@@ -67,7 +79,7 @@ impl Fault {
                 return Err(format!("a topic name has 1 to {TOPIC_BYTES_MAX} bytes"));
             }
             Self::LeaderChange { .. } | Self::CoordinatorMove {} => (None, 0),
-            Self::Restart { broker, duration_ms } => (Some(broker), duration_ms),
+            Self::Restart { broker, duration_ms } | Self::StallDisk { broker, duration_ms } => (Some(broker), duration_ms),
             Self::LostResponses { broker, duration_ms } => (broker, duration_ms),
             Self::Delay { broker, duration_ms, delay_ms } => (broker, duration_ms.max(delay_ms)),
         };
@@ -90,6 +102,7 @@ impl fmt::Display for Fault {
             Self::LeaderChange { topic: Some(topic) } => write!(f, "leader-change --topic {}", topic.escape_debug()),
             Self::CoordinatorMove {} => write!(f, "coordinator-move"),
             Self::Restart { broker, duration_ms } => write!(f, "restart --broker {broker} --duration-ms {duration_ms}"),
+            Self::StallDisk { broker, duration_ms } => write!(f, "stall-disk --broker {broker} --duration-ms {duration_ms}"),
             Self::LostResponses { broker, duration_ms } => write!(f, "lost-responses{} --duration-ms {duration_ms}", only(broker)),
             Self::Delay { broker, duration_ms, delay_ms } => {
                 write!(f, "delay{} --duration-ms {duration_ms} --delay-ms {delay_ms}", only(broker))
@@ -100,6 +113,10 @@ impl fmt::Display for Fault {
 
 fn default_duration() -> u64 {
     DURATION_MS_DEFAULT
+}
+
+fn default_stall() -> u64 {
+    STALL_MS_DEFAULT
 }
 
 fn default_delay() -> u64 {

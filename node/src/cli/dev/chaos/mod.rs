@@ -1,6 +1,6 @@
 //! `klamm dev --chaos`: injects scheduled and triggered faults into the development cluster, one at a time.
 //!
-//! The broker has no code for this. Faults come from proxies, from admin requests, and from stopping and starting nodes.
+//! The broker has no code for this. Faults come from proxies, from admin requests, from stopping and starting nodes, and from blocking a disk's threads.
 
 mod control;
 mod fault;
@@ -33,7 +33,7 @@ use tokio::time::sleep;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
-    /// Inject leader changes, restarts, lost responses, delays and coordinator moves, and print their timeline
+    /// Inject leader changes, restarts, stalled disks, lost responses, delays and coordinator moves, and print their timeline
     #[arg(long, conflicts_with = "secure")]
     pub(super) chaos: bool,
     /// Seed of the fault schedule. It repeats the faults, but not the timing of clients [default: random]
@@ -149,6 +149,12 @@ impl Chaos {
             }
             Fault::CoordinatorMove {} => self.move_leaders("the coordinators' topics", is_internal).await,
             Fault::Restart { broker, duration_ms } => self.restart(broker, nodes, hold(duration_ms)).await,
+            Fault::StallDisk { broker, duration_ms } => {
+                let stall = nodes.stall_disks(index_of(broker));
+                hold(duration_ms).await;
+                drop(stall);
+                self.restore(broker).await
+            }
             Fault::LostResponses { broker, duration_ms } => {
                 self.disturb(broker, Responses::Discarded, hold(duration_ms)).await;
                 let broken: usize = self.proxies.iter().map(|proxy| proxy.take_broken()).sum();
@@ -169,10 +175,14 @@ impl Chaos {
     }
 
     async fn restart(&self, broker: i32, nodes: &mut Nodes<'_>, offline: impl Future<Output = ()>) -> Result<String, Problem> {
-        let at = usize::try_from(broker - 1).expect("the broker id was checked");
+        let at = index_of(broker);
         nodes.stop_one(at).await.map_err(Problem::Fatal)?;
         offline.await;
         nodes.start_again(at).await.map_err(Problem::Fatal)?;
+        self.restore(broker).await
+    }
+
+    async fn restore(&self, broker: i32) -> Result<String, Problem> {
         let mut leaders = self.leaders();
         leaders.wait_until_in_sync().await.map_err(Problem::Failed)?;
         // Otherwise the broker would lead nothing, and later faults on it would affect no client.
@@ -192,6 +202,10 @@ impl Chaos {
     fn leaders(&self) -> Leaders {
         Leaders::new(self.ports, self.brokers)
     }
+}
+
+fn index_of(broker: i32) -> usize {
+    usize::try_from(broker - 1).expect("the broker id was checked")
 }
 
 async fn bind(address: SocketAddr) -> Result<TcpListener, String> {

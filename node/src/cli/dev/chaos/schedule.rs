@@ -1,6 +1,6 @@
 //! The fault schedule: a pure function of the seed and the number of brokers.
 
-use super::fault::Fault;
+use super::fault::{Fault, STALL_MS_DEFAULT};
 use klamm_core::rng::{self, Rng};
 use rand::Rng as _;
 use rand::seq::SliceRandom as _;
@@ -9,13 +9,15 @@ use std::time::Duration;
 /// A fault, and the pause between the end of the previous fault and its start.
 pub(super) type Step = (Duration, Fault);
 
-/// An endless sequence of rounds.
+/// An endless sequence of rounds. Each ends with a stalled disk, the longest fault.
 pub(super) fn steps(seed: u64, brokers: i32) -> impl Iterator<Item = Step> {
-    let mut rng = rng::stream(seed, "chaos");
-    std::iter::repeat_with(move || round(&mut rng, brokers)).flatten()
+    let (mut rng, mut of_disks) = (rng::stream(seed, "chaos"), rng::stream(seed, "chaos disks"));
+    let mut stall =
+        move || (Duration::from_secs(1), Fault::StallDisk { broker: of_disks.random_range(1..=brokers), duration_ms: STALL_MS_DEFAULT });
+    std::iter::repeat_with(move || round(&mut rng, brokers).into_iter().chain([stall()])).flatten()
 }
 
-/// Every kind of fault in random order, so that a short test meets them all. Responses are lost twice: on one broker, and on all.
+/// The other kinds of faults in random order, so that a short test meets them all. Responses are lost twice: on one broker, and on all.
 fn round(rng: &mut Rng, brokers: i32) -> [Step; 6] {
     let broker = |rng: &mut Rng| rng.random_range(1..=brokers);
     let duration = |rng: &mut Rng| rng.random_range(10..=25_u64) * 100;
@@ -49,9 +51,9 @@ mod tests {
     #[test]
     fn every_round_has_every_kind_of_fault_with_valid_arguments() {
         for (seed, brokers) in (0..100).zip((1..=5).cycle()) {
-            for round in first(18, seed, brokers).chunks(6) {
+            for round in first(21, seed, brokers).chunks(7) {
                 let kinds: BTreeSet<String> = round.iter().map(|(_, fault)| serde_json::json!(fault)["fault"].to_string()).collect();
-                assert_eq!(kinds.len(), 5, "{round:?}");
+                assert_eq!(kinds.len(), 6, "{round:?}");
                 round.iter().for_each(|(_, fault)| assert_eq!(fault.check(brokers), Ok(())));
             }
         }
