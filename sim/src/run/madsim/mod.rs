@@ -379,10 +379,7 @@ impl Runner {
         if state.alive.take().is_none() {
             return;
         }
-        observe::oracle(|oracle| oracle.on_exit(node));
-        if end != End::Exit {
-            observe::on_crash(node);
-        }
+        observe::on_exit(node, end != End::Exit);
         if power {
             observe::oracle(|oracle| oracle.without_power(node));
         }

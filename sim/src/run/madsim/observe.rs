@@ -76,9 +76,15 @@ pub(super) fn oracle<T>(with: impl FnOnce(&mut Oracle) -> T) -> T {
     })
 }
 
-/// A node's process has ended without a clean shutdown.
-pub(super) fn on_crash(node: u32) {
-    observed(|observed| observed.oracle.on_crash(node, observed.nodes.get_mut(&node).and_then(|known| known.broker_epoch.take())));
+/// A node's process has ended. Its broker epoch is not that of the next one, which may crash before it has registered.
+pub(super) fn on_exit(node: u32, has_crashed: bool) {
+    oracle(|oracle| oracle.on_exit(node));
+    observed(|observed| {
+        let broker_epoch = observed.nodes.get_mut(&node).and_then(|known| known.broker_epoch.take());
+        if has_crashed {
+            observed.oracle.on_crash(node, broker_epoch);
+        }
+    });
 }
 
 pub(super) fn driver_connections(node: u32) -> usize {
