@@ -49,7 +49,7 @@ impl Disk {
     }
 
     pub(super) fn stall(&self, stall: Stall) -> Result<Freezer, String> {
-        if !self.is_mounted() {
+        if self.image.is_none() || !self.is_mounted() {
             return Err(format!("cannot stall the disk: {} is not on a dedicated file system", self.folder.display()));
         }
         Freezer::start(&self.folder, stall)

@@ -7,11 +7,11 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// Freezes `$1` for `$2` seconds at a time. The status of `read` is above 128 after a timeout.
+/// Freezes its working directory, which stays the same if the path is changed, for `$1` seconds at a time. The status of `read` is above 128 after a timeout.
 const SCRIPT: &str = r#"trap '' INT TERM HUP
-while fsfreeze --freeze "$1"; do
-  read -r -t "$2"; status=$?
-  fsfreeze --unfreeze "$1" || exit
+while fsfreeze --freeze .; do
+  read -r -t "$1"; status=$?
+  fsfreeze --unfreeze . || exit
   [ "$status" -gt 128 ] || exit 0
   sleep 0.1
 done
@@ -33,7 +33,7 @@ impl Freezer {
             Stall::Slow => "0.5",
         };
         let mut command = Command::new("bash");
-        command.args(["-c", SCRIPT, "freezer"]).arg(mount_point).arg(seconds).stdin(Stdio::piped()).process_group(0);
+        command.args(["-c", SCRIPT, "freezer", seconds]).current_dir(mount_point).stdin(Stdio::piped()).process_group(0);
         command.spawn().map(Self).map_err(|e| format!("cannot start `bash`: {e}"))
     }
 
