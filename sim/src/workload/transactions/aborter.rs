@@ -67,21 +67,25 @@ impl Aborter {
         if !self.is_epoch_unused {
             self.bump(coordinator).await?;
         }
-        let partition = (if self.rng.random() { INPUT } else { KEYED }, self.rng.random_range(0..PARTITIONS).cast_signed());
-        let ((leader, _), (id, epoch)) = (self.script.leader(source, partition).await?, self.producer);
+        let (partition, leader) = self.choose_partition(source, coordinator).await?;
+        let (id, epoch) = self.producer;
         let since = self.script.now();
         self.is_epoch_unused = false;
         self.script.call(coordinator, self.add_request(partition)).await?;
-        let head_start = self.script.now().since(since).mul_f64(self.rng.random());
-        if self.until_next_delay() <= LEAD {
+        let mut head_start = self.script.now().since(since).mul_f64(self.rng.random());
+        let is_delayed = self.until_next_delay() <= LEAD;
+        if is_delayed {
             self.script.sleep(self.until_next_delay()).await;
+            // A delayed message is overtaken only if the abort has let it be sent.
+            head_start = 4 * head_start + LEAD / 8;
         }
         let batch = batch(self.script.wall(), 8).finish_transactional(Identity { id, epoch, sequence: Sequence(0) });
         let mut request = produce_request(partition, -1, &batch);
         request.transactional_id = Some(ID.to_owned());
         let abort = async {
             self.script.sleep(head_start).await;
-            if self.rng.random() {
+            // A bump alone would fence a late batch.
+            if self.rng.random_ratio(1, if is_delayed { 4 } else { 2 }) {
                 return self.bump(coordinator).await;
             }
             let end = EndTxnRequest { transactional_id: ID.to_owned(), producer_id: id, producer_epoch: epoch, committed: false };
@@ -89,6 +93,19 @@ impl Aborter {
         };
         // A failure of one request must not cancel the other.
         both(async { Ok(batches.call(leader, request).await) }, async { Ok(abort.await) }).await?.1
+    }
+
+    /// Prefers a partition on another node than the coordinator, because only messages between nodes can overtake each other.
+    async fn choose_partition(&mut self, source: u32, coordinator: u32) -> Outcome<((&'static str, i32), u32)> {
+        let mut attempts = 3;
+        loop {
+            let partition = (if self.rng.random() { INPUT } else { KEYED }, self.rng.random_range(0..PARTITIONS).cast_signed());
+            let (leader, _) = self.script.leader(source, partition).await?;
+            attempts -= 1;
+            if leader != coordinator || attempts == 0 {
+                return Ok((partition, leader));
+            }
+        }
     }
 
     fn add_request(&self, (topic, index): (&str, i32)) -> impl Api {
