@@ -248,6 +248,6 @@ mod tests {
         disks.on_submitted(at_ms(0), Ticket(2), DIR, Write::Append { bytes: 1 });
         disks.on_completed(at_ms(60_000), Ticket(0));
         disks.check(at_ms(60_000), Duration::from_secs(2), Duration::from_millis(200));
-        assert_eq!(disks.verdict(DIR), Verdict { wait: CHECK_INTERVAL, is_idle: true, ..Verdict::default() });
+        assert_eq!(disks.verdict(DIR), Verdict { wait: CHECK_INTERVAL, is_waiting: true, is_idle: true, ..Verdict::default() });
     }
 }
