@@ -1,5 +1,7 @@
 //! Assembles a node from its store, core, driver and listeners, and starts and stops them in order.
 
+pub use crate::server::storage::StoreTask;
+
 use crate::bootstrap::initial_voters;
 use crate::config::{Config, Durability};
 use crate::network::buffer_pool::Pool;
@@ -25,7 +27,6 @@ use klamm_core::broker::{self, Broker, RecoveredNode, View};
 use klamm_core::id::{DirId, ListenerId, Offset, Uuid};
 use klamm_core::log::FoundLog;
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -38,9 +39,6 @@ const FAREWELL: Duration = Duration::from_secs(2);
 
 /// What requests of the quorum in work may hold together.
 const QUORUM_HELD_BYTES: usize = 16 << 20;
-
-/// The store's work, to be driven to its end by someone.
-pub type StoreTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Sizes that no property of Kafka's names. The simulator makes them small, so that their limits are met.
 #[derive(Clone, Copy, Debug)]

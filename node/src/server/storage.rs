@@ -1,6 +1,5 @@
 //! Runs each log directory on a thread of its own, and connects them to the driver.
 
-use super::node::StoreTask;
 use crate::config::Durability;
 use crate::store::{Router, Store, Worker};
 use crate::sys::blocking;
@@ -13,7 +12,7 @@ use klamm_core::store::op::{Outcome, StoreOp};
 use std::future::poll_fn;
 use std::io;
 use std::path::PathBuf;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
@@ -22,6 +21,9 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Operations given to a directory before it works on them.
 const OPS_AT_ONCE: usize = 256;
+
+/// The store's work, to be driven to its end by someone.
+pub type StoreTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 pub(crate) type StoreDone = (Ticket, Outcome);
 

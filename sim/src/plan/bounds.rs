@@ -1,7 +1,6 @@
 //! How long operations may take, derived from a plan's configuration and network.
 
 use super::current::Plan;
-use crate::world::health::DiskFault;
 use std::time::Duration;
 
 /// Two slow syncs of a healthy disk.
@@ -63,13 +62,9 @@ impl Bounds {
     }
 
     /// From the onset of a disk fault until the replicas there have left the ISRs that can spare them. Several checks of 250 ms each lie between.
-    pub(crate) fn demotion(self, fault: DiskFault, needs_election: bool) -> Duration {
-        let noticed = match fault {
-            DiskFault::Hang(_) => self.disk_stall,
-            DiskFault::Slow => Duration::from_secs(9),
-            DiskFault::Full => Duration::from_secs(1),
-        };
-        noticed + Duration::from_secs(2) + 3 * self.slack + if needs_election { self.election } else { Duration::ZERO }
+    /// `noticed` gives how long the fault must last, from the stall timeout.
+    pub(crate) fn demotion(self, noticed: impl FnOnce(Duration) -> Duration, needs_election: bool) -> Duration {
+        noticed(self.disk_stall) + Duration::from_secs(2) + 3 * self.slack + if needs_election { self.election } else { Duration::ZERO }
     }
 
     /// From when a leader and a follower stop reaching each other until the follower has left the ISR.

@@ -4,6 +4,7 @@ use crate::plan::current::Fault;
 use crate::world::disk::Stall;
 use klamm_core::collections::SortedMap;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// How long a directory may count as slow after its last stall, in ns.
 const SLOW_WINDOW: u64 = 6_000_000_000;
@@ -14,6 +15,17 @@ pub(crate) enum DiskFault {
     /// It stalls for half a second at a time.
     Slow,
     Full,
+}
+
+impl DiskFault {
+    /// How long it lasts before its node notices it.
+    pub(crate) fn noticed_after(self, stall_timeout: Duration) -> Duration {
+        match self {
+            Self::Hang(_) => stall_timeout,
+            Self::Slow => Duration::from_secs(9),
+            Self::Full => Duration::from_secs(1),
+        }
+    }
 }
 
 /// A fault that is never healed.

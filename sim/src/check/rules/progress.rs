@@ -143,7 +143,7 @@ fn check_recovery(facts: Facts<'_>, operation: &Operation, ended: u64) -> Verdic
         && matches!((operation.needs, &operation.partitions[..]), (Needs::Replication, [(canary::TOPIC, 0)]))
     {
         let needs_election = disk == 0 && facts.controller.is_none_or(|active| active.node == node || active.elected > began);
-        bound = facts.bounds.demotion(fault, needs_election) + QUEUEING;
+        bound = facts.bounds.demotion(|timeout| fault.noticed_after(timeout), needs_election) + QUEUEING;
     }
     if ended.saturating_sub(since) <= ns(bound) || !is_possible(facts, operation) {
         return Ok(());

@@ -39,7 +39,7 @@ impl<T: Tier> IdlePhases<'_, T> {
     pub(super) async fn survive_sick_disk(&mut self, node: u32, disk: usize, fault: DiskFault) -> Option<()> {
         let (outage, began, bounds) = (Outage::Disk { node, disk, fault }, self.tier.now(), self.plan.bounds());
         let is_controller = self.tier.oracle(|oracle| oracle.quorum().is_some_and(|(active, _)| active == node));
-        let limit = bounds.demotion(fault, is_controller && disk == 0);
+        let limit = bounds.demotion(|timeout| fault.noticed_after(timeout), is_controller && disk == 0);
         self.tier.oracle(|oracle| oracle.health().on_outage(began, outage));
         match fault {
             DiskFault::Hang(stall) => self.tier.set_stall(node, disk, Some(stall)),
