@@ -17,10 +17,10 @@ CONDITION = re.compile(r"log directory \S+ is (stalled|slow)")
 MOVED = re.compile(r"ISR shrank|removing it from|fenced broker|no longer the active controller")
 
 
-def producer(cluster: Cluster, topic: str, size: int, batch: int, output: Path) -> subprocess.Popen[bytes]:
+def producer(cluster: Cluster, topic: str, size: int, batch: int, output: Path, acks: str = "all") -> subprocess.Popen[bytes]:
     command: list[str | Path] = [ROOT / ".ci/clients/jvm", "org.apache.kafka.tools.ProducerPerformance", "--topic", topic]
     command += ["--bootstrap-server", cluster.bootstrap, "--num-records", str(10**12), "--throughput", "-1", "--payload-file", output]
-    command += ["--command-property", "acks=all", f"batch.size={batch}"]
+    command += ["--command-property", f"acks={acks}", f"batch.size={batch}"]
     output.write_text("x" * size)
     with output.with_suffix(".log").open("wb") as log:
         return subprocess.Popen(command, stdout=log, stderr=log)

@@ -33,6 +33,8 @@ LAYOUTS = {"only": ("sick",), "second": ("data", "sick"), "first": ("sick", "dat
 FAULTS = {"hang": (10, 5), "full": (8, 5), "slow": (20, 15)}
 # A slow disk stops for this long, and then works for a fifth of it.
 PULSE = 0.5
+# The short probation only saves time between the cases.
+SETTINGS = {"offsets.topic.num.partitions": 3, "transaction.state.log.num.partitions": 3, "log.dir.probation.ms": 500}
 
 # When each stream of operations has succeeded.
 Successes = dict[str, list[float]]
@@ -210,15 +212,11 @@ class SickCluster(Cluster):
         super().configure(n, {**more, "log.dirs": dirs})
 
 
-def check_layout(binary: Path, folder: Path, port: int, cases: list[tuple[str, bool]], peer_seconds: float | None) -> int:
-    """Returns the number of records that were read back."""
-    successes: Successes = defaultdict(list)
-    # The short probation only saves time between the cases.
-    settings = {"offsets.topic.num.partitions": 3, "transaction.state.log.num.partitions": 3, "log.dir.probation.ms": 500}
+@contextlib.contextmanager
+def clients(cluster: Cluster, folder: Path, successes: Successes) -> Iterator[Callable[[], int]]:
+    """Starts the brokers and their clients. Yields a function that ends the clients, verifies the records and returns their number."""
     with contextlib.ExitStack() as stack:
-        for node in (1, 2, 3):
-            stack.enter_context(mounted(folder / f"n{node}/sick"))
-        cluster, stop = stack.enter_context(SickCluster(binary, folder, port, settings)), threading.Event()
+        stop = threading.Event()
         stack.callback(stop.set)
         cluster.start_brokers()
         for topic, partitions in (("rdkafka", PARTITIONS), ("java", PARTITIONS), ("transactions", 3)):
@@ -230,6 +228,24 @@ def check_layout(binary: Path, folder: Path, port: int, cases: list[tuple[str, b
         for name, operation in (item for key in NAMES for item in coordinator_clients(cluster.bootstrap, key).items()):
             threading.Thread(target=repeat, args=(operation, successes[name], stop), daemon=True).start()
 
+        def finish() -> int:
+            settle(cluster, successes)
+            stop.set()
+            rdkafka.finish()
+            java.finish()
+            return verify(cluster, rdkafka, java)
+
+        yield finish
+
+
+def check_layout(binary: Path, folder: Path, port: int, cases: list[tuple[str, bool]], peer_seconds: float | None) -> int:
+    """Returns the number of records that were read back."""
+    successes: Successes = defaultdict(list)
+    with contextlib.ExitStack() as stack:
+        for node in (1, 2, 3):
+            stack.enter_context(mounted(folder / f"n{node}/sick"))
+        cluster = stack.enter_context(SickCluster(binary, folder, port, SETTINGS))
+        finish = stack.enter_context(clients(cluster, folder, successes))
         for fault, on_controller in cases:
             settle(cluster, successes)
             active = cluster.controller()
@@ -243,11 +259,7 @@ def check_layout(binary: Path, folder: Path, port: int, cases: list[tuple[str, b
                 raise CheckError(f"{case}: the clients have not recovered within {limit} s")
             # A directory counts as slow for some seconds after its last stall, and its peers are compared with it.
             time.sleep(0 if fault == "full" else 8)
-        settle(cluster, successes)
-        stop.set()
-        rdkafka.finish()
-        java.finish()
-        return verify(cluster, rdkafka, java)
+        return finish()
 
 
 def main() -> None:

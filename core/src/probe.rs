@@ -485,6 +485,12 @@ mutants! {
     UnwrittenCountsAsLag = "unwritten-counts-as-lag",
     /// A broker whose metadata log is stalled goes on acting as the leader of partitions that it has lost.
     DemotedLeaderStays = "demoted-leader-stays",
+    /// A leader that none of its followers can reach keeps its partitions, as in Kafka.
+    UnreachableLeaderStays = "unreachable-leader-stays",
+    /// A leader is replaced because a single follower cannot reach it.
+    OneReportDemotes = "one-report-demotes",
+    /// Below `min.insync.replicas`, a follower that lags rejoins the ISR when it has reached the high watermark, as in Kafka.
+    LaggardRejoins = "laggard-rejoins",
 }
 
 #[cfg(feature = "sim")]

@@ -1,4 +1,5 @@
 //! `DirHealthMonitor`: judges the log directories, and reports those that are stalled, slow or full to the active controller (docs/adr/0020).
+//! The report also lists the leaders that this broker cannot reach.
 //!
 //! ```text
 //!   Healthy ──► Stalled, Slow or Full ◄──► Probation ──► Healthy
@@ -51,7 +52,7 @@ impl Health {
 #[derive(Clone, Debug)]
 pub(crate) struct DirHealthMonitor {
     dirs: Vec<Health>,
-    /// The controller may hold a report that lists a directory.
+    /// The controller may hold a report that is not empty.
     has_reported: bool,
     /// The controller that has rejected a report, and when.
     unsupported: Option<(BrokerId, Instant)>,
@@ -71,7 +72,13 @@ impl DirHealthMonitor {
         cx.disks().next_check().map(|at| (at, "log directory health check"))
     }
 
-    pub(crate) fn on_timer(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &ReplicaManager) {
+    pub(crate) fn on_timer(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &ReplicaManager,
+        unreachable: Vec<BrokerId>,
+    ) {
         let (now, image) = (cx.now(), metadata.image());
         let [stall_timeout, slow_threshold, probation] =
             ["log.dir.stall.timeout.ms", "log.dir.slow.threshold.ms", "log.dir.probation.ms"].map(|key| ms(cx.property(image, key)));
@@ -106,7 +113,7 @@ impl DirHealthMonitor {
             return self.has_reported = false;
         }
         let is_behind = cx.is_metadata_stalled();
-        let report = HealthReport { broker: cx.me(), incarnation: cx.status().incarnation(), dirs, wants_leaders: is_behind };
+        let report = HealthReport { broker: cx.me(), incarnation: cx.status().incarnation(), dirs, unreachable, wants_leaders: is_behind };
         self.send(cx, image, &report);
         if is_behind {
             metadata.hand_over(cx, replicas);
@@ -118,8 +125,9 @@ impl DirHealthMonitor {
         if cx.phase() != Phase::Running || image.brokers().len() < 2 || self.unsupported.is_some_and(is_unsupported) {
             return self.has_reported = false;
         }
-        if self.calls.is_empty() && (self.has_reported || !report.dirs.is_empty()) {
-            self.has_reported = !report.dirs.is_empty();
+        let is_empty = report.dirs.is_empty() && report.unreachable.is_empty();
+        if self.calls.is_empty() && (self.has_reported || !is_empty) {
+            self.has_reported = !is_empty;
             self.calls.send_to_controller(cx, Lane::Control, health_reports::encode(&cx.config().cluster, report), ());
         }
     }

@@ -12,6 +12,9 @@ use std::time::Duration;
 #[doc(hidden)]
 pub const HEALTH_TOPIC: &str = "klamm:log-dir-health";
 
+/// The index of an entry whose last offset is the id of an unreachable broker.
+const UNREACHABLE: i32 = -1;
+
 /// The current leader of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CurrentLeader {
@@ -19,7 +22,7 @@ pub(crate) struct CurrentLeader {
     pub(crate) epoch: LeaderEpoch,
 }
 
-/// The first entry describes the broker, and each further one a directory.
+/// The first entry describes the broker, and each further one a directory or an unreachable broker.
 pub(super) fn encode(cluster: &str, report: &HealthReport) -> VoteRequest {
     let entry = |index: i32, replica_directory_id, last_offset| PartitionData {
         partition_index: PartitionIndex(index),
@@ -31,7 +34,9 @@ pub(super) fn encode(cluster: &str, report: &HealthReport) -> VoteRequest {
     };
     let dirs =
         report.dirs.iter().map(|(id, dir)| entry(dir.condition as i32, *id, Offset(dir.wait.as_millis().try_into().unwrap_or(i64::MAX))));
-    let partitions = [entry(report.wants_leaders.into(), report.incarnation, Offset::ZERO)].into_iter().chain(dirs).collect();
+    let unreachable = report.unreachable.iter().map(|id| entry(UNREACHABLE, Uuid::default(), Offset(id.0.into())));
+    let partitions =
+        [entry(report.wants_leaders.into(), report.incarnation, Offset::ZERO)].into_iter().chain(dirs).chain(unreachable).collect();
     VoteRequest {
         cluster_id: Some(cluster.to_owned()),
         topics: vec![TopicData { topic_name: HEALTH_TOPIC.to_owned(), partitions }],
@@ -47,7 +52,9 @@ pub(super) fn decode(request: &VoteRequest) -> Option<HealthReport> {
         Some((entry.replica_directory_id, DirReport { condition, wait: Duration::from_millis(entry.last_offset.0.try_into().ok()?) }))
     };
     let (broker, incarnation, wants_leaders) = (first.replica_id, first.replica_directory_id, first.partition_index.0 == 1);
-    Some(HealthReport { broker, incarnation, dirs: dirs.iter().filter_map(dir).collect(), wants_leaders })
+    let ids = dirs.iter().filter(|entry| entry.partition_index.0 == UNREACHABLE).filter_map(|entry| entry.last_offset.0.try_into().ok());
+    let unreachable = ids.map(BrokerId).filter(|id| *id != broker).collect();
+    Some(HealthReport { broker, incarnation, dirs: dirs.iter().filter_map(dir).collect(), unreachable, wants_leaders })
 }
 
 /// Lists the leaders of all partitions that are assigned to `broker`. Topics are named by their ids.

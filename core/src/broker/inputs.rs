@@ -110,7 +110,8 @@ impl Broker {
             TimerOwner::Transactions => self.transactions.on_timer(cx, metadata.image(), replicas),
             TimerOwner::Markers => self.markers.on_timer(cx, metadata.image()),
             TimerOwner::DirHealth => {
-                self.dir_health.on_timer(cx, metadata, replicas);
+                self.dir_health.on_timer(cx, metadata, replicas, self.fetchers.unreachable());
+                self.fetchers.probe_failing_brokers(cx, metadata.image());
                 replicas.restart_stalled_moves(cx, metadata.image());
                 self.controller.on_health_checked(cx);
                 self.api.connections.on_health_checked(cx);

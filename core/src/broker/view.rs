@@ -4,6 +4,7 @@ use super::Broker;
 use super::context::{Phase, SecurityCounts};
 use super::maintenance::ScrubGauges;
 use super::replica::METADATA;
+use crate::collections::SortedMap;
 use crate::config::limits::Limits;
 use crate::controller::{DirCondition, Image};
 use crate::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId, Ticket, Uuid};
@@ -231,15 +232,23 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn outdated_config(&self) -> Option<String> {
         let (cx, image, replicas) = (&self.broker.cx, self.image(), &self.broker.replicas);
+        let mut configs = SortedMap::new();
         let is_outdated = |partition: &&Partition| {
             let min_isr = partition.leader().and_then(Leader::isr).map(Isr::min);
+            let current = configs.entry(partition.id.topic).or_insert_with(|| image.topic_config(&partition.topic, cx.config()));
             image.topic_by_id(partition.id.topic).is_some()
-                && (*partition.config != image.topic_config(&partition.topic, cx.config())
-                    || min_isr.is_some_and(|min| min != partition.config.min_insync_replicas as usize))
+                && (*partition.config != *current || min_isr.is_some_and(|min| min != partition.config.min_insync_replicas as usize))
         };
         let limits = (replicas.limits() != Limits::new(image.layers(cx.config()))).then_some("the limits");
         let rates = (!replicas.has_current_quotas(cx, image)).then_some("the replication quotas");
         limits.or(rates).map(str::to_owned).or_else(|| self.partitions().find(is_outdated).map(Partition::folder))
+    }
+
+    /// The brokers that it reports as unreachable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreachable_brokers(&self) -> Vec<BrokerId> {
+        self.broker.fetchers.unreachable()
     }
 
     pub(super) fn holders(&self, folder: &str) -> Option<Vec<BrokerId>> {

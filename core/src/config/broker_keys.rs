@@ -886,6 +886,13 @@ pub(super) const KEYS: &[Key] = &[
         doc: "The maximum bytes returned by a follower's fetch.",
     },
     Key {
+        name: "replica.fetch.unreachable.timeout.ms",
+        kind: Kind::Int,
+        default: Some("5000"),
+        valid: Valid::AtLeast(1000),
+        doc: "A follower reports its leader as unreachable if fetches still fail this long after the first failure.",
+    },
+    Key {
         name: "replica.fetch.wait.max.ms",
         kind: Kind::Int,
         default: Some("500"),

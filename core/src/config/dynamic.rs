@@ -22,6 +22,7 @@ const OTHERS: &[&str] = &[
     connections::MAX_PER_IP,
     connections::OVERRIDES,
     "producer.id.expiration.ms",
+    "replica.fetch.unreachable.timeout.ms",
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 

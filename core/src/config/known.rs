@@ -321,6 +321,7 @@ const KNOWN: &[(&str, Class, Option<&str>)] = &[
     ("replica.fetch.max.bytes", Class::Used, Some("1048576")),
     ("replica.fetch.min.bytes", Class::Used, Some("1")),
     ("replica.fetch.response.max.bytes", Class::Used, Some("10485760")),
+    ("replica.fetch.unreachable.timeout.ms", Class::Used, Some("5000")),
     ("replica.fetch.wait.max.ms", Class::Used, Some("500")),
     ("replica.high.watermark.checkpoint.interval.ms", Class::Used, Some("5000")),
     ("replica.lag.time.max.ms", Class::Used, Some("30000")),

@@ -6,6 +6,7 @@ use super::change::{Election, Target};
 use super::demotion::Demotions;
 use super::draft::Draft;
 use super::plan::{Plan, Planner};
+use crate::id::BrokerId;
 use crate::partition::PartitionId;
 
 /// Elections in one plan (Kafka's `MAX_ELECTIONS_PER_IMBALANCE`): the others wait for the next, so that a batch stays small.
@@ -18,7 +19,7 @@ impl Planner<'_> {
         self.balance_leaders_with(&Demotions::default())
     }
 
-    /// The same, without the replicas whose log directories are not healthy.
+    /// The same, without the replicas whose log directories are not healthy, or whose brokers are unreachable.
     pub(crate) fn balance_leaders_with(&mut self, demotions: &Demotions) -> Plan<bool> {
         let mut draft = Draft::new(self);
         for id in self.image.imbalanced() {
@@ -26,11 +27,8 @@ impl Planner<'_> {
                 break;
             }
             let Some(partition) = self.image.partition(*id) else { continue };
-            if partition
-                .replicas
-                .first()
-                .is_some_and(|preferred| partition.isr.contains(preferred) && demotions.is_healthy(&draft, partition, *preferred))
-            {
+            let is_fit = |id: &BrokerId| demotions.is_healthy(&draft, partition, *id) && !demotions.is_unreachable(&draft, *id);
+            if partition.replicas.first().is_some_and(|preferred| partition.isr.contains(preferred) && is_fit(preferred)) {
                 draft.change(*id, Target { election: Election::Preferred, ..Target::of(partition) });
             }
         }

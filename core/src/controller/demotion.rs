@@ -3,6 +3,8 @@
 //! Brokers report their directories, and the active controller keeps the reports in memory only. A replica is demoted only in favor of ISR members
 //! whose directories are healthy and much faster, so nothing moves when all disks are slow.
 
+mod unreachable;
+
 use super::change::Target;
 use super::draft::Draft;
 use super::image::Partition;
@@ -71,6 +73,8 @@ pub(crate) struct HealthReport {
     pub(crate) broker: BrokerId,
     pub(crate) incarnation: Uuid,
     pub(crate) dirs: Vec<(Uuid, DirReport)>,
+    /// The brokers from which it cannot fetch.
+    pub(crate) unreachable: Vec<BrokerId>,
     /// The broker cannot follow the metadata log, and needs the current leaders of its partitions in the response.
     pub(crate) wants_leaders: bool,
 }
@@ -157,7 +161,7 @@ impl Demotions {
             let is_faster = own.condition < DirCondition::Slow || wait.saturating_mul(SLOWER_BY) <= own.wait;
             let may_lead = draft.broker(*other).is_some_and(|registration| registration.may_lead(partition.directory(*other)));
             let worst = if own.condition == DirCondition::Stalled { DirCondition::Probation } else { DirCondition::Healthy };
-            may_lead && ((dir.condition <= worst && is_faster) || mutant!(DemotionNeedless))
+            may_lead && !self.is_unreachable(draft, *other) && ((dir.condition <= worst && is_faster) || mutant!(DemotionNeedless))
         };
         partition.replicas.iter().copied().filter(|other| *other != broker && isr.contains(other)).filter(is_healthier).collect()
     }

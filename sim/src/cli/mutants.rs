@@ -153,6 +153,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::AbortIndexTrusted => Profile::Spoilt,
         M::ProduceTimeoutLate => Profile::Timeouts,
         M::DemotionBelowMin | M::FetcherAwaitsStall | M::UnwrittenCountsAsLag => Profile::Stalls,
+        M::UnreachableLeaderStays | M::OneReportDemotes => Profile::Timeouts,
         M::DivergedForEver => Profile::Unclean,
         M::GrantedAhead | M::GrownAhead | M::ElrOutlivesMinimum => Profile::Metadata,
         _ => Profile::General,
@@ -183,6 +184,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
         M::WritersEvicted | M::RejectedBatchOvertaken => 1,
         M::LocalDiskTimesOut | M::AckBeforeReadable | M::LogNotAwaited | M::MaxTimestampDeleted => 1,
         M::ThrottledFetchHasRecords | M::ReconnectEndsThrottle => 1,
+        M::UnreachableLeaderStays => 4,
         _ => 3,
     }
 }

@@ -41,6 +41,8 @@ pub(crate) enum Outage {
     Pause(u32),
     /// The node reaches its clients, but no other node.
     Isolation(u32),
+    /// The broker reaches its clients and the controllers, but no other broker.
+    Unreachable(u32),
     /// Two brokers do not reach each other.
     Cut(u32, u32),
     /// One disk of a node is sick, and the node keeps running.
@@ -54,7 +56,7 @@ impl Outage {
             Self::Crash(node) | Self::CrashWhileJoining(node) | Self::PowerLoss(node) | Self::Pause(node) | Self::Isolation(node) => {
                 Some(node)
             }
-            Self::Disk { node, .. } => Some(node),
+            Self::Unreachable(node) | Self::Disk { node, .. } => Some(node),
             Self::Cut(..) => None,
         }
     }
@@ -73,6 +75,7 @@ impl Outage {
             Self::PowerLoss(node) => format!("node {node} lost power"),
             Self::Pause(node) => format!("node {node} stopped responding"),
             Self::Isolation(node) => format!("node {node} was cut off from all nodes"),
+            Self::Unreachable(node) => format!("broker {node} was cut off from all brokers"),
             Self::Cut(one, other) => format!("nodes {one} and {other} were cut off from each other"),
             Self::Disk { node, disk, fault: DiskFault::Hang(_) } => format!("disk {disk} of node {node} hung"),
             Self::Disk { node, disk, fault: DiskFault::Slow } => format!("disk {disk} of node {node} became slow"),

@@ -1,4 +1,4 @@
-//! Takes the brokers' reports about their log directories, and applies them to the ISRs. The decisions are in `crate::controller::Demotions`.
+//! Takes the brokers' reports about their log directories and unreachable leaders, and applies them to the ISRs. The decisions are in `crate::controller::Demotions`.
 
 use super::QuorumController;
 use crate::broker::context::Context;
@@ -6,10 +6,10 @@ use crate::broker::health_reports;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::controller::{Demoted, HealthReport, Plan};
-use crate::probe;
 use crate::request::Token;
 use crate::wire::api::alter_partition::AlterPartitionRequest;
 use crate::wire::api::vote::VoteResponse;
+use crate::{mutant, probe};
 
 impl QuorumController {
     /// The response does not wait for the commit. The broker's next report gets the new leaders.
@@ -30,6 +30,8 @@ impl QuorumController {
         if self.sessions.is_none() || cx.is_metadata_stalled() {
             return;
         }
+        let unreachable: Vec<_> = metadata.planned().brokers().keys().copied().filter(|id| report.unreachable.contains(id)).collect();
+        let report = HealthReport { unreachable: unreachable.clone(), ..report };
         let Plan { records, response: Demoted { replicas: removed, leaders } } =
             self.demotions.report(cx.now(), &cx.planner(metadata.planned()), report);
         if let Some((id, dir)) = worst.filter(|_| !records.is_empty()) {
@@ -39,6 +41,15 @@ impl QuorumController {
                 "log directory {id} of broker {broker} is {condition}: removing it from {removed} ISRs, moving {leaders} leaderships"
             ));
             metadata.propose(cx, replicas, records);
+        }
+        for id in unreachable.into_iter().filter(|_| !mutant!(UnreachableLeaderStays)) {
+            let Plan { records, response: Demoted { replicas: removed, leaders } } =
+                self.demotions.demote_unreachable(&cx.planner(metadata.planned()), id);
+            if !records.is_empty() {
+                probe!("a broker that its followers cannot reach is demoted");
+                cx.warn(format!("other brokers cannot reach broker {id}: removing it from {removed} ISRs, moving {leaders} leaderships"));
+                metadata.propose(cx, replicas, records);
+            }
         }
     }
 

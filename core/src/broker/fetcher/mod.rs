@@ -6,6 +6,7 @@
 mod compacted;
 mod out_of_range;
 mod producers;
+mod reachability;
 mod request;
 mod response;
 mod source_check;
@@ -107,6 +108,7 @@ enum Call {
     Fetch(BrokerId),
     ListOffsets(BrokerId, LogBound),
     FetchSnapshot(BrokerId),
+    Probe(BrokerId),
 }
 
 /// Ends the backoff of the fetcher for this leader.
@@ -124,6 +126,7 @@ pub(crate) struct ReplicaFetchers {
     fetchers: SortedMap<BrokerId, Fetcher>,
     /// Leaders whose fetchers may be able to send. `send_ready` runs after all events are delivered, so that one request reflects all role changes.
     ready: BTreeSet<BrokerId>,
+    failures: SortedMap<BrokerId, reachability::Failures>,
     calls: Calls<Call>,
     timers: Timers<Backoff>,
 }
@@ -258,7 +261,11 @@ impl ReplicaFetchers {
         batches: Fetched,
     ) {
         match self.calls.take(call) {
-            Some(Call::Fetch(leader)) => self.on_fetch_response(cx, image, replicas, leader, outcome, batches),
+            Some(Call::Fetch(leader)) => {
+                self.record_outcome(cx, image, leader, outcome.is_ok());
+                self.on_fetch_response(cx, image, replicas, leader, outcome, batches);
+            }
+            Some(Call::Probe(broker)) => self.record_outcome(cx, image, broker, outcome.is_ok()),
             Some(Call::ListOffsets(leader, LogBound::Start)) => self.on_log_starts(leader, replicas.listed_offsets(&outcome)),
             Some(Call::ListOffsets(leader, LogBound::End)) => {
                 let ends = replicas.listed_offsets(&outcome);

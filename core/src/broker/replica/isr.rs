@@ -72,10 +72,12 @@ impl ReplicaManager {
         let required = if mutant!(IsrJoinBelowEpochStart) { leader.high() } else { leader.high().max(leader.epoch_start) };
         let is_lost =
             |replica| image.partition(id).and_then(|state| state.directory(replica)) == Some(directory::LOST) && !mutant!(GivenUpFollows);
-        // Below `min.insync.replicas` the high watermark stays where the last members left. One that is still silent has reached it, but would stall it
-        // again.
-        let may_join =
-            |replica, epoch| is_eligible(image, replica, epoch) && !is_lost(replica) && !isr.is_silent(replica, cx.now(), max_lag(cx));
+        // Below `min.insync.replicas` the high watermark stays where the last members left. One that is still silent or lagging has reached it, but
+        // would be removed again.
+        let lags =
+            |replica| isr.is_under_min() && isr.lags(replica, cx.now(), max_lag(cx), readable_end(leader)) && !mutant!(LaggardRejoins);
+        let is_behind = |replica| isr.is_silent(replica, cx.now(), max_lag(cx)) || lags(replica);
+        let may_join = |replica, epoch| is_eligible(image, replica, epoch) && !is_lost(replica) && !is_behind(replica);
         let Some(expanded) = isr.joined(required, may_join) else { return };
         probe!("a follower is ready to join the ISR");
         self.propose_isr(id, expanded);

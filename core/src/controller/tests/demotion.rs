@@ -1,10 +1,10 @@
-//! Demotion of the replicas in stalled, slow and full log directories.
+//! Demotion of the replicas in stalled, slow and full log directories, and on unreachable brokers.
 
 use super::cluster::{Cluster, dir};
 use crate::controller::DirCondition::{self, Full, Healthy, Probation, Slow, Stalled};
 use crate::controller::{Demotions, DirReport, HealthReport};
 use crate::error::ErrorCode;
-use crate::id::BrokerId;
+use crate::id::{BrokerId, Uuid};
 use crate::partition::PartitionId;
 use std::time::Duration;
 
@@ -26,9 +26,21 @@ impl Test {
 
     /// Returns the leader and the ISR afterwards.
     fn report(&mut self, broker: i32, condition: DirCondition, wait_ms: u64) -> (i32, Vec<i32>) {
-        let (dirs, now) = (vec![(dir(broker), DirReport { condition, wait: Duration::from_millis(wait_ms) })], self.c.now);
-        let report = HealthReport { broker: BrokerId(broker), incarnation: self.c.broker(broker).incarnation, dirs, wants_leaders: false };
+        self.send(broker, vec![(dir(broker), DirReport { condition, wait: Duration::from_millis(wait_ms) })], &[])
+    }
+
+    fn cannot_reach(&mut self, broker: i32, others: &[i32]) -> (i32, Vec<i32>) {
+        self.send(broker, Vec::new(), others)
+    }
+
+    fn send(&mut self, broker: i32, dirs: Vec<(Uuid, DirReport)>, unreachable: &[i32]) -> (i32, Vec<i32>) {
+        let (incarnation, now) = (self.c.broker(broker).incarnation, self.c.now);
+        let unreachable: Vec<_> = unreachable.iter().copied().map(BrokerId).collect();
+        let report = HealthReport { broker: BrokerId(broker), incarnation, dirs, unreachable: unreachable.clone(), wants_leaders: false };
         self.c.bench.run(|planner| self.demotions.report(now, planner, report));
+        for id in unreachable {
+            self.c.bench.run(|planner| self.demotions.demote_unreachable(planner, id));
+        }
         let (leader, isr, _) = self.c.state(self.t);
         (leader.unwrap(), isr)
     }
@@ -106,4 +118,42 @@ fn a_replica_on_probation_is_a_second_copy_and_replaces_a_stalled_leader() {
     assert_eq!(t.propose(&[1, 3]), (ErrorCode::NONE, vec![1, 3]));
     assert_eq!(t.report(1, Slow, 500), (1, vec![1, 3]));
     assert_eq!(t.report(1, Stalled, 2_000), (3, vec![3]));
+}
+
+#[test]
+fn a_leader_that_no_follower_reaches_is_replaced_until_they_reach_it_again() {
+    let mut t = Test::new("2");
+    t.cannot_reach(1, &[2]);
+    assert_eq!(t.cannot_reach(2, &[1]), (1, vec![1, 2, 3]), "one link shows no culprit");
+    assert_eq!(t.cannot_reach(3, &[1]), (2, vec![2, 3]));
+
+    let mut t = Test::new("3");
+    t.cannot_reach(2, &[1]);
+    assert_eq!(t.cannot_reach(3, &[1]), (2, vec![1, 2, 3]));
+    t.c.bench.run(|planner| planner.balance_leaders_with(&t.demotions));
+    assert_eq!(t.c.state(t.t).0, Some(2));
+    t.cannot_reach(3, &[]);
+    t.c.bench.run(|planner| planner.balance_leaders_with(&t.demotions));
+    assert_eq!(t.c.state(t.t).0, Some(1));
+}
+
+#[test]
+fn an_unreachable_follower_leaves_the_isr_only_if_it_cannot_fetch() {
+    let mut t = Test::new("2");
+    t.cannot_reach(1, &[3]);
+    assert_eq!(t.cannot_reach(2, &[3]), (1, vec![1, 2, 3]));
+    t.cannot_reach(3, &[1]);
+    assert_eq!(t.cannot_reach(2, &[3]), (1, vec![1, 2]));
+}
+
+#[test]
+fn nothing_moves_to_a_broker_that_is_unreachable_or_impaired_too() {
+    let mut t = Test::new("1");
+    t.cannot_reach(1, &[2, 3]);
+    t.cannot_reach(2, &[1, 3]);
+    assert_eq!(t.cannot_reach(3, &[1, 2]), (1, vec![1, 2, 3]));
+
+    let mut t = Test::new("3");
+    t.send(2, vec![(dir(2), DirReport { condition: Full, wait: Duration::ZERO })], &[1]);
+    assert_eq!(t.cannot_reach(3, &[1]), (3, vec![1, 2, 3]));
 }

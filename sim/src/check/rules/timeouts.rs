@@ -1,7 +1,8 @@
-//! In an outage, `broker.session.timeout.ms` and `replica.lag.time.max.ms` act neither early nor late.
+//! In an outage, `broker.session.timeout.ms`, `replica.lag.time.max.ms` and `replica.fetch.unreachable.timeout.ms` act neither early nor late.
 
 use super::Rule;
 use super::facts::{Facts, node_of};
+use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::workload::canary;
 use crate::world::health::Outage;
 use klamm_core::id::{BrokerId, PartitionIndex};
@@ -29,6 +30,7 @@ impl Rule for Timeouts {
             // Its phase checks the demotion.
             Outage::Disk { .. } => return Ok(()),
             Outage::Cut(leader, follower) => ("the ISR shrink", shrink_time(facts), !are_in_sync(facts, leader, follower)),
+            Outage::Unreachable(node) => ("the leader change", handover_time(facts), leader(facts) != Some(node)),
             Outage::Crash(node)
             | Outage::CrashWhileJoining(node)
             | Outage::PowerLoss(node)
@@ -64,6 +66,7 @@ fn fencing_time(facts: Facts<'_>, outage: Outage, was_controller: bool) -> Range
         | Outage::PowerLoss(_)
         | Outage::Pause(_)
         | Outage::Isolation(_)
+        | Outage::Unreachable(_)
         | Outage::Cut(..)
         | Outage::Disk { .. } => Duration::ZERO..=bounds.session.mul_f64(1.06) + late,
     }
@@ -72,6 +75,15 @@ fn fencing_time(facts: Facts<'_>, outage: Outage, was_controller: bool) -> Range
 /// The follower's last fetch may be as old as it waits for data.
 fn shrink_time(facts: Facts<'_>) -> RangeInclusive<Duration> {
     facts.bounds.lag.mul_f64(0.94).saturating_sub(Duration::from_millis(500) + facts.bounds.slack)..=facts.bounds.isr_shrink()
+}
+
+/// Two fetches must time out.
+fn handover_time(facts: Facts<'_>) -> RangeInclusive<Duration> {
+    REQUEST_TIMEOUT..=2 * (REQUEST_TIMEOUT + Duration::from_secs(1) + facts.bounds.slack)
+}
+
+fn leader(facts: Facts<'_>) -> Option<u32> {
+    facts.image.topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0))?.leader.map(node_of)
 }
 
 /// Whether both are in the ISR of the partition that a canary writes with acks=all.

@@ -143,6 +143,7 @@ impl Tier for Runner {
         let (one, others) = match outage {
             Outage::Cut(one, other) => (one, vec![other]),
             Outage::Isolation(victim) => (victim, self.plan.nodes().filter(|node| *node != victim).collect()),
+            Outage::Unreachable(victim) => (victim, self.plan.brokers().filter(|node| *node != victim).collect()),
             Outage::Disk { .. } => unreachable!("its phase injects it"),
             Outage::Pause(victim) => return self.pause(self.party(victim).machine, until),
             Outage::Crash(victim) | Outage::CrashWhileJoining(victim) | Outage::PowerLoss(victim) => {

@@ -27,6 +27,13 @@ impl Runner {
             Outage::Isolation(victim) => {
                 self.plan.nodes().filter(|node| *node != victim).for_each(|node| self.mesh.cut_nodes(victim, node, since + FOR_GOOD));
             }
+            Outage::Unreachable(victim) => {
+                return self
+                    .plan
+                    .brokers()
+                    .filter(|node| *node != victim)
+                    .for_each(|node| self.mesh.cut_nodes(victim, node, since + FOR_GOOD));
+            }
             Outage::Disk { .. } => unreachable!("its phase injects it"),
             Outage::Pause(victim) => self.mesh.pause(victim, since + FOR_GOOD),
             Outage::Crash(victim) | Outage::CrashWhileJoining(victim) | Outage::PowerLoss(victim) => {

@@ -142,7 +142,8 @@ impl Leadership {
         follower.on_fetch(fetch);
         let is_free =
             isr.proposed().is_none() && self.state == (isr.partition_epoch(), None) && !step.view.defers_isr_expansion(partition.id);
-        let is_ready = is_binding && offset >= leader.high().max(leader.epoch_start);
+        let keeps_up = !isr.is_under_min() || step.now.since(follower.caught_up.earliest) <= step.bounds.lag;
+        let is_ready = is_binding && keeps_up && offset >= leader.high().max(leader.epoch_start);
         if !is_member && is_free && is_ready && is_eligible(step, partition.id, id, fetch) && !may_reject_itself(step, partition.id) {
             return Err(format!("did not propose to add a follower that has caught up [broker {id} at offset {offset}]"));
         }
@@ -151,11 +152,13 @@ impl Leadership {
 
     fn check_expansion(&self, step: Step<'_>, partition: PartitionId, leader: &Leader, isr: &Isr) -> Verdict {
         for id in self.new_proposal(isr).into_iter().flat_map(|members| members.difference(isr.confirmed())) {
+            let lags = self.followers.get(id).is_some_and(|it| step.now.since(it.caught_up.latest) > step.bounds.lag + step.bounds.lag / 3);
             let why = match self.followers.get(id).and_then(|follower| follower.last) {
                 None => "has not fetched in this leader epoch",
                 Some(fetch) if fetch.offset < leader.high() => "is below the high watermark",
                 Some(fetch) if fetch.offset < self.epoch_start => "is below the start of the leader epoch",
                 Some(fetch) if step.now.since(fetch.at) > step.bounds.lag => "has stopped fetching",
+                Some(fetch) if lags && isr.is_under_min() && fetch.offset < fetch.ends.0 => "would be removed again",
                 Some(fetch) if !is_eligible(step, partition, *id, fetch) => "is not eligible",
                 Some(_) => continue,
             };

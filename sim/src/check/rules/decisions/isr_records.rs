@@ -1,5 +1,5 @@
 //! The active controller changes an ISR only as its leader asks, or together with a member's registration, the assignment or an election. It demotes
-//! only a member that reports an impaired directory, and never below `min.insync.replicas`.
+//! only a member that reports an impaired directory or is reported as unreachable, and never below `min.insync.replicas`.
 
 use super::Step;
 use klamm_core::broker::HEALTH_TOPIC;
@@ -42,7 +42,7 @@ impl IsrRecords {
                 is_elected_from_outside
                     || step.events.records.iter().any(|record| deactivates(record, member))
                     || changes_assignment(step, id)
-                    || (reports_impairment(step, member) && after.len() >= self.minimum(step, id))
+                    || (is_reported(step, member) && after.len() >= self.minimum(step, id))
             };
             let added = after.iter().find(|member| !before.contains(member) && **member != change.leader);
             if let Some(member) = added.or_else(|| before.iter().find(|member| !after.contains(member) && !may_leave(**member))) {
@@ -65,14 +65,17 @@ impl IsrRecords {
     }
 }
 
-fn reports_impairment(step: Step<'_>, broker: BrokerId) -> bool {
+fn is_reported(step: Step<'_>, broker: BrokerId) -> bool {
     let is_impaired = |code: i32| code > DirCondition::Probation as i32;
-    if broker == step.view.id() {
-        return step.view.dir_health().iter().any(|(_, condition, _)| is_impaired(*condition as i32));
-    }
+    let is_own = broker == step.view.id() && step.view.dir_health().iter().any(|(_, condition, _)| is_impaired(*condition as i32));
     let votes = step.events.requests.iter().filter_map(|(_, it)| if let Request::Vote(it) = it { Some(&it.topics) } else { None });
     let mut entries = votes.flatten().filter(|topic| topic.topic_name == HEALTH_TOPIC).flat_map(|topic| topic.partitions.iter().skip(1));
-    entries.any(|entry| entry.replica_id == broker && is_impaired(entry.partition_index.0))
+    is_own
+        || step.view.unreachable_brokers().contains(&broker)
+        || entries.any(|entry| match entry.partition_index.0 {
+            -1 => entry.last_offset.0 == i64::from(broker.0),
+            code => entry.replica_id == broker && is_impaired(code),
+        })
 }
 
 fn is_requested(step: Step<'_>, id: PartitionId, isr: &[BrokerId], may_omit: bool) -> bool {

@@ -89,7 +89,7 @@ impl<T: Tier> IdlePhases<'_, T> {
 
         canary::clients(self.plan, self.book, canary::AT_THE_END).into_iter().for_each(|(id, actor)| self.add_client(id, actor));
         self.wait(2 * SECOND).await?;
-        let outage = outage.or_else(|| self.choose_cut())?;
+        let outage = self.choose_unreachable().or(outage).or_else(|| self.choose_cut())?;
         self.survive(outage).await
     }
 
@@ -154,6 +154,17 @@ impl<T: Tier> IdlePhases<'_, T> {
             9 => Some(Outage::Isolation(victim)),
             _ => None,
         }
+    }
+
+    /// In half of the runs that allow it, the leader of a canary's partition. Its followers must give up on it before it removes them.
+    fn choose_unreachable(&mut self) -> Option<Outage> {
+        let plan = self.plan;
+        let is_possible = plan.controllers > 0 && plan.lag_ms >= 30_000 && !plan.absent.contains(&canary::AT_THE_END);
+        (is_possible && self.silent.is_none() && rng::stream(plan.seed, "unreachable leader").random_bool(0.5)).then_some(())?;
+        self.tier.oracle(|oracle| {
+            let state = oracle.image().topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0)).filter(|state| state.isr.len() > 2)?;
+            Some(Outage::Unreachable(state.leader?.0.cast_unsigned()))
+        })
     }
 
     /// A cut between the leader and a follower of a canary's partition. Both still reach the active controller.
