@@ -491,6 +491,12 @@ mutants! {
     OneReportDemotes = "one-report-demotes",
     /// Below `min.insync.replicas`, a follower that lags rejoins the ISR when it has reached the high watermark, as in Kafka.
     LaggardRejoins = "laggard-rejoins",
+    /// The results of transaction markers are matched by their position, although Kafka returns them in any order.
+    MarkersByPosition = "markers-by-position",
+    /// A follower forgets and adds a partition in one fetch, after which a Kafka leader no longer serves it.
+    ForgetsAndAdds = "forgets-and-adds",
+    /// The quorum's leader sends no records to a follower that sets no limit for the partition, as Kafka's do.
+    ZeroLimitWithheld = "zero-limit-withheld",
 }
 
 #[cfg(feature = "sim")]

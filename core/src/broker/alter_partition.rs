@@ -36,7 +36,8 @@ impl TimerKind for Timer {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AlterPartitionManager {
     queued: SortedSet<PartitionId>,
-    in_flight: SortedSet<PartitionId>,
+    /// Each with the partition epoch of its proposal.
+    in_flight: SortedMap<PartitionId, i32>,
     /// Proposals that were sent before with an unknown outcome. The earlier copy may still be accepted.
     repeated: SortedSet<PartitionId>,
     calls: Calls<()>,
@@ -62,7 +63,7 @@ impl AlterPartitionManager {
         let mut topics: SortedMap<Uuid, Vec<PartitionData>> = SortedMap::new();
         for id in std::mem::take(&mut self.queued) {
             if let Some(proposal) = replicas.leader(id).and_then(|leader| proposal(cx, id, leader, broker_epoch)) {
-                self.in_flight.insert(id);
+                self.in_flight.insert(id, proposal.partition_epoch);
                 topics.entry(id.topic).or_default().push(proposal);
             }
         }
@@ -76,8 +77,8 @@ impl AlterPartitionManager {
     }
 
     fn retry_later(&mut self, cx: &Context) {
-        self.repeated.extend(&self.in_flight);
-        self.queued.extend(std::mem::take(&mut self.in_flight));
+        self.repeated.extend(self.in_flight.keys());
+        self.queued.extend(std::mem::take(&mut self.in_flight).into_keys());
         self.timers.set(cx, RETRY, Timer::Retry);
     }
 
@@ -99,14 +100,18 @@ impl AlterPartitionManager {
             // The outcome is unknown, so the leaders keep counting both ISRs.
             Ok(_) | Err(_) => return self.retry_later(cx),
         };
-        self.in_flight.clear();
+        let sent = std::mem::take(&mut self.in_flight);
         for topic in response.topics {
             for result in topic.partitions {
                 let id = PartitionId { topic: topic.topic_id, index: result.partition_index };
-                if replicas.leader(id).is_some()
+                let Some(epoch) = sent.get(&id).copied() else { continue };
+                if result.error_code == ErrorCode::NONE && result.partition_epoch == epoch {
+                    self.repeated.remove(&id);
+                    replicas.on_isr_unchanged(cx, id, &result);
+                } else if replicas.leader(id).is_some()
                     && replicas.on_isr_result(cx, image, id, &result, self.repeated.remove(&id)) == IsrResult::SendAgain
                 {
-                    self.in_flight.insert(id);
+                    self.in_flight.insert(id, epoch);
                 }
             }
         }

@@ -82,7 +82,7 @@ impl Broker {
             Request::DeleteRecords(body) => api.delete_records.handle(cx, metadata.image(), replicas, token, &body),
             Request::InitProducerId(body) if body.transactional_id.is_some() => self.coordinate(origin, CoordinatorRequest::Init(body)),
             Request::InitProducerId(body) => api.producer_ids.handle(cx, token, &body),
-            Request::DescribeLogDirs(body) => cx.reply(token, log_dirs::describe(cx, replicas, &self.dir_health, &body)),
+            Request::DescribeLogDirs(body) => cx.reply(token, log_dirs::describe(cx, metadata.image(), replicas, &self.dir_health, &body)),
             Request::AlterReplicaLogDirs(body) => {
                 let response = log_dirs::alter(cx, metadata.image(), replicas, body);
                 cx.reply(token, response);

@@ -134,6 +134,13 @@ impl<'a> View<'a> {
         self.broker.cx.status().broker_epoch()
     }
 
+    /// The broker epoch for a clean shutdown marker: the current one, or else the last one since which no acknowledged record was lost.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn intact_broker_epoch(&self) -> Option<i64> {
+        self.broker_epoch().or(self.broker.lifecycle.previous_epoch())
+    }
+
     /// The ids of the offline log directories. One that failed to open has the id that it had before.
     #[must_use]
     pub fn offline_directories(&self) -> Vec<Uuid> {

@@ -27,6 +27,7 @@ const OTHERS: &[&str] = &[
 ];
 
 /// Dynamic in Kafka and unused by klamm. They are stored and described, because tools set them together with properties that matter.
+/// `cordoned.log.dirs=*` does have an effect.
 const WITHOUT_EFFECT: &[&str] = &[
     "background.threads",
     "cordoned.log.dirs",

@@ -2,8 +2,9 @@
 //!
 //! Source: Kafka's `ConfigAdminManager` and `ConfigurationControlManager`; messages confirmed on 4.3.1.
 
-use super::features::{KRAFT_FEATURE, MIN_ISR, SECURITY_CONFIGS, SECURITY_RECORDS};
+use super::features::{MIN_ISR, SECURITY_CONFIGS};
 use super::image::{Resource, ResourceKind};
+use super::is_kafka;
 use super::name;
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
@@ -15,7 +16,6 @@ use crate::mutant;
 use crate::wire::api::{alter_configs as whole, incremental_alter_configs as incremental};
 use crate::wire::primitive::STRING_MAX;
 use crate::wire::records::metadata::{ClearElrRecord, ConfigRecord};
-use std::collections::BTreeMap;
 
 /// What is done to one setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,7 +219,6 @@ impl Planner<'_> {
     fn check_security_support(&self) -> Result<(), Refusal> {
         let brokers = self.image.brokers().iter().map(|(id, broker)| (id, &broker.features));
         let mut nodes = brokers.chain(self.image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
-        let is_kafka = |features: &BTreeMap<String, _>| features.contains_key(KRAFT_FEATURE) && !features.contains_key(SECURITY_RECORDS.0);
         match nodes.find(|(_, features)| !features.contains_key(SECURITY_CONFIGS.0) && !is_kafka(features)) {
             Some((id, _)) => Err(invalid(format!("Node {id} runs a version of klamm without dynamic security configs. Upgrade it first."))),
             None => Ok(()),

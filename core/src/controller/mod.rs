@@ -14,6 +14,7 @@ pub mod alter_configs;
 pub mod balance;
 pub mod bootstrap;
 pub mod change;
+mod cordon;
 pub mod create_topics;
 pub mod delete_topics;
 mod demotion;
@@ -35,6 +36,7 @@ mod pending;
 pub mod place;
 pub mod plan;
 pub mod preserved;
+mod program;
 pub mod reassign;
 pub mod record;
 pub mod register;
@@ -44,6 +46,7 @@ pub mod security;
 pub mod snapshot;
 
 pub use change::Election;
+pub use cordon::is_cordon;
 pub use demotion::DirCondition;
 pub(crate) use demotion::{Demoted, Demotions, DirReport, HealthReport, SLOWER_BY};
 pub use draft::directory;
@@ -52,6 +55,7 @@ pub use liveness::Liveness;
 pub(crate) use log_ends::{LogEnd, LogEnds};
 pub use pending::{CommitId, Committed, Controller};
 pub use plan::{Plan, Planner, Refusal};
+pub(crate) use program::is_kafka;
 pub use record::{Entry, Record};
 
 #[cfg(test)]

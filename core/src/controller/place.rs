@@ -45,7 +45,7 @@ pub fn place(image: &Image, partitions: usize, factor: i16, rng: &mut Rng) -> Re
 /// The brokers for which `is_meant` holds, one of each rack in turn.
 fn in_turn(image: &Image, is_meant: impl Fn(&super::image::Registration) -> bool) -> Vec<Candidate<'_>> {
     let mut racks: SortedMap<Option<&str>, Vec<BrokerId>> = SortedMap::new();
-    for (id, broker) in image.brokers().iter().filter(|(_, b)| is_meant(b)) {
+    for (id, broker) in image.brokers().iter().filter(|(id, b)| is_meant(b) && !image.is_cordoned(**id)) {
         racks.entry(broker.rack.as_deref()).or_default().push(*id);
     }
     let longest = racks.values().map(Vec::len).max().unwrap_or(0);

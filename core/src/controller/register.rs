@@ -97,6 +97,7 @@ impl Planner<'_> {
         draft.count_as(id, Registration { is_fenced: true, ..registration.clone() });
         draft.lose(id);
         draft.push(Record::UnregisterBroker(UnregisterBrokerRecord { broker_id: id, broker_epoch: registration.epoch }));
+        self.image.uncordon(id).into_iter().for_each(|record| draft.push(record));
         Plan { records: draft.finish(), response: UnregisterBrokerResponse::default() }
     }
 

@@ -53,7 +53,7 @@ pub(super) async fn run(
         let left = |call| drop(news.send(News::Written { call }));
         tokio::select! {
             biased;
-            ended = in_flight::write((writer, connector.session()), &client_id, &mut asks, &opens, left) => ended,
+            ended = in_flight::Requests::new(writer, &client_id, &opens).write_all(connector.session(), &mut asks, |_| true, left) => ended,
             ended = read(Frames::new(reader, &moves, Pool::default()), &opens, &news) => ended,
         }
     };

@@ -37,7 +37,7 @@ pub(crate) struct Open {
     pub(crate) call: CallId,
     pub(crate) api: ApiKey,
     pub(crate) version: i16,
-    /// Who gets the response in place of the caller: a SASL login.
+    /// Who gets the response in place of the caller: a SASL login, or the negotiation of versions.
     pub(crate) login: Option<oneshot::Sender<Response>>,
 }
 
@@ -84,14 +84,45 @@ impl Open {
 }
 
 /// Writes requests. The reading half finds them in `opens`.
-struct Requests<'a> {
+pub(crate) struct Requests<'a> {
     writer: Writer,
     client_id: &'a str,
     opens: &'a Opens,
     chunks: VecDeque<Chunk>,
 }
 
-impl Requests<'_> {
+impl<'a> Requests<'a> {
+    pub(crate) fn new(writer: Writer, client_id: &'a str, opens: &'a Opens) -> Self {
+        Self { writer, client_id, opens, chunks: VecDeque::new() }
+    }
+
+    /// Writes requests until `asks` is closed, logging in first whenever that is due. `prepare` may change a request, or withhold it by returning
+    /// `false`. Calls `left` when a request without a response has been sent.
+    pub(crate) async fn write_all(
+        mut self,
+        mut session: Session,
+        asks: &mut mpsc::UnboundedReceiver<Ask>,
+        prepare: impl Fn(&mut Ask) -> bool,
+        left: impl Fn(CallId),
+    ) -> io::Result<()> {
+        let (mut batch, mut unanswered) = (Vec::with_capacity(AT_ONCE), Vec::new());
+        while asks.recv_many(&mut batch, AT_ONCE).await > 0 {
+            session.renew(&mut self).await?;
+            batch.retain_mut(&prepare);
+            for Ask { call, version, request, answered } in batch.drain(..) {
+                if answered {
+                    self.opens.push(Open { call, api: request.api(), version, login: None });
+                } else {
+                    unanswered.push(call);
+                }
+                self.encode(call, version, &request);
+            }
+            self.send().await?;
+            unanswered.drain(..).for_each(&left);
+        }
+        Ok(())
+    }
+
     fn encode(&mut self, call: CallId, version: i16, request: &Request) {
         let header = RequestHeader::new(request.api(), version, correlation(call), Some(self.client_id.to_owned()));
         self.chunks.extend(encode_request(&header, request).chunks);
@@ -113,33 +144,6 @@ impl Transport for Requests<'_> {
         self.send().await?;
         response.await.map_err(|_| io::ErrorKind::UnexpectedEof.into())
     }
-}
-
-/// Writes requests until `asks` is closed, logging in first whenever that is due. Calls `left` when a request without a response has been sent.
-pub(crate) async fn write(
-    (writer, mut session): (Writer, Session),
-    client_id: &str,
-    asks: &mut mpsc::UnboundedReceiver<Ask>,
-    opens: &Opens,
-    left: impl Fn(CallId),
-) -> io::Result<()> {
-    let mut batch = Vec::with_capacity(AT_ONCE);
-    let mut requests = Requests { writer, client_id, opens, chunks: VecDeque::new() };
-    let mut unanswered = Vec::new();
-    while asks.recv_many(&mut batch, AT_ONCE).await > 0 {
-        session.renew(&mut requests).await?;
-        for Ask { call, version, request, answered } in batch.drain(..) {
-            if answered {
-                opens.push(Open { call, api: request.api(), version, login: None });
-            } else {
-                unanswered.push(call);
-            }
-            requests.encode(call, version, &request);
-        }
-        requests.send().await?;
-        unanswered.drain(..).for_each(&left);
-    }
-    Ok(())
 }
 
 /// The length of the next answer; its body is not there yet.

@@ -179,7 +179,7 @@ impl Driver {
     }
 
     pub(crate) fn broker_epoch(&self) -> Option<i64> {
-        self.broker.view().broker_epoch()
+        self.broker.view().intact_broker_epoch()
     }
 
     async fn events(&mut self, events: &mut Vec<Event>) -> Option<Halt> {

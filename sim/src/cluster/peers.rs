@@ -2,7 +2,7 @@
 //! like any client's, so that the same cuts, delays and resets hit it.
 
 use super::link::{BackToClient, LinkId, ToNode};
-use super::mesh::{Mesh, Step};
+use super::mesh::{Mesh, Step, kafka_dialect};
 use crate::world::actor::as_client;
 use klamm_core::broker::io::{Lane, Peer, Unreachable};
 use klamm_core::broker::{Input, fetched_of};
@@ -43,7 +43,10 @@ impl Peers {
 
 impl Mesh {
     /// A node asks another one.
-    pub(super) fn call(&mut self, node: u32, call: CallId, to: Peer, version: i16, body: Request) {
+    pub(super) fn call(&mut self, node: u32, call: CallId, to: Peer, version: i16, mut body: Request) {
+        if self.speaks_kafka_dialect() {
+            kafka_dialect::rewrite_request(&mut body);
+        }
         let conn = self.connection_to(node, to);
         let connection = self.peers_of(node).connections.get_mut(&conn).expect("just found or made");
         connection.outstanding.push_back(call);
@@ -88,6 +91,9 @@ impl Mesh {
                 let Some(connection) = self.peers_of(node).connections.get_mut(&conn) else { return Step::Event };
                 let Some(call) = connection.outstanding.pop_front() else { return Step::Event };
                 self.look_for_garble(node, &mut body);
+                if self.speaks_kafka_dialect() {
+                    kafka_dialect::rewrite_response(&mut body);
+                }
                 self.answer_node(node, call, Ok(*body))
             }
             BackToClient::Closed => self.lost(node, conn),

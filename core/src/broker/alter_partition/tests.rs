@@ -81,3 +81,19 @@ fn the_periodic_check_proposes_to_remove_a_lagging_follower() {
     assert_eq!(sent_after_ms(&mut f, &mut manager, 15_001), Some(vec![ME]));
     manager.check_timers();
 }
+
+#[test]
+fn a_withdrawal_ends_if_the_controller_keeps_the_partition_epoch_as_kafka_does() {
+    let (mut f, mut manager) = proposed(Err(Unreachable::TimedOut));
+    let unchanged = PartitionResult { leader_epoch: LeaderEpoch(0), isr: vec![ME], ..Default::default() };
+    let unchanged =
+        AlterPartitionResponse { topics: vec![TopicResult { topic_id: TOPIC, partitions: vec![unchanged] }], ..Default::default() };
+    for (expected, outcome) in [(vec![ME, PEER], response(ErrorCode::INELIGIBLE_REPLICA)), (vec![ME], Ok(unchanged.into()))] {
+        f.advance_ms(50);
+        manager.on_timer(&mut f.cx, &f.image, &mut f.replicas);
+        let (call, members) = sent(&mut f, &mut manager).unwrap();
+        assert_eq!(members, expected);
+        manager.on_response(&mut f.cx, &f.image, &mut f.replicas, call, outcome);
+    }
+    assert_eq!(isr(&f).counting().collect::<Vec<_>>(), [&ME]);
+}

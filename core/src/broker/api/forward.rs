@@ -8,12 +8,13 @@ use crate::broker::io::Lane;
 use crate::collections::SortedMap;
 use crate::error::ErrorCode;
 use crate::id::{CallId, ConnId, CorrelationId};
-use crate::protocol::{ApiKey, Response, decode_request, decode_response, encode_request, encode_response};
+use crate::protocol::{ApiKey, RequestHeader, Response, decode_request, decode_response, encode_request, encode_response};
 use crate::request::Token;
 use crate::security::Identity;
 use crate::time::Instant;
 use crate::wire::api::envelope::{EnvelopeRequest, EnvelopeResponse};
 use crate::{mutant, probe};
+use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ const RETRY: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 struct Forwarded {
     request: QueuedRequest,
+    /// Lower than the client's if the controller does not support that.
+    version: i16,
     identity: Identity,
     deadline: Instant,
 }
@@ -55,14 +58,13 @@ impl Forwarder {
             let response = error_response(&request.body, request.header.version, ErrorCode::NOT_CONTROLLER, None);
             return cx.reply(token, response.expect("every forwarded API has an error response"));
         };
-        self.outgoing.insert(token, Forwarded { request, identity, deadline: cx.now().after(TIMEOUT) });
+        self.outgoing.insert(token, Forwarded { version: request.header.version, request, identity, deadline: cx.now().after(TIMEOUT) });
         self.send(cx, token);
     }
 
     fn send(&mut self, cx: &mut Context, token: Token) {
-        let Forwarded { request, identity, .. } = &self.outgoing[&token];
-        let frame = encode_request(&request.header, &request.body).bytes().expect("admin requests are in memory");
-        let envelope = identity.envelope(frame.slice(4..));
+        let Forwarded { request, version, identity, .. } = &self.outgoing[&token];
+        let envelope = identity.envelope(encode(request, *version));
         if !self.calls.send_to_controller(cx, Lane::Forward, envelope, token) {
             self.timers.set(cx, RETRY, Retry(token));
         }
@@ -73,14 +75,30 @@ impl Forwarder {
         if !is_active_controller && cx.now() < forwarded.deadline {
             return self.send(cx, token);
         }
-        let Forwarded { request, .. } = self.outgoing.remove(&token).expect("found above");
         if is_active_controller {
-            return self.taken_back.push_back((token, request));
+            return self.taken_back.extend(self.outgoing.remove(&token).map(|forwarded| (token, forwarded.request)));
         }
         probe!("no controller was found for a forwarded request");
-        match error_response(&request.body, request.header.version, ErrorCode::REQUEST_TIMED_OUT, None) {
+        self.fail(cx, token, ErrorCode::REQUEST_TIMED_OUT, "no active controller was found in time");
+    }
+
+    fn fail(&mut self, cx: &mut Context, token: Token, code: ErrorCode, why: &'static str) {
+        let Some(Forwarded { request, .. }) = self.outgoing.remove(&token) else { return };
+        match error_response(&request.body, request.header.version, code, None) {
             Some(body) => cx.reply(token, body),
-            None => cx.close(token.conn, "no active controller was found in time"),
+            None => cx.close(token.conn, why),
+        }
+    }
+
+    /// An older controller gets the request in the previous version, if that loses nothing.
+    fn on_unsupported_version(&mut self, cx: &mut Context, token: Token) {
+        let Some(Forwarded { request, version, .. }) = self.outgoing.get_mut(&token) else { return };
+        *version -= 1;
+        let is_lossless = |version| decode_request(encode(request, version)).is_ok_and(|(_, body)| body == request.body);
+        if request.header.api.versions().contains(version) && is_lossless(*version) {
+            self.send(cx, token);
+        } else {
+            self.fail(cx, token, ErrorCode::UNSUPPORTED_VERSION, "the active controller does not support this request");
         }
     }
 
@@ -99,12 +117,21 @@ impl Forwarder {
 
     pub(crate) fn on_response(&mut self, cx: &mut Context, call: CallId, outcome: CallOutcome) {
         let Some((token, forwarded)) = self.calls.take(call).and_then(|token| Some((token, self.outgoing.get(&token)?))) else { return };
-        let header = &forwarded.request.header;
         let data = match outcome {
             Ok(Response::Envelope(envelope)) if envelope.error_code == ErrorCode::NONE => envelope.response_data,
+            Ok(Response::Envelope(envelope)) if envelope.error_code == ErrorCode::UNSUPPORTED_VERSION => {
+                return self.on_unsupported_version(cx, token);
+            }
             Ok(_) | Err(_) => None,
         };
-        if let Some((_, body)) = data.and_then(|data| decode_response(header.api, header.version, data).ok()) {
+        let header = &forwarded.request.header;
+        if let Some((_, mut body)) = data.and_then(|data| decode_response(header.api, forwarded.version, data).ok()) {
+            // From version 2 on there is only one error for all features.
+            if let Response::UpdateFeatures(body) = &mut body
+                && let Some(failed) = body.results.iter().find(|result| header.version >= 2 && !result.error_code.is_none())
+            {
+                (body.error_code, body.error_message) = (failed.error_code, failed.error_message.clone());
+            }
             self.outgoing.remove(&token);
             cx.reply(token, body);
         } else {
@@ -175,6 +202,12 @@ impl Forwarder {
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
         self.outgoing.keys().chain(self.incoming.keys()).map(|token| token.conn)
     }
+}
+
+/// The request without its length.
+fn encode(request: &QueuedRequest, version: i16) -> Bytes {
+    let header = RequestHeader { version, ..request.header.clone() };
+    encode_request(&header, &request.body).bytes().expect("admin requests are in memory").slice(4..)
 }
 
 fn envelope_error(error_code: ErrorCode) -> EnvelopeResponse {

@@ -18,6 +18,7 @@ use crate::wire::api::describe_log_dirs::{
 
 pub(crate) fn describe(
     cx: &Context,
+    image: &Image,
     replicas: &ReplicaManager,
     health: &DirHealthMonitor,
     body: &DescribeLogDirsRequest,
@@ -30,7 +31,7 @@ pub(crate) fn describe(
         |p: &Partition| p.id != METADATA && requested.as_ref().is_none_or(|requested| requested.contains(&(&*p.topic, p.id.index)));
     let wants_health = body.topics.iter().flatten().any(|topic| topic.topic == HEALTH_TOPIC);
     let result = |(dir, _)| {
-        let mut result = describe_dir(cx, replicas, dir, is_requested);
+        let mut result = DescribeLogDirsResult { is_cordoned: image.is_cordoned(cx.me()), ..describe_dir(cx, replicas, dir, is_requested) };
         let partitions = vec![DescribeLogDirsPartition {
             partition_index: PartitionIndex(health.report_of(dir).condition as i32),
             ..Default::default()

@@ -54,6 +54,7 @@ pub(super) struct Network {
 
 impl Context {
     fn call(&mut self, to: Peer, body: Request, timeout: Duration, controller: Option<BrokerId>) -> CallId {
+        // The driver lowers it for a peer that does not support it.
         let version = *body.api().versions().end();
         let (call, deadline, is_remote) = (CallId(self.network.next_call), self.now().after(timeout), to.id != self.me());
         self.network.next_call += 1;
@@ -103,6 +104,10 @@ impl Context {
     /// The id and address of the active controller, as far as the quorum knows.
     pub(crate) fn controller(&self) -> Option<&(BrokerId, Address)> {
         self.network.controller.as_ref()
+    }
+
+    pub(crate) fn is_controller_kafka(&self, image: &Image) -> bool {
+        self.controller().is_some_and(|(id, _)| image.is_kafka_controller(*id))
     }
 
     pub(crate) fn set_controller(&mut self, controller: Option<(BrokerId, Address)>) {

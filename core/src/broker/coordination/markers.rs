@@ -8,10 +8,10 @@ use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, CallId, LeaderEpoch, PartitionIndex};
-use crate::probe;
 use crate::protocol::Response;
 use crate::transaction::Decided;
 use crate::wire::api::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest};
+use crate::{mutant, probe};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -171,11 +171,20 @@ impl MarkerSender {
             tasks.extend(self.queues.remove(&broker).unwrap_or_default());
             Vec::new()
         };
-        // The results are in the order of the request.
-        let mut codes =
-            markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions).map(|result| result.error_code);
-        for task in tasks {
-            match codes.next() {
+        let mut codes = Vec::new();
+        for marker in &markers {
+            for topic in &marker.topics {
+                codes.extend(
+                    topic.partitions.iter().map(|it| ((marker.producer_id, topic.name.as_str(), it.partition_index), it.error_code)),
+                );
+            }
+        }
+        // Kafka returns them in any order.
+        let by_key: SortedMap<_, _> = codes.iter().copied().collect();
+        for (at, task) in tasks.into_iter().enumerate() {
+            let Some(ending) = self.endings.get(&task.ending) else { continue };
+            let code = by_key.get(&(ending.marker.producer_id, &*task.topic, task.index)).copied();
+            match if mutant!(MarkersByPosition) { codes.get(at).map(|(_, code)| *code) } else { code } {
                 // A later epoch has reached the partition, so this transaction has ended there.
                 Some(ErrorCode::NONE | ErrorCode::INVALID_PRODUCER_EPOCH) => self.finish(&task),
                 _ => {

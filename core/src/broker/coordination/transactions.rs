@@ -2,8 +2,8 @@
 
 use super::{CoordinatorRuntime, StateMachine, partition_count};
 use crate::broker::context::{Context, Deadline};
-use crate::controller::Image;
 use crate::controller::features::TRANSACTION_FEATURE;
+use crate::controller::{Image, is_kafka};
 use crate::coordinator::decision::Decision;
 use crate::coordinator::{Mark, partition_for};
 use crate::id::{Offset, PartitionIndex, ProducerId};
@@ -15,9 +15,9 @@ use std::ops::Range;
 
 pub(crate) type TransactionRuntime = CoordinatorRuntime<TransactionCoordinator>;
 
-/// Whether every broker can serve transactions. During an upgrade from release 0.1.0 some cannot.
+/// Whether every broker can serve transactions. During an upgrade from release 0.1.0 some cannot. Kafka 3.9 can, but has no such feature.
 pub(crate) fn are_transactions_supported(image: &Image) -> bool {
-    image.brokers().values().all(|broker| broker.features.contains_key(TRANSACTION_FEATURE))
+    image.brokers().values().all(|broker| broker.features.contains_key(TRANSACTION_FEATURE) || is_kafka(&broker.features))
 }
 
 /// Whether the cluster is at transaction version 2.

@@ -9,11 +9,20 @@ use crate::collections::SortedMap;
 use crate::controller::Image;
 use crate::id::{BrokerId, LeaderEpoch, Uuid};
 use crate::partition::PartitionId;
-use crate::probe;
 use crate::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
+use crate::{mutant, probe};
 
 /// The maximum wait of a fetch that leaves out a partition which will be needed soon. That partition has to wait as long.
 const SHORT_WAIT_MS: i32 = 10;
+
+/// What a request leaves to a later one.
+#[derive(Clone, Copy, Debug, Default)]
+struct Postponed {
+    /// A partition that this request removes from the session.
+    partition: bool,
+    /// A log start offset that is waiting for its checkpoint.
+    log_start: bool,
+}
 
 impl ReplicaFetchers {
     /// Sends the next fetch to each leader whose fetcher has nothing to wait for.
@@ -58,7 +67,7 @@ impl ReplicaFetchers {
 
 impl Fetcher {
     fn request(&mut self, cx: &Context, replicas: &ReplicaManager, leader: BrokerId, broker_epoch: i64) -> FetchRequest {
-        let (mut changed, awaits_checkpoint) = self.changed_partitions(cx, replicas);
+        let (mut changed, postponed) = self.changed_partitions(cx, replicas);
         let first = changed.partition_point(|(id, _)| Some(*id) <= self.served_first);
         changed.rotate_left(first);
         let mut topics: Vec<FetchTopic> = Vec::new();
@@ -78,10 +87,11 @@ impl Fetcher {
             probe!("a fetch waits briefly, for a partition that is about to be added");
         }
         let is_slow = |id: &PartitionId| replicas.get(*id).is_some_and(|partition| !cx.disks().verdict(partition.dir).is_stalled);
-        let (config, awaits_disk) = (cx.config(), awaits_checkpoint || self.detached.iter().any(is_slow));
+        let (config, awaits_disk) = (cx.config(), postponed.log_start || self.detached.iter().any(is_slow));
+        let longest_wait = if expects_partition || awaits_disk { SHORT_WAIT_MS } else { i32::MAX };
         FetchRequest {
             replica_state: ReplicaState { replica_id: cx.me(), replica_epoch: broker_epoch },
-            max_wait_ms: config.replica_fetch_wait_max_ms.min(if expects_partition || awaits_disk { SHORT_WAIT_MS } else { i32::MAX }),
+            max_wait_ms: if postponed.partition { 0 } else { config.replica_fetch_wait_max_ms.min(longest_wait) },
             // A minimum that one partition cannot reach would make each fetch wait for its whole timeout.
             min_bytes: config.replica_fetch_min_bytes.min(config.replica_fetch_max_bytes.max(1)),
             max_bytes: config.replica_fetch_response_max_bytes,
@@ -96,9 +106,9 @@ impl Fetcher {
         }
     }
 
-    /// Updates the session. Returns the partitions whose position has changed, and whether a new log start offset is waiting for its checkpoint.
-    fn changed_partitions(&mut self, cx: &Context, replicas: &ReplicaManager) -> (Vec<(PartitionId, FetchPartition)>, bool) {
-        let (mut changed, mut awaits_checkpoint) = (Vec::new(), false);
+    /// Updates the session. Returns the partitions whose position has changed.
+    fn changed_partitions(&mut self, cx: &Context, replicas: &ReplicaManager) -> (Vec<(PartitionId, FetchPartition)>, Postponed) {
+        let (mut changed, mut postponed) = (Vec::new(), Postponed::default());
         let is_disk_full = replicas.storage().dirs().any(|dir| replicas.storage().is_full(dir));
         if std::mem::replace(&mut self.was_disk_full, is_disk_full) || is_disk_full {
             self.outdated.extend(self.partitions.keys());
@@ -112,7 +122,7 @@ impl Fetcher {
             // DeleteRecords waits for this offset, so it must survive a crash.
             let is_reported = sent.is_some_and(|sent| sent.log_start == log.start());
             let log_start = if is_reported { log.start() } else { replicas.storage().durable_start(partition.dir, log) };
-            awaits_checkpoint |= log_start < log.start() && !is_full && !cx.disks().verdict(partition.dir).is_stalled;
+            postponed.log_start |= log_start < log.start() && !is_full && !cx.disks().verdict(partition.dir).is_stalled;
             if !is_full {
                 self.awaiting_space.remove(id);
             }
@@ -130,7 +140,11 @@ impl Fetcher {
             if *sent == Some(position) {
                 return log_start < log.start();
             }
-            // It may be in `forgotten` too. The leader removes it first, and then reports all its offsets again.
+            // Kafka would add it first, and then forget it. After the next request, the leader reports all its offsets again.
+            if self.forgotten.contains(id) && !mutant!(ForgetsAndAdds) {
+                postponed.partition = true;
+                return true;
+            }
             *sent = Some(position);
             let partition = FetchPartition {
                 partition: id.index,
@@ -144,6 +158,6 @@ impl Fetcher {
             changed.push((*id, partition));
             log_start < log.start()
         });
-        (changed, awaits_checkpoint)
+        (changed, postponed)
     }
 }

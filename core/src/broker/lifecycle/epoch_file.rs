@@ -72,6 +72,11 @@ impl EpochFile {
 }
 
 impl Lifecycle {
+    /// The broker epoch of the previous process, if that has lost no acknowledged record.
+    pub(crate) fn previous_epoch(&self) -> Option<i64> {
+        self.epoch_file.previous
+    }
+
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
         self.epoch_file.write == Some(ticket)
     }

@@ -9,6 +9,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::controller::Image;
 use crate::error::ErrorCode;
+use crate::id::Uuid;
 use crate::mutant;
 use crate::protocol::Response;
 use crate::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
@@ -67,6 +68,7 @@ impl Lifecycle {
             want_fence: false,
             want_shut_down: self.is_in_controlled_shutdown(),
             offline_log_dirs,
+            cordoned_log_dirs: cordoned_dirs(cx, metadata.image()),
             ..Default::default()
         };
         if !self.calls.send_to_controller(cx, Lane::Control, request, Call::Heartbeat) {
@@ -116,4 +118,10 @@ impl Lifecycle {
             cx.info("this broker is unfenced: it can lead partitions and serve clients");
         }
     }
+}
+
+/// Kafka's controller goes by the heartbeats, and klamm's by the broker's config.
+fn cordoned_dirs(cx: &Context, image: &Image) -> Option<Vec<Uuid>> {
+    let registration = own_registration(cx, image).filter(|_| cx.is_controller_kafka(image))?;
+    Some(if image.is_cordoned(cx.me()) { registration.directories.clone() } else { Vec::new() })
 }

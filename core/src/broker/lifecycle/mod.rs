@@ -107,6 +107,7 @@ impl Lifecycle {
     pub(crate) fn on_metadata_changed(&mut self, cx: &mut Context, metadata: &MetadataManager, replicas: &mut ReplicaManager) {
         self.serve_if_unfenced(cx, metadata, replicas);
         self.log_fencing(cx, metadata.image());
+        self.hurry_if_last(cx, metadata.image());
         self.report_log_ends_soon(cx, metadata.image());
         // A controlled shutdown completes when all other brokers have reported its last leader change. They need not wait for their next heartbeat.
         if metadata.image().brokers().values().any(|broker| broker.is_stopping && !broker.is_fenced) {

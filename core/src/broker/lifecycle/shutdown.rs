@@ -5,12 +5,15 @@ use crate::broker::context::{Context, Phase};
 use crate::broker::io::Halt;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use crate::controller::Image;
 use crate::time::Instant;
 use crate::{mutant, probe};
 use std::time::Duration;
 
 /// How long a controlled shutdown waits for the controller.
 const CONTROLLED_SHUTDOWN_MAX: Duration = Duration::from_secs(10);
+/// The same for the last active broker. It has nobody to hand over to, and the quorum may have stopped with the others.
+const LAST_BROKER_MAX: Duration = Duration::from_millis(500);
 /// How long a shutdown waits for a stalled log directory.
 const STALLED_DIR_MAX: Duration = Duration::from_secs(10);
 
@@ -19,7 +22,9 @@ pub(super) enum Shutdown {
     #[default]
     NotRequested,
     /// The broker waits for the controller's permission.
-    Controlled,
+    Controlled {
+        is_last: bool,
+    },
     /// `Phase::Stopping`: the broker waits for the store.
     Draining {
         why: Halt,
@@ -30,7 +35,7 @@ pub(super) enum Shutdown {
 
 impl Lifecycle {
     pub(crate) fn is_in_controlled_shutdown(&self) -> bool {
-        matches!(self.shutdown, Shutdown::Controlled)
+        matches!(self.shutdown, Shutdown::Controlled { .. })
     }
 
     /// Handles `Input::Stop`.
@@ -42,14 +47,27 @@ impl Lifecycle {
         if !can_hand_over || cx.phase() != Phase::Running || cx.status().broker_epoch().is_none() {
             return self.stop(cx, metadata, replicas, Halt::Stopped);
         }
-        self.shutdown = Shutdown::Controlled;
+        self.shutdown = Shutdown::Controlled { is_last: false };
         self.timers.set(cx, CONTROLLED_SHUTDOWN_MAX, Timer::ShutdownTimeout);
+        self.hurry_if_last(cx, metadata.image());
         self.heartbeat_now(cx);
+    }
+
+    pub(super) fn hurry_if_last(&mut self, cx: &Context, image: &Image) {
+        if matches!(self.shutdown, Shutdown::Controlled { is_last: false })
+            && image.brokers().iter().all(|(id, broker)| *id == cx.me() || !broker.is_active())
+        {
+            self.shutdown = Shutdown::Controlled { is_last: true };
+            self.timers.reset(cx, LAST_BROKER_MAX, Timer::ShutdownTimeout);
+        }
     }
 
     pub(super) fn on_shutdown_timeout(&mut self, cx: &mut Context, metadata: &mut MetadataManager, replicas: &mut ReplicaManager) {
         if !self.is_in_controlled_shutdown() {
             return;
+        }
+        if matches!(self.shutdown, Shutdown::Controlled { is_last: true }) {
+            return self.stop(cx, metadata, replicas, Halt::Stopped);
         }
         let led = replicas.table().values().filter(|partition| partition.leader().is_some_and(|leader| leader.isr().is_some())).count();
         cx.warn(format!(

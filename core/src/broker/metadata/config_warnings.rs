@@ -5,7 +5,7 @@ use crate::collections::SortedSet;
 use crate::config::ineffective;
 use crate::config::known::{self, Class};
 use crate::controller::image::{Resource, ResourceKind};
-use crate::controller::{Change, Image};
+use crate::controller::{Change, Image, is_cordon};
 use std::collections::BTreeSet;
 
 /// The number of keys that one process warns about.
@@ -33,6 +33,7 @@ impl ConfigWarnings {
         for (name, value) in image.properties(resource) {
             let reason = match known::class(name) {
                 _ if resource.kind != ResourceKind::Broker => ineffective::reason(name, value),
+                _ if is_cordon(name, value) && !resource.name.is_empty() => None,
                 Some(Class::Used) => ineffective::reason(name, value),
                 Some(Class::Ignored | Class::Refused) => Some("klamm does not use this key"),
                 None => Some("unknown configuration key"),

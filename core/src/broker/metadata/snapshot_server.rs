@@ -86,9 +86,9 @@ impl MetadataManager {
         self.reply_with_chunk(cx, token, chunk);
     }
 
-    /// An error goes with what this node knows of the leader.
+    /// Kafka discards a response that does not have the current epoch.
     fn reply_with_chunk(&self, cx: &mut Context, token: Token, mut chunk: PartitionSnapshotResult) {
-        let quorum = self.quorum().filter(|_| chunk.error_code != ErrorCode::NONE);
+        let quorum = self.quorum();
         let leader = quorum.and_then(Quorum::leader);
         chunk.current_leader = api::LeaderIdAndEpoch {
             leader_id: leader.as_ref().map_or(BrokerId(-1), |(id, _)| *id),

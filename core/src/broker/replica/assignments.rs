@@ -7,7 +7,8 @@
 //! - Such a replica has been seen since the corruption was found. A broker that has died stays unfenced until its session ends.
 //! - `min.insync.replicas` can be met without it. Otherwise it only hands over leadership, and is reported once another replica is back in sync.
 //!
-//! With unclean elections enabled, any replica is preferred to one whose log cannot be opened.
+//! With unclean elections enabled, any replica is preferred to one whose log cannot be opened. Kafka's controller knows neither `UNOPENED`
+//! nor `KEPT`, so it gets neither.
 
 use super::roles::min_isr;
 use super::{Call, METADATA, ReplicaManager, Timer};
@@ -98,7 +99,11 @@ impl ReplicaManager {
                 let lost = (is_dispensable && !self.storage.offline_dir_ids(cx).contains(&assigned)).then_some(directory::LOST);
                 moved_to.or(lost).filter(|_| is_electable)
             }
-            Role::Leader(_) | Role::Follower(_) if self.has_moved_from_removed_dir(cx, partition, assigned) => Some(directory::KEPT),
+            Role::Leader(_) | Role::Follower(_)
+                if self.has_moved_from_removed_dir(cx, partition, assigned) && !cx.is_controller_kafka(image) =>
+            {
+                Some(directory::KEPT)
+            }
             Role::Offline { loss: Loss::Directory, .. } | Role::Leader(_) | Role::Follower(_) => {
                 (actual != assigned && actual != Uuid::ZERO).then_some(actual)
             }
@@ -180,7 +185,7 @@ impl ReplicaManager {
         if reports.is_empty() {
             return;
         }
-        let request = AssignReplicasToDirsRequest { broker_id: cx.me(), broker_epoch, directories: self.group_by_dir(cx, &reports) };
+        let request = AssignReplicasToDirsRequest { broker_id: cx.me(), broker_epoch, directories: self.group_by_dir(cx, image, &reports) };
         if !self.calls.send_to_controller(cx, Lane::Control, request, Call::AssignReplicasToDirs) {
             self.assignments.queued.extend(reports.into_keys());
             self.timers.set(cx, RETRY, Timer::RetryAssignments);
@@ -197,12 +202,13 @@ impl ReplicaManager {
         self.assignments.in_flight = reports;
     }
 
-    fn group_by_dir(&self, cx: &Context, reports: &SortedMap<PartitionId, Uuid>) -> Vec<DirectoryData> {
+    fn group_by_dir(&self, cx: &Context, image: &Image, reports: &SortedMap<PartitionId, Uuid>) -> Vec<DirectoryData> {
         let mut dirs: SortedMap<Uuid, SortedMap<Uuid, Vec<PartitionData>>> = SortedMap::new();
         for (id, dir) in reports {
             let partition = &self.table[id];
             let yields_to_any_replica = partition.config.unclean_election && matches!(partition.role, Role::Offline { .. });
-            let dir = if *dir == directory::LOST && yields_to_any_replica { directory::UNOPENED } else { *dir };
+            let dir =
+                if *dir == directory::LOST && yields_to_any_replica && !cx.is_controller_kafka(image) { directory::UNOPENED } else { *dir };
             // `KEPT` is sent together with the real directory.
             for dir in [dir].into_iter().chain((dir == directory::KEPT).then(|| cx.dir(partition.dir).id)) {
                 dirs.entry(dir).or_default().entry(id.topic).or_default().push(PartitionData { partition_index: id.index });

@@ -133,7 +133,9 @@ impl ReplicaManager {
         let is_written_off = self.states.get(id) == LogState::Offline(Loss::Given);
         // A leader that was elected uncleanly may have no log at all.
         let state = image.partition(id).filter(|state| is_written_off && !state.isr.contains(&cx.me()) && !state.is_recovering)?;
-        state.leader.filter(|leader| *leader != cx.me()).map(|leader| (leader, state.leader_epoch))
+        // Kafka's controller keeps a lost replica in the ELR, and would elect the empty one.
+        let is_eligible = state.elr.contains(&cx.me()) && cx.is_controller_kafka(image);
+        state.leader.filter(|leader| *leader != cx.me() && !is_eligible).map(|leader| (leader, state.leader_epoch))
     }
 
     fn delete_corrupt_log(&mut self, cx: &mut Context, id: PartitionId, leader: BrokerId) {

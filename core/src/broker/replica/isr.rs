@@ -162,6 +162,15 @@ impl ReplicaManager {
         IsrResult::Done
     }
 
+    /// Kafka's controller accepts a proposal of the current ISR without a new partition epoch. Earlier attempts then cannot be withdrawn.
+    pub(crate) fn on_isr_unchanged(&mut self, cx: &mut Context, id: PartitionId, result: &PartitionResult) {
+        let leader = self.table.leader_mut(id).filter(|leader| leader.epoch == result.leader_epoch);
+        if let Some(isr) = leader.and_then(Leader::isr_mut).filter(|isr| isr.partition_epoch() == result.partition_epoch) {
+            isr.abandon_proposals();
+            self.advance_high_watermark(cx, id);
+        }
+    }
+
     /// Applies a change within the current leader epoch.
     pub(super) fn update_isr_from_metadata(&mut self, cx: &mut Context, image: &Image, id: PartitionId, state: &image::Partition) {
         let Some(isr) = self.table.isr_mut(id) else { return };

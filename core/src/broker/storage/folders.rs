@@ -5,6 +5,7 @@ use crate::broker::context::Context;
 use crate::collections::SortedMap;
 use crate::id::{DirId, LogId, Offset, Uuid};
 use crate::log::FoundLog;
+use crate::log::aborted::index_path;
 use crate::store::op::StoreOp;
 use crate::time::Timestamp;
 
@@ -33,6 +34,17 @@ impl LogManager {
     /// Removes and returns all recovered logs that are still unclaimed.
     pub(crate) fn claim_all(&mut self) -> Vec<(DirId, FoundLog)> {
         std::mem::take(&mut self.folders.unclaimed).into_values().flatten().collect()
+    }
+
+    /// Saves the transaction index of each unclaimed log's active segment. After a clean shutdown, Kafka would not notice that it is missing.
+    pub(crate) fn save_unclaimed_indexes(&self, cx: &mut Context) {
+        for (dir, found) in self.folders.unclaimed.values().flatten().filter(|(dir, _)| self.is_online(*dir)) {
+            let Some((log, active)) = found.state.as_ref().ok().and_then(|log| Some((log, log.segments.last()?))) else { continue };
+            let bytes = log.producers.transactions().aborted().encode_index(active.base, log.end);
+            if !bytes.is_empty() {
+                cx.store(StoreOp::Save { dir: *dir, name: index_path(&found.name, active.base), bytes });
+            }
+        }
     }
 
     pub(super) fn unclaimed_folders(&self) -> impl Iterator<Item = &String> {

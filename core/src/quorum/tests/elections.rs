@@ -387,3 +387,18 @@ fn who_knows_the_leader_asks_it_before_doubting_it() {
     solo.wait(solo.q.config.fetch_timeout / 2);
     assert_eq!(solo.q.fetch_target(solo.now).map(|peer| peer.id), Some(BrokerId(2)));
 }
+
+#[test]
+fn a_voter_without_pre_votes_is_asked_in_a_real_election() {
+    let mut solo = Solo::fresh(&[1, 2, 3]);
+    solo.wait(ms(50));
+    let (call, ..) = solo.calls.remove(0);
+    let response = crate::wire::api::vote::VoteResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() };
+    solo.answer(call, Ok(response.clone().into()));
+    assert_eq!(solo.q.role(), State::Candidate);
+    solo.calls.clear();
+    solo.save();
+    let (call, ..) = solo.calls.remove(0);
+    solo.answer(call, Ok(response.into()));
+    assert!(!matches!(solo.q.role(), State::Leader), "the error is no vote");
+}

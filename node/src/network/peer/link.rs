@@ -1,10 +1,11 @@
-//! One connection to a peer: connects, writes requests in order, and validates and returns the responses. It ends when it fails, becomes
+//! One connection to a peer: connects, negotiates versions, writes requests in order, and validates and returns the responses. It ends when it fails, becomes
 //! idle, or is dropped.
 
+use super::versions::Versions;
 use super::{LinkId, News};
 use crate::network::buffer_pool::Pool;
 use crate::network::framing::Frames;
-use crate::network::in_flight::{self, Ask, Opens};
+use crate::network::in_flight::{self, Ask, Opens, Requests};
 use crate::security::connector::Connector;
 use crate::sys::net::{self, Reader, Writer};
 use bytes::Bytes;
@@ -46,8 +47,21 @@ pub(super) struct Way {
 #[derive(Debug)]
 pub(super) enum What {
     Made,
-    Answer { call: CallId, response: Box<Response>, batches: Fetched, _room: Option<OwnedSemaphorePermit> },
-    Ended { why: Unreachable, words: String },
+    Answer {
+        call: CallId,
+        response: Box<Response>,
+        batches: Fetched,
+        _room: Option<OwnedSemaphorePermit>,
+    },
+    /// The peer does not support this request. The response may overtake those of earlier ones.
+    Withheld {
+        call: CallId,
+        response: Box<Response>,
+    },
+    Ended {
+        why: Unreachable,
+        words: String,
+    },
 }
 
 /// Makes the connection and runs it to its end; says how that came, unless nobody holds the other end of `gone` any more.
@@ -87,10 +101,16 @@ async fn serve(way: &Way, mut asks: mpsc::UnboundedReceiver<Ask>, news: &mpsc::U
     let (opens, moves) = (Opens::default(), AtomicU64::new(0));
     let tell = |what| drop(news.send(News { link: way.link, what }));
     tell(What::Made);
+    let write = async {
+        let mut requests = Requests::new(writer, &way.client_id, &opens);
+        let versions = Versions::ask(&mut requests).await?;
+        let prepare = |ask: &mut Ask| versions.adapt(ask).map_err(|response| tell(What::Withheld { call: ask.call, response })).is_ok();
+        requests.write_all(way.connector.session(), &mut asks, prepare, |_| {}).await
+    };
     // Both halves in one task: neither outlives the other.
     let broke = tokio::select! {
         biased;
-        broke = in_flight::write((writer, way.connector.session()), &way.client_id, &mut asks, &opens, |_| {}) => broke,
+        broke = write => broke,
         broke = read(Frames::new(reader, &moves, Pool::default()), &opens, room, tell) => broke,
         () = idle(&opens, &moves, LOOK, IDLE_MAX) => return (Unreachable::Lost, "idle connection".to_owned()),
     };

@@ -6,6 +6,7 @@
 mod link;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use crate::config::given::Given;
 use crate::network::in_flight::Ask;
@@ -197,6 +198,11 @@ impl Peers {
                 }
                 self.calls.remove(&call);
                 self.answers.push_back(Input::Answer { call, outcome: Ok(*response), batches });
+            }
+            What::Withheld { call, response } => {
+                link.waiting.retain(|waiting| *waiting != call);
+                self.calls.remove(&call);
+                self.answers.push_back(Input::Answer { call, outcome: Ok(*response), batches: Vec::new() });
             }
             What::Ended { why, words } => {
                 if !link.has_answered {

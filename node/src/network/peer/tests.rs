@@ -6,6 +6,7 @@ use klamm_core::broker::io::{Fetched, Lane};
 use klamm_core::client::io::Address;
 use klamm_core::protocol::{ApiKey, RequestHeader, Response, decode_request, encode_response};
 use klamm_core::time::Timestamp;
+use klamm_core::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
 use klamm_core::wire::api::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use klamm_core::wire::api::vote::{VoteRequest, VoteResponse};
 use klamm_core::wire::batch::{BadBatch, Compression};
@@ -70,8 +71,14 @@ async fn listen() -> (TcpListener, Peer) {
     (listener, Peer { id: BrokerId(2), address: Address { host: "127.0.0.1".to_owned(), port }, lane: Lane::Quorum })
 }
 
+/// Accepts a connection as Kafka 3.9, which has no pre-votes.
 async fn accept(listener: &TcpListener) -> TcpStream {
-    tokio::time::timeout(PATIENCE, listener.accept()).await.expect("a connection in time").expect("a connection").0
+    let mut stream = tokio::time::timeout(PATIENCE, listener.accept()).await.expect("a connection in time").expect("a connection").0;
+    let header = request(&mut stream).await;
+    let api = |(api, max_version): (ApiKey, i16)| ApiVersion { api_key: api.number(), min_version: 0, max_version };
+    let api_keys = [(ApiKey::Vote, VOTE), (ApiKey::Fetch, FETCH)].map(api).into();
+    reply(&mut stream, &header, ApiVersionsResponse { api_keys, ..Default::default() }.into()).await;
+    stream
 }
 
 async fn request(stream: &mut TcpStream) -> RequestHeader {
@@ -125,6 +132,25 @@ async fn calls_are_written_before_the_first_is_answered_and_answered_in_order() 
     let header = request(&mut stream).await;
     reply(&mut stream, &header, voted()).await;
     assert_eq!(caller.answers().await, [(4, Ok(()))]);
+}
+
+#[tokio::test]
+async fn an_older_peer_gets_its_own_versions_and_no_pre_vote() {
+    use klamm_core::wire::api::vote;
+    let (listener, peer) = listen().await;
+    let mut caller = Caller::new();
+    for (call, pre_vote) in [(1, false), (2, true)] {
+        let topic = vote::TopicData { partitions: vec![vote::PartitionData { pre_vote, ..Default::default() }], ..Default::default() };
+        caller.peers.call(caller.now, CallId(call), peer.clone(), 2, VoteRequest { topics: vec![topic], ..Default::default() }.into());
+    }
+    caller.peers.call(caller.now, CallId(3), peer.clone(), 18, FetchRequest::default().into());
+    let mut stream = accept(&listener).await;
+    let (vote, fetch) = (request(&mut stream).await, request(&mut stream).await);
+    assert_eq!([(vote.api, vote.version), (fetch.api, fetch.version)], [(ApiKey::Vote, VOTE), (ApiKey::Fetch, FETCH)]);
+    let (2, Ok(Response::Vote(response)), _) = caller.answer().await else { panic!("the pre-vote has no response") };
+    assert_eq!(response.error_code, klamm_core::error::ErrorCode::UNSUPPORTED_VERSION);
+    reply(&mut stream, &vote, voted()).await;
+    assert_eq!(caller.answers().await, [(1, Ok(()))]);
 }
 
 #[tokio::test]

@@ -55,6 +55,7 @@ pub(super) struct Net {
     /// By leader and follower, until when the records that are fetched do not come.
     starved: SortedMap<(u32, u32), u64>,
     delays: Delays,
+    speaks_kafka_dialect: bool,
 }
 
 impl Net {
@@ -68,6 +69,7 @@ impl Net {
             late: SortedMap::new(),
             starved: SortedMap::new(),
             delays: Delays::default(),
+            speaks_kafka_dialect: false,
         }
     }
 
@@ -116,6 +118,14 @@ fn back(link: &Link) -> Way {
 impl Mesh {
     pub(crate) fn delays(&mut self) -> &mut Delays {
         &mut self.net.delays
+    }
+
+    pub(crate) fn use_kafka_dialect(&mut self) {
+        self.net.speaks_kafka_dialect = true;
+    }
+
+    pub(in crate::cluster) fn speaks_kafka_dialect(&self) -> bool {
+        self.net.speaks_kafka_dialect
     }
 
     /// Cuts a client from a node until then; what was sent comes when the cut heals.

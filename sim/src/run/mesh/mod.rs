@@ -131,6 +131,9 @@ impl Runner {
     fn new(plan: Plan, chance: Chance, recorder: &Recorder) -> Self {
         let weather = Weather { delay: plan.delay, bytes: plan.codec, ..Default::default() };
         let mut mesh = Mesh::new(chance.clone(), weather, Oracle::new(nodes::first_voters(&plan), plan.durability));
+        if plan.seed % 4 == 1 {
+            mesh.use_kafka_dialect();
+        }
         let mut states = SortedMap::new();
         for node in plan.nodes() {
             mesh.oracle().formatted(node, nodes::directory(node));

@@ -131,9 +131,11 @@ impl<'a> Logs<'a> {
         if let Some(diverging) = diverging_epoch(request, source.log) {
             return Ok(Some(diverging));
         }
-        if sender.replica.is_some_and(|(replica, _)| self.cannot_be_verified(partition, replica, request)) {
+        if let Some((replica, _)) = sender.replica.filter(|(replica, _)| self.cannot_be_verified(partition, *replica, request)) {
             probe!("all that a follower holds is deleted at its leader, with its epochs");
-            return Ok(Some(Lookup::Diverging { epoch: request.last_fetched_epoch, end: Offset::UNKNOWN }));
+            // Kafka truncates nothing if the end is unknown.
+            let end = if self.metadata.image().is_kafka_broker(replica) { request.start } else { Offset::UNKNOWN };
+            return Ok(Some(Lookup::Diverging { epoch: request.last_fetched_epoch, end }));
         }
         if request.offset > source.log.end() {
             if source.is_follower {

@@ -1,0 +1,21 @@
+//! Tells Apache Kafka's nodes from klamm's, by the features in their registrations (docs/adr/0021).
+
+use super::features::{KRAFT_FEATURE, SECURITY_RECORDS};
+use super::image::Image;
+use crate::id::BrokerId;
+use std::collections::BTreeMap;
+
+/// Kafka announces `kraft.version` since 3.9. Every release of klamm that does so also announces features of its own.
+pub(crate) fn is_kafka(features: &BTreeMap<String, (i16, i16)>) -> bool {
+    features.contains_key(KRAFT_FEATURE) && !features.contains_key(SECURITY_RECORDS.0)
+}
+
+impl Image {
+    pub(crate) fn is_kafka_broker(&self, id: BrokerId) -> bool {
+        self.brokers().get(&id).is_some_and(|broker| is_kafka(&broker.features))
+    }
+
+    pub(crate) fn is_kafka_controller(&self, id: BrokerId) -> bool {
+        self.controllers().get(&id).is_some_and(|controller| is_kafka(&controller.features))
+    }
+}

@@ -1,0 +1,44 @@
+//! Chooses the version of each request to a peer, which may be an older release or Apache Kafka.
+
+use crate::network::in_flight::Ask;
+use crate::security::connector::Transport;
+use klamm_core::collections::SortedMap;
+use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
+use klamm_core::wire::api::api_versions::ApiVersionsRequest;
+use klamm_core::wire::api::vote::VoteResponse;
+use std::io;
+
+/// The first version of `Vote` that has pre-votes. In an earlier one, the peer would cast a real vote.
+const PRE_VOTE: i16 = 2;
+
+/// The newest version of each API that the peer lists.
+#[derive(Debug)]
+pub(super) struct Versions(SortedMap<i16, i16>);
+
+impl Versions {
+    /// Every release supports version 0 of `ApiVersions`, also before a login.
+    pub(super) async fn ask(transport: &mut impl Transport) -> io::Result<Self> {
+        match transport.exchange(0, ApiVersionsRequest::default().into()).await? {
+            Response::ApiVersions(response) if response.error_code.is_none() => {
+                Ok(Self(response.api_keys.iter().map(|api| (api.api_key, api.max_version)).collect()))
+            }
+            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "ApiVersions was rejected")),
+        }
+    }
+
+    /// Lowers the version of a request to the peer's newest. The fields that this drops are all optional, except `pre_vote`.
+    ///
+    /// An API that is not listed stays as it is: the core sends those only to peers that announce them in their registration.
+    ///
+    /// # Errors
+    /// The response to a request that must not be sent.
+    pub(super) fn adapt(&self, ask: &mut Ask) -> Result<(), Box<Response>> {
+        ask.version = self.0.get(&ask.request.api().number()).map_or(ask.version, |newest| ask.version.min(*newest));
+        let Request::Vote(vote) = &*ask.request else { return Ok(()) };
+        if ask.version < PRE_VOTE && vote.topics.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.pre_vote) {
+            return Err(Box::new(VoteResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, ..Default::default() }.into()));
+        }
+        Ok(())
+    }
+}
