@@ -11,6 +11,8 @@ RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates
     && useradd --uid 1000 --user-group klamm \
     && install -d -o klamm -g root -m 775 /var/lib/kafka/data
 COPY --from=build /src/target/release/klamm /usr/local/bin/klamm
+# Testcontainers starts the node through this script of the apache/kafka image.
+COPY node/deploy/run /etc/kafka/docker/run
 # Numeric, so that Kubernetes can verify that it is not root.
 USER 1000
 VOLUME /var/lib/kafka/data

@@ -4,33 +4,60 @@ use super::Failure;
 use super::output::printable;
 use crate::client::Connector;
 use crate::client::admin::Admin;
+use crate::config::client;
+use crate::config::given::Given;
 use clap::Args;
 use klamm_core::client::TopicPartition;
 use klamm_core::client::io::Address;
 use klamm_core::error::ErrorCode;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
+use std::ffi::OsString;
 use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// How long a command that can show partial results waits for each broker.
+const PARTIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command waits for a broker to accept a connection, or for a topic to appear.
 pub(super) const REACH_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
 pub(super) struct Bootstrap {
     /// Bootstrap brokers: host:port,... [default: bootstrap.servers in the -F file, $KLAMM_BOOTSTRAP, or 127.0.0.1:9092]
-    #[arg(short = 'b', long = "bootstrap", value_name = "BROKERS", global = true)]
+    #[arg(short = 'b', long = "bootstrap", alias = "bootstrap-server", value_name = "BROKERS", global = true)]
     brokers: Option<String>,
     /// File with TLS and SASL settings: a Kafka client.properties, or a kcat configuration [default: $KLAMM_COMMAND_CONFIG]
     #[arg(short = 'F', long, value_name = "FILE", global = true)]
     command_config: Option<PathBuf>,
 }
 
+fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
+}
+
 impl Bootstrap {
+    /// Whether the command line has one of the options.
+    pub(super) fn is_given(&self) -> bool {
+        self.brokers.is_some() || self.command_config.is_some()
+    }
+
+    fn file(&self) -> Option<PathBuf> {
+        self.command_config.clone().or_else(|| variable("KLAMM_COMMAND_CONFIG").map(PathBuf::from))
+    }
+
+    /// The properties in the file. Warns about each key in `unused`, which has the option to use instead. [`Self::admin`] reports errors.
+    pub(super) fn properties(&self, unused: &[(&str, &str)]) -> Given {
+        let readings = self.file().and_then(|file| client::readings(&file).ok()).unwrap_or_default();
+        let given = readings.into_iter().find_map(Result::ok).unwrap_or_default();
+        for (key, instead) in unused.iter().filter(|(key, _)| given.get(key).is_some()) {
+            eprintln!("klamm: warning: ignoring `{key}` in the client's file; use {instead}");
+        }
+        given
+    }
+
     pub(super) fn admin(&self) -> Result<Admin, Failure> {
-        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        let file = self.command_config.clone().or_else(|| variable("KLAMM_COMMAND_CONFIG").map(PathBuf::from));
+        let file = self.file();
         let connector = file.as_deref().map(Connector::from_file).transpose().map_err(|why| vec![why])?.unwrap_or_default();
         let (of_file, of_variable) =
             (connector.bootstrap_servers(), variable("KLAMM_BOOTSTRAP").map(|it| it.to_string_lossy().into_owned()));
@@ -66,6 +93,12 @@ pub(super) async fn check_connection(admin: &mut Admin) -> Result<(), String> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())
+}
+
+/// Runs a step that the command can do without.
+pub(super) async fn briefly<T>(step: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let late = |_| Err(format!("no response within {} s", PARTIAL_TIMEOUT.as_secs()));
+    tokio::time::timeout(PARTIAL_TIMEOUT, step).await.unwrap_or_else(late)
 }
 
 /// A user name, with or without the `User:` of a principal.

@@ -1,6 +1,9 @@
 //! `klamm check`: reports what a node would serve, ignore and refuse. It writes nothing and takes no lock, so Kafka may be running.
 
+mod live;
+
 use super::Failure;
+use super::ask::{self, Bootstrap};
 use super::format::load;
 use super::output::{Output, outln, printable};
 use crate::clock::Clock;
@@ -14,6 +17,7 @@ use klamm_core::config::limits::{Limit, Limits, MEMORY, Usage};
 use klamm_core::config::{ineffective, security, topic};
 use klamm_core::controller::features::PRESERVED;
 use klamm_core::controller::image::{Resource, ResourceKind};
+use klamm_core::controller::is_cordon;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -23,14 +27,17 @@ const WARNING_PERCENT: usize = 80;
 /// Check a configuration and its data directories, such as Kafka's, without changing them
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Example:
+Examples:
   klamm check /etc/kafka/server.properties
+  klamm check /etc/kafka/server.properties -b BROKER    also ask the running cluster, before you replace one node
 
-Exits with 1 if `klamm serve` would refuse to start. See docs/MIGRATION.md.")]
+Exits with 1 if `klamm serve` would refuse to start, or with -b or -F, would break a feature in use. See docs/MIGRATION.md.")]
 pub(super) struct Check {
     /// Set a property
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
+    #[command(flatten)]
+    bootstrap: Bootstrap,
     #[command(flatten)]
     output: Output,
     /// Properties file, in the format of Kafka's server.properties
@@ -45,14 +52,21 @@ struct Report {
     refused: Vec<String>,
     /// The limits that are reached, or nearly.
     warnings: Vec<String>,
+    cluster: Option<String>,
+    delegation_tokens: usize,
 }
 
 impl Check {
     pub(super) fn run(&self) -> Result<(), Failure> {
-        let report = match load(Some(&self.file), &self.options, false, |_| {}) {
+        let mut report = match load(Some(&self.file), &self.options, false, |_| {}) {
             Ok(loaded) => Report::of(loaded),
             Err(refused) => Report { refused, ..Report::default() },
         };
+        if self.bootstrap.is_given() {
+            let mut admin = self.bootstrap.admin()?;
+            let failures = ask::run(report.add_live(&mut admin)).err().unwrap_or_default();
+            report.refused.extend(failures.into_iter().map(|why| format!("cannot check the running cluster: {why}")));
+        }
         if self.output.json {
             outln!(
                 "{}",
@@ -75,7 +89,12 @@ impl Report {
         let mut report = Self { ignored: warnings, refused: inspection.refusals(), ..Self::default() };
         report.refused.extend(Security::load_with_metadata(&config, &inspection).err());
         if report.refused.is_empty() {
-            report.refused.extend(config.log_dirs.iter().filter_map(|dir| check_owner(&config, dir).err()));
+            for dir in &config.log_dirs {
+                match check_owner(&config, dir) {
+                    Ok(cluster) => report.cluster = Some(cluster),
+                    Err(why) => report.refused.push(why),
+                }
+            }
         }
         if report.refused.is_empty() {
             report.add_served(&config, &inspection);
@@ -135,7 +154,8 @@ impl Report {
                 name.trim_end_matches(".version")
             ));
         }
-        if let tokens @ 1.. = image.preserved().delegation_tokens() {
+        self.delegation_tokens = image.preserved().delegation_tokens();
+        if let tokens @ 1.. = self.delegation_tokens {
             self.ignored.push(format!("{tokens} delegation token(s): they are kept, but cannot be used to log in"));
         }
         for resource in image.configured() {
@@ -156,7 +176,7 @@ fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
             topic::key(key).is_none_or(|known| known.key.parse(value).is_err()) || ineffective::reason(key, value).is_some()
         }
         // These depend on the file of their node, and are reported with it.
-        ResourceKind::Broker if security::affects_access(key) => false,
+        ResourceKind::Broker if security::affects_access(key) || is_cordon(key, value) => false,
         ResourceKind::Broker => known::class(key) != Some(Class::Used) || ineffective::reason(key, value).is_some(),
         ResourceKind::Group => !key.starts_with("consumer."),
         ResourceKind::BrokerLogger | ResourceKind::ClientMetrics => true,
@@ -173,10 +193,15 @@ fn describe(Resource { kind, name }: &Resource) -> String {
     }
 }
 
-fn check_owner(config: &Config, dir: &Path) -> Result<(), String> {
+/// Returns the cluster id.
+fn check_owner(config: &Config, dir: &Path) -> Result<String, String> {
     let path = dir.join(MetaProperties::FILE);
     let text =
         std::fs::read_to_string(&path).map_err(|error| format!("cannot read {}: {error}; is the directory formatted?", path.display()))?;
     let owner = MetaProperties::decode(&text).map_err(|why| format!("{}: {why}", dir.display()))?.owner;
-    if owner.node == config.node { Ok(()) } else { Err(format!("{} belongs to {owner}, but `node.id` is {}", dir.display(), config.node)) }
+    if owner.node == config.node {
+        Ok(owner.cluster)
+    } else {
+        Err(format!("{} belongs to {owner}, but `node.id` is {}", dir.display(), config.node))
+    }
 }

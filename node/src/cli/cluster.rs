@@ -1,9 +1,15 @@
-//! `klamm cluster`: describe, health, config, rebalance, decommission.
+//! `klamm cluster`: describe, health, config, features, elections, moves and voters.
 
 mod dirs;
+mod elections;
+mod features;
+mod moves;
 mod plan;
 mod reassign;
+mod sizes;
 mod state;
+mod throttle;
+mod voters;
 
 use super::Failure;
 use super::ask::{Bootstrap, address, run};
@@ -14,9 +20,10 @@ use clap::{Args, Subcommand};
 use klamm_core::collections::SharedSort as _;
 use klamm_core::id::BrokerId;
 use serde_json::json;
+use std::path::PathBuf;
 use std::time::Duration;
 
-/// Show the cluster's state, configure brokers, and move replicas
+/// Show the cluster's state, configure brokers, move replicas, and change the voters
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +34,12 @@ Examples:
   klamm cluster rebalance --dry-run
   klamm cluster rebalance --throttle 50000000
   klamm cluster rebalance --topic orders --replicas 3
-  klamm cluster decommission 4")]
+  klamm cluster decommission 4 5
+  klamm cluster moves --cancel
+  klamm cluster elect                                   return leaderships to the preferred replicas
+  klamm cluster features --set kraft.version=1
+  klamm cluster remove-voter 3
+  klamm cluster add-voter server.properties             on the new voter")]
 pub(super) struct Cluster {
     #[command(flatten)]
     bootstrap: Bootstrap,
@@ -50,24 +62,48 @@ enum Action {
     },
     /// Show or change dynamic broker configs
     Config(Config),
-    /// Spread replicas and leaders evenly over the brokers and their racks
+    /// Spread replicas, their bytes and leaders evenly over the brokers and their racks
     Rebalance {
         /// Only this topic; may be repeated
         #[arg(long, value_name = "NAME", value_parser = super::ask::name)]
         topic: Vec<String>,
         /// Raise the replication factor to this, where it is lower
-        #[arg(short = 'R', long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+        #[arg(short = 'R', long, alias = "replication-factor", value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
         replicas: Option<u16>,
+        /// Also lower the replication factor to --replicas, where it is higher
+        #[arg(long, requires_all = ["replicas", "topic"])]
+        lower: bool,
         #[command(flatten)]
         options: reassign::Options,
     },
-    /// Move all replicas off a broker, and unregister it if it has stopped
+    /// Cordon brokers and move all replicas off them, and unregister those that have stopped
     Decommission {
-        /// Broker id
-        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
-        id: i32,
+        /// Broker ids
+        #[arg(required = true, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
+        ids: Vec<i32>,
         #[command(flatten)]
         options: reassign::Options,
+    },
+    /// List or cancel the partitions that are moving between brokers
+    Moves(moves::Moves),
+    /// Elect the preferred leaders, or unclean ones
+    Elect(elections::Elect),
+    /// Show or change the feature levels
+    Features(features::Features),
+    /// Make a running controller a voter of the quorum; run it on that node
+    AddVoter {
+        /// The node's properties file
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        /// Set a property, as for `klamm serve`
+        #[arg(short = 'o', value_name = "KEY=VALUE")]
+        options: Vec<String>,
+    },
+    /// Remove a voter from the quorum
+    RemoveVoter {
+        /// Node id
+        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+        id: i32,
     },
 }
 
@@ -97,8 +133,15 @@ impl Cluster {
                 Action::Describe { output } => state::State::describe(&mut admin, output).await,
                 Action::Health { wait } => health(&mut admin, Duration::from_secs(wait.into())).await,
                 Action::Config(config) => config.run(&mut admin).await,
-                Action::Rebalance { topic, replicas, options } => options.rebalance(&mut admin, &topic, replicas.map(usize::from)).await,
-                Action::Decommission { id, options } => options.decommission(&mut admin, BrokerId(id)).await,
+                Action::Rebalance { topic, replicas, lower, options } => {
+                    options.rebalance(&mut admin, &topic, replicas.map(usize::from), lower).await
+                }
+                Action::Decommission { ids, options } => options.decommission(&mut admin, ids.into_iter().map(BrokerId).collect()).await,
+                Action::Moves(moves) => moves.run(&mut admin).await,
+                Action::Elect(elect) => elect.run(&mut admin).await,
+                Action::Features(features) => features.run(&mut admin).await,
+                Action::AddVoter { file, options } => voters::add(&mut admin, &file, &options).await,
+                Action::RemoveVoter { id } => voters::remove(&mut admin, BrokerId(id)).await,
             }
         })
     }

@@ -24,6 +24,14 @@ use std::collections::BTreeSet;
 
 /// Records taken at once.
 const RECORDS_AT_ONCE: usize = 2000;
+/// Keys of a client's file that would change the result, and the options that stand for them.
+const UNUSED_KEYS: [(&str, &str); 5] = [
+    ("auto.offset.reset", "--from-beginning"),
+    ("enable.auto.commit", "--group, which always commits"),
+    ("group.id", "--group"),
+    ("group.instance.id", "--instance"),
+    ("group.protocol", "--protocol"),
+];
 
 /// Prints at most `left` of these records, on another thread: whoever reads them may be slow, and the group must hear of this member meanwhile.
 async fn print(
@@ -51,7 +59,7 @@ async fn print(
     printed.inspect_err(|_| firsts.into_iter().for_each(|(part, first)| client.tell(Command::Seek { part, to: Target::Offset(first) })))
 }
 
-/// Print the records of a topic
+/// Print the records of topics
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -67,8 +75,8 @@ pub(super) struct Consume {
     /// Start at the earliest offset; with a group, only for partitions without a committed offset
     #[arg(long)]
     from_beginning: bool,
-    /// Start at this offset, at the first record at or after this time, or with -N that many offsets before the end
-    #[arg(long, value_name = "OFFSET|TIME", allow_negative_numbers = true, conflicts_with_all = ["from_beginning", "group"])]
+    /// Start at this offset, at the first record at or after this time (such as -1h), or with -N that many offsets before the end
+    #[arg(long, value_name = "OFFSET|TIME", allow_hyphen_values = true, conflicts_with_all = ["from_beginning", "group"])]
     from: Option<String>,
     /// Consume only this partition
     #[arg(short = 'p', long, value_name = "NUMBER", conflicts_with = "group")]
@@ -88,7 +96,7 @@ pub(super) struct Consume {
     /// Use the read_committed isolation level: skip aborted records, and stop at the first open transaction
     #[arg(long)]
     read_committed: bool,
-    /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T timestamp in ms, %k key, %v or %s value
+    /// Output format: value, json, or a pattern with %t topic, %p partition, %o offset, %T timestamp in ms, %k key, %h headers, %v or %s value
     #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT")]
     format: String,
     /// Exit on reaching the end of every partition; with --read-committed, its last stable offset
@@ -97,8 +105,9 @@ pub(super) struct Consume {
     /// Exit after this many records
     #[arg(short = 'n', long, value_name = "COUNT")]
     count: Option<u64>,
-    /// Topic to consume
-    topic: String,
+    /// Topics to consume
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -127,9 +136,14 @@ impl AssignorArg {
 }
 
 impl Consume {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(mut self) -> Result<(), Failure> {
         let shape = Shape::parse(&self.format);
         let admin = self.bootstrap.admin()?;
+        match self.bootstrap.properties(&UNUSED_KEYS).get("isolation.level").map(str::to_lowercase).as_deref() {
+            Some("read_committed") => self.read_committed = true,
+            Some("read_uncommitted") | None => {}
+            Some(_) => return Err(vec!["`isolation.level` in the client's file: expected read_committed or read_uncommitted".to_owned()]),
+        }
         let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-consume".to_owned();
         let protocol = match self.protocol {
@@ -152,6 +166,7 @@ impl Consume {
         super::ask::check_connection(&mut admin).await?;
         let mut client = Client::with_connector(Consumer::new(config, seed()), Clock::new(), "klamm-consume", admin.connector().clone());
         self.begin(&mut admin, &mut client).await?;
+        super::leader_watch::spawn(&admin, self.topics.clone(), self.partition);
         let mut signals = StopSignals::listen()?;
         let outcome = self.read(&mut admin, &mut client, printer, &mut signals).await;
         // Leaving the group lets its other members take over at once.
@@ -204,26 +219,29 @@ impl Consume {
 
     /// Says what to read.
     async fn begin(&self, admin: &mut Admin, client: &mut Client<Consumer>) -> Result<(), String> {
-        let metadata = admin.metadata(Some(std::slice::from_ref(&self.topic))).await?;
-        let error = metadata.topics.first().map_or(ErrorCode::NONE, |topic| topic.error_code);
-        let is_missing = error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-        // A group may wait for a topic that does not exist yet.
-        if self.group.is_some() && (error.is_none() || error.is_retriable()) && !(is_missing && self.exit_at_end) {
-            if is_missing {
-                eprintln!("klamm: warning: `{}` does not exist; waiting for it", self.topic);
-            }
-            client.tell(Command::Subscribe { topics: BTreeSet::from([self.topic.as_str().into()]) });
-            return Ok(());
-        }
         let mut parts = BTreeSet::new();
-        for topic in &metadata.topics {
-            super::ask::accept(&format!("cannot consume `{}`", self.topic), topic.error_code, None)?;
-            let wanted = topic.partitions.iter().map(|p| p.partition_index.0).filter(|p| self.partition.is_none_or(|only| only == *p));
-            parts.extend(wanted.map(|p| TopicPartition::new(self.topic.as_str(), p)));
+        for topic in admin.metadata(Some(&self.topics)).await?.topics {
+            let (name, error) = (topic.name.unwrap_or_default(), topic.error_code);
+            let is_missing = error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+            // A group may wait for a topic that does not exist yet.
+            if self.group.is_some() && (error.is_none() || error.is_retriable()) && !(is_missing && self.exit_at_end) {
+                if is_missing {
+                    eprintln!("klamm: warning: `{name}` does not exist; waiting for it");
+                }
+                continue;
+            }
+            super::ask::accept(&format!("cannot consume `{name}`"), error, None)?;
+            let mut wanted =
+                topic.partitions.iter().map(|p| p.partition_index.0).filter(|p| self.partition.is_none_or(|only| only == *p)).peekable();
+            if wanted.peek().is_none() {
+                let partition = self.partition.unwrap_or(0);
+                return Err(format!("`{name}` has no partition {partition}; run `klamm topic describe {name}` to see its partitions"));
+            }
+            parts.extend(wanted.map(|p| TopicPartition::new(name.as_str(), p)));
         }
-        if parts.is_empty() {
-            let (topic, partition) = (&self.topic, self.partition.unwrap_or(0));
-            return Err(format!("`{topic}` has no partition {partition}; run `klamm topic describe {topic}` to see its partitions"));
+        if self.group.is_some() {
+            client.tell(Command::Subscribe { topics: self.topics.iter().map(|topic| topic.as_str().into()).collect() });
+            return Ok(());
         }
         client.tell(Command::Assign { parts: parts.clone() });
         let Some(from) = &self.from else { return Ok(()) };
@@ -268,13 +286,15 @@ impl Consume {
         if self.group.is_some() || self.partition.is_some() {
             return;
         }
-        let topic = self.topic.as_str().into();
-        let (known, count) = (client.machine().positions().count(), client.machine().partitions(&topic).unwrap_or(0));
-        if count > known {
-            let parts: Vec<TopicPartition> =
-                (0..).take(count).map(|partition| TopicPartition::new(self.topic.as_str(), partition)).collect();
-            client.tell(Command::Assign { parts: parts.iter().cloned().collect() });
-            parts.into_iter().skip(known).for_each(|part| client.tell(Command::Seek { part, to: Target::Earliest }));
+        let machine = client.machine();
+        let topics: BTreeSet<&str> = self.topics.iter().map(String::as_str).collect();
+        let counts = topics.iter().copied().map(|topic| (topic, machine.partitions(&topic.into()).unwrap_or(0)));
+        if counts.clone().map(|(_, count)| count).sum::<usize>() > machine.positions().count() {
+            let known: BTreeSet<TopicPartition> = machine.positions().map(|(part, _)| part.clone()).collect();
+            let all = counts.flat_map(|(topic, count)| (0..).take(count).map(move |partition| TopicPartition::new(topic, partition)));
+            let added: Vec<TopicPartition> = all.filter(|part| !known.contains(part)).collect();
+            client.tell(Command::Assign { parts: known.into_iter().chain(added.iter().cloned()).collect() });
+            added.into_iter().for_each(|part| client.tell(Command::Seek { part, to: Target::Earliest }));
         }
     }
 

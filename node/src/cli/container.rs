@@ -16,8 +16,9 @@ const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
 /// Format if necessary, then run a node, configured by the variables of the apache/kafka image
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Example:
+Examples:
   CLUSTER_ID=d5smHfTlRSeGUekGf7_DOg KAFKA_NUM_PARTITIONS=6 klamm container
+  klamm container --format-only --no-initial-controllers
 
 KAFKA_* variables override the file, and KLAMM_* variables override those. Without any, it listens on port 9092 of all interfaces.")]
 pub(super) struct Container {
@@ -30,6 +31,9 @@ pub(super) struct Container {
     /// Data directory, unless log.dirs is set
     #[arg(long, value_name = "DIR", default_value = "/var/lib/kafka/data")]
     data: PathBuf,
+    /// Only format the directories, with these options of `klamm format`, and exit
+    #[arg(long, value_name = "OPTION", num_args = 0.., allow_hyphen_values = true)]
+    format_only: Option<Vec<String>>,
     #[command(flatten)]
     logging: Logging,
 }
@@ -47,10 +51,13 @@ impl Container {
         let cluster = std::env::var("CLUSTER_ID").ok().filter(|id| !id.is_empty());
         let is_formatted = loaded.config.log_dirs.iter().any(|dir| dir.join("meta.properties").exists());
         let cluster = cluster.or_else(|| (!is_formatted).then(|| DEFAULT_CLUSTER_ID.to_owned()));
+        if let Some(options) = &self.format_only {
+            return Format::with_options(cluster, options).apply(&loaded.config);
+        }
         Format::if_necessary(cluster).apply(&loaded.config).inspect_err(|_| {
             loaded.warnings.iter().for_each(|line| eprintln!("klamm: warning: {line}"));
         })?;
-        Serve::with_logging(self.logging).start(loaded)
+        Serve::for_container(self.logging).start(loaded)
     }
 
     fn add_defaults(&self, given: &mut Given) {

@@ -17,7 +17,7 @@ use crate::config::{self, Config, Loaded};
 use crate::founding::{self, Founders};
 use crate::identity::{self, Found, Voter};
 use crate::preflight;
-use crate::store::Identity;
+use crate::store::{Identity, MetaProperties};
 use chaos::Chaos;
 use clap::Args;
 use klamm_core::client::io::Address;
@@ -26,10 +26,15 @@ use klamm_core::id::BrokerId;
 use nodes::Nodes;
 use secure::Files;
 use std::path::PathBuf;
+use std::time::Duration;
 use tracing::{info, warn};
 
 /// Controllers' ports begin so far above those of clients.
 const CONTROLLERS_ABOVE: u16 = 100;
+/// Holds the `--port` with which the cluster has run.
+const PORT_FILE: &str = "port";
+/// How long the nodes may take to serve, after they have opened their logs.
+const SERVING_MAX: Duration = Duration::from_secs(60);
 /// More nodes than this belong on more machines, and would meet the controllers' ports.
 const NODES_MAX: i64 = 50;
 
@@ -41,11 +46,12 @@ Examples:
   klamm dev --secure                        with TLS, SASL and ACLs; writes the files that clients need
   klamm dev --chaos --seed 7                with a repeatable schedule of faults; see also `klamm chaos --help`
   klamm dev --brokers 5 --port 19092 --dir /tmp/cluster
+  klamm dev --host host.docker.internal     for an application in a container
   klamm dev -o log.durability=page-cache
   klamm dev -o http.listen=127.0.0.1:9644   serve metrics and the lag page, on consecutive ports
 
 The first three nodes are also controllers (only the first, if there are fewer than three). Controller ports start at PORT+100.
-With --chaos, ports up to PORT+200 are used, and the default log level is error.
+With --chaos or --host, ports up to PORT+200 are used. With --chaos, the default log level is error.
 Ctrl-C stops all nodes. The next start reuses their data.")]
 pub(super) struct Dev {
     /// Number of nodes
@@ -57,6 +63,9 @@ pub(super) struct Dev {
     /// Port of the first node; the others use consecutive ports
     #[arg(long, value_name = "PORT", default_value = "9092", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: u16,
+    /// Accept clients on all interfaces, without a login, and advertise this host to them
+    #[arg(long, value_name = "HOST", conflicts_with = "secure")]
+    host: Option<String>,
     /// Use SASL_SSL and ACLs, with a new certificate authority and the super user `admin`
     #[arg(long)]
     secure: bool,
@@ -75,6 +84,7 @@ impl Dev {
             let (with, remedy) = if self.secure { ("without", "remove") } else { ("with", "add") };
             return Err(vec![format!("{} was created {with} --secure; {remedy} that option, or use another --dir", self.dir.display())]);
         }
+        self.check_layout().map_err(|why| vec![why])?;
         let files = self.secure.then(|| Files::open(&self.dir)).transpose().map_err(|e| vec![e])?;
         let loaded = (1..=self.brokers).map(|node| self.config(node, files.as_ref())).collect::<Result<Vec<_>, _>>()?;
         // A node's ordinary log lines would bury the timeline.
@@ -86,6 +96,27 @@ impl Dev {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|e| vec![format!("cannot start threads: {e}")])?;
         runtime.block_on(self.serve(&configs, files.as_ref())).map_err(|e| vec![e])
+    }
+
+    /// Refuses other options than the directory was created with, before anything is changed.
+    fn check_layout(&self) -> Result<(), String> {
+        let dir = self.dir.display();
+        let formatted = (1..).take_while(|node| self.dir.join(format!("n{node}")).join(MetaProperties::FILE).exists()).last();
+        if let Some(count) = formatted.filter(|count| *count != self.brokers) {
+            return Err(format!("{dir} was created for a different number of nodes; use `--brokers {count}`, or another --dir"));
+        }
+        let port = std::fs::read_to_string(self.dir.join(PORT_FILE)).ok().and_then(|text| text.trim().parse::<u16>().ok());
+        if let Some(port) = port.filter(|port| formatted.is_some() && self.controllers() > 1 && *port != self.port) {
+            return Err(format!("the controllers in {dir} know each other by their ports; use `--port {port}`, or another --dir"));
+        }
+        let is_set = |key: &str| self.options.iter().any(|option| option.split_once('=').is_some_and(|(name, _)| name.trim() == key));
+        if self.brokers > 1 && is_set("advertised.listeners") {
+            return Err("`-o advertised.listeners` would give all brokers the same address; use --host".to_owned());
+        }
+        for key in ["listeners", "node.id", "log.dirs", "process.roles"].into_iter().filter(|key| is_set(key)) {
+            eprintln!("klamm: warning: ignoring `-o {key}`, which follows from --brokers, --port and --dir");
+        }
+        Ok(())
     }
 
     fn controllers(&self) -> i32 {
@@ -103,8 +134,9 @@ impl Dev {
     fn config(&self, node: i32, files: Option<&Files>) -> Result<Loaded, Failure> {
         let is_controller = node <= self.controllers();
         let mut listeners = format!("{}://{}", if self.secure { "SASL_SSL" } else { "PLAINTEXT" }, self.address(node, 0));
-        if self.faults.chaos {
-            listeners = chaos::Ports(self.port).listeners(node);
+        let has_internal_listener = self.faults.chaos || self.host.is_some();
+        if has_internal_listener {
+            listeners = chaos::Ports(self.port).listeners(node, self.faults.chaos);
         }
         if is_controller {
             listeners += &format!(",CONTROLLER://{}", self.address(node, CONTROLLERS_ABOVE));
@@ -117,6 +149,8 @@ impl Dev {
             ("min.insync.replicas", min_isr),
             ("offsets.topic.replication.factor", replicas),
             ("group.initial.rebalance.delay.ms", "0".to_owned()),
+            // Without faults, all nodes stop together.
+            ("controlled.shutdown.enable", self.faults.chaos.to_string()),
         ] {
             given.option(&format!("{key}={value}")).expect("it has an equals sign");
         }
@@ -138,8 +172,8 @@ impl Dev {
         ] {
             given.option(&format!("{key}={value}")).expect("it has an equals sign");
         }
-        if self.faults.chaos {
-            for (key, value) in chaos::Ports(self.port).properties(node) {
+        if has_internal_listener {
+            for (key, value) in chaos::Ports(self.port).properties(node, self.host.as_deref().unwrap_or("127.0.0.1")) {
                 given.option(&format!("{key}={value}")).expect("it has an equals sign");
             }
         }
@@ -151,11 +185,26 @@ impl Dev {
 
     async fn serve(&self, configs: &[Config], files: Option<&Files>) -> Result<(), String> {
         let mut signals = StopSignals::listen()?;
-        let mut chaos =
-            if self.faults.chaos { Some(Chaos::listen(&self.faults, chaos::Ports(self.port), self.brokers).await?) } else { None };
+        let mut chaos = if self.faults.chaos {
+            Some(Chaos::listen(&self.faults, chaos::Ports(self.port), self.brokers, self.host.is_some()).await?)
+        } else {
+            None
+        };
         let cluster = self.identity(configs, files).await?;
         let mut nodes = Nodes::start(configs, &cluster).await?;
-        let servers = self.addresses(self.brokers, 0);
+        let late = format!("the nodes do not serve after {} s; was the directory created with another --port?", SERVING_MAX.as_secs());
+        let serving = tokio::select! {
+            biased;
+            serving = tokio::time::timeout(SERVING_MAX, nodes.await_serving()) => Some(serving.unwrap_or(Err(late))),
+            _ = signals.next() => None,
+        };
+        if serving != Some(Ok(())) {
+            let stopped = nodes.stop().await;
+            return serving.unwrap_or(stopped);
+        }
+        // Only a later start with another port needs it.
+        drop(std::fs::write(self.dir.join(PORT_FILE), format!("{}\n", self.port)));
+        let servers = self.addresses(self.brokers, 0).replace("127.0.0.1", self.host.as_deref().unwrap_or("127.0.0.1"));
         if let Some(files) = files {
             files.write_clients(&servers)?;
             let (java, kcat) = (files.path("client.properties"), files.path("kcat.conf"));
@@ -193,13 +242,10 @@ impl Dev {
             }
         }
         let dir = self.dir.display();
-        let has_more = self.dir.join(format!("n{}", self.brokers + 1)).exists();
         match known.first() {
             None => self.format(configs, files).await,
-            Some(cluster) if known.len() == configs.len() && !has_more && known.iter().all(|other| other == cluster) => Ok(cluster.clone()),
-            Some(_) => {
-                Err(format!("{dir} was created for a different number of nodes; use another --dir, or the same --brokers as before"))
-            }
+            Some(cluster) if known.len() == configs.len() && known.iter().all(|other| other == cluster) => Ok(cluster.clone()),
+            Some(_) => Err(format!("the nodes in {dir} do not all belong to one cluster; use another --dir")),
         }
     }
 

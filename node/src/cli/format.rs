@@ -7,7 +7,7 @@ use crate::config::{self, Config, Loaded, environment};
 use crate::founding::{self, Founders};
 use crate::identity::{self, Plan};
 use crate::preflight;
-use clap::Args;
+use clap::{Args, FromArgMatches as _};
 use klamm_core::controller::security::bootstrap_checkpoint;
 use std::path::PathBuf;
 
@@ -67,6 +67,14 @@ impl Format {
     /// Formats only the directories that are not formatted yet.
     pub(super) fn if_necessary(cluster_id: Option<String>) -> Self {
         Self { cluster_id, ignore_formatted: true, ..Self::default() }
+    }
+
+    /// `options` are as on the command line, without the file. Exits if they are invalid.
+    pub(super) fn with_options(cluster_id: Option<String>, options: &[String]) -> Self {
+        let command = Self::augment_args(clap::Command::new("klamm container --format-only").no_binary_name(true));
+        let command = command.mut_arg("file", |file| file.required(false).default_value("-").hide(true));
+        let format = Self::from_arg_matches(&command.get_matches_from(options)).unwrap_or_else(|error| error.exit());
+        Self { cluster_id: format.cluster_id.or(cluster_id), ..format }
     }
 
     pub(super) fn apply(&self, config: &Config) -> Result<(), Failure> {

@@ -14,10 +14,14 @@ mod format;
 mod group;
 mod http;
 mod lag;
+mod leader_watch;
+mod log_dirs;
 mod logging;
 mod offsets;
 mod output;
+mod prepare;
 mod produce;
+mod program;
 mod quota;
 mod record_json;
 mod repair;
@@ -62,6 +66,7 @@ enum Command {
     Serve(serve::Serve),
     Format(format::Format),
     Check(check::Check),
+    PrepareForKafka(prepare::Prepare),
     Container(container::Container),
     Repair(repair::Repair),
     Dev(dev::Dev),
@@ -77,6 +82,9 @@ enum Command {
     Quota(quota::Quota),
     Lag(lag::Lag),
     Bench(bench::Bench),
+    /// Print a new cluster id or directory id
+    #[command(visible_alias = "random-uuid")]
+    Id,
     /// Print a shell completion script
     #[command(after_help = "Example:\n  klamm completions bash > ~/.local/share/bash-completion/completions/klamm")]
     Completions {
@@ -99,6 +107,11 @@ pub fn main() -> ExitCode {
         Command::Serve(serve) => serve.run(),
         Command::Format(format) => format.run(),
         Command::Check(check) => check.run(),
+        Command::PrepareForKafka(prepare) => prepare.run(),
+        Command::Id => {
+            output::outln!("{}", crate::identity::new_uuid());
+            Ok(())
+        }
         Command::Container(container) => container.run(),
         Command::Repair(repair) => repair.run(),
         Command::Dev(dev) => dev.run(),
@@ -137,7 +150,9 @@ pub fn main() -> ExitCode {
 fn command_first(mut args: Vec<OsString>) -> Vec<OsString> {
     let mut at = 1;
     while let Some(arg) = args.get(at).map(|arg| arg.to_string_lossy()) {
-        let Some(rest) = ["-b", "-F", "--bootstrap", "--command-config"].iter().find_map(|option| arg.strip_prefix(option)) else {
+        let Some(rest) =
+            ["-b", "-F", "--bootstrap-server", "--bootstrap", "--command-config"].iter().find_map(|option| arg.strip_prefix(option))
+        else {
             args[1..=at].rotate_right(1);
             break;
         };

@@ -1,19 +1,22 @@
 //! Finds the partitions and offsets that a command's arguments name.
 
-use super::ask::{accept, leader};
+use super::ask::{accept, briefly, leader};
 use super::time;
 use crate::client::admin::{Admin, unexpected_response};
 use crate::clock::Clock;
 use klamm_core::client::TopicPartition;
-use klamm_core::collections::SharedSort as _;
-use klamm_core::id::Offset;
+use klamm_core::client::io::Address;
+use klamm_core::collections::{SharedSort as _, SortedMap};
+use klamm_core::id::{BrokerId, Offset};
 use klamm_core::protocol::{Request, Response};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
 
+/// Partitions in one request.
+const BATCH: usize = 1000;
 /// The start of 2011 in milliseconds. No smaller number is taken for a time.
 const PLAUSIBLE_TIME_MIN: i64 = 1_293_840_000_000;
 
@@ -28,28 +31,90 @@ pub(super) async fn ends(admin: &mut Admin, parts: &[TopicPartition], read_commi
 }
 
 async fn list(admin: &mut Admin, parts: &[TopicPartition], time: Timestamp, read_committed: bool) -> Result<Offsets, String> {
+    let (leaders, mut problems) = by_leader(admin, parts).await?;
+    let mut found = Offsets::new();
+    for (at, parts) in &leaders {
+        problems.extend(ask_leader(admin, at, parts, (time, read_committed), &mut found).await?);
+    }
+    problems.into_iter().next().map_or(Ok(found), Err)
+}
+
+/// Like [`bounds`], but warns about the partitions whose leaders do not respond at once, and leaves them out.
+pub(super) async fn known_bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<(Offsets, Offsets), String> {
+    let (leaders, mut problems) = by_leader(admin, parts).await?;
+    let (mut starts, mut ends) = (Offsets::new(), Offsets::new());
+    for (at, parts) in &leaders {
+        let both = async {
+            ask_leader(admin, at, parts, (Timestamp(-2), false), &mut starts).await?;
+            ask_leader(admin, at, parts, (Timestamp(-1), false), &mut ends).await
+        };
+        problems.extend(
+            briefly(both)
+                .await
+                .unwrap_or_else(|why| vec![format!("cannot list the offsets of {} partition(s) at {at}: {why}", parts.len())]),
+        );
+    }
+    problems.iter().for_each(|problem| eprintln!("klamm: warning: {problem}"));
+    Ok((starts, ends))
+}
+
+/// Also returns a line for each partition without a leader.
+async fn by_leader(admin: &mut Admin, parts: &[TopicPartition]) -> Result<(SortedMap<Address, Vec<TopicPartition>>, Vec<String>), String> {
     let mut names = parts.iter().map(|part| part.topic.to_string()).collect::<Vec<_>>();
     names.dedup();
-    let metadata = admin.metadata(Some(&names)).await?;
-    let mut found = BTreeMap::new();
+    let (metadata, mut leaders, mut problems) = (admin.metadata(Some(&names)).await?, SortedMap::<_, Vec<_>>::new(), Vec::new());
     for part in parts {
-        let at = leader(&metadata, part)?;
-        let partitions = vec![ListOffsetsPartition { partition_index: part.partition, timestamp: time, ..ListOffsetsPartition::default() }];
-        let topics = vec![ListOffsetsTopic { name: part.topic.to_string(), partitions }];
-        let request = ListOffsetsRequest {
-            replica_id: klamm_core::id::BrokerId(-1),
-            isolation_level: read_committed.into(),
-            topics,
-            ..ListOffsetsRequest::default()
-        };
-        let response = admin.send_to(&at, Request::ListOffsets(request), 7).await?;
-        let Response::ListOffsets(response) = response else { return Err(unexpected_response(&response)) };
-        for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            accept(&part.to_string(), answer.error_code, None)?;
-            found.insert(part.clone(), answer.offset);
+        match leader(&metadata, part) {
+            Ok(at) => leaders.entry(at).or_default().push(part.clone()),
+            Err(why) => problems.push(why),
         }
     }
-    Ok(found)
+    Ok((leaders, problems))
+}
+
+/// Adds to `found`, and returns a line for each partition that has an error.
+async fn ask_leader(
+    admin: &mut Admin,
+    at: &Address,
+    parts: &[TopicPartition],
+    (timestamp, read_committed): (Timestamp, bool),
+    found: &mut Offsets,
+) -> Result<Vec<String>, String> {
+    let mut problems = Vec::new();
+    for batch in parts.chunks(BATCH) {
+        let topics = batch.chunk_by(|a, b| a.topic == b.topic).map(|parts| ListOffsetsTopic {
+            name: parts[0].topic.to_string(),
+            partitions: parts
+                .iter()
+                .map(|part| ListOffsetsPartition { partition_index: part.partition, timestamp, ..Default::default() })
+                .collect(),
+        });
+        let request = ListOffsetsRequest {
+            replica_id: BrokerId(-1),
+            isolation_level: read_committed.into(),
+            topics: topics.collect(),
+            ..Default::default()
+        };
+        let response = admin.send_to(at, Request::ListOffsets(request), 7).await?;
+        let Response::ListOffsets(response) = response else { return Err(unexpected_response(&response)) };
+        for (topic, result) in response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_str(), it))) {
+            let part = TopicPartition::new(topic, result.partition_index.0);
+            match accept(&part.to_string(), result.error_code, None) {
+                Ok(()) => drop(found.insert(part, result.offset)),
+                Err(why) => problems.push(why),
+            }
+        }
+    }
+    Ok(problems)
+}
+
+/// The partitions that several arguments name.
+pub(super) async fn partitions_of_all(admin: &mut Admin, places: &[String]) -> Result<BTreeSet<TopicPartition>, String> {
+    let mut parts = BTreeSet::new();
+    for place in places {
+        parts.extend(partitions(admin, place).await?);
+    }
+    Ok(parts)
 }
 
 /// The partitions that `TOPIC` or `TOPIC:PARTITION` names.
@@ -90,7 +155,9 @@ pub(super) async fn resolve(
             // Without a record at or after the time, it is the end.
             Ok(ends.iter().map(|(part, end)| (part.clone(), *found.get(part).filter(|offset| offset.0 >= 0).unwrap_or(end))).collect())
         }
-        (.., None) => Err(format!("`{option} {position}`: expected earliest, latest, an offset, or a time such as 2026-11-23T08:00:00Z")),
+        (.., None) => {
+            Err(format!("`{option} {position}`: expected earliest, latest, an offset, or a time such as 2026-11-23T08:00:00Z or -1h"))
+        }
     }
 }
 

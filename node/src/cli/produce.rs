@@ -15,7 +15,7 @@ use klamm_core::client::producer::{Acks, Command, Config, Event, NewRecord, Part
 use klamm_core::error::ErrorCode;
 use klamm_core::id::PartitionIndex;
 use klamm_core::wire::batch::Compression;
-use klamm_core::wire::record::Payload;
+use klamm_core::wire::record::{Header, Payload};
 use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,17 @@ use tokio::sync::mpsc;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks that are read ahead.
 const CHUNKS_AHEAD: usize = 4;
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// Keys of a client's file that would change the result, and the options that stand for them.
+const UNUSED_KEYS: [(&str, &str); 6] = [
+    ("acks", "--acks"),
+    ("compression.type", "--compression"),
+    ("enable.idempotence", "--acks"),
+    ("message.max.bytes", "--max-request-size"),
+    ("partitioner.class", "--partitioner"),
+    ("transactional.id", "--transactional-id"),
+];
 
 /// Produce one record per line of standard input
 #[derive(Debug, Args)]
@@ -55,6 +66,12 @@ pub(super) struct Produce {
     /// Separator between key and value; `\t` is a tab. Without it, records have no key
     #[arg(short = 'k', long, value_name = "TEXT", value_parser = separator)]
     key_separator: Option<String>,
+    /// Add a header to every record; may be repeated
+    #[arg(short = 'H', long = "header", value_name = "KEY=VALUE", value_parser = header)]
+    headers: Vec<Header>,
+    /// Maximum request size in bytes, which limits a record [default: max.request.size in the -F file, or 1048576]
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=1 << 30))]
+    max_request_size: Option<u32>,
     /// Input format
     #[arg(short = 'f', long, default_value = "value", value_name = "FORMAT")]
     format: Format,
@@ -80,6 +97,11 @@ enum Format {
     Value,
     /// Each line is an object as `klamm consume -f json` prints it, with key, value, headers and timestamp
     Json,
+}
+
+fn header(text: &str) -> Result<Header, &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok(Header { name: name.to_owned().into(), value: Some(value.to_owned().into()) })
 }
 
 fn separator(text: &str) -> Result<String, std::convert::Infallible> {
@@ -218,9 +240,9 @@ impl Tally {
 /// Why a record was given up, and what may help.
 pub(super) fn words(why: Why) -> String {
     match why {
-        Why::TimedOut => "delivery timed out; check that a broker is running at the bootstrap address".to_owned(),
+        Why::TimedOut => "delivery timed out; check the partition's leader with `klamm topic describe`".to_owned(),
         Why::BufferFull => "the producer buffer is full; send more slowly, or send smaller records".to_owned(),
-        Why::TooLarge => "the record exceeds the maximum request size; shorten the line".to_owned(),
+        Why::TooLarge => "the record exceeds the maximum request size; raise it with `--max-request-size`".to_owned(),
         Why::Refused(code) => super::ask::refusal("refused", code, None),
         Why::Closed => "the producer was closed before the record was sent; send it again".to_owned(),
     }
@@ -234,14 +256,21 @@ impl Produce {
         let admin = self.bootstrap.admin()?;
         let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-produce".to_owned();
+        let of_file = self.bootstrap.properties(&UNUSED_KEYS).get("max.request.size").map(|size| size.parse::<u32>());
+        let of_file =
+            of_file.transpose().map_err(|_| vec!["`max.request.size` in the client's file: expected a number of bytes".to_owned()])?;
+        let defaults = Config::new(common);
+        let max_request_size = self.max_request_size.or(of_file).map_or(defaults.max_request_size, |size| size as usize);
         let config = Config {
+            max_request_size,
+            buffer_memory: defaults.buffer_memory.max(max_request_size.saturating_mul(2)),
             acks: self.acks.acks(),
             idempotent: matches!(self.acks, AcksArg::All),
             linger: Duration::from_millis(self.linger),
             batch_size: self.batch_size,
             compression: self.compression.codec(),
             partitioner: self.partitioner.partitioner(),
-            ..Config::new(common)
+            ..defaults
         };
         let Some(id) = &self.transactional_id else { return run(self.produce(admin, config)) };
         if !config.idempotent {
@@ -254,6 +283,7 @@ impl Produce {
 
     /// Sends the lines of the input. Some may still be in flight afterwards.
     async fn feed<S: Sender>(&self, admin: &mut Admin, client: &mut Client<S>, tally: &mut Tally) -> Result<(), String> {
+        super::leader_watch::spawn(admin, vec![self.topic.clone()], self.partition);
         let mut input = read_stdin();
         let topic: Arc<str> = self.topic.as_str().into();
         let mut rest = BytesMut::new();
@@ -267,8 +297,11 @@ impl Produce {
                 },
                 () = client.turn() => {}
             }
-            while let Some(line) = next_line(&mut rest, !open) {
+            while let Some(mut line) = next_line(&mut rest, !open) {
                 number += 1;
+                if number == 1 && line.starts_with(BYTE_ORDER_MARK) {
+                    line.advance(BYTE_ORDER_MARK.len());
+                }
                 if self.format == Format::Json && line.trim_ascii().is_empty() {
                     continue;
                 }
@@ -329,13 +362,14 @@ impl Produce {
 
     fn record(&self, topic: &Arc<str>, token: Token, line: Bytes) -> Result<NewRecord, String> {
         let split = self.key_separator.as_ref().and_then(|between| Some((find(&line, between.as_bytes())?, between.len())));
-        let (payload, timestamp) = match (self.format, split) {
+        let (mut payload, timestamp) = match (self.format, split) {
             (Format::Json, _) => record_json::read(&line)?,
             (Format::Value, Some((at, width))) => {
                 (Payload { key: Some(line.slice(..at)), value: Some(line.slice(at + width..)), headers: Vec::new() }, None)
             }
             (Format::Value, None) => (Payload { value: Some(line), ..Payload::default() }, None),
         };
+        payload.headers.extend(self.headers.iter().cloned());
         Ok(NewRecord { token, topic: topic.clone(), partition: self.partition.map(PartitionIndex), timestamp, payload })
     }
 }
@@ -362,8 +396,8 @@ fn take_events<S: Sender>(client: &mut Client<S>, tally: &mut Tally) {
 /// The next line without its end. What stands behind the last line break is a line once the input has ended.
 fn next_line(rest: &mut BytesMut, ended: bool) -> Option<Bytes> {
     if let Some(at) = rest.iter().position(|b| *b == b'\n') {
-        let line = rest.split_to(at).freeze();
-        rest.advance(1);
+        let line = rest.split_to(at + 1).freeze();
+        let line = line.slice(..if line.ends_with(b"\r\n") { at - 1 } else { at });
         return Some(line);
     }
     (ended && !rest.is_empty()).then(|| rest.split().freeze())
@@ -399,7 +433,7 @@ mod tests {
 
     #[test]
     fn lines_are_cut_at_line_breaks_and_at_the_end() {
-        let mut rest = BytesMut::from("one\n\ntwo");
+        let mut rest = BytesMut::from("one\r\n\ntwo");
         assert_eq!(next_line(&mut rest, false).as_deref(), Some(&b"one"[..]));
         assert_eq!(next_line(&mut rest, false).as_deref(), Some(&b""[..]));
         assert_eq!(next_line(&mut rest, false), None);

@@ -35,15 +35,20 @@ fn put(object: &mut Value, key: Option<&Bytes>, value: Option<&Bytes>) {
     }
 }
 
-/// Ignores `topic`, `partition` and `offset`. Any other unknown field is an error, because its data would be lost.
+/// Also reads the output of `kcat -J`. Ignores where the record came from. Any other unknown field is an error, because its data would be lost.
 pub(super) fn read(line: &[u8]) -> Result<(Payload, Option<Timestamp>), String> {
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
     let mut object: Map<String, Value> = serde_json::from_slice(line).map_err(|_| "expected one JSON object on the line")?;
-    object.retain(|name, _| !["topic", "partition", "offset"].contains(&name.as_str()));
+    object.retain(|name, _| !["topic", "partition", "offset", "tstype", "broker"].contains(&name.as_str()));
+    for (of_kcat, ours) in [("payload", "value"), ("ts", "timestamp")] {
+        if !object.contains_key(ours) {
+            object.remove(of_kcat).into_iter().for_each(|value| drop(object.insert(ours.to_owned(), value)));
+        }
+    }
     let timestamp = object.remove("timestamp").filter(|it| !it.is_null());
     let timestamp =
         timestamp.map(|it| it.as_i64().filter(|ms| *ms >= -1).ok_or("`timestamp` must be milliseconds since 1970")).transpose()?;
-    let headers: Option<Vec<Map<String, Value>>> = serde_json::from_value(object.remove("headers").unwrap_or_default())
+    let headers: Option<Vec<Map<String, Value>>> = serde_json::from_value(as_list(object.remove("headers").unwrap_or_default()))
         .map_err(|_| r#"`headers` must be a list such as [{"key": "a", "value": "b"}]"#)?;
     let header = |object| {
         let (name, value) = take(object).map_err(|why| format!("in a header, {why}"))?;
@@ -52,6 +57,17 @@ pub(super) fn read(line: &[u8]) -> Result<(Payload, Option<Timestamp>), String> 
     let headers = headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?;
     let (key, value) = take(object)?;
     Ok((Payload { key, value, headers }, timestamp.filter(|ms| *ms >= 0).map(Timestamp)))
+}
+
+/// Headers may also be one object, or a list in which names and values alternate.
+fn as_list(headers: Value) -> Value {
+    match headers {
+        Value::Object(all) => all.into_iter().map(|(key, value)| json!({ "key": key, "value": value })).collect(),
+        Value::Array(all) if all.first().is_some_and(Value::is_string) && all.len().is_multiple_of(2) => {
+            all.chunks(2).map(|pair| json!({ "key": pair[0], "value": pair[1] })).collect()
+        }
+        other @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_)) => other,
+    }
 }
 
 /// The key and the value of an object that has nothing else.
@@ -64,6 +80,9 @@ fn take(mut object: Map<String, Value>) -> Result<(Option<Bytes>, Option<Bytes>)
         }
         (None, None | Some(Value::Null)) => Ok(None),
         (None, Some(Value::String(text))) => Ok(Some(text.into())),
+        (None, Some(Value::Object(_) | Value::Array(_))) if name == "value" => {
+            Err("`value` must be a string or null; to send each line's JSON as it is, omit `-f json`".to_owned())
+        }
         (None, Some(_)) => Err(format!("`{name}` must be a string or null")),
     };
     let pair = (bytes("key")?, bytes("value")?);
@@ -91,6 +110,16 @@ mod tests {
     }
 
     #[test]
+    fn the_output_of_kcat_and_headers_as_an_object_are_read() {
+        let ours = read(br#"{"key": "k", "value": "v", "timestamp": 5, "headers": [{"key": "a", "value": "b"}]}"#).unwrap();
+        let kcat =
+            r#"{"topic":"t","partition":0,"offset":1,"tstype":"create","ts":5,"broker":1,"headers":["a","b"],"key":"k","payload":"v"}"#;
+        for line in [kcat, r#"{"key": "k", "value": "v", "timestamp": 5, "headers": {"a": "b"}}"#] {
+            assert_eq!(read(line.as_bytes()).as_ref(), Ok(&ours));
+        }
+    }
+
+    #[test]
     fn a_line_that_would_lose_data_is_rejected() {
         for (line, cause) in [
             (r#"{"key": "k"}"#, "`value` is missing"),
@@ -98,7 +127,7 @@ mod tests {
             (r#"{"value": {"a": 1}}"#, "must be a string"),
             (r#"{"value_base64": "!"}"#, "not Base64"),
             (r#"{"value": "v", "timestamp": "today"}"#, "milliseconds"),
-            (r#"{"value": "v", "headers": {"a": "b"}}"#, "must be a list"),
+            (r#"{"value": "v", "headers": ["a"]}"#, "must be a list"),
             ("words", "one JSON object"),
         ] {
             assert!(read(line.as_bytes()).is_err_and(|why| why.contains(cause)), "{line}");

@@ -15,6 +15,7 @@ use crate::fs::Disk;
 use crate::identity::{self, Found, NamedDisk};
 use crate::preflight::{self, Inspection};
 use crate::security::Security;
+use crate::server::node::Viewer;
 use crate::store::{CLEAN_FILE, Identity, takeover};
 use crate::{Node, Sizes, Stopped, World};
 use clap::Args;
@@ -70,6 +71,8 @@ pub(super) struct Serve {
     /// Properties file, in the format of Kafka's server.properties; its log directories must be formatted
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
+    #[arg(skip)]
+    is_container: bool,
 }
 
 impl Serve {
@@ -84,8 +87,8 @@ impl Serve {
     }
 
     /// For a node that is configured and formatted already.
-    pub(super) fn with_logging(logging: Logging) -> Self {
-        Self { options: Vec::new(), data: None, strict: false, logging, file: None }
+    pub(super) fn for_container(logging: Logging) -> Self {
+        Self { options: Vec::new(), data: None, strict: false, logging, file: None, is_container: true }
     }
 
     pub(super) fn start(&self, loaded: Loaded) -> Result<(), Failure> {
@@ -140,6 +143,9 @@ impl Serve {
         pages.iter().for_each(|pages| pages.show(config, &node));
         let addresses = node.addresses().iter().map(String::as_str).chain(pages.iter().map(Pages::address)).collect::<Vec<_>>();
         println!("klamm is ready: {} (cluster {cluster}, node {})", addresses.join(", "), config.node);
+        if self.is_container {
+            tokio::spawn(announce_serving(node.viewer()));
+        }
         for controller in founding::other_controllers(config) {
             tokio::spawn(compare_cluster_ids(controller, to_controllers.clone(), cluster.clone()));
         }
@@ -213,6 +219,16 @@ impl Serve {
             line(&new, &listed),
             line("ID", "--no-initial-controllers ")
         )
+    }
+}
+
+/// Testcontainers waits for these words of Kafka's, whatever the log level.
+async fn announce_serving(viewer: Viewer) {
+    while let Some(is_serving) = viewer.look(|view| view.is_serving()).await {
+        if is_serving {
+            return println!("klamm is serving clients (Transitioning from RECOVERY to RUNNING)");
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 

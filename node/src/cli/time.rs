@@ -1,12 +1,19 @@
-//! Times on the command line: RFC 3339, or a date alone.
+//! Times on the command line: RFC 3339, a date alone, or a time ago.
 
+use crate::clock::Clock;
 use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use klamm_core::time::Timestamp;
 
 /// The time that `2026-11-23`, `2026-11-23T08:00:00Z` or `2026-11-23T08:00:00.250+01:00` names. Without an offset it is in UTC.
+/// `-90s`, `-5m`, `-1h` and `-7d` count back from now.
 pub(super) fn parse(text: &str) -> Option<Timestamp> {
+    for (unit, ms) in [('s', 1_000), ('m', 60_000), ('h', 3_600_000), ('d', 86_400_000)] {
+        if let Some(count) = text.strip_prefix('-').and_then(|text| text.strip_suffix(unit)?.parse::<u32>().ok()) {
+            return Some(Timestamp((Clock::new().now().wall.0 - i64::from(count) * ms).max(0)));
+        }
+    }
     let pieces = Pieces::parse(text).ok()?;
     // There is no time zone database to resolve `[Europe/Berlin]` with.
     let offset = pieces.to_numeric_offset().or_else(|| pieces.time_zone_annotation().is_none().then_some(Offset::UTC))?;

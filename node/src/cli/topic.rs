@@ -1,13 +1,16 @@
 //! `klamm topic`: create, list, describe, grow, trim, delete, configure.
 
 use super::Failure;
-use super::ask::{Bootstrap, accept, leader, run};
+use super::ask::{Bootstrap, accept, briefly, leader, run};
 use super::configs::{self, TOPIC, pair};
+use super::log_dirs::LogDirs;
 use super::offsets;
 use super::output::{Output, Table, ids, outln, printable};
 use crate::client::admin::{Admin, unexpected_response};
 use clap::{Args, Subcommand};
+use klamm_core::client::TopicPartition;
 use klamm_core::collections::SharedSort as _;
+use klamm_core::error::ErrorCode;
 use klamm_core::id::Uuid;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
@@ -42,15 +45,19 @@ pub(super) struct Topic {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Create a topic
+    /// Create topics
     Create {
-        /// Topic name
-        name: String,
+        /// Topic names
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Succeed if a topic exists, and leave it as it is
+        #[arg(long)]
+        if_not_exists: bool,
         /// Number of partitions [default: the broker's num.partitions]
         #[arg(short = 'P', long, value_name = "COUNT", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
         partitions: i32,
         /// Replication factor [default: the broker's default.replication.factor]
-        #[arg(short = 'R', long, value_name = "COUNT", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
+        #[arg(short = 'R', long, alias = "replication-factor", value_name = "COUNT", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
         replicas: i16,
         /// Set a topic config; may be repeated
         #[arg(short = 'c', long = "config", value_name = "KEY=VALUE")]
@@ -89,8 +96,8 @@ enum Action {
         /// Topic, or a single partition as TOPIC:PARTITION
         #[arg(value_name = "TOPIC")]
         place: String,
-        /// Delete the records before this position: an offset, a time such as 2026-11-23T08:00:00Z, or latest
-        #[arg(long, value_name = "POSITION")]
+        /// Delete the records before this position: an offset, a time such as 2026-11-23T08:00:00Z, -7d, or latest
+        #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
         before: String,
         /// Show the new log start offsets without deleting anything
         #[arg(long)]
@@ -120,7 +127,9 @@ impl Topic {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
-                Action::Create { name, partitions, replicas, configs } => create(&mut admin, name, partitions, replicas, &configs).await,
+                Action::Create { names, if_not_exists, partitions, replicas, configs } => {
+                    create(&mut admin, names, (partitions, replicas), &configs, if_not_exists).await
+                }
                 Action::List { internal, output } => list(&mut admin, internal, output).await,
                 Action::Describe { names, all, output } => describe(&mut admin, &names, all, output).await,
                 Action::Trim { place, before, dry_run } => trim(&mut admin, &place, &before, dry_run).await,
@@ -132,23 +141,30 @@ impl Topic {
     }
 }
 
-async fn create(admin: &mut Admin, name: String, num_partitions: i32, replication_factor: i16, configs: &[String]) -> Result<(), String> {
+async fn create(
+    admin: &mut Admin,
+    names: Vec<String>,
+    (num_partitions, replication_factor): (i32, i16),
+    configs: &[String],
+    may_exist: bool,
+) -> Result<(), String> {
     let configs = configs.iter().map(|text| pair(text).map(|(name, value)| CreatableTopicConfig { name, value: Some(value) }));
-    let topic = CreatableTopic {
-        name,
-        num_partitions,
-        replication_factor,
-        configs: configs.collect::<Result<_, _>>()?,
-        ..CreatableTopic::default()
-    };
-    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, validate_only: false };
+    let configs: Vec<_> = configs.collect::<Result<_, _>>()?;
+    let topic = |name| CreatableTopic { name, num_partitions, replication_factor, configs: configs.clone(), ..CreatableTopic::default() };
+    let request = CreateTopicsRequest { topics: names.into_iter().map(topic).collect(), timeout_ms: TIMEOUT_MS, validate_only: false };
     let response = admin.send(Request::CreateTopics(request), 7).await?;
     let Response::CreateTopics(response) = response else { return Err(unexpected_response(&response)) };
+    let mut refused = Vec::new();
     for topic in response.topics {
-        accept(&format!("cannot create `{}`", topic.name), topic.error_code, topic.error_message.as_deref())?;
-        outln!("created {} with {} partition(s), {} replica(s) each", topic.name, topic.num_partitions, topic.replication_factor);
+        match accept(&format!("cannot create `{}`", topic.name), topic.error_code, topic.error_message.as_deref()) {
+            Ok(()) => {
+                outln!("created {} with {} partition(s), {} replica(s) each", topic.name, topic.num_partitions, topic.replication_factor)
+            }
+            Err(_) if may_exist && topic.error_code == ErrorCode::TOPIC_ALREADY_EXISTS => outln!("{} exists, and is unchanged", topic.name),
+            Err(why) => refused.push(why),
+        }
     }
-    Ok(())
+    if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
 }
 
 async fn list(admin: &mut Admin, internal: bool, output: Output) -> Result<(), String> {
@@ -162,21 +178,35 @@ async fn list(admin: &mut Admin, internal: bool, output: Output) -> Result<(), S
 }
 
 async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output) -> Result<(), String> {
-    let mut objects = Vec::new();
-    for mut topic in admin.metadata(Some(names)).await?.topics {
+    let (metadata, mut objects, mut dirs) = (admin.metadata(Some(names)).await?, Vec::new(), LogDirs::default());
+    let all_partitions =
+        metadata.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it)));
+    let parts: Vec<_> = all_partitions.clone().map(|(name, it)| TopicPartition::new(name, it.partition_index.0)).collect();
+    let (starts, ends) = offsets::known_bounds(admin, &parts).await?;
+    let has_responded =
+        |id| all_partitions.clone().zip(&parts).any(|((_, partition), part)| partition.leader_id == id && ends.contains_key(part));
+    for broker in metadata.brokers.iter().filter(|broker| has_responded(broker.node_id)) {
+        // Sizes need a permission on the cluster, which a topic's owner may not have.
+        drop(briefly(dirs.add(admin, &metadata, broker)).await);
+    }
+    for mut topic in metadata.topics.clone() {
         let name = topic.name.unwrap_or_default();
         accept(&format!("`{name}`"), topic.error_code, None)?;
         topic.partitions.shared_sort_by_key(|p| p.partition_index);
         let rows = topic.partitions.iter().map(|p| {
+            let part = TopicPartition::new(name.as_str(), p.partition_index.0);
             let error = if output.json { Value::Null } else { json!(p.error_code.name()) };
             [
                 json!(p.partition_index.0),
                 if p.error_code.is_none() { json!(p.leader_id.0) } else { error },
                 ids(&p.replica_nodes),
                 ids(&p.isr_nodes),
+                json!(starts.get(&part).map(|it| it.0)),
+                json!(ends.get(&part).map(|it| it.0)),
+                json!(dirs.sizes.get(&part)),
             ]
         });
-        let table = Table::new(["PARTITION", "LEADER", "REPLICAS", "ISR"], rows);
+        let table = Table::new(["PARTITION", "LEADER", "REPLICAS", "ISR", "START", "END", "BYTES"], rows);
         let id = (topic.topic_id != Uuid::ZERO).then(|| topic.topic_id.to_string());
         if !output.json {
             outln!("{name}: {} partition(s){}", topic.partitions.len(), id.as_ref().map(|id| format!(", id {id}")).unwrap_or_default());
@@ -209,6 +239,12 @@ async fn trim(admin: &mut Admin, place: &str, before: &str, dry_run: bool) -> Re
         return Err(format!("offset {offset} is not in {part}, which ends at {}; nothing was deleted", bounds.1[part]));
     }
     let metadata = admin.metadata(Some(&Vec::from_iter(parts.first().map(|part| part.topic.to_string())))).await?;
+    if let Some(part) = parts.first().filter(|_| dry_run) {
+        let settings = configs::describe(admin, None, TOPIC, &part.topic).await.unwrap_or_default();
+        if settings.iter().any(|it| it.name == "cleanup.policy" && it.value.as_deref().is_some_and(|policy| policy.trim() == "compact")) {
+            return accept(&format!("cannot delete records of {part}"), ErrorCode::POLICY_VIOLATION, Some("the topic is only compacted"));
+        }
+    }
     for (part, offset) in wanted {
         let (start, offset) = (bounds.0[&part], offset.max(bounds.0[&part]));
         if !dry_run {

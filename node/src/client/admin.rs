@@ -27,6 +27,8 @@ pub use crate::compat::admin::{unexpected, unexpected_extension};
 
 /// How long a broker may take to answer, unless told otherwise.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
+/// A bootstrap broker that takes longer to connect to is tried again after the others.
+const FIRST_TRY: Duration = Duration::from_secs(2);
 /// How often a coordinator is looked for that is just being made.
 const COORDINATOR_TRIES: u32 = 50;
 /// How long to wait between two looks.
@@ -96,8 +98,20 @@ impl Admin {
     /// # Errors
     /// One line: nobody can be reached, or the one that was does not answer this.
     pub async fn send(&mut self, request: Request, most: i16) -> Result<Response, String> {
+        let (connected, others): (Vec<_>, Vec<_>) = self.bootstrap.iter().cloned().partition(|address| self.lines.contains_key(address));
+        let mut queue: VecDeque<_> = connected.into_iter().chain(others).map(|address| (address, self.bootstrap.len() > 1)).collect();
         let mut failed = Vec::new();
-        for address in self.bootstrap.clone() {
+        while let Some((address, is_first_try)) = queue.pop_front() {
+            if is_first_try {
+                match tokio::time::timeout(FIRST_TRY, self.line(&address)).await {
+                    Ok(Ok(_)) => {}
+                    Ok(Err(why)) => failed.push(why),
+                    Err(_) => queue.push_back((address.clone(), false)),
+                }
+                if !self.lines.contains_key(&address) {
+                    continue;
+                }
+            }
             match self.send_to(&address, request.clone(), most).await {
                 Ok(response) => return Ok(response),
                 Err(why) => failed.push(why),
@@ -123,7 +137,8 @@ impl Admin {
     /// # Errors
     /// One line: it cannot be reached, or does not answer this.
     pub async fn negotiate(&mut self, address: &Address, api: ApiKey, most: i16) -> Result<i16, String> {
-        self.line(address).await?.version(api, most).ok_or_else(|| unsupported(address, api.name()))
+        let line = self.line(address).await?;
+        line.version(api, most).ok_or_else(|| unsupported(address, api.name(), line.versions.contains_key(&ApiKey::Vote.number())))
     }
 
     /// The connection to a broker, which is opened if necessary.
@@ -183,7 +198,10 @@ impl Admin {
     }
 }
 
-fn unsupported(address: &Address, api: &str) -> String {
+fn unsupported(address: &Address, api: &str, is_controller: bool) -> String {
+    if is_controller {
+        return format!("{address} is a controller listener, which does not serve {api}; use the address of a broker");
+    }
     format!("{address}: the broker does not support {api}; use a newer broker")
 }
 

@@ -52,7 +52,11 @@ fn replicas_are_rebalanced_and_a_broker_is_decommissioned() {
     slow.line_after("if this is interrupted");
     drop(slow);
     assert!(run("cluster config --broker 1").unwrap().contains("leader.replication.throttled.rate"));
-    assert!(run("cluster rebalance --replicas 3 --throttle 100000000").unwrap().starts_with("0 partition(s) to change"));
+    assert!(run("cluster describe").unwrap().contains("are moving"));
+    let moving = parse(run("cluster moves t --json"))[0]["partition"].clone();
+    assert!(run(&format!("cluster moves t:{moving} --cancel")).unwrap().contains("cancelled 1 move(s)"));
+    assert!(run("cluster rebalance --replicas 3 --dry-run").unwrap().contains("2 replica(s) to copy"));
+    run("cluster rebalance --replicas 3 --throttle 100000000").unwrap();
     assert!(run("cluster rebalance --dry-run").unwrap().starts_with("0 partition(s) to change, 0 replica(s) to copy, 0 already moving"));
     assert_eq!(replicas(), json!([10, 10, 5, 5]));
     assert!(!run("cluster config --broker 1").unwrap().contains("throttled"));
@@ -61,7 +65,14 @@ fn replicas_are_rebalanced_and_a_broker_is_decommissioned() {
     run("cluster config --broker 1 --set leader.replication.throttled.rate=100000000").unwrap();
     let emptied = run("cluster decommission 4").unwrap();
     assert!(emptied.contains("stop it") && emptied.contains("still throttled"), "{emptied}");
-    assert_eq!(replicas(), json!([10, 10, 10, 0]));
+    run("topic create later -P 4 -R 3").unwrap();
+    assert!(run("cluster rebalance --topic later --replicas 2").unwrap().contains("4 partition(s) keep more replicas"));
+    assert_eq!(replicas(), json!([14, 14, 14, 0]), "a cordoned broker stays empty");
+    run("cluster rebalance --topic later --replicas 2 --lower").unwrap();
+    assert_eq!(replicas().as_array().unwrap().iter().filter_map(Value::as_u64).sum::<u64>(), 38);
+    run("topic delete later").unwrap();
+    run("cluster elect").unwrap();
+    assert!(run("cluster decommission 4 9 --dry-run").unwrap_err().contains("broker 9 is not registered"));
     let (_site, mut last, _) = others.pop().unwrap();
     last.signal(Signal::TERM);
     assert!(last.wait().success());

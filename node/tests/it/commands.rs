@@ -158,3 +158,93 @@ fn segment_deletions_are_logged_with_their_reasons() {
     run("topic delete trimmed");
     assert_eq!(node.line_after("trimmed-0: deleting all segments: "), "the topic was deleted");
 }
+
+#[test]
+fn the_keys_of_a_client_file_are_applied_or_named() {
+    let (site, _node, address) = start("client-file");
+    let run = |line: &str, input: &str| klamm(&site, &format!("{line} --bootstrap-server {address}"), input);
+    site.write("client", "\u{feff}isolation.level=read_committed\r\nmax.request.size=4000000\r\n");
+    run("topic create large t --if-not-exists -c max.message.bytes=4000000", "").unwrap();
+    let large = "x".repeat(3_000_000);
+    assert!(run("produce large", &large).unwrap_err().contains("--max-request-size"));
+    run("produce large -F client", &large).unwrap();
+
+    run("produce t -f json --transactional-id a", "{\"value\":\"aborted\"}\nnonsense\n").unwrap_err();
+    run("produce t -H a=b=c -H d=", "\u{feff}one\r\ntwo\r\n").unwrap();
+    assert_eq!(run("consume t --from -1h -e -F client -f %v|%h", "").unwrap(), "one|a=b=c,d=\ntwo|a=b=c,d=\n");
+    assert_eq!(run("consume t large --from-beginning -e --read-committed -f %t", "").unwrap().lines().count(), 3);
+    let partition = &parse(run("topic describe large --json", ""))[0]["partitions"][0];
+    assert!(partition["start"] == 0 && partition["end"] == 1 && partition["bytes"].as_u64() > Some(3_000_000), "{partition}");
+
+    site.write("client", "group.id=g\n");
+    assert!(run("consume large -e -F client", "").unwrap().contains("ignoring `group.id`"));
+}
+
+#[test]
+fn offsets_are_copied_restored_and_deleted() {
+    let (site, _node, address) = start("offsets");
+    let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "a\nb\nc\n");
+    let committed = |group: &str| -> Value {
+        parse(run(&format!("group describe {group} --json")))["partitions"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it["committed"].clone())
+            .collect()
+    };
+    for line in ["topic create u", "produce t", "produce u"] {
+        run(line).unwrap();
+    }
+    assert!(run("group reset g t u --to 2").unwrap().contains("there is no group `g`"));
+    site.write("saved", format!("\u{feff}{}", run("group describe g --json").unwrap().replace('\n', "\r\n")));
+    run("group reset copy u --to-group g").unwrap();
+    run("group reset g --all-topics --to -1h").unwrap();
+    assert_eq!((committed("g"), committed("copy")), (json!([0, 0]), json!([2])));
+    run("group reset g --to-file saved").unwrap();
+    assert!(run("group delete-offsets g t").unwrap().contains("t-0: deleted offset 2"));
+    assert_eq!(committed("g"), json!([2]));
+    assert!(run("group reset g --to-group misspelled").unwrap_err().contains("no offsets match"));
+
+    let terminal = Site::new("offsets-member", "");
+    let mut member = terminal.spawn(Command::new(KLAMM).args(["consume", "u", "-g", "g", "-f", "read %v", "-b", &address]));
+    member.line_after("read ");
+    assert!(run("group reset g u --to earliest --dry-run").unwrap_err().contains("1 member(s)"));
+    run("topic create compacted -c cleanup.policy=compact").unwrap();
+    for option in ["", " --dry-run"] {
+        assert!(run(&format!("topic trim compacted --before latest{option}")).unwrap_err().contains("POLICY_VIOLATION"));
+    }
+}
+
+#[test]
+fn a_silent_bootstrap_broker_is_skipped_and_an_unreachable_leader_is_named() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = (silent.local_addr().unwrap(), silent);
+    let site = Site::new("unreachable", format!("{PLAIN}advertised.listeners=PLAINTEXT://{}\n", silent.0));
+    site.format().unwrap();
+    let mut node = site.serve();
+    let bootstrap = format!("{},{}", silent.0, node.address());
+    klamm(&site, &format!("topic create t -b {bootstrap}"), "").unwrap();
+    let described = klamm(&site, &format!("topic describe t --json -b {bootstrap}"), "");
+    assert!(described.as_ref().unwrap().contains("cannot list the offsets"));
+    assert_eq!(parse(described)[0]["partitions"][0]["end"], Value::Null);
+    let terminal = Site::new("unreachable-terminal", "");
+    let mut consumer = terminal.spawn(Command::new(KLAMM).args(["consume", "t", "-e", "-b", &node.address()]));
+    assert!(consumer.line_after("t-0: cannot reach leader broker 3 at ").starts_with(&silent.0.to_string()));
+}
+
+#[test]
+fn a_crashed_node_is_prepared_for_kafka_offline() {
+    let (site, node, address) = start("prepare");
+    klamm(&site, &format!("produce t -f json --transactional-id a -b {address}"), "{\"value\":\"aborted\"}\nnonsense\n").unwrap_err();
+    klamm(&site, &format!("produce t --transactional-id a -b {address}"), "committed\n").unwrap();
+    assert!(klamm(&site, "prepare-for-kafka server.properties", "").is_err(), "the node is running");
+    drop(node);
+    let index = site.path("data/t-0/00000000000000000000.txnindex");
+    assert!(!index.exists());
+    for _ in 0..2 {
+        klamm(&site, "prepare-for-kafka server.properties", "").unwrap();
+        assert_eq!(std::fs::metadata(&index).unwrap().len(), 34, "one aborted transaction");
+        let marker: Value = serde_json::from_slice(&std::fs::read(site.path("data/.kafka_cleanshutdown")).unwrap()).unwrap();
+        assert!(marker["brokerEpoch"].as_i64() >= Some(0), "{marker}");
+    }
+}

@@ -110,3 +110,44 @@ fn a_burst_of_signals_is_one_request_to_stop() {
     [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT].into_iter().for_each(|signal| node.signal(signal));
     assert!(node.wait().success() && site.path("data/.kafka_cleanshutdown").exists(), "{}", node.output());
 }
+
+/// What Testcontainers' `KafkaContainer` sets, runs and waits for, with ports of the test's own.
+#[test]
+fn the_script_of_the_kafka_image_starts_a_node_that_logs_kafkas_line() {
+    let site = Site::new("testcontainers", "");
+    let [client, broker, controller] =
+        [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).map(|it| it.local_addr().unwrap());
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/run");
+    let mut command = Command::new(script);
+    command.args(["--properties", "absent", "--data", "data"]).env_clear().env("PATH", std::path::Path::new(KLAMM).parent().unwrap()).envs(
+        [
+            ("CLUSTER_ID", "4L6g3nShT-eMCtK--X86sw"),
+            ("KAFKA_LISTENERS", &format!("PLAINTEXT://{client},BROKER://{broker},CONTROLLER://{controller}")),
+            ("KAFKA_ADVERTISED_LISTENERS", &format!("PLAINTEXT://{client},BROKER://{broker}")),
+            ("KAFKA_LISTENER_SECURITY_PROTOCOL_MAP", "BROKER:PLAINTEXT,PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT"),
+            ("KAFKA_INTER_BROKER_LISTENER_NAME", "BROKER"),
+            ("KAFKA_PROCESS_ROLES", "broker,controller"),
+            ("KAFKA_CONTROLLER_LISTENER_NAMES", "CONTROLLER"),
+            ("KAFKA_NODE_ID", "1"),
+            ("KAFKA_CONTROLLER_QUORUM_VOTERS", &format!("1@{controller}")),
+            ("KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR", "1"),
+            ("KAFKA_OFFSETS_TOPIC_NUM_PARTITIONS", "1"),
+            ("KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR", "1"),
+            ("KAFKA_TRANSACTION_STATE_LOG_MIN_ISR", "1"),
+            ("KAFKA_LOG_FLUSH_INTERVAL_MESSAGES", "9223372036854775807"),
+            ("KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS", "0"),
+        ],
+    );
+    let mut node = site.spawn(&mut command);
+    node.line_after("Transitioning from RECOVERY to RUNNING");
+    klamm(&site, &format!("topic create t -b {client}"), "").unwrap();
+}
+
+#[test]
+fn a_volume_is_formatted_with_the_containers_variables() {
+    let site = Site::new("container-format", "");
+    let variables = [("KAFKA_NODE_ID", "2"), ("CLUSTER_ID", "d5smHfTlRSeGUekGf7_DOg")];
+    let output = site.run(container(&variables).args(["--format-only", "--standalone"])).unwrap();
+    assert!(output.contains("cluster id d5smHfTlRSeGUekGf7_DOg, node id 2") && !output.contains("is ready"), "{output}");
+    assert!(site.run(container(&variables).args(["--format-only", "--nonsense"])).unwrap_err().contains("--nonsense"));
+}

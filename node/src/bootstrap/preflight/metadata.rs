@@ -3,6 +3,7 @@
 use super::names;
 use super::segments::{BATCH_BYTES_MAX, batches, batches_from};
 use klamm_core::config::quorum::METADATA_FOLDER;
+use klamm_core::controller::bootstrap::METADATA_VERSION;
 use klamm_core::controller::features::{KRAFT_FEATURE, METADATA_FEATURE, PRESERVED, SUPPORTED};
 use klamm_core::controller::image::ResourceKind;
 use klamm_core::controller::{Entry, Image, Record};
@@ -95,7 +96,14 @@ impl Metadata {
         let is_known =
             |name: &str, level| SUPPORTED.iter().chain(PRESERVED).any(|(ours, min, max)| *ours == name && (*min..=*max).contains(level));
         let features = self.image.features().iter().filter(move |(name, level)| !is_known(name, *level));
-        let features = features.map(|(name, level)| format!("the feature {}={level} is unknown", name.escape_debug()));
+        let features = features.map(|(name, level)| {
+            let is_newer = name == METADATA_FEATURE && *level > METADATA_VERSION;
+            format!(
+                "the feature {}={level} is unknown{}",
+                name.escape_debug(),
+                if is_newer { ": it belongs to Kafka 4.4 or newer" } else { "" }
+            )
+        });
         self.unknown.iter().map(|(what, file)| format!("{what} ({METADATA_FOLDER}/{file})")).chain(features)
     }
 

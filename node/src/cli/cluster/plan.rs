@@ -1,4 +1,4 @@
-//! Decides which brokers hold each partition, with few moves. It balances the numbers of replicas and leaders, not their sizes.
+//! Decides which brokers hold each partition, with few moves.
 
 use klamm_core::collections::SortedMap;
 use klamm_core::id::BrokerId;
@@ -17,12 +17,17 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Replaces the replicas on other brokers than `racks`, and adds replicas up to each partition's wanted number. There must be that many brokers.
+    /// Replaces the replicas on other brokers than `racks`, and adds or removes replicas to reach each partition's wanted number. There must be that many brokers.
     pub(super) fn new(racks: &'a Racks, partitions: Vec<(Vec<BrokerId>, usize)>) -> Self {
         let count = |id| partitions.iter().filter(|(replicas, _)| replicas.contains(id)).count();
         let mut plan = Self { racks, assignments: Vec::new(), load: racks.keys().map(|id| (*id, count(id))).collect() };
         for (mut replicas, wanted) in partitions {
             replicas.retain(|id| racks.contains_key(id));
+            while replicas.len() > wanted {
+                let slots = 0..replicas.len();
+                let worst = slots.max_by_key(|slot| (plan.in_rack(&replicas, replicas[*slot]), plan.load[&replicas[*slot]]));
+                plan.load.entry(replicas.remove(worst.expect("there is a replica"))).and_modify(|load| *load -= 1);
+            }
             while replicas.len() < wanted {
                 let free = racks.keys().filter(|id| !replicas.contains(id));
                 let best = *free.min_by_key(|id| (plan.in_rack(&replicas, **id), plan.load[id])).expect("there are enough brokers");
@@ -34,14 +39,15 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    /// Spreads each partition over the racks, then evens out replicas and preferred leaders.
-    pub(super) fn balance(&mut self) {
+    /// Spreads each partition over the racks, then evens out replicas, their `sizes` and preferred leaders.
+    pub(super) fn balance(&mut self, sizes: &[u64]) {
         let total: usize = self.load.values().sum();
         let (low, high) = (total / self.load.len().max(1), total.div_ceil(self.load.len().max(1)));
         // Moving only from above the average to below it avoids moves that later ones would have to compensate.
         for (above, below) in [(high, low), (high, high), (low, low), (0, usize::MAX)] {
             while (0..self.assignments.len()).filter(|index| self.improve(*index, above, below)).count() > 0 {}
         }
+        super::sizes::balance(self.racks, &mut self.assignments, sizes);
         self.balance_leaders();
     }
 
@@ -49,10 +55,8 @@ impl<'a> Plan<'a> {
         self.assignments
     }
 
-    /// How many of `replicas` are in the rack of `broker`. A broker without a rack is alone in one.
     fn in_rack(&self, replicas: &[BrokerId], broker: BrokerId) -> usize {
-        let rack = &self.racks[&broker];
-        replicas.iter().filter(|id| **id != broker && rack.is_some() && self.racks[id] == *rack).count()
+        in_rack(self.racks, replicas, broker)
     }
 
     /// Moves one replica of a partition if that spreads it over more racks, or if it takes it from a load over `above` to one under `below`.
@@ -96,6 +100,12 @@ impl<'a> Plan<'a> {
     }
 }
 
+/// How many of `replicas` are in the rack of `broker`. A broker without a rack is alone in one.
+pub(super) fn in_rack(racks: &Racks, replicas: &[BrokerId], broker: BrokerId) -> usize {
+    let rack = &racks[&broker];
+    replicas.iter().filter(|id| **id != broker && rack.is_some() && racks[id] == *rack).count()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,7 +124,7 @@ mod tests {
 
     fn balanced(racks: &Racks, assignments: &Assignments) -> Assignments {
         let mut plan = Plan::new(racks, assignments.iter().map(|replicas| (replicas.clone(), replicas.len())).collect());
-        plan.balance();
+        plan.balance(&vec![0; assignments.len()]);
         plan.into_assignments()
     }
 

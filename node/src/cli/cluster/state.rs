@@ -1,29 +1,39 @@
 //! The brokers, the controller quorum and the replicas of a cluster, and whether they are in sync.
 
 use super::dirs;
-use crate::cli::ask::{accept, address};
+use crate::cli::ask::{accept, address, briefly};
 use crate::cli::output::{Output, Table, ids, outln};
+use crate::cli::program::Program;
 use crate::client::admin::{Admin, unexpected_response};
+use klamm_core::client::io::Address;
 use klamm_core::collections::SortedMap;
 use klamm_core::id::{BrokerId, PartitionIndex};
 use klamm_core::partition::OFFSETS_TOPIC;
 use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::describe_quorum::{DescribeQuorumRequest, PartitionData, PartitionResult, ReplicaState, TopicData};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// A voter is behind if it has not had the whole metadata log for this long.
 const VOTER_LAG_MAX_MS: i64 = 5_000;
 /// A broker holds a request for the controller until there is one.
-const QUORUM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+const QUORUM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
 
 #[derive(Debug)]
 pub(super) struct State {
     metadata: MetadataResponse,
     quorum: PartitionResult,
+    /// Of the nodes that have responded.
+    programs: SortedMap<BrokerId, Program>,
+    moving: Option<usize>,
 }
 
 pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String> {
+    quorum_and_voters(admin).await.map(|(quorum, _)| quorum)
+}
+
+/// Also returns the controller listener of each voter.
+async fn quorum_and_voters(admin: &mut Admin) -> Result<(PartitionResult, SortedMap<BrokerId, Address>), String> {
     let topic =
         TopicData { topic_name: "__cluster_metadata".to_owned(), partitions: vec![PartitionData { partition_index: PartitionIndex(0) }] };
     let asked = admin.send(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2);
@@ -34,7 +44,21 @@ pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String>
     accept("cannot describe the quorum", response.error_code, response.error_message.as_deref())?;
     let quorum = response.topics.into_iter().flat_map(|topic| topic.partitions).next().ok_or("the broker did not describe the quorum")?;
     accept("cannot describe the quorum", quorum.error_code, quorum.error_message.as_deref())?;
-    Ok(quorum)
+    let listeners = response.nodes.iter().filter_map(|node| Some((node.node_id, node.listeners.first()?)));
+    Ok((quorum, listeners.map(|(id, listener)| (id, Address { host: listener.host.clone(), port: listener.port })).collect()))
+}
+
+/// Asks all nodes at once.
+async fn programs(like: &Admin, nodes: SortedMap<BrokerId, Address>) -> SortedMap<BrokerId, Program> {
+    let ask = |(id, at): (BrokerId, Address)| {
+        let mut admin = Admin::new(Vec::new()).with_connector(like.connector().clone());
+        (id, tokio::spawn(async move { briefly(Program::at(&mut admin, &at)).await }))
+    };
+    let mut programs = SortedMap::new();
+    for (id, task) in nodes.into_iter().map(ask).collect::<Vec<_>>() {
+        programs.extend(task.await.ok().and_then(Result::ok).map(|program| (id, program)));
+    }
+    programs
 }
 
 /// Each partition with the name of its topic.
@@ -45,16 +69,21 @@ pub(super) fn partitions(metadata: &MetadataResponse) -> impl Iterator<Item = (&
 impl State {
     /// Prints what is known even if the quorum cannot be described.
     pub(super) async fn describe(admin: &mut Admin, output: Output) -> Result<(), String> {
-        let (metadata, quorum) = (admin.metadata(None).await?, quorum(admin).await);
-        Self { metadata, quorum: quorum.clone().unwrap_or_default() }.print(output);
-        quorum.map(drop)
+        let (metadata, described) = (admin.metadata(None).await?, quorum_and_voters(admin).await);
+        let (quorum, mut nodes) = described.clone().unwrap_or_default();
+        nodes.extend(metadata.brokers.iter().map(|broker| (broker.node_id, address(broker))));
+        let moving = if described.is_ok() { briefly(super::moves::ongoing(admin)).await.ok().map(|all| all.len()) } else { None };
+        Self { metadata, quorum, programs: programs(admin, nodes).await, moving }.print(output);
+        described.map(drop)
     }
 
     /// An error says what is not in sync, and which log directories are impaired.
     pub(super) async fn check(admin: &mut Admin) -> Result<(), String> {
         let metadata = admin.metadata(None).await?;
         let mut problems = dirs::problems(admin, &metadata).await;
-        problems.extend(quorum(admin).await.and_then(|quorum| Self { metadata, quorum }.check_sync()).err());
+        problems.extend(
+            quorum(admin).await.and_then(|quorum| Self { metadata, quorum, programs: SortedMap::new(), moving: None }.check_sync()).err(),
+        );
         if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
     }
 
@@ -74,14 +103,28 @@ impl State {
         });
         let out_of_sync = Table::new(["TOPIC", "PARTITION", "LEADER", "REPLICAS", "ISR"], rows);
         let (id, brokers, quorum) = (&self.metadata.cluster_id, self.brokers(), self.quorum());
+        let observers =
+            self.quorum.observers.iter().map(|it| [json!(it.replica_id.0), self.lag(it), json!(it.replica_directory_id.to_string())]);
+        let observers = Table::new(["OBSERVER", "LAG", "DIRECTORY"], observers);
         if output.json {
             let (brokers, quorum, out_of_sync) = (brokers.to_json(), quorum.to_json(), out_of_sync.to_json());
-            outln!("{}", json!({ "cluster_id": id, "brokers": brokers, "quorum": quorum, "out_of_sync": out_of_sync }));
+            let object = json!({
+                "cluster_id": id, "brokers": brokers, "quorum": quorum, "observers": observers.to_json(), "out_of_sync": out_of_sync,
+                "moving": self.moving,
+            });
+            outln!("{object}");
         } else {
             outln!("cluster {}\n", id.as_deref().unwrap_or("-").escape_debug());
             brokers.print();
             outln!("");
             quorum.print();
+            if !observers.is_empty() {
+                outln!("");
+                observers.print();
+            }
+            if let Some(moving @ 1..) = self.moving {
+                outln!("\n{moving} partition(s) are moving; `klamm cluster moves` lists them");
+            }
             outln!("\n{}", if out_of_sync.is_empty() { "all replicas are in sync" } else { "partitions that are not in sync:" });
             if !out_of_sync.is_empty() {
                 out_of_sync.print();
@@ -124,9 +167,10 @@ impl State {
                 json!(rack),
                 json!(replicas),
                 json!(leaders),
+                self.program(id),
             ]
         });
-        Table::new(["BROKER", "STATE", "ADDRESS", "RACK", "REPLICAS", "LEADERS"], rows)
+        Table::new(["BROKER", "STATE", "ADDRESS", "RACK", "REPLICAS", "LEADERS", "PROGRAM"], rows)
     }
 
     fn quorum(&self) -> Table {
@@ -136,9 +180,22 @@ impl State {
                 (false, true) => "behind",
                 (false, false) => "follower",
             };
-            let lag = self.quorum.high_watermark.0.saturating_sub(voter.log_end_offset.0.max(0)).max(0);
-            [json!(voter.replica_id.0), json!(state), json!(lag), json!(voter.replica_directory_id.to_string())]
+            [
+                json!(voter.replica_id.0),
+                json!(state),
+                self.lag(voter),
+                json!(voter.replica_directory_id.to_string()),
+                self.program(voter.replica_id),
+            ]
         });
-        Table::new(["VOTER", "STATE", "LAG", "DIRECTORY"], rows)
+        Table::new(["VOTER", "STATE", "LAG", "DIRECTORY", "PROGRAM"], rows)
+    }
+
+    fn lag(&self, replica: &ReplicaState) -> Value {
+        json!(self.quorum.high_watermark.0.saturating_sub(replica.log_end_offset.0.max(0)).max(0))
+    }
+
+    fn program(&self, id: BrokerId) -> Value {
+        json!(self.programs.get(&id).map(ToString::to_string))
     }
 }

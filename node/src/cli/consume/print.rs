@@ -24,6 +24,7 @@ pub(super) enum Part {
     Offset,
     Time,
     Key,
+    Headers,
     Value,
 }
 
@@ -49,6 +50,7 @@ fn parts(pattern: &str) -> Vec<Part> {
             ('%', Some('o')) => Part::Offset,
             ('%', Some('T')) => Part::Time,
             ('%', Some('k')) => Part::Key,
+            ('%', Some('h')) => Part::Headers,
             ('%', Some('v' | 's')) => Part::Value,
             ('\\', Some(escaped @ ('n' | 't' | '\\'))) => {
                 text.push(match escaped {
@@ -130,6 +132,12 @@ fn write(out: &mut impl Write, shape: &Shape, part: &TopicPartition, record: &Re
             Part::Offset => write!(out, "{}", record.offset),
             Part::Time => write!(out, "{}", record.timestamp.0),
             Part::Key => out.write_all(key.unwrap_or_default()),
+            Part::Headers => record.payload.headers.iter().enumerate().try_for_each(|(at, header)| {
+                let separator: &[u8] = if at == 0 { b"" } else { b"," };
+                [separator, &header.name, b"=", header.value.as_deref().unwrap_or_default()]
+                    .iter()
+                    .try_for_each(|piece| out.write_all(piece))
+            }),
             Part::Value => out.write_all(value.unwrap_or_default()),
         }),
     }

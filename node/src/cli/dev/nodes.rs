@@ -5,8 +5,10 @@ use crate::cli::serve::{disks, world};
 use crate::config::Config;
 use crate::sys::fs::Disk;
 use crate::{Node, Stopped};
+use klamm_core::broker::View;
 use std::future::poll_fn;
 use std::task::Poll;
+use std::time::Duration;
 
 /// The nodes of the cluster. Node `n` has index `n - 1`.
 pub(super) struct Nodes<'a> {
@@ -35,6 +37,25 @@ impl<'a> Nodes<'a> {
             }
         }
         Ok(nodes)
+    }
+
+    /// Waits until every node serves clients, and knows that all others do.
+    pub(super) async fn await_serving(&mut self) -> Result<(), String> {
+        let (viewers, count) = (Vec::from_iter(self.started.iter().map(|started| started.node.viewer())), self.started.len());
+        let all_serve = async {
+            for viewer in viewers {
+                let is_ready =
+                    move |view: View<'_>| view.is_serving() && view.image().brokers().values().filter(|it| it.is_active()).count() == count;
+                while viewer.look(is_ready).await != Some(true) {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            why = self.first_to_end() => Err(why),
+            () = all_serve => Ok(()),
+        }
     }
 
     /// Waits until a node ends by itself, and returns the reason.

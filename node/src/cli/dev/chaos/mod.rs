@@ -64,12 +64,13 @@ pub(super) struct Chaos {
 
 impl Chaos {
     /// Opens the proxies and the control endpoint.
-    pub(super) async fn listen(options: &Options, ports: Ports, brokers: i32) -> Result<Self, String> {
+    pub(super) async fn listen(options: &Options, ports: Ports, brokers: i32, is_public: bool) -> Result<Self, String> {
         let random = || u64::from(getrandom::u32().expect("the system gives random bytes"));
         let seed = (!options.no_schedule).then(|| options.seed.unwrap_or_else(random));
         let mut proxies = Vec::new();
         for node in 1..=brokers {
-            proxies.push(Proxy::spawn(bind(ports.proxy(node)).await?, ports.behind_proxy(node)));
+            let address = if is_public { (std::net::Ipv4Addr::UNSPECIFIED, ports.proxy(node).port()).into() } else { ports.proxy(node) };
+            proxies.push(Proxy::spawn(bind(address).await?, ports.behind_proxy(node)));
         }
         let (timeline, (queue, triggered)) = (Arc::new(Timeline::new()), mpsc::channel(QUEUED_MAX));
         let control = Arc::new(Control { seed, brokers, timeline: Arc::clone(&timeline), queue });

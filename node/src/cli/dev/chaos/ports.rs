@@ -1,7 +1,8 @@
-//! The ports and listeners of a cluster with fault injection.
+//! The ports and listeners of a cluster with fault injection, or with clients on another host.
 //!
-//! Clients reach each broker through a proxy. Brokers reach each other directly, on a listener of their own.
+//! With faults, clients reach each broker through a proxy. Brokers reach each other directly, on a listener of their own.
 
+use klamm_core::client::io::Address;
 use std::net::{Ipv4Addr, SocketAddr};
 
 const BEHIND_PROXY_ABOVE: u16 = 50;
@@ -14,14 +15,16 @@ pub(in crate::cli::dev) struct Ports(pub(in crate::cli::dev) u16);
 
 impl Ports {
     /// A node's `listeners`, without that of the controller.
-    pub(in crate::cli::dev) fn listeners(self, node: i32) -> String {
-        format!("PLAINTEXT://{},INTERNAL://{}", self.behind_proxy(node), self.internal(node))
+    pub(in crate::cli::dev) fn listeners(self, node: i32, has_proxy: bool) -> String {
+        let for_clients = if has_proxy { self.behind_proxy(node).to_string() } else { format!(":{}", self.proxy(node).port()) };
+        format!("PLAINTEXT://{for_clients},INTERNAL://{}", self.internal(node))
     }
 
-    /// The properties that send clients to the proxy, and other brokers past it.
-    pub(in crate::cli::dev) fn properties(self, node: i32) -> [(&'static str, String); 3] {
+    /// The properties that send clients to `host`, and other brokers to a listener of their own.
+    pub(in crate::cli::dev) fn properties(self, node: i32, host: &str) -> [(&'static str, String); 3] {
+        let for_clients = Address { host: host.to_owned(), port: self.proxy(node).port() };
         [
-            ("advertised.listeners", format!("PLAINTEXT://{},INTERNAL://{}", self.proxy(node), self.internal(node))),
+            ("advertised.listeners", format!("PLAINTEXT://{for_clients},INTERNAL://{}", self.internal(node))),
             ("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT".to_owned()),
             ("inter.broker.listener.name", "INTERNAL".to_owned()),
         ]

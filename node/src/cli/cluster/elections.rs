@@ -1,0 +1,65 @@
+//! Leader elections on request.
+
+use crate::cli::ask::{accept, refusal};
+use crate::cli::offsets;
+use crate::cli::output::outln;
+use crate::client::admin::{Admin, unexpected_response};
+use clap::Args;
+use klamm_core::client::TopicPartition;
+use klamm_core::error::ErrorCode;
+use klamm_core::protocol::{Request, Response};
+use klamm_core::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use std::collections::BTreeSet;
+
+/// Partitions in one request.
+const BATCH: usize = 1000;
+const TIMEOUT_MS: i32 = 25_000;
+
+#[derive(Debug, Args)]
+pub(super) struct Elect {
+    /// Topics, or single partitions as TOPIC:PARTITION [default: all]
+    #[arg(value_name = "TOPIC")]
+    places: Vec<String>,
+    /// Give partitions without a leader to any live replica. This loses the records that it lacks
+    #[arg(long, requires = "places")]
+    unclean: bool,
+}
+
+impl Elect {
+    pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
+        let mut parts = offsets::partitions_of_all(admin, &self.places).await?;
+        if self.places.is_empty() {
+            let metadata = admin.metadata(None).await?;
+            parts.extend(super::state::partitions(&metadata).map(|(topic, it)| TopicPartition::new(topic, it.partition_index.0)));
+        }
+        let (elected, refused) = elect(admin, parts.iter().collect(), self.unclean).await?;
+        outln!("elected {elected} leader(s); {} partition(s) needed no election", parts.len() - elected - refused.len());
+        if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
+    }
+}
+
+/// Returns the number of new leaders, and a line for each partition that needs one and has not got it.
+pub(super) async fn elect(admin: &mut Admin, parts: BTreeSet<&TopicPartition>, is_unclean: bool) -> Result<(usize, Vec<String>), String> {
+    let (mut elected, mut refused) = (0, Vec::new());
+    for batch in Vec::from_iter(parts).chunks(BATCH) {
+        let topics = batch.chunk_by(|a, b| a.topic == b.topic).map(|parts| TopicPartitions {
+            topic: parts[0].topic.to_string(),
+            partitions: parts.iter().map(|part| part.partition).collect(),
+        });
+        let request =
+            ElectLeadersRequest { election_type: is_unclean.into(), topic_partitions: Some(topics.collect()), timeout_ms: TIMEOUT_MS };
+        let response = admin.send(Request::ElectLeaders(request), 2).await?;
+        let Response::ElectLeaders(response) = response else { return Err(unexpected_response(&response)) };
+        accept("cannot elect leaders", response.error_code, None)?;
+        for (topic, result) in
+            response.replica_election_results.iter().flat_map(|topic| topic.partition_result.iter().map(|it| (&topic.topic, it)))
+        {
+            match result.error_code {
+                ErrorCode::NONE => elected += 1,
+                ErrorCode::ELECTION_NOT_NEEDED => {}
+                code => refused.push(refusal(&format!("{topic}-{}", result.partition_id), code, result.error_message.as_deref())),
+            }
+        }
+    }
+    Ok((elected, refused))
+}

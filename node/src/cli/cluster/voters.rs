@@ -1,0 +1,66 @@
+//! Adds and removes voters of a dynamic quorum (KIP-853).
+
+use super::state::quorum;
+use crate::cli::ask::{accept, ask_any};
+use crate::cli::format::load;
+use crate::cli::output::outln;
+use crate::client::admin::{Admin, unexpected_response};
+use crate::store::MetaProperties;
+use klamm_core::id::{BrokerId, Uuid};
+use klamm_core::protocol::Response;
+use klamm_core::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
+use klamm_core::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
+use std::path::PathBuf;
+
+const TIMEOUT_MS: i32 = 25_000;
+
+pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -> Result<(), String> {
+    let config = load(Some(file), options, false, |_| {}).map_err(|lines| lines.join("; "))?.config;
+    if !config.roles.controller {
+        return Err(format!("node {} is no controller; add that role to `process.roles`", config.node));
+    }
+    let path = config.log_dirs[usize::from(config.metadata_dir.0)].join(MetaProperties::FILE);
+    let text = std::fs::read_to_string(&path).map_err(|e| format!("cannot read {}: {e}; run this on the new voter", path.display()))?;
+    let MetaProperties { owner, directory, .. } = MetaProperties::decode(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+    let id = owner.node;
+    match quorum(admin).await?.current_voters.iter().find(|voter| voter.replica_id == id) {
+        Some(voter) if voter.replica_directory_id == directory => {
+            outln!("node {id} is already a voter");
+            return Ok(());
+        }
+        Some(voter) if voter.replica_directory_id != Uuid::ZERO => {
+            return Err(format!("node {id} is still a voter with its former disk; first run `klamm cluster remove-voter {id}`"));
+        }
+        Some(_) | None => {}
+    }
+    let request = AddRaftVoterRequest {
+        cluster_id: Some(owner.cluster),
+        timeout_ms: TIMEOUT_MS,
+        voter_id: id,
+        voter_directory_id: directory,
+        listeners: config.controllers().into_iter().map(|it| Listener { name: it.name, host: it.host, port: it.port }).collect(),
+        ..Default::default()
+    };
+    let response = ask_any(admin, request).await?;
+    let Response::AddRaftVoter(response) = response else { return Err(unexpected_response(&response)) };
+    accept(&format!("cannot add voter {id}"), response.error_code, response.error_message.as_deref())?;
+    outln!("added voter {id} with directory id {directory}");
+    Ok(())
+}
+
+pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<(), String> {
+    let voters = quorum(admin).await?.current_voters;
+    let Some(voter) = voters.iter().find(|voter| voter.replica_id == id) else {
+        return Err(format!("node {id} is no voter; `klamm cluster describe` lists them"));
+    };
+    if voter.replica_directory_id == Uuid::ZERO {
+        return Err("the quorum is static; first run `klamm cluster features --set kraft.version=1`".to_owned());
+    }
+    let cluster_id = admin.metadata(Some(&[])).await?.cluster_id;
+    let response =
+        ask_any(admin, RemoveRaftVoterRequest { cluster_id, voter_id: id, voter_directory_id: voter.replica_directory_id }).await?;
+    let Response::RemoveRaftVoter(response) = response else { return Err(unexpected_response(&response)) };
+    accept(&format!("cannot remove voter {id}"), response.error_code, response.error_message.as_deref())?;
+    outln!("removed voter {id} with directory id {}; {} remain", voter.replica_directory_id, voters.len() - 1);
+    Ok(())
+}

@@ -1,0 +1,144 @@
+//! `klamm group describe`: a group's members, offsets and lag, whichever protocol it has.
+
+use crate::cli::ask::{REACH_TIMEOUT, accept, briefly, refusal};
+use crate::cli::offsets::{self, Offsets};
+use crate::cli::output::{Output, Table, outln, printable};
+use crate::client::admin::{Admin, unexpected_response};
+use crate::lag::owners;
+use klamm_core::client::TopicPartition;
+use klamm_core::client::io::Address;
+use klamm_core::collections::SortedSet;
+use klamm_core::error::ErrorCode;
+use klamm_core::id::Offset;
+use klamm_core::protocol::{ApiKey, Request, Response};
+use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
+use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
+use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A group's committed offsets.
+pub(super) async fn committed(admin: &mut Admin, at: &Address, group: &str) -> Result<Offsets, String> {
+    let request = OffsetFetchRequest { group_id: group.to_owned(), topics: None, ..OffsetFetchRequest::default() };
+    let response = admin.send_to(at, Request::OffsetFetch(request), 7).await?;
+    let Response::OffsetFetch(response) = response else { return Err(unexpected_response(&response)) };
+    accept(&format!("cannot fetch the offsets of `{group}`"), response.error_code, None)?;
+    let all = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |p| (&topic.name, p)));
+    Ok(all
+        .filter(|(_, p)| p.committed_offset.0 >= 0)
+        .map(|(name, p)| (TopicPartition::new(name.as_str(), p.partition_index.0), p.committed_offset))
+        .collect())
+}
+
+/// A group, whichever protocol it has.
+struct Described {
+    state: String,
+    members: usize,
+    assignor: String,
+    owners: BTreeMap<TopicPartition, String>,
+}
+
+/// The coordinator's answer: the group, or an error code and its message.
+type Outcome = Result<Described, (ErrorCode, Option<String>)>;
+
+async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<Outcome, String> {
+    admin.negotiate(at, ApiKey::DescribeGroups, 6).await?;
+    // An older broker has no such groups, and a newer one says which are none.
+    if admin.negotiate(at, ApiKey::ConsumerGroupDescribe, 1).await.is_ok() {
+        let request = ConsumerGroupDescribeRequest { group_ids: vec![name.to_owned()], include_authorized_operations: false };
+        let response = admin.send_to(at, Request::ConsumerGroupDescribe(request), 1).await?;
+        let Response::ConsumerGroupDescribe(response) = response else { return Err(unexpected_response(&response)) };
+        let is_classic = |code| [ErrorCode::GROUP_ID_NOT_FOUND, ErrorCode::UNSUPPORTED_VERSION].contains(&code);
+        if let Some(group) = response.groups.into_iter().find(|group| !is_classic(group.error_code)) {
+            if !group.error_code.is_none() {
+                return Ok(Err((group.error_code, group.error_message)));
+            }
+            let owners = owners::consumer(&group, |member| format!("{} {}", member.member_id, member.client_host));
+            return Ok(Ok(Described { state: group.group_state, members: group.members.len(), assignor: group.assignor_name, owners }));
+        }
+    }
+    let request = DescribeGroupsRequest { groups: vec![name.to_owned()], include_authorized_operations: false };
+    let response = admin.send_to(at, Request::DescribeGroups(request), 6).await?;
+    let Response::DescribeGroups(response) = response else { return Err(unexpected_response(&response)) };
+    let group = response.groups.into_iter().next().ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
+    if !group.error_code.is_none() {
+        return Ok(Err((group.error_code, group.error_message)));
+    }
+    let owners = owners::classic(&group, |member| format!("{} {}", member.member_id, member.client_host));
+    Ok(Ok(Described { state: group.group_state, members: group.members.len(), assignor: group.protocol_data, owners }))
+}
+
+/// Retries briefly while the coordinator moves or loads.
+async fn read(admin: &mut Admin, name: &str) -> Result<(Address, Outcome, Offsets), String> {
+    let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
+    loop {
+        let at = admin.coordinator(name).await?;
+        let attempt = async {
+            match ask_coordinator(admin, &at, name).await? {
+                Err((code, message)) if code.is_retriable() => Err(refusal(&format!("`{name}`"), code, message.as_deref())),
+                Err(error) => Ok((Err(error), Offsets::new())),
+                Ok(group) => Ok((Ok(group), committed(admin, &at, name).await?)),
+            }
+        };
+        let is_last = tokio::time::Instant::now() >= deadline;
+        match if is_last { attempt.await } else { briefly(attempt).await } {
+            Ok((outcome, offsets)) => return Ok((at, outcome, offsets)),
+            Err(why) if is_last => return Err(why),
+            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
+    }
+}
+
+/// The number of members. `None` if there is no such group.
+pub(super) async fn members(admin: &mut Admin, name: &str) -> Result<Option<usize>, String> {
+    Ok(match read(admin, name).await?.1 {
+        // That is how Kafka 3.9 describes a group that does not exist.
+        Ok(group) => Some(group.members).filter(|_| group.state != "Dead"),
+        Err((ErrorCode::GROUP_ID_NOT_FOUND, _)) => None,
+        // Committing offsets needs other permissions.
+        Err(_) => Some(0),
+    })
+}
+
+pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> Result<(), String> {
+    let (at, outcome, committed) = read(admin, name).await?;
+    let group = outcome.map_err(|(code, message)| refusal(&format!("`{name}`"), code, message.as_deref()))?;
+    let parts = committed.keys().chain(group.owners.keys()).cloned().collect::<SortedSet<_>>().into_iter().collect::<Vec<_>>();
+    let (starts, ends) = offsets::known_bounds(admin, &parts).await?;
+    let (mut rows, mut total, mut deleted) = (Vec::new(), 0, Vec::new());
+    for part in &parts {
+        let end = ends.get(part);
+        let start = starts.get(part).copied().unwrap_or(Offset::ZERO);
+        let at = committed.get(part);
+        let lag = at.zip(end).map(|(at, end)| end.since(start.max(*at)).max(0));
+        deleted.extend(at.filter(|at| **at < start).map(|at| (part, start.since(*at), start)));
+        total += lag.unwrap_or(0);
+        rows.push([
+            json!(&*part.topic),
+            json!(part.partition.0),
+            json!(at.map(|at| at.0)),
+            json!(end.map(|end| end.0)),
+            json!(lag),
+            json!(group.owners.get(part)),
+        ]);
+    }
+    let table = Table::new(["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"], rows);
+    let Described { state, members, assignor, .. } = group;
+    if output.json {
+        let object = json!({
+            "group": name, "state": state, "members": members, "assignor": assignor, "coordinator": at.to_string(),
+            "partitions": table.to_json(), "total_lag": total, "deleted_unread": deleted.iter().map(|(_, count, _)| count).sum::<i64>(),
+        });
+        outln!("{object}");
+        return Ok(());
+    }
+    let assignor = if assignor.is_empty() { "-".to_owned() } else { printable(&assignor) };
+    outln!("{}: {state}, {members} member(s), assignor {assignor}, coordinator {at}", printable(name));
+    table.print();
+    outln!("total lag: {total}{}", if ends.len() < parts.len() { ", without the partitions whose end is unknown" } else { "" });
+    for (part, count, start) in deleted {
+        outln!("{part}: {count} records were deleted before the group consumed them; the log start offset is {start}");
+    }
+    Ok(())
+}

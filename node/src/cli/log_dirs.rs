@@ -1,0 +1,53 @@
+//! What the brokers report about their log directories: the sizes of replicas, and whether they are cordoned.
+
+use super::ask::{accept, address};
+use crate::client::admin::{Admin, unexpected_response};
+use klamm_core::client::TopicPartition;
+use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::id::BrokerId;
+use klamm_core::protocol::{Request, Response};
+use klamm_core::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult};
+use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker, MetadataResponseTopic};
+
+#[derive(Debug, Default)]
+pub(super) struct LogDirs {
+    /// The bytes of the largest replica of each partition.
+    pub(super) sizes: SortedMap<TopicPartition, u64>,
+    pub(super) cordoned: SortedSet<BrokerId>,
+}
+
+impl LogDirs {
+    /// Adds what one broker has of the topics in `metadata`.
+    pub(super) async fn add(
+        &mut self,
+        admin: &mut Admin,
+        metadata: &MetadataResponse,
+        broker: &MetadataResponseBroker,
+    ) -> Result<(), String> {
+        let topic = |topic: &MetadataResponseTopic| DescribableLogDirTopic {
+            topic: topic.name.clone().unwrap_or_default(),
+            partitions: topic
+                .partitions
+                .iter()
+                .filter(|it| it.replica_nodes.contains(&broker.node_id))
+                .map(|it| it.partition_index)
+                .collect(),
+        };
+        let request =
+            DescribeLogDirsRequest { topics: Some(metadata.topics.iter().map(topic).filter(|it| !it.partitions.is_empty()).collect()) };
+        let response = admin.send_to(&address(broker), Request::DescribeLogDirs(request), 5).await?;
+        let Response::DescribeLogDirs(response) = response else { return Err(unexpected_response(&response)) };
+        accept(&format!("cannot describe the log directories of broker {}", broker.node_id), response.error_code, None)?;
+        let online: Vec<&DescribeLogDirsResult> = response.results.iter().filter(|dir| dir.error_code.is_none()).collect();
+        if !online.is_empty() && online.iter().all(|dir| dir.is_cordoned) {
+            self.cordoned.insert(broker.node_id);
+        }
+        for topic in online.iter().flat_map(|dir| &dir.topics) {
+            for replica in &topic.partitions {
+                let size = self.sizes.entry(TopicPartition::new(topic.name.as_str(), replica.partition_index.0)).or_default();
+                *size = u64::try_from(replica.partition_size).unwrap_or(0).max(*size);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,67 @@
+//! `klamm prepare-for-kafka`: does what a clean shutdown would have done, on the directories of a node that is not running.
+
+use super::Failure;
+use super::format::load;
+use super::serve::world;
+use crate::config::Config;
+use crate::identity::{self, Found};
+use crate::store::Identity;
+use crate::sys::fs::Disk;
+use crate::{Node, Stopped, preflight};
+use clap::Args;
+use std::path::{Path, PathBuf};
+
+/// Make the directories of a stopped or crashed node ready for Apache Kafka
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  klamm prepare-for-kafka /etc/kafka/server.properties
+
+Replays the journal, and writes the transaction indexes that Kafka needs. No other node has to run. See docs/MIGRATION.md.")]
+pub(super) struct Prepare {
+    /// Set a property, overriding the file
+    #[arg(short = 'o', value_name = "KEY=VALUE")]
+    options: Vec<String>,
+    /// Properties file, in the format of Kafka's server.properties
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+impl Prepare {
+    pub(super) fn run(&self) -> Result<(), Failure> {
+        let config = load(Some(&self.file), &self.options, false, |_| {})?.config;
+        if preflight::check(&config.log_dirs).map_err(|why| vec![why])?.is_kafkas() {
+            println!("Apache Kafka has used these directories last; nothing was changed");
+            return Ok(());
+        }
+        super::descriptors::raise();
+        // On one thread, the node gets the request to stop before it does anything else.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|e| vec![format!("cannot start a thread: {e}")])?.block_on(recover(&config)).map_err(|why| vec![why])?;
+        println!("node {} is ready for Apache Kafka", config.node);
+        Ok(())
+    }
+}
+
+async fn recover(config: &Config) -> Result<(), String> {
+    config.log_dirs.iter().try_for_each(|dir| check_moves(dir))?;
+    let disks: Vec<_> = config.log_dirs.iter().map(|dir| (dir.clone(), Disk::as_is(dir))).collect();
+    let Found::Formatted(Identity { cluster, .. }) = identity::read_with(&disks, config.metadata_dir).await? else {
+        return Err(format!("{} is not formatted; check `log.dirs`", config.log_dirs[0].display()));
+    };
+    let mut node = Node::start(config, world(cluster, disks, 1)).await?;
+    node.stop();
+    if let Stopped::Failed(why) = node.stopped().await {
+        return Err(why);
+    }
+    let unclean = config.log_dirs.iter().find(|dir| !dir.join(crate::store::CLEAN_FILE).exists());
+    unclean.map_or(Ok(()), |dir| Err(format!("{} could not be recovered; check its disk, and run `klamm repair`", dir.display())))
+}
+
+fn check_moves(dir: &Path) -> Result<(), String> {
+    let entries = std::fs::read_dir(dir).map_err(|error| format!("cannot read {}: {error}", dir.display()))?;
+    match entries.flatten().map(|entry| entry.path()).find(|path| path.to_string_lossy().ends_with("-future")) {
+        Some(path) => Err(format!("{} belongs to an unfinished move between log directories; run klamm until it is gone", path.display())),
+        None => Ok(()),
+    }
+}

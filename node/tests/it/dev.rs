@@ -1,0 +1,42 @@
+//! `klamm dev` as a script uses it.
+
+use crate::commands::parse;
+use crate::process::{KLAMM, Site};
+use crate::security::klamm;
+use rustix::process::Signal;
+use std::net::TcpListener;
+use std::process::Command;
+
+fn dev(options: &str) -> Command {
+    let mut command = Command::new(KLAMM);
+    command.arg("dev").args(options.split(' '));
+    command
+}
+
+#[test]
+fn ready_means_that_all_brokers_serve_and_other_options_are_refused_without_a_trace() {
+    let is_free = |first: &u16| (*first..=first + 200).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+    let port = (12_000..14_000).step_by(250).find(is_free).unwrap();
+    let (site, client) = (Site::new("dev", ""), Site::new("dev-client", ""));
+    let run = |line: &str| klamm(&client, &format!("{line} -b 127.0.0.1:{port}"), "");
+    for (topic, options) in [("a", ""), ("b", " --chaos --no-schedule")] {
+        let mut cluster = site.spawn(&mut dev(&format!("--port {port}{options}")));
+        cluster.line_after("klamm is ready");
+        run(&format!("topic create {topic} -P 3")).unwrap();
+        let described = parse(run("cluster describe --json"));
+        let brokers = described["brokers"].as_array().unwrap();
+        assert!(brokers.len() == 3 && brokers.iter().all(|it| it["state"] == "online" && it["program"] == "klamm"), "{described}");
+        cluster.signal(Signal::TERM);
+        assert!(cluster.wait().success());
+        assert!(!cluster.output().contains("timed out after"), "{}", cluster.output());
+
+        for (options, advice) in [
+            (format!("--port {port} --brokers 4"), "`--brokers 3`".to_owned()),
+            (format!("--port {}", port + 1), format!("`--port {port}`")),
+            (format!("--port {port} -o advertised.listeners=PLAINTEXT://a:1"), "--host".to_owned()),
+        ] {
+            assert!(site.run(&mut dev(&options)).unwrap_err().contains(&advice), "{options}");
+        }
+        assert!(!site.path("klamm-dev/n4").exists());
+    }
+}

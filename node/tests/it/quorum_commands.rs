@@ -1,0 +1,49 @@
+//! Voters and features are changed with klamm's commands alone.
+
+use crate::commands::parse;
+use crate::process::Site;
+use crate::security::klamm;
+use serde_json::{Value, json};
+
+#[test]
+fn a_controller_becomes_a_voter_and_is_removed_again() {
+    let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let ports = listeners.map(|listener| listener.local_addr().unwrap().port());
+    let sites = [1, 2].map(|id| {
+        let properties = format!(
+            "node.id={id}\nprocess.roles=broker,controller\nlog.dirs=data\ncontroller.listener.names=CONTROLLER
+             listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:{}\ncontroller.quorum.bootstrap.servers=127.0.0.1:{}",
+            ports[id - 1],
+            ports[0]
+        );
+        Site::new(&format!("voters-{id}"), properties)
+    });
+    let cluster = klamm(&sites[0], "id", "").unwrap();
+    for (site, option) in sites.iter().zip(["--standalone", "--no-initial-controllers"]) {
+        site.run(site.command("format").args(["--cluster-id", cluster.trim(), option])).unwrap();
+    }
+    let mut nodes = sites.each_ref().map(Site::serve);
+    let address = nodes[0].address();
+    nodes[1].line_after("this broker is unfenced");
+    let run = |line: &str| klamm(&sites[1], &format!("cluster {line} -b {address}"), "");
+    let ids = |table: &str, column: &str| -> Value {
+        parse(run("describe --json"))[table].as_array().unwrap().iter().map(|row| row[column].clone()).collect()
+    };
+    assert_eq!((ids("quorum", "voter"), ids("observers", "observer")), (json!([1]), json!([2])));
+    run("add-voter server.properties").unwrap();
+    assert!(run("add-voter server.properties").unwrap().contains("already a voter"));
+    assert_eq!(ids("quorum", "voter"), json!([1, 2]));
+    run("remove-voter 2").unwrap();
+    assert!(run("remove-voter 2").unwrap_err().contains("is no voter"));
+
+    let level =
+        || parse(run("features --json")).as_array().unwrap().iter().find(|it| it["feature"] == "group.version").unwrap()["level"].clone();
+    assert!(run("features --set group.version=0 --dry-run").unwrap_err().contains("downgrade"));
+    run("features --set group.version=0 --downgrade --dry-run").unwrap();
+    assert_eq!(level(), 1);
+    run("features --set group.version=0 --downgrade").unwrap();
+    assert_eq!(level(), 0);
+
+    let error = klamm(&sites[1], &format!("cluster describe -b 127.0.0.1:{}", ports[0]), "").unwrap_err();
+    assert!(error.contains("is a controller listener"), "{error}");
+}
