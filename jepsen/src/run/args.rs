@@ -62,7 +62,7 @@ pub(crate) struct Run {
     klamm: Option<PathBuf>,
     /// A second binary; each clean restart switches a node between the two versions
     #[arg(long, value_name = "PATH")]
-    pub(super) upgrade_to: Option<PathBuf>,
+    upgrade_to: Option<PathBuf>,
     /// Override a configuration property on every node. Can be repeated
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
@@ -85,6 +85,8 @@ pub(super) enum Target {
     Klamm,
     /// Apache Kafka, as a control: the result must be valid
     Kafka,
+    /// klamm and Apache Kafka in one cluster; `restart` and `swap` switch a node's program
+    Mixed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -112,9 +114,15 @@ impl Run {
                 "network faults require namespaces: with --no-namespaces, choose --nemesis from kill,pause,restart,clock".to_owned()
             );
         }
-        let restarts = |nemesis: &Nemesis| matches!(nemesis, Nemesis::Mixed | Nemesis::Restart);
+        let restarts = |nemesis: &Nemesis| matches!(nemesis, Nemesis::Mixed | Nemesis::Restart | Nemesis::Swap);
         if self.upgrade_to.is_some() && !self.nemesis.iter().any(restarts) {
             return Err("--upgrade-to takes effect when a node restarts: use --nemesis mixed or --nemesis restart".to_owned());
+        }
+        if self.nemesis.contains(&Nemesis::Swap) && self.upgrade_to.is_none() && self.target != Target::Mixed {
+            return Err("--nemesis swap needs two programs: use --target mixed or --upgrade-to".to_owned());
+        }
+        if self.target == Target::Mixed && self.nemesis.iter().any(|nemesis| matches!(nemesis, Nemesis::PowerLoss | Nemesis::DiskFull)) {
+            return Err("--target mixed cannot be combined with power-loss or disk-full, which Apache Kafka does not survive".to_owned());
         }
         if self.target == Target::Kafka && self.klamm.is_some() {
             return Err("--klamm cannot be used with --target kafka".to_owned());
@@ -129,8 +137,10 @@ impl Run {
             return Err("--nemesis disk-full and power-loss cannot be combined: choose one".to_owned());
         }
         if self.nemesis.iter().any(|it| it.freezes()) && self.nemesis.iter().filter(|it| it.conflicts_with_freezing()).count() > 1 {
-            return Err("--nemesis disk-hang and disk-slow cannot be combined with mixed, kill, restart, membership or another disk fault"
-                .to_owned());
+            return Err(
+                "--nemesis disk-hang and disk-slow cannot be combined with mixed, kill, restart, swap, membership or another disk fault"
+                    .to_owned(),
+            );
         }
         Ok(())
     }
@@ -164,6 +174,13 @@ impl Run {
         } else {
             Err(format!("{} does not exist: install klamm there, or pass a binary with --klamm PATH", beside.display()))
         }
+    }
+
+    /// The second program, if nodes switch between two.
+    pub(super) fn other_program(&self) -> Result<Option<PathBuf>, String> {
+        let hint = "--target mixed needs a checkout of klamm: pass the path of its .ci/kafka/node with --upgrade-to PATH";
+        let kafka = || named(&workspace().join(".ci/kafka/node")).map_err(|_| hint.to_owned());
+        self.upgrade_to.as_deref().map(named).or_else(|| (self.target == Target::Mixed).then(kafka)).transpose()
     }
 
     pub(super) fn seed(&self) -> u64 {
@@ -251,7 +268,7 @@ impl Run {
 }
 
 /// The binary at a path that somebody named.
-pub(super) fn named(path: &Path) -> Result<PathBuf, String> {
+fn named(path: &Path) -> Result<PathBuf, String> {
     std::path::absolute(path).ok().filter(|path| path.is_file()).ok_or_else(|| format!("no such file: {}", path.display()))
 }
 

@@ -63,6 +63,7 @@ impl Cluster {
         };
         for node in 1..=cluster.shape.nodes {
             cluster.add(node, &["--initial-controllers", &voters])?;
+            cluster.exchanged.extend((cluster.shape.upgrade_is_kafka && node % 2 == 0).then_some(node));
         }
         Ok(cluster)
     }
@@ -168,10 +169,12 @@ impl Cluster {
     }
 
     /// Lets a node that is down start with the other program next time, if there are two.
-    pub(super) fn exchange(&mut self, node: u32) {
-        if matches!(self.nodes[&node], State::Down) && !self.exchanged.remove(&node) {
-            self.exchanged.insert(node);
+    pub(super) fn exchange(&mut self, node: u32) -> Result<(), String> {
+        if !matches!(self.nodes[&node], State::Down) || self.exchanged.remove(&node) {
+            return Ok(());
         }
+        self.exchanged.insert(node);
+        if self.shape.upgrade_is_kafka { self.shape.prepare_for_kafka(node) } else { Ok(()) }
     }
 
     pub(super) fn pause(&mut self, node: u32) {

@@ -72,9 +72,10 @@ fn groups_records_and_broker_configs_are_managed() {
         { "key": "min.insync.replicas", "source": "all brokers", "value": "1" },
     ]);
     assert_eq!(parse(run("cluster config --broker 3 --json")), expected);
+    let bytes = std::fs::metadata(site.path("data/t-0/00000000000000000000.log")).unwrap().len();
     assert_eq!(
         parse(run("topic describe t --json"))[0]["partitions"],
-        json!([{ "partition": 0, "leader": 3, "replicas": [3], "isr": [3] }])
+        json!([{ "partition": 0, "leader": 3, "replicas": [3], "isr": [3], "start": 2, "end": 3, "bytes": bytes }])
     );
 }
 

@@ -1,6 +1,6 @@
 //! What a cluster is made of, and how one of its nodes is told: by a file and two commands.
 //!
-//! klamm and Apache Kafka take the same file and the same commands (`format`, `serve`), so nothing here knows which of them it is.
+//! klamm and Apache Kafka take the same file and the same commands (`format`, `serve`).
 
 use crate::run::client::PARTITIONS;
 use crate::run::world::World;
@@ -20,6 +20,8 @@ pub(in crate::run) struct Shape {
     pub(in crate::run) program: PathBuf,
     /// What nodes run after every other restart in order, if that is another version.
     pub(in crate::run) upgrade: Option<PathBuf>,
+    /// That is Apache Kafka, and the nodes with even ids begin with it.
+    pub(in crate::run) upgrade_is_kafka: bool,
     /// Whether it promises to stop soon when it is asked to. Apache Kafka waits for its controller first, for minutes.
     pub(in crate::run) stops_soon: bool,
     /// Where each node has its folder.
@@ -72,6 +74,14 @@ impl Shape {
     pub(super) fn set_clock(&self, node: u32, seconds: f64) -> Result<(), String> {
         let file = self.clock(node);
         fs::write(&file, format!("{seconds:+.3}")).map_err(|e| format!("{}: {e}", file.display()))
+    }
+
+    /// Runs in the node's own network, because it binds the node's ports.
+    pub(super) fn prepare_for_kafka(&self, node: u32) -> Result<(), String> {
+        let output = self.world.command(node).arg(&self.program).arg("prepare-for-kafka").arg(self.file(node)).output();
+        let output = output.map_err(|e| format!("{}: {e}", self.program.display()))?;
+        let failed = || format!("cannot prepare node {node} for Kafka: {}", String::from_utf8_lossy(&output.stderr));
+        output.status.success().then_some(()).ok_or_else(failed)
     }
 
     pub(super) fn spawn(&self, node: u32, upgraded: bool) -> std::io::Result<Child> {

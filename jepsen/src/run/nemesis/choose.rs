@@ -82,6 +82,7 @@ pub(super) fn fault(kind: Nemesis, ids: &[u32], known: Known, rng: &mut Rng) -> 
         | Nemesis::Kill
         | Nemesis::Pause
         | Nemesis::Restart
+        | Nemesis::Swap
         | Nemesis::Clock
         | Nemesis::Slow
         | Nemesis::Reassign
@@ -100,6 +101,8 @@ fn target(kind: Nemesis, rng: &mut Rng) -> Target {
     // A majority cut off is a minority cut off, and all nodes on one side are no partition.
     let choice = if kind.cuts() {
         &all[..4]
+    } else if kind == Nemesis::Swap {
+        &all[..3]
     } else if kind == Nemesis::PowerLoss {
         // One house has one line: it is mostly everybody who sits in the dark.
         &all[4..]

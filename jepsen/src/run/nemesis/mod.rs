@@ -80,6 +80,8 @@ pub(super) enum Nemesis {
     DiskHang,
     /// Stall disks for half a second at a time
     DiskSlow,
+    /// Kill one node, and start it with the other program
+    Swap,
 }
 
 impl Nemesis {
@@ -104,7 +106,7 @@ impl Nemesis {
 
     /// Whether it may stop a node or use its disk, either of which would wait for a frozen file system.
     pub(super) fn conflicts_with_freezing(self) -> bool {
-        self.needs_disks() || matches!(self, Self::Mixed | Self::Kill | Self::Restart | Self::Membership)
+        self.needs_disks() || matches!(self, Self::Mixed | Self::Kill | Self::Restart | Self::Swap | Self::Membership)
     }
 
     fn cuts(self) -> bool {
@@ -205,6 +207,13 @@ impl Faults {
                 self.cut_all()?;
             }
             Nemesis::Restart => self.restart(fault).await?,
+            Nemesis::Swap => {
+                for node in &fault.nodes {
+                    self.cluster.kill(*node);
+                    self.cluster.exchange(*node)?;
+                    self.cluster.start(*node)?;
+                }
+            }
             Nemesis::Clock => {
                 for node in &fault.nodes {
                     self.cluster.set_clock(*node, jump(&mut self.rng))?;
@@ -242,7 +251,7 @@ impl Faults {
             Nemesis::DiskFull => fault.nodes.iter().try_for_each(|node| self.cluster.free_disk(*node))?,
             Nemesis::PowerLoss => fault.nodes.iter().try_for_each(|node| self.cluster.restore_power(*node))?,
             Nemesis::DiskHang | Nemesis::DiskSlow => self.cluster.thaw_disks()?,
-            Nemesis::Restart | Nemesis::Deploy | Nemesis::Mixed | Nemesis::None => {}
+            Nemesis::Restart | Nemesis::Swap | Nemesis::Deploy | Nemesis::Mixed | Nemesis::None => {}
         }
         self.book.nemesis(&format!("stop-{}", fault.kind.name()), &fault.to_string());
         Ok(())
@@ -327,7 +336,7 @@ impl Faults {
     async fn restart(&mut self, fault: &Fault) -> Result<(), String> {
         for node in &fault.nodes {
             self.cluster.stop(*node).await;
-            self.cluster.exchange(*node);
+            self.cluster.exchange(*node)?;
             self.cluster.start(*node)?;
             // Another fault may keep it from listening, or us from seeing it; whether it ended by itself is noted in any case.
             drop(self.cluster.listening(&[*node], RESTART_MAX).await);
