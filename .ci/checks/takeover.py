@@ -23,8 +23,10 @@ from takeover_cluster import BROKERS, Layout, SharedCluster
 from takeover_workload import Workload
 
 START_SECONDS = 300
-# Kafka logs these and continues, often after repairing a file. A coordinator also stops loading when it merely loses its partition.
-KAFKA_FAULTS = re.compile(r"Encountered .*\bfault\b|[Cc]orrupt|Found invalid|Failed to (load|replay)(?!.*Stopped loading)|when cleaning")
+# Kafka logs these and continues, often after repairing a file. A coordinator also stops loading when it loses its partition or shuts down.
+KAFKA_FAULTS = re.compile(
+    r"Encountered .*\bfault\b|[Cc]orrupt|Found invalid|Failed to (load|replay)(?!.*(Stopped loading|loader is closed))|when cleaning"
+)
 
 
 def start(cluster: SharedCluster, name: str, binary: Path, ends: dict[Partition, int]) -> None:

@@ -6,7 +6,6 @@ mod features;
 mod moves;
 mod plan;
 mod reassign;
-mod sizes;
 mod state;
 mod throttle;
 mod voters;

@@ -1,5 +1,7 @@
 //! Decides which brokers hold each partition, with few moves.
 
+mod sizes;
+
 use klamm_core::collections::SortedMap;
 use klamm_core::id::BrokerId;
 use std::cmp::Reverse;
@@ -47,7 +49,7 @@ impl<'a> Plan<'a> {
         for (above, below) in [(high, low), (high, high), (low, low), (0, usize::MAX)] {
             while (0..self.assignments.len()).filter(|index| self.improve(*index, above, below)).count() > 0 {}
         }
-        super::sizes::balance(self.racks, &mut self.assignments, sizes);
+        sizes::balance(self.racks, &mut self.assignments, sizes);
         self.balance_leaders();
     }
 
@@ -101,7 +103,7 @@ impl<'a> Plan<'a> {
 }
 
 /// How many of `replicas` are in the rack of `broker`. A broker without a rack is alone in one.
-pub(super) fn in_rack(racks: &Racks, replicas: &[BrokerId], broker: BrokerId) -> usize {
+fn in_rack(racks: &Racks, replicas: &[BrokerId], broker: BrokerId) -> usize {
     let rack = &racks[&broker];
     replicas.iter().filter(|id| **id != broker && rack.is_some() && racks[id] == *rack).count()
 }

@@ -1,6 +1,6 @@
 //! Evens out the brokers' bytes by swapping large replicas for small ones, which keeps their numbers and the spread over racks.
 
-use super::plan::{Racks, in_rack};
+use super::{Racks, in_rack};
 use klamm_core::collections::{SharedSort as _, SortedMap};
 use klamm_core::id::BrokerId;
 
