@@ -497,6 +497,8 @@ mutants! {
     ForgetsAndAdds = "forgets-and-adds",
     /// The quorum's leader sends no records to a follower that sets no limit for the partition, as Kafka's do.
     ZeroLimitWithheld = "zero-limit-withheld",
+    /// A new leader of the quorum sends the high watermark that it had as a follower. It may be lower than a Kafka node's, which then stops.
+    NewLeaderSendsOldHw = "new-leader-sends-old-hw",
 }
 
 #[cfg(feature = "sim")]

@@ -2,12 +2,12 @@
 //!
 //! Source: Kafka's `ConfigAdminManager` and `ConfigurationControlManager`; messages confirmed on 4.3.1.
 
-use super::features::{MIN_ISR, SECURITY_CONFIGS};
+use super::features::{METADATA_FEATURE, MIN_ISR, SECURITY_CONFIGS};
 use super::image::{Resource, ResourceKind};
-use super::is_kafka;
 use super::name;
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
+use super::{clear_elr, is_kafka};
 use crate::collections::{SortedMap, SortedSet};
 use crate::config::{Durability, Key, Kind, Properties, broker, connections, dynamic, group, security, topic};
 use crate::error::ErrorCode;
@@ -28,6 +28,8 @@ enum Op {
 
 type Ops = SortedMap<String, Op>;
 
+/// The newest `metadata.version` of that release.
+const KAFKA_3_9: i16 = 21;
 /// How long brokers keep records for which no topic says otherwise.
 const RETENTION: &str = "log.retention.ms";
 
@@ -51,6 +53,7 @@ impl Planner<'_> {
         if request.validate_only {
             records.clear();
         }
+        let records = clear_elr::unambiguous(self.image, records);
         Plan { records, response: incremental::IncrementalAlterConfigsResponse { responses, ..Default::default() } }
     }
 
@@ -70,6 +73,7 @@ impl Planner<'_> {
         if request.validate_only {
             records.clear();
         }
+        let records = clear_elr::unambiguous(self.image, records);
         Plan { records, response: whole::AlterConfigsResponse { responses, ..Default::default() } }
     }
 
@@ -89,6 +93,10 @@ impl Planner<'_> {
             }
             ResourceKind::ClientMetrics => return Err(invalid("klamm does not support client metrics.")),
             ResourceKind::Group if name.is_empty() => return Err(invalid("Default group resources are not allowed.")),
+            // Kafka 3.9 would write them into its snapshots with an unknown type.
+            ResourceKind::Group if self.image.features().get(METADATA_FEATURE) <= Some(&KAFKA_3_9) && self.image.has_kafka_node() => {
+                return Err(invalid("Group configs need a metadata.version of 4.0 or later while a node runs Apache Kafka."));
+            }
             ResourceKind::Group => {}
         }
         Ok(Resource { kind, name: name.to_owned() })

@@ -137,7 +137,9 @@ impl<'a> Draft<'a> {
         let may_lead = |broker| only_candidate.is_none_or(|only| only == broker) && self.may_lead(partition, &target, broker);
         let directory = |broker| self.directory(broker);
         let rules = Rules { may_lead: &may_lead, directory: &directory, min_isr, has_elr: self.image.has_elr() };
-        let compares_logs = self.all_announce(&target.replicas, LOG_END_REPORTS.0) && !mutant!(LastLeaderElected);
+        // Kafka's controller would not keep the last known ELR up to date, and later elect from it.
+        let compares_logs =
+            self.all_announce(&target.replicas, LOG_END_REPORTS.0) && !self.image.has_kafka_controller() && !mutant!(LastLeaderElected);
         let Some(record) = change::change_with(id, partition, target.clone(), &rules, compares_logs) else { return false };
         let after = partition.changed(&record);
         self.partitions.insert(id, after);

@@ -2,7 +2,6 @@
 //!
 //! A record that is inconsistent with the current state is an error. Source: Kafka's `MetadataImage` and its delta (KIP-631, KIP-966).
 
-use super::features::MIN_ISR;
 use super::index::Index;
 use super::preserved::Preserved;
 use super::record::{Entry, Record};
@@ -385,26 +384,17 @@ impl Image {
         self.change_registration(&BrokerRegistrationChangeRecord { broker_id: id, broker_epoch: epoch, fenced, ..Default::default() })
     }
 
-    /// An empty name means every topic. Where too few are in sync by the minimum of now, or nobody, nothing is committed, so whoever is eligible still
-    /// holds everything: should the others be lost, nobody else may lead.
+    /// A record that klamm and Kafka would replay differently comes from Kafka or from an earlier release (`clear_elr.rs`).
     fn clear_elr(&mut self, name: &str) -> Change {
-        let (mut partitions, has_elr) = (Vec::new(), self.has_elr());
-        let of_all = self.configs.get(&Resource::all_brokers()).and_then(|properties| properties.get(MIN_ISR));
-        let has_eligible = |p: &Partition| !p.elr.is_empty() || !p.last_known_elr.is_empty();
-        let named = self.topics.values_mut().filter(|t| name.is_empty() || &*t.name == name);
-        for topic in named.filter(|t| t.partitions.values().any(has_eligible)).map(Arc::make_mut) {
-            let own = self.configs.get(&Resource::topic(&topic.name)).and_then(|properties| properties.get(MIN_ISR));
-            // Without ELR nobody keeps it. What was set may have blanks around it.
-            let min = own.or(of_all).and_then(|text| text.trim().parse().ok()).filter(|_| has_elr).map(|min: usize| min.max(1));
-            let is_frozen = |p: &Partition| min.is_some_and(|min| p.isr.len() < p.min_isr(min));
-            let moving = topic.partitions.iter_mut().filter(|(_, p)| !is_frozen(p));
-            for (index, partition) in moving.filter(|(_, p)| has_eligible(p)) {
-                partition.elr.clear();
-                partition.last_known_elr.clear();
-                // As if each had its own record: a leader that asks from before is out of date.
-                partition.partition_epoch += 1;
-                partitions.push((topic.id, *index));
-            }
+        let (mut partitions, is_kafkas) = (Vec::new(), self.has_kafka_controller());
+        for (id, _) in self.with_eligible(name).into_iter().filter(|(_, is_spared)| is_kafkas || !is_spared) {
+            let partition = self.topics.get_mut(&id.topic).and_then(|topic| Arc::make_mut(topic).partitions.get_mut(&id.index));
+            let partition = partition.expect("it was just listed");
+            partition.elr.clear();
+            partition.last_known_elr.clear();
+            // As if each had its own record: a leader that asks from before is out of date.
+            partition.partition_epoch += 1;
+            partitions.push((id.topic, id.index));
         }
         Change::ElrCleared { partitions }
     }

@@ -14,6 +14,7 @@ pub mod alter_configs;
 pub mod balance;
 pub mod bootstrap;
 pub mod change;
+mod clear_elr;
 mod cordon;
 pub mod create_topics;
 pub mod delete_topics;

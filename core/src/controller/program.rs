@@ -15,6 +15,14 @@ impl Image {
         self.brokers().get(&id).is_some_and(|broker| is_kafka(&broker.features))
     }
 
+    pub(super) fn has_kafka_controller(&self) -> bool {
+        self.controllers().values().any(|controller| is_kafka(&controller.features))
+    }
+
+    pub(super) fn has_kafka_node(&self) -> bool {
+        self.has_kafka_controller() || self.brokers().values().any(|broker| is_kafka(&broker.features))
+    }
+
     pub(crate) fn is_kafka_controller(&self, id: BrokerId) -> bool {
         self.controllers().get(&id).is_some_and(|controller| is_kafka(&controller.features))
     }

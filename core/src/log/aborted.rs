@@ -94,7 +94,7 @@ impl Aborted {
     }
 
     /// The content of the index of a segment that spans `base..end`.
-    pub(crate) fn encode_index(&self, base: Offset, end: Offset) -> Bytes {
+    pub(super) fn encode_index(&self, base: Offset, end: Offset) -> Bytes {
         let mut bytes = BytesMut::new();
         self.entries.range(self.position(base)..self.position(end)).for_each(|entry| put_entry(&mut bytes, entry));
         bytes.freeze()

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 Example:
   klamm prepare-for-kafka /etc/kafka/server.properties
 
-Replays the journal, and writes the transaction indexes that Kafka needs. No other node has to run. See docs/MIGRATION.md.")]
+Replays the journal, and writes the transaction indexes and producer snapshots that Kafka needs. No other node has to run. See docs/MIGRATION.md.")]
 pub(super) struct Prepare {
     /// Set a property, overriding the file
     #[arg(short = 'o', value_name = "KEY=VALUE")]

@@ -245,6 +245,8 @@ fn a_crashed_node_is_prepared_for_kafka_offline() {
     for _ in 0..2 {
         klamm(&site, "prepare-for-kafka server.properties", "").unwrap();
         assert_eq!(std::fs::metadata(&index).unwrap().len(), 34, "one aborted transaction");
+        let mut files = std::fs::read_dir(site.path("data/t-0")).unwrap().flatten().map(|entry| entry.path());
+        assert!(files.any(|path| path.extension().is_some_and(|it| it == "snapshot")), "Kafka would forget the producers");
         let marker: Value = serde_json::from_slice(&std::fs::read(site.path("data/.kafka_cleanshutdown")).unwrap()).unwrap();
         assert!(marker["brokerEpoch"].as_i64() >= Some(0), "{marker}");
     }

@@ -3,7 +3,7 @@
 use crate::show;
 use klamm_core::broker::View;
 use klamm_core::error::ErrorCode;
-use klamm_core::id::Uuid;
+use klamm_core::id::{Offset, Uuid};
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::{Partition, PartitionId};
 use klamm_core::wire::Chunk;
@@ -34,6 +34,12 @@ fn judge(view: View<'_>, partition: &Partition, answer: &PartitionData) -> Verdi
     if partition.follower().is_some() && answer.error_code == ErrorCode::NONE && answer.high_watermark > high {
         return Err(format!("a follower returned high watermark {} to a client, but its own is {high}", answer.high_watermark));
     }
+    let is_outdated = |start| (Offset::ZERO..=start).contains(&answer.high_watermark);
+    if partition.id == View::METADATA
+        && partition.leader().is_some_and(|it| it.epoch == answer.current_leader.leader_epoch && is_outdated(it.epoch_start))
+    {
+        return Err(format!("returned high watermark {} before a record of its own epoch was committed", answer.high_watermark));
+    }
     let nearer = answer.preferred_read_replica;
     if nearer.0 < 0 {
         return Ok(());
@@ -55,7 +61,7 @@ fn judge(view: View<'_>, partition: &Partition, answer: &PartitionData) -> Verdi
 mod tests {
     use super::super::tests::{broker, following, leading, says};
     use super::*;
-    use klamm_core::id::{BrokerId, Offset};
+    use klamm_core::id::BrokerId;
     use klamm_core::partition::isr::Isr;
     use klamm_core::partition::leader::Commit;
     use klamm_core::time::Instant;

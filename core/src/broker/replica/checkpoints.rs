@@ -53,7 +53,7 @@ impl ReplicaManager {
     /// Writes producer snapshots and checkpoints, so that the next startup need not replay the logs.
     pub(crate) fn save_for_shutdown(&mut self, cx: &mut Context) {
         self.save_missing_indexes(cx, |_, _| true);
-        self.storage.save_unclaimed_indexes(cx);
+        self.storage.save_unclaimed(cx);
         for (dir, log) in self.table.values().filter_map(|p| Some((p.dir, p.open_log()?))) {
             for (name, bytes) in log.active_index().into_iter().chain([log.last_words()]) {
                 cx.store(StoreOp::Save { dir, name, bytes });

@@ -167,6 +167,8 @@ impl ReplicaManager {
         let leader = self.table.leader_mut(id).filter(|leader| leader.epoch == result.leader_epoch);
         if let Some(isr) = leader.and_then(Leader::isr_mut).filter(|isr| isr.partition_epoch() == result.partition_epoch) {
             isr.abandon_proposals();
+            // It would have cleared an ELR. It leaves the last known ELR, which makes no replica eligible.
+            isr.set_has_elr(false);
             self.advance_high_watermark(cx, id);
         }
     }

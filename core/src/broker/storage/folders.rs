@@ -4,8 +4,7 @@ use super::{LogManager, Operation};
 use crate::broker::context::Context;
 use crate::collections::SortedMap;
 use crate::id::{DirId, LogId, Offset, Uuid};
-use crate::log::FoundLog;
-use crate::log::aborted::index_path;
+use crate::log::{FoundLog, Log};
 use crate::store::op::StoreOp;
 use crate::time::Timestamp;
 
@@ -36,13 +35,15 @@ impl LogManager {
         std::mem::take(&mut self.folders.unclaimed).into_values().flatten().collect()
     }
 
-    /// Saves the transaction index of each unclaimed log's active segment. After a clean shutdown, Kafka would not notice that it is missing.
-    pub(crate) fn save_unclaimed_indexes(&self, cx: &mut Context) {
+    /// Saves for each unclaimed log what a shutdown saves for a replica. After a clean shutdown, Kafka would not notice that the transaction index of the
+    /// active segment or the producer snapshot is missing.
+    pub(crate) fn save_unclaimed(&self, cx: &mut Context) {
         for (dir, found) in self.folders.unclaimed.values().flatten().filter(|(dir, _)| self.is_online(*dir)) {
-            let Some((log, active)) = found.state.as_ref().ok().and_then(|log| Some((log, log.segments.last()?))) else { continue };
-            let bytes = log.producers.transactions().aborted().encode_index(active.base, log.end);
-            if !bytes.is_empty() {
-                cx.store(StoreOp::Save { dir: *dir, name: index_path(&found.name, active.base), bytes });
+            let Ok(recovered) = &found.state else { continue };
+            let lacks_snapshot = recovered.end > recovered.start && recovered.snapshot != Some(recovered.end);
+            let log = Log::new(found.log, found.name.clone(), cx.config().durability, recovered.clone());
+            for (name, bytes) in log.active_index().into_iter().chain(lacks_snapshot.then(|| log.last_words())) {
+                cx.store(StoreOp::Save { dir: *dir, name, bytes });
             }
         }
     }

@@ -221,6 +221,24 @@ fn a_lower_minimum_that_too_few_reach_leaves_the_others_eligible() {
 }
 
 #[test]
+fn beside_kafka_its_record_clears_every_elr_and_klamm_still_spares_those_below_the_minimum() {
+    use crate::wire::api::controller_registration::{ControllerRegistrationRequest, Feature};
+    let mut c = Cluster::of(3);
+    let features = vec![Feature { name: "kraft.version".to_owned(), min_supported_version: 0, max_supported_version: 1 }];
+    c.bench.run(|planner| planner.register_controller(&ControllerRegistrationRequest { features, ..Default::default() }));
+    let [below, reached] = ["below", "reached"].map(|name| c.topic(name, &[1, 2, 3], &[]));
+    assert_eq!(set(&mut c, 4, "", Some("3")).0, E::NONE);
+    c.isr(below, &[1]);
+    c.isr(reached, &[1, 2]);
+    assert_eq!(set(&mut c, 4, "", Some("2")).0, E::NONE);
+    assert_eq!((c.state(below).2, c.state(reached).2), (vec![2, 3], vec![]));
+
+    let (epoch, records) = (c.epoch(below).1, vec![crate::controller::Record::ClearElr(Default::default())]);
+    c.bench.run(|_| crate::controller::Plan { records, response: () });
+    assert_eq!((c.state(below).2, c.epoch(below).1), (vec![], epoch + 1));
+}
+
+#[test]
 fn a_lower_minimum_voids_the_elr_and_a_higher_one_does_not() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);

@@ -19,12 +19,12 @@ pub(super) struct Versions(SortedMap<i16, i16>);
 impl Versions {
     /// Every release supports version 0 of `ApiVersions`, also before a login.
     pub(super) async fn ask(transport: &mut impl Transport) -> io::Result<Self> {
-        match transport.exchange(0, ApiVersionsRequest::default().into()).await? {
-            Response::ApiVersions(response) if response.error_code.is_none() => {
-                Ok(Self(response.api_keys.iter().map(|api| (api.api_key, api.max_version)).collect()))
-            }
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "ApiVersions was rejected")),
+        if let Response::ApiVersions(response) = transport.exchange(0, ApiVersionsRequest::default().into()).await?
+            && response.error_code.is_none()
+        {
+            return Ok(Self(response.api_keys.iter().map(|api| (api.api_key, api.max_version)).collect()));
         }
+        Err(io::Error::new(io::ErrorKind::InvalidData, "ApiVersions was rejected"))
     }
 
     /// Lowers the version of a request to the peer's newest. The fields that this drops are all optional, except `pre_vote`.

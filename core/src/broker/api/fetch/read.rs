@@ -330,6 +330,10 @@ impl Logs<'_> {
         if let Some(quorum) = self.metadata.quorum().filter(|_| id == Some(METADATA)) {
             (data.current_leader.leader_id, data.current_leader.leader_epoch) =
                 (self.cx.controller().map_or(BrokerId(-1), |(id, _)| *id), quorum.epoch());
+            // A new leader may know less than a follower, and Kafka stops if the high watermark goes back.
+            if quorum.high().is_none() && !mutant!(NewLeaderSendsOldHw) {
+                (data.high_watermark, data.last_stable_offset) = (Offset::UNKNOWN, Offset::UNKNOWN);
+            }
         }
         match lookup {
             Lookup::Error(code) => data.error_code = code,
