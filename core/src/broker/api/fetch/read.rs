@@ -331,7 +331,8 @@ impl Logs<'_> {
             (data.current_leader.leader_id, data.current_leader.leader_epoch) =
                 (self.cx.controller().map_or(BrokerId(-1), |(id, _)| *id), quorum.epoch());
             // A new leader may know less than a follower, and Kafka stops if the high watermark goes back.
-            if quorum.high().is_none() && !mutant!(NewLeaderSendsOldHw) {
+            let is_current = self.replicas.leader(METADATA).is_some_and(|leader| leader.high() > leader.epoch_start);
+            if !is_current && !mutant!(NewLeaderSendsOldHw) {
                 (data.high_watermark, data.last_stable_offset) = (Offset::UNKNOWN, Offset::UNKNOWN);
             }
         }
