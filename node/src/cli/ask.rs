@@ -142,7 +142,8 @@ pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> Str
     let remedy = match code {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "; run `klamm topic list` to see the existing topics",
         ErrorCode::TOPIC_ALREADY_EXISTS => "; inspect it with `klamm topic describe`, or add partitions with `klamm topic grow`",
-        ErrorCode::INVALID_REPLICATION_FACTOR => "; `-R` must not exceed the number of brokers",
+        ErrorCode::INVALID_REPLICATION_FACTOR => "; `-R` must not exceed the number of brokers that are not cordoned",
+        ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE => "; its first replica is offline or not in sync, as `klamm topic describe` shows",
         ErrorCode::GROUP_ID_NOT_FOUND => "; run `klamm group list` to see the existing groups",
         ErrorCode::TOPIC_AUTHORIZATION_FAILED
         | ErrorCode::GROUP_AUTHORIZATION_FAILED

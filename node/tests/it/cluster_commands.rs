@@ -48,14 +48,22 @@ fn replicas_are_rebalanced_and_a_broker_is_decommissioned() {
     assert_eq!(replicas(), json!([10, 0, 0, 0]));
 
     let terminal = Site::new("growing-terminal", "");
-    let mut slow = terminal.spawn(Command::new(KLAMM).args(["cluster", "rebalance", "--replicas", "3", "--throttle", "1", "-b", &address]));
-    slow.line_after("if this is interrupted");
-    drop(slow);
+    let start_slowly = || {
+        let mut command = Command::new(KLAMM);
+        let mut slow = terminal.spawn(command.args(["cluster", "rebalance", "--replicas", "3", "--throttle", "1", "-b", &address]));
+        slow.line_after("if this is interrupted");
+        slow
+    };
+    drop(start_slowly());
     assert!(run("cluster config --broker 1").unwrap().contains("leader.replication.throttled.rate"));
     assert!(run("cluster describe").unwrap().contains("are moving"));
     let moving = parse(run("cluster moves t --json"))[0]["partition"].clone();
     assert!(run(&format!("cluster moves t:{moving} --cancel")).unwrap().contains("cancelled 1 move(s)"));
     assert!(run("cluster rebalance --replicas 3 --dry-run").unwrap().contains("2 replica(s) to copy"));
+    let mut cancelled = start_slowly();
+    run("cluster moves --cancel").unwrap();
+    cancelled.line_after("were cancelled or replaced");
+    assert!(!cancelled.wait().success());
     run("cluster rebalance --replicas 3 --throttle 100000000").unwrap();
     assert!(run("cluster rebalance --dry-run").unwrap().starts_with("0 partition(s) to change, 0 replica(s) to copy, 0 already moving"));
     assert_eq!(replicas(), json!([10, 10, 5, 5]));
@@ -84,6 +92,9 @@ fn replicas_are_rebalanced_and_a_broker_is_decommissioned() {
     assert!(read == lines, "{} of {} records", read.len(), lines.len());
     assert_eq!(run("consume t -g g --from-beginning -e").unwrap().lines().count(), lines.len() - 10);
 
+    others[1].1.signal(Signal::STOP);
+    assert!(run("cluster health").unwrap_err().contains("broker 3 does not respond"));
+    others[1].1.signal(Signal::CONT);
     others[1].1.signal(Signal::TERM);
     others[1].1.wait();
     assert!(run("cluster rebalance").unwrap_err().contains("broker 3 is offline"));

@@ -1,4 +1,4 @@
-//! The log directories that are stalled, slow or full.
+//! The brokers that do not respond, and the log directories that are stalled, slow or full.
 
 use crate::cli::ask::address;
 use crate::client::admin::Admin;
@@ -9,20 +9,22 @@ use klamm_core::wire::api::describe_log_dirs::{DescribableLogDirTopic, DescribeL
 use klamm_core::wire::api::metadata::MetadataResponse;
 use std::time::Duration;
 
-/// A broker that does not respond shows in the ISRs.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One sentence for each directory that is not healthy. Apache Kafka and older releases report none.
+/// One sentence for each problem. Apache Kafka and older releases report none about their directories.
 pub(super) async fn problems(admin: &mut Admin, metadata: &MetadataResponse) -> Vec<String> {
     let mut problems = Vec::new();
     for broker in &metadata.brokers {
         let topics = Some(vec![DescribableLogDirTopic { topic: HEALTH_TOPIC.to_owned(), partitions: Vec::new() }]);
         let (at, request) = (address(broker), Request::DescribeLogDirs(DescribeLogDirsRequest { topics }));
-        if let Ok(Ok(Response::DescribeLogDirs(response))) = tokio::time::timeout(TIMEOUT, admin.send_to(&at, request, 4)).await {
-            let describe = |dir: &DescribeLogDirsResult| {
-                Some(format!("log directory {} of broker {} is {}", dir.log_dir.escape_debug(), broker.node_id, problem(dir)?))
-            };
-            problems.extend(response.results.iter().filter_map(describe));
+        let describe = |dir: &DescribeLogDirsResult| {
+            Some(format!("log directory {} of broker {} is {}", dir.log_dir.escape_debug(), broker.node_id, problem(dir)?))
+        };
+        // A broker that has died stays in the ISRs until its session expires.
+        match tokio::time::timeout(TIMEOUT, admin.send_to(&at, request, 4)).await {
+            Ok(Ok(Response::DescribeLogDirs(response))) => problems.extend(response.results.iter().filter_map(describe)),
+            Ok(Err(why)) => problems.push(format!("broker {} does not respond: {why}", broker.node_id)),
+            Ok(Ok(_)) | Err(_) => problems.push(format!("broker {} does not respond", broker.node_id)),
         }
     }
     problems

@@ -17,11 +17,14 @@ use klamm_core::wire::api::describe_cluster::DescribeClusterRequest;
 use klamm_core::wire::api::metadata::MetadataResponse;
 use klamm_core::wire::api::unregister_broker::UnregisterBrokerRequest;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 const CORDON: &str = "cordoned.log.dirs";
 /// The replication factor of the internal topics in a cluster that is large enough.
 const INTERNAL_REPLICAS: usize = 3;
+/// How far a broker's metadata may be behind the controller.
+const METADATA_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -75,8 +78,10 @@ impl Options {
         }
         let mut plan = layout.plan(&racks, wanted)?;
         plan.balance(&Vec::from_iter(layout.partitions.iter().map(|(part, _)| layout.dirs.sizes.get(part).copied().unwrap_or(0))));
-        self.execute(admin, &layout, &layout.moves(plan)).await?;
+        let moves = layout.moves(plan);
+        self.execute(admin, &layout, &moves).await?;
         if !self.dry_run {
+            confirm(admin, &moves).await?;
             // A partition whose preferred leader cannot take over now keeps its leader.
             elections::elect(admin, layout.partitions.iter().map(|(part, _)| part).collect(), false).await?;
             outln!("the cluster is balanced");
@@ -228,6 +233,25 @@ impl Layout {
         let mut moves: Vec<Move> = changed.map(|((part, from), to)| Move { part: part.clone(), from: from.clone(), to }).collect();
         moves.shared_sort_by(|a, b| a.part.cmp(&b.part));
         moves
+    }
+}
+
+/// A reassignment also ends when someone cancels or replaces it.
+async fn confirm(admin: &mut Admin, moves: &[Move]) -> Result<(), String> {
+    let deadline = tokio::time::Instant::now() + METADATA_DELAY;
+    let targets: BTreeMap<&TopicPartition, &[BrokerId]> = moves.iter().map(|it| (&it.part, &it.to[..])).collect();
+    loop {
+        let metadata = admin.metadata(None).await?;
+        let missed = partitions(&metadata).filter(|(topic, it)| {
+            targets.get(&TopicPartition::new(*topic, it.partition_index.0)).is_some_and(|target| *target != it.replica_nodes)
+        });
+        match missed.count() {
+            0 => return Ok(()),
+            missed if tokio::time::Instant::now() >= deadline => {
+                return Err(format!("{missed} move(s) were cancelled or replaced; run this command again to balance the cluster"));
+            }
+            _ => tokio::time::sleep(moves::POLL_INTERVAL).await,
+        }
     }
 }
 

@@ -6,13 +6,18 @@ use crate::cli::format::load;
 use crate::cli::output::outln;
 use crate::client::admin::{Admin, unexpected_response};
 use crate::store::MetaProperties;
+use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Uuid};
 use klamm_core::protocol::Response;
 use klamm_core::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use klamm_core::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::Instant;
 
 const TIMEOUT_MS: i32 = 25_000;
+/// How long a node that has just started may take to catch up.
+const CATCH_UP: Duration = Duration::from_secs(15);
 
 pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -> Result<(), String> {
     let config = load(Some(file), options, false, |_| {}).map_err(|lines| lines.join("; "))?.config;
@@ -41,8 +46,16 @@ pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -
         listeners: config.controllers().into_iter().map(|it| Listener { name: it.name, host: it.host, port: it.port }).collect(),
         ..Default::default()
     };
-    let response = ask_any(admin, request).await?;
-    let Response::AddRaftVoter(response) = response else { return Err(unexpected_response(&response)) };
+    let deadline = Instant::now() + CATCH_UP;
+    let response = loop {
+        let response = ask_any(admin, request.clone()).await?;
+        let Response::AddRaftVoter(response) = response else { return Err(unexpected_response(&response)) };
+        // The leader refuses at once, with this error, a node that has not caught up yet.
+        if response.error_code != ErrorCode::REQUEST_TIMED_OUT || Instant::now() >= deadline {
+            break response;
+        }
+        tokio::time::sleep(super::moves::POLL_INTERVAL).await;
+    };
     accept(&format!("cannot add voter {id}"), response.error_code, response.error_message.as_deref())?;
     outln!("added voter {id} with directory id {directory}");
     Ok(())
