@@ -1,5 +1,7 @@
 //! The runtime with a second coordinator, which counts the records in its partition.
 
+mod markers;
+
 use super::{CoordinatorRuntime, StateMachine};
 use crate::broker::context::Deadline;
 use crate::broker::fixture::{Fixture, ME, PEER, T0, batch, corrupt_at, partition, token, topic};

@@ -3,7 +3,7 @@ mod compacted;
 use super::ReplicaFetchers;
 use crate::broker::context::CallOutcome;
 use crate::broker::fixture::{
-    Fixture, ME, PEER, T0, T1, TOPIC, batch, config, found_log, partition, recovered, reopened, topic, topic_config,
+    Fixture, ME, PEER, T0, T1, TOPIC, batch, catches, config, found_log, partition, recovered, reopened, topic, topic_config,
 };
 use crate::broker::io::{Fetched, Unreachable};
 use crate::broker::replica::ReplicaEvent;
@@ -14,6 +14,7 @@ use crate::log::epochs::Epochs;
 use crate::log::segments::Segment;
 use crate::partition::PartitionId;
 use crate::passes;
+use crate::probe::Mutation;
 use crate::protocol::Request;
 use crate::store::StoreFault;
 use crate::store::op::StoreOp;
@@ -327,4 +328,24 @@ fn a_stalled_flush_holds_back_only_its_own_partition() {
     t.f.flush();
     t.respond_empty(0);
     assert_eq!(t.next_fetch().1.len(), 2);
+}
+
+/// Kafka's fetch sessions add partitions first, and then forget.
+#[test]
+fn a_partition_is_not_forgotten_and_added_in_one_fetch() {
+    fn test() {
+        let mut t = Follower::of(&[T0, T1]);
+        t.respond_empty(7);
+        t.sent().unwrap();
+        t.f.apply([partition(T0, &[ME, PEER], &[], 2)]);
+        t.f.apply([partition(T0, &[ME, PEER], &[PEER], 3)]);
+        t.f.flush();
+        t.respond_empty(7);
+        let first = t.sent().unwrap();
+        assert_eq!((&first.forgotten_topics_data[0].partitions[..], first.topics), (&[T0.index][..], Vec::new()));
+        t.respond_empty(7);
+        assert_eq!(t.next_fetch().1, [0]);
+    }
+    test();
+    catches(Mutation::ForgetsAndAdds, test);
 }

@@ -1,9 +1,7 @@
 //! A follower whose leader has compacted offsets that it still has to fetch. Any of them may have held a tombstone or a transaction marker.
 
 use super::*;
-use crate::broker::fixture::catches;
 use crate::id::{ProducerEpoch, ProducerId, Sequence};
-use crate::probe::Mutation;
 use crate::wire::batch::{BatchHeader, build};
 
 impl Follower {
