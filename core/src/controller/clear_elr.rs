@@ -1,7 +1,7 @@
 //! `ClearElrRecord`, which empties the eligible leader replicas of a topic, or of all, after `min.insync.replicas` has changed (KIP-966).
 //!
 //! Kafka clears every partition. klamm spares those whose ISR is still below the minimum: nothing is committed there, so the eligible replicas have
-//! every record, and nobody else may lead if the ISR is lost. Where the two differ, the controller writes a record for each partition instead.
+//! every record, and no other replica may lead if the ISR is lost. Where the two differ, the controller writes a record for each partition instead.
 
 use super::features::MIN_ISR;
 use super::image::{Image, Resource};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// How long a controlled shutdown waits for the controller.
 const CONTROLLED_SHUTDOWN_MAX: Duration = Duration::from_secs(10);
-/// The same for the last active broker. It has nobody to hand over to, and the quorum may have stopped with the others.
+/// The same for the last active broker. No other broker can take its leaderships, and the quorum may already have stopped.
 const LAST_BROKER_MAX: Duration = Duration::from_millis(500);
 /// How long a shutdown waits for a stalled log directory.
 const STALLED_DIR_MAX: Duration = Duration::from_secs(10);
