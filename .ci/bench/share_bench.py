@@ -1,0 +1,204 @@
+"""Compares share groups on three nodes of Kafka and of klamm, both with their default durability, and of klamm with page-cache durability.
+
+1 and 32 consumers accept a backlog of 100-byte records in one partition with replication factor 3, in as many new groups as the time
+allows. They send the requests of the Java consumer, but do not decode records or send heartbeats. Only confirmed acknowledgements count.
+The clusters run one after the other, and Kafka is warmed up first. Each figure is the median of the rounds, and broker CPU is that of all
+three nodes. Finally, the script measures the memory and CPU use of many idle share partitions on one klamm node.
+"""
+
+import contextlib
+import json
+import os
+import resource
+import shutil
+import statistics
+import subprocess
+import time
+import uuid
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from confluent_kafka import Producer
+from transaction_bench import KAFKA, TOPIC, Figures
+
+import harness
+import transactions
+from compare import cpu_seconds
+from harness import Body, CheckError, Cluster, accepted, retry
+from records import batch
+from takeover_clients import ACCEPT, topic_id
+
+CONSUMERS = (1, 32)
+STATE_TOPIC = "__share_group_state"
+IDLE_PARTITIONS_PER_GROUP = 100
+# Shortens the start. One share partition uses only one partition of each topic.
+SETTINGS = {"offsets.topic.num.partitions": 3, "share.coordinator.state.topic.num.partitions": 3}
+
+
+def start(cluster: Cluster, replicas: list[list[int]]) -> None:
+    cluster.start_brokers()
+    cluster.create(TOPIC, replicas)
+    create_group(cluster, [0])
+    cluster.wait_in_sync(STATE_TOPIC)
+
+
+def create_group(cluster: Cluster, partitions: Iterable[int]) -> str:
+    """Returns a new group that starts at offset 0."""
+    group = f"group-{uuid.uuid4()}"
+    topics = [{"topicName": TOPIC, "partitions": [{"partitionIndex": index, "startOffset": 0} for index in partitions]}]
+
+    def attempt() -> None:
+        response = accepted(cluster.ask(cluster.coordinator(group), "AlterShareGroupOffsets", 0, groupId=group, topics=topics))
+        for partition in response["responses"][0]["partitions"]:
+            accepted(partition)
+
+    retry("creating a share group", attempt)
+    return group
+
+
+def fill(cluster: Cluster, count: int) -> None:
+    """Writes batches of 16 KiB, the default of the Java producer."""
+    config = {"enable.idempotence": True, "batch.size": 16384, "linger.ms": 100, "queue.buffering.max.messages": count, "log_level": 0}
+    producer, value = Producer({"bootstrap.servers": cluster.bootstrap, **config}), bytes(100)
+    for _ in range(count):
+        producer.produce(TOPIC, value, partition=0)
+    if undelivered := producer.flush(120):
+        raise CheckError(f"{undelivered} records were not delivered")
+
+
+def load(cluster: Cluster, backlog: int, consumers: int, seconds: float) -> Figures:
+    def client_cpu() -> float:
+        return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+
+    command = [str(transactions.CACHE / "bin/sharebench"), f"127.0.0.1:{cluster.port + cluster.leader(TOPIC, 0)}", topic_id(cluster, TOPIC)]
+    records = elapsed = broker = client = 0.0
+    while elapsed < seconds:
+        group = create_group(cluster, [0])
+        # A pass ends before the backlog does, because the last confirmations would wait for their fetches to time out.
+        arguments = [group, str(consumers), str(backlog * 19 // 20), f"{seconds}s"]
+        client -= client_cpu()
+        with subprocess.Popen(command + arguments, stdout=subprocess.PIPE, text=True) as process:
+            samples = [(line, cpu_seconds(cluster)) for line in process.stdout or ()]
+        if process.returncode:
+            raise CheckError(f"sharebench exited with code {process.returncode}")
+        (_, before), (line, after) = samples
+        result, broker, client = json.loads(line), broker + after - before, client + client_cpu()
+        records, elapsed = records + result["records"], elapsed + result["seconds"]
+    if not records:
+        raise CheckError(f"no acknowledgement was confirmed in {elapsed:.1f} s")
+    return {"per_second": records / elapsed, "ns": broker / records * 1e9, "broker": broker / elapsed, "client": client / elapsed}
+
+
+def measure(cluster: Cluster, backlog: int, warmup: float, seconds: float, rounds: int) -> dict[int, Figures]:
+    """The median figures by number of consumers."""
+    start(cluster, [list(harness.SPREAD[0])])
+    fill(cluster, backlog)
+    for consumers in CONSUMERS:
+        load(cluster, backlog, consumers, warmup / len(CONSUMERS))
+    results = [{consumers: load(cluster, backlog, consumers, seconds) for consumers in CONSUMERS} for _ in range(rounds)]
+    return {count: {key: statistics.median(each[count][key] for each in results) for key in results[0][count]} for count in CONSUMERS}
+
+
+class Session:
+    """The share session of a new group, for all partitions of the topic."""
+
+    def __init__(self, cluster: Cluster, partitions: range) -> None:
+        self.group, self.topic_id = create_group(cluster, partitions), topic_id(cluster, TOPIC)
+        self.connection, self.epoch = cluster.connect(1), 0
+
+    def send(self, partitions: list[Body], wait_ms: int) -> None:
+        topics = [{"topicId": self.topic_id, "partitions": partitions}] if partitions else []
+        request = {"groupId": self.group, "memberId": "member", "shareSessionEpoch": self.epoch, "topics": topics, "maxWaitMs": wait_ms}
+        self.connection.send("ShareFetch", 2, request | {"minBytes": 1, "maxRecords": 500, "batchSize": 500})
+        self.epoch += 1
+
+    def receive(self) -> list[int]:
+        """The partitions with acquired records."""
+        response = self.connection.receive("ShareFetch", 2)
+        partitions = [partition for topic in response["responses"] for partition in topic["partitions"]]
+        if response["errorCode"] or any(each["errorCode"] or each["acknowledgeErrorCode"] for each in partitions):
+            raise CheckError(f"ShareFetch has failed: {str(response)[:500]}")
+        return [each["partitionIndex"] for each in partitions if each["acquiredRecords"]]
+
+    def consume(self, partitions: range) -> None:
+        """Fetches and accepts the only record of each partition."""
+        remaining, deadline = set(partitions), time.monotonic() + 60
+        request: list[Body] = [{"partitionIndex": index} for index in partitions]
+        acknowledgement = [{"firstOffset": 0, "lastOffset": 0, "acknowledgeTypes": [ACCEPT]}]
+        while remaining or request:
+            if time.monotonic() > deadline:
+                raise CheckError(f"{len(remaining)} partitions have not delivered their record")
+            self.send(request, 500 if remaining else 0)
+            acquired = self.receive()
+            remaining -= set(acquired)
+            request = [{"partitionIndex": index, "acknowledgementBatches": acknowledgement} for index in acquired]
+
+
+def measure_idle(cluster: Cluster, count: int, seconds: float) -> None:
+    def report(what: str, wait: Callable[[], object]) -> None:
+        time.sleep(1)
+        started, cpu = time.monotonic(), cpu_seconds(cluster)
+        while time.monotonic() - started < seconds:
+            wait()
+        percent = (cpu_seconds(cluster) - cpu) / (time.monotonic() - started) * 100
+        pages = int(Path(f"/proc/{cluster.processes[1].pid}/statm").read_text().split()[1])
+        print(f"{what}: RSS {pages * os.sysconf('SC_PAGE_SIZE') / 2**20:.1f} MiB, {percent:.2f}% of a core", flush=True)
+
+    def long_poll() -> None:
+        for session in sessions:
+            session.send([], 500)
+        if any(session.receive() for session in sessions):
+            raise CheckError("an accepted record was delivered again")
+
+    partitions = range(min(count, IDLE_PARTITIONS_PER_GROUP))
+    start(cluster, [[1] for _ in partitions])
+    for partition in partitions:
+        cluster.produce(TOPIC, partition, batch([b"v"], at=int(time.time()) * 1000))
+    report("one node without share consumers", lambda: time.sleep(seconds))
+    with contextlib.ExitStack() as stack:
+        sessions = [Session(cluster, partitions) for _ in range(count // len(partitions))]
+        for session in sessions:
+            stack.callback(session.connection.close)
+            session.consume(partitions)
+        report(f"{len(sessions) * len(partitions)} idle share partitions in {len(sessions)} groups", lambda: time.sleep(seconds))
+        report("the same, with a consumer per group whose fetches wait 500 ms", long_poll)
+
+
+def main() -> None:
+    parser = harness.arguments(__doc__)
+    parser.prog = ".ci/bench/shares"
+    parser.add_argument("klamm", type=harness.binary, help="an optimized build")
+    parser.add_argument("--warmup", type=float, default=50, help="seconds of load before Kafka is measured (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=2, help="of each measurement, at least (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, help="0 measures only idle share partitions (default: %(default)s)")
+    parser.add_argument("--records", type=int, default=2_000_000, help="in the backlog (default: %(default)s)")
+    parser.add_argument("--idle", type=int, default=10_000, help="share partitions; 0 skips that part (default: %(default)s)")
+    args = parser.parse_args()
+    os.environ.setdefault("KAFKA_HEAP", "1G")
+    peers: list[tuple[str, Path, dict[str, object], float]] = [
+        ("Kafka", KAFKA, {}, args.warmup),
+        ("klamm", args.klamm, {}, min(args.warmup, 2)),
+        ("klamm page-cache", args.klamm, {"log.durability": "page-cache"}, min(args.warmup, 2)),
+    ]
+
+    with harness.workspace() as folder:
+        kafka: dict[int, Figures] = {}
+        columns = ("consumers", "records/s", "x Kafka", "CPU ns/record", "x Kafka", "broker cores", "client cores")
+        print(f"{'':17}{''.join(f'{column:>14}' for column in columns)}")
+        for name, binary, settings, warmup in peers if args.rounds else []:
+            with Cluster(binary, folder / name.replace(" ", "-"), args.port, SETTINGS | settings) as cluster:
+                results = measure(cluster, args.records, warmup, args.seconds, args.rounds)
+            # Otherwise the kernel would write this backlog to disk during the next measurement.
+            shutil.rmtree(cluster.folder)
+            kafka = kafka or results
+            for consumers, figures in results.items():
+                rate, cpu = (f"{figures[key]:14.0f}{figures[key] / kafka[consumers][key]:14.2f}" for key in ("per_second", "ns"))
+                print(f"{name:17}{consumers:14}{rate}{cpu}{figures['broker']:14.2f}{figures['client']:14.2f}", flush=True)
+        if args.idle:
+            settings = {"share.coordinator.state.topic.replication.factor": "1", "share.coordinator.state.topic.min.isr": "1"}
+            with Cluster(args.klamm, folder / "idle", args.port, settings, count=1) as cluster:
+                measure_idle(cluster, args.idle, 2 * args.seconds)
+
+
+if __name__ == "__main__":
+    main()
