@@ -31,6 +31,8 @@ from takeover_clients import ACCEPT, topic_id
 CONSUMERS = (1, 32)
 STATE_TOPIC = "__share_group_state"
 IDLE_PARTITIONS_PER_GROUP = 100
+# A pass ends this many records before the backlog does, because the last confirmations would wait for their fetches to time out.
+UNREAD = 50_000
 # Shortens the start. One share partition uses only one partition of each topic.
 SETTINGS = {"offsets.topic.num.partitions": 3, "share.coordinator.state.topic.num.partitions": 3}
 
@@ -74,8 +76,7 @@ def load(cluster: Cluster, backlog: int, consumers: int, seconds: float) -> Figu
     records = elapsed = broker = client = 0.0
     while elapsed < seconds:
         group = create_group(cluster, [0])
-        # A pass ends before the backlog does, because the last confirmations would wait for their fetches to time out.
-        arguments = [group, str(consumers), str(backlog * 19 // 20), f"{seconds}s"]
+        arguments = [group, str(consumers), str(backlog - UNREAD), f"{seconds - elapsed:.6f}s"]
         client -= client_cpu()
         with subprocess.Popen(command + arguments, stdout=subprocess.PIPE, text=True) as process:
             samples = [(line, cpu_seconds(cluster)) for line in process.stdout or ()]
@@ -169,11 +170,13 @@ def main() -> None:
     parser.prog = ".ci/bench/shares"
     parser.add_argument("klamm", type=harness.binary, help="an optimized build")
     parser.add_argument("--warmup", type=float, default=50, help="seconds of load before Kafka is measured (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=2, help="of each measurement, at least (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=3, help="of each measurement (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, help="0 measures only idle share partitions (default: %(default)s)")
     parser.add_argument("--records", type=int, default=2_000_000, help="in the backlog (default: %(default)s)")
     parser.add_argument("--idle", type=int, default=10_000, help="share partitions; 0 skips that part (default: %(default)s)")
     args = parser.parse_args()
+    if args.records < 2 * UNREAD:
+        parser.error(f"--records must be at least {2 * UNREAD}")
     os.environ.setdefault("KAFKA_HEAP", "1G")
     peers: list[tuple[str, Path, dict[str, object], float]] = [
         ("Kafka", KAFKA, {}, args.warmup),
