@@ -3,9 +3,13 @@
 Idempotent producers (Java with five requests in flight, librdkafka with one), transactions, compaction and groups run throughout. After
 each step every broker must see a new topic, and all replicas must be in sync.
 Nothing may be lost, duplicated or wrongly visible on any replica.
+
+With --share-and-streams, a Kafka Streams application with group.protocol=streams must also count exactly, and a share consumer must get
+every record, and none after its acknowledgement was confirmed.
 """
 
 import argparse
+import contextlib
 import os
 import random
 import signal
@@ -18,6 +22,7 @@ import migration_workload
 import security
 import takeover
 from harness import CheckError, require, retry
+from migration_groups import FIRST_KAFKA_VERSION, Groups
 from migration_workload import Workload
 from takeover_cluster import BROKERS, STOP_SECONDS, Layout, SharedCluster
 
@@ -74,7 +79,9 @@ class MixedCluster(SharedCluster):
         return path
 
 
-def run_pass(cluster: MixedCluster, workload: Workload, order: list[int], change: tuple[Path, Path], args: argparse.Namespace) -> float:
+def run_pass(
+    cluster: MixedCluster, workload: Workload, groups: Groups | None, order: list[int], change: tuple[Path, Path], args: argparse.Namespace
+) -> float:
     """Returns the longest pause of a client."""
     names, began = ["Kafka" if program == security.KAFKA else "klamm" for program in change], time.monotonic()
     for node in order:
@@ -86,6 +93,7 @@ def run_pass(cluster: MixedCluster, workload: Workload, order: list[int], change
         takeover.restore_leaders(cluster)
         controller = retry("waiting for the voters", cluster.active_controller)
         workload.wait_for_progress()
+        groups_text = f"; {groups.wait_for_progress()}" if groups else ""
         time.sleep(args.dwell)
         described = security.run(args.klamm, "cluster", "describe", "-F", cluster.client_file()).decode()
         if node in BROKERS and not any(line.startswith(f"{node} ") and names[1] in line for line in described.splitlines()):
@@ -93,7 +101,7 @@ def run_pass(cluster: MixedCluster, workload: Workload, order: list[int], change
         pause, start, client = workload.longest_pause(step)
         after, phase = min((max(start, step) - at, phase) for phase, at in phases.items() if at <= max(start, step))
         pause_text = f"longest pause {pause:.1f} s ({client}, from {after:.1f} s after {phase})"
-        print(f"node {node}: {' to '.join(names)}; controller {controller}; {pause_text}", flush=True)
+        print(f"node {node}: {' to '.join(names)}; controller {controller}; {pause_text}{groups_text}", flush=True)
     return workload.longest_pause(began)[0]
 
 
@@ -120,7 +128,11 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--static-quorum", action="store_true", help="use controller.quorum.voters instead of a dynamic quorum")
     parser.add_argument("--separate-controllers", action="store_true", help="run three brokers and three controllers")
     parser.add_argument("--kafka-version", metavar="VERSION", help="use this release instead of that of .ci/kafka/pom.xml")
-    return parser.parse_args()
+    parser.add_argument("--share-and-streams", action="store_true", help="also run a share group and a streams group (Kafka 4.2 or later)")
+    args = parser.parse_args()
+    if args.share_and_streams and args.kafka_version and tuple(map(int, args.kafka_version.split(".")[:2])) < FIRST_KAFKA_VERSION:
+        parser.error(f"Kafka {args.kafka_version} does not enable share groups and streams groups")
+    return args
 
 
 def main() -> None:
@@ -130,13 +142,17 @@ def main() -> None:
     os.environ["JDK_JAVA_OPTIONS"] = "-XX:TieredStopAtLevel=1"
     rng, layout = random.Random(args.seed), Layout(args.static_quorum, args.separate_controllers, metadata_dir=False)
     protocols = ["classic"] if (args.kafka_version or "").startswith("3.") else ["classic", "consumer"]
-    with harness.workspace() as folder, MixedCluster(folder, args.port, layout) as cluster:
+    with harness.workspace() as folder, MixedCluster(folder, args.port, layout) as cluster, contextlib.ExitStack() as stack:
         takeover.start(cluster, "Kafka", kafka, {})
         workload = Workload(cluster, protocols)
         workload.wait_for_progress()
+        groups = Groups(stack, cluster) if args.share_and_streams else None
+        if groups:
+            groups.wait_for_progress()
         changes = [(kafka, kafka)] * args.baseline + [(kafka, args.klamm), (args.klamm, kafka)]
-        pauses = [run_pass(cluster, workload, rng.sample(cluster.ids, len(cluster.ids)), change, args) for change in changes]
-        summary = workload.finish()
+        pauses = [run_pass(cluster, workload, groups, rng.sample(cluster.ids, len(cluster.ids)), change, args) for change in changes]
+        summary = workload.finish() + (f"; {groups.finish()}" if groups else "")
+        stack.close()
         verify_followers(cluster, workload)
         takeover.check_kafka_output(cluster)
     baseline = f", {pauses[0]:.1f} s in Kafka's own restart" if args.baseline else ""

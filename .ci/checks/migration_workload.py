@@ -33,6 +33,11 @@ TOPICS: dict[str, harness.Settings] = {
 TRANSACTIONAL = [(topic, partition) for topic in ("transactions-a", "transactions-b") for partition in range(PARTITIONS)]
 
 
+def java_security(cluster: SharedCluster) -> dict[str, object]:
+    login = {"security.protocol": CLIENT.protocol, "sasl.mechanism": ADMIN.mechanism, "sasl.jaas.config": ADMIN.jaas()}
+    return {**login, "ssl.truststore.type": "PEM", "ssl.truststore.location": cluster.authority.certificate}
+
+
 class JavaProducer(threading.Thread):
     """Kafka's verifiable producer, idempotent and with five requests in flight. Its keys spread the records over all partitions."""
 
@@ -44,9 +49,7 @@ class JavaProducer(threading.Thread):
         self.successes: dict[int, list[float]] = {partition: [0] for partition in range(PARTITIONS)}
         settings: dict[str, object] = {"enable.idempotence": "true", "max.in.flight.requests.per.connection": 5, "retries": 2**31 - 1}
         # Small batches keep several in flight for one partition.
-        settings |= {"linger.ms": 0, "batch.size": 256, **BACKOFFS}
-        settings |= {"security.protocol": CLIENT.protocol, "sasl.mechanism": ADMIN.mechanism, "sasl.jaas.config": ADMIN.jaas()}
-        settings |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": cluster.authority.certificate}
+        settings |= {"linger.ms": 0, "batch.size": 256, **BACKOFFS, **java_security(cluster)}
         config = Path(cluster.folder) / "java.properties"
         config.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
         command: list[str | Path] = [JVM, "org.apache.kafka.tools.VerifiableProducer", "--topic", "pipelined", "--command-config", config]

@@ -11,7 +11,6 @@ import json
 import os
 import re
 import ssl
-import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,7 +21,7 @@ from typing import Any
 import harness
 import security
 import wire
-from application import JVM
+from application import Launcher
 from harness import CheckError, require, retry
 from security import AuthenticationError, Authority, Connection, Identity, Listener, Login, SecureCluster, expect, jaas, run
 from security_cases import Case, run_librdkafka
@@ -241,27 +240,12 @@ class Node(SecureCluster):
             return str(error)
 
 
-class Jvm:
+class Jvm(Launcher):
     """One JVM for Kafka's tools and the Java client."""
 
     def __init__(self, node: Node, folder: Path) -> None:
         self.node, self.folder = node, folder
-        with (folder / "java.log").open("wb") as log:
-            self.process = subprocess.Popen([JVM, "Launcher"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
-
-    def close(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def run(self, *command: str, status: int = 0) -> str:
-        assert self.process.stdin and self.process.stdout
-        print(json.dumps(command), file=self.process.stdin, flush=True)
-        if not (line := self.process.stdout.readline()):
-            raise CheckError(f"the JVM exited during `{' '.join(command)}`, see java.log")
-        result = json.loads(line)
-        if result["status"] != status:
-            raise CheckError(f"`{' '.join(command)}` exited with code {result['status']}, not {status}:\n{result['output'][:3000]}")
-        return str(result["output"])
+        super().__init__(folder)
 
     def tool(self, name: str, arguments: str, login: Login = ADMIN, status: int = 0) -> str:
         config = self.folder / "tool.properties"

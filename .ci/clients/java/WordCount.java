@@ -1,6 +1,6 @@
 // A Kafka Streams application with exactly_once_v2, for ../../checks/streams.py. It counts the values of the topic `words` through a
 // repartition topic and a RocksDB store, and writes every new count to `counts`. It exits when Streams reports a fatal error.
-// Usage: WordCount BOOTSTRAP INSTANCE STATE_DIR
+// Usage: WordCount [KEY=VALUE...]
 
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes;
@@ -11,8 +11,6 @@ public class WordCount {
     public static void main(String[] args) {
         Properties config = new Properties();
         config.put("application.id", "word-count");
-        config.put("bootstrap.servers", args[0]);
-        config.put("state.dir", args[2]);
         config.put("processing.guarantee", "exactly_once_v2");
         config.put("default.key.serde", Serdes.StringSerde.class);
         config.put("default.value.serde", Serdes.StringSerde.class);
@@ -20,8 +18,10 @@ public class WordCount {
         config.put("statestore.cache.max.bytes", 0);
         // Streams processes only a few records per transaction when a commit takes longer than this, as the default of 100 ms does on a busy machine.
         config.put("commit.interval.ms", 500);
-        // A restarted instance takes over its tasks without waiting for the session timeout.
-        config.put("main.consumer.group.instance.id", args[1]);
+        for (String argument : args) {
+            String[] pair = argument.split("=", 2);
+            config.put(pair[0], pair[1]);
+        }
 
         StreamsBuilder builder = new StreamsBuilder();
         builder.<String, String>stream("words").groupBy((key, word) -> word).count().toStream().mapValues(count -> count.toString()).to("counts");

@@ -1,0 +1,122 @@
+"""A share group and a streams group that keep working while the nodes of a cluster are replaced. Both read the topic `words`."""
+
+import contextlib
+import threading
+import time
+
+from confluent_kafka import AcknowledgeType, ShareConsumer
+
+import streams
+from harness import CheckError, accepted, require, retry
+from migration_workload import BACKOFFS, PRODUCER, java_security
+from takeover_cluster import SharedCluster
+from transactions import PARTITIONS, expect
+
+SHARE_GROUP = "share"
+# The first release that enables both by default.
+FIRST_KAFKA_VERSION = (4, 2)
+
+
+class ShareReader(threading.Thread):
+    """A librdkafka share consumer that accepts every record, and fails if it gets one whose acknowledgement was confirmed."""
+
+    def __init__(self, cluster: SharedCluster) -> None:
+        super().__init__(daemon=True)
+        self.stop = threading.Event()
+        self.failure: Exception | None = None
+        # Partitions and offsets.
+        self.delivered: set[tuple[int, int]] = set()
+        self.confirmed: set[tuple[int, int]] = set()
+        self.deliveries = 0
+        cluster.alter(streams.GROUP_RESOURCE, SHARE_GROUP, "share.auto.offset.reset", "earliest")
+        self._config = cluster.librdkafka_config() | BACKOFFS | {"group.id": SHARE_GROUP, "share.acknowledgement.mode": "explicit"}
+
+    def run(self) -> None:
+        try:
+            with ShareConsumer(self._config) as consumer:
+                consumer.subscribe(["words"])
+                while not self.stop.wait(0.1):
+                    self._poll(consumer)
+        except Exception as error:
+            self.failure = error
+
+    def _poll(self, consumer: ShareConsumer) -> None:
+        records = []
+        for message in consumer.poll(0.5):
+            if message.error():
+                raise CheckError(str(message.error()))
+            partition, offset = record = message.partition() or 0, message.offset() or 0
+            if record in self.confirmed:
+                raise CheckError(f"words-{partition} offset {offset} was delivered after its acknowledgement had been confirmed")
+            consumer.acknowledge(message, AcknowledgeType.ACCEPT)
+            records.append(record)
+        self.delivered.update(records)
+        self.deliveries += len(records)
+        if records:
+            succeeded = {each.partition for each, error in consumer.commit_sync().items() if error is None}
+            self.confirmed.update(record for record in records if record[0] in succeeded)
+
+    def check(self) -> None:
+        if self.failure:
+            raise CheckError(f"the share consumer has failed: {self.failure!r}")
+
+
+class Groups:
+    def __init__(self, stack: contextlib.ExitStack, cluster: SharedCluster) -> None:
+        self._share = ShareReader(cluster)
+        self._cluster, connection = cluster, cluster.librdkafka_config()
+        java = {"bootstrap.servers": connection["bootstrap.servers"], **BACKOFFS, **java_security(cluster)}
+        # As for the other transactional producers. With the default of 10 s, a restart of Kafka itself fails Streams on a busy machine.
+        java |= {"transaction.timeout.ms": 60_000, "commit.interval.ms": 1000}
+        self._counter = streams.WordCount(stack, cluster, "streams", connection | {"max.in.flight": PRODUCER["max.in.flight"]}, java)
+        self._share.start()
+        stack.callback(self._share.join, 30)
+        stack.callback(self._share.stop.set)
+
+    def _wait_for_deliveries(self) -> None:
+        produced = self._counter.source.counts.total()
+
+        def attempt() -> None:
+            self._share.check()
+            require(len(self._share.delivered) >= produced, f"{produced - len(self._share.delivered)} records were not delivered")
+
+        retry("waiting for the share consumer", attempt, 120)
+
+    def wait_for_progress(self) -> str:
+        """Waits until both groups have processed the words produced so far, and returns a summary."""
+        started, confirmed = time.monotonic(), len(self._share.confirmed)
+        self._counter.catch_up()
+        self._wait_for_deliveries()
+
+        def acknowledges() -> None:
+            self._share.check()
+            require(len(self._share.confirmed) > confirmed, "no acknowledgement was confirmed")
+
+        retry("waiting for the share consumer", acknowledges, 120)
+        epoch = self._counter.wait_until_stable()["groupEpoch"]
+        redeliveries = self._share.deliveries - len(self._share.delivered)
+        return f"groups caught up in {time.monotonic() - started:.0f} s (streams group epoch {epoch}, {redeliveries} share redeliveries)"
+
+    def _share_lag(self) -> int:
+        request = {"groupId": SHARE_GROUP, "topics": [{"topicName": "words", "partitions": list(PARTITIONS)}]}
+        (group,) = self._cluster.ask(self._cluster.coordinator(SHARE_GROUP), "DescribeShareGroupOffsets", 1, groups=[request])["groups"]
+        lags = [accepted(partition)["lag"] for topic in accepted(group)["topics"] for partition in topic["partitions"]]
+        require(lags and min(lags) >= 0, f"the lags are {lags}")
+        return int(sum(lags))
+
+    def finish(self) -> str:
+        """Ends the input, verifies both groups, and returns a summary."""
+        self._counter.source.finish()
+        self._counter.catch_up()
+        self._wait_for_deliveries()
+        retry("waiting for the last acknowledgements", lambda: require(self._share_lag() == 0, "the share group has lag"))
+        self._share.stop.set()
+        self._share.join()
+        self._share.check()
+        produced, sink = self._counter.source.counts, streams.Sink(self._counter.connection)
+        with contextlib.closing(sink.consumer):
+            self._counter.catch_up(sink)
+        expect("the counts", sink.counts, produced)
+        expect("the number of records that the share group got", len(self._share.delivered), produced.total())
+        share = f"{self._share.deliveries} share deliveries with {len(self._share.confirmed)} confirmed acknowledgements"
+        return f"exact counts of {produced.total()} words, {share}"
