@@ -23,6 +23,13 @@ HASHES = {1: "sha256", 2: "sha512"}
 SALT = b"authorization"
 # A share coordinator's key: group, topic id and partition.
 SHARE_KEY = "mine:AAAAAAAAQACAAAAAAAAAmQ:0"
+# The ways in which a topology that reads `mine` can also use the topic `other`.
+STREAMS_ROLES: dict[str, Body] = {
+    "source": {"sources": EXISTING},
+    "sink": {"repartitionSinkTopics": ["other"]},
+    "repartition": {"repartitionSourceTopics": [{"name": "other", "partitions": 1}]},
+    "changelog": {"stateChangelogTopics": [{"name": "other"}]},
+}
 
 
 def each(names: Iterable[str], key: str = "name", **fields: Any) -> list[Body]:
@@ -66,6 +73,13 @@ def join(group: str, **subscription: object) -> Body:
 
 def share_join(group: str, topics: Sequence[str]) -> Body:
     return {"groupId": group, "memberId": "member", "memberEpoch": 0, "subscribedTopicNames": topics}
+
+
+def streams_join(group: str, sources: Sequence[str] = ("mine",), **topics: object) -> Body:
+    """A first heartbeat with one subtopology, whose other `topics` are given by field name."""
+    topology = {"subtopologies": [{"subtopologyId": "0", "sourceTopics": list(sources), **topics}]}
+    request = {"groupId": group, "memberId": "member", "memberEpoch": 0, "rebalanceTimeoutMs": 60000, "processId": "process"}
+    return request | {"topology": topology, "activeTasks": [], "standbyTasks": [], "warmupTasks": []}
 
 
 def share_offsets(group: str, names: Iterable[str], offset: int) -> Body:
@@ -153,6 +167,8 @@ def start_share_coordinator(session: Session) -> None:
 def create_share_state(session: Session) -> None:
     start_share_coordinator(session)
     session.prepare("InitializeShareGroupState", 0, **share_state(["mine"], stateEpoch=1, startOffset=0))
+    # As a partition leader does before its first write. klamm rejects an earlier write.
+    session.prepare("ReadShareGroupState", 0, **share_state(["mine"]))
 
 
 def create_share_groups(session: Session) -> None:
@@ -181,6 +197,14 @@ def create_share_consumer(session: Session, group: str, topics: list[str]) -> No
 
     if not is_assigned(response):
         poll(heartbeat, is_assigned)
+
+
+def create_streams_groups(session: Session) -> None:
+    """Creates `$mine` and `$other`, which read `mine`, and a group for each way in which a topology can also use `other`."""
+    joins = [*map(streams_join, OWN_EXISTING), *(streams_join(f"$mine-{role}", **topics) for role, topics in STREAMS_ROLES.items())]
+    # Kafka describes the partition counts of internal topics only after a group's second heartbeat.
+    for request in joins * 2:
+        session.prepare("StreamsGroupHeartbeat", 0, **request)
 
 
 def share_lags(session: Session) -> object:

@@ -453,6 +453,65 @@ SHARE_STATE: list[tuple[str, int, Body]] = [
 for api, version, fields in SHARE_STATE:
     add(api, [version], CLUSTER_ACTION, fixtures.share_state(NAMES[:2], **fields), "All group:*, All topic:*", **WITH_SHARE_STATE)
 
+# Streams groups
+
+
+def streams_heartbeat(session: Session, api: str, version: int, body: Body) -> Any:
+    """Reduces each status to its code, and to whether its text mentions authorization."""
+    response = send(session, api, version, body)
+    if isinstance(response, str):
+        return response
+    del response["endpointInformationEpoch"]
+    for status in response["status"] or []:
+        status["statusDetail"] = "authoriz" in status["statusDetail"].lower()
+    return response
+
+
+def join_until_created(session: Session, api: str, version: int, body: Body) -> object:
+    """The internal topics are created in the background, unless the status says that the user may not create them."""
+    first = streams_heartbeat(session, api, version, body)
+    if isinstance(first, str) or first["errorCode"] or any(status["statusDetail"] for status in first["status"]):
+        return {"first": first}
+    last = poll(lambda: streams_heartbeat(session, api, version, body), lambda response: not response["status"], 5)
+    return {"first": first, "last": last}
+
+
+def heartbeat_as_member(session: Session, api: str, version: int, body: Body) -> object:
+    """A super user joins with `body`. The heartbeat of the case's user then has no topology."""
+    epoch = session.prepare(api, version, **body)["memberEpoch"]
+    owned = {"activeTasks": [{"subtopologyId": "0", "partitions": [0]}], "standbyTasks": [], "warmupTasks": []}
+    return streams_heartbeat(session, api, version, {"groupId": "$mine", "memberId": "member", "memberEpoch": epoch, **owned})
+
+
+STREAMS_JOIN = f"{READ_GROUP}, {DESCRIBE}"
+add("StreamsGroupHeartbeat", [0], STREAMS_JOIN, fixtures.streams_join("$mine"), exchange=streams_heartbeat)
+add("StreamsGroupHeartbeat of a member", [0], READ_GROUP, fixtures.streams_join("$mine"), exchange=heartbeat_as_member)
+for role, used in fixtures.STREAMS_ROLES.items():
+    heartbeat = fixtures.streams_join("$mine", **used)
+    add(f"StreamsGroupHeartbeat with a {role} topic", [0], f"{STREAMS_JOIN}, Describe topic:other", heartbeat, exchange=streams_heartbeat)
+for title, source in (("a missing", "mine-missing"), ("an invalid", "not valid"), ("a reserved", "__consumer_offsets")):
+    heartbeat = fixtures.streams_join("$mine", [source])
+    add(f"StreamsGroupHeartbeat with {title} topic", [0], STREAMS_JOIN, heartbeat, exchange=streams_heartbeat)
+DESCRIBE_INTERNAL = f"{STREAMS_JOIN}, Describe topic:$*"
+add(
+    "StreamsGroupHeartbeat that creates topics",
+    [0],
+    f"{DESCRIBE_INTERNAL}, Create topic:$mine, Create topic:$other",
+    fixtures.streams_join("$mine", stateChangelogTopics=each(["$mine"]), repartitionSourceTopics=each(["$other"], partitions=2)),
+    f"{DESCRIBE_INTERNAL}, Create cluster",
+    f"{DESCRIBE_INTERNAL}, Create cluster, deny Create topic:*",
+    after=fixtures.partition_counts,
+    exchange=join_until_created,
+)
+add(
+    "StreamsGroupDescribe",
+    [0],
+    f"{DESCRIBE_OWN_GROUP}, {DESCRIBE}",
+    {"groupIds": [*OWN, *(f"$mine-{role}" for role in fixtures.STREAMS_ROLES)], "includeAuthorizedOperations": True},
+    "All group:$mine*, Describe topic:*",
+    before=fixtures.create_streams_groups,
+)
+
 # Requests between nodes. They name another cluster or an unknown broker, so they change nothing when they are authorized.
 
 

@@ -55,10 +55,13 @@ def properties(folder: Path, port: int, users: Iterable[str]) -> str:
         # Members must outlive the run without heartbeats.
         "group.consumer.session.timeout.ms": 600000,
         "group.consumer.max.session.timeout.ms": 600000,
+        "group.streams.session.timeout.ms": 600000,
+        "group.streams.max.session.timeout.ms": 600000,
         # These only shorten the run.
         "group.initial.rebalance.delay.ms": 0,
         "group.consumer.assignment.interval.ms": 0,
         "group.share.assignment.interval.ms": 0,
+        "group.streams.initial.rebalance.delay.ms": 0,
         "controller.quorum.append.linger.ms": 0,
         "connection.failed.authentication.delay.ms": 0,
     }
