@@ -18,8 +18,7 @@ import uuid
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from confluent_kafka import Producer
-from transaction_bench import KAFKA, TOPIC, Figures
+from transaction_bench import KAFKA, TOPIC, Figures, ask_all
 
 import harness
 import transactions
@@ -59,13 +58,13 @@ def create_group(cluster: Cluster, partitions: Iterable[int]) -> str:
 
 
 def fill(cluster: Cluster, count: int) -> None:
-    """Writes batches of 16 KiB, the default of the Java producer."""
-    config = {"enable.idempotence": True, "batch.size": 16384, "linger.ms": 100, "queue.buffering.max.messages": count, "log_level": 0}
-    producer, value = Producer({"bootstrap.servers": cluster.bootstrap, **config}), bytes(100)
-    for _ in range(count):
-        producer.produce(TOPIC, value, partition=0)
-    if undelivered := producer.flush(120):
-        raise CheckError(f"{undelivered} records were not delivered")
+    """Writes at least `count` records to node 1, in batches of about 16 KiB, the default of the Java producer."""
+    per_batch = 150
+    records = batch([bytes(100)] * per_batch, at=int(time.time()) * 1000)
+    # Retried until the leader is ready.
+    cluster.produce(TOPIC, 0, records)
+    requests = [harness.produce_request(TOPIC, 0, records)] * (count // per_batch)
+    ask_all(cluster, "Produce", 9, requests, lambda response: response["responses"][0]["partitionResponses"][0])
 
 
 def load(cluster: Cluster, backlog: int, consumers: int, seconds: float) -> Figures:
