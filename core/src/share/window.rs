@@ -202,7 +202,7 @@ impl Window {
             }
             let index = self.index(offset);
             let record = &mut self.records[index];
-            if record.status != Status::Available {
+            if record.status != Status::Available && !(record.status == Status::Acquired && mutant!(ShareLockIgnored)) {
                 continue;
             }
             if !turn.admits(record, settings) {

@@ -175,9 +175,9 @@ impl SharePartitions {
                 return Ok(Fetched::Nothing);
             }
         };
-        let leader = with.replicas.leader(key.id).expect("it was found");
+        let (partition, leader) = with.replicas.hosted_leader(with.image(), Some(key.id)).expect("it was found");
         active.window.advance_to(leader.log.start());
-        let fetched = match Read::plan(leader, &active.window, &entry.settings, demand) {
+        let fetched = match Read::plan(leader, partition.config.cleanup.compact, &active.window, &entry.settings, demand) {
             None => Fetched::Nothing,
             Some(read) => match with.replicas.tails().batches(leader.log.id(), read.from) {
                 Some(batches) => active.acquire(with.cx.now(), &entry.settings, demand, |it| read.acquire_batches(batches, it)),

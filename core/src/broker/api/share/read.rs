@@ -1,7 +1,7 @@
 //! Finds the records of a share partition, and acquires them.
 //!
-//! Recent batches come from memory, and older ones are sent from their file. Only if they may be aborted and the group reads committed records does
-//! the store load them, because the broker has to know each batch's producer.
+//! Recent batches come from memory, and older ones are sent from their file. The store loads them only if the broker has to know each
+//! batch: its producer if it may be aborted, and its last offset if compaction may have left a gap after it.
 
 use crate::config::share::ShareSettings;
 use crate::id::Offset;
@@ -27,23 +27,26 @@ pub(super) struct Read {
     until: Offset,
     /// Taken before the read: compaction removes the records first, and then these.
     aborted: Vec<AbortedTxn>,
+    is_compacted: bool,
     /// Whether the first batch ends after `wanted_until`, and is read alone.
     is_single: bool,
 }
 
 impl Read {
     /// `None` if there is nothing to acquire.
-    pub(super) fn plan(leader: &Leader, window: &Window, settings: &ShareSettings, demand: &Demand) -> Option<Self> {
+    pub(super) fn plan(leader: &Leader, is_compacted: bool, window: &Window, settings: &ShareSettings, demand: &Demand) -> Option<Self> {
         let end = if settings.is_read_committed { leader.stable() } else { leader.high() };
         let (from, wanted_until) = window.next_range(settings, demand.records).filter(|(from, _)| *from < end)?;
         let is_filtered = settings.is_read_committed && !mutant!(ShareDeliversAborted);
         let (aborted, until) =
             if is_filtered { leader.log.producers().transactions().aborted().within(from, end) } else { (Vec::new(), end) };
-        Some(Self { from, wanted_until: wanted_until.min(until), until, aborted, is_single: false })
+        // The config covers a compaction in progress, and the log one under an earlier config.
+        let is_compacted = is_compacted || leader.log.has_gaps();
+        Some(Self { from, wanted_until: wanted_until.min(until), until, aborted, is_compacted, is_single: false })
     }
 
     pub(super) fn operation(&self, leader: &Leader, demand: &Demand) -> StoreOp {
-        let (log, from, loads) = (leader.log.id(), self.from, !self.aborted.is_empty());
+        let (log, from, loads) = (leader.log.id(), self.from, self.is_compacted || !self.aborted.is_empty());
         let limit = demand.bytes.min(if loads { LOADED_BYTES_MAX } else { u64::MAX });
         let (until, max_bytes) = if self.is_single { (self.until, 1) } else { (self.wanted_until, limit.try_into().unwrap_or(u32::MAX)) };
         if loads { StoreOp::Load { log, from, until, max_bytes } } else { StoreOp::Locate { log, from, until, max_bytes } }
