@@ -527,6 +527,18 @@ mutants! {
     ShareDeliversAborted = "share-delivers-aborted",
     /// Resetting a share group's offsets keeps the state epoch (KAFKA-20910).
     ShareResetKeepsEpoch = "share-reset-keeps-epoch",
+    /// A share coordinator accepts a write from a leader that loaded the state of a deleted group with the same name.
+    ShareWriteUnread = "share-write-unread",
+    /// A share fetch also acquires the locked records among the available ones.
+    ShareLockIgnored = "share-lock-ignored",
+    /// A streams group's assignor gives a process the standby of a task that it has already.
+    StreamsStandbyBesideActive = "streams-standby-beside-active",
+    /// A member of a streams group gets a task that another member of its process has not released.
+    StreamsProcessIgnored = "streams-process-ignored",
+    /// A streams group that is ready does not notice changes of its topics.
+    StreamsTopicsUnwatched = "streams-topics-unwatched",
+    /// A streams group is not loaded if its offsets come first in the log (KAFKA-20254).
+    StreamsAfterOffsetsUnloaded = "streams-after-offsets-unloaded",
 }
 
 #[cfg(feature = "sim")]

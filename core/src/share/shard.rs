@@ -5,9 +5,9 @@ use crate::collections::SortedMap;
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset};
 use crate::partition::PartitionId;
-use crate::probe;
 use crate::time::Timestamp;
 use crate::wire::records::share::{ShareSnapshotKey, ShareSnapshotValue, ShareStateRecord, ShareUpdateValue};
+use crate::{mutant, probe};
 
 /// Estimated memory of a share partition without its group id and batches, and of one batch.
 const ENTRY_BYTES: usize = 256;
@@ -19,7 +19,7 @@ const BATCHES_MAX: usize = 100_000;
 struct Entry {
     state: State,
     snapshot_epoch: i32,
-    /// Whether a leader has written to it since it was initialized.
+    /// Whether a leader has read it since it was initialized.
     is_used: bool,
 }
 
@@ -74,7 +74,8 @@ impl Shard {
             }
             StateOp::Write(new) => {
                 let entry = fence(entry, new.leader_epoch)?;
-                if new.epoch != -1 && new.epoch != entry.state.epoch {
+                // A group that is deleted and created again repeats its state epochs. Its leader has then not read the new state.
+                if new.epoch != -1 && (new.epoch != entry.state.epoch || !(entry.is_used || mutant!(ShareWriteUnread))) {
                     probe!("a write of share state from before a reset is fenced");
                     return Err(ErrorCode::FENCED_STATE_EPOCH);
                 }
@@ -97,7 +98,7 @@ impl Shard {
     /// A snapshot of each share partition, or a tombstone if its topic is deleted.
     pub(super) fn plan_snapshots(&self, now: Timestamp, exists: impl Fn(PartitionId) -> bool) -> Vec<ShareStateRecord> {
         let record = |(key, entry): (&ShareKey, &Entry)| match exists(key.id) {
-            true => snapshot(now, key, entry.snapshot_epoch.wrapping_add(1), &entry.state),
+            true => snapshot(now, key, if entry.is_used { entry.snapshot_epoch.wrapping_add(1) } else { 0 }, &entry.state),
             false => ShareStateRecord::Snapshot(record_key(key), None),
         };
         self.entries.iter().map(record).collect()
@@ -113,7 +114,7 @@ impl Shard {
                 let batches = state::merge(it.state_batches.iter(), start);
                 let state = State { epoch, leader_epoch: it.leader_epoch, start, completed, batches };
                 Entry {
-                    // After pruning, the log begins with a later snapshot.
+                    // After pruning, the log begins with a snapshot whose epoch is 0 only if it was not read.
                     is_used: before.map_or(it.snapshot_epoch != 0, |old| old.is_used && old.state.epoch == epoch),
                     snapshot_epoch: it.snapshot_epoch,
                     state,
@@ -151,7 +152,7 @@ impl Entry {
         let position = |first| old.batches.binary_search_by_key(&first, |batch| batch.first_offset);
         batches.retain(|batch| !position(batch.first_offset).is_ok_and(|at| old.batches[at] == *batch));
         let leader_epoch = old.leader_epoch.max(new.leader_epoch);
-        if batches.is_empty() && (start, completed, leader_epoch) == (old.start, old.completed, old.leader_epoch) {
+        if self.is_used && batches.is_empty() && (start, completed, leader_epoch) == (old.start, old.completed, old.leader_epoch) {
             return Ok(None);
         }
         let snapshot_epoch = self.snapshot_epoch;

@@ -101,8 +101,18 @@ fn write(epoch: i32, leader_epoch: i32, start: i64) -> StateOp {
 fn late_requests_do_not_undo_progress() {
     let (shard, initialize) = (&mut Shard::default(), |epoch| StateOp::Initialize { epoch, start: Offset(0) });
     let mut start_after = |op| apply(shard, op).map(|state| state.start.0);
-    assert_eq!([initialize(2), write(2, 1, 9), write(2, 1, 5), initialize(2)].map(&mut start_after), [Ok(0), Ok(9), Ok(9), Ok(9)]);
+    assert_eq!([initialize(2), StateOp::Read(LeaderEpoch(1))].map(&mut start_after), [Ok(0), Ok(0)]);
+    assert_eq!([write(2, 1, 9), write(2, 1, 5), initialize(2)].map(&mut start_after), [Ok(9), Ok(9), Ok(9)]);
     assert_eq!([StateOp::Read(LeaderEpoch(2)), write(2, 1, 12)].map(&mut start_after), [Ok(9), Err(ErrorCode::FENCED_LEADER_EPOCH)]);
     let fenced = Err(ErrorCode::FENCED_STATE_EPOCH);
     assert_eq!([initialize(3), write(2, 2, 12), initialize(2)].map(&mut start_after), [Ok(0), fenced, fenced]);
+}
+
+#[test]
+fn the_leader_of_a_deleted_group_cannot_write_to_its_successor() {
+    let (shard, initialize) = (&mut Shard::default(), || StateOp::Initialize { epoch: 1, start: Offset(0) });
+    let mut start_after = |op| apply(shard, op).map(|state| state.start.0);
+    let read = || StateOp::Read(LeaderEpoch(0));
+    assert_eq!([initialize(), read(), write(1, 0, 9), StateOp::Delete].map(&mut start_after), [Ok(0), Ok(0), Ok(9), Ok(-1)]);
+    assert_eq!([initialize(), write(1, 0, 10), read()].map(&mut start_after), [Ok(0), Err(ErrorCode::FENCED_STATE_EPOCH), Ok(0)]);
 }

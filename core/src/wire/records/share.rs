@@ -44,6 +44,7 @@ macro_rules! records {
         }
     };
 }
+pub(super) use records;
 
 records! {
     /// A record of `__consumer_offsets`. Without a value it is a tombstone.
