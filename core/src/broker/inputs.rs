@@ -201,6 +201,8 @@ impl Broker {
             api.forwarder.on_response(cx, call, outcome);
         } else if api.producer_ids.awaits_call(call) {
             api.producer_ids.on_response(cx, call, outcome);
+        } else if api.streams_topics.awaits_call(call) {
+            api.streams_topics.on_response(cx, call, outcome);
         } else {
             assert!(api.auto_create.awaits_call(call), "no component waits for call {call}");
             api.auto_create.on_response(cx, call, outcome);

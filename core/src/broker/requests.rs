@@ -8,9 +8,11 @@ use super::api::client_metrics::Client;
 use super::api::cluster::{ClusterView, advertised_controller};
 use super::api::connections::QueuedRequest;
 use super::api::share::{Components, ShareRequest};
+use super::api::streams_topics;
 use super::api::transactions::coordinator::CoordinatorRequest;
 use super::api::transactions::markers::MarkerTargets;
 use super::api::transactions::{inspect, offsets};
+use super::coordination::caller;
 use super::{Broker, health_reports, log_ends};
 use crate::broker::api::{
     describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets, log_dirs, log_level, producer_snapshots,
@@ -20,10 +22,11 @@ use crate::controller::security::{Planned, credentials, quotas};
 use crate::controller::{Plan, Planner, features, lists};
 use crate::error::ErrorCode;
 use crate::partition::OFFSETS_TOPIC;
-use crate::protocol::{Request, Response};
+use crate::protocol::{Request, RequestHeader, Response};
 use crate::request::Token;
 use crate::security::Identity;
 use crate::wire::api::metadata::MetadataRequest;
+use crate::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatRequest;
 use crate::wire::api::vote::VoteResponse;
 
 impl Broker {
@@ -148,10 +151,12 @@ impl Broker {
             | Request::ConsumerGroupDescribe(_)
             | Request::ShareGroupHeartbeat(_)
             | Request::ShareGroupDescribe(_)
+            | Request::StreamsGroupDescribe(_)
             | Request::AlterShareGroupOffsets(_)
             | Request::DeleteShareGroupOffsets(_) => {
                 self.groups.handle(cx, metadata.image(), replicas, (token, api.connections.peer_ip(token.conn), restricted), header, body)
             }
+            Request::StreamsGroupHeartbeat(body) => self.streams_heartbeat(token, restricted, header, *body),
 
             // Share partitions.
             Request::ShareFetch(body) => self.share(token, restricted, body.into()),
@@ -253,6 +258,27 @@ impl Broker {
                 metadata.with_quorum(cx, replicas, |quorum, now, tail| quorum.update_voter(now.at, token, body, tail))
             }
             Request::FetchSnapshot(body) => metadata.handle_fetch_snapshot(cx, replicas, token, &body),
+        }
+    }
+
+    fn streams_heartbeat(
+        &mut self,
+        token: Token,
+        restricted: Option<&Identity>,
+        header: RequestHeader,
+        body: StreamsGroupHeartbeatRequest,
+    ) {
+        let Self { cx, replicas, metadata, api, groups, .. } = self;
+        let (caller, group, authorizer) =
+            (caller(token, api.connections.peer_ip(token.conn), &header), body.group_id.clone(), cx.authorizer().clone());
+        let denial = |topics: &[_]| streams_topics::denial(&authorizer, metadata.image(), restricted, topics);
+        let (obstacle, mut missing) = (|topics: &[_]| denial(topics).or_else(|| api.streams_topics.failure(&group)), Vec::new());
+        groups.run(cx, metadata.image(), replicas, |groups, now| {
+            missing = groups.streams_heartbeat(now, caller, body, &obstacle, metadata.image())
+        });
+        if denial(&missing).is_none() {
+            let sender = api.authentication.sender(cx, token.conn);
+            api.streams_topics.create(cx, &sender, header, group, missing);
         }
     }
 

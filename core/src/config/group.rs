@@ -7,7 +7,7 @@ const SESSION: &str = "consumer.session.timeout.ms";
 const HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
 
 /// A key overrides the broker's key of that name with the prefix `group.`, if there is one.
-static KEYS: [Key; 10] = [
+static KEYS: [Key; 15] = [
     Key {
         name: HEARTBEAT,
         kind: Kind::Int,
@@ -78,6 +78,41 @@ static KEYS: [Key; 10] = [
         valid: Valid::AtLeast(1),
         doc: "How long the coordinator waits for a heartbeat before it removes a member of a share group.",
     },
+    Key {
+        name: "streams.assignment.interval.ms",
+        kind: Kind::Int,
+        default: Some("1000"),
+        valid: Valid::AtLeast(0),
+        doc: "The least time between two assignments of a streams group with more than 100 members. At most 15000.",
+    },
+    Key {
+        name: "streams.heartbeat.interval.ms",
+        kind: Kind::Int,
+        default: Some("5000"),
+        valid: Valid::AtLeast(1),
+        doc: "The heartbeat interval given to the members of a streams group.",
+    },
+    Key {
+        name: "streams.initial.rebalance.delay.ms",
+        kind: Kind::Int,
+        default: Some("3000"),
+        valid: Valid::AtLeast(0),
+        doc: "How long the coordinator waits for more members before it assigns the tasks of a streams group that was empty.",
+    },
+    Key {
+        name: "streams.num.standby.replicas",
+        kind: Kind::Int,
+        default: Some("0"),
+        valid: Valid::AtLeast(0),
+        doc: "The number of standby tasks for each stateful task of a streams group.",
+    },
+    Key {
+        name: "streams.session.timeout.ms",
+        kind: Kind::Int,
+        default: Some("45000"),
+        valid: Valid::AtLeast(1),
+        doc: "How long the coordinator waits for a heartbeat before it removes a member of a streams group.",
+    },
 ];
 
 /// Every setting, by name.
@@ -94,7 +129,7 @@ pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String>
     for (name, text) in own {
         let key = KEYS.iter().find(|key| key.name == name).ok_or_else(|| format!("Unknown group config name: {name}"))?;
         let value = key.parse(text)?;
-        if name.starts_with("share.") {
+        if !name.starts_with("consumer.") {
             continue;
         }
         let (least, most) = if name == SESSION {

@@ -2,6 +2,7 @@
 //!
 //! The node reads files and the environment, and passes the broker a [`BrokerConfig`].
 
+mod bounded;
 pub mod broker;
 mod broker_keys;
 pub(crate) mod client_metrics;
@@ -17,6 +18,7 @@ pub mod limits;
 pub mod quorum;
 pub mod security;
 pub(crate) mod share;
+pub(crate) mod streams;
 pub mod topic;
 mod topic_keys;
 

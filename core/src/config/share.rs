@@ -1,6 +1,7 @@
 //! The settings of share groups (KIP-932). A group's own configs override the broker's, within the broker's bounds.
 
 use super::Properties;
+use super::bounded::Bounded;
 use super::broker::number;
 use std::time::Duration;
 
@@ -33,32 +34,6 @@ pub(crate) struct ShareSettings {
     pub(crate) may_renew: bool,
 }
 
-/// A number that a group can override.
-#[derive(Clone, Copy, Debug)]
-struct Bounded {
-    /// The group's key.
-    name: &'static str,
-    default: i32,
-    min: i32,
-    max: i32,
-}
-
-impl Bounded {
-    fn new(fixed: &Properties, name: &'static str) -> Self {
-        let get = |bound| number(fixed, &name.replace("share.", &format!("group.share.{bound}"))).try_into().expect("the key has 32 bits");
-        Self { name, default: get(""), min: get("min."), max: get("max.") }
-    }
-
-    fn set_in(self, own: &Properties) -> Option<i32> {
-        own.get(self.name)?.trim().parse().ok()
-    }
-
-    /// The bounds may have changed since the group set its value.
-    fn of(self, own: &Properties) -> i32 {
-        self.set_in(own).map_or(self.default, |value| value.max(self.min).min(self.max))
-    }
-}
-
 /// A broker's settings for share groups.
 #[derive(Clone, Debug)]
 pub(crate) struct ShareConfig {
@@ -89,7 +64,7 @@ impl ShareConfig {
     pub(crate) fn of(&self, own: &Properties) -> ShareSettings {
         let is = |name, value| own.get(name).is_some_and(|text| text.trim().eq_ignore_ascii_case(value));
         ShareSettings {
-            session: Duration::from_millis(self.session_ms.of(own).unsigned_abs().into()),
+            session: self.session_ms.duration_of(own),
             heartbeat_ms: self.heartbeat_ms.of(own),
             lock_ms: self.lock_ms.of(own),
             deliveries_max: self.deliveries_max.of(own).try_into().unwrap_or(u8::MAX),
@@ -102,25 +77,19 @@ impl ShareConfig {
 
     /// The longest session timeout that a group can have.
     pub(crate) fn longest_session(&self) -> Duration {
-        Duration::from_millis(self.session_ms.default.max(self.session_ms.max).unsigned_abs().into())
+        Duration::from_millis(self.session_ms.largest().unsigned_abs().into())
     }
 
     /// Checks what the table of group keys cannot express.
     pub(crate) fn validate(&self, own: &Properties) -> Result<(), String> {
         for key in [self.session_ms, self.heartbeat_ms, self.lock_ms, self.deliveries_max, self.locks_max] {
-            if key.set_in(own).is_some_and(|value| value < key.min || value > key.max) {
-                return Err(format!("{} must be in the range {} to {} inclusive.", key.name, key.min, key.max));
-            }
+            key.validate(own)?;
         }
         if let Some(text) = own.get(RESET).filter(|text| OffsetReset::parse(text).is_none()) {
             let expected = "The value must be either 'earliest', 'latest' or of the format 'by_duration:<PnDTnHnMn.nS.>'.";
             return Err(format!("Invalid value {text} for configuration {RESET}: {expected}"));
         }
-        let (session, heartbeat) = (self.session_ms, self.heartbeat_ms);
-        if session.set_in(own).or(heartbeat.set_in(own)).is_some() && session.of(own) <= heartbeat.of(own) {
-            return Err(format!("{} must be greater than {}", session.name, heartbeat.name));
-        }
-        Ok(())
+        self.session_ms.validate_above(self.heartbeat_ms, own)
     }
 }
 

@@ -11,6 +11,7 @@ use super::{clear_elr, is_kafka};
 use crate::collections::{SortedMap, SortedSet};
 use crate::config::client_metrics::{SUBSCRIPTIONS_MAX, Subscription};
 use crate::config::share::ShareConfig;
+use crate::config::streams::StreamsConfig;
 use crate::config::{Durability, Key, Kind, Properties, broker, connections, dynamic, group, security, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
@@ -182,6 +183,7 @@ impl Planner<'_> {
                 let types = group::validate(after, &self.config.consumer_groups);
                 types
                     .and_then(|()| ShareConfig::new(&self.config.fixed).validate(after))
+                    .and_then(|()| StreamsConfig::new(&self.config.fixed).validate(after))
                     .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
             }
             ResourceKind::ClientMetrics => Subscription::parse(after).map(drop).map_err(|(code, why)| Refusal::new(code, why)),

@@ -3,7 +3,7 @@
 //! Source: Kafka's `FeatureControlManager` and `ActivationRecordsGenerator`.
 
 use super::bootstrap::{METADATA_VERSION, METADATA_VERSION_MIN};
-use super::image::{ELR_FEATURE, GROUP_FEATURE, Resource, SHARE_FEATURE};
+use super::image::{ELR_FEATURE, GROUP_FEATURE, Resource, SHARE_FEATURE, STREAMS_FEATURE};
 use super::plan::{Plan, Planner, Refusal, outcome};
 use super::record::Record;
 use crate::config::topic;
@@ -29,15 +29,16 @@ pub const SUPPORTED: &[(&str, i16, i16)] = &[
     (GROUP_FEATURE, 0, 1),
     (METADATA_FEATURE, METADATA_VERSION_MIN, METADATA_VERSION),
     (SHARE_FEATURE, 0, 1),
+    (STREAMS_FEATURE, 0, 1),
     (TRANSACTION_FEATURE, 0, 2),
 ];
 
-/// Kafka's features that klamm does not serve, but whose records it keeps. A cluster that Kafka created may have them enabled.
-pub const PRESERVED: &[(&str, i16, i16)] = &[("streams.version", 0, 1)];
+/// Kafka's features that klamm does not serve, but whose records it keeps. There are none.
+pub const PRESERVED: &[(&str, i16, i16)] = &[];
 
 /// The features that brokers and controllers announce when they register.
 pub(crate) fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i16)> {
-    SUPPORTED.iter().chain(PRESERVED).chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS])
+    SUPPORTED.iter().chain(&[(KRAFT_FEATURE, 0, 1), SECURITY_RECORDS, SECURITY_CONFIGS])
 }
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing while the ELR is not empty, and
@@ -59,6 +60,9 @@ pub(crate) const PRODUCER_SNAPSHOTS: (&str, i16, i16) = ("klamm.producer.snapsho
 
 /// Announced in a broker's registration, and never finalized. Earlier releases announce `share.version` without serving share groups.
 pub(crate) const SHARE_GROUPS: (&str, i16, i16) = ("klamm.share.groups", 0, 1);
+
+/// Like `SHARE_GROUPS`, for `streams.version`.
+pub(crate) const STREAMS_GROUPS: (&str, i16, i16) = ("klamm.streams.groups", 0, 1);
 
 /// What is done to a feature (Kafka's `FeatureUpdate.UpgradeType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +95,7 @@ impl Planner<'_> {
             level(ELR_FEATURE, 1),
             level(GROUP_FEATURE, 1),
             level(SHARE_FEATURE, 1),
+            level(STREAMS_FEATURE, 1),
             level(TRANSACTION_FEATURE, 2),
         ];
         records.extend(self.one_min_isr());

@@ -40,6 +40,8 @@ pub const ELR_FEATURE: &str = "eligible.leader.replicas.version";
 pub const GROUP_FEATURE: &str = "group.version";
 /// At level 1, the cluster has share groups (KIP-932).
 pub(crate) const SHARE_FEATURE: &str = "share.version";
+/// At level 1, the cluster has streams groups (KIP-1071).
+pub(crate) const STREAMS_FEATURE: &str = "streams.version";
 
 /// All metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]

@@ -1,7 +1,7 @@
 //! Tells Apache Kafka's nodes from klamm's, by the features in their registrations (docs/adr/0021).
 
-use super::features::{KRAFT_FEATURE, SECURITY_RECORDS, SHARE_GROUPS};
-use super::image::{Image, SHARE_FEATURE};
+use super::features::{KRAFT_FEATURE, SECURITY_RECORDS, SHARE_GROUPS, STREAMS_GROUPS};
+use super::image::{Image, SHARE_FEATURE, STREAMS_FEATURE};
 use crate::id::BrokerId;
 use std::collections::BTreeMap;
 
@@ -11,10 +11,18 @@ pub(crate) fn is_kafka(features: &BTreeMap<String, (i16, i16)>) -> bool {
 }
 
 impl Image {
-    /// Whether share groups are enabled, and every broker serves them.
     pub(crate) fn has_share_groups(&self) -> bool {
-        self.features().get(SHARE_FEATURE).is_some_and(|level| *level >= 1)
-            && self.brokers().values().all(|it| it.features.contains_key(SHARE_GROUPS.0) || is_kafka(&it.features))
+        self.is_served(SHARE_FEATURE, SHARE_GROUPS.0)
+    }
+
+    pub(crate) fn has_streams_groups(&self) -> bool {
+        self.is_served(STREAMS_FEATURE, STREAMS_GROUPS.0)
+    }
+
+    /// Whether a feature is enabled, and every broker serves it: those of klamm announce `marker`.
+    fn is_served(&self, feature: &str, marker: &str) -> bool {
+        self.features().get(feature).is_some_and(|level| *level >= 1)
+            && self.brokers().values().all(|it| it.features.contains_key(marker) || is_kafka(&it.features))
     }
 
     pub(crate) fn is_kafka_broker(&self, id: BrokerId) -> bool {

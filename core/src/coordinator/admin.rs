@@ -57,7 +57,8 @@ impl Coordinator {
 
     /// `ListGroups`. It is a look at a moment, and promises nothing: so it does not wait.
     pub fn list(&mut self, caller: &Caller, body: &ListGroupsRequest) {
-        let states: BTreeSet<String> = body.states_filter.iter().map(|state| state.trim().to_lowercase()).collect();
+        let states: BTreeSet<String> =
+            body.states_filter.iter().map(|state| state.trim().to_lowercase().replace("not_ready", "notready")).collect();
         let types: BTreeSet<String> = body.types_filter.iter().map(|kind| kind.trim().to_lowercase()).collect();
         let mut answer = ListGroupsResponse::default();
         for slot in self.slots.values() {
@@ -118,6 +119,7 @@ impl Coordinator {
         }));
         events.extend(tombstones(group, kept));
         self.write(now, at, &events);
+        self.delete_if_streams_group(now, at, group);
         Ok(())
     }
 }

@@ -35,6 +35,14 @@ pub(super) enum Growth {
     Offsets(usize),
 }
 
+impl Growth {
+    /// Adds bytes that belong to members.
+    pub(super) fn with_members(self, more: usize) -> Self {
+        let (Self::Members(bytes) | Self::Assignments(bytes) | Self::Offsets(bytes)) = self;
+        if more == 0 { self } else { Self::Members(bytes + more) }
+    }
+}
+
 /// The limit that a request would exceed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Full {

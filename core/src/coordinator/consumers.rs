@@ -80,7 +80,7 @@ impl Coordinator {
         let (mut events, mut upgraded) = (Vec::new(), None);
         let (changes, beaten) = match self.kept(at, &group_id) {
             Some(Kept { group: AnyGroup::Consumer(group), .. }) => group.plan_heartbeat(&beat, turn)?,
-            Some(kept) if beat.epoch == JOIN && kept.group.is_empty() && kept.share().is_none() => {
+            Some(kept) if beat.epoch == JOIN && kept.group.is_empty() && kept.classic().is_some() => {
                 probe!("a group without members became a consumer group");
                 events.push(Event::Group { group: group_id.clone(), value: None });
                 let generation = kept.classic().map_or(0, ClassicGroup::generation);
@@ -297,7 +297,8 @@ pub(super) fn tombstones(group: &str, kept: &Kept) -> Vec<Event> {
     match &kept.group {
         AnyGroup::Classic(_) => vec![Event::Group { group: group.to_owned(), value: None }],
         AnyGroup::Consumer(consumers) => consumer_events(group, consumers.tombstones()),
-        AnyGroup::Share(_) => unreachable!("a share group has records of its own"),
+        // Their records are not events.
+        AnyGroup::Share(_) | AnyGroup::Streams(_) => Vec::new(),
     }
 }
 

@@ -4,7 +4,7 @@ use super::consumers::consumer_events;
 use super::group::State;
 use super::kept::AnyGroup;
 use super::records::{self, Event};
-use super::{Coordinator, Slot, share};
+use super::{Coordinator, Slot, share, streams};
 use crate::id::{PartitionIndex, ProducerId};
 use crate::wire::record::Payload;
 
@@ -12,7 +12,7 @@ impl Coordinator {
     /// See `View::coordinator_records`.
     pub(crate) fn dump(&self, at: PartitionIndex) -> Option<Vec<(ProducerId, Payload)>> {
         let Slot::Active(shard) = self.slots.get(&at)? else { return None };
-        let (mut events, mut of_share_groups) = (Vec::new(), Vec::new());
+        let (mut events, mut others) = (Vec::new(), Vec::new());
         for (id, kept) in &shard.groups {
             match &kept.group {
                 AnyGroup::Classic(group) => {
@@ -20,7 +20,8 @@ impl Coordinator {
                     events.push(Event::Group { group: id.clone(), value });
                 }
                 AnyGroup::Consumer(group) => events.extend(consumer_events(id, group.dump())),
-                AnyGroup::Share(group) => of_share_groups.extend(group.dump().map(|it| (ProducerId::NONE, share::records::encode(id, it)))),
+                AnyGroup::Share(group) => others.extend(group.dump().map(|it| share::records::encode(id, it))),
+                AnyGroup::Streams(group) => others.extend(streams::records::dump(id, group)),
             }
             for (topic, partitions) in kept.offsets.iter() {
                 for (&partition, value) in partitions {
@@ -29,6 +30,11 @@ impl Coordinator {
             }
         }
         let events = events.into_iter().map(|event| (ProducerId::NONE, event)).chain(shard.pending.dump());
-        Some(events.map(|(producer, event)| (producer, records::encode(&event))).chain(of_share_groups).collect())
+        Some(
+            events
+                .map(|(producer, event)| (producer, records::encode(&event)))
+                .chain(others.into_iter().map(|it| (ProducerId::NONE, it)))
+                .collect(),
+        )
     }
 }

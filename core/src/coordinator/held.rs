@@ -22,6 +22,8 @@ use crate::wire::api::offset_delete::OffsetDeleteResponse;
 use crate::wire::api::offset_fetch::OffsetFetchResponse;
 use crate::wire::api::share_group_describe::{DescribedGroup as DescribedShareGroup, ShareGroupDescribeResponse};
 use crate::wire::api::share_group_heartbeat::ShareGroupHeartbeatResponse;
+use crate::wire::api::streams_group_describe::{DescribedGroup as DescribedStreamsGroup, StreamsGroupDescribeResponse};
+use crate::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatResponse;
 use crate::wire::api::sync_group::SyncGroupResponse;
 use crate::wire::api::txn_offset_commit::TxnOffsetCommitResponse;
 
@@ -44,6 +46,8 @@ pub(super) enum Body {
     DescribeShareGroups(ShareGroupDescribeResponse),
     AlterShareOffsets(AlterShareGroupOffsetsResponse),
     DeleteShareOffsets(DeleteShareGroupOffsetsResponse),
+    StreamsHeartbeat(StreamsGroupHeartbeatResponse),
+    DescribeStreamsGroups(StreamsGroupDescribeResponse),
 }
 
 /// An answer that waits.
@@ -177,6 +181,13 @@ impl Body {
             }
             Self::AlterShareOffsets(body) => *body = AlterShareGroupOffsetsResponse { error_code: error, ..Default::default() },
             Self::DeleteShareOffsets(body) => *body = DeleteShareGroupOffsetsResponse { error_code: error, ..Default::default() },
+            Self::StreamsHeartbeat(body) => *body = StreamsGroupHeartbeatResponse { error_code: error, ..Default::default() },
+            Self::DescribeStreamsGroups(body) => {
+                for group in &mut body.groups {
+                    *group =
+                        DescribedStreamsGroup { group_id: std::mem::take(&mut group.group_id), error_code: error, ..Default::default() };
+                }
+            }
             Self::DeleteGroups(body) => body.results.iter_mut().for_each(|result| instead(&mut result.error_code, error)),
         }
     }
@@ -246,6 +257,8 @@ impl From<Body> for Response {
             Body::DescribeShareGroups(body) => body.into(),
             Body::AlterShareOffsets(body) => body.into(),
             Body::DeleteShareOffsets(body) => body.into(),
+            Body::StreamsHeartbeat(body) => body.into(),
+            Body::DescribeStreamsGroups(body) => body.into(),
         }
     }
 }

@@ -5,6 +5,7 @@ use super::consumer;
 use super::group::{Age, CONSUMER, Group, State};
 use super::offsets::Offsets;
 use super::share::ShareGroup;
+use super::streams::StreamsGroup;
 use super::{Mark, Token};
 use crate::collections::SortedSet;
 use crate::coordinator::group::Answer;
@@ -30,6 +31,7 @@ pub(super) enum AnyGroup {
     Classic(Group),
     Consumer(consumer::Group),
     Share(Box<ShareGroup>),
+    Streams(Box<StreamsGroup>),
 }
 
 impl Kept {
@@ -56,8 +58,8 @@ impl Kept {
     pub(super) fn offsets_age(&self) -> Option<Age> {
         match &self.group {
             AnyGroup::Classic(group) => group.offsets_age(),
-            AnyGroup::Consumer(group) if group.members().is_empty() => self.empty_since.map(Age::Since),
-            AnyGroup::Consumer(_) => Some(Age::OfCommit),
+            AnyGroup::Consumer(_) | AnyGroup::Streams(_) if self.group.is_empty() => self.empty_since.map(Age::Since),
+            AnyGroup::Consumer(_) | AnyGroup::Streams(_) => Some(Age::OfCommit),
             AnyGroup::Share(_) => None,
         }
     }
@@ -65,19 +67,28 @@ impl Kept {
     pub(super) fn classic(&self) -> Option<&Group> {
         match &self.group {
             AnyGroup::Classic(group) => Some(group),
-            AnyGroup::Consumer(_) | AnyGroup::Share(_) => None,
+            AnyGroup::Consumer(_) | AnyGroup::Share(_) | AnyGroup::Streams(_) => None,
         }
     }
 
     pub(super) fn consumer(&self) -> Option<&consumer::Group> {
         match &self.group {
-            AnyGroup::Classic(_) | AnyGroup::Share(_) => None,
+            AnyGroup::Classic(_) | AnyGroup::Share(_) | AnyGroup::Streams(_) => None,
             AnyGroup::Consumer(group) => Some(group),
         }
     }
 
     pub(super) fn share(&self) -> Option<&ShareGroup> {
         if let AnyGroup::Share(group) = &self.group { Some(group) } else { None }
+    }
+
+    pub(super) fn streams(&self) -> Option<&StreamsGroup> {
+        if let AnyGroup::Streams(group) = &self.group { Some(group) } else { None }
+    }
+
+    /// The members of a consumer or streams group, whose epochs fence their commits.
+    pub(super) fn members(&self) -> Option<&consumer::Group> {
+        self.consumer().or_else(|| Some(&self.streams()?.members))
     }
 }
 
@@ -88,6 +99,7 @@ impl AnyGroup {
             Self::Classic(_) => "classic",
             Self::Consumer(_) => "consumer",
             Self::Share(_) => "share",
+            Self::Streams(_) => "streams",
         }
     }
 
@@ -97,6 +109,7 @@ impl AnyGroup {
             Self::Classic(group) => group.state().name(),
             Self::Consumer(group) => group.state().name(),
             Self::Share(group) => group.state_name(),
+            Self::Streams(group) => group.state_name(),
         }
     }
 
@@ -106,6 +119,7 @@ impl AnyGroup {
             Self::Classic(group) => group.protocol_type(),
             Self::Consumer(_) => CONSUMER,
             Self::Share(_) => "share",
+            Self::Streams(_) => "streams",
         }
     }
 
@@ -114,6 +128,7 @@ impl AnyGroup {
         match self {
             Self::Classic(group) => matches!(group.state(), State::Empty),
             Self::Share(group) => group.is_empty(),
+            Self::Streams(group) => group.is_empty(),
             Self::Consumer(group) => group.members().is_empty(),
         }
     }
@@ -124,7 +139,7 @@ impl AnyGroup {
             Self::Classic(group) => group.is_idle(),
             // As in Kafka, a share group never expires.
             Self::Share(_) => false,
-            Self::Consumer(group) => group.members().is_empty(),
+            Self::Consumer(_) | Self::Streams(_) => self.is_empty(),
         }
     }
 
@@ -132,7 +147,7 @@ impl AnyGroup {
     pub(super) fn is_of_consumers(&self) -> bool {
         match self {
             Self::Classic(group) => group.is_of_consumers(),
-            Self::Consumer(_) => true,
+            Self::Consumer(_) | Self::Streams(_) => true,
             Self::Share(_) => false,
         }
     }
@@ -146,6 +161,10 @@ impl AnyGroup {
             }
             Self::Consumer(group) => group.read_among(&topics),
             Self::Share(_) => topics,
+            Self::Streams(group) => {
+                topics.retain(|topic| !group.is_empty() && group.key_of(topic).is_some());
+                topics
+            }
         }
     }
 
@@ -155,6 +174,7 @@ impl AnyGroup {
             Self::Classic(classic) => classic.bytes(),
             Self::Consumer(consumers) => consumers.bytes(group),
             Self::Share(share) => share.bytes(group),
+            Self::Streams(streams) => streams.bytes(group),
         }
     }
 
@@ -164,6 +184,7 @@ impl AnyGroup {
             Self::Classic(group) => group.deadline(),
             Self::Consumer(group) => group.deadline(),
             Self::Share(group) => group.members.deadline(),
+            Self::Streams(group) => group.members.deadline(),
         }
     }
 
@@ -171,7 +192,7 @@ impl AnyGroup {
     pub(super) fn waiting(&self) -> Vec<(Token, Answer)> {
         match self {
             Self::Classic(group) => group.waiting(),
-            Self::Consumer(_) | Self::Share(_) => Vec::new(),
+            Self::Consumer(_) | Self::Share(_) | Self::Streams(_) => Vec::new(),
         }
     }
 }

@@ -46,7 +46,7 @@ impl Coordinator {
         }
         let at = self.ready(&body.group_id)?;
         let kept = self.kept(at, &body.group_id);
-        if kept.and_then(Kept::share).is_some() {
+        if kept.is_some_and(|kept| kept.share().is_some() || kept.streams().is_some_and(|group| !group.is_empty())) {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         if kept.is_none_or(|kept| kept.classic().is_none() && kept.group.is_empty()) {
@@ -72,7 +72,8 @@ impl Coordinator {
             return self.reply(join.token, refusal(Refused { error: ErrorCode::GROUP_MAX_SIZE_REACHED, member: join.member }).into());
         }
         let former = self.kept(at, &group).and_then(Kept::consumer).map(|group| (group.epoch(), group.tombstones()));
-        if former.is_some() || self.kept(at, &group).is_none() {
+        if self.kept(at, &group).and_then(Kept::classic).is_none() {
+            self.delete_if_streams_group(now, at, &group);
             // Its members have gone: now it is of whoever comes. Nobody of before is taken for one of them, since it goes on counting.
             let (generation, tombstones) = former.unwrap_or_default();
             let snapshot = Snapshot { since: now.wall, generation, ..Snapshot::default() };
@@ -161,7 +162,7 @@ impl Coordinator {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
         let at = self.ready(group)?;
-        self.kept(at, group).filter(|kept| kept.share().is_none()).map(|_| at).ok_or(missing)
+        self.kept(at, group).filter(|kept| kept.classic().is_some() || kept.consumer().is_some()).map(|_| at).ok_or(missing)
     }
 }
 

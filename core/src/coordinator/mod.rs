@@ -25,6 +25,7 @@ mod progress;
 pub mod records;
 mod shard;
 mod share;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod transactional;
@@ -39,6 +40,7 @@ use crate::config::Properties;
 use crate::config::consumer_groups::{Migration, Pace};
 use crate::config::limits::Limits;
 use crate::config::share::ShareConfig;
+use crate::config::streams::StreamsConfig;
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
 use crate::probe;
@@ -185,6 +187,7 @@ pub struct Coordinator {
     limits: Limits,
     share: ShareConfig,
     share_operations: share::Operations,
+    streams: StreamsConfig,
     /// Of limits that were reached.
     warnings: Throttle,
     rng: Rng,
@@ -207,6 +210,7 @@ impl Coordinator {
             limits: Limits::of(&Properties::new()),
             share: ShareConfig::new(&Properties::new()),
             share_operations: share::Operations::default(),
+            streams: StreamsConfig::new(&Properties::new()),
             warnings: Throttle::default(),
             rng: rng::stream(seed, "groups"),
             slots: SortedMap::new(),
@@ -219,9 +223,9 @@ impl Coordinator {
         }
     }
 
-    /// Replaces the default limits on groups, and the settings of share groups, with those of a broker's properties.
+    /// Replaces the default limits on groups, and the settings of share and streams groups, with those of a broker's properties.
     pub(crate) fn with_limits(self, fixed: &Properties) -> Self {
-        Self { limits: Limits::of(fixed), share: ShareConfig::new(fixed), ..self }
+        Self { limits: Limits::of(fixed), share: ShareConfig::new(fixed), streams: StreamsConfig::new(fixed), ..self }
     }
 
     /// The next thing to do; drain to `None` after each call.
@@ -335,10 +339,15 @@ impl Coordinator {
 
 /// The partition of an internal topic that holds a group or a transactional id.
 pub(crate) fn partition_for(key: &str, partitions: i32) -> PartitionIndex {
-    let hash = key.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
+    let hash = java_hash(key);
     // Kafka's `Utils.abs`: the one number without a positive counterpart is 0.
     let positive = if hash == i32::MIN { 0 } else { hash.abs() };
     PartitionIndex(positive % partitions.max(1))
+}
+
+/// Java's `String.hashCode`.
+fn java_hash(text: &str) -> i32 {
+    text.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
 }
 
 fn batch_of(now: Now, events: &[Event]) -> BatchBuilder {

@@ -125,16 +125,18 @@ impl Coordinator {
         match &kept.group {
             AnyGroup::Classic(group) => group.validate_commit(&body.member_id, body.group_instance_id.as_deref(), generation)?,
             AnyGroup::Consumer(group) => group.validate_commit(&body.member_id, generation, version)?,
+            AnyGroup::Streams(group) => group.members.validate_commit(&body.member_id, generation, version)?,
             AnyGroup::Share(_) => return Err(ErrorCode::GROUP_ID_NOT_FOUND),
         }
         Ok(at)
     }
 
-    /// A consumer group's member with an older epoch must hold every partition that its commit would write.
+    /// A member of a consumer or streams group with an older epoch must hold every partition that its commit would write.
     fn check_ownership(&self, at: PartitionIndex, version: i16, body: &OffsetCommitRequest, topics: &dyn Topics) -> Result<(), ErrorCode> {
-        let Some(group) = self.kept(at, &body.group_id).and_then(Kept::consumer) else { return Ok(()) };
+        let Some((kept, group)) = self.kept(at, &body.group_id).and_then(|kept| Some((kept, kept.members()?))) else { return Ok(()) };
         for topic in &body.topics {
-            let Ok((_, id, partitions)) = resolve(version, topic, topics) else { continue };
+            let Ok((name, id, partitions)) = resolve(version, topic, topics) else { continue };
+            let id = kept.streams().and_then(|streams| streams.key_of(name)).unwrap_or(id);
             for partition in topic.partitions.iter().filter(|it| (0..partitions).contains(&it.partition_index.0) && self.metadata_fits(it))
             {
                 group.may_commit_of(&body.member_id, body.generation_id_or_member_epoch, id, partition.partition_index)?;
@@ -220,7 +222,7 @@ impl Coordinator {
         allowance: &mut Allowance,
     ) -> OffsetFetchResponseGroup {
         let OffsetFetchRequestGroup { group_id, topics: wanted, member_id, member_epoch } = asked;
-        if let Some(group) = self.kept(at, &group_id).and_then(Kept::consumer)
+        if let Some(group) = self.kept(at, &group_id).and_then(Kept::members)
             && let Err(error_code) = group.validate_fetch(member_id.as_deref(), member_epoch)
         {
             return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code };
@@ -284,8 +286,9 @@ impl Coordinator {
 
     /// `OffsetDelete`
     pub fn delete_offsets(&mut self, now: Now, caller: &Caller, body: &OffsetDeleteRequest, topics: &dyn Topics) {
-        let found = self.find(&body.group_id, ErrorCode::GROUP_ID_NOT_FOUND).and_then(|at| {
-            let group = &self.kept(at, &body.group_id).expect("found above").group;
+        let found = if body.group_id.is_empty() { Err(ErrorCode::INVALID_GROUP_ID) } else { self.ready(&body.group_id) };
+        let found = found.and_then(|at| {
+            let group = &self.kept(at, &body.group_id).filter(|kept| kept.share().is_none()).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?.group;
             // Only of consumers is it known what they read.
             if group.is_empty() || group.is_of_consumers() { Ok(at) } else { Err(ErrorCode::NON_EMPTY_GROUP) }
         });

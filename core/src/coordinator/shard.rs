@@ -7,8 +7,10 @@ use super::kept::{AnyGroup, Kept};
 use super::pending::PendingOffsets;
 use super::records::Event;
 use super::share::ShareChange;
+use super::streams::StreamsChange;
 use crate::collections::{SortedMap, SortedSet};
 use crate::id::ProducerId;
+use crate::mutant;
 use crate::time::{Instant, Timestamp};
 
 /// The state that one partition's records rebuild.
@@ -105,7 +107,7 @@ impl Shard {
         match event {
             // The plan has changed the group already: its waits and sessions are not in the record.
             Event::Group { group, value: Some(value) } => self.group_or_new(group, value.since).touched = mark,
-            // A classic group's end does not end the consumer group or share group that came after it.
+            // A classic group's end does not end the group of another type that came after it.
             Event::Group { group, value: None } if self.groups.get(group).is_some_and(|kept| kept.classic().is_none()) => {}
             Event::Group { group, value: None } => self.remove_group(group, mark),
             Event::Consumer { group, change } => self.replay_consumer(group, change, mark),
@@ -127,7 +129,7 @@ impl Shard {
     fn consumer(&mut self, group: &str) -> Option<&mut consumer::Group> {
         match &mut self.groups.get_mut(group)?.group {
             AnyGroup::Consumer(group) => Some(group),
-            AnyGroup::Classic(_) | AnyGroup::Share(_) => None,
+            AnyGroup::Classic(_) | AnyGroup::Share(_) | AnyGroup::Streams(_) => None,
         }
     }
 
@@ -167,6 +169,30 @@ impl Shard {
         *touched = mark;
         share.replay(change);
         if *change == ShareChange::Membership(Change::Epoch(None)) {
+            self.remove_group(group, mark);
+        }
+    }
+
+    pub(super) fn replay_streams(&mut self, group: &str, changes: &[StreamsChange], mark: Mark) {
+        self.resizing(group, |shard| changes.iter().for_each(|change| shard.replay_streams_change(group, change, mark)));
+    }
+
+    fn replay_streams_change(&mut self, group: &str, change: &StreamsChange, mark: Mark) {
+        if self.groups.get(group).and_then(Kept::streams).is_none() {
+            // In a compacted log the offsets may come first, and have created a classic group (KAFKA-20254).
+            if change.is_tombstone() || (mutant!(StreamsAfterOffsetsUnloaded) && mark == Mark::LOADED && self.groups.contains_key(group)) {
+                return;
+            }
+            self.group_or_new(group, Timestamp::NONE).group = AnyGroup::Streams(Box::default());
+        }
+        let kept = self.group_or_new(group, Timestamp::NONE);
+        kept.touched = mark;
+        if matches!(change, StreamsChange::Member(..)) {
+            kept.was_used();
+        }
+        let AnyGroup::Streams(streams) = &mut kept.group else { unreachable!("see above") };
+        streams.replay(change);
+        if *change == StreamsChange::Membership(Change::Epoch(None)) {
             self.remove_group(group, mark);
         }
     }

@@ -7,8 +7,14 @@ use super::frame::Writer;
 use super::primitive::{Malformed, Reader, Shape};
 use super::value::Wire;
 
+/// The type of a variant. A large, rare request is boxed, so that it does not enlarge all others.
+macro_rules! variant {
+    ($body:ty) => { $body };
+    ($body:ty, $pointer:ident) => { $pointer<$body> };
+}
+
 macro_rules! apis {
-    ($($key:literal $api:ident: $versions:expr, flexible $flexible:expr, $module:ident::{$request:ident, $response:ident};)*) => {
+    ($($key:literal $api:ident: $versions:expr, flexible $flexible:expr, $module:ident::{$request:ident $(in $pointer:ident)?, $response:ident};)*) => {
         /// An API of Kafka's protocol.
         // Each is explained in its file.
         #[allow(missing_docs)]
@@ -68,7 +74,7 @@ macro_rules! apis {
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
         #[non_exhaustive]
         pub enum Request {
-            $($api(api::$module::$request),)*
+            $($api(variant!(api::$module::$request $(, $pointer)?)),)*
         }
 
         impl Request {
@@ -82,7 +88,7 @@ macro_rules! apis {
 
             pub(crate) fn read(api: ApiKey, r: &mut Reader) -> Result<Self, Malformed> {
                 match api {
-                    $(ApiKey::$api => Wire::read(r).map(Self::$api),)*
+                    $(ApiKey::$api => api::$module::$request::read(r).map(Self::from),)*
                 }
             }
 
@@ -125,6 +131,7 @@ macro_rules! apis {
 
         $(impl From<api::$module::$request> for Request {
             fn from(body: api::$module::$request) -> Self {
+                $(let body = $pointer::new(body);)?
                 Self::$api(body)
             }
         }
@@ -219,6 +226,8 @@ apis! {
     85 WriteShareGroupState: 0..=1, flexible 0, write_share_group_state::{WriteShareGroupStateRequest, WriteShareGroupStateResponse};
     86 DeleteShareGroupState: 0..=0, flexible 0, delete_share_group_state::{DeleteShareGroupStateRequest, DeleteShareGroupStateResponse};
     87 ReadShareGroupStateSummary: 0..=1, flexible 0, read_share_group_state_summary::{ReadShareGroupStateSummaryRequest, ReadShareGroupStateSummaryResponse};
+    88 StreamsGroupHeartbeat: 0..=0, flexible 0, streams_group_heartbeat::{StreamsGroupHeartbeatRequest in Box, StreamsGroupHeartbeatResponse};
+    89 StreamsGroupDescribe: 0..=0, flexible 0, streams_group_describe::{StreamsGroupDescribeRequest, StreamsGroupDescribeResponse};
     90 DescribeShareGroupOffsets: 0..=1, flexible 0, describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
     91 AlterShareGroupOffsets: 0..=0, flexible 0, alter_share_group_offsets::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
     92 DeleteShareGroupOffsets: 0..=0, flexible 0, delete_share_group_offsets::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
@@ -234,6 +243,10 @@ impl ApiKey {
     /// Whether brokers send it to a share coordinator.
     pub(crate) fn is_share_state(self) -> bool {
         (Self::InitializeShareGroupState..=Self::ReadShareGroupStateSummary).contains(&self)
+    }
+
+    pub(crate) fn is_streams_group(self) -> bool {
+        matches!(self, Self::StreamsGroupHeartbeat | Self::StreamsGroupDescribe)
     }
 
     /// Whether clients send it for a share group.

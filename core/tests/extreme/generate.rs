@@ -315,6 +315,16 @@ impl Generator {
                 g.list(r.subscribed_topic_names.insert(Vec::new()), |g, name| *name = g.name("t"));
             }
             Request::ShareGroupDescribe(r) => g.list(&mut r.group_ids, |g, id| *id = g.name("workers")),
+            Request::StreamsGroupHeartbeat(r) => {
+                (r.group_id, r.member_id, r.process_id, r.rebalance_timeout_ms) = (g.name("streams"), g.name("m"), g.filter("p"), g.number());
+                (r.active_tasks, r.standby_tasks, r.warmup_tasks) = (Some(Vec::new()), Some(Vec::new()), Some(Vec::new()));
+                g.list(&mut r.topology.insert(Default::default()).subtopologies, |g, s| {
+                    (s.subtopology_id, s.source_topics) = (g.name("0"), vec![g.name("t")]);
+                    g.list(&mut s.repartition_source_topics, |g, t| (t.name, t.partitions) = (g.name("r"), g.number()));
+                    g.list(&mut s.state_changelog_topics, |g, t| t.name = g.name("c"));
+                });
+            }
+            Request::StreamsGroupDescribe(r) => g.list(&mut r.group_ids, |g, id| *id = g.name("streams")),
             Request::ShareFetch(r) => {
                 (r.group_id, r.member_id, r.max_records, r.max_bytes) = (g.filter("workers"), Some(g.name("m")), g.number(), g.number());
                 g.list(&mut r.topics, |g, t| { t.topic_id = g.topic_id(); g.list(&mut t.partitions, |g, p| p.partition_index = g.index()) });
@@ -449,6 +459,7 @@ fn empty(api: ApiKey) -> Request {
         AddPartitionsToTxn AddOffsetsToTxn EndTxn WriteTxnMarkers TxnOffsetCommit SaslHandshake
         SaslAuthenticate DescribeAcls CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas
         DescribeUserScramCredentials AlterUserScramCredentials DescribeProducers DescribeTransactions ListTransactions
+        StreamsGroupHeartbeat StreamsGroupDescribe
         ShareGroupHeartbeat ShareGroupDescribe ShareFetch ShareAcknowledge InitializeShareGroupState ReadShareGroupState WriteShareGroupState
         DeleteShareGroupState ReadShareGroupStateSummary DescribeShareGroupOffsets AlterShareGroupOffsets DeleteShareGroupOffsets
     }

@@ -417,6 +417,7 @@ fn versions_and_features_are_advertised() {
             ("group.version", 1),
             ("metadata.version", 30),
             ("share.version", 1),
+            ("streams.version", 1),
             ("transaction.version", 2),
             ("kraft.version", 1)
         ]

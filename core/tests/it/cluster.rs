@@ -232,7 +232,15 @@ fn each_listener_tells_what_it_serves() {
     let features: Vec<&str> = of_clients.supported_features.iter().map(|f| f.name.as_str()).collect();
     assert_eq!(
         features,
-        ["eligible.leader.replicas.version", "group.version", "metadata.version", "share.version", "transaction.version", "kraft.version"]
+        [
+            "eligible.leader.replicas.version",
+            "group.version",
+            "metadata.version",
+            "share.version",
+            "streams.version",
+            "transaction.version",
+            "kraft.version"
+        ]
     );
     assert!(of_clients.finalized_features.iter().any(|f| f.name == "kraft.version" && f.max_version_level == 1));
 }

@@ -15,7 +15,6 @@ use clap::Args;
 use klamm_core::config::known::{self, Class};
 use klamm_core::config::limits::{Limit, Limits, MEMORY, Usage};
 use klamm_core::config::{ineffective, security, topic};
-use klamm_core::controller::features::PRESERVED;
 use klamm_core::controller::image::{Resource, ResourceKind};
 use klamm_core::controller::is_cordon;
 use serde_json::json;
@@ -107,7 +106,7 @@ impl Report {
     fn add_served(&mut self, config: &Config, inspection: &Inspection) {
         let (image, partitions) = (inspection.image(), inspection.partitions());
         let (security, writer) = (image.security(), if inspection.is_kafkas() { ", last written by Apache Kafka" } else { "" });
-        let features = image.features().iter().filter(|(name, _)| !is_preserved(name)).map(|(name, level)| format!("{name}={level}"));
+        let features = image.features().iter().map(|(name, level)| format!("{name}={level}"));
         self.served = vec![
             format!("node {}: {} partition(s) with {} bytes{writer}", config.node, partitions.count, partitions.bytes),
             format!("cluster: {} topic(s), {} broker(s)", image.topics().count(), image.brokers().len()),
@@ -148,12 +147,6 @@ impl Report {
 
     fn add_ignored(&mut self, inspection: &Inspection) {
         let image = inspection.image();
-        for name in image.features().keys().filter(|name| is_preserved(name)) {
-            self.ignored.push(format!(
-                "{} groups, if there are any: their clients cannot connect, and their records are kept",
-                name.trim_end_matches(".version")
-            ));
-        }
         self.delegation_tokens = image.preserved().delegation_tokens();
         if let tokens @ 1.. = self.delegation_tokens {
             self.ignored.push(format!("{tokens} delegation token(s): they are kept, but cannot be used to log in"));
@@ -165,10 +158,6 @@ impl Report {
     }
 }
 
-fn is_preserved(feature: &str) -> bool {
-    PRESERVED.iter().any(|(name, ..)| *name == feature)
-}
-
 fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
     match resource.kind {
         // Kafka 3.9 has some keys, and allows some values, that 4.x does not.
@@ -178,7 +167,7 @@ fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
         // These depend on the file of their node, and are reported with it.
         ResourceKind::Broker if security::affects_access(key) || is_cordon(key, value) => false,
         ResourceKind::Broker => known::class(key) != Some(Class::Used) || ineffective::reason(key, value).is_some(),
-        ResourceKind::Group => !key.starts_with("consumer."),
+        ResourceKind::Group => klamm_core::config::group::keys().iter().all(|known| known.name != key),
         ResourceKind::BrokerLogger => true,
         ResourceKind::ClientMetrics => false,
     }

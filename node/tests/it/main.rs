@@ -28,4 +28,5 @@ mod security;
 mod share_groups;
 mod status;
 mod store;
+mod streams_groups;
 mod transaction_commands;

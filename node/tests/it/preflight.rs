@@ -117,7 +117,10 @@ fn kafkas_unserved_metadata_is_kept_and_its_open_transaction_is_aborted() {
     let log = segment(&[feature("metadata.version", 30), feature("streams.version", 1), token, begin_transaction(), topic]);
     let site = formatted_with("kept", vec![(SEGMENT, log), ("cleaner-offset-checkpoint", Vec::new())]);
     let report = site.run(&mut site.command("check")).expect("nothing is refused");
-    assert!(["last written by Apache Kafka", "streams groups", "1 delegation token"].iter().all(|text| report.contains(text)), "{report}");
+    assert!(
+        ["last written by Apache Kafka", "streams.version=1", "1 delegation token"].iter().all(|text| report.contains(text)),
+        "{report}"
+    );
 
     let mut node = site.spawn(site.command("serve").args(["-o", "metadata.log.max.record.bytes.between.snapshots=1"]));
     node.line_after("this broker is unfenced");

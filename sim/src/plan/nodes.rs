@@ -97,6 +97,10 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("share.coordinator.state.topic.segment.bytes", "4000".to_owned()));
         all.push(("share.coordinator.state.topic.prune.interval.ms", "3000".to_owned()));
     }
+    if plan.has_streams_group() {
+        all.push(("group.streams.num.standby.replicas", (1 + plan.seed % 2).to_string()));
+        all.push(("group.streams.initial.rebalance.delay.ms", "300".to_owned()));
+    }
     all.extend(plan.security().into_iter().flat_map(|knobs| knobs.properties()));
     if plan.has_small_limits() {
         all.extend(limits::PROPERTIES.map(|(key, limit)| (key, limit.to_string())));

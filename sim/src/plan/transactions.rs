@@ -56,6 +56,11 @@ impl Plan {
         self.transactions().is_some() && !self.has_small_limits() && rng::stream(self.seed, "share group").random_ratio(1, 3)
     }
 
+    /// Whether a streams group reads them.
+    pub(crate) fn has_streams_group(&self) -> bool {
+        self.transactions().is_some() && !self.has_small_limits() && rng::stream(self.seed, "streams group").random_ratio(1, 3)
+    }
+
     /// The topics that only a plan with transactions has.
     pub(crate) fn transaction_topics(&self) -> impl Iterator<Item = &'static str> + use<> {
         let own = self.transactions().into_iter().flat_map(|_| [INPUT, OUTPUT, KEYED, klamm_core::partition::TRANSACTIONS_TOPIC]);

@@ -28,7 +28,7 @@ use crate::workload::topic_churn::TopicChurn;
 use crate::workload::trim::Trim;
 use crate::workload::visitor::Visitor;
 use crate::workload::voters::Voters;
-use crate::workload::{Book, PARTITIONS, canary, security, share, transactions};
+use crate::workload::{Book, PARTITIONS, canary, security, share, streams, transactions};
 use crate::world::actor::BoxedActor;
 use crate::world::actor::{ClientId, node_address};
 use crate::world::chance::{Chance, Matter};
@@ -103,6 +103,7 @@ pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, cha
     all.extend(of_compacted(plan, &at, book));
     all.extend(transactions::clients(plan, &at, book));
     all.extend(share::clients(plan, book));
+    all.extend(streams::clients(plan, book));
     all.extend(security::clients(plan, &at, book));
     if plan.has_canaries() {
         all.extend(canary::clients(plan, book, canary::DURING_LOAD));

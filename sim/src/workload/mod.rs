@@ -28,6 +28,7 @@ pub mod sequence;
 pub(crate) mod sessions;
 pub(crate) mod share;
 pub(crate) mod stream;
+pub(crate) mod streams;
 pub(crate) mod task;
 pub mod throttle;
 pub mod times;
@@ -100,6 +101,7 @@ pub struct Shared {
     pub compacted: BTreeMap<i32, compacted::Ledger>,
     pub(crate) transactions: transactions::Ledger,
     pub(crate) share: share::Ledger,
+    pub(crate) streams: streams::Ledger,
     pub(crate) operations: operation::Operations,
     /// Scenarios that have not ended.
     pub(crate) scenarios: u32,

@@ -115,6 +115,12 @@ impl Admission {
                 ErrorCode::UNSUPPORTED_VERSION,
                 Some("Share groups need the feature share.version=1."),
             ),
+            Ok(()) if api.is_streams_group() && !metadata.image().has_streams_groups() => error_response(
+                &request.body,
+                version,
+                ErrorCode::UNSUPPORTED_VERSION,
+                Some("Streams groups need the feature streams.version=1."),
+            ),
             Ok(()) if must_forward => return Ruling::Forward,
             Ok(()) if is_local => None,
             Ok(()) if !metadata.is_active() => not_controller_response(api),

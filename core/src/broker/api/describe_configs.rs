@@ -116,7 +116,8 @@ impl Configs<'_> {
             let broker_key = format!("group.{}", key.name);
             let mut synonyms = self.layers().synonyms(&broker_key, &synonym_keys(&broker_key));
             if synonyms.is_empty() {
-                synonyms.push(Synonym { name: key.name.to_owned(), value: key.default.map(str::to_owned), source: Source::Default });
+                let name = if key.name == "streams.assignment.interval.ms" { broker_key } else { key.name.to_owned() };
+                synonyms.push(Synonym { name, value: key.default.map(str::to_owned), source: Source::Default });
             }
             let set = own.get(key.name).cloned();
             synonyms.splice(0..0, set.map(|value| Synonym { name: key.name.to_owned(), value: Some(value), source: Source::Group }));

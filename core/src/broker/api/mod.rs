@@ -31,6 +31,7 @@ pub(crate) mod producer_snapshots;
 pub(crate) mod security;
 mod security_configs;
 pub(crate) mod share;
+pub(super) mod streams_topics;
 mod throttling;
 pub(crate) mod topic_metadata;
 pub(crate) mod transactions;
@@ -79,6 +80,7 @@ pub(crate) struct Api {
     pub(crate) delete_records: delete_records::DeleteRecordsHandler,
     pub(crate) topic_metadata: topic_metadata::MetadataHandler,
     pub(crate) auto_create: auto_create::AutoTopicCreation,
+    pub(crate) streams_topics: streams_topics::StreamsTopicCreation,
     pub(crate) log_level: log_level::LogLevel,
     pub(crate) client_metrics: client_metrics::ClientMetrics,
     pub(crate) producer_ids: producer_ids::ProducerIdManager,
@@ -105,6 +107,7 @@ impl Api {
             delete_records: delete_records::DeleteRecordsHandler::default(),
             topic_metadata: topic_metadata::MetadataHandler::default(),
             auto_create: auto_create::AutoTopicCreation::default(),
+            streams_topics: streams_topics::StreamsTopicCreation::default(),
             producer_ids: producer_ids::ProducerIdManager::default(),
             transactions: transactions::coordinator::CoordinatorHandler::default(),
             markers: transactions::markers::MarkerHandler::default(),

@@ -166,6 +166,10 @@ impl<T: PartialEq> Calls<T> {
         self.0.contains_key(&call)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub(crate) fn is_in_flight(&self, purpose: &T) -> bool {
         self.0.values().any(|other| other == purpose)
     }

@@ -43,8 +43,7 @@ impl GroupRuntime {
         header: RequestHeader,
         body: Request,
     ) {
-        let client = Client { id: header.client_id.unwrap_or_default(), host: peer.map_or_else(String::new, |ip| format!("/{ip}")) };
-        let (caller, groups, now) = (Caller { token, version: header.version, client }, &mut self.coordinator, cx.clock());
+        let (caller, groups, now) = (caller(token, peer, &header), &mut self.coordinator, cx.clock());
         let topics = &DescribableTopics { image, authorizer: cx.authorizer(), restricted };
         match body {
             Request::JoinGroup(body) => groups.join(now, caller, body, topics),
@@ -71,6 +70,7 @@ impl GroupRuntime {
             }
             Request::ShareGroupHeartbeat(body) => groups.share_heartbeat(now, caller, body, image),
             Request::ShareGroupDescribe(body) => groups.describe_share_groups(now, &caller, body, image),
+            Request::StreamsGroupDescribe(body) => groups.describe_streams_groups(now, &caller, body),
             Request::AlterShareGroupOffsets(body) => groups.alter_share_offsets(now, token, &body, image),
             Request::DeleteShareGroupOffsets(body) => groups.delete_share_offsets(now, token, body, image),
             other => unreachable!("{} is not a group API", other.api().name()),
@@ -107,6 +107,12 @@ impl GroupRuntime {
             .leader
             .filter(|leader| *leader != cx.me() || (replicas.leader(id).is_some() && self.coordinator.has(id.index)))
     }
+}
+
+/// The sender of a group request, whose address is `peer`.
+pub(crate) fn caller(token: Token, peer: Option<IpAddr>, header: &RequestHeader) -> Caller {
+    let client = Client { id: header.client_id.clone().unwrap_or_default(), host: peer.map_or_else(String::new, |ip| format!("/{ip}")) };
+    Caller { token, version: header.version, client }
 }
 
 impl StateMachine for Coordinator {

@@ -9,7 +9,7 @@ mod persister;
 mod share;
 mod transactions;
 
-pub(crate) use groups::GroupRuntime;
+pub(crate) use groups::{GroupRuntime, caller};
 pub(crate) use markers::{MARKER_WAIT, MarkerSender};
 pub(crate) use persister::{Persister, Requester, Results};
 pub(crate) use share::{ShareRuntime, share_state_partition};

@@ -8,7 +8,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::collections::SortedSet;
 use crate::config::Endpoint;
-use crate::controller::features::{self, ISR_CONFIRMATION, LOG_END_REPORTS, PRODUCER_SNAPSHOTS, SHARE_GROUPS};
+use crate::controller::features::{self, ISR_CONFIRMATION, LOG_END_REPORTS, PRODUCER_SNAPSHOTS, SHARE_GROUPS, STREAMS_GROUPS};
 use crate::error::ErrorCode;
 use crate::id::Uuid;
 use crate::protocol::Response;
@@ -45,7 +45,7 @@ impl Lifecycle {
             incarnation_id: cx.status().incarnation(),
             listeners: config.advertised().map(listener).collect(),
             features: features::announced()
-                .chain([&ISR_CONFIRMATION, &LOG_END_REPORTS, &PRODUCER_SNAPSHOTS, &SHARE_GROUPS])
+                .chain([&ISR_CONFIRMATION, &LOG_END_REPORTS, &PRODUCER_SNAPSHOTS, &SHARE_GROUPS, &STREAMS_GROUPS])
                 .map(feature)
                 .collect(),
             rack: config.rack.clone(),

@@ -109,7 +109,7 @@ impl Known {
 /// A number that differs, most likely, when one of these topics comes, goes, grows or is made anew: FNV-1a over their names, ids and sizes, and 0 for
 /// none. Kafka has another function here; all that counts is that it changes when they do.
 #[must_use]
-pub(super) fn metadata_hash<'a>(wanted: impl IntoIterator<Item = &'a str>, topics: &dyn Topics) -> i64 {
+pub(in crate::coordinator) fn metadata_hash<'a>(wanted: impl IntoIterator<Item = &'a str>, topics: &dyn Topics) -> i64 {
     let wanted: SortedSet<&str> = wanted.into_iter().collect();
     let found: Vec<_> = wanted.into_iter().filter_map(|name| topics.by_name(name).map(|topic| (name, topic))).collect();
     if found.is_empty() {

@@ -34,9 +34,9 @@ impl Group {
     }
 
     /// Whether the assignment of the topics with this hash should wait.
-    pub(super) fn delays_assignment(&self, metadata_hash: i64, now: Instant) -> bool {
+    pub(in crate::coordinator) fn delays_assignment(&self, metadata_hash: i64, now: Instant, interval: Duration) -> bool {
         self.members.len() > SMALL_GROUP_MAX
-            && self.last_assignment.is_some_and(|last| now.since(last.at) < INTERVAL && last.metadata_hash == metadata_hash)
+            && self.last_assignment.is_some_and(|last| now.since(last.at) < interval && last.metadata_hash == metadata_hash)
     }
 
     /// Whether `member` can join or leave with `subscription` and leave the metadata hash as it is. In a large group another member usually subscribes

@@ -142,8 +142,8 @@ impl Holders {
         !self.0.contains_key(&(topic, index))
     }
 
-    pub(super) fn most(&self) -> usize {
-        self.0.values().copied().max().unwrap_or(0)
+    pub(super) fn most(&self, is_counted: fn(Uuid) -> bool) -> usize {
+        self.0.iter().filter(|((topic, _), _)| is_counted(*topic)).map(|(_, holders)| *holders).max().unwrap_or(0)
     }
 
     fn take(&mut self, current: &Current) {

@@ -1,6 +1,7 @@
 //! A member's heartbeat: it joins, says what is new, and is told the next step towards its target. Plans only.
 
 use super::assign::metadata_hash;
+use super::batching::INTERVAL;
 use super::member::{AWAY, Classic, Current, Member, Parts, Progress, Subscription, is_within, parts};
 use super::reconcile::{MustRejoin, Target, reconcile, revoke_unsubscribed};
 use super::wanted::{validate, wanted};
@@ -8,6 +9,7 @@ use super::{Change, Epoch, Group, Refused, Turn, preferred};
 use crate::coordinator::Client;
 use crate::coordinator::group::MemberId;
 use crate::error::ErrorCode;
+use crate::id::{PartitionIndex, Uuid};
 use crate::{mutant, probe};
 use std::collections::BTreeSet;
 
@@ -66,7 +68,7 @@ impl Beat {
         self.epoch == 0 || (self.rebalance_ms.is_some() && (self.topics.is_some() || self.regex.is_some()) && self.owned.is_some())
     }
 
-    fn update(&self, before: &Subscription) -> Subscription {
+    pub(in crate::coordinator) fn update(&self, before: &Subscription) -> Subscription {
         Subscription {
             instance: self.instance.clone().or_else(|| before.instance.clone()),
             rack: self.rack.clone().or_else(|| before.rack.clone()),
@@ -133,26 +135,35 @@ impl Group {
         let Epoch { epoch, metadata_hash } = self.plan_epoch(has_changed, &as_updated, turn, &mut changes);
         // A member must not keep a topic that it has unsubscribed from, and a classic member would rejoin until it has reached the group epoch.
         let may_wait = (is_new || !has_changed) && beat.classic.is_none();
-        let epoch = if may_wait && self.delays_assignment(metadata_hash, turn.now.at) { self.assignment_epoch } else { epoch };
+        let epoch = if may_wait && self.delays_assignment(metadata_hash, turn.now.at, INTERVAL) { self.assignment_epoch } else { epoch };
         let target = self.plan_targets(epoch, &as_updated, turn, &mut changes);
-        let mut current = self.plan_step(beat, &member.current, epoch.max(self.assignment_epoch), &target)?;
+        let is_free = |topic, index| self.is_free(topic, index);
+        let mut current = self.plan_step(beat, &member.current, epoch.max(self.assignment_epoch), &target, &is_free)?;
         if has_changed && current.progress == Progress::Unrevoked {
             let names = wanted(std::iter::once(&subscription), turn.topics);
             revoke_unsubscribed(&mut current, |topic| turn.topics.by_id(topic).is_some_and(|(name, _)| names.contains(name)));
         }
-        if current != member.current {
+        let outcome = self.finish_plan(beat, &member.current, current, &mut changes);
+        Ok((changes, outcome))
+    }
+
+    /// Adds the record of a member's next assignment, and decides whether the response carries that assignment.
+    pub(in crate::coordinator) fn finish_plan(&self, beat: &Beat, before: &Current, current: Current, changes: &mut Vec<Change>) -> Beaten {
+        if current != *before {
             changes.push(Change::Current(beat.member.clone(), Some(current.clone())));
         }
         let has_heard = beat.epoch != 0 && beat.owned.as_ref() == Some(&parts(&current.assigned));
-        let is_unheard = current.assigned != member.current.assigned || (self.unheard.contains(&beat.member) && !has_heard);
+        let is_unheard = current.assigned != before.assigned || (self.unheard.contains(&beat.member) && !has_heard);
         let is_repeated = (is_unheard || self.untold.contains(&beat.member)) && !mutant!(ToldOnce);
-        let is_news = beat.is_full() || current.assigned != member.current.assigned || is_repeated;
+        let is_news = beat.is_full() || current.assigned != before.assigned || is_repeated;
         let assignment = is_news.then(|| parts(&current.assigned));
-        Ok((changes, Beaten { member: beat.member.clone(), epoch: current.epoch, assignment, is_unheard }))
+        Beaten { member: beat.member.clone(), epoch: current.epoch, assignment, is_unheard }
     }
 
     fn subject(&self, beat: &Beat) -> Result<Subject, Refused> {
-        let Some(instance) = beat.instance.as_deref() else { return self.dynamic_subject(beat) };
+        let Some(instance) = beat.instance.as_deref() else {
+            return Ok(Subject { member: self.validate_dynamic_member(beat)?, replaces: None, changes: Vec::new() });
+        };
         let plain = |member: &Member| Subject { member: member.clone(), replaces: None, changes: Vec::new() };
         let Some((holder, held)) = self.statics.get(instance).and_then(|id| self.members.get_key_value(id)) else {
             if beat.epoch != 0 {
@@ -180,8 +191,9 @@ impl Group {
         Err(Refused::new(ErrorCode::UNRELEASED_INSTANCE_ID, words))
     }
 
-    fn dynamic_subject(&self, beat: &Beat) -> Result<Subject, Refused> {
-        let member = match self.members.get(&beat.member) {
+    /// The member without an instance id that sent a heartbeat, or a new one if it joins.
+    pub(in crate::coordinator) fn validate_dynamic_member(&self, beat: &Beat) -> Result<Member, Refused> {
+        Ok(match self.members.get(&beat.member) {
             // An id that is known already is that of a member that was fenced, or did not hear the answer to its join (KAFKA-19233).
             Some(known) if beat.epoch == 0 => known.clone(),
             Some(known) => {
@@ -192,8 +204,7 @@ impl Group {
             None => {
                 return Err(Refused::new(ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {} is not a member of the group.", beat.member)));
             }
-        };
-        Ok(Subject { member, replaces: None, changes: Vec::new() })
+        })
     }
 
     /// A static member is back: it takes over what its former self had, under a new id, and nobody else notices.
@@ -249,7 +260,15 @@ impl Group {
         targets.get(updated.id).cloned().unwrap_or_default()
     }
 
-    fn plan_step(&self, beat: &Beat, current: &Current, epoch: i32, parts: &Parts) -> Result<Current, Refused> {
+    /// A member's next step towards its target `parts`. It gets only the partitions that are free.
+    pub(in crate::coordinator) fn plan_step(
+        &self,
+        beat: &Beat,
+        current: &Current,
+        epoch: i32,
+        parts: &Parts,
+        is_free: &dyn Fn(Uuid, PartitionIndex) -> bool,
+    ) -> Result<Current, Refused> {
         let none = Parts::new();
         let owned = match beat.epoch {
             _ if beat.classic.is_some() => beat.owned.as_ref(),
@@ -259,7 +278,6 @@ impl Group {
             0 => Some(&none),
             _ => beat.owned.as_ref(),
         };
-        let is_free = |topic, index| self.holders.is_free(topic, index);
         reconcile(current, &Target { epoch, parts }, owned, is_free).map_err(|MustRejoin| {
             let words = "The consumer group member is in a unknown state. The member must abandon all its partitions and rejoin.";
             Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, words)
@@ -323,7 +341,7 @@ pub(super) fn wants(subscription: &Subscription) -> (&BTreeSet<String>, Option<&
 }
 
 /// The records that take a member out.
-pub(super) fn removal(id: &MemberId) -> Vec<Change> {
+pub(in crate::coordinator) fn removal(id: &MemberId) -> Vec<Change> {
     vec![Change::Current(id.clone(), None), Change::Target(id.clone(), None), Change::Member(id.clone(), None)]
 }
 

@@ -105,7 +105,7 @@ impl Current {
     }
 
     /// The epoch in which it was given a partition that it still holds.
-    pub(super) fn given(&self, topic: Uuid, index: PartitionIndex) -> Option<i32> {
+    pub(in crate::coordinator) fn given(&self, topic: Uuid, index: PartitionIndex) -> Option<i32> {
         let of = |holding: &Holding| holding.get(&topic)?.get(&index).copied();
         of(&self.assigned).or_else(|| of(&self.revoking))
     }

@@ -29,8 +29,10 @@ mod timers;
 mod wanted;
 
 pub use assign::Assignor;
+pub(super) use assign::metadata_hash;
 pub use change::{Change, Epoch};
 pub use classic::{Speaker, Spoken};
+pub(super) use heartbeat::removal;
 pub use heartbeat::{Beat, Beaten};
 pub use leave::Leave;
 pub use member::{Classic, Current, Holding, Member, Parts, Progress, Subscription, parts};
@@ -150,6 +152,20 @@ impl Group {
         self.epoch.epoch
     }
 
+    pub(super) fn group_epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// A new group epoch, for which the next heartbeat computes an assignment.
+    pub(super) fn next_epoch(&self) -> Change {
+        Change::Epoch(Some(Epoch { epoch: self.epoch.epoch.saturating_add(1), ..self.epoch }))
+    }
+
+    /// Whether no member holds the partition.
+    pub(super) fn is_free(&self, topic: Uuid, index: PartitionIndex) -> bool {
+        self.holders.is_free(topic, index)
+    }
+
     /// The group epoch that the targets are of.
     #[must_use]
     pub fn assignment_epoch(&self) -> i32 {
@@ -259,11 +275,16 @@ impl Group {
     /// # Panics
     /// If it does not.
     pub fn check(&self) {
+        self.check_with(|_| true);
+    }
+
+    /// `is_exclusive` says whether the partitions of a topic have one holder at a time. Standby tasks can have several.
+    fn check_with(&self, is_exclusive: fn(Uuid) -> bool) {
         if !cfg!(any(debug_assertions, feature = "sim")) {
             return;
         }
         assert!(self.assignment_epoch <= self.epoch.epoch, "targets are of an epoch that has been");
-        assert!(self.holders.most() <= 1, "a partition has two owners");
+        assert!(self.holders.most(is_exclusive) <= 1, "a partition has two owners");
         for (id, member) in &self.members {
             let current = &member.current;
             assert!(current.epoch <= self.assignment_epoch, "{id} is ahead of the targets");

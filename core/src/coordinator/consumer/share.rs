@@ -88,11 +88,6 @@ impl Group {
         }
     }
 
-    /// A new group epoch, for which the next heartbeat computes an assignment.
-    pub(in crate::coordinator) fn next_epoch(&self) -> Change {
-        Change::Epoch(Some(Epoch { epoch: self.epoch.epoch.saturating_add(1), ..self.epoch }))
-    }
-
     /// Call this after the plan of a heartbeat has been replayed.
     pub(in crate::coordinator) fn on_share_heartbeat(&mut self, id: &MemberId, now: Instant, session: Duration, topics_version: u64) {
         self.topics_seen = Some(topics_version);

@@ -3,6 +3,7 @@
 use super::{Group, Progress, Turn};
 use crate::coordinator::GroupConfig;
 use crate::coordinator::group::MemberId;
+use crate::id::Uuid;
 use crate::time::Instant;
 use crate::{mutant, probe};
 use std::time::Duration;
@@ -17,6 +18,10 @@ impl Group {
     /// Begins the sessions of a loaded group, for the first time as long as those of all groups, and the time in which its members are to give up what they must.
     pub fn resume(&mut self, now: Instant, config: &GroupConfig) {
         self.check();
+        self.start_timers(now, config);
+    }
+
+    fn start_timers(&mut self, now: Instant, config: &GroupConfig) {
         self.untold = self.members.keys().cloned().collect();
         if mutant!(SessionsUnresumed) {
             return;
@@ -31,8 +36,9 @@ impl Group {
     }
 
     /// Resumes a group whose own configs are not at hand. [`Self::apply_session_timeout`] must precede its next request or timer.
-    pub(crate) fn on_loaded(&mut self, now: Instant, config: &GroupConfig) {
-        self.resume(now, config);
+    pub(crate) fn on_loaded(&mut self, now: Instant, config: &GroupConfig, is_exclusive: fn(Uuid) -> bool) {
+        self.check_with(is_exclusive);
+        self.start_timers(now, config);
         self.loaded_at = Some(now);
     }
 

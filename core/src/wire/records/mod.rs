@@ -10,4 +10,6 @@ pub mod security;
 // `message!` declares public types.
 #[allow(unreachable_pub)]
 pub(crate) mod share;
+#[allow(unreachable_pub)]
+pub(crate) mod streams;
 pub mod transaction;

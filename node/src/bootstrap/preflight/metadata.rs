@@ -4,7 +4,7 @@ use super::names;
 use super::segments::{BATCH_BYTES_MAX, batches, batches_from};
 use klamm_core::config::quorum::METADATA_FOLDER;
 use klamm_core::controller::bootstrap::METADATA_VERSION;
-use klamm_core::controller::features::{KRAFT_FEATURE, METADATA_FEATURE, PRESERVED, SUPPORTED};
+use klamm_core::controller::features::{KRAFT_FEATURE, METADATA_FEATURE, SUPPORTED};
 use klamm_core::controller::image::ResourceKind;
 use klamm_core::controller::{Entry, Image, Record};
 use klamm_core::id::{BrokerId, Offset};
@@ -93,8 +93,7 @@ impl Metadata {
 
     /// The records and feature levels of a newer Kafka or klamm.
     pub(super) fn unknown(&self) -> impl Iterator<Item = String> {
-        let is_known =
-            |name: &str, level| SUPPORTED.iter().chain(PRESERVED).any(|(ours, min, max)| *ours == name && (*min..=*max).contains(level));
+        let is_known = |name: &str, level| SUPPORTED.iter().any(|(ours, min, max)| *ours == name && (*min..=*max).contains(level));
         let features = self.image.features().iter().filter(move |(name, level)| !is_known(name, *level));
         let features = features.map(|(name, level)| {
             let is_newer = name == METADATA_FEATURE && *level > METADATA_VERSION;

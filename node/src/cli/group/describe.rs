@@ -15,6 +15,7 @@ use klamm_core::protocol::{ApiKey, Request, Response};
 use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
 use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
 use klamm_core::wire::api::offset_fetch::OffsetFetchRequest;
+use klamm_core::wire::api::streams_group_describe::StreamsGroupDescribeRequest;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,8 +51,7 @@ async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<
         let request = ConsumerGroupDescribeRequest { group_ids: vec![name.to_owned()], include_authorized_operations: false };
         let response = admin.send_to(at, Request::ConsumerGroupDescribe(request), 1).await?;
         let Response::ConsumerGroupDescribe(response) = response else { return Err(unexpected_response(&response)) };
-        let is_classic = |code| [ErrorCode::GROUP_ID_NOT_FOUND, ErrorCode::UNSUPPORTED_VERSION].contains(&code);
-        if let Some(group) = response.groups.into_iter().find(|group| !is_classic(group.error_code)) {
+        if let Some(group) = response.groups.into_iter().find(|group| !is_other_type(group.error_code)) {
             if !group.error_code.is_none() {
                 return Ok(Err((group.error_code, group.error_message)));
             }
@@ -63,11 +63,40 @@ async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<
     let response = admin.send_to(at, Request::DescribeGroups(request), 6).await?;
     let Response::DescribeGroups(response) = response else { return Err(unexpected_response(&response)) };
     let group = response.groups.into_iter().next().ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
+    if group.error_code == ErrorCode::GROUP_ID_NOT_FOUND
+        && let Some(outcome) = ask_for_streams_group(admin, at, name).await?
+    {
+        return Ok(outcome);
+    }
     if !group.error_code.is_none() {
         return Ok(Err((group.error_code, group.error_message)));
     }
     let owners = owners::classic(&group, |member| format!("{} {}", member.member_id, member.client_host));
     Ok(Ok(Described { state: group.group_state, members: group.members.len(), assignor: group.protocol_data, owners }))
+}
+
+/// `None` if there is no streams group of this name.
+async fn ask_for_streams_group(admin: &mut Admin, at: &Address, name: &str) -> Result<Option<Outcome>, String> {
+    if admin.negotiate(at, ApiKey::StreamsGroupDescribe, 0).await.is_err() {
+        return Ok(None);
+    }
+    let request = StreamsGroupDescribeRequest { group_ids: vec![name.to_owned()], include_authorized_operations: false };
+    let response = admin.send_to(at, request.into(), 0).await?;
+    let Response::StreamsGroupDescribe(response) = response else { return Err(unexpected_response(&response)) };
+    let Some(group) = response.groups.into_iter().find(|group| !is_other_type(group.error_code)) else { return Ok(None) };
+    if !group.error_code.is_none() {
+        return Ok(Some(Err((group.error_code, group.error_message))));
+    }
+    let mut owners = owners::streams(&group, |member| format!("{} {}", member.member_id, member.client_host));
+    let inputs: SortedSet<String> = owners.keys().map(|part| part.topic.to_string()).collect();
+    let topics = admin.metadata(Some(&Vec::from_iter(inputs))).await?.topics;
+    let counts: BTreeMap<_, _> = topics.iter().filter_map(|topic| Some((topic.name.as_deref()?, topic.partitions.len()))).collect();
+    owners.retain(|part, _| counts.get(&*part.topic).is_some_and(|count| usize::try_from(part.partition.0).is_ok_and(|it| it < *count)));
+    Ok(Some(Ok(Described { state: group.group_state, members: group.members.len(), assignor: "sticky".to_owned(), owners })))
+}
+
+fn is_other_type(code: ErrorCode) -> bool {
+    [ErrorCode::GROUP_ID_NOT_FOUND, ErrorCode::UNSUPPORTED_VERSION].contains(&code)
 }
 
 /// Retries briefly while the coordinator moves or loads.

@@ -49,7 +49,7 @@ fn format_version_3_opens_whole() {
 /// Kafka 4.3.1 wrote it and was killed, and klamm took it over.
 #[test]
 fn format_version_4_opens_whole() {
-    assert_serves_kafkas_data("format-4", "streams groups");
+    assert_serves_kafkas_data("format-4", "streams.version=1");
 }
 
 /// Its segments lack the records that are in the journals.

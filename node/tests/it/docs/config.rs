@@ -52,7 +52,8 @@ A topic that does not set a key inherits the broker default. Where there are sev
 
 ## Group keys
 
-The `consumer.` keys apply to groups that use the consumer protocol (KIP-848), and the `share.` keys to [share groups](../SHARE-GROUPS.md).
+The `consumer.` keys apply to groups that use the consumer protocol (KIP-848), the `share.` keys to [share groups](../SHARE-GROUPS.md), and the
+`streams.` keys to [streams groups](../STREAMS-GROUPS.md).
 Each overrides the broker key of the same name with the prefix `group.`, if there is one.
 
 {group_keys}

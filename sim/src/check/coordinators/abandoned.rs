@@ -14,6 +14,9 @@ use klamm_core::wire::records::transaction;
 /// For requests that were still in flight, and for the commit of the expiry.
 const SLACK_MS: i64 = 3_000;
 
+/// The longest session of a share or streams group's member.
+const SESSION_MAX_MS: i64 = 60_000;
+
 /// A committed record that a timeout must replace.
 #[derive(Debug)]
 struct Lease {
@@ -66,6 +69,9 @@ fn open_transaction(record: &Payload) -> Option<(String, i64)> {
 }
 
 fn membership(key: Bytes, value: Option<Bytes>, consumer_session_ms: i64) -> Option<(String, i64)> {
+    if let [0, kind @ (10 | 19), ..] = key[..] {
+        return Some((format!("a member of a {} group", if kind == 10 { "share" } else { "streams" }), SESSION_MAX_MS));
+    }
     let record = CoordinatorRecord::decode(key, value).ok()??;
     if let CoordinatorRecord::GroupMetadata(key, Some(group)) = &record {
         // One member's session ends, the others' pending joins complete a rebalance, and then their sessions end.

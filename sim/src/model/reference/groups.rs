@@ -114,8 +114,8 @@ impl Groups {
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all records, those that members are told of")]
     fn apply(&mut self, now: Moment, home: PartitionId, Payload { key, value, .. }: Payload) -> Verdict {
         let key = key.unwrap_or_default();
-        // The types of share groups' records. `workload::share` checks those groups.
-        if matches!(key[..], [0, 10..=15, ..]) {
+        // The types of the records of share and streams groups, which `workload::share` and `workload::streams` check.
+        if matches!(key[..], [0, 10..=15 | 17 | 19..=23, ..]) {
             return Ok(());
         }
         let record = Record::decode(key, value).ok().flatten().ok_or("cannot decode a group coordinator record")?;

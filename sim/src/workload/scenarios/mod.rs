@@ -16,6 +16,7 @@ mod share_group;
 mod silent_follower;
 mod single_replica;
 mod stale_peers;
+mod streams_group;
 mod timers;
 mod transaction;
 mod wide_topic;
@@ -69,6 +70,8 @@ pub(crate) const CLIENT_METRICS: Scenario = scenario!(client_metrics);
 /// These run side by side, in the runs that have a share group.
 pub(crate) const SHARE_BACKLOG: Scenario = scenario!(share_backlog);
 pub(crate) const SHARE_GROUP: Scenario = scenario!(share_group);
+/// Runs in the runs that have a streams group.
+pub(crate) const STREAMS_GROUP: Scenario = scenario!(streams_group);
 /// Runs first.
 pub(crate) const SETUP: Scenario = Scenario("setup", |cluster| Box::pin(set_up(cluster)));
 /// Runs alone, because it moves all clocks.

@@ -24,7 +24,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let topic = (TOPIC, cluster.describe_topic(leader, TOPIC).await?.topic_id);
     let [mut a, mut b] = ["a", "b"].map(|id| ShareMember::new(cluster.fork(), GROUP, id.to_owned(), topic));
     let coordinator = cluster.coordinator(cluster.entry, 0, GROUP).await?;
-    cluster.eventually(async || a.require_configs(leader, &CONFIGS).await).await?;
+    cluster.eventually(async || cluster.require_group_configs(leader, GROUP, &CONFIGS).await).await?;
     // The first share group creates `__share_group_state`, and waits for its coordinator.
     let deadline = cluster.now().after(LOCK);
     while !a.heartbeat(coordinator).await? {
@@ -67,10 +67,29 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     expect(cluster, &mut a, (leader, 8), &[(6, 1), (7, 1)]).await?;
     require_ok("ShareAcknowledge", a.acknowledge(&[(6, Ack::Reject), (7, Ack::Accept)], true).await?)?;
     require("the start offset and the lag", a.progress(coordinator).await?, (8, 0))?;
-
-    let deleted = cluster.call(coordinator, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] }).await?;
-    deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))?;
+    recreate(cluster, &mut a, (coordinator, leader)).await?;
     cluster.delete_topic(TOPIC).await
+}
+
+/// A group is deleted and created again, with the same state epoch, while a former member holds a lock.
+async fn recreate(cluster: &Cluster, member: &mut ShareMember, (coordinator, leader): (u32, u32)) -> Outcome {
+    delete(cluster, coordinator).await?;
+    reset(cluster, coordinator, 7).await?;
+    expect(cluster, member, (leader, 8), &[(7, 1)]).await?;
+    delete(cluster, coordinator).await?;
+    reset(cluster, coordinator, 2).await?;
+    require(
+        "an acknowledgement in a deleted group",
+        member.acknowledge(&[(7, Ack::Accept)], true).await?,
+        ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    )?;
+    require("the start offset and the lag", member.progress(coordinator).await?, (2, 6))?;
+    delete(cluster, coordinator).await
+}
+
+async fn delete(cluster: &Cluster, coordinator: u32) -> Outcome {
+    let deleted = cluster.call(coordinator, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] }).await?;
+    deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))
 }
 
 /// Requires that the next fetch with any records, of at most `records`, has these.

@@ -33,6 +33,21 @@ impl Api for ReplicaFetch {
     }
 }
 
+/// An OffsetCommit of the first version that has a member epoch.
+pub(crate) struct MemberCommit(pub(crate) api::offset_commit::OffsetCommitRequest);
+
+impl Api for MemberCommit {
+    type Response = api::offset_commit::OffsetCommitResponse;
+
+    fn encode(self) -> Encoded {
+        (9, self.0.into())
+    }
+
+    fn decode(response: Response) -> Outcome<Self::Response> {
+        <api::offset_commit::OffsetCommitRequest as Api>::decode(response)
+    }
+}
+
 macro_rules! apis {
     ($($api:ident v $version:literal: $module:ident::{$request:ident, $response:ident};)*) => {$(
         impl Api for api::$module::$request {
@@ -98,6 +113,7 @@ apis! {
     ShareAcknowledge v 2: share_acknowledge::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
     ShareFetch v 2: share_fetch::{ShareFetchRequest, ShareFetchResponse};
     ShareGroupHeartbeat v 1: share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+    StreamsGroupHeartbeat v 0: streams_group_heartbeat::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
     SyncGroup v 5: sync_group::{SyncGroupRequest, SyncGroupResponse};
     TxnOffsetCommit v 3: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
     UpdateFeatures v 1: update_features::{UpdateFeaturesRequest, UpdateFeaturesResponse};

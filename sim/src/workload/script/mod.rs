@@ -6,10 +6,10 @@ mod share_member;
 mod steps;
 mod transport;
 
-pub(crate) use api::{Api, ReplicaFetch};
+pub(crate) use api::{Api, MemberCommit, ReplicaFetch};
 pub(crate) use members::{ClassicMember, ConsumerMember, Transactor};
 pub(crate) use share_member::{Ack, Delivery, ShareMember};
-pub(crate) use steps::{batch, produce_request, require, require_ok};
+pub(crate) use steps::{batch, commit_request, produce_request, require, require_ok};
 pub(crate) use transport::ScriptTransport;
 
 use super::Book;

@@ -1,17 +1,13 @@
 //! A member of a share group that reads partition 0 of one topic.
 
-use super::{Outcome, Script, require, require_ok};
+use super::{Outcome, Script, require_ok};
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{Offset, PartitionIndex, Uuid};
-use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use klamm_core::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
-use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
 use klamm_core::wire::api::share_acknowledge::{AcknowledgePartition, AcknowledgeTopic, ShareAcknowledgeRequest};
 use klamm_core::wire::api::share_fetch::{AcknowledgementBatch, FetchPartition, FetchTopic, PartitionData, ShareFetchRequest};
 use klamm_core::wire::api::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use klamm_core::wire::batch::Batch;
-
-const GROUP_RESOURCE: i8 = 32;
 
 /// Kafka's `AcknowledgeType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,22 +126,5 @@ impl ShareMember {
         let mut partitions = group.topics.into_iter().filter(|it| it.topic_id == self.topic_id).flat_map(|it| it.partitions);
         let own = partitions.find(|it| it.partition_index.0 == 0).ok_or("DescribeShareGroupOffsets lacks the partition")?;
         require_ok("DescribeShareGroupOffsets", own.error_code).map(|()| (own.start_offset.0, own.lag))
-    }
-
-    /// Fails until `node` has these configs of the group, and sets them if it does not.
-    pub(crate) async fn require_configs(&self, node: u32, configs: &[(&str, &str)]) -> Outcome {
-        let (resource_type, resource_name) = (GROUP_RESOURCE, self.group.to_owned());
-        let resources = vec![DescribeConfigsResource { resource_type, resource_name: resource_name.clone(), configuration_keys: None }];
-        let results = self.script.call(node, DescribeConfigsRequest { resources, ..Default::default() }).await?.results;
-        let known = || results.iter().flat_map(|it| &it.configs);
-        let is_set = configs.iter().all(|&(name, value)| known().any(|it| it.name == name && it.value.as_deref() == Some(value)));
-        if !is_set {
-            let config =
-                |&(name, value): &(&str, &str)| AlterableConfig { name: name.into(), config_operation: 0, value: Some(value.into()) };
-            let resources = vec![AlterConfigsResource { resource_type, resource_name, configs: configs.iter().map(config).collect() }];
-            let response = self.script.call(node, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
-            response.responses.iter().try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))?;
-        }
-        require("the group's configs are set", is_set, true)
     }
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::time::Timestamp;
+use klamm_core::wire::api::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_core::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
@@ -17,6 +18,8 @@ use klamm_core::wire::batch::Batch;
 use klamm_core::wire::batch::Compression;
 use klamm_core::wire::record::{BatchBuilder, Payload};
 use std::fmt::Debug;
+
+const GROUP_RESOURCE: i8 = 32;
 
 /// A topic's name and a partition index.
 type Partition<'a> = (&'a str, i32);
@@ -106,14 +109,7 @@ impl Script {
 
     /// Commits an offset of partition 0. The empty member id with generation -1 is a client outside the group.
     pub(crate) async fn commit(&self, node: u32, group: &str, member: (&str, i32), topic: &str, offset: i64) -> Outcome<ErrorCode> {
-        let partitions = vec![OffsetCommitRequestPartition { committed_offset: Offset(offset), ..Default::default() }];
-        let request = OffsetCommitRequest {
-            group_id: group.to_owned(),
-            member_id: member.0.to_owned(),
-            generation_id_or_member_epoch: member.1,
-            topics: vec![OffsetCommitRequestTopic { name: topic.to_owned(), partitions, ..Default::default() }],
-            ..Default::default()
-        };
+        let request = commit_request(group, member, topic, offset);
         Ok(first("OffsetCommit", self.call(node, request).await?.topics.into_iter().flat_map(|topic| topic.partitions))?.error_code)
     }
 
@@ -127,10 +123,39 @@ impl Script {
         Ok(if found.error_code.is_none() { Ok(found.committed_offset.0) } else { Err(found.error_code) })
     }
 
+    /// Fails until `node` has these configs of a group, and sets them if it does not.
+    pub(crate) async fn require_group_configs(&self, node: u32, group: &str, configs: &[(&str, &str)]) -> Outcome {
+        let (resource_type, resource_name) = (GROUP_RESOURCE, group.to_owned());
+        let resources = vec![DescribeConfigsResource { resource_type, resource_name: resource_name.clone(), configuration_keys: None }];
+        let results = self.call(node, DescribeConfigsRequest { resources, ..Default::default() }).await?.results;
+        let known = || results.iter().flat_map(|it| &it.configs);
+        let is_set = configs.iter().all(|&(name, value)| known().any(|it| it.name == name && it.value.as_deref() == Some(value)));
+        if !is_set {
+            let config =
+                |&(name, value): &(&str, &str)| AlterableConfig { name: name.into(), config_operation: 0, value: Some(value.into()) };
+            let resources = vec![AlterConfigsResource { resource_type, resource_name, configs: configs.iter().map(config).collect() }];
+            let response = self.call(node, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
+            response.responses.iter().try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))?;
+        }
+        require("the group's configs are set", is_set, true)
+    }
+
     pub(crate) async fn configure_topic(&self, node: u32, topic: &str, key: &str, value: String) -> Outcome {
         let configs = vec![AlterableConfig { name: key.to_owned(), config_operation: 0, value: Some(value) }];
         let resources = vec![AlterConfigsResource { resource_type: 2, resource_name: topic.to_owned(), configs }];
         let response = self.call(node, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
         require_ok("IncrementalAlterConfigs", first("IncrementalAlterConfigs", response.responses.into_iter())?.error_code)
+    }
+}
+
+/// A commit of partition 0, by a member with its generation or epoch.
+pub(crate) fn commit_request(group: &str, member: (&str, i32), topic: &str, offset: i64) -> OffsetCommitRequest {
+    let partitions = vec![OffsetCommitRequestPartition { committed_offset: Offset(offset), ..Default::default() }];
+    OffsetCommitRequest {
+        group_id: group.to_owned(),
+        member_id: member.0.to_owned(),
+        generation_id_or_member_epoch: member.1,
+        topics: vec![OffsetCommitRequestTopic { name: topic.to_owned(), partitions, ..Default::default() }],
+        ..Default::default()
     }
 }

@@ -17,6 +17,17 @@ struct History {
     is_processed: bool,
     /// When a broker had confirmed that, with the highest epoch that it may have led in.
     confirmed: Option<Moment>,
+    /// The node of its latest delivery, and when that fetch was sent and answered.
+    latest: Option<(u32, Instant, Instant)>,
+}
+
+/// A member has held a record at a node at least during this time, unless its session ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lock {
+    pub(super) offset: i64,
+    pub(super) node: u32,
+    pub(super) from: Instant,
+    pub(super) until: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -32,17 +43,26 @@ impl Ledger {
     }
 
     /// `sent` has the lowest epoch that the broker may have led in. A deposed leader does not know of later acknowledgements.
-    pub(super) fn on_fetched(&mut self, topic: &'static str, sent: Moment, deliveries: &[Delivery]) -> Outcome {
+    pub(super) fn on_fetched(&mut self, topic: &'static str, node: u32, sent: Moment, now: Instant, deliveries: &[Delivery]) -> Outcome {
         *self.unanswered.entry(topic).or_default() -= 1;
         for &(offset, count) in deliveries {
             let history = self.records.entry((topic, offset)).or_default();
-            history.deliveries = history.deliveries.max(count);
+            (history.deliveries, history.latest) = (history.deliveries.max(count), Some((node, sent.0, now)));
             if history.confirmed.is_some_and(|(at, epoch)| at < sent.0 && epoch <= sent.1) {
                 return Err(format!("a record was delivered after its acknowledgement had been confirmed [offset {offset} of {topic}]"));
             }
             if !(1..=DELIVERIES_MAX).contains(&count) {
                 return Err(format!("a delivery count is outside its limit [{count} for offset {offset} of {topic}]"));
             }
+        }
+        Ok(())
+    }
+
+    /// A record has one holder at a leader. The holder's session was still open at `alive`.
+    pub(super) fn check_lock(&self, topic: &'static str, lock: &Lock, alive: Instant) -> Outcome {
+        let latest = self.records.get(&(topic, lock.offset)).and_then(|history| history.latest);
+        if latest.is_some_and(|(node, sent, answered)| node == lock.node && lock.from < sent && answered < lock.until.min(alive)) {
+            return Err(format!("a locked record was delivered again [offset {} of {topic}]", lock.offset));
         }
         Ok(())
     }

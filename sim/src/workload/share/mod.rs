@@ -3,6 +3,7 @@
 mod ledger;
 
 pub(crate) use ledger::Ledger;
+use ledger::Lock;
 
 use super::Book;
 use super::script::{Ack, Outcome, Script, ScriptActor, ShareMember, require_ok};
@@ -20,6 +21,7 @@ pub(crate) const TOPICS: [&str; 2] = [INPUT, KEYED];
 const FIRST_CLIENT: u32 = 690;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const DELIVERIES_MAX: i16 = 10;
+const LOCK: Duration = Duration::from_secs(3);
 const CONFIGS: [(&str, &str); 5] = [
     ("share.auto.offset.reset", "earliest"),
     ("share.isolation.level", "read_committed"),
@@ -56,12 +58,14 @@ pub(crate) struct Consumer {
     /// These are forgotten after an error.
     leader: Option<(u32, LeaderEpoch)>,
     is_assigned: bool,
+    /// The records that it has abandoned in its session with that leader.
+    locks: Vec<Lock>,
 }
 
 impl Consumer {
     pub(crate) fn new(script: Script, plan: &Plan, id: u32, topic: &'static str) -> Self {
         let (brokers, rng) = (plan.brokers().collect(), rng::stream(plan.seed, &format!("share consumer {id}")));
-        Self { script, id, topic, brokers, rng, member: None, leader: None, is_assigned: false }
+        Self { script, id, topic, brokers, rng, member: None, leader: None, is_assigned: false, locks: Vec::new() }
     }
 
     pub(crate) fn member(&self) -> Option<&ShareMember> {
@@ -70,6 +74,7 @@ impl Consumer {
 
     /// Fetches once, and acknowledges. If it `is_erratic`, it also releases, rejects and abandons records.
     pub(crate) async fn poll(&mut self, is_erratic: bool) -> Outcome {
+        let mut locks = if self.leader.is_some() { std::mem::take(&mut self.locks) } else { Vec::new() };
         let (node, epoch) = match self.leader.take() {
             Some(leader) => leader,
             None => self.find_leader().await?,
@@ -78,11 +83,16 @@ impl Consumer {
         let (book, sent) = (script.book(), script.now());
         book.borrow_mut().share.on_fetch_sent(topic);
         let fetched = member.fetch(node, if is_erratic { rng.random_range(1..8) } else { 50 }, rng.random()).await?;
-        let verdict = book.borrow_mut().share.on_fetched(topic, (sent, epoch), fetched.as_deref().unwrap_or_default());
+        let verdict = book.borrow_mut().share.on_fetched(topic, node, (sent, epoch), script.now(), fetched.as_deref().unwrap_or_default());
         book.borrow_mut().violations.extend(verdict.err().map(|what| format!("share group: {what}")));
 
+        let (received, earlier) = (script.now(), locks.len());
         let choose = |(offset, _)| match if is_erratic { rng.random_range(0..12) } else { u32::MAX } {
-            0 => None,
+            0 => {
+                // A node's clock may be fast.
+                locks.push(Lock { offset, node, from: received, until: sent.after(LOCK.mul_f64(0.9)) });
+                None
+            }
             1 => Some((offset, Ack::Release)),
             2 => Some((offset, Ack::Reject)),
             _ => Some((offset, Ack::Accept)),
@@ -96,6 +106,12 @@ impl Consumer {
         // The node's epoch now is at least the one in which it took the acknowledgements.
         let (leader, latest) = script.leader(node, (topic, 0)).await?;
         book.borrow_mut().share.on_confirmed(topic, (script.now(), latest.max(epoch)), &done);
+        if (leader, latest) == (node, epoch) {
+            // The fetch has continued the session, so the earlier locks had not been released when it was sent.
+            let verdict = locks[..earlier].iter().try_for_each(|lock| book.borrow().share.check_lock(topic, lock, sent));
+            book.borrow_mut().violations.extend(verdict.err().map(|what| format!("share group: {what}")));
+            self.locks = locks.into_iter().filter(|lock| sent < lock.until).collect();
+        }
         self.is_assigned &= !rng.random_ratio(1, 20);
         self.leader = (leader == node && self.is_assigned && member.has_session(node)).then_some((node, latest));
         Ok(())
@@ -113,7 +129,7 @@ impl Consumer {
             }
         };
         let (node, _) = script.leader(source, (self.topic, 0)).await?;
-        member.require_configs(node, &CONFIGS).await?;
+        script.require_group_configs(node, GROUP, &CONFIGS).await?;
         if !self.is_assigned {
             self.is_assigned = member.heartbeat(script.coordinator(source, 0, GROUP).await?).await?;
         }

@@ -12,6 +12,7 @@ use crate::wire::api::create_topics::CreatableTopicResult;
 use crate::wire::api::metadata::{MetadataRequest, MetadataResponse, MetadataResponseTopic};
 use crate::wire::api::offset_fetch::OffsetFetchResponse;
 use crate::wire::api::share_group_describe::DescribedGroup as DescribedShareGroup;
+use crate::wire::api::streams_group_describe::DescribedGroup as DescribedStreamsGroup;
 use std::collections::BTreeSet;
 
 /// The errors of a whole group, which version 1 of `OffsetFetch` reports for each partition instead of an offset.
@@ -53,6 +54,7 @@ impl Redaction {
             }),
             Response::ConsumerGroupDescribe(body) => body.groups.iter_mut().for_each(|group| consumer_group(access, group)),
             Response::ShareGroupDescribe(body) => body.groups.iter_mut().for_each(|group| share_group(access, group)),
+            Response::StreamsGroupDescribe(body) => body.groups.iter_mut().for_each(|group| streams_group(access, group)),
             // A regular expression may have been resolved for another principal. A member is given only the topics that it may see.
             Response::ConsumerGroupHeartbeat(body) => body.assignment.iter_mut().for_each(|assignment| {
                 assignment.topic_partitions.retain(|topic| access.topic_name(topic.topic_id).is_none_or(|name| access.may_see_topic(name)));
@@ -137,6 +139,20 @@ fn share_group(access: &mut Access<'_>, group: &mut DescribedShareGroup) {
     }
     let (group_id, error_message) = (std::mem::take(&mut group.group_id), Some(HIDDEN_TOPICS.to_owned()));
     *group = DescribedShareGroup { group_id, error_code: TOPIC, error_message, ..Default::default() };
+}
+
+fn streams_group(access: &mut Access<'_>, group: &mut DescribedStreamsGroup) {
+    let subtopologies = group.topology.iter().flat_map(|topology| &topology.subtopologies).flatten();
+    let mut topics = subtopologies.flat_map(|it| {
+        let internal = it.repartition_source_topics.iter().chain(&it.state_changelog_topics).map(|topic| &topic.name);
+        it.source_topics.iter().chain(&it.repartition_sink_topics).chain(internal)
+    });
+    if topics.all(|topic| access.topic(Op::DESCRIBE, topic)) {
+        group.authorized_operations = access.operations(group.authorized_operations, ResourceType::GROUP, &group.group_id);
+        return;
+    }
+    let (group_id, error_message) = (std::mem::take(&mut group.group_id), Some(HIDDEN_TOPICS.to_owned()));
+    *group = DescribedStreamsGroup { group_id, error_code: TOPIC, error_message, ..Default::default() };
 }
 
 fn created_topic(access: &Access<'_>, topic: &mut CreatableTopicResult) {

@@ -154,6 +154,18 @@ pub(crate) fn authorize(access: &mut Access<'_>, origin: Origin, request: &mut Q
             reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::READ, &topic.name));
         }
 
+        // Streams groups. `streams_topics` checks the creation of internal topics.
+        Request::StreamsGroupHeartbeat(body) => {
+            require(access.group(Op::READ, &body.group_id), GROUP)?;
+            let mut topics = body.topology.iter().flat_map(|topology| &topology.subtopologies).flat_map(|it| it.topics());
+            let is_usable = |topic: &str| name::validate(topic).is_ok() && !name::is_internal(topic);
+            // The coordinator rejects such a topology, with a message that names the topic.
+            require(!topics.clone().all(is_usable) || topics.all(|topic| access.topic(Op::DESCRIBE, topic)), TOPIC)?;
+        }
+        Request::StreamsGroupDescribe(body) => {
+            reject_unless!(rejected, body.group_ids, GROUP, None, |group| access.group(Op::DESCRIBE, group))
+        }
+
         // Share groups. The handlers check the topics of sessions, and those whose offsets are described.
         Request::ShareGroupHeartbeat(body) => {
             require(access.group(Op::READ, &body.group_id), GROUP)?;

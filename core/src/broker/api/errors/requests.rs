@@ -12,6 +12,7 @@ pub(super) fn fail(request: &Request, failure: Failure<'_>) -> Option<Response> 
         .or_else(|| fail_groups(request, failure))
         .or_else(|| fail_offsets(request, failure))
         .or_else(|| fail_share_groups(request, failure))
+        .or_else(|| fail_streams_groups(request, failure))
         .or_else(|| fail_topics(request, failure))
         .or_else(|| fail_reassignments(request, failure))
         .or_else(|| fail_transactions(request, failure))
@@ -139,6 +140,20 @@ fn fail_share_groups(request: &Request, Failure { code: error_code, message, .. 
         }) }).into(),
         Request::DeleteShareGroupOffsets(_) => with!(delete_share_group_offsets::DeleteShareGroupOffsetsResponse { error_code, error_message: text() }).into(),
         _ => return crate::share::protocol::error_response(request, error_code),
+    })
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "`fail` tries each family of APIs")]
+#[rustfmt::skip]
+fn fail_streams_groups(request: &Request, Failure { code: error_code, message, .. }: Failure<'_>) -> Option<Response> {
+    Some(match request {
+        Request::StreamsGroupHeartbeat(_) => {
+            with!(streams_group_heartbeat::StreamsGroupHeartbeatResponse { error_code, error_message: message.map(str::to_owned) }).into()
+        }
+        Request::StreamsGroupDescribe(body) => with!(streams_group_describe::StreamsGroupDescribeResponse {
+            groups: each(&body.group_ids, |id| with!(streams_group_describe::DescribedGroup { group_id: id.clone(), error_code })),
+        }).into(),
+        _ => return None,
     })
 }
 
@@ -342,6 +357,7 @@ pub(super) fn append(response: &mut Response, errors: Response) {
         (Response::DescribeGroups(to), Response::DescribeGroups(from)) => to.groups.extend(from.groups),
         (Response::ConsumerGroupDescribe(to), Response::ConsumerGroupDescribe(from)) => to.groups.extend(from.groups),
         (Response::ShareGroupDescribe(to), Response::ShareGroupDescribe(from)) => to.groups.extend(from.groups),
+        (Response::StreamsGroupDescribe(to), Response::StreamsGroupDescribe(from)) => to.groups.extend(from.groups),
         (Response::DescribeShareGroupOffsets(to), Response::DescribeShareGroupOffsets(from)) => to.groups.extend(from.groups),
         (Response::AlterShareGroupOffsets(to), Response::AlterShareGroupOffsets(from)) if to.error_code.is_none() => {
             to.responses.extend(from.responses)

@@ -31,7 +31,7 @@ fn of_response(response: &mut Response) -> Option<&mut i32> {
         AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit DescribeProducers DescribeTransactions ListTransactions DescribeAcls
         CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas DescribeUserScramCredentials AlterUserScramCredentials
         GetTelemetrySubscriptions PushTelemetry ShareGroupHeartbeat ShareGroupDescribe ShareFetch ShareAcknowledge
-        DescribeShareGroupOffsets AlterShareGroupOffsets DeleteShareGroupOffsets
+        DescribeShareGroupOffsets AlterShareGroupOffsets DeleteShareGroupOffsets StreamsGroupHeartbeat StreamsGroupDescribe
     ], without [
         Vote BeginQuorumEpoch EndQuorumEpoch DescribeQuorum Envelope SaslHandshake SaslAuthenticate WriteTxnMarkers InitializeShareGroupState
         ReadShareGroupState WriteShareGroupState DeleteShareGroupState ReadShareGroupStateSummary

@@ -73,6 +73,9 @@ impl<T: Tier> IdlePhases<'_, T> {
         if self.plan.has_share_group() {
             self.play(&[(25, scenarios::SHARE_BACKLOG), (26, scenarios::SHARE_GROUP)]).await?;
         }
+        if self.plan.has_streams_group() {
+            self.play(&[(27, scenarios::STREAMS_GROUP)]).await?;
+        }
         if self.plan.has_small_limits() {
             self.play(&[(19, scenarios::LIMITS)]).await?;
         }

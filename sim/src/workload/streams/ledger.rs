@@ -1,0 +1,42 @@
+//! The tasks that the members of streams groups are running, by their own account.
+
+use super::Task;
+use crate::workload::script::Outcome;
+use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::time::Instant;
+
+/// What one member runs.
+#[derive(Clone, Debug)]
+pub(super) struct Claim {
+    pub(super) process: &'static str,
+    pub(super) tasks: SortedSet<Task>,
+    /// After this, a coordinator that the member does not know of may have expired its session.
+    pub(super) until: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    /// By group and member.
+    claims: SortedMap<(&'static str, String), Claim>,
+    /// Whether the workload's group has its first offset.
+    pub(super) is_reset: bool,
+}
+
+impl Ledger {
+    /// A task is active on one member at most, and a process has one copy of it at most.
+    pub(super) fn claim(&mut self, now: Instant, key: (&'static str, String), claim: Claim) -> Outcome {
+        self.claims.retain(|other, it| *other != key && now < it.until);
+        for ((_, other), theirs) in self.claims.iter().filter(|((group, _), _)| *group == key.0 && now < claim.until) {
+            let same = |ours: &&Task| theirs.tasks.iter().find(|it| (&it.subtopology, it.partition) == (&ours.subtopology, ours.partition));
+            for (ours, it) in claim.tasks.iter().filter_map(|ours| Some((ours, same(&ours)?))) {
+                if ours.is_active && it.is_active {
+                    return Err(format!("a task is active on two members [{ours:?} on {} and {other}]", key.1));
+                } else if claim.process == theirs.process {
+                    return Err(format!("a process has two copies of a task [{ours:?} on {}, and {it:?} on {other}]", key.1));
+                }
+            }
+        }
+        self.claims.insert(key, claim);
+        Ok(())
+    }
+}

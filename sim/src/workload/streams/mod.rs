@@ -1,0 +1,76 @@
+//! A streams group on the transactional topics, whose members join, commit and leave during the faults.
+
+mod ledger;
+mod member;
+
+pub(crate) use ledger::Ledger;
+pub(crate) use member::{StreamsMember, Task};
+
+use super::Book;
+use super::script::{Outcome, Script, ScriptActor};
+use crate::plan::current::Plan;
+use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
+use crate::random::Random as _;
+use crate::world::actor::{BoxedActor, ClientId};
+use klamm_core::rng::{self, Rng};
+use klamm_core::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
+use std::time::Duration;
+
+const GROUP: &str = "stream-processor";
+const FIRST_CLIENT: u32 = 695;
+/// The process of each member.
+const PROCESSES: [&str; 4] = ["a", "a", "b", "c"];
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
+    let client = |(id, process): (u32, &'static str)| -> (ClientId, BoxedActor) {
+        let plan = plan.clone();
+        (ClientId(id), Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| run(script, plan, id, process))))
+    };
+    (FIRST_CLIENT..).zip(PROCESSES).filter(|_| plan.has_streams_group()).map(client).collect()
+}
+
+/// Each topic has a subtopology of its name. Two are stateful, with their source as changelog.
+fn topology() -> Topology {
+    let subtopology = |topic: &str| Subtopology {
+        subtopology_id: topic.to_owned(),
+        source_topics: vec![topic.to_owned()],
+        state_changelog_topics: (topic != KEYED).then(|| TopicInfo { name: topic.to_owned(), ..Default::default() }).into_iter().collect(),
+        ..Default::default()
+    };
+    Topology { epoch: 0, subtopologies: [INPUT, OUTPUT, KEYED].map(subtopology).into() }
+}
+
+async fn run(script: Script, plan: Plan, id: u32, process: &'static str) {
+    let (brokers, rng) = (plan.brokers().collect::<Vec<_>>(), &mut rng::stream(plan.seed, &format!("streams member {id}")));
+    let mut member = StreamsMember::new(script.fork(), GROUP, (format!("thread-{id}"), process), topology());
+    let (mut coordinator, mut has_reset) = (None, id != FIRST_CLIENT);
+    // The others wait for the first member, which sets an offset as a tool would. That puts an offset before the group in its log.
+    while !script.book().borrow().draining {
+        let source = brokers[rng.random_range(0..brokers.len())];
+        let step = async {
+            let node = match coordinator.take() {
+                Some(node) => node,
+                None => script.coordinator(source, 0, GROUP).await?,
+            };
+            if !has_reset {
+                has_reset = script.commit(node, GROUP, ("", -1), INPUT, 0).await?.is_none();
+                script.book().borrow_mut().streams.is_reset = has_reset;
+            } else if script.book().borrow().streams.is_reset {
+                step(&mut member, node, rng).await?;
+            }
+            Outcome::Ok(node)
+        };
+        // An error is part of a fault. `Ledger` finds what must not happen.
+        coordinator = step.await.ok().filter(|_| has_reset);
+        script.sleep(Duration::from_millis(rng.random_range(100..600))).await;
+    }
+}
+
+async fn step(member: &mut StreamsMember, coordinator: u32, rng: &mut Rng) -> Outcome {
+    match rng.random_range(0..16) {
+        0 => member.leave(coordinator).await,
+        1..4 => member.commit(coordinator, INPUT, member.epoch() - rng.random_range(0..3)).await.map(drop),
+        _ => member.heartbeat(coordinator, rng.random()).await.map(drop),
+    }
+}
