@@ -6,6 +6,7 @@
 use crate::collections::{SortedMap, SortedSet};
 use std::collections::VecDeque;
 
+use super::Effect;
 use super::io::{Address, Common};
 use super::versions::Versions;
 use crate::id::{BrokerId, CallId, ConnId};
@@ -32,6 +33,16 @@ pub(super) enum LinkEffect {
     Connect { conn: ConnId, to: Address },
     Send { conn: ConnId, call: CallId, version: i16, request: Box<Request>, answered: bool },
     Close { conn: ConnId, why: &'static str },
+}
+
+impl LinkEffect {
+    pub(super) fn into_effect<E>(self) -> Effect<E> {
+        match self {
+            Self::Connect { conn, to } => Effect::Connect { conn, to },
+            Self::Send { conn, call, version, request, answered } => Effect::Send { conn, call, version, request, answered },
+            Self::Close { conn, why } => Effect::Close { conn, why },
+        }
+    }
 }
 
 /// What became of a call.

@@ -1,4 +1,4 @@
-//! The client side of the protocol as sans-IO state machines: producer, consumer and group member.
+//! The client side of the protocol as sans-IO state machines: producer, consumer and share consumer.
 //!
 //! They use no sockets, clocks or tasks, so the same code runs in the command line tools, the simulator and the consistency tester.
 
@@ -19,6 +19,7 @@ mod machine;
 mod metadata;
 pub mod partitioner;
 pub mod producer;
+pub mod share;
 mod versions;
 
 pub use machine::{Effect, Input};

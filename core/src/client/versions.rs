@@ -42,6 +42,9 @@ impl Versions {
     pub(super) const LEAVE_GROUP: Api = api(ApiKey::LeaveGroup as i16, 0, 5);
     pub(super) const SYNC_GROUP: Api = api(ApiKey::SyncGroup as i16, 0, 5);
     pub(super) const CONSUMER_GROUP_HEARTBEAT: Api = api(ApiKey::ConsumerGroupHeartbeat as i16, 0, 1);
+    pub(super) const SHARE_GROUP_HEARTBEAT: Api = api(ApiKey::ShareGroupHeartbeat as i16, 1, 1);
+    pub(super) const SHARE_FETCH: Api = api(ApiKey::ShareFetch as i16, 1, 2);
+    pub(super) const SHARE_ACKNOWLEDGE: Api = api(ApiKey::ShareAcknowledge as i16, 1, 2);
     pub(super) const INIT_PRODUCER_ID: Api = api(ApiKey::InitProducerId as i16, 0, 4);
     pub(super) const FIND_TRANSACTION_COORDINATOR: Api = api(ApiKey::FindCoordinator as i16, 1, 3);
     pub(super) const ADD_PARTITIONS_TO_TXN: Api = api(ApiKey::AddPartitionsToTxn as i16, 0, 3);

@@ -1,4 +1,4 @@
-//! Reads and changes the dynamic configs of topics and brokers.
+//! Reads and changes the dynamic configs of topics, brokers and groups.
 
 use super::ask::accept;
 use crate::client::admin::{Admin, unexpected_response};
@@ -10,6 +10,7 @@ use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, Alt
 /// `ConfigResource.Type`
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
+pub(super) const GROUP: i8 = 32;
 
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or_else(|| format!("`{text}` has no `=`; expected KEY=VALUE"))?;

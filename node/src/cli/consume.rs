@@ -1,6 +1,7 @@
 //! `klamm consume`: prints records.
 
 mod print;
+mod share;
 
 use super::Failure;
 use super::ask::{Bootstrap, REACH_TIMEOUT, run};
@@ -9,7 +10,7 @@ use super::produce::seed;
 use super::signals::StopSignals;
 use super::time;
 use crate::client::admin::Admin;
-use crate::client::driver::Client;
+use crate::client::driver::{Client, Machine};
 use crate::clock::Clock;
 use clap::{Args, ValueEnum};
 use klamm_core::client::TopicPartition;
@@ -33,7 +34,22 @@ const UNUSED_KEYS: [(&str, &str); 5] = [
     ("group.protocol", "--protocol"),
 ];
 
-/// Prints at most `left` of these records, on another thread: whoever reads them may be slow, and the group must hear of this member meanwhile.
+/// Runs `print` on another thread, and the client meanwhile: the output may be slow, and the group needs heartbeats.
+async fn drive_while<M: Machine>(
+    client: &mut Client<M>,
+    print: impl FnOnce() -> Result<Printer, String> + Send + 'static,
+) -> Result<Printer, String> {
+    let mut printing = tokio::task::spawn_blocking(print);
+    loop {
+        tokio::select! {
+            biased;
+            printed = &mut printing => return printed.unwrap_or_else(|e| Err(format!("the output thread failed: {e}"))),
+            () = client.turn() => {}
+        }
+    }
+}
+
+/// Prints at most `left` of these records.
 async fn print(
     client: &mut Client<Consumer>,
     mut printer: Printer,
@@ -41,20 +57,14 @@ async fn print(
     left: u64,
 ) -> Result<Printer, String> {
     let firsts: Vec<_> = records.iter().filter_map(|(part, records)| Some((part.clone(), records.first()?.offset))).collect();
-    let mut printing = tokio::task::spawn_blocking(move || {
+    let printing = drive_while(client, move || {
         let all = records.iter().flat_map(|(part, records)| records.iter().map(move |record| (part, record)));
         for (part, record) in all.take(usize::try_from(left).unwrap_or(usize::MAX)) {
             printer.print(part, record)?;
         }
         printer.flush().map(|()| printer)
     });
-    let printed = loop {
-        tokio::select! {
-            biased;
-            printed = &mut printing => break printed.unwrap_or_else(|e| Err(format!("the output thread failed: {e}"))),
-            () = client.turn() => {}
-        }
-    };
+    let printed = printing.await;
     // Records that may not have been printed must not be committed.
     printed.inspect_err(|_| firsts.into_iter().for_each(|(part, first)| client.tell(Command::Seek { part, to: Target::Offset(first) })))
 }
@@ -67,6 +77,7 @@ Examples:
   klamm consume words --from-beginning -e              print all existing records, then exit
   klamm consume words --group readers                  join a group and resume from its committed offsets
   klamm consume words --group new --protocol consumer  the same with the KIP-848 protocol
+  klamm consume jobs --group workers --protocol share  take records from a queue, and accept each
   klamm consume words --from 2026-11-23T08:00:00Z -f json
   klamm consume words --from-beginning -f '%p:%o %k=%v\\n'")]
 pub(super) struct Consume {
@@ -84,7 +95,7 @@ pub(super) struct Consume {
     /// Join this consumer group and commit offsets
     #[arg(short = 'g', long, value_name = "NAME")]
     group: Option<String>,
-    /// Group protocol: classic (client-side assignment) or consumer (server-side assignment, KIP-848)
+    /// Group protocol: classic (client-side assignment), consumer (server-side assignment, KIP-848) or share (a queue, KIP-932)
     #[arg(long, default_value = "classic", value_name = "PROTOCOL", requires = "group")]
     protocol: ProtocolArg,
     /// Partition assignor for the classic protocol
@@ -114,6 +125,7 @@ pub(super) struct Consume {
 enum ProtocolArg {
     Classic,
     Consumer,
+    Share,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -149,6 +161,7 @@ impl Consume {
         let protocol = match self.protocol {
             ProtocolArg::Classic => Protocol::Classic,
             ProtocolArg::Consumer => Protocol::Consumer { assignor: None },
+            ProtocolArg::Share => return run(self.consume_shared(admin, common, Printer::new(shape))),
         };
         let assignors = vec![self.assignor.assignor()];
         let instance = self.instance.clone();
@@ -217,8 +230,8 @@ impl Consume {
         Ok(())
     }
 
-    /// Says what to read.
-    async fn begin(&self, admin: &mut Admin, client: &mut Client<Consumer>) -> Result<(), String> {
+    /// Checks the topics, and returns the partitions to read without a group.
+    async fn partitions(&self, admin: &mut Admin) -> Result<BTreeSet<TopicPartition>, String> {
         let mut parts = BTreeSet::new();
         for topic in admin.metadata(Some(&self.topics)).await?.topics {
             let (name, error) = (topic.name.unwrap_or_default(), topic.error_code);
@@ -239,6 +252,12 @@ impl Consume {
             }
             parts.extend(wanted.map(|p| TopicPartition::new(name.as_str(), p)));
         }
+        Ok(parts)
+    }
+
+    /// Says what to read.
+    async fn begin(&self, admin: &mut Admin, client: &mut Client<Consumer>) -> Result<(), String> {
+        let parts = self.partitions(admin).await?;
         if self.group.is_some() {
             client.tell(Command::Subscribe { topics: self.topics.iter().map(|topic| topic.as_str().into()).collect() });
             return Ok(());

@@ -1,5 +1,6 @@
-//! `klamm group`: list, describe with lag, reset offsets, delete.
+//! `klamm group`: list, describe with lag, reset offsets, configure, delete.
 
+mod config;
 mod describe;
 mod reset;
 mod share;
@@ -15,7 +16,7 @@ use klamm_core::protocol::{Request, Response};
 use klamm_core::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_core::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
 
-/// List, describe and delete consumer groups, and reset their offsets
+/// List, describe, configure and delete groups, and reset their offsets
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -28,6 +29,7 @@ Examples:
   klamm group reset billing-v2 --to-group billing
   klamm group delete-offsets billing words
   klamm group delete billing
+  klamm group config workers --set share.auto.offset.reset=earliest
 
 A group can be reset or deleted only while it has no members.")]
 pub(super) struct Group {
@@ -60,6 +62,8 @@ enum Action {
     },
     /// Reset a group's committed offsets
     Reset(reset::Reset),
+    /// Show or change a group's configs
+    Config(config::Config),
     /// Delete some of a group's committed offsets
     DeleteOffsets {
         /// Group id
@@ -80,6 +84,7 @@ impl Group {
                 Action::Describe { group, output } => describe::describe(&mut admin, &group, output).await,
                 Action::Delete { groups } => delete(&mut admin, &groups).await,
                 Action::Reset(reset) => reset.run(&mut admin).await,
+                Action::Config(config) => config.run(&mut admin).await,
                 Action::DeleteOffsets { group, places } => reset::delete_offsets(&mut admin, &group, &places).await,
             }
         })

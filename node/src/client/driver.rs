@@ -9,6 +9,7 @@ use crate::sys::clock::Clock;
 use klamm_core::client::consumer::{self, Consumer};
 use klamm_core::client::producer::transactional::{self, TransactionalProducer};
 use klamm_core::client::producer::{self, Producer};
+use klamm_core::client::share::{self, ShareConsumer};
 use klamm_core::client::{Effect, Input};
 use klamm_core::id::ConnId;
 use klamm_core::time::{Instant, Now};
@@ -81,6 +82,23 @@ impl Machine for Consumer {
 
     fn deadline(&self) -> Option<Instant> {
         self.deadline().map(|(at, _)| at)
+    }
+}
+
+impl Machine for ShareConsumer {
+    type Command = share::Command;
+    type Event = share::Event;
+
+    fn handle(&mut self, now: Now, input: Input<Self::Command>) {
+        self.handle_input(now, input);
+    }
+
+    fn poll(&mut self) -> Option<Effect<Self::Event>> {
+        self.poll_effect()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.deadline()
     }
 }
 

@@ -41,7 +41,7 @@
 
 pub use crate::compat::faults::Fault;
 pub use crate::run::Ended;
-pub use crate::world::process::{Consumer, Process, Producer, Received, TransactionalProducer};
+pub use crate::world::process::{Consumer, Process, Producer, Received, ShareConsumer, TransactionalProducer};
 
 use crate::cluster::mesh::Mesh;
 use crate::plan::LOAD;
@@ -49,13 +49,16 @@ use crate::plan::SECOND;
 use crate::plan::current::{self, Plan};
 use crate::run::{Apps, run_apps};
 use crate::workload::admin::{AdminActor, NewTopic};
+use crate::workload::script::{Script, ScriptActor};
 use crate::workload::{Book, topics_made};
 use crate::world::actor::BoxedActor;
 use crate::world::actor::ClientId;
 use crate::world::process::{Main, Supervisor};
 use klamm_core::collections::SharedSort as _;
+use std::cell::Cell;
 use std::future::Future;
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// Names the one seed that [`seeds`] gives.
@@ -71,6 +74,8 @@ pub struct World {
     /// The test's own, with their times in ns.
     faults: Vec<(u64, current::Fault)>,
     topics: Vec<(String, u32)>,
+    /// Each with its group and its value.
+    group_configs: Vec<[String; 3]>,
     processes: Vec<(String, Main)>,
 }
 
@@ -78,7 +83,15 @@ impl World {
     /// Three brokers, for which `seed` decides everything.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self { seed, brokers: 3, has_faults: true, faults: Vec::new(), topics: Vec::new(), processes: Vec::new() }
+        Self {
+            seed,
+            brokers: 3,
+            has_faults: true,
+            faults: Vec::new(),
+            topics: Vec::new(),
+            group_configs: Vec::new(),
+            processes: Vec::new(),
+        }
     }
 
     /// So many nodes.
@@ -121,6 +134,13 @@ impl World {
         self
     }
 
+    /// A config of a group, such as `share.auto.offset.reset`. Every broker has it before any process starts.
+    #[must_use]
+    pub fn group_config(mut self, group: &str, key: &str, value: &str) -> Self {
+        self.group_configs.push([group, key, value].map(str::to_owned));
+        self
+    }
+
     /// A process of the application: `main` is called at each of its starts. It starts anew after a crash, and not any more once `main` has returned.
     #[must_use]
     pub fn process<F>(mut self, name: &str, main: impl Fn(Process) -> F + 'static) -> Self
@@ -148,10 +168,18 @@ impl World {
         };
         let admin: BoxedActor = Box::new(AdminActor::new(at.clone(), self.topics.iter().map(topic).collect(), book.clone()));
         let mut clients = vec![(ClientId(FIRST - 1), admin)];
+        let is_configured = Rc::new(Cell::new(self.group_configs.is_empty()));
+        if !is_configured.get() {
+            let (brokers, done) = (plan.brokers().collect(), is_configured.clone());
+            let script =
+                ScriptActor::new(&book, Duration::from_secs(3), |script| configure_groups(script, brokers, self.group_configs, done));
+            clients.push((ClientId(FIRST - 2), Box::new(script)));
+        }
         let crashes_until = if self.has_faults { plan.load } else { 0 };
         for (id, (name, main)) in (FIRST..).zip(self.processes) {
-            clients
-                .push((ClientId(id), Box::new(Supervisor::new(&name, main, (self.seed, crashes_until), at.clone(), topics_made(&book)))));
+            let (has_topics, is_configured) = (topics_made(&book), is_configured.clone());
+            let may_start = Box::new(move || has_topics() && is_configured.get());
+            clients.push((ClientId(id), Box::new(Supervisor::new(&name, main, (self.seed, crashes_until), at.clone(), may_start))));
         }
         run_apps(plan, Apps { clients, is_done: &is_done }).and_then(|ended| match book.borrow().violations.first() {
             Some(what) => Err(what.clone()),
@@ -177,6 +205,15 @@ impl World {
         plan.faults.shared_sort_by_key(|(at, _)| *at);
         plan
     }
+}
+
+async fn configure_groups(script: Script, brokers: Vec<u32>, configs: Vec<[String; 3]>, done: Rc<Cell<bool>>) {
+    for (node, [group, key, value]) in brokers.iter().flat_map(|node| configs.iter().map(move |config| (*node, config))) {
+        while script.require_group_configs(node, group, &[(key, value)]).await.is_err() {
+            script.sleep(Duration::from_millis(100)).await;
+        }
+    }
+    done.set(true);
 }
 
 /// The seeds to try, one after the other. A test that fails is told which it was, and how to run it alone: `KLAMM_SEED=7 cargo test`.

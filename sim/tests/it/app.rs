@@ -1,6 +1,7 @@
 //! Applications as people write them, each once right and once with the usual mistake: a run shows the mistake, and lets the right one pass.
 //! They stand for how the tests of an application look: see `klamm_sim::app`.
 
+use klamm_core::client::share::Acknowledgement;
 use klamm_sim::app::{Process, World, seeds};
 use klamm_sim::plan::current::Fault;
 use std::cell::{Cell, RefCell};
@@ -73,6 +74,60 @@ fn who_commits_before_the_work_is_done_skips_some() {
     }
     let found = (0..20).find_map(|seed| ships_all(seed, commit_and_ship).err());
     assert!(found.is_some_and(|what| what.contains("the application has not finished")));
+}
+
+/// Ships the orders of a share group. If it `accepts_first`, a crash loses those that it has not shipped yet.
+async fn ship_shared(it: Process, shipped: Table<BTreeSet<String>>, accepts_first: bool) {
+    let mut consumer = it.share_consumer("shipping", &["orders"]);
+    loop {
+        let orders = consumer.poll(10).await.expect("the orders can be read");
+        if accepts_first {
+            consumer.acknowledge(&orders, Acknowledgement::Accept).await.ok();
+        }
+        for order in &orders {
+            it.sleep(Duration::from_millis(100)).await;
+            shipped.borrow_mut().insert(String::from_utf8_lossy(order.record.payload.value.as_ref().unwrap()).into_owned());
+        }
+        consumer.acknowledge(&orders, Acknowledgement::Accept).await.ok();
+    }
+}
+
+#[test]
+fn a_share_consumer_that_accepts_before_the_work_is_done_skips_some() {
+    let ships_all = |seed, accepts_first| {
+        let (next, shipped) = (Rc::new(Cell::new(0)), Table::<BTreeSet<String>>::default());
+        let world = World::new(seed).topic("orders", 2).group_config("shipping", "share.auto.offset.reset", "earliest");
+        let mut world = world.process("shop", move |it| publish(it, "orders", next.clone()));
+        for (name, kept) in [("first", shipped.clone()), ("second", shipped.clone())] {
+            world = world.process(name, move |it| ship_shared(it, kept.clone(), accepts_first));
+        }
+        world.run_until(|| shipped.borrow().len() == COUNT as usize).map(drop)
+    };
+    for seed in seeds(0..2) {
+        ships_all(seed, false).unwrap();
+    }
+    assert!((0..20).find_map(|seed| ships_all(seed, true).err()).is_some_and(|what| what.contains("the application has not finished")));
+}
+
+#[test]
+fn a_share_consumer_acquires_no_more_than_it_is_asked_for() {
+    let counts = Table::<Vec<_>>::default();
+    let work = |it: Process, counts: Table<Vec<_>>| async move {
+        for job in (0..12).map(|job| job.to_string()) {
+            it.producer().send("jobs", Some(&job), &job).await.unwrap();
+        }
+        loop {
+            let mut consumer = it.share_consumer("workers", &["jobs"]);
+            let jobs = consumer.poll(1).await.unwrap();
+            consumer.acknowledge(&jobs, Acknowledgement::Accept).await.unwrap();
+            counts.borrow_mut().extend(jobs.iter().map(|job| job.count));
+            consumer.close().await;
+        }
+    };
+    let world = World::new(1).without_faults().topic("jobs", 6).group_config("workers", "share.auto.offset.reset", "earliest");
+    let seen = counts.clone();
+    world.process("worker", move |it| work(it, seen.clone())).run_until(|| counts.borrow().len() == 12).unwrap();
+    assert_eq!(*counts.borrow(), [1; 12]);
 }
 
 /// Charges for each payment that is not noted as done, and notes it in the same transaction of the database.

@@ -340,11 +340,7 @@ impl Consumer {
         if let Some(event) = self.events.pop_front() {
             return Some(Effect::Event(event));
         }
-        Some(match self.cluster.poll()? {
-            LinkEffect::Connect { conn, to } => Effect::Connect { conn, to },
-            LinkEffect::Send { conn, call, version, request, answered } => Effect::Send { conn, call, version, request, answered },
-            LinkEffect::Close { conn, why } => Effect::Close { conn, why },
-        })
+        self.cluster.poll().map(LinkEffect::into_effect)
     }
 
     /// When to send `Tick`, and what for.

@@ -1,10 +1,12 @@
 //! A process of the application: starts, crashes as its seed decides, and starts anew.
 
 mod client;
+mod share;
 mod shell;
 mod transactional;
 
 pub use client::{Consumer, Producer, Received};
+pub use share::ShareConsumer;
 pub use transactional::TransactionalProducer;
 
 use crate::random::Random as _;
@@ -130,6 +132,13 @@ impl Process {
         let mut config = consumer::Config { reset: Reset::Earliest, ..consumer::Config::new(self.common()) };
         set(&mut config);
         Consumer::new(&self.shell, consumer::Consumer::new(config, self.another_seed()))
+    }
+
+    /// A member of a share group that subscribes to `topics`. Set the group's configs with [`World::group_config`](crate::app::World::group_config).
+    #[must_use]
+    pub fn share_consumer(&self, group: &str, topics: &[&str]) -> ShareConsumer {
+        let config = klamm_core::client::share::Config::new(self.common(), group, topics.iter().copied());
+        ShareConsumer::new(&self.shell, klamm_core::client::share::ShareConsumer::new(config, self.another_seed()))
     }
 
     fn common(&self) -> Common {

@@ -1,0 +1,58 @@
+//! An application's share consumer.
+
+use super::shell::{Hold, Shell};
+use klamm_core::client::producer::Token;
+use klamm_core::client::share::{self, Acknowledgement, Command, Delivery, Event};
+use klamm_core::error::ErrorCode;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// A member of a share group.
+pub struct ShareConsumer {
+    hold: Hold<share::ShareConsumer>,
+    last_token: u64,
+}
+
+impl ShareConsumer {
+    pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: share::ShareConsumer) -> Self {
+        Self { hold: Hold::new(shell, machine), last_token: 0 }
+    }
+
+    /// Waits for up to `max_records`. Those that are not acknowledged before their locks expire are delivered again.
+    ///
+    /// # Errors
+    /// The group or a topic cannot be used, or records are corrupt.
+    pub async fn poll(&mut self, max_records: usize) -> Result<Vec<Delivery>, Event> {
+        self.hold.tell(Command::Poll { max_records });
+        loop {
+            match self.hold.event().await {
+                Event::Records(deliveries) => return Ok(deliveries),
+                Event::Acknowledged { .. } => {}
+                other @ (Event::Corrupt { .. } | Event::Failed(_) | Event::Closed | _) => return Err(other),
+            }
+        }
+    }
+
+    /// Returns when the broker has stored the acknowledgements.
+    ///
+    /// # Errors
+    /// Some of them were not confirmed, so their records may be delivered again.
+    pub async fn acknowledge(&mut self, deliveries: &[Delivery], kind: Acknowledgement) -> Result<(), ErrorCode> {
+        self.last_token += 1;
+        let acknowledgements = deliveries.iter().map(|delivery| (delivery.receipt, kind)).collect();
+        self.hold.tell(Command::Acknowledge { token: Token(self.last_token), acknowledgements });
+        loop {
+            if let Event::Acknowledged { token, failed } = self.hold.event().await
+                && token.0 == self.last_token
+            {
+                return failed.first().map_or(Ok(()), |(_, error)| Err(*error));
+            }
+        }
+    }
+
+    /// Releases its records, and leaves the group.
+    pub async fn close(self) {
+        self.hold.tell(Command::Close);
+        while self.hold.event().await != Event::Closed {}
+    }
+}
