@@ -25,13 +25,13 @@ use tokio::net::TcpListener;
 const OPTIONS: &[&str] = &["offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1"];
 
 /// A monitor that polls on demand.
-struct Watch {
+pub(crate) struct Watch {
     watcher: Watcher,
     http: String,
 }
 
 impl Watch {
-    async fn new(broker: &str) -> Self {
+    pub(crate) async fn new(broker: &str) -> Self {
         let config = Config::parse(&format!("[cluster.local]\nservers = ['{broker}']")).expect("a valid configuration");
         let (monitor, mut watchers) = monitor(config, Clock::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -40,7 +40,7 @@ impl Watch {
         Self { watcher: watchers.remove(0), http }
     }
 
-    async fn get(&self, path: &str) -> Value {
+    pub(crate) async fn get(&self, path: &str) -> Value {
         serde_json::from_str(&http_ask(&self.http, "GET", &format!("/v3/kafka/local/{path}")).await.1).expect("JSON")
     }
 
@@ -56,7 +56,7 @@ impl Watch {
         panic!("{pointer} is not {value}: {}", self.get(path).await);
     }
 
-    async fn wait_for_commit(&mut self, group: &str, offset: i64) {
+    pub(crate) async fn wait_for_commit(&mut self, group: &str, offset: i64) {
         self.wait_for(&format!("consumer/{group}/lag"), "/status/partitions/0/end/offset", offset).await;
     }
 

@@ -3,7 +3,7 @@
 //! End offsets are read first, so that a commit made during the poll shows as zero lag instead of as false lag.
 
 use super::config::{Groups, Watched};
-use super::owners;
+use super::descriptions;
 use super::tails::Tails;
 use crate::client::Connector;
 use crate::client::admin::{Admin, unexpected_response};
@@ -12,11 +12,9 @@ use klamm_core::client::{Topic, TopicPartition};
 use klamm_core::controller::name;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::{BrokerId, Offset, PartitionIndex};
-use klamm_core::lag::{Look, Owner};
+use klamm_core::lag::Look;
 use klamm_core::protocol::{ApiKey, Request, Response};
 use klamm_core::time::Timestamp;
-use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
-use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
 use klamm_core::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
@@ -32,8 +30,6 @@ const PARTITIONS_AT_ONCE: usize = 1000;
 const GROUPS_AT_ONCE: usize = 100;
 /// The first version of OffsetFetch that asks for several groups.
 const MANY_GROUPS: i16 = 8;
-/// What a group of the new protocol (KIP-848) is called among those that are listed.
-const NEW_PROTOCOL: &str = "consumer";
 /// Asks for the end of a log.
 const LATEST: Timestamp = Timestamp(-1);
 /// Asks for the start of a log.
@@ -149,12 +145,16 @@ impl Looker {
         for group in &listed {
             look.groups.entry(group.group_id.clone()).or_default();
         }
-        for listed in listed.chunks(GROUPS_AT_ONCE) {
-            let names = listed.iter().map(|group| group.group_id.clone()).collect::<Vec<_>>();
-            for (name, owners) in self.owners(at, listed).await? {
+        let mut by_type = BTreeMap::<String, Vec<String>>::new();
+        listed.into_iter().for_each(|group| by_type.entry(group.group_type.to_lowercase()).or_default().push(group.group_id));
+        let chunks = by_type.iter().flat_map(|(kind, names)| names.chunks(GROUPS_AT_ONCE).map(move |names| (kind, names)));
+        for (kind, names) in chunks.collect::<Vec<_>>() {
+            for (name, owners) in descriptions::owners(&mut self.admin, at, kind, names.to_vec()).await? {
                 look.groups.entry(name).or_default().owners = Some(owners);
             }
-            for (name, offsets) in self.offsets(at, &names).await? {
+            let offsets =
+                if kind == "share" { descriptions::start_offsets(&mut self.admin, at, names).await } else { self.offsets(at, names).await };
+            for (name, offsets) in offsets? {
                 look.groups.entry(name).or_default().offsets = Some(offsets);
             }
         }
@@ -168,34 +168,10 @@ impl Looker {
             return Err(format!("{at}: cannot list groups: {}", response.error_code.name()));
         }
         // Groups of other protocols (Connect's workers, say) commit no offsets.
-        let is_ours = |group: &ListedGroup| matches!(group.protocol_type.as_str(), "" | "consumer") && self.groups.has(&group.group_id);
+        let is_ours = |group: &ListedGroup| {
+            matches!(group.protocol_type.as_str(), "" | "consumer" | "share" | "streams") && self.groups.has(&group.group_id)
+        };
         Ok(response.groups.into_iter().filter(is_ours).collect())
-    }
-
-    /// Who owns what, asked for in the words of each group's protocol.
-    async fn owners(&mut self, at: &Address, groups: &[ListedGroup]) -> Result<Vec<(String, Owners)>, String> {
-        let (new, classic): (Vec<_>, Vec<_>) = groups.iter().partition(|group| group.group_type.eq_ignore_ascii_case(NEW_PROTOCOL));
-        let names = |groups: Vec<&ListedGroup>| groups.into_iter().map(|group| group.group_id.clone()).collect::<Vec<_>>();
-        let mut owners = Vec::new();
-        if !classic.is_empty() {
-            let request = DescribeGroupsRequest { groups: names(classic), include_authorized_operations: false };
-            let response = self.admin.send_to(at, Request::DescribeGroups(request), 6).await?;
-            let Response::DescribeGroups(response) = response else { return Err(unexpected_response(&response)) };
-            let told = response.groups.iter().filter(|group| group.error_code.is_none());
-            owners.extend(
-                told.map(|group| (group.group_id.clone(), owners::classic(group, |member| owner(&member.client_host, &member.client_id)))),
-            );
-        }
-        if !new.is_empty() {
-            let request = ConsumerGroupDescribeRequest { group_ids: names(new), include_authorized_operations: false };
-            let response = self.admin.send_to(at, Request::ConsumerGroupDescribe(request), 1).await?;
-            let Response::ConsumerGroupDescribe(response) = response else { return Err(unexpected_response(&response)) };
-            let told = response.groups.iter().filter(|group| group.error_code.is_none());
-            owners.extend(
-                told.map(|group| (group.group_id.clone(), owners::consumer(group, |member| owner(&member.client_host, &member.client_id)))),
-            );
-        }
-        Ok(owners)
     }
 
     async fn offsets(&mut self, at: &Address, groups: &[String]) -> Result<Vec<(String, Offsets)>, String> {
@@ -228,20 +204,17 @@ impl Looker {
     }
 }
 
-/// Who owns what.
-type Owners = BTreeMap<TopicPartition, Owner>;
 /// What a group has committed.
-type Offsets = BTreeMap<TopicPartition, Offset>;
+pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
 
 /// All offsets of a group; `None` unless all are told.
-fn committed<'a>(error: ErrorCode, offsets: impl Iterator<Item = (&'a str, PartitionIndex, Offset, ErrorCode)>) -> Option<Offsets> {
+pub(super) fn committed<'a>(
+    error: ErrorCode,
+    offsets: impl Iterator<Item = (&'a str, PartitionIndex, Offset, ErrorCode)>,
+) -> Option<Offsets> {
     let offsets = offsets.map(|(topic, partition, offset, error)| error.is_none().then(|| (part(topic, partition), offset)));
     let offsets = offsets.collect::<Option<Offsets>>()?;
     error.is_none().then(|| offsets.into_iter().filter(|(_, offset)| *offset >= Offset::ZERO).collect())
-}
-
-fn owner(host: &str, client_id: &str) -> Owner {
-    Owner { host: host.to_owned(), client_id: client_id.to_owned() }
 }
 
 fn part(topic: &str, partition: PartitionIndex) -> TopicPartition {

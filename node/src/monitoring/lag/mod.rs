@@ -4,6 +4,7 @@ mod answers;
 mod api;
 mod commits;
 pub mod config;
+mod descriptions;
 mod file;
 mod hook;
 mod keep;

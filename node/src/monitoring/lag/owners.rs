@@ -1,7 +1,7 @@
 //! Works out which group member owns each partition.
 
 use klamm_core::client::TopicPartition;
-use klamm_core::wire::api::{consumer_group_describe, describe_groups};
+use klamm_core::wire::api::{consumer_group_describe, describe_groups, share_group_describe, streams_group_describe};
 use klamm_core::wire::records::consumer::ConsumerProtocolAssignment;
 use std::collections::BTreeMap;
 
@@ -31,6 +31,36 @@ pub fn consumer<T: Clone>(
         let owner = owner(member);
         for topic in &member.assignment.topic_partitions {
             owners.extend(topic.partitions.iter().map(|p| (TopicPartition::new(topic.topic_name.as_str(), p.0), owner.clone())));
+        }
+    }
+    owners
+}
+
+/// One of the members of a share group to which each partition is assigned.
+pub(crate) fn share<T>(
+    group: &share_group_describe::DescribedGroup,
+    owner: impl Fn(&share_group_describe::Member) -> T,
+) -> BTreeMap<TopicPartition, T> {
+    let mut owners = BTreeMap::new();
+    for member in &group.members {
+        for topic in &member.assignment.topic_partitions {
+            owners.extend(topic.partitions.iter().map(|p| (TopicPartition::new(topic.topic_name.as_str(), p.0), owner(member))));
+        }
+    }
+    owners
+}
+
+/// The owners in a streams group: an active task reads its partition of each input of its subtopology. An input may have no such partition.
+pub(crate) fn streams<T>(
+    group: &streams_group_describe::DescribedGroup,
+    owner: impl Fn(&streams_group_describe::Member) -> T,
+) -> BTreeMap<TopicPartition, T> {
+    let subtopologies = group.topology.iter().flat_map(|topology| &topology.subtopologies).flatten();
+    let (subtopologies, mut owners): (BTreeMap<_, _>, _) = (subtopologies.map(|it| (&it.subtopology_id, it)).collect(), BTreeMap::new());
+    for (member, tasks) in group.members.iter().flat_map(|member| member.assignment.active_tasks.iter().map(move |tasks| (member, tasks))) {
+        let Some(it) = subtopologies.get(&tasks.subtopology_id) else { continue };
+        for topic in it.source_topics.iter().chain(it.repartition_source_topics.iter().map(|topic| &topic.name)) {
+            owners.extend(tasks.partitions.iter().map(|p| (TopicPartition::new(topic.as_str(), p.0), owner(member))));
         }
     }
     owners

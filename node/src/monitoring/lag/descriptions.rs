@@ -1,0 +1,60 @@
+//! Asks a coordinator for the owners of partitions, with the API of each group's type, and for the start offsets of share groups.
+
+use super::look::{Offsets, committed};
+use super::owners;
+use crate::client::admin::{Admin, unexpected_response};
+use klamm_core::client::TopicPartition;
+use klamm_core::client::io::Address;
+use klamm_core::lag::Owner;
+use klamm_core::protocol::{Request, Response};
+use klamm_core::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
+use klamm_core::wire::api::describe_groups::DescribeGroupsRequest;
+use klamm_core::wire::api::describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup};
+use klamm_core::wire::api::share_group_describe::ShareGroupDescribeRequest;
+use klamm_core::wire::api::streams_group_describe::StreamsGroupDescribeRequest;
+use std::collections::BTreeMap;
+
+/// The owners in groups of the type `kind`, in lower case.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other responses are unexpected")]
+pub(super) async fn owners(
+    admin: &mut Admin,
+    at: &Address,
+    kind: &str,
+    group_ids: Vec<String>,
+) -> Result<Vec<(String, BTreeMap<TopicPartition, Owner>)>, String> {
+    let (request, version): (Request, _) = match kind {
+        "consumer" => (ConsumerGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(), 1),
+        "share" => (ShareGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(), 1),
+        "streams" => (StreamsGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(), 0),
+        _ => (DescribeGroupsRequest { groups: group_ids, include_authorized_operations: false }.into(), 6),
+    };
+    macro_rules! each {
+        ($response:ident, $owners:path) => {{
+            let described = $response.groups.iter().filter(|group| group.error_code.is_none());
+            let owner = |host: &str, client_id: &str| Owner { host: host.to_owned(), client_id: client_id.to_owned() };
+            described
+                .map(|group| (group.group_id.clone(), $owners(group, |member| owner(&member.client_host, &member.client_id))))
+                .collect()
+        }};
+    }
+    Ok(match admin.send_to(at, request, version).await? {
+        Response::DescribeGroups(response) => each!(response, owners::classic),
+        Response::ConsumerGroupDescribe(response) => each!(response, owners::consumer),
+        Response::ShareGroupDescribe(response) => each!(response, owners::share),
+        Response::StreamsGroupDescribe(response) => each!(response, owners::streams),
+        other => return Err(unexpected_response(&other)),
+    })
+}
+
+/// A share group's start offset takes the place of a committed offset: the delivery of every record below it is complete.
+pub(super) async fn start_offsets(admin: &mut Admin, at: &Address, groups: &[String]) -> Result<Vec<(String, Offsets)>, String> {
+    let groups = groups.iter().map(|group| DescribeShareGroupOffsetsRequestGroup { group_id: group.clone(), topics: None }).collect();
+    let response = admin.send_to(at, DescribeShareGroupOffsetsRequest { groups }.into(), 0).await?;
+    let Response::DescribeShareGroupOffsets(response) = response else { return Err(unexpected_response(&response)) };
+    let found = response.groups.iter().filter_map(|group| {
+        let partitions = group.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.topic_name.as_str(), it)));
+        let offsets = partitions.map(|(topic, it)| (topic, it.partition_index, it.start_offset, it.error_code));
+        Some((group.group_id.clone(), committed(group.error_code, offsets)?))
+    });
+    Ok(found.collect())
+}
