@@ -80,9 +80,9 @@ kinds! {
     LinearStale = "linear-stale",
     /// Ours: two members of a group held one partition in the same generation.
     GroupOverlap = "group-overlap",
-    /// Ours: a group went past a record that none of its members got.
+    /// Ours: a group went past a record that none of its members got, or a share group past one that none acknowledged.
     GroupSkip = "group-skip",
-    /// Ours: a member began before an offset that its group had committed.
+    /// Ours: a member began before an offset that its group had committed, or got a record whose acknowledgement was confirmed.
     LostCommit = "lost-commit",
 }
 

@@ -16,6 +16,7 @@ mod orders;
 mod report;
 mod scc;
 mod sessions;
+mod share;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,11 +71,16 @@ pub fn check(history: &History, options: &Options) -> Report {
     let orders = Orders::new(&index);
     let mut findings = report::Findings::default();
     values::check(&index, &orders, &mut findings);
-    sessions::check(&index, &orders, &mut findings);
-    cycles::check(&index, &orders, options, &mut findings);
-    linear::check(&index, &orders, options, &mut findings);
-    groups::check(&index, &mut findings);
-    commits::check(&index, &orders, &mut findings);
+    // A share group delivers in any order, and has no positions.
+    if let Some(deliveries) = share::Deliveries::of(history) {
+        deliveries.check(&mut findings);
+    } else {
+        sessions::check(&index, &orders, &mut findings);
+        cycles::check(&index, &orders, options, &mut findings);
+        linear::check(&index, &orders, options, &mut findings);
+        groups::check(&index, &mut findings);
+        commits::check(&index, &orders, &mut findings);
+    }
     if options.only_jepsens {
         accidents::check(&index, &mut findings);
     }

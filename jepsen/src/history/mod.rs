@@ -1,6 +1,7 @@
 //! What clients invoked and saw, in the form that Jepsen's kafka workload uses: the shapes only. What makes a list of them
 //! a history is in `rules`, how one is written down while a test runs in `record`, and its text forms in `json` and `crate::edn`.
 
+mod acknowledgement;
 mod json;
 mod record;
 mod rules;
@@ -10,6 +11,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use acknowledgement::{Acknowledged, Disposition};
 pub use json::{JsonLines, Malformed, write_json_line};
 pub use record::{Completion, Recorder};
 pub use rules::{Broken, Rules};

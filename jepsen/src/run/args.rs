@@ -95,6 +95,8 @@ enum Via {
     Assign,
     /// Consumer group subscription, mixed with some manual assignment
     Subscribe,
+    /// A share group, whose members acknowledge each record
+    Share,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -129,6 +131,9 @@ impl Run {
         }
         if self.txn && self.client != Make::Klamm {
             return Err("--txn supports only klamm's own client: omit --client".to_owned());
+        }
+        if self.shares() && self.client != Make::Klamm {
+            return Err("--workload share supports only klamm's own client: omit --client".to_owned());
         }
         if self.folder().to_string_lossy().contains(',') {
             return Err("the --store path must not contain a comma, because `log.dirs` is a comma-separated list".to_owned());
@@ -191,6 +196,14 @@ impl Run {
         self.sub_via == Via::Subscribe
     }
 
+    pub(super) fn shares(&self) -> bool {
+        self.sub_via == Via::Share
+    }
+
+    pub(super) fn isolation(&self) -> &'static str {
+        if self.read_uncommitted { "read_uncommitted" } else { "read_committed" }
+    }
+
     pub(super) fn folder(&self) -> PathBuf {
         let target = self.target.to_possible_value().expect("none is hidden");
         self.store.clone().unwrap_or_else(|| Path::new("jepsen-store").join(format!("{}-{}", self.seed(), target.get_name())))
@@ -226,12 +239,22 @@ impl Run {
         let isolation = if self.read_uncommitted { consumer::Isolation::ReadUncommitted } else { consumer::Isolation::ReadCommitted };
         let transactions =
             self.txn.then_some(Transactions { threads: self.concurrency, isolation, allows_v2: self.transaction_version == 2 });
-        Ok(Clients { bootstrap, clock: Clock::new(), seed: self.seed(), acks_of_one: self.r#unsafe, group, python, transactions })
+        Ok(Clients {
+            bootstrap,
+            clock: Clock::new(),
+            seed: self.seed(),
+            acks_of_one: self.r#unsafe,
+            group,
+            shares: self.shares(),
+            python,
+            transactions,
+        })
     }
 
     pub(super) fn properties(&self) -> Vec<String> {
         let careless = ["unclean.leader.election.enable=true", "min.insync.replicas=1"].map(str::to_owned);
-        careless.into_iter().filter(|_| self.r#unsafe).chain(self.options.iter().cloned()).collect()
+        let of_share_group = super::share::properties(self.nodes).into_iter().filter(|_| self.shares());
+        careless.into_iter().filter(|_| self.r#unsafe).chain(of_share_group).chain(self.options.iter().cloned()).collect()
     }
 
     pub(super) fn faketime(&self) -> Result<Option<PathBuf>, String> {
@@ -260,7 +283,7 @@ impl Run {
             ("seconds", self.time.as_secs().to_string()),
             ("seed", self.seed().to_string()),
         ];
-        let isolation = if self.read_uncommitted { "read_uncommitted" } else { "read_committed" };
+        let isolation = self.isolation();
         words.extend(self.txn.then(|| ("transactions", format!("version {}, {isolation}", self.transaction_version))));
         words.extend(self.upgrade_to.as_ref().map(|path| ("upgrade to", path.display().to_string())));
         words

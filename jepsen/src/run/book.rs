@@ -1,5 +1,6 @@
 //! The workload and its history, shared by all clients of a run and its nemesis. Decides the order of what happened: what is written first is first.
 
+use super::share::ShareWorkload;
 use klamm::clock::Clock;
 use klamm_core::rng::{self, Rng};
 use klamm_jepsen::history::{Action, Completion, History, Process, Recorder, Stage};
@@ -13,6 +14,8 @@ pub(super) struct Book {
 
 struct Pages {
     workload: Workload,
+    /// If set, it chooses the operations.
+    share: Option<ShareWorkload>,
     recorder: Recorder,
     rng: Rng,
     ended: Ended,
@@ -27,16 +30,20 @@ pub(super) struct Ended {
 }
 
 impl Book {
-    pub(super) fn new(workload: Workload, seed: u64) -> Self {
-        let pages = Pages { workload, recorder: Recorder::default(), rng: rng::stream(seed, "workload"), ended: Ended::default() };
-        Self { clock: Clock::new(), pages: Mutex::new(pages) }
+    pub(super) fn new(workload: Workload, shares: bool, clock: Clock, seed: u64) -> Self {
+        let share = shares.then(ShareWorkload::default);
+        let pages = Pages { workload, share, recorder: Recorder::default(), rng: rng::stream(seed, "workload"), ended: Ended::default() };
+        Self { clock, pages: Mutex::new(pages) }
     }
 
     /// What this client does next, which has now begun; `None` when there is nothing left to do.
     pub(super) fn begin(&self, process: Process) -> Option<Action> {
         let mut pages = self.pages();
-        let Pages { workload, recorder, rng, .. } = &mut *pages;
-        let action = workload.next(process, rng)?;
+        let Pages { workload, share, recorder, rng, .. } = &mut *pages;
+        let action = match share {
+            Some(share) => share.next(process, workload.is_deploying(process), rng),
+            None => workload.next(process, rng),
+        }?;
         recorder.invoke(self.time(), process, action.clone());
         Some(action)
     }
@@ -44,9 +51,10 @@ impl Book {
     /// Notes how it ended. Answers who goes on: another process, if nobody knows what became of the operation.
     pub(super) fn end(&self, process: Process, completion: Completion) -> Process {
         let mut pages = self.pages();
-        let Pages { workload, recorder, ended, .. } = &mut *pages;
+        let Pages { workload, share, recorder, ended, .. } = &mut *pages;
         let op = recorder.complete(self.time(), process, completion);
         workload.completed(op);
+        share.iter_mut().for_each(|share| share.completed(op));
         match op.stage {
             Stage::Ok => ended.ok += 1,
             Stage::Fail => ended.fail += 1,
@@ -70,7 +78,8 @@ impl Book {
     }
 
     pub(super) fn begin_last_phase(&self) {
-        self.pages().workload.begin_last_phase();
+        let Pages { workload, share, .. } = &mut *self.pages();
+        share.as_mut().map_or_else(|| workload.begin_last_phase(), ShareWorkload::begin_last_phase);
     }
 
     pub(super) fn ended(&self) -> Ended {

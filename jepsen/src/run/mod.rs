@@ -7,6 +7,7 @@ mod client;
 mod cluster;
 mod nemesis;
 mod page;
+mod share;
 mod store;
 mod worker;
 mod world;
@@ -84,8 +85,12 @@ impl Run {
         let whole = tokio::time::timeout(START_MAX, nemesis::assembled(&cluster)).await;
         whole.map_err(|_| format!("the nodes did not form a cluster within {} s; see their logs", START_MAX.as_secs()))?;
 
-        let book = Arc::new(Book::new(Workload::new(self.workload()), self.seed()));
+        if self.shares() {
+            share::configure(cluster.bootstrap(), self.isolation()).await?;
+        }
+
         let clients = Arc::new(self.clients(cluster.bootstrap())?);
+        let book = Arc::new(Book::new(Workload::new(self.workload()), self.shares(), clients.clock.clone(), self.seed()));
         let workers = (0..self.concurrency).map(|thread| Worker::new(thread, Arc::clone(&clients), Arc::clone(&book))).collect();
         let (mut cluster, brought, workers) = self.main_phase(cluster, workers, &book, &bar, stopped).await?;
         bar.set_message("final reads");

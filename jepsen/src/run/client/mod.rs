@@ -11,7 +11,7 @@ use klamm_core::client::TopicPartition;
 use klamm_core::client::consumer::{Isolation, Protocol};
 use klamm_core::client::io::Address;
 use klamm_jepsen::history::{Action, Completion, Key, Process};
-use own::Own;
+use own::{Own, Share};
 use std::path::PathBuf;
 
 pub(super) use foreign::python;
@@ -39,6 +39,8 @@ pub(super) struct Clients {
     pub(super) acks_of_one: bool,
     /// How members of a group come to terms, if consumers may become such.
     pub(super) group: Option<Protocol>,
+    /// Whether consumers are members of a share group.
+    pub(super) shares: bool,
     /// The Python that runs librdkafka; without it the clients are klamm's own.
     pub(super) python: Option<PathBuf>,
     /// Set if every send and poll runs in a transaction.
@@ -57,6 +59,7 @@ pub(super) struct Transactions {
 /// One client: a producer and a consumer.
 pub(super) enum Client {
     Own(Box<Own>),
+    Share(Box<Share>),
     Foreign(Foreign),
 }
 
@@ -65,6 +68,7 @@ impl Clients {
     pub(super) fn client(&self, process: Process) -> Result<Client, String> {
         match &self.python {
             Some(python) => Foreign::start(python, self, process).map(Client::Foreign),
+            None if self.shares => Ok(Client::Share(Box::new(Share::new(self, process)))),
             None => Ok(Client::Own(Box::new(Own::new(self, process)))),
         }
     }
@@ -75,6 +79,7 @@ impl Client {
     pub(super) async fn act(&mut self, action: &Action) -> Completion {
         match self {
             Self::Own(client) => client.act(action).await,
+            Self::Share(client) => client.act(action).await,
             Self::Foreign(client) => client.act(action).await,
         }
     }
@@ -83,6 +88,7 @@ impl Client {
     pub(super) async fn close(self) {
         match self {
             Self::Own(mut client) => client.close().await,
+            Self::Share(mut client) => client.close().await,
             Self::Foreign(mut client) => client.close().await,
         }
     }
@@ -91,6 +97,7 @@ impl Client {
     pub(super) async fn idle(&mut self) {
         match self {
             Self::Own(client) => client.idle().await,
+            Self::Share(client) => client.idle().await,
             // Its process goes on by itself.
             Self::Foreign(_) => std::future::pending().await,
         }

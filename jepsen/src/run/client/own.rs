@@ -1,7 +1,10 @@
 //! Klamm's own client machines, driven as an application drives them.
 
+mod share;
 mod transaction;
 mod writer;
+
+pub(super) use share::Share;
 
 use super::{Clients, GROUP, key, part, topic};
 use bytes::Bytes;
