@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::Duration;
 
+/// The steps that are drawn. A share group's step follows them.
 const STEPS: usize = 120;
 
 /// The steps that a seed gives. Each step has its own random stream, so removing one does not change the decisions of the others.
@@ -47,7 +48,8 @@ impl Sequence {
             let (area, action) = *choices.get(draw.below(choices.len().max(1)))?;
             Some(Step { number, area, action })
         };
-        Self { seed, steps: (1..=STEPS).filter_map(step).collect(), is_simulated: false }
+        let last = Step { number: STEPS + 1, area: "share", action: &generate::share::ACTIONS[0] };
+        Self { seed, steps: (1..=STEPS).filter_map(step).chain([last]).collect(), is_simulated: false }
     }
 
     /// Adds requests that a real cluster does not get. They give the consumer groups the longest session timeout, by configs that are not
@@ -108,7 +110,7 @@ impl Sequence {
                 }
             }
         }
-        client.begin_step(self.seed, STEPS + 1);
+        client.begin_step(self.seed, STEPS + 2);
         Box::pin(generate::conclude(client)).await
     }
 }

@@ -23,7 +23,7 @@ use std::rc::Rc;
 
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
-const GROUP_RESOURCE: i8 = 32;
+pub(crate) const GROUP_RESOURCE: i8 = 32;
 const CLUSTER_ACTION_BIT: i32 = 1 << 9;
 /// The config of the barrier topic that counts the barriers.
 const COUNTER: &str = "delete.retention.ms";
@@ -67,15 +67,21 @@ impl Client<'_> {
     pub(crate) async fn lengthen_sessions(&mut self, groups: &[&str]) -> Outcome {
         let longest = self.model().cluster.number("group.consumer.max.session.timeout.ms", 60_000);
         for group in groups {
-            self.configure(GROUP_RESOURCE, format!("{}{group}", self.model().prefix), "consumer.session.timeout.ms", longest.to_string())
-                .await?;
+            self.configure(
+                GROUP_RESOURCE,
+                format!("{}{group}", self.model().prefix),
+                "consumer.session.timeout.ms",
+                Some(longest.to_string()),
+            )
+            .await?;
         }
         self.set_cluster(Cluster { group_session_ms: Some(longest), ..Cluster::clone(&self.model().cluster) });
         Ok(())
     }
 
-    async fn configure(&mut self, resource_type: i8, resource_name: String, key: &str, value: String) -> Outcome {
-        let configs = vec![AlterableConfig { name: key.into(), config_operation: 0, value: Some(value) }];
+    /// Sets a config, or deletes it if there is no value.
+    pub(crate) async fn configure(&mut self, resource_type: i8, resource_name: String, key: &str, value: Option<String>) -> Outcome {
+        let configs = vec![AlterableConfig { name: key.into(), config_operation: value.is_none().into(), value }];
         let resources = vec![AlterConfigsResource { resource_type, resource_name, configs }];
         let altered = self.unchecked(To::Any, 0, IncrementalAlterConfigsRequest { resources, validate_only: false }).await?;
         altered.responses.iter().try_for_each(|it| succeeded(it.error_code, "alter a config"))
@@ -177,7 +183,7 @@ impl Client<'_> {
     async fn barrier(&mut self) -> Outcome {
         self.last_id += 1;
         let value = Some(self.last_id.to_string());
-        self.configure(TOPIC_RESOURCE, self.barrier_topic(), COUNTER, self.last_id.to_string()).await?;
+        self.configure(TOPIC_RESOURCE, self.barrier_topic(), COUNTER, value.clone()).await?;
         let since = self.now().at;
         for broker in self.brokers() {
             while !self.configs(broker, TOPIC_RESOURCE, self.barrier_topic(), Some(COUNTER)).await?.values().any(|it| it.value == value) {

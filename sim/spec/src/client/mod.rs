@@ -2,6 +2,8 @@
 
 mod cluster;
 
+pub(crate) use cluster::GROUP_RESOURCE;
+
 use crate::checker::{Checker, errors, request_in};
 use crate::draw::Draw;
 use crate::model::Model;

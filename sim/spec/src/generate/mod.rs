@@ -6,6 +6,7 @@ mod fetch;
 mod groups;
 mod logs;
 mod produce;
+pub(crate) mod share;
 mod transactions;
 
 use crate::client::{Client, Outcome, To};
@@ -65,7 +66,7 @@ pub(crate) async fn restart(client: &mut Client<'_>, restart: LocalFuture<'_, ()
 pub(crate) async fn clean_up(client: &mut Client<'_>) -> Outcome {
     let acls = admin::remove_acls(client).await;
     let transactions = transactions::clean_up(client).await;
-    let groups = groups::clean_up(client).await;
+    let groups = groups::clean_up(client).await.and(Box::pin(share::clean_up(client)).await);
     admin::clean_up(client).await.and(acls).and(transactions).and(groups).and(fetch::close_sessions(client).await)
 }
 

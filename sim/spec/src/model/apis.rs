@@ -95,6 +95,11 @@ apis! {
     ListGroups: list_groups::{ListGroupsRequest, ListGroupsResponse};
     DeleteGroups: delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
 
+    // Share groups.
+    ShareFetch: share_fetch::{ShareFetchRequest, ShareFetchResponse};
+    ShareAcknowledge: share_acknowledge::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
+    DescribeShareGroupOffsets: describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
+
     // Administration.
     ApiVersions: api_versions::{ApiVersionsRequest, ApiVersionsResponse};
     Metadata: metadata::{MetadataRequest, MetadataResponse};
@@ -119,7 +124,21 @@ apis! {
     ListPartitionReassignments: list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
 }
 
-/// Client APIs without a rule. They belong to the login or to share groups, or concern the whole cluster.
+/// It has no rule, and is sent unchecked.
+impl Api for api::alter_share_group_offsets::AlterShareGroupOffsetsRequest {
+    const KEY: ApiKey = ApiKey::AlterShareGroupOffsets;
+    type Response = api::alter_share_group_offsets::AlterShareGroupOffsetsResponse;
+
+    fn downcast(response: Response) -> Self::Response {
+        if let Response::AlterShareGroupOffsets(body) = response {
+            body
+        } else {
+            unreachable!("a response is decoded for its request's API")
+        }
+    }
+}
+
+/// Client APIs without a rule. They belong to the login, manage share and streams groups, or concern the whole cluster.
 const WITHOUT_RULE: &[ApiKey] = &[
     ApiKey::SaslHandshake,
     ApiKey::SaslAuthenticate,
@@ -134,11 +153,10 @@ const WITHOUT_RULE: &[ApiKey] = &[
     ApiKey::PushTelemetry,
     ApiKey::ShareGroupHeartbeat,
     ApiKey::ShareGroupDescribe,
-    ApiKey::ShareFetch,
-    ApiKey::ShareAcknowledge,
-    ApiKey::DescribeShareGroupOffsets,
     ApiKey::AlterShareGroupOffsets,
     ApiKey::DeleteShareGroupOffsets,
+    ApiKey::StreamsGroupHeartbeat,
+    ApiKey::StreamsGroupDescribe,
 ];
 
 /// APIs that nodes send to each other.

@@ -10,6 +10,7 @@ pub(crate) mod admin;
 pub(crate) mod groups;
 
 pub(crate) mod log;
+pub(crate) mod share;
 pub(crate) mod transactions;
 
 use cluster::Cluster;
@@ -31,6 +32,7 @@ pub(crate) struct Model {
     pub groups: groups::Groups,
     pub transactions: transactions::Transactions,
     pub sessions: log::Sessions,
+    pub share: Option<share::SharePartition>,
 }
 
 #[derive(Clone, Debug, Default)]

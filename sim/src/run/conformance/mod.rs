@@ -13,6 +13,7 @@ const PROPERTIES: &[(&str, &str)] = &[
     ("group.initial.rebalance.delay.ms", "0"),
     ("group.min.session.timeout.ms", "100"),
     ("offsets.topic.num.partitions", "3"),
+    ("share.coordinator.state.topic.num.partitions", "3"),
     ("transaction.state.log.num.partitions", "3"),
     ("internal.metadata.log.segment.bytes", "65536"),
 ];

@@ -34,6 +34,10 @@ const FREE_FIELDS: &[&str] = &[
     "ConsumerGroupHeartbeat.member_epoch",
     "topic_partitions.topic_id",
     "topic_partitions.partitions",
+    // Which of the available records are acquired, and how far the stored state trails.
+    "acquired_records.first_offset",
+    "acquired_records.last_offset",
+    "DescribeShareGroupOffsets.groups.topics.partitions.start_offset",
     // A listing may have resources of others.
     "config_resources.resource_name",
 ];

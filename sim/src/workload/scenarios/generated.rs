@@ -26,6 +26,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         sequence.retain(&|_, area| area != "transactions");
         sequence.omit(ApiKey::TxnOffsetCommit);
     }
+    // Only these plans configure the share coordinator's topic.
+    sequence.retain(&|_, area| area != "share" || plan.has_share_group());
     remove_quotas(cluster).await?;
     let rng = &mut rng::stream(plan.seed, "restarts between steps");
     let before_steps = (0..rng.random_range(0..3)).map(|_| rng.random_range(30..=120)).collect();

@@ -47,7 +47,9 @@ impl Transport for ScriptTransport {
             // A relocated node advertises `node-1.2`.
             let node = |(host, _): Endpoint| host.split(['-', '.']).find_map(|it| it.parse().ok()).ok_or(format!("unknown host {host}"));
             let now = self.script.now();
-            self.idle.borrow_mut().retain(|(_, created)| now.since(*created) < AGE_MAX);
+            // A share session ends with its connection, which is in constant use meanwhile.
+            let is_in_session = matches!(request, Request::ShareFetch(_) | Request::ShareAcknowledge(_));
+            self.idle.borrow_mut().retain(|(_, created)| is_in_session || now.since(*created) < AGE_MAX);
             let (script, created) = self.idle.borrow_mut().pop().unwrap_or_else(|| (self.script.fork(), now));
             let response = script.exchange((to.map_or(Ok(self.bootstrap), node)?, PORTS[0]), (version, request)).await;
             self.idle.borrow_mut().push((script, created));

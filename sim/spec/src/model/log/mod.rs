@@ -91,6 +91,17 @@ impl Log {
         self.transactions().iter().find(|it| it.end.is_none()).map_or(self.end(), |it| it.first.max(self.start))
     }
 
+    pub(crate) fn is_marker(&self, offset: Offset) -> bool {
+        self.entries_from(offset).first().is_some_and(|it| it.marker.is_some())
+    }
+
+    /// Whether the offset holds a record of an aborted transaction.
+    pub(crate) fn is_aborted(&self, offset: Offset) -> bool {
+        let Some(entry) = self.entries_from(offset).first().filter(|it| it.header.is_transactional()) else { return false };
+        let mut own = self.transactions().into_iter().filter(|it| it.producer == entry.header.producer_id);
+        own.any(|it| it.end.is_some_and(|(marker, is_commit)| !is_commit && (it.first..marker).contains(&offset)))
+    }
+
     /// The offset up to which a consumer with this isolation level can read.
     pub(crate) fn readable_end(&self, isolation_level: i8) -> Offset {
         if isolation_level == 1 { self.last_stable() } else { self.end() }

@@ -50,6 +50,17 @@ impl Log {
         Ok(next)
     }
 
+    /// Checks that `actual` consists of batches of the log, in their order. Returns the offsets of each.
+    pub(crate) fn check_batches(&mut self, actual: &Bytes) -> Verdict<Vec<Range<Offset>>> {
+        let (batches, mut entries) = (Batch::readable(actual).0, self.entries.iter_mut());
+        require!(batches.iter().map(|it| it.header().bytes as usize).sum::<usize>() == actual.len(), "Fetch: invalid or partial batch");
+        for batch in &batches {
+            let entry = entries.find(|it| it.header.base_offset == batch.header().base_offset);
+            Rc::make_mut(entry.ok_or_else(|| Rejection::Wrong(format!("Fetch: unexpected {:?}", batch.header())))?).observe(batch)?;
+        }
+        Ok(batches.iter().map(|it| it.header().base_offset..it.header().next_offset()).collect())
+    }
+
     /// The list must have each aborted transaction that overlaps the range. It may have later ones, but none that ended earlier.
     pub(super) fn aborted(&self, range: Range<Offset>, actual: &[AbortedTransaction]) -> Vec<AbortedTransaction> {
         let spans =
