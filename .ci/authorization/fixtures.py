@@ -202,8 +202,8 @@ def create_share_consumer(session: Session, group: str, topics: list[str]) -> No
 def create_streams_groups(session: Session) -> None:
     """Creates `$mine` and `$other`, which read `mine`, and a group for each way in which a topology can also use `other`."""
     joins = [*map(streams_join, OWN_EXISTING), *(streams_join(f"$mine-{role}", **topics) for role, topics in STREAMS_ROLES.items())]
-    # Kafka describes the partition counts of internal topics only after a group's second heartbeat.
-    for request in joins * 2:
+    # Kafka describes the partition counts of internal topics only after a second heartbeat that changes the group.
+    for request in [*(join | {"processId": "former"} for join in joins), *joins]:
         session.prepare("StreamsGroupHeartbeat", 0, **request)
 
 

@@ -61,6 +61,7 @@ def properties(folder: Path, port: int, users: Iterable[str]) -> str:
         "group.initial.rebalance.delay.ms": 0,
         "group.consumer.assignment.interval.ms": 0,
         "group.share.assignment.interval.ms": 0,
+        "group.streams.assignment.interval.ms": 0,
         "group.streams.initial.rebalance.delay.ms": 0,
         "controller.quorum.append.linger.ms": 0,
         "connection.failed.authentication.delay.ms": 0,
