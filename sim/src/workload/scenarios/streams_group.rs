@@ -30,6 +30,10 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 
     let first_epoch = members[0].epoch();
     settle(cluster, coordinator, &mut members[..2], 2).await?;
+    // The first member is slow to stop the standby of a task that moves to the third, which is in its process.
+    for at in [2, 0, 1, 1, 2] {
+        members[at].heartbeat(coordinator, at != 0).await?;
+    }
     settle(cluster, coordinator, &mut members, 2).await?;
     for (topic, subtopology) in [(SOURCE, "0"), (REPARTITION, "1")] {
         let task = Task { subtopology: subtopology.to_owned(), partition: 0, is_active: true };

@@ -26,6 +26,11 @@ impl Ledger {
     /// A task is active on one member at most, and a process has one copy of it at most.
     pub(super) fn claim(&mut self, now: Instant, key: (&'static str, String), claim: Claim) -> Outcome {
         self.claims.retain(|other, it| *other != key && now < it.until);
+        if let Some(task) =
+            claim.tasks.iter().find(|it| it.is_active && claim.tasks.contains(&Task { is_active: false, ..Task::clone(it) }))
+        {
+            return Err(format!("a member has a task and its standby [{task:?} on {}]", key.1));
+        }
         for ((_, other), theirs) in self.claims.iter().filter(|((group, _), _)| *group == key.0 && now < claim.until) {
             let same = |ours: &&Task| theirs.tasks.iter().find(|it| (&it.subtopology, it.partition) == (&ours.subtopology, ours.partition));
             for (ours, it) in claim.tasks.iter().filter_map(|ours| Some((ours, same(&ours)?))) {
