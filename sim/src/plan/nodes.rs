@@ -34,6 +34,9 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         ("offsets.topic.num.partitions", "2".to_owned()),
         ("transaction.state.log.num.partitions", "2".to_owned()),
         ("transaction.state.log.replication.factor", plan.replication.to_string()),
+        ("share.coordinator.state.topic.num.partitions", "2".to_owned()),
+        ("share.coordinator.state.topic.replication.factor", plan.replication.to_string()),
+        ("share.coordinator.state.topic.min.isr", plan.min_isr.to_string()),
         ("group.initial.rebalance.delay.ms", "0".to_owned()),
         ("group.min.session.timeout.ms", "500".to_owned()),
         ("log.retention.check.interval.ms", "1000".to_owned()),
@@ -91,9 +94,6 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
     }
     if plan.has_share_group() {
         all.push(("group.share.min.record.lock.duration.ms", "1000".to_owned()));
-        all.push(("share.coordinator.state.topic.num.partitions", "2".to_owned()));
-        all.push(("share.coordinator.state.topic.replication.factor", plan.replication.to_string()));
-        all.push(("share.coordinator.state.topic.min.isr", plan.min_isr.to_string()));
         all.push(("share.coordinator.state.topic.segment.bytes", "4000".to_owned()));
         all.push(("share.coordinator.state.topic.prune.interval.ms", "3000".to_owned()));
     }

@@ -38,6 +38,8 @@ const FREE_FIELDS: &[&str] = &[
     "acquired_records.first_offset",
     "acquired_records.last_offset",
     "DescribeShareGroupOffsets.groups.topics.partitions.start_offset",
+    // With or without markers and aborted records.
+    "partitions.lag",
     // A listing may have resources of others.
     "config_resources.resource_name",
 ];

@@ -26,7 +26,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         sequence.retain(&|_, area| area != "transactions");
         sequence.omit(ApiKey::TxnOffsetCommit);
     }
-    // Only these plans configure the share coordinator's topic.
+    // Only these plans expect the share coordinator's topic.
     sequence.retain(&|_, area| area != "share" || plan.has_share_group());
     remove_quotas(cluster).await?;
     let rng = &mut rng::stream(plan.seed, "restarts between steps");
