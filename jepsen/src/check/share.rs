@@ -33,16 +33,15 @@ impl<'a> Deliveries<'a> {
                 findings.add(Kind::GroupSkip, || case(ops, "was not acknowledged, and was not delivered again"));
             }
             let confirmed = deliveries.iter().filter(|(it, _)| it.disposition == Disposition::Confirmed);
-            // A deposed leader can still deliver it, but cannot store an acknowledgement.
-            let undone = confirmed.flat_map(|first| deliveries.iter().map(move |again| (first, again))).find(
-                |&(confirmed @ (first, op), other @ (again, _))| {
-                    let is_confirmed_twice = again.disposition == Disposition::Confirmed && !std::ptr::eq(confirmed, other);
-                    is_confirmed_twice || (again.broker == first.broker && again.fetched > op.time)
-                },
-            );
+            // A deposed leader can still deliver it, but cannot store an acknowledgement. Deliveries that overlap can both be confirmed: Kafka
+            // accepts any acknowledgement below the start offset, also from a member whose lock has expired.
+            let undone =
+                confirmed.flat_map(|first| deliveries.iter().map(move |again| (first, again))).find(|((first, op), (again, _))| {
+                    again.fetched > op.time && (again.broker == first.broker || again.disposition == Disposition::Confirmed)
+                });
             if let Some(((_, first), (_, again))) = undone {
                 findings.add(Kind::LostCommit, || {
-                    case(vec![first.index, again.index], "was delivered or confirmed again after a confirmed acknowledgement")
+                    case(vec![first.index, again.index], "was delivered after its acknowledgement was confirmed")
                 });
             }
         }
@@ -85,7 +84,6 @@ mod tests {
         assert_eq!(judge(&[(1, Released)]), [Kind::GroupSkip]);
         assert_eq!(judge(&[(1, Confirmed), (1, Unconfirmed)]), [Kind::LostCommit]);
         assert_eq!(judge(&[(1, Confirmed), (2, Confirmed)]), [Kind::LostCommit]);
-        assert_eq!(judge_aged(100, &[(1, Confirmed), (1, Unconfirmed)]), []);
-        assert_eq!(judge_aged(100, &[(1, Confirmed), (2, Confirmed)]), [Kind::LostCommit]);
+        assert_eq!(judge_aged(100, &[(1, Confirmed), (1, Confirmed)]), []);
     }
 }
