@@ -35,7 +35,7 @@ pub(super) fn decode(data: &PartitionData, decompressed_max_bytes: usize) -> Acq
         (decoded_bytes, decoded_until) = (decoded_bytes + batch.header().bytes as usize, batch.header().next_offset());
     }
     // An offset is a gap only if the batches around it are known. Acknowledging it as one would discard a record.
-    let is_gap = |offset: Offset| offset < decoded_until || decoded_bytes == bytes.len();
+    let is_gap = |offset: Offset| offset < decoded_until || (decoded_bytes == bytes.len() && decoded_bytes > 0);
     acquired.corrupt = remaining.keys().copied().find(|offset| !is_gap(*offset));
     acquired.others =
         remaining.keys().map(|offset| (*offset, if is_gap(*offset) { GAP } else { Acknowledgement::Release as i8 })).collect();
@@ -66,6 +66,7 @@ mod tests {
             (it.records.iter().map(|(record, count)| (record.offset.0, *count)).collect::<Vec<_>>(), it.others, it.corrupt)
         };
         assert_eq!(run(bytes.clone()), (vec![(1, 2), (3, 2)], vec![(Offset(2), GAP)], None));
+        assert_eq!(run(Vec::new()).2, Some(Offset(1)));
         *bytes.last_mut().unwrap() ^= 1;
         assert_eq!(run(bytes), (vec![(1, 2)], vec![(Offset(2), 2), (Offset(3), 2)], Some(Offset(2))));
     }
