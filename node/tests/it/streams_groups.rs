@@ -33,9 +33,11 @@ async fn join(broker: &str, group: &str, replication_factor: i16, is_done: impl 
         ..Default::default()
     };
     let mut admin = Admin::new(vec![super::clients::address(broker)]);
-    let at = admin.coordinator(group).await.unwrap();
+    let at = admin.coordinator(group).await.expect("a coordinator");
     for _ in 0..400 {
-        let Response::StreamsGroupHeartbeat(response) = admin.send_to(&at, request.clone().into(), 0).await.unwrap() else { panic!() };
+        let Response::StreamsGroupHeartbeat(response) = admin.send_to(&at, request.clone().into(), 0).await.expect("a response") else {
+            panic!()
+        };
         assert!(response.error_code == ErrorCode::NONE || response.error_code.is_retriable(), "{response:?}");
         if is_done(&response) {
             return;
