@@ -119,7 +119,10 @@ fn batches_of(acks: &[(Offset, i8)]) -> Vec<AcknowledgementBatch> {
 async fn drain(client: &mut Client<'_>) -> Outcome {
     let (member, log, mut since) = ("last", client.log(&client.share().partition), client.now().at);
     let end = log.readable_end(client.share().isolation_level);
-    while let Some(offset) = client.share().pending(&log).into_iter().find(|offset| *offset < end && !client.had_fault()) {
+    while let Some(offset) = client.share().pending(&log).into_iter().find(|offset| *offset < end) {
+        if client.had_fault() || client.share().has_failed {
+            break;
+        }
         let epoch = client.share().sessions.get(member).copied().unwrap_or(OPEN);
         fetch(client, (member, epoch), 500, Vec::new()).await?;
         let held = client.share().deliveries.iter().filter(|(_, it)| it.holder.is_some());

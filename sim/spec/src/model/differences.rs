@@ -103,4 +103,6 @@ pub(crate) enum KafkaDefect {
     StaleWatermarks,
     /// A marker of the previous transaction can remove the verification state of the next one, whose first batch then fails.
     MarkerCancelsVerification,
+    /// A share fetch with `read_committed` can fail in `filterAbortedTransactionalAcquiredRecords`, which drops the share partition.
+    AbortedFilterFails,
 }

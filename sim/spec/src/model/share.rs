@@ -2,6 +2,7 @@
 //!
 //! A broker chooses which of the available records a fetch acquires. The action checks that all are delivered in the end.
 
+use super::differences::KafkaDefect;
 use super::log::Log;
 use super::rule::{Call, Rejection, Rule, Verdict, check, message, require};
 use super::{Model, TopicPartition};
@@ -41,6 +42,8 @@ pub(crate) struct SharePartition {
     pub sessions: BTreeMap<String, i32>,
     /// The offsets that have been acquired at least once.
     pub deliveries: BTreeMap<Offset, Delivery>,
+    /// Whether a defect of Kafka has made it drop the share partition.
+    pub has_failed: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -120,6 +123,11 @@ impl SharePartition {
 }
 
 impl Model {
+    /// Whether locks and sessions may have been lost.
+    fn ignores_share(&self, call: &Call) -> bool {
+        call.after_fault || self.share.as_ref().is_some_and(|share| share.has_failed)
+    }
+
     fn share_partition(&mut self) -> Verdict<(&mut SharePartition, &mut Log)> {
         let found = self.share.as_mut().and_then(|share| {
             let partition = self.topics.get_mut(&share.partition.0)?.partitions.get_mut(share.partition.1.0 as usize)?;
@@ -131,7 +139,12 @@ impl Model {
 
 impl Rule for ShareFetchRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &ShareFetchResponse) -> Verdict<ShareFetchResponse> {
-        if call.after_fault {
+        let shown = actual.responses.iter().flat_map(|topic| &topic.partitions).next().cloned().unwrap_or_default();
+        if shown.error_code == ErrorCode::UNKNOWN_SERVER_ERROR && model.tolerates(KafkaDefect::AbortedFilterFails) {
+            let share = model.share_partition()?.0;
+            share.has_failed |= share.isolation_level == 1;
+        }
+        if model.ignores_share(call) {
             return Ok(actual.clone());
         }
         let ((share, log), member) = (model.share_partition()?, self.member_id.as_deref().unwrap_or_default());
@@ -140,7 +153,6 @@ impl Rule for ShareFetchRequest {
         }
         let (topic_id, wanted) = (self.topics[0].topic_id, &self.topics[0].partitions[0]);
         let acknowledge_error_code = share.acknowledge(member, &wanted.acknowledgement_batches);
-        let shown = actual.responses.iter().flat_map(|topic| &topic.partitions).next().cloned().unwrap_or_default();
         let acquired = share.acquire(member, log, &shown)?;
         let is_limited = self.share_acquire_mode == RECORD_LIMIT;
         require!(!is_limited || acquired <= self.max_records as usize, "ShareFetch: {acquired} records exceed the limit");
@@ -163,7 +175,7 @@ impl Rule for ShareFetchRequest {
 
 impl Rule for ShareAcknowledgeRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &ShareAcknowledgeResponse) -> Verdict<ShareAcknowledgeResponse> {
-        if call.after_fault {
+        if model.ignores_share(call) {
             return Ok(actual.clone());
         }
         let ((share, _), member) = (model.share_partition()?, self.member_id.as_deref().unwrap_or_default());
@@ -196,7 +208,7 @@ impl Rule for DescribeShareGroupOffsetsRequest {
         call: &Call,
         actual: &DescribeShareGroupOffsetsResponse,
     ) -> Verdict<DescribeShareGroupOffsetsResponse> {
-        if call.after_fault {
+        if model.ignores_share(call) {
             return Ok(actual.clone());
         }
         let (topic_name, partition_index) = model.share_partition()?.0.partition.clone();
