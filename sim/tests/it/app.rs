@@ -86,7 +86,7 @@ async fn ship_shared(it: Process, shipped: Table<BTreeSet<String>>, accepts_firs
         }
         for order in &orders {
             it.sleep(Duration::from_millis(100)).await;
-            shipped.borrow_mut().insert(String::from_utf8_lossy(order.record.payload.value.as_ref().unwrap()).into_owned());
+            shipped.borrow_mut().insert(String::from_utf8_lossy(order.record.payload.value.as_ref().expect("a value")).into_owned());
         }
         consumer.acknowledge(&orders, Acknowledgement::Accept).await.ok();
     }

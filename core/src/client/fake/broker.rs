@@ -24,6 +24,7 @@ use crate::wire::batch::{Batch, Compression};
 use crate::wire::record::{BatchBuilder, Identity, Payload};
 
 /// What a broker does with a request.
+#[allow(clippy::large_enum_variant, reason = "most of them carry a message")]
 pub(crate) enum Served {
     Nothing,
     /// Answers, after so many milliseconds.

@@ -35,6 +35,7 @@ enum Message {
 }
 
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "most of them carry a message")]
 enum Event {
     Tick,
     Saved(u64),
