@@ -26,6 +26,7 @@ pub mod probe;
 pub mod protocol;
 pub mod quorum;
 mod region;
+pub mod remote;
 pub mod request;
 pub mod rng;
 pub mod security;

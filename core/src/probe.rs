@@ -539,6 +539,40 @@ mutants! {
     StreamsTopicsUnwatched = "streams-topics-unwatched",
     /// A streams group is not loaded if its offsets come first in the log (KAFKA-20254).
     StreamsAfterOffsetsUnloaded = "streams-after-offsets-unloaded",
+    /// `retention.bytes` counts records that are in both tiers twice (KAFKA-20732).
+    RemoteBytesCountedTwice = "remote-bytes-counted-twice",
+    /// Failed uploads count towards `retention.bytes` (KAFKA-17062).
+    FailedUploadsCount = "failed-uploads-count",
+    /// A new leader takes its local start for the log start offset (KAFKA-15351).
+    RemoteStartReset = "remote-start-reset",
+    /// Local retention deletes segments before the leader has loaded its manifest (redpanda#29674).
+    LocalDeletedUntracked = "local-deleted-untracked",
+    /// An unclean leader continues a log that lacks what the bucket has (KAFKA-15241).
+    RemoteDivergenceIgnored = "remote-divergence-ignored",
+    /// Remote segments are deleted before the new log start offset is committed (KAFKA-15352).
+    ObjectsDeletedEarly = "objects-deleted-early",
+    /// A new leader uploads from the start of a local segment, so remote segments overlap (KAFKA-16890).
+    RemoteSegmentsOverlap = "remote-segments-overlap",
+    /// The last records of an idle partition are never uploaded (KAFKA-15047).
+    IdleTailNotUploaded = "idle-tail-not-uploaded",
+    /// Every remote partition of a fetch may exceed the response limit (KAFKA-19795).
+    RemoteExceedsLimit = "remote-exceeds-limit",
+    /// A remote read takes its aborted transactions from the local log (redpanda#7819).
+    RemoteAbortsFromLocal = "remote-aborts-from-local",
+    /// A leader gives up when the commit of a manifest fails (redpanda#8959).
+    CommitNotRetried = "commit-not-retried",
+    /// A leader takes a manifest whose write has failed for committed.
+    FailedCommitTrusted = "failed-commit-trusted",
+    /// Records of open transactions are uploaded, so their segment cannot list them as aborted.
+    UploadPastLso = "upload-past-lso",
+    /// Downloaded records are served without verifying their checksum.
+    RemoteChecksumIgnored = "remote-checksum-ignored",
+    /// The check for orphans deletes segments whose commit is still to come.
+    OrphanCheckTakesUploads = "orphan-check-takes-uploads",
+    /// Segments that no manifest lists are never deleted.
+    OrphansStay = "orphans-stay",
+    /// The objects of a deleted topic stay in the bucket.
+    DeletedTopicStays = "deleted-topic-stays",
 }
 
 #[cfg(feature = "sim")]

@@ -19,6 +19,11 @@ impl Instant {
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// The next multiple of `step`. Timers that are set for it again and again are one timer.
+    pub(crate) fn rounded_up(self, step: Duration) -> Self {
+        Self(self.0 - self.0 % Self(0).after(step).0).after(step)
+    }
 }
 
 /// Wall-clock milliseconds since the Unix epoch. −1 where there is none. May jump; never used to order events.

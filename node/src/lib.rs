@@ -14,6 +14,7 @@ pub mod config;
 #[cfg(feature = "http")]
 mod monitoring;
 mod network;
+pub mod remote;
 pub mod security;
 mod server;
 pub mod store;

@@ -6,6 +6,7 @@
 use super::io::{Halt, Lane, Level, Peer};
 use crate::id::{CallId, ConnId, CorrelationId, Ticket};
 use crate::protocol::{ApiKey, Request, Response};
+use crate::remote::RemoteOp;
 use crate::store::op::StoreOp;
 
 /// An action that the driver performs for the broker.
@@ -81,6 +82,13 @@ pub enum Effect {
     Halt {
         /// The reason.
         why: Halt,
+    },
+    /// Performs an operation on the bucket. Only a driver that has called [`enable_bucket`](super::Broker::enable_bucket) gets it.
+    Remote {
+        /// Identifies the operation in `Input::Remote`.
+        ticket: Ticket,
+        /// The operation.
+        op: RemoteOp,
     },
 }
 

@@ -16,6 +16,7 @@ use crate::id::CallId;
 use crate::mutant;
 use crate::partition::TRANSACTIONS_TOPIC;
 use crate::protocol::Response;
+use crate::store::op::Stored;
 use crate::transaction;
 
 impl Broker {
@@ -44,6 +45,7 @@ impl Broker {
             } else if let Some(id) = self.replicas.poll_changed() {
                 self.api.fetch.on_partition_changed(id);
                 self.fetchers.on_partition_changed(&self.replicas, id);
+                self.tiering.on_partition_changed(&self.replicas, id);
                 let (api, mut with) = self.sharing();
                 api.share.on_partition_changed(&mut with, id);
             } else {
@@ -80,6 +82,7 @@ impl Broker {
             }
             ReplicaEvent::DiskSpaceRecovered => self.lifecycle.on_disk_space_recovered(cx),
             ReplicaEvent::MetadataLog(event) => metadata.on_log_event(cx, replicas, event),
+            ReplicaEvent::TimeFound { ticket, outcome } => self.route_stored(ticket, outcome.map(Stored::Found)),
         }
     }
 
@@ -116,6 +119,7 @@ impl Broker {
                     return;
                 }
                 self.groups.on_metadata_changed(&changes);
+                self.tiering.on_metadata_changed(&changes);
                 self.lifecycle.on_metadata_changed(cx, metadata, replicas);
                 api.delete_records.wake();
                 api.share.on_metadata_changed();
@@ -154,6 +158,7 @@ impl Broker {
             }
             LifecycleEvent::Serving => {
                 self.maintenance.start(cx, metadata.image());
+                self.tiering.start(cx);
                 metadata.start_retention(cx);
                 self.api.connections.on_phase_changed(cx);
             }

@@ -4,6 +4,7 @@ use super::io::{Fetched, Unreachable};
 use super::{ProduceBatches, RecordCheck};
 use crate::id::{CallId, ConnId, ListenerId, Ticket};
 use crate::protocol::{Request, RequestHeader, Response};
+use crate::remote::RemoteOutcome;
 use crate::security::sasl::Verified;
 use crate::store::StoreFault;
 use crate::store::op::Stored;
@@ -94,6 +95,13 @@ pub enum Input {
         conn: ConnId,
         /// An error is sent to the client.
         outcome: Result<(), String>,
+    },
+    /// An operation on the bucket completed.
+    Remote {
+        /// The operation.
+        ticket: Ticket,
+        /// Its result.
+        outcome: RemoteOutcome,
     },
 }
 

@@ -3,12 +3,13 @@
 use super::Broker;
 use super::api::connections::QueuedRequest;
 use super::api::share::Components;
-use super::context::{CallOutcome, Deadline, LOCAL, StoreOutcome};
+use super::context::{CallOutcome, Deadline, LOCAL, Phase, StoreOutcome};
 use super::dir_health::DirHealthMonitor;
 use super::io::{Fetched, Unreachable};
 use crate::id::{CallId, ConnId, CorrelationId, Ticket};
 use crate::partition::SHARE_STATE_TOPIC;
 use crate::protocol::RequestHeader;
+use crate::remote::RemoteOutcome;
 use crate::request::Token;
 use crate::store::StoreFault;
 use crate::time::Instant;
@@ -32,6 +33,7 @@ pub(super) enum TimerOwner {
     ShareState,
     Persister,
     ShareFetches,
+    Tiering,
 }
 
 impl Broker {
@@ -55,6 +57,9 @@ impl Broker {
         has_run |= self.api.verifier.send_ready(&mut self.cx, self.metadata.image(), &mut self.api.connections);
         has_run |= self.markers.send_ready(&mut self.cx, self.metadata.image());
         self.fetchers.send_ready(&mut self.cx, self.metadata.image(), &self.replicas);
+        has_run |= self.drain(|Self { cx, metadata, replicas, tiering, groups, .. }| {
+            tiering.run(cx, (metadata.applied(), metadata.image()), replicas, &|index| groups.coordinator().offsets_in(index))
+        });
         has_run
     }
 
@@ -112,6 +117,7 @@ impl Broker {
         consider(TimerOwner::ShareState, self.share_state.deadline());
         consider(TimerOwner::Persister, self.persister.deadline());
         consider(TimerOwner::ShareFetches, self.api.share.deadline());
+        consider(TimerOwner::Tiering, self.tiering.deadline());
         next
     }
 
@@ -141,6 +147,7 @@ impl Broker {
             TimerOwner::ShareState => self.share_state.on_timer(cx, metadata.image(), replicas),
             TimerOwner::Persister => self.persister.on_timer(cx, metadata.image()),
             TimerOwner::ShareFetches => self.api.share.on_timer(&mut Components { cx, metadata, replicas, persister: &mut self.persister }),
+            TimerOwner::Tiering => self.tiering.on_timer(cx, replicas),
             TimerOwner::DirHealth => {
                 self.dir_health.on_timer(cx, metadata, replicas, self.fetchers.unreachable());
                 self.fetchers.probe_failing_brokers(cx, metadata.image());
@@ -216,6 +223,10 @@ impl Broker {
             self.replicas.on_directory_failed(&mut self.cx, self.metadata.image(), *dir, why);
             self.deliver_events();
         }
+        self.route_stored(ticket, outcome);
+    }
+
+    pub(super) fn route_stored(&mut self, ticket: Ticket, outcome: StoreOutcome) {
         let Self { cx, replicas, metadata, api, .. } = self;
         if replicas.awaits(ticket) {
             replicas.on_stored(cx, metadata.image(), ticket, outcome);
@@ -237,6 +248,16 @@ impl Broker {
             api.share.on_stored(&mut Components { cx, metadata, replicas, persister: &mut self.persister }, ticket, outcome);
         } else if self.lifecycle.awaits(ticket) {
             self.lifecycle.on_stored(cx, replicas, &outcome);
+        } else if self.tiering.awaits(ticket) {
+            self.tiering.on_stored(cx, metadata.image(), replicas, ticket, outcome);
+        }
+    }
+
+    pub(super) fn on_remote(&mut self, ticket: Ticket, outcome: RemoteOutcome) {
+        if self.replicas.awaits_remote(ticket) {
+            self.replicas.on_remote(&mut self.cx, ticket, outcome);
+        } else if self.cx.phase() != Phase::Stopping {
+            self.tiering.on_remote(&mut self.cx, self.metadata.image(), &mut self.replicas, ticket, outcome);
         }
     }
 

@@ -7,7 +7,7 @@
 //!   5  api                                        connections, admission, request handlers
 //!   4  coordination, controller, lifecycle,       group, transaction and share coordinators; active controller; registration and shutdown;
 //!      dir_health                                 stalled, slow and full log directories
-//!   3  metadata, fetcher, alter_partition, maintenance
+//!   3  metadata, fetcher, alter_partition, maintenance, tiering
 //!   2  replica                                    roles, appends, high watermarks, the storage lifecycle of each replica
 //!   1  storage                                    log directories, checkpoints, folder names
 //!   0  context, config, io, effect, log_ends,     time, randomness, the outbox
@@ -39,6 +39,7 @@ mod metrics;
 mod replica;
 mod requests;
 mod storage;
+mod tiering;
 mod view;
 
 /// `ApiVersions` for drivers.
@@ -58,7 +59,9 @@ pub use input::{Input, batches_of, fetched_of};
 pub(crate) use input::{fetched_batches, produced_batches};
 pub use lifecycle::{EPOCH_FILE, encode_epoch, ran_with_fsync};
 pub use maintenance::ScrubGauges;
-pub use metrics::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TransactionGauges, UsageCounter};
+pub use metrics::{
+    ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TieringGauges, TransactionGauges, UsageCounter,
+};
 pub use replica::{PENDING_MOVES_FILE, Traffic};
 pub use storage::{CATCH_UP_FILE, DIR_IDS_FILE};
 pub use view::View;
@@ -85,6 +88,7 @@ use metadata::MetadataManager;
 use replica::ReplicaManager;
 use std::time::Duration;
 use storage::{LogManager, STALE_LOGS_FILE, restore_dir_ids};
+use tiering::Tiering;
 
 /// The small files that a broker keeps in its log directories, besides those of the metadata log, the scrubber's position,
 /// [`CATCH_UP_FILE`] and [`PENDING_MOVES_FILE`].
@@ -98,6 +102,7 @@ pub struct Broker {
     fetchers: ReplicaFetchers,
     alter_partition: AlterPartitionManager,
     maintenance: LogMaintenance,
+    tiering: Tiering,
     metadata: MetadataManager,
     controller: QuorumController,
     lifecycle: Lifecycle,
@@ -132,6 +137,7 @@ impl Broker {
             fetchers: ReplicaFetchers::default(),
             alter_partition: AlterPartitionManager::default(),
             maintenance: LogMaintenance::new(&files),
+            tiering: Tiering::new(&cx),
             controller: QuorumController::default(),
             groups: GroupRuntime::for_groups(&cx, seed),
             transactions: TransactionRuntime::for_transactions(&cx),
@@ -165,6 +171,12 @@ impl Broker {
         self.api.admission.security_configs.enable();
     }
 
+    /// Declares that the driver performs [`Effect::Remote`] on the bucket that `remote.log.storage.url` names. Call it before the first input. Without
+    /// it, the cluster can have no tiered topics.
+    pub fn enable_bucket(&mut self) {
+        self.cx.enable_bucket();
+    }
+
     /// Names the user of a connection after its client certificate. Call it between `Input::Opened` and the first request.
     pub fn set_certificate_name(&mut self, conn: ConnId, name: &str) {
         self.api.authentication.set_certificate_name(conn, name);
@@ -196,6 +208,7 @@ impl Broker {
             Input::Closed { conn } => self.on_closed(conn),
             Input::Answer { call, outcome, batches } => self.on_response(call, outcome, batches),
             Input::Stored { ticket, outcome } => self.on_stored(ticket, outcome),
+            Input::Remote { ticket, outcome } => self.on_remote(ticket, outcome),
             Input::Stop => self.lifecycle.request_shutdown(&mut self.cx, &mut self.metadata, &mut self.replicas),
         }
         self.deliver_events();

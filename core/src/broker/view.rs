@@ -81,6 +81,13 @@ impl<'a> View<'a> {
         self.broker.replicas.current_log(partition)
     }
 
+    /// The log start offset that clients of an online replica see. It is below the log's own if the bucket has earlier records, and `None` if only
+    /// the bucket knows it.
+    #[must_use]
+    pub fn log_start(&self, partition: &'a Partition) -> Option<Offset> {
+        self.broker.replicas.log_start(partition.id, self.log(partition)?)
+    }
+
     /// The committed metadata.
     #[must_use]
     pub fn image(&self) -> &'a Image {

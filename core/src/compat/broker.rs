@@ -49,7 +49,9 @@ impl Input {
             Current::Produce { conn, header, body, batches: _ } => {
                 Self::Request { conn, header: RequestHeader::from_current(header), body: body.into(), batches: Vec::new() }
             }
-            Current::RecordsChecked { .. } | Current::TokenVerified { .. } | Current::ConfigsValidated { .. } => return None,
+            Current::RecordsChecked { .. } | Current::TokenVerified { .. } | Current::ConfigsValidated { .. } | Current::Remote { .. } => {
+                return None;
+            }
         })
     }
 }
@@ -96,6 +98,7 @@ impl Effect {
             Current::Close { conn, why } => Self::Close { conn, why },
             Current::Note { level, text } => Self::Note { level, text },
             Current::Halt { why } => Self::Halt { why },
+            Current::Remote { .. } => return None,
         })
     }
 

@@ -16,6 +16,7 @@ pub mod known;
 pub mod layers;
 pub mod limits;
 pub mod quorum;
+pub mod remote;
 pub mod security;
 pub(crate) mod share;
 pub(crate) mod streams;

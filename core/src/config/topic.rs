@@ -5,7 +5,7 @@
 use super::key::{Key, Value};
 use super::layers::{Layers, Source, Synonym};
 use super::topic_keys::KEYS;
-use super::{Properties, broker};
+use super::{Properties, broker, remote};
 use crate::id::{BrokerId, PartitionIndex};
 use crate::wire::batch::Compression;
 use std::collections::BTreeSet;
@@ -100,6 +100,15 @@ const RETENTION: &str = "retention.ms";
 /// # Errors
 /// What is wrong, in Kafka's words; answered as INVALID_CONFIG.
 pub fn validate(own: &Properties, layers: Layers<'_>) -> Result<(), String> {
+    validate_values(own, layers)?;
+    if remote::is_enabled(own, layers) && !layers.fixed.contains_key(remote::URL) {
+        return Err(remote::DISABLED.to_owned());
+    }
+    remote::validate(false, own, layers)
+}
+
+/// The part of [`validate`] that does not concern tiered storage.
+pub(crate) fn validate_values(own: &Properties, layers: Layers<'_>) -> Result<(), String> {
     if let Some(unknown) = own.keys().find(|name| key(name).is_none()) {
         return Err(format!("Unknown topic config name: {unknown}"));
     }
@@ -112,11 +121,6 @@ pub fn validate(own: &Properties, layers: Layers<'_>) -> Result<(), String> {
     let (min, max) = (number("min.compaction.lag.ms"), number("max.compaction.lag.ms"));
     if min > max {
         return Err(format!("conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"));
-    }
-    if flag_of("remote.storage.enable", own, layers) {
-        return Err(
-            "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.".to_owned()
-        );
     }
     Ok(())
 }
@@ -303,14 +307,14 @@ fn value_of(name: &str, own: &Properties, layers: Layers<'_>) -> Value {
     key.effective(own, layers).0.expect("every key asked for by type has a default")
 }
 
-fn number_of(name: &str, own: &Properties, layers: Layers<'_>) -> i64 {
+pub(super) fn number_of(name: &str, own: &Properties, layers: Layers<'_>) -> i64 {
     match value_of(name, own, layers) {
         Value::Number(number) => number,
         other @ (Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) => panic!("{name} is no number: {other}"),
     }
 }
 
-fn flag_of(name: &str, own: &Properties, layers: Layers<'_>) -> bool {
+pub(super) fn flag_of(name: &str, own: &Properties, layers: Layers<'_>) -> bool {
     value_of(name, own, layers) == Value::Flag(true)
 }
 
@@ -319,10 +323,11 @@ fn throttled(name: &str, own: &Properties, layers: Layers<'_>) -> Throttled {
     Throttled::of(&items)
 }
 
-fn cleanup(own: &Properties, layers: Layers<'_>) -> Cleanup {
+pub(super) fn cleanup(own: &Properties, layers: Layers<'_>) -> Cleanup {
     let Value::List(policies) = value_of("cleanup.policy", own, layers) else { panic!("cleanup.policy is no list") };
     let has = |policy: &str| policies.iter().any(|p| p == policy);
-    Cleanup { delete: has("delete"), compact: has("compact") }
+    // The brokers' default may have changed since the topic was tiered.
+    Cleanup { delete: has("delete"), compact: has("compact") && !own.contains_key(remote::ID) }
 }
 
 fn compression(own: &Properties, layers: Layers<'_>) -> Option<Compression> {

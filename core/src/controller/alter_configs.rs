@@ -12,7 +12,7 @@ use crate::collections::{SortedMap, SortedSet};
 use crate::config::client_metrics::{SUBSCRIPTIONS_MAX, Subscription};
 use crate::config::share::ShareConfig;
 use crate::config::streams::StreamsConfig;
-use crate::config::{Durability, Key, Kind, Properties, broker, connections, dynamic, group, security, topic};
+use crate::config::{Durability, Key, Kind, Properties, broker, connections, dynamic, group, remote, security, topic};
 use crate::error::ErrorCode;
 use crate::id::BrokerId;
 use crate::mutant;
@@ -118,8 +118,12 @@ impl Planner<'_> {
     }
 
     /// The records that make `after` the settings of `resource`. `earlier` are those of the request's other resources.
-    fn settle(&self, resource: &Resource, after: &Properties, earlier: &[Record]) -> Result<Vec<Record>, Refusal> {
-        let before = self.image.properties(resource);
+    fn settle(&mut self, resource: &Resource, after: &Properties, earlier: &[Record]) -> Result<Vec<Record>, Refusal> {
+        let current = self.image.properties(resource);
+        if let Some((name, _)) = after.iter().find(|(name, value)| remote::is_hidden(name) && current.get(*name) != Some(value)) {
+            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, format!("Only the controller sets {name}.")));
+        }
+        let (before, after) = (&without_hidden(current), &without_hidden(after));
         if after.values().any(|value| value.len() > STRING_MAX) {
             let words = format!("The configuration value cannot be added because it exceeds the maximum value size of {STRING_MAX} bytes.");
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
@@ -131,6 +135,9 @@ impl Planner<'_> {
         }
         let mut records = difference(resource, before, after);
         records.extend(self.void_elr(resource, after));
+        if resource.kind == ResourceKind::Topic {
+            records.extend(self.tiering_records(&resource.name, after, remote::Origin::Altered, earlier));
+        }
         Ok(records)
     }
 
@@ -196,7 +203,8 @@ impl Planner<'_> {
             return Err(invalid("Default topic resources are not allowed."));
         }
         name::validate(topic).map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
-        topic::validate(after, self.image.layers(self.config)).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
+        topic::validate_values(after, self.image.layers(self.config)).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
+        self.check_tiering(topic, after)?;
         let before = self.image.properties(&Resource { kind: ResourceKind::Topic, name: topic.to_owned() });
         self.judge_flushes(before, after).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
         if self.image.topic(topic).is_none() {
@@ -280,6 +288,10 @@ pub(crate) fn replaced(configs: &[whole::AlterableConfig]) -> Result<Properties,
     judge_names(configs.iter().map(|c| c.name.as_str()))?;
     judge_values(configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()))?;
     Ok(configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect())
+}
+
+fn without_hidden(configs: &Properties) -> Properties {
+    configs.iter().filter(|(name, _)| !remote::is_hidden(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 fn invalid(words: impl Into<String>) -> Refusal {

@@ -6,9 +6,10 @@ use super::draft::new_directory;
 use super::image::{Image, Resource};
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
-use super::{name, place};
+use super::{name, place, tiering};
 use crate::collections::{SortedMap, SortedSet};
 use crate::config::limits::{Limit, Limits};
+use crate::config::remote::Origin;
 use crate::config::topic::{self, TopicKey};
 use crate::config::{Properties, Source};
 use crate::error::ErrorCode;
@@ -82,7 +83,7 @@ impl Planner<'_> {
         records: &mut Vec<Record>,
     ) -> Result<CreatableTopicResult, Refusal> {
         self.judge_name(&asked.name, taken)?;
-        let own = self.judge_settings(asked)?;
+        let (own, origin) = self.judge_settings(asked)?;
         let replicas = if asked.assignments.is_empty() { self.place_new(asked)? } else { self.judge_assignments(asked)? };
         // Groups and transactions must work in a cluster that is at its limit.
         if !name::is_internal(&asked.name) {
@@ -92,8 +93,12 @@ impl Planner<'_> {
         taken.insert(name::unified(&asked.name), asked.name.clone());
         records.push(Record::Topic(TopicRecord { name: asked.name.clone(), topic_id: id }));
         records.extend(own.iter().map(|(key, value)| config_record(&asked.name, key, value)));
+        let tiering = self.tiering_records(&asked.name, &own, origin, records);
+        records.extend(tiering);
         for (index, assigned) in replicas.iter().enumerate() {
-            records.push(partition_record(self.image, id, index, assigned));
+            let mut record = partition_record(self.image, id, index, assigned);
+            tiering::prepare_for_restore(&mut record, origin);
+            records.push(record);
         }
         Ok(CreatableTopicResult {
             name: asked.name.clone(),
@@ -125,16 +130,18 @@ impl Planner<'_> {
         }
     }
 
-    fn judge_settings(&self, asked: &CreatableTopic) -> Result<Properties, Refusal> {
+    fn judge_settings(&self, asked: &CreatableTopic) -> Result<(Properties, Origin), Refusal> {
         let null: Vec<&str> = asked.configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()).collect();
         if !null.is_empty() {
             let words = format!("Null value not supported for topic configs: {}", null.join(","));
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, words));
         }
-        let own: Properties = asked.configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect();
-        topic::validate(&own, self.image.layers(self.config)).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
+        let mut own: Properties = asked.configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect();
+        let origin = tiering::take_origin(&mut own)?;
+        topic::validate_values(&own, self.image.layers(self.config)).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
+        self.check_tiering(&asked.name, &own)?;
         self.judge_flushes(&Properties::new(), &own).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))?;
-        Ok(own)
+        Ok((own, origin))
     }
 
     fn place_new(&mut self, asked: &CreatableTopic) -> Result<Vec<Vec<BrokerId>>, Refusal> {

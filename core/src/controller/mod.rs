@@ -45,6 +45,7 @@ pub mod registration;
 pub mod resource;
 pub mod security;
 pub mod snapshot;
+mod tiering;
 
 pub use change::Election;
 pub use cordon::is_cordon;
@@ -58,6 +59,7 @@ pub use pending::{CommitId, Committed, Controller};
 pub use plan::{Plan, Planner, Refusal};
 pub(crate) use program::is_kafka;
 pub use record::{Entry, Record};
+pub(crate) use tiering::bucket_feature;
 
 #[cfg(test)]
 mod tests;

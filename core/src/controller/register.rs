@@ -60,6 +60,9 @@ impl Planner<'_> {
             return Err(ErrorCode::BROKER_ID_NOT_REGISTERED);
         }
         self.judge_directories(id, &request.log_dirs)?;
+        if !self.image.admits_bucket(id, request.features.iter().map(|feature| &feature.name)) {
+            return Err(ErrorCode::INVALID_CONFIG);
+        }
         self.judge_features(&request.features)
     }
 

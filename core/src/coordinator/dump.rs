@@ -1,14 +1,21 @@
-//! A shard's state in the form of records, so that a simulator can compare it with its log.
+//! A shard's state for others to copy: its offsets for the bucket, and its records for a simulator to compare with its log.
 
 use super::consumers::consumer_events;
 use super::group::State;
 use super::kept::AnyGroup;
+use super::offsets::Offsets;
 use super::records::{self, Event};
 use super::{Coordinator, Slot, share, streams};
 use crate::id::{PartitionIndex, ProducerId};
 use crate::wire::record::Payload;
 
 impl Coordinator {
+    /// The groups of a loaded shard, with their offsets. Those of open transactions are not among them.
+    pub(crate) fn offsets_in(&self, at: PartitionIndex) -> Option<Vec<(&str, &Offsets)>> {
+        let Slot::Active(shard) = self.slots.get(&at)? else { return None };
+        Some(shard.groups.iter().map(|(id, kept)| (&**id, &kept.offsets)).collect())
+    }
+
     /// See `View::coordinator_records`.
     pub(crate) fn dump(&self, at: PartitionIndex) -> Option<Vec<(ProducerId, Payload)>> {
         let Slot::Active(shard) = self.slots.get(&at)? else { return None };

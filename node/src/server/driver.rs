@@ -3,6 +3,7 @@
 //! Never waits for an effect: connections, calls to other nodes and the store have tasks of their own, and say when they are done.
 
 use crate::network::peer::{News, Peers};
+use crate::remote::Bucket;
 use crate::security::audit;
 use crate::security::{DynamicSecurity, Security};
 use crate::server::connection_limits::DynamicLimits;
@@ -110,6 +111,7 @@ pub(crate) struct Driver {
     conns: SortedMap<ConnId, Link>,
     peers: Peers,
     store: StoreQueues,
+    bucket: Option<Arc<dyn Bucket>>,
     /// The memory of the produce requests whose batches the store is writing, by append.
     appending: SortedMap<Ticket, Arc<Vec<Charge>>>,
     unsent_records: Limiter,
@@ -141,7 +143,26 @@ impl Driver {
         events: mpsc::Sender<Event>,
     ) -> Self {
         let (conns, appending) = (SortedMap::new(), SortedMap::new());
-        Self { broker, clock, conns, peers, store, appending, unsent_records, security, dynamic, events, last_input: Instant(0) }
+        Self {
+            broker,
+            clock,
+            conns,
+            peers,
+            store,
+            bucket: None,
+            appending,
+            unsent_records,
+            security,
+            dynamic,
+            events,
+            last_input: Instant(0),
+        }
+    }
+
+    /// Enables tiered storage.
+    pub(crate) fn set_bucket(&mut self, bucket: Arc<dyn Bucket>) {
+        self.broker.enable_bucket();
+        self.bucket = Some(bucket);
     }
 
     /// Runs until the core says halt; says why.
@@ -337,6 +358,10 @@ impl Driver {
                         self.appending.insert(ticket, Arc::clone(decided));
                     }
                     self.store.submit(ticket, op);
+                }
+                Effect::Remote { ticket, op } => {
+                    let (events, outcome) = (self.events.clone(), self.bucket.as_ref().expect("the core has a bucket").perform(op));
+                    tokio::spawn(async move { drop(events.send(Event::Input(Input::Remote { ticket, outcome: outcome.await })).await) });
                 }
                 Effect::Call { call, to, version, body } => self.peers.call(self.clock.now().at, call, to, version, body),
                 Effect::HangUp { call } => self.peers.hang_up(self.clock.now().at, call),

@@ -6,6 +6,7 @@ use crate::bootstrap::initial_voters;
 use crate::config::{Config, Durability};
 use crate::network::buffer_pool::Pool;
 use crate::network::peer::{Peers, SetupTimeout};
+use crate::remote::{self, Bucket};
 use crate::security::{DynamicSecurity, Security};
 use crate::server::acceptor::accept;
 use crate::server::connection::{Budget, Shared};
@@ -150,6 +151,19 @@ impl Node {
     /// # Errors
     /// As `start`.
     pub async fn start_with<F: Fs<File: Sendable>>(config: &Config, security: Security, world: World<F>) -> Result<Self, String> {
+        Self::start_with_bucket(config, security, world, remote::open(config)?).await
+    }
+
+    /// Like [`start_with`](Self::start_with), with a bucket in place of the one that `remote.log.storage.url` names.
+    ///
+    /// # Errors
+    /// As `start`.
+    pub async fn start_with_bucket<F: Fs<File: Sendable>>(
+        config: &Config,
+        security: Security,
+        world: World<F>,
+        bucket: Option<Arc<dyn Bucket>>,
+    ) -> Result<Self, String> {
         // An address that cannot be had, and a setting that cannot be, are told before the logs are touched: their marks of a clean shutdown are used up by that.
         drop(bind(config).await?);
         let (nowhere, nameless) =
@@ -234,6 +248,7 @@ impl Node {
         let peers = Peers::new(config.node, SetupTimeout::of(&config.given), news);
         let peers = peers.secured(security.to_brokers().clone(), security.to_controllers().clone());
         let mut driver = Driver::new(broker, world.clock, peers, to_store, unsent_records, (security, dynamic), events);
+        bucket.into_iter().for_each(|bucket| driver.set_bucket(bucket));
         let (end, ended) = oneshot::channel();
         let (durability, paths) = (config.durability, config.log_dirs.clone());
         tokio::spawn(async move {

@@ -100,7 +100,7 @@ const BROKER_LAYERS: [&[&str]; 8] = [
     &["context"],
     &["storage"],
     &["replica"],
-    &["metadata", "fetcher", "alter_partition", "maintenance"],
+    &["metadata", "fetcher", "alter_partition", "maintenance", "tiering"],
     &["coordination", "controller", "lifecycle", "dir_health"],
     &["api"],
 ];

@@ -149,14 +149,15 @@ fn advance_start(
     if to < Offset::ZERO || to > leader.high() {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
-    replicas.advance_log_start(cx, id, to);
+    replicas.delete_records(cx, id, to);
     Ok((id, to))
 }
 
-/// The smallest checkpointed log start offset of all live replicas.
+/// The smallest checkpointed log start offset of all live replicas, and of the bucket.
 fn low_watermark(image: &Image, replicas: &ReplicaManager, id: PartitionId) -> Result<Offset, ErrorCode> {
     let (partition, leader) = replicas.hosted_leader(image, Some(id))?;
-    Ok(lowest_start(image, leader, replicas.storage().durable_start(partition.dir, &leader.log)))
+    let local = lowest_start(image, leader, replicas.storage().durable_start(partition.dir, &leader.log));
+    Ok(local.min(replicas.log_start(id, &leader.log).unwrap_or_default()))
 }
 
 /// The smallest of `own` and the log start offsets of the live followers.

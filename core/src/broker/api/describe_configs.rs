@@ -7,7 +7,7 @@ use crate::collections::{SortedMap, SortedSet};
 use crate::config::known::{self, Class};
 use crate::config::layers::Layers;
 use crate::config::topic::{self, TopicKey};
-use crate::config::{BrokerConfig, Key, Kind, Source, Synonym, broker, client_metrics, dynamic, group, security};
+use crate::config::{BrokerConfig, Key, Kind, Source, Synonym, broker, client_metrics, dynamic, group, remote, security};
 use crate::controller::image::{Resource, ResourceKind};
 use crate::controller::{Image, Refusal, name};
 use crate::error::ErrorCode;
@@ -62,7 +62,7 @@ impl Configs<'_> {
     ) -> DescribeConfigsResult {
         let is_requested = |name: &str| match &requested.configuration_keys {
             Some(keys) if !keys.is_empty() => keys.iter().any(|key| key == name),
-            Some(_) | None => true,
+            Some(_) | None => !remote::is_hidden(name),
         };
         // As in Kafka, one unknown type fails every resource of the request.
         let kind = unknown_type.unwrap_or(requested.resource_type);
@@ -107,7 +107,14 @@ impl Configs<'_> {
             describe_key(&topic_key.key, value.map(|v| v.to_string()), false, synonyms)
         };
         let shown = |k: &&TopicKey| !k.is_internal || own.contains_key(k.key.name);
-        Ok(topic::keys().iter().filter(shown).map(describe).collect())
+        let hidden = own.iter().filter(|(name, _)| remote::is_hidden(name)).map(|(name, value)| DescribeConfigsResourceResult {
+            name: name.clone(),
+            value: Some(value.clone()),
+            read_only: true,
+            config_source: Source::Topic.wire(),
+            ..Default::default()
+        });
+        Ok(topic::keys().iter().filter(shown).map(describe).chain(hidden).collect())
     }
 
     fn describe_group_settings(&self, name: &str) -> Described {

@@ -1,4 +1,4 @@
-//! `ListOffsets` (KIP-79, KIP-734) and `OffsetForLeaderEpoch` (KIP-101, KIP-320).
+//! `ListOffsets` (KIP-79, KIP-734, KIP-1005, KIP-1023) and `OffsetForLeaderEpoch` (KIP-101, KIP-320).
 
 use super::Origin;
 use super::delayed::tokens_of;
@@ -12,7 +12,7 @@ use crate::id::{ConnId, LeaderEpoch, Offset, PartitionIndex, Ticket};
 use crate::partition::PartitionId;
 use crate::partition::leader::Leader;
 use crate::request::Token;
-use crate::store::op::{StoreOp, Stored};
+use crate::store::op::Stored;
 use crate::time::Timestamp;
 use crate::wire::api::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse};
 use crate::wire::api::offset_for_leader_epoch::{
@@ -51,11 +51,11 @@ struct Search {
 }
 
 impl Search {
-    fn operation(&self, leader: &Leader, time: Timestamp) -> StoreOp {
+    fn start(&self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, time: Timestamp) -> Ticket {
         let best = self.max.and_then(|max| max.best()).map_or(Offset::ZERO, |best| best.offset);
         // The largest timestamp may be in an open transaction. Then `read_committed` gets no offset.
         let until = if self.max.is_some() { self.high } else { self.until };
-        StoreOp::FindTime { log: leader.log.id(), from: leader.log.start().max(best), time, until }
+        replicas.find_time(cx, image, self.id, time, best..until)
     }
 }
 
@@ -84,7 +84,14 @@ pub(crate) struct ListOffsetsHandler {
 }
 
 impl ListOffsetsHandler {
-    pub(crate) fn handle(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager, origin: Origin, body: &ListOffsetsRequest) {
+    pub(crate) fn handle(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        origin: Origin,
+        body: &ListOffsetsRequest,
+    ) {
         let (mut pending, mut answered, duplicates) = (PendingList::default(), SortedSet::new(), duplicate_partitions(body));
         for topic in &body.topics {
             let before = pending.partitions.len();
@@ -98,15 +105,15 @@ impl ListOffsetsHandler {
                     continue;
                 };
                 let end = |leader: &Leader| if body.isolation_level == 1 { leader.stable() } else { leader.high() };
-                let list = |leader| {
+                let list = |id, leader| {
                     if body.replica_id.0 >= 0 {
-                        list_for_replica(leader, request.timestamp)
+                        list_for_replica(replicas, id, leader, request.timestamp)
                     } else {
-                        list_for_client(leader, end(leader), origin.version, request.timestamp)
+                        list_for_client(replicas, id, leader, end(leader), origin.version, request.timestamp)
                     }
                 };
                 let mut response = ListOffsetsPartitionResponse { partition_index: request.partition_index, ..Default::default() };
-                match leader.and_then(|(id, leader)| Ok((id, leader, list(leader)?))) {
+                match leader.and_then(|(id, leader)| Ok((id, leader, list(id, leader)?))) {
                     Ok((.., Listed::Offset(epoch, offset))) => {
                         (response.leader_epoch, response.timestamp, response.offset) = (epoch, Timestamp::NONE, offset)
                     }
@@ -115,7 +122,7 @@ impl ListOffsetsHandler {
                         let (at, max) = (pending.partitions.len(), may_bisect.then(|| MaxTimestamp::new(time)));
                         let search =
                             Search { token: origin.token, at, id, epoch: leader.epoch, until: end(leader), high: leader.high(), max };
-                        self.searches.submit(cx, search.operation(leader, time), search);
+                        self.searches.insert(search.start(cx, image, replicas, time), search);
                         pending.searches_in_flight += 1;
                         response.error_code = otherwise;
                     }
@@ -156,7 +163,7 @@ impl ListOffsetsHandler {
         } else if let Some(max) = &mut search.max {
             match (max.advance(found), replicas.leader(id).filter(|leader| leader.epoch == search.epoch)) {
                 (None, _) => found = max.best().filter(|best| best.offset < search.until),
-                (Some(time), Some(leader)) => return self.searches.submit(cx, search.operation(leader, time), search),
+                (Some(time), Some(_)) => return self.searches.insert(search.start(cx, image, replicas, time), search),
                 (Some(_), None) => (found, response.error_code) = (None, ErrorCode::NOT_LEADER_OR_FOLLOWER),
             }
         }
@@ -192,37 +199,55 @@ fn leader<'a>(
 }
 
 /// A log without records is in its leader's epoch.
-fn log_start(leader: &Leader) -> Listed {
-    Listed::Offset(leader.log.epochs().at(leader.log.start()).unwrap_or(leader.epoch), leader.log.start())
+fn local_offset(leader: &Leader, offset: Offset) -> Listed {
+    Listed::Offset(leader.log.epochs().at(offset).unwrap_or(leader.epoch), offset)
 }
 
-/// A replica gets the ends of the log, committed or not.
-fn list_for_replica(leader: &Leader, time: Timestamp) -> Result<Listed, ErrorCode> {
+/// A replica gets the ends of what it should copy, committed or not.
+fn list_for_replica(replicas: &ReplicaManager, id: PartitionId, leader: &Leader, time: Timestamp) -> Result<Listed, ErrorCode> {
     match time.0 {
         LATEST => Ok(Listed::Offset(leader.epoch, leader.log.end())),
-        EARLIEST => Ok(log_start(leader)),
+        EARLIEST => Ok(local_offset(leader, replicas.replication_start(id, &leader.log, leader.high()))),
         _ => Err(ErrorCode::INVALID_REQUEST),
     }
 }
 
 /// `end` is the offset up to which the client may read.
-fn list_for_client(leader: &Leader, end: Offset, version: i16, time: Timestamp) -> Result<Listed, ErrorCode> {
+fn list_for_client(
+    replicas: &ReplicaManager,
+    id: PartitionId,
+    leader: &Leader,
+    end: Offset,
+    version: i16,
+    time: Timestamp,
+) -> Result<Listed, ErrorCode> {
     // KIP-207: a new leader's high watermark may be below one that was reported before, and a record above it may be committed.
-    let if_not_found = match leader.knows_its_end() {
-        true => ErrorCode::NONE,
-        false if version >= 5 => ErrorCode::OFFSET_NOT_AVAILABLE,
-        false => ErrorCode::LEADER_NOT_AVAILABLE,
-    };
+    let not_yet = if version >= 5 { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE };
+    let if_not_found = if leader.knows_its_end() { ErrorCode::NONE } else { not_yet };
+    let (log, is_tiered) = (&leader.log, replicas.tiered_topic(id).is_some());
+    let (start, manifest) = (replicas.log_start(id, log).ok_or(not_yet), replicas.manifest(id).ok_or(not_yet));
     match time.0 {
         LATEST if !leader.knows_its_end() => {
             probe!("a new leader does not know its high watermark yet");
             Err(if_not_found)
         }
         LATEST => Ok(Listed::Offset(leader.epoch, end)),
-        EARLIEST => Ok(log_start(leader)),
-        EARLIEST_LOCAL if version >= 8 => Ok(log_start(leader)),
+        EARLIEST if start? < log.start() => {
+            Ok(Listed::Offset(manifest?.segments().front().map_or(LeaderEpoch(-1), |first| first.first_epoch), start?))
+        }
+        EARLIEST => Ok(local_offset(leader, log.start())),
+        EARLIEST_LOCAL if version >= 8 => Ok(local_offset(leader, log.start())),
+        LATEST_TIERED if version >= 9 && is_tiered => {
+            Ok(manifest?.segments().back().map_or(NO_OFFSET, |last| Listed::Offset(last.last_epoch, last.end.plus(-1))))
+        }
+        EARLIEST_PENDING_UPLOAD if version >= 11 && is_tiered => Ok(local_offset(leader, manifest?.end().max(log.start()))),
         LATEST_TIERED if version >= 9 => Ok(NO_OFFSET),
         EARLIEST_PENDING_UPLOAD if version >= 11 => Ok(NO_OFFSET),
+        MAX_TIMESTAMP if version >= 7 && start? < log.start() => {
+            let remote = manifest?.segments().iter().map(|segment| segment.max_timestamp);
+            let newest = remote.chain(log.segments().youngest(log.start()).map(|(time, _)| time)).max();
+            Ok(newest.map_or(NO_OFFSET, |time| Listed::Search(time, if_not_found)))
+        }
         MAX_TIMESTAMP if version >= 7 => match leader.log.segments().youngest(leader.log.start()) {
             Some((time, offset)) if leader.log.start().max(offset) < end => Ok(Listed::Search(time, if_not_found)),
             // The log is empty, or the record with the largest timestamp is not committed.

@@ -2,6 +2,7 @@
 //!
 //! `Context` holds no partitions, no metadata and no component. Each component keeps its own [`Timers`], [`Operations`] and [`Calls`].
 
+mod bucket;
 mod calls;
 mod disks;
 mod operations;
@@ -49,6 +50,7 @@ pub(crate) struct Context {
     effects: VecDeque<Effect>,
     completions: VecDeque<Completion>,
     tickets: operations::Tickets,
+    bucket: bucket::Bucket,
     disks: Disks,
     network: calls::Network,
     authorizer: Authorizer,
@@ -69,6 +71,7 @@ impl Context {
             effects: VecDeque::new(),
             completions: VecDeque::new(),
             tickets: operations::Tickets::default(),
+            bucket: bucket::Bucket::default(),
             network: calls::Network::default(),
         }
     }

@@ -21,10 +21,14 @@ pub(super) struct Tickets {
 }
 
 impl Context {
+    pub(crate) fn new_ticket(&mut self) -> Ticket {
+        self.tickets.next_ticket += 1;
+        Ticket(self.tickets.next_ticket - 1)
+    }
+
     /// Submits an operation whose outcome nobody needs. A fault still takes its directory offline.
     pub(crate) fn store(&mut self, op: StoreOp) -> Ticket {
-        let ticket = Ticket(self.tickets.next_ticket);
-        self.tickets.next_ticket += 1;
+        let ticket = self.new_ticket();
         self.tickets.in_flight += 1;
         if matches!(op, StoreOp::Space { .. } | StoreOp::Clean { .. }) {
             self.tickets.background.insert(ticket);
@@ -70,7 +74,7 @@ fn changed_log(op: &StoreOp) -> Option<LogId> {
     if let Append { log, .. } | Truncate { log, .. } | Restart { log, .. } | Reopen { log } = op { Some(*log) } else { None }
 }
 
-/// The store operations that a component waits for, each with its purpose.
+/// The operations of the store or the bucket that a component waits for, each with its purpose.
 #[derive(Clone, Debug)]
 pub(crate) struct Operations<T>(SortedMap<Ticket, T>);
 
@@ -83,6 +87,16 @@ impl<T> Default for Operations<T> {
 impl<T> Operations<T> {
     pub(crate) fn submit(&mut self, cx: &mut Context, op: StoreOp, purpose: T) {
         self.0.insert(cx.store(op), purpose);
+    }
+
+    /// Waits for an operation that was started elsewhere.
+    pub(crate) fn insert(&mut self, ticket: Ticket, purpose: T) {
+        self.0.insert(ticket, purpose);
+    }
+
+    /// Stops waiting for the operations for which `keep` returns `false`.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
+        self.0.retain(|_, purpose| keep(purpose));
     }
 
     /// Like `submit`, for a write to a log in `dir`.
@@ -99,6 +113,10 @@ impl<T> Operations<T> {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Ticket, &T)> {
         self.0.iter().map(|(ticket, purpose)| (*ticket, purpose))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
     }
 
     pub(crate) fn get(&self, ticket: Ticket) -> Option<&T> {

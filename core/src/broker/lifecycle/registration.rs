@@ -8,6 +8,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use crate::collections::SortedSet;
 use crate::config::Endpoint;
+use crate::controller::bucket_feature;
 use crate::controller::features::{self, ISR_CONFIRMATION, LOG_END_REPORTS, PRODUCER_SNAPSHOTS, SHARE_GROUPS, STREAMS_GROUPS};
 use crate::error::ErrorCode;
 use crate::id::Uuid;
@@ -47,6 +48,7 @@ impl Lifecycle {
             features: features::announced()
                 .chain([&ISR_CONFIRMATION, &LOG_END_REPORTS, &PRODUCER_SNAPSHOTS, &SHARE_GROUPS, &STREAMS_GROUPS])
                 .map(feature)
+                .chain(cx.bucket_url().map(|url| feature(&(&bucket_feature(url), 0, 1))))
                 .collect(),
             rack: config.rack.clone(),
             log_dirs: config.data_dirs().map(|(_, dir)| dir.id).filter(|dir| *dir != Uuid::ZERO && !offline_dirs.contains(dir)).collect(),
@@ -126,6 +128,9 @@ impl Lifecycle {
                 "{code}: the cluster has feature levels that this version does not support: start a newer one \
                  (kafka-features describe shows them)"
             ),
+            Failure::Rejected(code @ ErrorCode::INVALID_CONFIG) => {
+                format!("{code}: the cluster has tiered topics, so this broker needs the same remote.log.storage.url as the others")
+            }
             Failure::Rejected(code) => format!("the controller responded with {code}"),
             Failure::Unreachable(how) => {
                 let who = cx.controller().map_or_else(String::new, |(id, at)| format!(", node {id} at {}:{}", at.host, at.port));

@@ -20,6 +20,8 @@ pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager) {
 fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId) {
     let Some(partition) = replicas.get(id).filter(|partition| partition.config.cleanup.delete) else { return };
     let (config, high, wall) = (partition.config.clone(), partition.leader().map(Leader::high), cx.wall());
+    // The `tiering` component applies the retention of a tiered partition.
+    let high = high.filter(|_| replicas.tiered_topic(id).is_none());
     let new_start = replicas.update_log(cx, id, |log, ops| {
         log.date_segments(wall);
         let high = high?;

@@ -6,9 +6,11 @@ mod readiness;
 mod stopping;
 mod summary;
 mod tables;
+mod tiering;
 mod transactions;
 
 pub use gauges::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges};
 pub use limits::UsageCounter;
 pub(super) use summary::summary;
+pub use tiering::TieringGauges;
 pub use transactions::TransactionGauges;

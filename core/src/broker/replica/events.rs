@@ -4,10 +4,11 @@
 //! again by then, so a handler reads its current state.
 
 use crate::error::ErrorCode;
-use crate::id::{BrokerId, Offset, Uuid};
+use crate::id::{BrokerId, Offset, Ticket, Uuid};
 use crate::partition::PartitionId;
 use crate::partition::leader::ProduceWait;
 use crate::request::Token;
+use crate::store::{FoundTime, StoreFault};
 use std::sync::Arc;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +56,11 @@ pub(crate) enum ReplicaEvent {
     /// A log directory is above its reserve again.
     DiskSpaceRecovered,
     MetadataLog(MetadataLogEvent),
+    /// A search by timestamp in a tiered partition has ended.
+    TimeFound {
+        ticket: Ticket,
+        outcome: Result<Option<FoundTime>, StoreFault>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

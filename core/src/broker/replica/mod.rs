@@ -1,7 +1,8 @@
 //! `ReplicaManager`: the replicas on this broker, their logs, roles and high watermarks.
 //!
 //! In reading order: `provision` turns metadata changes into replicas, `log_state` is the state machine of each replica's log, `roles` makes an online
-//! replica leader or follower, and `append` and `isr` move its watermarks. The other files handle faults and log directories.
+//! replica leader or follower, and `append` and `isr` move its watermarks. `remote` reads the bucket. The other files
+//! handle faults and log directories.
 //!
 //! It never calls a higher layer. What the layers above need to know is queued as a [`ReplicaEvent`].
 
@@ -23,6 +24,7 @@ mod pending_moves;
 mod producer_limits;
 mod provision;
 mod quotas;
+mod remote;
 mod restart;
 mod roles;
 mod sequence_gaps;
@@ -37,6 +39,7 @@ pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
 pub(crate) use isr::IsrResult;
 pub(crate) use offset_query::LogBound;
 pub use pending_moves::PENDING_MOVES_FILE;
+pub(crate) use remote::{CachedBlock, RemoteRead};
 pub(crate) use table::ReplicaTable;
 pub use traffic::Traffic;
 
@@ -160,6 +163,7 @@ pub(crate) struct ReplicaManager {
     deferred_expansions: SortedMap<PartitionId, Instant>,
     /// The newest batches of each log.
     tails: Tails,
+    remote: remote::RemoteLogs,
     quotas: quotas::Quotas,
     producer_limits: producer_limits::ProducerLimits,
     counters: traffic::Counters,
@@ -186,6 +190,7 @@ impl ReplicaManager {
             sequence_gaps: sequence_gaps::SequenceGaps::default(),
             deferred_expansions: SortedMap::new(),
             tails: Tails::new(tail_bytes_max),
+            remote: remote::RemoteLogs::new(cx),
             quotas: quotas::Quotas::default(),
             producer_limits: producer_limits::ProducerLimits::new(&cx.config().fixed),
             counters: traffic::Counters::default(),
@@ -290,7 +295,7 @@ impl ReplicaManager {
     }
 
     pub(crate) fn deadline(&self) -> Deadline {
-        earliest([self.timers.deadline(), self.storage.deadline()])
+        earliest([self.timers.deadline(), self.storage.deadline(), self.remote.deadline()])
     }
 
     pub(crate) fn on_timer(&mut self, cx: &mut Context, image: &Image) {
@@ -301,7 +306,10 @@ impl ReplicaManager {
             Some(Timer::ProbeLeader(id)) => self.replace_lost_replica(cx, image, id),
             Some(Timer::ResumeMoves) => self.resume_moves(cx, image),
             Some(Timer::PendingMoves) => self.on_pending_moves_timer(cx, image),
-            None => self.storage.on_timer(cx),
+            None => {
+                self.storage.on_timer(cx);
+                self.on_remote_timer(cx);
+            }
         }
     }
 
@@ -318,11 +326,14 @@ impl ReplicaManager {
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
-        self.operations.contains(ticket) || self.storage.awaits(ticket)
+        self.operations.contains(ticket) || self.storage.awaits(ticket) || self.awaits_local_search(ticket)
     }
 
     pub(crate) fn on_stored(&mut self, cx: &mut Context, image: &Image, ticket: Ticket, outcome: StoreOutcome) {
         let Some(operation) = self.operations.take(ticket) else {
+            if self.awaits_local_search(ticket) {
+                return self.on_local_search(cx, ticket, outcome);
+            }
             return self.storage.on_stored(cx, ticket, outcome).into_iter().for_each(|event| self.on_storage_event(cx, image, event));
         };
         match operation {

@@ -83,6 +83,7 @@ impl ReplicaManager {
 
     /// Applies committed changes, all of which `image` already contains. Returns the partitions whose logs are being created.
     pub(crate) fn apply_changes(&mut self, cx: &mut Context, image: &Image, changes: &[Change]) -> SortedSet<PartitionId> {
+        self.configure_tiering(cx, image, changes);
         let (mut creating, mut configured) = (SortedSet::new(), SortedSet::new());
         // Computing a topic's config costs more than everything else about a leader or ISR change, so known ones are reused.
         let mut previous: Option<(Uuid, Arc<TopicConfig>)> = None;

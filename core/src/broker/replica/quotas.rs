@@ -21,7 +21,7 @@ const UNLIMITED: u64 = i64::MAX as u64;
 const BURST: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
-struct Quota {
+pub(super) struct Quota {
     /// Bytes per second.
     rate: u64,
     /// When the rate will have paid for all bytes charged so far.
@@ -35,17 +35,17 @@ impl Default for Quota {
 }
 
 impl Quota {
-    fn set(&mut self, rate: u64) {
+    pub(super) fn set(&mut self, rate: u64) {
         if rate != self.rate {
             *self = Self { rate, paid_off: Instant(0) };
         }
     }
 
-    fn is_exceeded(&self, now: Instant) -> bool {
+    pub(super) fn is_exceeded(&self, now: Instant) -> bool {
         self.paid_off > now.after(BURST)
     }
 
-    fn charge(&mut self, now: Instant, bytes: u64) {
+    pub(super) fn charge(&mut self, now: Instant, bytes: u64) {
         if self.rate < UNLIMITED {
             let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.rate.max(1));
             self.paid_off = self.paid_off.max(now).after(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX / 4)));

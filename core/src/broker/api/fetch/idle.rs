@@ -81,7 +81,6 @@ impl FetchHandler {
 impl Logs<'_> {
     fn has_nothing_new(&self, sender: &super::Sender, id: PartitionId, request: &PartitionRequest, reported: Reported) -> bool {
         let (Lookup::Empty, Some(source)) = self.look_up(sender, Some(id), request) else { return false };
-        request.offset >= source.readable_end(sender)
-            && reported == Reported { high: source.high, start: source.log.start(), failed: false }
+        request.offset >= source.readable_end(sender) && reported == Reported { high: source.high, start: source.start, failed: false }
     }
 }

@@ -5,7 +5,7 @@ use super::replica_selector::{ReadSource, preferred_replica};
 use super::session::PartitionRequest;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
-use crate::broker::replica::{METADATA, ReplicaManager, check_leader_epoch};
+use crate::broker::replica::{METADATA, RemoteRead, ReplicaManager, check_leader_epoch};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset};
 use crate::log::Log;
@@ -32,6 +32,10 @@ pub(super) enum Lookup {
     Records {
         bytes: u64,
     },
+    /// The records are in the bucket. Until they are cached, the fetch goes on as if there were none.
+    Remote {
+        is_cached: bool,
+    },
 }
 
 /// Read access to what a fetch depends on.
@@ -57,7 +61,11 @@ impl<'a> Logs<'a> {
         if sender.version < 10 && sender.replica.is_none() && partition.config.compression == Some(Compression::Zstd) {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
         }
-        Ok((partition, ReadSource::of(partition, sender.rack.is_some())?))
+        let mut source = ReadSource::of(partition, sender.rack.is_some())?;
+        if sender.replica.is_none() {
+            source.start = self.replicas.log_start(partition.id, source.log).unwrap_or(Offset::UNKNOWN);
+        }
+        Ok((partition, source))
     }
 
     fn look_up_in(
@@ -91,7 +99,17 @@ impl<'a> Logs<'a> {
         {
             return Ok(Lookup::PreferredReplica(replica));
         }
-        if let Some(lookup) = self.compare_logs(sender, partition, source, request)? {
+        let lookup = match self.replicas.tiered_topic(partition.id) {
+            Some(_) if sender.replica.is_none() && request.offset < source.log.start() => {
+                self.look_up_remote(partition, source, request)?
+            }
+            Some(_) if sender.replica.is_some() && self.can_skip_uploaded(partition, source, request) => {
+                probe!("an empty follower skips the uploaded records");
+                return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
+            }
+            Some(_) | None => self.compare_logs(sender, partition, source, request)?,
+        };
+        if let Some(lookup) = lookup {
             return Ok(lookup);
         }
         let until = source.readable_end(sender);
@@ -101,12 +119,35 @@ impl<'a> Logs<'a> {
                 || self.replicas.should_leader_throttle(self.cx, partition, replica)
                 || self.replicas.is_removing_tombstones(partition.id, request.offset)
         });
-        if is_withheld || request.offset >= until {
+        let from = request.offset.max(source.log.start());
+        if is_withheld || from >= until {
             return Ok(Lookup::Empty);
         }
         // Records that have left the cache are more than the cache holds, which satisfies any sensible minimum. Nor would waiting add to a full response.
-        let cached = self.replicas.tails().read(source.log.id(), request.offset, until, u64::from(request.max_bytes));
+        let cached = self.replicas.tails().read(source.log.id(), from, until, u64::from(request.max_bytes));
         Ok(Lookup::Records { bytes: cached.filter(|cached| !cached.is_full).map_or(u64::MAX >> 16, |cached| cached.bytes) })
+    }
+
+    /// `None` if the next records are those at the local start.
+    fn look_up_remote(
+        &self,
+        partition: &Partition,
+        source: &ReadSource<'_>,
+        request: &PartitionRequest,
+    ) -> Result<Option<Lookup>, ErrorCode> {
+        match self.replicas.remote_read(partition.id, source.log, request.offset) {
+            RemoteRead::Deleted => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
+            // Only the leader reads the bucket.
+            _ if source.is_follower => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+            RemoteRead::Cached(_) => Ok(Some(Lookup::Remote { is_cached: true })),
+            RemoteRead::Pending => Ok(Some(Lookup::Remote { is_cached: false })),
+            RemoteRead::Gap => Ok(None),
+        }
+    }
+
+    /// The error makes the follower ask where to start. One that has restarted above 0 continues, or it might chase the uploads forever.
+    fn can_skip_uploaded(&self, partition: &Partition, source: &ReadSource<'_>, request: &PartitionRequest) -> bool {
+        request.offset == Offset::ZERO && self.replicas.replication_start(partition.id, source.log, source.high) > Offset::ZERO
     }
 
     /// `None` if this log continues the sender's at its fetch offset.

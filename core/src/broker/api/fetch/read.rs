@@ -3,12 +3,12 @@
 
 use super::lookup::{Logs, Lookup};
 use super::session::PartitionRequest;
-use super::{Fetch, FetchHandler};
+use super::{Fetch, FetchHandler, remote};
 use crate::broker::api::delayed::tokens_of;
 use crate::broker::api::throttling::Throttling;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::metadata::MetadataManager;
-use crate::broker::replica::{METADATA, ReplicaManager};
+use crate::broker::replica::{METADATA, RemoteRead, ReplicaManager};
 use crate::collections::{SharedSort as _, SortedMap};
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, ConnId, DirId, LogId, Offset, Ticket};
@@ -100,12 +100,23 @@ impl FetchHandler {
         // Partitions that became active during the wait were added at the end.
         fetch.partitions.sort_by_key(PartitionRequest::turn);
         let (logs, mut budget, mut is_first) = (Logs { cx, metadata, replicas }, fetch.max_bytes, true);
-        let (mut partitions, mut locates) = (Vec::with_capacity(fetch.partitions.len()), Vec::new());
+        let (mut partitions, mut locates, mut remote_reads) = (Vec::with_capacity(fetch.partitions.len()), Vec::new(), Vec::new());
         for (at, request) in fetch.partitions.iter().enumerate() {
             let (mut data, readable) = logs.describe(&fetch, request);
             if let Some((id, log, until)) = readable.filter(|_| budget > 0 || is_first) {
-                let (log, until) = (log.id(), list_aborted(&mut data, log, request.offset, until));
-                let (from, limit) = (request.offset, u64::from(request.max_bytes).min(budget));
+                let (from, limit) = (request.offset.max(log.start()), u64::from(request.max_bytes).min(budget));
+                let local_until = list_aborted(&mut data, log, from, until);
+                if request.offset < from
+                    && let RemoteRead::Cached(block) = replicas.remote_read(id, log, request.offset)
+                {
+                    if let Some((bytes, next)) = remote::add_block(&mut data, block, request.offset..until, limit, is_first) {
+                        (budget, is_first) = (budget.saturating_sub(bytes), false);
+                        remote_reads.push((id, next));
+                    }
+                    partitions.push(data);
+                    continue;
+                }
+                let (log, until) = (log.id(), local_until);
                 let dir = replicas.table()[&id].dir;
                 match replicas.tails().share(log, from, until, limit) {
                     // KIP-74: only the first partition may exceed the limit, by one batch, so that a consumer always makes progress.
@@ -128,6 +139,7 @@ impl FetchHandler {
             }
             partitions.push(data);
         }
+        remote_reads.into_iter().for_each(|(id, next)| replicas.on_remote_read(cx, id, next));
         if locates.is_empty() {
             return self.respond(cx, metadata, replicas, throttling, (token, fetch), partitions);
         }
@@ -324,7 +336,7 @@ impl Logs<'_> {
         };
         // As in Kafka, an error comes without offsets.
         if let Some(source) = &source {
-            (data.high_watermark, data.last_stable_offset, data.log_start_offset) = (source.high, source.stable, source.log.start());
+            (data.high_watermark, data.last_stable_offset, data.log_start_offset) = (source.high, source.stable, source.start);
         }
         // Every response about the metadata log names the leader (KIP-595), since an observer has no other way to learn it.
         if let Some(quorum) = self.metadata.quorum().filter(|_| id == Some(METADATA)) {
@@ -350,8 +362,8 @@ impl Logs<'_> {
                 probe!("a replica is told to fetch a snapshot");
                 (data.snapshot_id.end_offset, data.snapshot_id.epoch) = (snapshot.end, snapshot.epoch);
             }
-            Lookup::Empty => {}
-            Lookup::Records { .. } => {
+            Lookup::Empty | Lookup::Remote { is_cached: false } => {}
+            Lookup::Records { .. } | Lookup::Remote { is_cached: true } => {
                 return (data, id.zip(source).map(|(id, source)| (id, source.log, source.readable_end(&fetch.sender))));
             }
         }

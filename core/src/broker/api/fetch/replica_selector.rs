@@ -17,6 +17,8 @@ use crate::{mutant, probe};
 pub(super) struct ReadSource<'a> {
     pub(super) epoch: LeaderEpoch,
     pub(super) log: &'a Log,
+    /// The log start offset to report: to a replica the local one.
+    pub(super) start: Offset,
     pub(super) high: Offset,
     pub(super) stable: Offset,
     pub(super) is_follower: bool,
@@ -26,14 +28,16 @@ impl<'a> ReadSource<'a> {
     pub(super) fn of(partition: &'a Partition, allows_follower: bool) -> Result<Self, ErrorCode> {
         match &partition.role {
             Role::Leader(leader) => {
-                Ok(Self { epoch: leader.epoch, log: &leader.log, high: leader.high(), stable: leader.stable(), is_follower: false })
+                let log = &leader.log;
+                Ok(Self { epoch: leader.epoch, log, start: log.start(), high: leader.high(), stable: leader.stable(), is_follower: false })
             }
             Role::Follower(follower) if allows_follower => {
                 probe!("a follower serves a client");
                 let committed = if mutant!(FollowerServesEnd) { follower.log.end() } else { follower.high() };
                 // Committed records may not be written here yet.
                 let high = committed.min(follower.log.written()).max(follower.log.start());
-                Ok(Self { epoch: follower.epoch, log: &follower.log, high, stable: follower.log.stable(high), is_follower: true })
+                let log = &follower.log;
+                Ok(Self { epoch: follower.epoch, log, start: log.start(), high, stable: log.stable(high), is_follower: true })
             }
             Role::Opening | Role::Follower(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             Role::Offline { .. } => Err(ErrorCode::KAFKA_STORAGE_ERROR),

@@ -275,7 +275,7 @@ impl Target {
             probe!("too few replicas are in sync for acks=all");
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS.into());
         }
-        let (header, start) = (candidate.batch.header(), leader.log.start());
+        let (header, start) = (candidate.batch.header(), replicas.log_start(partition.id, &leader.log).unwrap_or(Offset::UNKNOWN));
         // KIP-110. A finished batch may have been recompressed by the broker.
         if self.version < 7 && header.compression() == Some(Compression::Zstd) && !matches!(candidate.progress, Progress::Done) {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE.into());

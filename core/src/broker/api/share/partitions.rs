@@ -11,6 +11,7 @@ use super::Components;
 use super::read::{Acquirer, Read};
 use crate::broker::context::{Deadline, Operations, StoreOutcome};
 use crate::broker::coordination::Requester;
+use crate::broker::replica::RemoteRead;
 use crate::collections::{SortedMap, SortedSet};
 use crate::config::share::{OffsetReset, ShareSettings};
 use crate::error::ErrorCode;
@@ -20,7 +21,7 @@ use crate::partition::leader::Leader;
 use crate::request::Token;
 use crate::share::{Demand, Holder, ShareKey, State, StateOp, StateResult, Window};
 use crate::store::StoreFault;
-use crate::store::op::{StoreOp, Stored};
+use crate::store::op::Stored;
 use crate::time::{Instant, Timestamp};
 use crate::wire::Records;
 use crate::wire::api::share_fetch::{AcknowledgementBatch, AcquiredRecords};
@@ -176,9 +177,21 @@ impl SharePartitions {
             }
         };
         let (partition, leader) = with.replicas.hosted_leader(with.image(), Some(key.id)).expect("it was found");
-        active.window.advance_to(leader.log.start());
+        active.window.advance_to(with.replicas.log_start(key.id, &leader.log).unwrap_or_default());
         let fetched = match Read::plan(leader, partition.config.cleanup.compact, &active.window, &entry.settings, demand) {
             None => Fetched::Nothing,
+            Some(read) if read.from < leader.log.start() => {
+                let (from, now) = (read.from, with.cx.now());
+                let fetched = match with.replicas.remote_read(key.id, &leader.log, from) {
+                    RemoteRead::Cached(block) => active.acquire(now, &entry.settings, demand, |it| read.acquire_remote(block, it)),
+                    RemoteRead::Gap => active.acquire(now, &entry.settings, demand, |it| read.skip_to(leader.log.start(), it)),
+                    RemoteRead::Pending | RemoteRead::Deleted => Fetched::Nothing,
+                };
+                let next = active.window.next_range(&entry.settings, 1).map_or(from, |(next, _)| next);
+                with.replicas.on_remote_read(with.cx, key.id, next);
+                with.replicas.request_remote(with.cx, key.id, next);
+                fetched
+            }
             Some(read) => match with.replicas.tails().batches(leader.log.id(), read.from) {
                 Some(batches) => active.acquire(with.cx.now(), &entry.settings, demand, |it| read.acquire_batches(batches, it)),
                 None => {
@@ -225,7 +238,7 @@ impl SharePartitions {
                     self.reads.submit(with.cx, next.operation(leader, demand), (key.clone(), load, Purpose::Read(token, next)));
                     return (key.id, Ok(Fetched::Reading));
                 }
-                active.window.advance_to(leader.log.start());
+                active.window.advance_to(with.replicas.log_start(key.id, &leader.log).unwrap_or_default());
                 Ok(active.acquire(with.cx.now(), settings, demand, |it| read.acquire_stored(&stored, it)))
             }
             (Ok(_) | Err(StoreFault::Gone), _) => Ok(Fetched::Skipped),
@@ -245,14 +258,16 @@ impl SharePartitions {
             }
             (&mut Phase::Loading(_, load), Ok(state)) => match (with.replicas.leader(key.id), entry.settings.reset) {
                 (None, _) => entry.phase = Phase::Unloaded,
-                (Some(leader), OffsetReset::Earliest) => entry.activate(state.epoch, Window::starting_at(leader.log.start())),
+                (Some(leader), OffsetReset::Earliest) => {
+                    entry.activate(state.epoch, Window::starting_at(with.replicas.log_start(key.id, &leader.log).unwrap_or_default()))
+                }
                 // Its high watermark may be below committed records, and its log may end with uncommitted ones.
                 (Some(leader), _) if !leader.knows_its_end() => entry.phase = Phase::Failed(ErrorCode::OFFSET_NOT_AVAILABLE),
                 (Some(leader), OffsetReset::Latest) => entry.activate(state.epoch, Window::starting_at(leader.high())),
                 (Some(leader), OffsetReset::ByDuration(ms)) => {
-                    let (log, time) = (leader.log.id(), Timestamp(with.cx.wall().0.saturating_sub(ms).max(0)));
-                    let op = StoreOp::FindTime { log, time, from: leader.log.start(), until: leader.high() };
-                    return self.reads.submit(with.cx, op, (key.clone(), load, Purpose::FindStart(state.epoch, leader.high())));
+                    let (high, time) = (leader.high(), Timestamp(with.cx.wall().0.saturating_sub(ms).max(0)));
+                    let ticket = with.replicas.find_time(with.cx, with.metadata.image(), key.id, time, Offset::ZERO..high);
+                    return self.reads.insert(ticket, (key.clone(), load, Purpose::FindStart(state.epoch, high)));
                 }
             },
             (Phase::Loading(..), Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)) => entry.phase = Phase::Unloaded,

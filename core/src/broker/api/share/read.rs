@@ -3,6 +3,7 @@
 //! Recent batches come from memory, and older ones are sent from their file. The store loads them only if the broker has to know each
 //! batch: its producer if it may be aborted, and its last offset if compaction may have left a gap after it.
 
+use crate::broker::replica::CachedBlock;
 use crate::config::share::ShareSettings;
 use crate::id::Offset;
 use crate::log::aborted::AbortedTxn;
@@ -38,8 +39,9 @@ impl Read {
         let end = if settings.is_read_committed { leader.stable() } else { leader.high() };
         let (from, wanted_until) = window.next_range(settings, demand.records).filter(|(from, _)| *from < end)?;
         let is_filtered = settings.is_read_committed && !mutant!(ShareDeliversAborted);
+        let is_listed_here = is_filtered && from >= leader.log.start();
         let (aborted, until) =
-            if is_filtered { leader.log.producers().transactions().aborted().within(from, end) } else { (Vec::new(), end) };
+            if is_listed_here { leader.log.producers().transactions().aborted().within(from, end) } else { (Vec::new(), end) };
         // The config covers a compaction in progress, and the log one under an earlier config.
         let is_compacted = is_compacted || leader.log.has_gaps();
         Some(Self { from, wanted_until: wanted_until.min(until), until, aborted, is_compacted, is_single: false })
@@ -69,9 +71,23 @@ impl Read {
                 (found.region.into(), span)
             }
             // Compaction has removed all of it.
-            _ => (Records::default(), Span { first: self.from, next: self.until, bytes: 0, is_deliverable: false }),
+            _ => return self.skip_to(self.until, it),
         };
         (records, it.window.acquire(it.now, it.settings, it.demand, self.from, &mut std::iter::once(span)))
+    }
+
+    /// Acquires from a block of the bucket, which has its own list of aborted transactions.
+    pub(super) fn acquire_remote(self, block: CachedBlock<'_>, it: Acquirer<'_>) -> (Records, Vec<AcquiredRecords>) {
+        let batches: Vec<Batch> =
+            block.batches(self.from, self.until).take_while(|batch| batch.header().base_offset < self.wanted_until).collect();
+        let aborted = if it.settings.is_read_committed { block.aborted.to_vec() } else { Vec::new() };
+        Self { aborted, ..self }.acquire_batches(batches.iter(), it)
+    }
+
+    /// There are no records before `next`.
+    pub(super) fn skip_to(&self, next: Offset, it: Acquirer<'_>) -> (Records, Vec<AcquiredRecords>) {
+        let span = Span { first: self.from, next, bytes: 0, is_deliverable: false };
+        (Records::default(), it.window.acquire(it.now, it.settings, it.demand, self.from, &mut std::iter::once(span)))
     }
 
     /// `batches` begin with the first that ends after `from`.

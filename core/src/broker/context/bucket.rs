@@ -1,0 +1,44 @@
+//! Requests to the bucket of tiered storage. A shutdown waits for none of them.
+
+use super::Context;
+use crate::broker::Effect;
+use crate::config::remote::URL;
+use crate::id::Ticket;
+use crate::remote::RemoteOp;
+use crate::time::Throttle;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Bucket {
+    is_enabled: bool,
+    errors: u64,
+    warnings: Throttle,
+}
+
+impl Context {
+    pub(crate) fn enable_bucket(&mut self) {
+        self.bucket.is_enabled = true;
+    }
+
+    /// `None` unless one is configured, and the driver serves it.
+    pub(crate) fn bucket_url(&self) -> Option<&str> {
+        self.config().fixed.get(URL).map(String::as_str).filter(|_| self.bucket.is_enabled)
+    }
+
+    pub(crate) fn remote(&mut self, op: RemoteOp) -> Ticket {
+        let ticket = self.new_ticket();
+        self.emit(Effect::Remote { ticket, op });
+        ticket
+    }
+
+    /// Counts a failure, and logs at most one a minute.
+    pub(crate) fn report_bucket_error(&mut self, what: &str) {
+        self.bucket.errors += 1;
+        if self.bucket.warnings.allows(self.now.at) {
+            self.warn(format!("tiered storage: {what}; retrying, and keeping local data meanwhile"));
+        }
+    }
+
+    pub(crate) fn bucket_errors(&self) -> u64 {
+        self.bucket.errors
+    }
+}

@@ -1,0 +1,380 @@
+//! Downloads and caches the blocks and indexes of remote segments, within `remote.log.cache.bytes`.
+//!
+//! What a client asks for is downloaded in order of arrival, and stays until it is read or `HOLD` has passed. Reading ahead uses at most half of the cache.
+
+use crate::broker::context::{Context, Operations};
+use crate::broker::replica::quotas::Quota;
+use crate::collections::{SortedMap, SortedSet};
+use crate::config::remote::RemoteConfig;
+use crate::id::{Offset, Ticket};
+use crate::log::aborted::AbortedTxn;
+use crate::partition::PartitionId;
+use crate::remote::layout::PartitionDir;
+use crate::remote::segment::{Block, Index};
+use crate::remote::{Manifest, RemoteOp, RemoteOutcome, RemoteSegment};
+use crate::time::Instant;
+use crate::wire::batch::{Batch, BatchHeader};
+use crate::{mutant, probe};
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long an unread entry is safe from the requests of other clients.
+const HOLD: Duration = Duration::from_secs(2);
+/// How long it is safe from their reading ahead.
+const LONG_HOLD: Duration = Duration::from_secs(30);
+/// The pause of a partition whose download has failed.
+const RETRY: Duration = Duration::from_millis(300);
+/// Blocks to read ahead of a client that has read one block, and of one that keeps reading.
+const AHEAD: [u64; 2] = [2, 24];
+/// Each entry counts as at least this fraction of the cache. As many more may wait for room.
+const ENTRIES_MAX: u64 = 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    id: PartitionId,
+    is_block: bool,
+    base: Offset,
+}
+
+#[derive(Clone, Debug)]
+enum Content {
+    Index(RemoteSegment, Option<Arc<Index>>),
+    Block(Block, Vec<AbortedTxn>, Option<Bytes>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Queued,
+    Downloading(Ticket),
+    /// When it arrived, or was last wanted.
+    Unread(Instant),
+    Read(Instant),
+}
+
+#[derive(Clone, Debug)]
+struct Entry {
+    object: String,
+    range: Range<u64>,
+    /// The offset after its last.
+    end: Offset,
+    content: Content,
+    state: State,
+    is_read_ahead: bool,
+}
+
+impl Entry {
+    fn index(dir: PartitionDir, segment: &RemoteSegment) -> Self {
+        let range = segment.bytes.into()..u64::from(segment.bytes) + u64::from(segment.index_bytes);
+        Self::new(dir, segment, range, segment.end, Content::Index(*segment, None))
+    }
+
+    fn block(dir: PartitionDir, segment: &RemoteSegment, index: &Index, block: &Block) -> Self {
+        let content = Content::Block(block.clone(), index.aborted_in(block), None);
+        Self::new(dir, segment, block.bytes.clone(), block.offsets.end.min(segment.end), content)
+    }
+
+    fn new(dir: PartitionDir, segment: &RemoteSegment, range: Range<u64>, end: Offset, content: Content) -> Self {
+        Self { object: dir.segment(segment.name), range, end, content, state: State::Queued, is_read_ahead: false }
+    }
+
+    fn fill(&mut self, bytes: Bytes) -> Result<(), String> {
+        match &mut self.content {
+            Content::Index(segment, index) => *index = Some(Arc::new(Index::decode(segment, &bytes)?)),
+            Content::Block(block, _, content) if block.matches(&bytes) || mutant!(RemoteChecksumIgnored) => *content = Some(bytes),
+            Content::Block(..) => return Err("checksum mismatch".to_owned()),
+        }
+        Ok(())
+    }
+
+    /// Lower ranks are evicted first. `None` if it must stay.
+    fn eviction_rank(&self, now: Instant, hold: Duration) -> Option<(bool, Instant)> {
+        match self.state {
+            State::Read(at) => Some((false, at)),
+            State::Unread(at) if now.since(at) >= hold => Some((true, at)),
+            State::Queued | State::Downloading(_) | State::Unread(_) => None,
+        }
+    }
+
+    fn keep(&mut self, now: Instant) {
+        if let State::Unread(_) | State::Read(_) = self.state {
+            self.state = State::Unread(now);
+        }
+    }
+}
+
+/// A block in memory, whose checksum has matched.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CachedBlock<'a> {
+    bytes: &'a Bytes,
+    /// The offset after its last.
+    pub(crate) end: Offset,
+    /// In the order of their markers.
+    pub(crate) aborted: &'a [AbortedTxn],
+}
+
+impl<'a> CachedBlock<'a> {
+    /// The position and header of each batch that ends within `from + 1..=until`.
+    fn headers(self, from: Offset, until: Offset) -> impl Iterator<Item = (usize, BatchHeader)> + Clone + use<'a> {
+        let at = move |position: usize| Some((position, BatchHeader::read(self.bytes.get(position..)?).ok()?));
+        let all = std::iter::successors(at(0), move |(position, header)| at(position + header.bytes as usize));
+        all.skip_while(move |(_, header)| header.next_offset() <= from)
+            .take_while(move |(_, header)| header.base_offset < self.end && header.next_offset() <= until)
+    }
+
+    /// The batches that end within `from + 1..=until`.
+    pub(crate) fn batches(self, from: Offset, until: Offset) -> impl Iterator<Item = Batch> + use<'a> {
+        self.headers(from, until).map_while(move |(position, _)| Batch::first(&self.bytes.slice(position..)).ok())
+    }
+
+    /// As many of those as fit into `max_bytes`, but at least one, and the offset after them.
+    pub(crate) fn read(self, from: Offset, until: Offset, max_bytes: u64) -> Option<(Bytes, Offset)> {
+        let mut headers = self.headers(from, until).map(|(at, header)| (at, at + header.bytes as usize, header.next_offset()));
+        let first = headers.next()?;
+        let (_, end, next) = headers.take_while(|(_, end, _)| (end - first.0) as u64 <= max_bytes).last().unwrap_or(first);
+        let bytes = self.bytes.slice(first.0..end.min(self.bytes.len()));
+        // A small response must not keep the whole block in memory.
+        Some((if 2 * bytes.len() < self.bytes.len() { Bytes::copy_from_slice(&bytes) } else { bytes }, next))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct BlockCache {
+    capacity: u64,
+    block_bytes: u64,
+    entries: SortedMap<Key, Entry>,
+    /// Of the entries that are not queued, and of the downloads for entries that are gone.
+    used: u64,
+    queue: VecDeque<Key>,
+    downloads: Operations<(Key, u64)>,
+    /// Partitions that download nothing until their readers are woken.
+    paused: SortedMap<PartitionId, Instant>,
+    quota: Quota,
+    downloaded_bytes: u64,
+}
+
+impl BlockCache {
+    pub(super) fn new(config: &RemoteConfig) -> Self {
+        Self {
+            capacity: config.cache_bytes,
+            block_bytes: config.block_bytes(),
+            entries: SortedMap::new(),
+            used: 0,
+            queue: VecDeque::new(),
+            downloads: Operations::default(),
+            paused: SortedMap::new(),
+            quota: Quota::default(),
+            downloaded_bytes: 0,
+        }
+    }
+
+    pub(super) fn set_rate(&mut self, bytes_per_second: u64) {
+        self.quota.set(bytes_per_second);
+    }
+
+    pub(super) fn downloaded_bytes(&self) -> u64 {
+        self.downloaded_bytes
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.queue.is_empty() || !self.paused.is_empty()
+    }
+
+    fn find(&self, id: PartitionId, is_block: bool, offset: Offset) -> Option<(Key, &Entry)> {
+        let (key, entry) = self.entries.range(Key { id, is_block, base: Offset::ZERO }..=Key { id, is_block, base: offset }).next_back()?;
+        (offset < entry.end).then_some((*key, entry))
+    }
+
+    pub(super) fn block(&self, id: PartitionId, offset: Offset) -> Option<CachedBlock<'_>> {
+        let (_, Entry { content: Content::Block(_, aborted, Some(bytes)), end, .. }) = self.find(id, true, offset)? else { return None };
+        Some(CachedBlock { bytes, end: *end, aborted })
+    }
+
+    pub(super) fn index(&self, id: PartitionId, segment: &RemoteSegment) -> Option<&Arc<Index>> {
+        if let (_, Entry { content: Content::Index(_, index), .. }) = self.find(id, false, segment.base)? { index.as_ref() } else { None }
+    }
+
+    /// Queues the next thing that a read at `offset` lacks: the segment's index, or the block.
+    pub(super) fn request(&mut self, cx: &mut Context, (id, dir): (PartitionId, PartitionDir), segment: &RemoteSegment, offset: Offset) {
+        if let Some((key, _)) = self.find(id, true, offset) {
+            return self.entries.get_mut(&key).expect("found above").keep(cx.now());
+        }
+        let (key, entry) = match self.index(id, segment).and_then(|index| Some((index, index.blocks_from(offset).first()?))) {
+            Some((index, block)) => (Key { id, is_block: true, base: block.offsets.start }, Entry::block(dir, segment, index, block)),
+            None => (Key { id, is_block: false, base: segment.base }, Entry::index(dir, segment)),
+        };
+        self.enqueue(cx, key, entry);
+    }
+
+    /// Queues only the index.
+    pub(super) fn request_index(&mut self, cx: &mut Context, (id, dir): (PartitionId, PartitionDir), segment: &RemoteSegment) {
+        self.enqueue(cx, Key { id, is_block: false, base: segment.base }, Entry::index(dir, segment));
+    }
+
+    fn enqueue(&mut self, cx: &mut Context, key: Key, entry: Entry) {
+        if self.queue.len() as u64 >= ENTRIES_MAX {
+            self.paused.entry(key.id).or_insert(cx.now().after(RETRY));
+        }
+        if !self.entries.contains_key(&key) && !self.paused.contains_key(&key.id) {
+            self.entries.insert(key, entry);
+            self.queue.push_back(key);
+            self.start_queued(cx);
+        }
+    }
+
+    fn start_queued(&mut self, cx: &mut Context) {
+        while let Some(&key) = self.queue.front() {
+            if self.quota.is_exceeded(cx.now()) || !self.make_room(cx.now(), self.charge(&self.entries[&key]), HOLD) {
+                return probe!("a remote read waits for room in the cache");
+            }
+            self.queue.pop_front();
+            self.download(cx, key);
+        }
+    }
+
+    fn charge(&self, entry: &Entry) -> u64 {
+        let aborted = if let Content::Block(_, aborted, _) = &entry.content { size_of_val(&aborted[..]) } else { 0 };
+        (entry.range.end - entry.range.start + aborted as u64).max(self.capacity / ENTRIES_MAX)
+    }
+
+    /// An empty cache takes an entry of any size.
+    fn make_room(&mut self, now: Instant, bytes: u64, hold: Duration) -> bool {
+        while self.used > 0 && self.used + bytes > self.capacity {
+            let evictable = self.entries.iter().filter_map(|(key, entry)| Some((entry.eviction_rank(now, hold)?, *key)));
+            let Some((_, key)) = evictable.min() else { return false };
+            let evicted = self.entries.remove(&key).expect("found above");
+            self.used -= self.charge(&evicted);
+        }
+        true
+    }
+
+    fn download(&mut self, cx: &mut Context, key: Key) {
+        let charge = self.charge(&self.entries[&key]);
+        let entry = self.entries.get_mut(&key).expect("found above");
+        let ticket = cx.remote(RemoteOp::Get { key: entry.object.clone(), range: Some(entry.range.clone()) });
+        entry.state = State::Downloading(ticket);
+        self.quota.charge(cx.now(), entry.range.end - entry.range.start);
+        self.downloads.insert(ticket, (key, charge));
+        self.used += charge;
+    }
+
+    pub(super) fn awaits(&self, ticket: Ticket) -> bool {
+        self.downloads.contains(ticket)
+    }
+
+    /// Returns the partition whose readers can continue. `start_of` gives its log start offset.
+    pub(super) fn on_downloaded(
+        &mut self,
+        cx: &mut Context,
+        ticket: Ticket,
+        outcome: RemoteOutcome,
+        start_of: impl Fn(PartitionId) -> Offset,
+    ) -> Option<PartitionId> {
+        let (key, charge) = self.downloads.take(ticket)?;
+        let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.state == State::Downloading(ticket)) else {
+            self.used -= charge;
+            return None;
+        };
+        let Err(why) = outcome.map_err(|fault| fault.to_string()).and_then(|reply| entry.fill(reply.into_content())) else {
+            entry.state = State::Unread(cx.now());
+            self.downloaded_bytes += entry.range.end - entry.range.start;
+            return Some(key.id);
+        };
+        // Retention may have deleted it meanwhile.
+        if entry.end > start_of(key.id) {
+            probe!("a download from the bucket fails");
+            cx.report_bucket_error(&format!("cannot read offsets {} to {} from {}: {why}", key.base, entry.end, entry.object));
+        }
+        self.entries.remove(&key);
+        self.used -= charge;
+        self.paused.entry(key.id).or_insert(cx.now().after(RETRY));
+        None
+    }
+
+    /// A client has read up to `ahead.start`, and its records are remote up to `ahead.end`.
+    pub(super) fn on_read(&mut self, cx: &mut Context, partition: (PartitionId, PartitionDir), manifest: &Manifest, ahead: Range<Offset>) {
+        let mut depth = None;
+        for is_block in [false, true] {
+            let finished = self.find(partition.0, is_block, ahead.start.plus(-1)).filter(|(_, entry)| entry.end <= ahead.start);
+            if let Some(entry) = finished.map(|(key, _)| key).and_then(|key| self.entries.get_mut(&key))
+                && let State::Unread(_) | State::Read(_) = entry.state
+            {
+                entry.state = State::Read(cx.now());
+                depth = is_block.then_some(AHEAD[usize::from(entry.is_read_ahead)]);
+            }
+        }
+        self.start_queued(cx);
+        if let Some(depth) = depth.filter(|_| self.queue.is_empty() && !self.paused.contains_key(&partition.0)) {
+            self.read_ahead(cx, partition, manifest, ahead, depth);
+        }
+    }
+
+    /// The indexes reach one segment further than the blocks, so that a segment's end causes no pause.
+    fn read_ahead(
+        &mut self,
+        cx: &mut Context,
+        (id, dir): (PartitionId, PartitionDir),
+        manifest: &Manifest,
+        ahead: Range<Offset>,
+        depth: u64,
+    ) {
+        let kept = self.entries.values().filter(|entry| entry.eviction_rank(cx.now(), LONG_HOLD).is_none());
+        let (mut room, mut left) = ((self.capacity / 2).saturating_sub(kept.map(|entry| self.charge(entry)).sum()), depth);
+        for segment in manifest.segments_from(ahead.start).take_while(|segment| segment.base < ahead.end) {
+            let key = Key { id, is_block: false, base: segment.base };
+            if !self.prefetch(cx, key, &mut room, || Entry::index(dir, segment)) || left == 0 {
+                return;
+            }
+            let Some(index) = self.index(id, segment).cloned() else {
+                left = left.saturating_sub(u64::from(segment.bytes).div_ceil(self.block_bytes));
+                continue;
+            };
+            for block in
+                index.blocks_from(ahead.start).iter().take(left as usize).filter(|it| it.offsets.start < ahead.end.min(segment.end))
+            {
+                let key = Key { id, is_block: true, base: block.offsets.start };
+                if !self.prefetch(cx, key, &mut room, || Entry::block(dir, segment, &index, block)) {
+                    return;
+                }
+                left -= 1;
+            }
+        }
+    }
+
+    /// Returns whether the entry is cached or on its way.
+    fn prefetch(&mut self, cx: &mut Context, key: Key, room: &mut u64, entry: impl FnOnce() -> Entry) -> bool {
+        if let Some(known) = self.entries.get_mut(&key) {
+            known.is_read_ahead = true;
+            known.keep(cx.now());
+            return true;
+        }
+        let entry = Entry { is_read_ahead: true, ..entry() };
+        let charge = self.charge(&entry);
+        if charge > *room || self.quota.is_exceeded(cx.now()) || !self.make_room(cx.now(), charge, LONG_HOLD) {
+            return false;
+        }
+        *room -= charge;
+        self.entries.insert(key, entry);
+        self.download(cx, key);
+        true
+    }
+
+    /// Starts the downloads that fit now. Returns the partitions whose pause is over.
+    pub(super) fn recheck(&mut self, cx: &mut Context) -> SortedSet<PartitionId> {
+        self.start_queued(cx);
+        self.paused.extract_if(.., |_, until| *until <= cx.now()).map(|(id, _)| id).collect()
+    }
+
+    pub(super) fn forget(&mut self, id: PartitionId) {
+        let all = Key { id, is_block: false, base: Offset::ZERO }..=Key { id, is_block: true, base: Offset(i64::MAX) };
+        for (key, entry) in self.entries.extract_if(all, |_, _| true).collect::<Vec<_>>() {
+            match entry.state {
+                State::Queued => self.queue.retain(|queued| *queued != key),
+                State::Downloading(_) => {}
+                State::Unread(_) | State::Read(_) => self.used -= self.charge(&entry),
+            }
+        }
+    }
+}

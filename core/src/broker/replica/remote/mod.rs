@@ -1,0 +1,285 @@
+//! The uploaded part of the tiered partitions that this broker leads, as clients see it. The `tiering` component writes the bucket.
+//!
+//! ```text
+//!   log start        local start      uploaded up to      last stable offset
+//!       ├────── bucket ──┼──────── both ────────┼──── local log ────┤
+//! ```
+//!
+//! A `Log` starts at the local start, and so do the offsets that replicas exchange.
+
+mod cache;
+mod search;
+
+pub(crate) use cache::CachedBlock;
+
+use super::ReplicaManager;
+use super::events::ReplicaEvent;
+use super::quotas::Quota;
+use super::roles::is_registered;
+use crate::broker::context::{Context, Deadline};
+use crate::collections::SortedMap;
+use crate::config::remote::{RemoteConfig, TieredTopic};
+use crate::controller::image::{self, Resource, ResourceKind};
+use crate::controller::{Change, Image};
+use crate::id::{LeaderEpoch, Offset, Ticket, Uuid};
+use crate::log::Log;
+use crate::partition::PartitionId;
+use crate::remote::layout::{PartitionDir, SegmentName};
+use crate::remote::{Manifest, RemoteOutcome, RemoteSegment, Update};
+use crate::time::Instant;
+use cache::BlockCache;
+use std::time::Duration;
+
+/// How soon downloads and searches that could not continue are looked at again.
+const RECHECK: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug)]
+struct RemoteLog {
+    dir: PartitionDir,
+    manifest: Manifest,
+    /// The leader epoch in which the local log was found, or made, to continue the manifest.
+    verified_in: Option<LeaderEpoch>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct RemoteLogs {
+    topics: SortedMap<Uuid, TieredTopic>,
+    logs: SortedMap<PartitionId, RemoteLog>,
+    /// Log start offsets that wait for a manifest.
+    wanted_starts: SortedMap<PartitionId, Offset>,
+    cache: BlockCache,
+    searches: search::Searches,
+    upload_quota: Quota,
+    recheck_at: Option<Instant>,
+}
+
+impl RemoteLogs {
+    pub(super) fn new(cx: &Context) -> Self {
+        Self {
+            topics: SortedMap::new(),
+            logs: SortedMap::new(),
+            wanted_starts: SortedMap::new(),
+            cache: BlockCache::new(&RemoteConfig::new(&cx.config().fixed)),
+            searches: search::Searches::default(),
+            upload_quota: Quota::default(),
+            recheck_at: None,
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Deadline {
+        self.recheck_at.map(|at| (at, "reads from the bucket"))
+    }
+
+    fn schedule_recheck(&mut self, cx: &Context) {
+        if self.cache.is_waiting() || !self.searches.is_empty() {
+            self.recheck_at.get_or_insert(cx.now().after(RECHECK));
+        }
+    }
+}
+
+/// Where a client's offset below the local start is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RemoteRead<'a> {
+    Deleted,
+    Cached(CachedBlock<'a>),
+    /// The manifest or the block is not here yet. `request_remote` starts the download.
+    Pending,
+    /// The records up to the local start were lost before their upload.
+    Gap,
+}
+
+impl ReplicaManager {
+    /// Must precede the role changes of the same metadata.
+    pub(super) fn configure_tiering(&mut self, cx: &Context, image: &Image, changes: &[Change]) {
+        if image.last_remote_id().is_none() {
+            return;
+        }
+        let (remote, mut has_new_defaults) = (&mut self.remote, false);
+        let configure = |topics: &mut SortedMap<Uuid, TieredTopic>, name: &str| {
+            let Some(topic) = image.topic(name) else { return };
+            match TieredTopic::new(image.properties(&Resource::topic(name)), image.layers(cx.config())) {
+                Some(tiered) => drop(topics.insert(topic.id, tiered)),
+                None => drop(topics.remove(&topic.id)),
+            }
+        };
+        for change in changes {
+            if let Change::Configured { resource } = change {
+                has_new_defaults |= resource.kind == ResourceKind::Broker;
+                Some(resource)
+                    .filter(|it| it.kind == ResourceKind::Topic)
+                    .into_iter()
+                    .for_each(|it| configure(&mut remote.topics, &it.name));
+            } else if let Change::TopicDeleted { topic, .. } = change {
+                remote.topics.remove(topic);
+            }
+        }
+        if has_new_defaults {
+            image.tiered_topics().for_each(|(name, _)| configure(&mut remote.topics, name));
+            remote.upload_quota.set(cx.property(image, "remote.log.manager.copy.max.bytes.per.second"));
+            remote.cache.set_rate(cx.property(image, "remote.log.manager.fetch.max.bytes.per.second"));
+        }
+    }
+
+    pub(crate) fn tiered_topic(&self, id: PartitionId) -> Option<&TieredTopic> {
+        self.remote.topics.get(&id.topic)
+    }
+
+    /// The epoch in which the metadata makes this process the leader of a tiered partition. Its log may be closed, or wait for the manifest.
+    pub(crate) fn tiered_leadership(&self, cx: &Context, image: &Image, id: PartitionId) -> Option<(TieredTopic, LeaderEpoch)> {
+        let (topic, state) = (self.tiered_topic(id)?, image.partition(id)?);
+        let is_current = self.current_leader(id, state).epoch == state.leader_epoch && is_registered(cx, image);
+        (state.leader == Some(cx.me()) && is_current && self.get(id).is_some() && cx.bucket_url().is_some())
+            .then_some((*topic, state.leader_epoch))
+    }
+
+    /// After an unclean election, the bucket may have records at the offsets that this log would assign.
+    pub(super) fn awaits_manifest(&self, id: PartitionId, state: &image::Partition) -> bool {
+        state.is_recovering
+            && self.tiered_topic(id).is_some()
+            && self.remote_log(id).is_none_or(|it| it.verified_in != Some(state.leader_epoch))
+    }
+
+    fn remote_log(&self, id: PartitionId) -> Option<&RemoteLog> {
+        let dir = PartitionDir::new(self.tiered_topic(id)?.id, id.index);
+        self.remote.logs.get(&id).filter(|log| log.dir == dir)
+    }
+
+    pub(crate) fn manifest(&self, id: PartitionId) -> Option<&Manifest> {
+        self.remote_log(id).map(|log| &log.manifest)
+    }
+
+    /// The log start offset that clients see. For a tiered partition with deleted local segments, only a leader with its manifest knows it.
+    pub(crate) fn log_start(&self, id: PartitionId, log: &Log) -> Option<Offset> {
+        if log.start() == Offset::ZERO || self.tiered_topic(id).is_none() {
+            return Some(log.start());
+        }
+        self.manifest(id).map(|manifest| manifest.start().min(log.start()))
+    }
+
+    /// Where an empty follower starts: it skips what is uploaded (KIP-1023).
+    pub(crate) fn replication_start(&self, id: PartitionId, log: &Log, high: Offset) -> Offset {
+        self.manifest(id).map_or(log.start(), |manifest| manifest.end().min(high).max(log.start()))
+    }
+
+    /// Raises a leader's log start offset. That of a tiered partition moves when its manifest is committed.
+    pub(crate) fn delete_records(&mut self, cx: &mut Context, id: PartitionId, below: Offset) {
+        if self.tiered_topic(id).is_none() {
+            return self.advance_log_start(cx, id, below);
+        }
+        let wanted = self.remote.wanted_starts.entry(id).or_default();
+        *wanted = below.max(*wanted);
+        self.table.get_mut(id);
+    }
+
+    /// The log start offset that the next manifest should have, if it is higher.
+    pub(crate) fn wanted_start(&self, id: PartitionId) -> Option<Offset> {
+        let wanted = self.leader(id)?.high().min(*self.remote.wanted_starts.get(&id)?);
+        Some(wanted).filter(|wanted| self.manifest(id).is_some_and(|manifest| manifest.start() < *wanted))
+    }
+
+    /// Serves reads from a manifest that was just loaded.
+    pub(crate) fn set_manifest(&mut self, cx: &mut Context, id: PartitionId, dir: PartitionDir, manifest: Manifest) {
+        let verified_in = self.remote_log(id).and_then(|log| log.verified_in);
+        self.remote.cache.forget(id);
+        self.remote.logs.insert(id, RemoteLog { dir, manifest, verified_in });
+        self.events.push_back(ReplicaEvent::LowWatermarksChanged);
+        self.wake_remote_readers(cx, id);
+    }
+
+    /// Applies a committed update. Returns the segments that are no longer listed.
+    pub(crate) fn update_manifest(&mut self, cx: &mut Context, id: PartitionId, update: Update) -> Vec<SegmentName> {
+        let dropped = self.remote.logs.get_mut(&id).expect("an update is made from a manifest").manifest.apply(update);
+        self.events.push_back(ReplicaEvent::LowWatermarksChanged);
+        self.wake_remote_readers(cx, id);
+        dropped
+    }
+
+    /// The log continues the manifest, or is being replaced by one that does.
+    pub(crate) fn on_manifest_verified(&mut self, cx: &mut Context, image: &Image, id: PartitionId, epoch: LeaderEpoch) {
+        self.remote.logs.get_mut(&id).into_iter().for_each(|log| log.verified_in = Some(epoch));
+        self.update_role(cx, image, id);
+    }
+
+    pub(crate) fn forget_manifest(&mut self, id: PartitionId) {
+        self.remote.logs.remove(&id);
+        self.remote.wanted_starts.remove(&id);
+        self.remote.cache.forget(id);
+        self.table.get_mut(id);
+    }
+
+    /// The segment with the first remote record at or after `offset` that is not local.
+    fn remote_segment(&self, id: PartitionId, log: &Log, offset: Offset) -> Option<&RemoteSegment> {
+        self.manifest(id)?.segments_from(offset).next().filter(|segment| segment.base < log.start())
+    }
+
+    /// `offset` is below the start of a leader's `log`.
+    pub(crate) fn remote_read(&self, id: PartitionId, log: &Log, offset: Offset) -> RemoteRead<'_> {
+        match (self.log_start(id, log), self.remote_segment(id, log, offset)) {
+            (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
+            (None, _) => RemoteRead::Pending,
+            (Some(_), None) => RemoteRead::Gap,
+            (Some(_), Some(segment)) => {
+                self.remote.cache.block(id, offset.max(segment.base)).map_or(RemoteRead::Pending, RemoteRead::Cached)
+            }
+        }
+    }
+
+    /// Downloads the records at `offset`, unless they are local or cached. The partition then counts as changed, and its fetches are woken.
+    pub(crate) fn request_remote(&mut self, cx: &mut Context, id: PartitionId, offset: Offset) {
+        let log = self.log(id).filter(|log| self.log_start(id, log).is_some_and(|start| (start..log.start()).contains(&offset)));
+        let Some(segment) = log.and_then(|log| self.remote_segment(id, log, offset)).copied() else { return };
+        self.remote.cache.request(cx, (id, self.remote.logs[&id].dir), &segment, offset.max(segment.base));
+        self.remote.schedule_recheck(cx);
+    }
+
+    /// A client has read remote records up to `next`.
+    pub(crate) fn on_remote_read(&mut self, cx: &mut Context, id: PartitionId, next: Offset) {
+        let Some((log, local_start)) = self.remote.logs.get(&id).zip(self.log(id).map(Log::start)) else { return };
+        self.remote.cache.on_read(cx, (id, log.dir), &log.manifest, next..local_start);
+        self.remote.schedule_recheck(cx);
+    }
+
+    pub(crate) fn awaits_remote(&self, ticket: Ticket) -> bool {
+        self.remote.cache.awaits(ticket) || self.remote.searches.awaits(ticket)
+    }
+
+    pub(crate) fn on_remote(&mut self, cx: &mut Context, ticket: Ticket, outcome: RemoteOutcome) {
+        if self.remote.searches.awaits(ticket) {
+            self.on_batch_searched(cx, ticket, outcome);
+        } else {
+            let logs = &self.remote.logs;
+            let start_of = |id| logs.get(&id).map_or(Offset::ZERO, |log: &RemoteLog| log.manifest.start());
+            if let Some(id) = self.remote.cache.on_downloaded(cx, ticket, outcome, start_of) {
+                self.wake_remote_readers(cx, id);
+            }
+        }
+        self.remote.schedule_recheck(cx);
+    }
+
+    pub(super) fn on_remote_timer(&mut self, cx: &mut Context) {
+        if self.remote.recheck_at.take_if(|at| *at <= cx.now()).is_some() {
+            self.remote.cache.recheck(cx).into_iter().for_each(|id| self.wake_remote_readers(cx, id));
+            self.resume_searches(cx, None);
+            self.remote.schedule_recheck(cx);
+        }
+    }
+
+    fn wake_remote_readers(&mut self, cx: &mut Context, id: PartitionId) {
+        if let Some(leader) = self.table.leader_mut(id) {
+            self.events.extend(leader.fetches.iter().copied().map(ReplicaEvent::FetchWoken));
+        }
+        self.resume_searches(cx, Some(id));
+    }
+
+    pub(crate) fn is_upload_quota_exceeded(&self, cx: &Context) -> bool {
+        self.remote.upload_quota.is_exceeded(cx.now())
+    }
+
+    pub(crate) fn charge_upload_quota(&mut self, cx: &Context, bytes: u64) {
+        self.remote.upload_quota.charge(cx.now(), bytes);
+    }
+
+    pub(crate) fn downloaded_bytes(&self) -> u64 {
+        self.remote.cache.downloaded_bytes()
+    }
+}

@@ -1,0 +1,167 @@
+//! Searches a partition by timestamp: the remote records first, and then the local ones.
+//!
+//! A search keeps only the offset below which it has found nothing. It continues from there whenever a download arrives, so eviction and local deletion
+//! cannot make it skip records.
+
+use crate::broker::config::ms;
+use crate::broker::context::{Context, Operations, StoreOutcome};
+use crate::broker::replica::{ReplicaEvent, ReplicaManager};
+use crate::controller::Image;
+use crate::id::{LeaderEpoch, Offset, Ticket};
+use crate::partition::PartitionId;
+use crate::probe;
+use crate::remote::{RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment};
+use crate::store::op::{StoreOp, Stored};
+use crate::store::{FoundTime, StoreFault};
+use crate::time::{Instant, Timestamp};
+use crate::wire::batch::BatchHeader;
+use std::ops::Range;
+
+#[derive(Clone, Copy, Debug)]
+struct Search {
+    /// Identifies it to its caller.
+    ticket: Ticket,
+    id: PartitionId,
+    epoch: LeaderEpoch,
+    time: Timestamp,
+    from: Offset,
+    until: Offset,
+    deadline: Instant,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Searches {
+    /// For a manifest or a download.
+    waiting: Vec<Search>,
+    in_batch: Operations<(Search, BatchHeader)>,
+    in_store: Operations<Search>,
+}
+
+impl Searches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn awaits(&self, ticket: Ticket) -> bool {
+        self.in_batch.contains(ticket)
+    }
+}
+
+enum Next {
+    Skip(Offset),
+    Wait,
+    Submitted,
+}
+
+impl ReplicaManager {
+    /// Finds the first record of `offsets` whose timestamp is at least `time`, in a partition that this broker leads. The result arrives like that of
+    /// `StoreOp::FindTime`, or as `ReplicaEvent::TimeFound`.
+    pub(crate) fn find_time(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        id: PartitionId,
+        time: Timestamp,
+        offsets: Range<Offset>,
+    ) -> Ticket {
+        let leader = self.leader(id).expect("the caller has found the leader");
+        let (log, epoch, until) = (leader.log.id(), leader.epoch, offsets.end);
+        if self.tiered_topic(id).is_none() {
+            return cx.store(StoreOp::FindTime { log, time, from: leader.log.start().max(offsets.start), until });
+        }
+        let deadline = cx.now().after(ms(cx.property(image, "remote.list.offsets.request.timeout.ms")));
+        let ticket = cx.new_ticket();
+        self.continue_search(cx, Search { ticket, id, epoch, time, from: offsets.start, until, deadline });
+        ticket
+    }
+
+    /// Continues the waiting searches of one partition, or of all.
+    pub(super) fn resume_searches(&mut self, cx: &mut Context, id: Option<PartitionId>) {
+        let resumed: Vec<Search> = self.remote.searches.waiting.extract_if(.., |search| id.is_none_or(|id| id == search.id)).collect();
+        resumed.into_iter().for_each(|search| self.continue_search(cx, search));
+    }
+
+    fn continue_search(&mut self, cx: &mut Context, mut search: Search) {
+        if self.leader(search.id).is_none_or(|leader| leader.epoch != search.epoch) || cx.now() >= search.deadline {
+            return self.finish_search(search, Err(StoreFault::Gone));
+        }
+        loop {
+            match self.step_search(cx, search) {
+                Next::Skip(to) => search.from = to,
+                Next::Wait => break,
+                Next::Submitted => return,
+            }
+        }
+        self.remote.searches.waiting.push(search);
+        self.remote.schedule_recheck(cx);
+    }
+
+    fn step_search(&mut self, cx: &mut Context, search: Search) -> Next {
+        let Search { id, time, from, until, .. } = search;
+        let log = self.log(id).expect("it leads");
+        if from >= log.start() {
+            let op = StoreOp::FindTime { log: log.id(), time, from, until };
+            self.remote.searches.in_store.submit(cx, op, search);
+            return Next::Submitted;
+        }
+        let Some(start) = self.log_start(id, log) else { return Next::Wait };
+        let Some(remote) = self.remote_log(id).filter(|_| from >= start) else { return Next::Skip(start) };
+        let is_match = |segment: &&RemoteSegment| segment.max_timestamp >= time;
+        let found = remote.manifest.segments_from(from).take_while(|segment| segment.base < log.start()).find(is_match);
+        let Some(&segment) = found else { return Next::Skip(log.start()) };
+        let (from, dir) = (from.max(segment.base), remote.dir);
+        if let Some(block) = self.remote.cache.block(id, from) {
+            let found = block.batches(from, Offset(i64::MAX)).find(|batch| batch.header().max_timestamp >= time);
+            let Some(batch) = found else { return Next::Skip(block.end) };
+            probe!("a search by timestamp reads the bucket");
+            let header = *batch.header();
+            self.remote.searches.in_batch.insert(cx.remote(RemoteOp::FindTime { batch, time, from }), (search, header));
+            return Next::Submitted;
+        }
+        let Some(index) = self.remote.cache.index(id, &segment) else {
+            self.remote.cache.request_index(cx, (id, dir), &segment);
+            return Next::Wait;
+        };
+        match index.blocks_from(from).iter().find(|block| block.max_timestamp >= time).map(|block| block.offsets.start) {
+            Some(base) if base <= from => {
+                self.remote.cache.request(cx, (id, dir), &segment, from);
+                Next::Wait
+            }
+            later => Next::Skip(later.unwrap_or(segment.end).min(segment.end)),
+        }
+    }
+
+    pub(super) fn on_batch_searched(&mut self, cx: &mut Context, ticket: Ticket, outcome: RemoteOutcome) {
+        let Some((search, header)) = self.remote.searches.in_batch.take(ticket) else { return };
+        match outcome {
+            Ok(RemoteReply::Found(Some((offset, time)))) => {
+                self.finish_search(
+                    search,
+                    Ok(Some(FoundTime { offset, time, epoch: header.leader_epoch }).filter(|_| offset < search.until)),
+                );
+            }
+            Ok(_) => self.continue_search(cx, Search { from: header.next_offset(), ..search }),
+            Err(fault) => {
+                cx.report_bucket_error(&format!("cannot search the batch at offset {}: {fault}", header.base_offset));
+                self.finish_search(search, Err(StoreFault::Gone));
+            }
+        }
+    }
+
+    pub(in crate::broker::replica) fn awaits_local_search(&self, ticket: Ticket) -> bool {
+        self.remote.searches.in_store.contains(ticket)
+    }
+
+    pub(in crate::broker::replica) fn on_local_search(&mut self, cx: &mut Context, ticket: Ticket, outcome: StoreOutcome) {
+        let Some(search) = self.remote.searches.in_store.take(ticket) else { return };
+        // The store passes over segments that are deleted while it searches.
+        if self.log(search.id).is_some_and(|log| log.start() > search.from) && !matches!(outcome, Err(StoreFault::Damaged { .. })) {
+            return self.continue_search(cx, search);
+        }
+        self.finish_search(search, outcome.map(|stored| if let Stored::Found(found) = stored { found } else { None }));
+    }
+
+    fn finish_search(&mut self, search: Search, outcome: Result<Option<FoundTime>, StoreFault>) {
+        self.events.push_back(ReplicaEvent::TimeFound { ticket: search.ticket, outcome });
+    }
+}

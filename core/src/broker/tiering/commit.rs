@@ -1,0 +1,240 @@
+//! Loads, claims and updates a partition's manifest, and deletes the objects that it no longer needs.
+//!
+//! ```text
+//!   Unclaimed ──load──► compare with the log ──put, list──► Active ◄──put, list──► Committing
+//! ```
+
+use super::writer::State;
+use super::{Attempt, REQUESTS_MAX, Tiering, retention};
+use crate::broker::context::Context;
+use crate::broker::replica::ReplicaManager;
+use crate::config::remote::Origin;
+use crate::controller::Image;
+use crate::id::Offset;
+use crate::log::Log;
+use crate::partition::PartitionId;
+use crate::remote::layout::{SegmentName, sequences};
+use crate::remote::{LoadStep, Manifest, ManifestLoader, RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment, Update};
+use crate::{mutant, probe};
+
+/// What a request to the bucket is for.
+#[derive(Clone, Debug)]
+pub(super) enum Step {
+    Load(ManifestLoader),
+    Put(Update),
+    /// Lists the manifests, to see that the new one is the newest.
+    Verify(Update),
+    ListSegments,
+}
+
+/// How a leader's log relates to its manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Relation {
+    Continues,
+    /// The log has lost records that the bucket has.
+    Behind,
+    /// It has also taken newer records, from this offset on.
+    Diverges(Offset),
+}
+
+fn relate(log: &Log, manifest: &Manifest) -> Relation {
+    let is_shared = |segment: &RemoteSegment| {
+        let has_same_epoch = || log.epochs().at(segment.end.plus(-1)).is_none_or(|epoch| epoch == segment.last_epoch);
+        segment.end <= log.start() || (segment.end <= log.end() && has_same_epoch())
+    };
+    if (manifest.end() <= log.end() && manifest.segments().back().is_none_or(is_shared)) || mutant!(RemoteDivergenceIgnored) {
+        return Relation::Continues;
+    }
+    if log.epochs().latest() <= Some(manifest.data_epoch()) {
+        return Relation::Behind;
+    }
+    // The log has all offsets from here on, so the bucket gives up none that only it has.
+    Relation::Diverges(manifest.segments().iter().rfind(|it| is_shared(it)).map_or(Offset::ZERO, |it| it.end).max(log.start()))
+}
+
+impl Tiering {
+    pub(super) fn start_commits(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
+        while self.commits.len() < REQUESTS_MAX
+            && let Some(id) = self.commit_queue.pop()
+        {
+            let Some(writer) = self.writers.get_mut(&id).filter(|writer| writer.not_before <= cx.now()) else { continue };
+            let attempt = Attempt { id, number: writer.attempt };
+            if writer.state == State::Unclaimed {
+                writer.state = State::Claiming;
+                let (loader, op) = ManifestLoader::start(writer.dir);
+                self.commits.insert(cx.remote(op), (attempt, Step::Load(loader)));
+            } else if let Some(manifest) = replicas.manifest(id).filter(|_| writer.has_update(replicas, id)) {
+                writer.state = State::Committing;
+                let (start, complete) = (replicas.wanted_start(id).unwrap_or_default(), writer.uploads.iter().take_while(|it| it.1));
+                let update = manifest.update(start, complete.map(|(segment, _)| *segment).collect());
+                if mutant!(ObjectsDeletedEarly) {
+                    let keys = manifest.segments().iter().take_while(|it| it.end <= start).map(|it| writer.dir.segment(it.name)).collect();
+                    self.deletions.insert(cx.remote(RemoteOp::Delete { keys }), ());
+                }
+                self.commits.insert(cx.remote(update.put(writer.dir)), (attempt, Step::Put(update)));
+            }
+        }
+    }
+
+    pub(super) fn on_commit_step(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        (attempt, step): (Attempt, Step),
+        outcome: RemoteOutcome,
+    ) {
+        let Some((dir, state)) = self.current(attempt).map(|writer| (writer.dir, writer.state)) else { return };
+        let id = attempt.id;
+        let listed =
+            |outcome: RemoteOutcome, dir: String| outcome.map(RemoteReply::into_names).map_err(|why| format!("cannot list {dir}: {why}"));
+        let next = match step {
+            Step::Load(loader) => loader.advance(outcome).and_then(|step| match step {
+                LoadStep::Next(loader, op) => Ok(Some((op, Step::Load(loader)))),
+                LoadStep::Done(manifest) => Ok(self.on_loaded(cx, replicas, id, manifest)?.map(|claim| (claim.put(dir), Step::Put(claim)))),
+            }),
+            Step::Put(update) => match outcome {
+                Err(_) if mutant!(CommitNotRetried) && state == State::Committing => Ok(None),
+                Err(why) if !mutant!(FailedCommitTrusted) => Err(format!("cannot write {}: {why}", dir.manifest(update.sequence()))),
+                Ok(_) | Err(_) => Ok(Some((RemoteOp::List { dir: dir.manifests() }, Step::Verify(update)))),
+            },
+            Step::Verify(update) => {
+                listed(outcome, dir.manifests()).and_then(|names| self.on_listed(cx, image, replicas, id, update, &names))
+            }
+            Step::ListSegments => listed(outcome, dir.segments()).map(|names| self.delete_orphans(cx, replicas, id, &names)).map(|()| None),
+        };
+        match next {
+            Ok(next) => next.into_iter().for_each(|(op, step)| self.commits.insert(cx.remote(op), (attempt, step))),
+            Err(why) => self.fail(cx, replicas, id, &why),
+        }
+    }
+
+    /// Returns the claim to commit. Without one, the writer has backed off.
+    fn on_loaded(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut ReplicaManager,
+        id: PartitionId,
+        found: Option<Manifest>,
+    ) -> Result<Option<Update>, String> {
+        let (dir, epoch) = (self.writers[&id].dir, self.writers[&id].epoch);
+        let is_restoring = |origin| matches!(origin, Origin::Restored { partitions, .. } if id.index.0 < partitions);
+        let ready = replicas.log(id).zip(replicas.tiered_topic(id).map(|topic| topic.origin));
+        let Some((log, origin)) = ready.filter(|(log, origin)| found.is_some() || !is_restoring(*origin) || log.end() > Offset::ZERO)
+        else {
+            self.writers.get_mut(&id).into_iter().for_each(|writer| writer.failures = writer.failures.min(1));
+            self.restart(cx, id);
+            return Ok(None);
+        };
+        let mut manifest = match found {
+            Some(manifest) if manifest.leader_epoch() > epoch => {
+                probe!("a deposed leader finds the manifest of its successor");
+                return Err(format!("the bucket has leader epoch {}, and this broker leads in epoch {epoch}", manifest.leader_epoch()));
+            }
+            Some(manifest) => manifest,
+            None if origin == Origin::Altered || log.start() == Offset::ZERO => Manifest::empty(log.start()),
+            None => {
+                return Err(format!(
+                    "{} is empty, but should list the offsets below {}: check that remote.log.storage.url names the right bucket",
+                    dir.manifests(),
+                    log.start()
+                ));
+            }
+        };
+        if let Relation::Diverges(at) = relate(log, &manifest) {
+            cx.warn(format!("{}: replacing the uploaded records from offset {at} to {} with newer local ones", log.name(), manifest.end()));
+            manifest.truncate(at);
+        }
+        if manifest.end() < log.start() {
+            cx.error(format!("{}: offsets {} to {} are neither local nor in the bucket", log.name(), manifest.end(), log.start()));
+        }
+        let claim = manifest.claim(epoch);
+        replicas.set_manifest(cx, id, dir, manifest);
+        Ok(Some(claim))
+    }
+
+    /// Completes a commit. Returns the request that follows it, if any.
+    fn on_listed(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        id: PartitionId,
+        update: Update,
+        names: &[String],
+    ) -> Result<Option<(RemoteOp, Step)>, String> {
+        let writer = self.writers.get_mut(&id).expect("the attempt is current");
+        if sequences(names).max() != Some(update.sequence()) && !mutant!(FailedCommitTrusted) {
+            return Err(format!("{} is not the newest manifest", writer.dir.manifest(update.sequence())));
+        }
+        let (dir, is_claim) = (writer.dir, std::mem::replace(&mut writer.state, State::Active) == State::Claiming);
+        self.uploaded_bytes += writer.uploads.drain(..update.added()).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
+        let dropped = replicas.update_manifest(cx, id, update);
+        let Some(manifest) = replicas.manifest(id) else { return Ok(None) };
+        let outdated = sequences(names).filter(|sequence| !manifest.needs(*sequence)).map(|sequence| dir.manifest(sequence));
+        let keys = outdated.chain(dropped.into_iter().map(|name| dir.segment(name))).collect();
+        self.delete(cx, keys);
+        if is_claim && !self.on_claimed(cx, image, replicas, id) {
+            self.restart(cx, id);
+            return Ok(None);
+        }
+        let writer = self.writers.get_mut(&id).expect("the attempt is current");
+        // A claim alone does not show that uploads work.
+        if !is_claim || writer.backlog(replicas, id).is_none() {
+            writer.failures = 0;
+        }
+        retention::delete_local(cx, replicas, id, writer);
+        if !std::mem::take(&mut writer.checks_orphans) {
+            return Ok(None);
+        }
+        writer.orphans_at = cx.now().after(self.config.orphan_interval);
+        Ok(Some((RemoteOp::List { dir: dir.segments() }, Step::ListSegments)))
+    }
+
+    /// Returns `false` if the log has changed so that it must be compared again.
+    fn on_claimed(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager, id: PartitionId) -> bool {
+        let Some((log, manifest)) = replicas.log(id).zip(replicas.manifest(id)) else { return false };
+        let (relation, end, local_start) = (relate(log, manifest), manifest.end(), log.start());
+        match relation {
+            Relation::Continues => {}
+            Relation::Diverges(_) => return false,
+            Relation::Behind => {
+                probe!("a leader restarts its log at the end of the bucket's records");
+                let text =
+                    format!("{}: the bucket has records up to offset {end} that this log lacks; restarting the log there", log.name());
+                if log.end() == Offset::ZERO {
+                    cx.info(text)
+                } else {
+                    cx.warn(text)
+                }
+                replicas.replace_log(cx, id, end);
+            }
+        }
+        let writer = self.writers.get_mut(&id).expect("the attempt is current");
+        writer.next_number = 0;
+        replicas.on_manifest_verified(cx, image, id, writer.epoch);
+        if mutant!(RemoteStartReset) {
+            replicas.delete_records(cx, id, local_start);
+        }
+        true
+    }
+
+    /// A segment that is not listed never will be, unless this writer has yet to commit it.
+    fn delete_orphans(&mut self, cx: &mut Context, replicas: &ReplicaManager, id: PartitionId, names: &[String]) {
+        let (writer, Some(manifest)) = (&self.writers[&id], replicas.manifest(id)) else { return };
+        let next = SegmentName { term: manifest.term(), number: writer.next_number };
+        let pending = writer.uploads.front().filter(|_| !mutant!(OrphanCheckTakesUploads)).map_or(next, |(segment, _)| segment.name);
+        let orphans = names.iter().filter_map(|name| SegmentName::parse(name)).filter(|name| *name < pending && !manifest.lists(*name));
+        let keys: Vec<String> = orphans.map(|name| writer.dir.segment(name)).collect();
+        if !keys.is_empty() && !mutant!(OrphansStay) {
+            probe!("orphaned remote segments are deleted");
+            self.delete(cx, keys);
+        }
+    }
+
+    fn delete(&mut self, cx: &mut Context, keys: Vec<String>) {
+        if !keys.is_empty() {
+            self.deletions.insert(cx.remote(RemoteOp::Delete { keys }), ());
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Writes what a restore needs besides the records, one object at a time, and deletes the folders of topics that are no longer tiered.
+//!
+//! A group coordinator writes the offsets of its partitions. The active broker with the lowest id does the rest. It does no harm if two brokers take
+//! themselves for that one, or have old metadata: an older version of an object has a lower name, and a folder that is garbage stays so.
+
+use crate::broker::context::{Context, Operations};
+use crate::broker::replica::ReplicaManager;
+use crate::collections::{SortedMap, SortedSet};
+use crate::config::remote::{self, Owner, RemoteConfig, RemoteTopicId};
+use crate::config::{Properties, Source, topic};
+use crate::controller::image::{Resource, ResourceKind, Topic};
+use crate::controller::{Change, Image, name};
+use crate::coordinator::offsets::Offsets;
+use crate::id::{LeaderEpoch, Offset, PartitionIndex, Ticket};
+use crate::partition::{OFFSETS_TOPIC, PartitionId};
+use crate::remote::{Catalog, CatalogTopic, GroupOffset, RemoteOp, RemoteOutcome, RemoteReply, layout};
+use crate::time::Instant;
+use crate::{mutant, probe};
+use bytes::Bytes;
+use std::time::Duration;
+
+/// The topic configs whose cluster defaults a restore must keep, or it could delete records.
+const DEFAULTS: [&str; 5] = ["cleanup.policy", "local.retention.bytes", "local.retention.ms", "retention.bytes", "retention.ms"];
+/// The pause after a catalog for each of its topics, so that encoding catalogs takes a small share of the time.
+const PAUSE_PER_TOPIC: Duration = Duration::from_micros(200);
+
+/// The groups of a partition of `__consumer_offsets` with their offsets, if it is loaded.
+pub(crate) type GroupOffsets<'a> = &'a dyn Fn(PartitionIndex) -> Option<Vec<(&'a str, &'a Offsets)>>;
+
+#[derive(Clone, Copy, Debug)]
+enum Document {
+    Catalog,
+    Groups(PartitionIndex),
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Put(Document, String),
+    /// Finds the older versions in a folder.
+    List(Document, String),
+    Prune(Document),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Publisher {
+    writes: Operations<Step>,
+    not_before: Instant,
+    is_catalog_current: bool,
+    catalog_not_before: Instant,
+    /// The partition of `__consumer_offsets` to look at next, during a round.
+    next_group_partition: Option<PartitionIndex>,
+    groups_at: Instant,
+    /// The leader epoch and high watermark at which each was written.
+    written_groups: SortedMap<PartitionIndex, (LeaderEpoch, Offset)>,
+    /// When everything is written again, which also removes versions whose writes took effect late.
+    rewrite_at: Instant,
+    lists_topics: bool,
+    /// `true` for the listing.
+    purges: Operations<bool>,
+}
+
+impl Publisher {
+    pub(super) fn on_metadata_changed(&mut self, changes: &[Change]) {
+        let is_listed = |change: &Change| match change {
+            Change::TopicCreated { .. } | Change::TopicDeleted { .. } | Change::PartitionCreated { .. } => true,
+            Change::Configured { resource } => matches!(resource.kind, ResourceKind::Topic | ResourceKind::Broker),
+            Change::PartitionChanged { .. } | Change::ElrCleared { .. } | Change::Other => false,
+        };
+        self.is_catalog_current &= !changes.iter().any(is_listed);
+        // Another topic may have been tiered.
+        if changes.iter().any(|change| matches!(change, Change::Configured { resource } if *resource == Resource::all_brokers())) {
+            self.written_groups.clear();
+        }
+    }
+
+    pub(super) fn on_task(&mut self, cx: &Context, config: &RemoteConfig) {
+        self.lists_topics = true;
+        if self.rewrite_at <= cx.now() {
+            (self.rewrite_at, self.is_catalog_current) = (cx.now().after(config.orphan_interval), false);
+            self.written_groups.clear();
+        }
+    }
+
+    /// Starts the next write. Returns when to call it again, if that is not after its next request or task.
+    pub(super) fn run(
+        &mut self,
+        cx: &mut Context,
+        config: &RemoteConfig,
+        (applied, image): (Offset, &Image),
+        replicas: &ReplicaManager,
+        groups: GroupOffsets<'_>,
+    ) -> Option<Instant> {
+        let wants_catalog = !self.is_catalog_current && self.catalog_not_before <= cx.now();
+        let wants_groups = self.next_group_partition.is_some() || self.groups_at <= cx.now();
+        if !(wants_catalog || wants_groups || self.lists_topics) || self.writes.len() > 0 || cx.now() < self.not_before {
+            return None;
+        }
+        let is_first = image.brokers().keys().find(|id| image.is_active(**id)) == Some(&cx.me());
+        let Some(owner) = image.last_remote_id().map(RemoteTopicId::owner) else {
+            (self.is_catalog_current, self.lists_topics, self.groups_at) = (true, false, cx.now().after(config.upload_interval));
+            return Some(self.groups_at);
+        };
+        if wants_catalog {
+            self.catalog_not_before = cx.now().after(config.backoff.max(PAUSE_PER_TOPIC.saturating_mul(image.counts().0 as u32)));
+            if is_first {
+                self.is_catalog_current = true;
+                self.put(cx, Document::Catalog, layout::catalog_dir(owner), &format!("{:020}", applied.0), catalog(cx, image).encode());
+                return Some(self.catalog_not_before);
+            }
+        }
+        // The catalog must not list a topic whose objects are being deleted.
+        if std::mem::take(&mut self.lists_topics) && is_first && self.is_catalog_current && self.purges.len() == 0 {
+            self.purges.insert(cx.remote(RemoteOp::List { dir: layout::topics_dir(owner) }), true);
+        }
+        let begins_round = self.next_group_partition.is_none() && self.groups_at <= cx.now();
+        if begins_round {
+            (self.next_group_partition, self.groups_at) = (Some(PartitionIndex(0)), cx.now().after(config.upload_interval));
+        }
+        self.write_next_groups(cx, image, replicas, owner, groups);
+        begins_round.then_some(self.groups_at)
+    }
+
+    fn write_next_groups(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager, owner: Owner, groups: GroupOffsets<'_>) {
+        let Some((from, topic)) = self.next_group_partition.take().zip(image.topic(OFFSETS_TOPIC)) else { return };
+        let changed = topic.partitions.range(from..).find_map(|(&index, _)| {
+            let version = replicas.leader(PartitionId { topic: topic.id, index }).map(|leader| (leader.epoch, leader.high()));
+            Some((index, version.filter(|version| self.written_groups.get(&index) != Some(version))?, groups(index)?))
+        });
+        let Some((index, (epoch, high), groups)) = changed else { return };
+        let mut rows = Vec::new();
+        for (group, (name, partitions)) in groups.iter().flat_map(|(group, offsets)| offsets.iter().map(move |topic| (group, topic))) {
+            let Some((topic, remote)) = image.topic(name).zip(image.remote_id(name)) else { continue };
+            rows.extend(partitions.iter().filter(|(_, committed)| committed.is_of(topic.id)).map(|(&partition, committed)| GroupOffset {
+                group: (*group).to_owned(),
+                topic: remote,
+                partition,
+                offset: committed.offset,
+                metadata: committed.metadata.clone(),
+            }));
+        }
+        self.next_group_partition = Some(PartitionIndex(index.0 + 1));
+        self.written_groups.insert(index, (epoch, high));
+        let (dir, version) = (format!("{}/{index}", layout::groups_dir(owner)), format!("{:010}-{:020}", epoch.0, high.0));
+        self.put(cx, Document::Groups(index), dir, &version, GroupOffset::encode_all(rows.into_iter()));
+    }
+
+    fn put(&mut self, cx: &mut Context, document: Document, dir: String, version: &str, content: Bytes) {
+        let op = RemoteOp::Put { key: format!("{dir}/{version}"), content: vec![content], is_exclusive: false };
+        self.writes.insert(cx.remote(op), Step::Put(document, dir));
+    }
+
+    /// Returns the end of the backoff after a failure.
+    pub(super) fn on_remote(
+        &mut self,
+        cx: &mut Context,
+        config: &RemoteConfig,
+        image: &Image,
+        ticket: Ticket,
+        outcome: RemoteOutcome,
+    ) -> Option<Instant> {
+        if let Some(is_listing) = self.purges.take(ticket) {
+            match outcome {
+                Ok(reply) if is_listing => self.purge(cx, image, reply),
+                Ok(_) => {}
+                Err(fault) => cx.report_bucket_error(&format!("cannot remove the objects of deleted topics: {fault}")),
+            }
+            return None;
+        }
+        match (self.writes.take(ticket)?, outcome) {
+            (Step::Put(document, dir), Ok(_)) => {
+                self.writes.insert(cx.remote(RemoteOp::List { dir: dir.clone() }), Step::List(document, dir))
+            }
+            (Step::List(document, dir), Ok(reply)) => {
+                let names = reply.into_names();
+                let older = names.iter().filter(|name| layout::is_version(name) && Some(*name) != layout::newest(&names));
+                let keys: Vec<String> = older.map(|name| format!("{dir}/{name}")).collect();
+                if !keys.is_empty() {
+                    self.writes.insert(cx.remote(RemoteOp::Delete { keys }), Step::Prune(document));
+                }
+            }
+            (Step::Prune(_), Ok(_)) => {}
+            (Step::Put(document, _) | Step::List(document, _) | Step::Prune(document), Err(fault)) => {
+                let what = match document {
+                    Document::Catalog => {
+                        self.is_catalog_current = false;
+                        "the catalog of topics"
+                    }
+                    Document::Groups(index) => {
+                        self.written_groups.remove(&index);
+                        self.next_group_partition = Some(index);
+                        "the offsets of groups"
+                    }
+                };
+                cx.report_bucket_error(&format!("cannot write {what}: {fault}"));
+                self.not_before = cx.now().after(config.backoff.saturating_mul(4).min(config.backoff_max));
+                return Some(self.not_before);
+            }
+        }
+        None
+    }
+
+    fn purge(&mut self, cx: &mut Context, image: &Image, listing: RemoteReply) {
+        let Some(last) = image.last_remote_id().filter(|_| self.is_catalog_current && self.writes.len() == 0) else { return };
+        let live: SortedSet<RemoteTopicId> = image.tiered_topics().map(|(_, id)| id).collect();
+        let folders =
+            listing.into_names().into_iter().filter_map(|name| RemoteTopicId::parse(&format!("{}/{name}", layout::topics_dir(last.owner))));
+        for id in
+            folders.filter(|id| id.number <= last.number && !live.contains(id) && !mutant!(DeletedTopicStays)).take(super::REQUESTS_MAX)
+        {
+            probe!("the objects of a deleted topic are removed");
+            cx.info(format!("tiered storage: deleting {id}, whose topic was deleted or is no longer tiered"));
+            self.purges.insert(cx.remote(RemoteOp::DeleteAll { dir: id.to_string() }), false);
+        }
+    }
+}
+
+fn catalog(cx: &Context, image: &Image) -> Catalog {
+    let default = |name: &str| {
+        let (value, source) = topic::key(name)?.effective(&Properties::new(), image.layers(cx.config()));
+        (source != Source::Default).then_some((name.to_owned(), value?.to_string()))
+    };
+    let describe = |topic: &Topic| {
+        let mut configs = image.properties(&Resource::topic(&topic.name)).clone();
+        configs.retain(|name, _| !remote::is_hidden(name));
+        let replicas = topic.partitions.values().next().map_or(1, |first| first.replicas.len() - first.adding.len());
+        CatalogTopic {
+            name: topic.name.to_string(),
+            partitions: topic.partitions.len().try_into().unwrap_or(i32::MAX),
+            replication_factor: replicas.try_into().unwrap_or(i16::MAX),
+            remote: image.remote_id(&topic.name),
+            configs,
+        }
+    };
+    Catalog {
+        cluster: cx.config().cluster.clone(),
+        time: cx.wall(),
+        defaults: DEFAULTS.into_iter().filter_map(default).collect(),
+        topics: image.topics().filter(|topic| !name::is_internal(&topic.name)).map(describe).collect(),
+    }
+}

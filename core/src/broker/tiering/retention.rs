@@ -1,0 +1,91 @@
+//! Retention of a tiered partition. `retention.*` covers both tiers, and takes effect through a manifest. `local.retention.*` deletes local segments
+//! that a committed manifest covers. Followers take over their leader's local start.
+
+use super::writer::Writer;
+use crate::broker::context::Context;
+use crate::broker::replica::ReplicaManager;
+use crate::config::TopicConfig;
+use crate::id::Offset;
+use crate::partition::PartitionId;
+use crate::partition::leader::Leader;
+use crate::remote::Manifest;
+use crate::time::Timestamp;
+use crate::{mutant, probe};
+
+/// The periodic check.
+pub(super) fn enforce(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &Writer) {
+    let (Some(local), wall) = (local_config(replicas, id), cx.wall()) else { return };
+    replicas.update_log(cx, id, |log, ops| {
+        let retains_nothing = local.retention_bytes == Some(0) && log.segments().active().bytes > 0;
+        if retains_nothing || log.segments().active_aged(&local, wall) {
+            log.roll_segment(ops);
+        }
+    });
+    delete_local(cx, replicas, id, writer);
+    let (partition, Some(manifest)) = (&replicas.table()[&id], replicas.manifest(id).filter(|_| writer.is_claimed())) else { return };
+    let Some(leader) = partition.leader().filter(|_| partition.config.cleanup.delete) else { return };
+    let failed = if mutant!(FailedUploadsCount) { writer.failed_bytes } else { 0 };
+    let start = retained_from(leader, manifest, &partition.config, wall, failed);
+    if start > replicas.wanted_start(id).unwrap_or(manifest.start()) {
+        probe!("retention moves the start of a tiered log");
+        cx.info(format!(
+            "{}: deleting the records from offset {} to {start} in both tiers: retention exceeded",
+            leader.log.name(),
+            manifest.start()
+        ));
+        replicas.delete_records(cx, id, start);
+    }
+}
+
+/// The topic's config with its local limits, if this broker leads the partition.
+fn local_config(replicas: &ReplicaManager, id: PartitionId) -> Option<TopicConfig> {
+    let (topic, partition) = (replicas.tiered_topic(id)?, replicas.get(id).filter(|partition| partition.leader().is_some())?);
+    Some(TopicConfig {
+        retention_ms: topic.local_retention_ms,
+        retention_bytes: topic.local_retention_bytes,
+        ..(*partition.config).clone()
+    })
+}
+
+pub(super) fn delete_local(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId, writer: &Writer) {
+    let Some((leader, local)) = replicas.leader(id).zip(local_config(replicas, id)) else { return };
+    let uploaded = match replicas.manifest(id) {
+        Some(manifest) if writer.is_claimed() => manifest.end().min(leader.high()),
+        None if mutant!(LocalDeletedUntracked) => leader.high(),
+        Some(_) | None => return,
+    };
+    let (log, start) = (&leader.log, leader.log.segments().retained_from(leader.log.start(), uploaded, &local, cx.wall()));
+    if start > log.start() {
+        probe!("local segments are deleted after their upload");
+        cx.info(format!("{}: deleting the local segments from offset {} to {start}, which are uploaded", log.name(), log.start()));
+        replicas.advance_log_start(cx, id, start);
+    }
+}
+
+/// Deletes the local records below the manifest's start.
+pub(super) fn follow_manifest(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId) {
+    let Some((leader, manifest)) = replicas.leader(id).zip(replicas.manifest(id)) else { return };
+    let start = manifest.start().min(leader.high());
+    if start > leader.log.start() {
+        replicas.advance_log_start(cx, id, start);
+    }
+}
+
+/// The log start offset that retention asks for. A local segment that is partly uploaded counts only with that part, which errs towards keeping records.
+fn retained_from(leader: &Leader, manifest: &Manifest, config: &TopicConfig, wall: Timestamp, extra_bytes: u64) -> Offset {
+    let log = &leader.log;
+    let local_only = log.segments().all().iter().filter(|segment| segment.base >= manifest.end() || mutant!(RemoteBytesCountedTwice));
+    let bytes = manifest.bytes() + local_only.map(|segment| segment.bytes).sum::<u64>() + extra_bytes;
+    let mut excess = config.retention_bytes.map_or(0, |keep| bytes.saturating_sub(keep));
+    let mut expired = manifest.segments().iter().take_while(|segment| {
+        let is_aged = config.retention_ms.is_some_and(|keep| wall.0.saturating_sub(segment.max_timestamp.0) > keep);
+        let is_excess = excess >= segment.bytes.into();
+        excess = excess.saturating_sub(segment.bytes.into());
+        is_aged || is_excess
+    });
+    let start = expired.by_ref().last().map_or(manifest.start(), |segment| segment.end);
+    // Records expire in order, so a remote one that is young enough keeps all local ones. The local size alone may still exceed the limit.
+    let by_local = TopicConfig { retention_ms: config.retention_ms.filter(|_| start >= manifest.end()), ..config.clone() };
+    let local_start = log.segments().retained_from(log.start(), leader.high(), &by_local, wall);
+    if local_start > log.start() { start.max(local_start) } else { start }.min(leader.high())
+}

@@ -1,0 +1,142 @@
+//! Reads a partition's records from its log, which verifies them, and uploads them as segments.
+//!
+//! A partition reads one segment at a time, while earlier ones are in transit. All of them share `remote.log.upload.buffer.bytes`.
+
+use super::{Attempt, REQUESTS_MAX, Tiering, Timer};
+use crate::broker::context::{Context, StoreOutcome};
+use crate::broker::replica::ReplicaManager;
+use crate::controller::Image;
+use crate::id::{Offset, Ticket};
+use crate::log::aborted::AbortedTxn;
+use crate::mutant;
+use crate::partition::PartitionId;
+use crate::remote::layout::SegmentName;
+use crate::remote::segment::SegmentBuilder;
+use crate::remote::{RemoteOp, RemoteOutcome};
+use crate::store::op::{StoreOp, Stored};
+use std::time::Duration;
+
+/// The pause while `remote.log.manager.copy.max.bytes.per.second` is exceeded.
+const QUOTA_PAUSE: Duration = Duration::from_millis(100);
+
+/// A segment whose next batches the store is reading.
+#[derive(Clone, Debug)]
+pub(super) struct Load {
+    attempt: Attempt,
+    builder: SegmentBuilder,
+    until: Offset,
+    /// Of the batches being read. Taken before the read, like those of a fetch.
+    aborted: Vec<AbortedTxn>,
+    /// `Partition::life` when the read began.
+    life: u32,
+}
+
+/// A segment in transit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Put {
+    attempt: Attempt,
+    name: SegmentName,
+    bytes: u64,
+}
+
+impl Tiering {
+    fn has_room_for_upload(&self) -> bool {
+        let (count, loading) = (self.loads.len() + self.puts.len(), (self.loads.len() as u64 + 1) * self.config.segment_bytes);
+        count == 0
+            || (count < REQUESTS_MAX
+                && loading + self.puts.iter().map(|(_, put)| put.bytes).sum::<u64>() <= self.config.upload_buffer_bytes)
+    }
+
+    pub(super) fn start_uploads(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
+        while !self.upload_queue.order.is_empty() && self.has_room_for_upload() {
+            if replicas.is_upload_quota_exceeded(cx) {
+                return self.timers.set_at(cx.now().rounded_up(QUOTA_PAUSE), Timer::Resume);
+            }
+            let id = self.upload_queue.pop().expect("it is not empty");
+            let Some(writer) = self.writers.get_mut(&id) else { continue };
+            let Some(mut offsets) = writer.next_upload(cx, &self.config, replicas, id) else { continue };
+            if mutant!(RemoteSegmentsOverlap) && writer.next_number == 0 {
+                offsets.start = replicas.log(id).map_or(offsets.start, |log| log.start());
+            }
+            writer.is_loading = true;
+            let (attempt, builder) =
+                (Attempt { id, number: writer.attempt }, SegmentBuilder::new(offsets.start, self.config.block_bytes()));
+            self.load(cx, replicas, attempt, builder, offsets.end);
+        }
+    }
+
+    fn load(&mut self, cx: &mut Context, replicas: &ReplicaManager, attempt: Attempt, builder: SegmentBuilder, until: Offset) {
+        let (log, life) = (replicas.log(attempt.id).expect("it leads"), replicas.table()[&attempt.id].life);
+        let (aborted, listed_until) = log.producers().transactions().aborted().within(builder.end(), until);
+        let max_bytes = u32::try_from(self.config.block_bytes()).expect("at most 1 MiB");
+        let op = StoreOp::Load { log: log.id(), from: builder.end(), until: listed_until, max_bytes };
+        self.loads.submit(cx, op, Load { attempt, builder, until, aborted, life });
+    }
+
+    pub(super) fn abandon_loads(&mut self, id: PartitionId) {
+        self.loads.retain(|load| load.attempt.id != id);
+    }
+
+    pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
+        self.loads.contains(ticket)
+    }
+
+    pub(crate) fn on_stored(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        ticket: Ticket,
+        outcome: StoreOutcome,
+    ) {
+        let Some(Load { attempt, mut builder, until, aborted, life }) = self.loads.take(ticket) else { return };
+        let id = attempt.id;
+        self.changed.insert(id);
+        // The log was closed, or its start has passed these records.
+        if !replicas.is_current(id, life) || replicas.log(id).is_none_or(|log| log.start() > builder.end()) {
+            return self.writers.get_mut(&id).into_iter().for_each(|writer| writer.is_loading = false);
+        }
+        let verified = outcome.and_then(|stored| {
+            let batches = if let Stored::Loaded(batches) = stored { batches } else { Vec::new() };
+            replicas.find_corrupt_header(id, builder.end(), &batches).map_or(Ok(batches), Err)
+        });
+        let batches = match verified {
+            Ok(batches) => batches,
+            Err(fault) => {
+                self.fail(cx, replicas, id, &format!("cannot read the records to upload: {fault}"));
+                return replicas.on_read_fault(cx, image, id, &fault);
+            }
+        };
+        builder.extend(&batches, &aborted);
+        let has_room = builder.bytes() + self.config.block_bytes() <= self.config.segment_bytes;
+        if !batches.is_empty() && builder.end() < until && has_room {
+            return self.load(cx, replicas, attempt, builder, until);
+        }
+        self.put(cx, replicas, attempt, builder);
+    }
+
+    fn put(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, attempt: Attempt, builder: SegmentBuilder) {
+        let (Some(writer), Some(manifest)) = (self.writers.get_mut(&attempt.id), replicas.manifest(attempt.id)) else { return };
+        let name = SegmentName { term: manifest.term(), number: writer.next_number };
+        let (Some((segment, content)), Some(next_number)) = (builder.finish(name, cx.wall()), name.number.checked_add(1)) else {
+            // Compaction had left no batch there, or the term has used up its numbers.
+            return self.restart(cx, attempt.id);
+        };
+        (writer.next_number, writer.is_loading) = (next_number, false);
+        writer.uploads.push_back((segment, false));
+        let op = RemoteOp::Put { key: writer.dir.segment(name), content, is_exclusive: false };
+        self.puts.insert(cx.remote(op), Put { attempt, name, bytes: segment.bytes.into() });
+        replicas.charge_upload_quota(cx, segment.bytes.into());
+    }
+
+    pub(super) fn on_put(&mut self, cx: &mut Context, replicas: &ReplicaManager, put: Put, outcome: RemoteOutcome) {
+        let Some(writer) = self.current(put.attempt) else { return };
+        match outcome {
+            Ok(_) => writer.uploads.iter_mut().filter(|(segment, _)| segment.name == put.name).for_each(|upload| upload.1 = true),
+            Err(fault) => {
+                let why = format!("cannot write {}: {fault}", writer.dir.segment(put.name));
+                self.fail(cx, replicas, put.attempt.id, &why);
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The state of writing one partition to the bucket, and when its next upload is due.
+
+use crate::broker::context::Context;
+use crate::broker::replica::ReplicaManager;
+use crate::config::remote::RemoteConfig;
+use crate::id::{LeaderEpoch, Offset};
+use crate::mutant;
+use crate::partition::PartitionId;
+use crate::partition::leader::Leader;
+use crate::remote::RemoteSegment;
+use crate::remote::layout::PartitionDir;
+use crate::time::Instant;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// A partition with this many remote segments uploads no more until retention has deleted some.
+const SEGMENTS_MAX: usize = 1_000_000;
+/// The most segments of a partition that may wait for their commit.
+const UNCOMMITTED_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Unclaimed,
+    Claiming,
+    Active,
+    Committing,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Writer {
+    pub(super) dir: PartitionDir,
+    pub(super) epoch: LeaderEpoch,
+    pub(super) attempt: u64,
+    pub(super) state: State,
+    /// The segments that are not committed, in order, each with whether its upload is complete.
+    pub(super) uploads: VecDeque<(RemoteSegment, bool)>,
+    /// The next segment is being read from the local log.
+    pub(super) is_loading: bool,
+    pub(super) next_number: u32,
+    /// Records below this offset are uploaded even if they fill no segment.
+    flush_to: Offset,
+    flush_at: Option<Instant>,
+    pub(super) orphans_at: Instant,
+    pub(super) checks_orphans: bool,
+    /// Since the last commit that made progress.
+    pub(super) failures: u32,
+    /// For the mutant that counts them.
+    pub(super) failed_bytes: u64,
+    pub(super) not_before: Instant,
+}
+
+impl Writer {
+    pub(super) fn new(dir: PartitionDir, epoch: LeaderEpoch, attempt: u64, orphans_at: Instant) -> Self {
+        Self {
+            dir,
+            epoch,
+            attempt,
+            state: State::Unclaimed,
+            uploads: VecDeque::new(),
+            is_loading: false,
+            next_number: 0,
+            flush_to: Offset::ZERO,
+            // What the previous leader has left is uploaded at once.
+            flush_at: Some(Instant::default()),
+            orphans_at,
+            checks_orphans: false,
+            failures: 0,
+            failed_bytes: 0,
+            not_before: Instant::default(),
+        }
+    }
+
+    /// Begins another attempt. Returns when it may start.
+    pub(super) fn back_off(&mut self, cx: &Context, config: &RemoteConfig, attempt: u64) -> Instant {
+        self.not_before = cx.now().after(config.backoff.saturating_mul(1 << self.failures.min(16)).min(config.backoff_max));
+        self.failed_bytes += self.uploads.drain(..).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
+        (self.attempt, self.state, self.is_loading, self.failures) = (attempt, State::Unclaimed, false, self.failures.saturating_add(1));
+        self.not_before
+    }
+
+    pub(super) fn is_claimed(&self) -> bool {
+        matches!(self.state, State::Active | State::Committing)
+    }
+
+    pub(super) fn has_update(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
+        self.state == State::Active
+            && (self.uploads.front().is_some_and(|it| it.1) || self.checks_orphans || replicas.wanted_start(id).is_some())
+    }
+
+    /// The records that may be uploaded, and for which no upload has begun.
+    pub(super) fn backlog<'a>(&self, replicas: &'a ReplicaManager, id: PartitionId) -> Option<(&'a Leader, Range<Offset>)> {
+        let (leader, manifest) = (replicas.leader(id).filter(|leader| leader.epoch == self.epoch)?, replicas.manifest(id)?);
+        let from = self.uploads.back().map_or(Offset::ZERO, |(last, _)| last.end).max(manifest.end()).max(leader.log.start());
+        // Every transaction below this has a committed marker.
+        let until = if mutant!(UploadPastLso) { leader.high() } else { leader.log.compactable(leader.high()) };
+        (self.is_claimed() && from < until && !replicas.tiered_topic(id)?.is_copy_disabled).then_some((leader, from..until))
+    }
+
+    /// Keeps any record from waiting for longer than the upload interval. Returns when to call it again.
+    pub(super) fn schedule_flush(
+        &mut self,
+        cx: &Context,
+        config: &RemoteConfig,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+    ) -> Option<Instant> {
+        let Some((_, backlog)) = self.backlog(replicas, id).filter(|_| !mutant!(IdleTailNotUploaded)) else {
+            self.flush_at.take_if(|at| *at <= cx.now() && matches!(self.state, State::Active) && self.uploads.is_empty());
+            return None;
+        };
+        if self.flush_at.take_if(|at| *at <= cx.now()).is_some() {
+            self.flush_to = backlog.end;
+        }
+        (self.flush_at.is_none() && backlog.end > self.flush_to).then(|| *self.flush_at.insert(cx.now().after(config.upload_interval)))
+    }
+
+    /// The offsets to upload now: enough for a segment, the rest of a sealed local segment, or what has waited for the upload interval.
+    pub(super) fn next_upload(
+        &self,
+        cx: &Context,
+        config: &RemoteConfig,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+    ) -> Option<Range<Offset>> {
+        let (leader, backlog) = self.backlog(replicas, id).filter(|_| !self.is_loading && self.uploads.len() < UNCOMMITTED_MAX)?;
+        // A read from a stalled disk would keep its share of the upload buffer.
+        if cx.disks().verdict(replicas.get(id)?.dir).is_stalled || replicas.manifest(id)?.segments().len() >= SEGMENTS_MAX {
+            return None;
+        }
+        let segments = leader.log.segments().all();
+        let at = segments.partition_point(|segment| segment.base <= backlog.start).checked_sub(1)?;
+        let (segment, next) = (segments[at], segments.get(at + 1).map(|next| next.base));
+        let offsets = next.unwrap_or(leader.log.end()).since(segment.base).max(1);
+        let bytes = i128::from(segment.bytes) * i128::from(backlog.end.since(backlog.start)) / i128::from(offsets);
+        let is_due = backlog.start < self.flush_to || next.is_some_and(|next| next <= backlog.end) || bytes >= config.segment_bytes.into();
+        is_due.then_some(backlog)
+    }
+}

@@ -1,0 +1,124 @@
+//! Decides whether a topic may be tiered, issues its folder in the bucket, and keeps brokers that could not serve it out of the cluster (docs/adr/0024).
+
+use super::image::{Image, Resource, ResourceKind};
+use super::name;
+use super::plan::{Planner, Refusal};
+use super::record::Record;
+use crate::config::Properties;
+use crate::config::remote::{self, ID, ORIGIN, Origin, Owner, RemoteTopicId};
+use crate::error::ErrorCode;
+use crate::id::BrokerId;
+use crate::wire::records::metadata::ConfigRecord;
+use rand::Rng as _;
+
+/// Announced in the registration of a broker that has a bucket, followed by a checksum of its URL. It is never finalized.
+const BUCKET_FEATURE: &str = "klamm.bucket.";
+
+/// The feature that a broker with this bucket announces.
+pub(crate) fn bucket_feature(url: &str) -> String {
+    format!("{BUCKET_FEATURE}{:08x}", crc32c::crc32c(url.trim().trim_end_matches('/').as_bytes()))
+}
+
+fn bucket_of<'a>(mut features: impl Iterator<Item = &'a String>) -> Option<&'a String> {
+    features.find(|name| name.starts_with(BUCKET_FEATURE))
+}
+
+impl Image {
+    /// The folder of a topic in the bucket, if it is tiered.
+    #[must_use]
+    pub fn remote_id(&self, topic: &str) -> Option<RemoteTopicId> {
+        RemoteTopicId::of(self.properties(&Resource::topic(topic)))
+    }
+
+    /// The names and folders of all tiered topics.
+    pub fn tiered_topics(&self) -> impl Iterator<Item = (&str, RemoteTopicId)> {
+        let topics = self.last_remote_id().into_iter().flat_map(|_| self.configured()).filter(|it| it.kind == ResourceKind::Topic);
+        topics.filter_map(|topic| Some((topic.name.as_str(), RemoteTopicId::of(self.properties(topic))?)))
+    }
+
+    /// The folder that was issued last.
+    pub(crate) fn last_remote_id(&self) -> Option<RemoteTopicId> {
+        RemoteTopicId::of(self.properties(&Resource::all_brokers()))
+    }
+
+    /// Whether a broker with these features could serve the tiered topics. A cluster can change its bucket's URL only while all brokers are down.
+    pub(super) fn admits_bucket<'a>(&self, id: BrokerId, features: impl Iterator<Item = &'a String>) -> bool {
+        let bucket = bucket_of(features);
+        let mut others = self.brokers().iter().filter(|(other, broker)| **other != id && !broker.is_fenced);
+        self.tiered_topics().next().is_none() || (bucket.is_some() && others.all(|(_, broker)| bucket_of(broker.features.keys()) == bucket))
+    }
+
+    fn check_buckets(&self) -> Result<(), String> {
+        let buckets = || self.brokers().iter().map(|(id, broker)| (*id, bucket_of(broker.features.keys())));
+        let Some((first, bucket)) = buckets().find(|(_, bucket)| bucket.is_some()) else { return Err(remote::DISABLED.to_owned()) };
+        if self.has_kafka_node() {
+            return Err("A topic cannot be tiered while a node runs Apache Kafka.".to_owned());
+        }
+        match buckets().find(|(_, other)| *other != bucket) {
+            Some((id, _)) => {
+                Err(format!("A topic cannot be tiered: broker {id} does not have the same {} as broker {first}.", remote::URL))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl Planner<'_> {
+    /// Checks the configs that a topic would have, without the hidden ones.
+    pub(super) fn check_tiering(&self, topic: &str, after: &Properties) -> Result<(), Refusal> {
+        let (layers, was_tiered) = (self.image.layers(self.config), self.image.remote_id(topic).is_some());
+        let enabling = match remote::is_enabled(after, layers) && !was_tiered {
+            true if name::is_internal(topic) => Err("An internal topic cannot be tiered.".to_owned()),
+            true => self.image.check_buckets(),
+            false => Ok(()),
+        };
+        enabling.and_then(|()| remote::validate(was_tiered, after, layers)).map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
+    }
+
+    /// The records that give a topic its folder, or take it away. `earlier` are the request's records so far.
+    pub(super) fn tiering_records(&mut self, topic: &str, after: &Properties, origin: Origin, earlier: &[Record]) -> Vec<Record> {
+        let record = |resource: Resource, name: &str, value: Option<String>| {
+            Record::Config(ConfigRecord { resource_type: resource.kind.wire(), resource_name: resource.name, name: name.to_owned(), value })
+        };
+        match (self.image.remote_id(topic).is_some(), remote::is_enabled(after, self.image.layers(self.config))) {
+            (false, true) => {
+                let id = self.next_remote_id(earlier).to_string();
+                // The counter comes last: a number that it has reached must never seem unused.
+                vec![
+                    record(Resource::topic(topic), ORIGIN, Some(origin.to_string())),
+                    record(Resource::topic(topic), ID, Some(id.clone())),
+                    record(Resource::all_brokers(), ID, Some(id)),
+                ]
+            }
+            (true, false) => [ID, ORIGIN].map(|name| record(Resource::topic(topic), name, None)).into(),
+            (false, false) | (true, true) => Vec::new(),
+        }
+    }
+
+    fn next_remote_id(&mut self, earlier: &[Record]) -> RemoteTopicId {
+        let configs = earlier.iter().rev().filter_map(|record| if let Record::Config(config) = record { Some(config) } else { None });
+        let issued = configs.filter(|config| config.name == ID).find_map(|config| RemoteTopicId::parse(config.value.as_ref()?));
+        let nonce = self.rng.random();
+        match issued.or_else(|| self.image.last_remote_id()) {
+            Some(last) => RemoteTopicId { number: last.number + 1, nonce, ..last },
+            None => RemoteTopicId { owner: Owner(self.rng.random()), number: 1, nonce },
+        }
+    }
+}
+
+/// Removes the origin from the configs of a new topic.
+pub(super) fn take_origin(own: &mut Properties) -> Result<Origin, Refusal> {
+    let Some(text) = own.remove(ORIGIN) else { return Ok(Origin::Created) };
+    let is_tiered = own.get(remote::ENABLE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    let restored = Origin::parse(&text).filter(|origin| is_tiered && matches!(origin, Origin::Restored { .. }));
+    restored.ok_or_else(|| Refusal::new(ErrorCode::INVALID_CONFIG, format!("{ORIGIN} is only for `klamm restore`.")))
+}
+
+/// Lets a restored partition begin as after an unclean election, so that its leader waits for the bucket.
+pub(super) fn prepare_for_restore(record: &mut Record, origin: Origin) {
+    if let (Record::Partition(partition), Origin::Restored { partitions, leader_epoch, .. }) = (record, origin)
+        && partition.partition_id.0 < partitions
+    {
+        (partition.isr, partition.leader_epoch, partition.leader_recovery_state) = (vec![partition.leader], leader_epoch, 1);
+    }
+}

@@ -1,0 +1,152 @@
+//! The objects that let a bucket restore its cluster: the catalog of topics, and the offsets of groups. Each is a line of JSON and a line with its checksum.
+
+use crate::config::Properties;
+use crate::config::remote::RemoteTopicId;
+use crate::id::{Offset, PartitionIndex};
+use crate::time::Timestamp;
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+const VERSION: i64 = 1;
+
+/// A cluster's topics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Catalog {
+    /// The cluster id.
+    pub cluster: String,
+    /// When it was written.
+    pub time: Timestamp,
+    /// The cluster's own defaults for the topic configs that delete records.
+    pub defaults: Properties,
+    /// All but the internal topics.
+    pub topics: Vec<CatalogTopic>,
+}
+
+/// A topic in a [`Catalog`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CatalogTopic {
+    /// Its name.
+    pub name: String,
+    /// Its number of partitions.
+    pub partitions: i32,
+    /// Its replication factor.
+    pub replication_factor: i16,
+    /// Its folder, if it is tiered.
+    pub remote: Option<RemoteTopicId>,
+    /// Its own configs.
+    pub configs: Properties,
+}
+
+/// A committed offset of a tiered partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupOffset {
+    /// The group id.
+    pub group: String,
+    /// The topic.
+    pub topic: RemoteTopicId,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The next offset to read.
+    pub offset: Offset,
+    /// What the client stored with it.
+    pub metadata: String,
+}
+
+impl Catalog {
+    pub(crate) fn encode(&self) -> Bytes {
+        let topic = |it: &CatalogTopic| {
+            json!({
+                "name": it.name,
+                "partitions": it.partitions,
+                "replication_factor": it.replication_factor,
+                "folder": it.remote.map(|id| id.to_string()),
+                "configs": it.configs,
+            })
+        };
+        let topics: Vec<Value> = self.topics.iter().map(topic).collect();
+        encode(&json!({"version": VERSION, "cluster": self.cluster, "time": self.time.0, "defaults": self.defaults, "topics": topics}))
+    }
+
+    /// Reads a catalog object.
+    ///
+    /// # Errors
+    /// It is corrupt, or of a newer format.
+    pub fn decode(content: &[u8]) -> Result<Self, String> {
+        let topic = |it: &Value| {
+            Some(CatalogTopic {
+                name: text(&it["name"])?,
+                partitions: number(&it["partitions"])?,
+                replication_factor: number(&it["replication_factor"])?,
+                remote: if it["folder"].is_null() { None } else { Some(RemoteTopicId::parse(it["folder"].as_str()?)?) },
+                configs: properties(&it["configs"])?,
+            })
+        };
+        decode(content, |it| {
+            Some(Self {
+                cluster: text(&it["cluster"])?,
+                time: Timestamp(number(&it["time"])?),
+                defaults: properties(&it["defaults"])?,
+                topics: it["topics"].as_array()?.iter().map(topic).collect::<Option<_>>()?,
+            })
+        })
+    }
+}
+
+impl GroupOffset {
+    pub(crate) fn encode_all(offsets: impl Iterator<Item = Self>) -> Bytes {
+        let rows: Vec<Value> =
+            offsets.map(|it| json!([it.group, it.topic.to_string(), it.partition.0, it.offset.0, it.metadata])).collect();
+        encode(&json!({"version": VERSION, "offsets": rows}))
+    }
+
+    /// Reads the object of one partition of `__consumer_offsets`.
+    ///
+    /// # Errors
+    /// It is corrupt, or of a newer format.
+    pub fn decode_all(content: &[u8]) -> Result<Vec<Self>, String> {
+        let row = |it: &Value| {
+            Some(Self {
+                group: text(&it[0])?,
+                topic: RemoteTopicId::parse(it[1].as_str()?)?,
+                partition: PartitionIndex(number(&it[2])?),
+                offset: Offset(number(&it[3])?),
+                metadata: text(&it[4])?,
+            })
+        };
+        decode(content, |it| it["offsets"].as_array()?.iter().map(row).collect())
+    }
+}
+
+fn checksum_line(line: &[u8]) -> String {
+    format!("\n{}\n", json!({"crc32c": crc32c::crc32c(line)}))
+}
+
+fn encode(document: &Value) -> Bytes {
+    let line = document.to_string();
+    let checksum = checksum_line(line.as_bytes());
+    (line + &checksum).into()
+}
+
+fn decode<T>(content: &[u8], read: impl FnOnce(&Value) -> Option<T>) -> Result<T, String> {
+    let (line, rest) = content.split_at(content.iter().position(|byte| *byte == b'\n').unwrap_or(0));
+    if rest != checksum_line(line).as_bytes() {
+        return Err("checksum mismatch".to_owned());
+    }
+    let document = serde_json::from_slice::<Value>(line).ok().filter(|it| it["version"] == VERSION);
+    document.as_ref().and_then(read).ok_or_else(|| "its format is unknown; a newer release may have written it".to_owned())
+}
+
+fn text(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned)
+}
+
+fn number<T: TryFrom<i64>>(value: &Value) -> Option<T> {
+    value.as_i64()?.try_into().ok()
+}
+
+fn properties(value: &Value) -> Option<Properties> {
+    value.as_object()?.iter().map(|(name, value)| Some((name.clone(), text(value)?))).collect()
+}

@@ -1,0 +1,101 @@
+//! The names of a bucket's objects. Numbers are padded, so that names sort as their numbers do.
+
+use crate::config::remote::{Owner, RemoteTopicId};
+use crate::id::PartitionIndex;
+use std::fmt;
+
+/// The folder of a cluster's catalogs.
+#[must_use]
+pub fn catalog_dir(owner: Owner) -> String {
+    format!("{owner}/catalog")
+}
+
+/// The folder that has a folder of group offsets for each partition of `__consumer_offsets`.
+#[must_use]
+pub fn groups_dir(owner: Owner) -> String {
+    format!("{owner}/groups")
+}
+
+/// The folder that has a folder for each tiered topic.
+#[must_use]
+pub fn topics_dir(owner: Owner) -> String {
+    format!("{owner}/topics")
+}
+
+/// The newest of the catalogs or group files in a listing.
+#[must_use]
+pub fn newest(names: &[String]) -> Option<&String> {
+    names.iter().filter(|name| is_version(name)).max()
+}
+
+/// Whether a catalog or a group file can have this name.
+pub(crate) fn is_version(name: &str) -> bool {
+    name.len() >= 20 && name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-')
+}
+
+/// The folder of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartitionDir {
+    topic: RemoteTopicId,
+    index: PartitionIndex,
+}
+
+impl PartitionDir {
+    /// The folder of one partition of a tiered topic.
+    #[must_use]
+    pub fn new(topic: RemoteTopicId, index: PartitionIndex) -> Self {
+        Self { topic, index }
+    }
+
+    /// The folder of its manifests.
+    #[must_use]
+    pub fn manifests(self) -> String {
+        format!("{}/{}/manifests", self.topic, self.index)
+    }
+
+    /// The key of a manifest.
+    #[must_use]
+    pub fn manifest(self, sequence: u64) -> String {
+        format!("{}/{sequence:020}", self.manifests())
+    }
+
+    /// The folder of its segments.
+    #[must_use]
+    pub fn segments(self) -> String {
+        format!("{}/{}/segments", self.topic, self.index)
+    }
+
+    /// The key of a segment.
+    #[must_use]
+    pub fn segment(self, name: SegmentName) -> String {
+        format!("{}/{name}", self.segments())
+    }
+}
+
+/// The sequence numbers in a listing of manifests.
+pub fn sequences(names: &[String]) -> impl Iterator<Item = u64> {
+    names.iter().filter(|name| name.len() == 20).filter_map(|name| name.parse().ok())
+}
+
+/// The name of a segment. Those in a manifest rise with their offsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SegmentName {
+    /// The sequence number of the manifest with which its writer claimed the partition.
+    pub(crate) term: u64,
+    pub(crate) number: u32,
+}
+
+impl SegmentName {
+    /// Reads what `Display` wrote.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (term, number) = text.split_once('-')?;
+        Some(Self { term: term.parse().ok()?, number: number.parse().ok()? }).filter(|name| name.to_string() == text)
+    }
+}
+
+impl fmt::Display for SegmentName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:020}-{:010}", self.term, self.number)
+    }
+}

@@ -1,0 +1,127 @@
+//! The operations on a bucket, and their results.
+//!
+//! The driver completes each operation once, within a bounded time, in any order. One that fails may still take effect, even much later. A completed
+//! write is durable, and visible to every later read and listing.
+
+use crate::id::Offset;
+use crate::time::Timestamp;
+use crate::wire::batch::Batch;
+use crate::wire::scan;
+use crate::wire::work::Work;
+use bytes::Bytes;
+use std::ops::Range;
+
+/// One operation. Keys are relative to the bucket's URL, and their parts are separated by `/`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RemoteOp {
+    /// Writes a whole object atomically.
+    Put {
+        /// The object.
+        key: String,
+        /// Its bytes, in pieces.
+        content: Vec<Bytes>,
+        /// Fails with [`RemoteFault::Exists`] instead of replacing an object.
+        is_exclusive: bool,
+    },
+    /// Reads an object.
+    Get {
+        /// The object.
+        key: String,
+        /// `None` for all of it.
+        range: Option<Range<u64>>,
+    },
+    /// Lists the names of the objects and folders directly in a folder.
+    List {
+        /// The folder, which need not exist.
+        dir: String,
+    },
+    /// Deletes objects, which need not exist.
+    Delete {
+        /// The objects.
+        keys: Vec<String>,
+    },
+    /// Deletes everything below a folder.
+    DeleteAll {
+        /// The folder.
+        dir: String,
+    },
+    /// Copies an object within the store.
+    Copy {
+        /// The original.
+        from: String,
+        /// The copy.
+        to: String,
+    },
+    /// Runs [`find_time`] where it may take long. It needs no request to the store.
+    FindTime {
+        /// A downloaded batch.
+        batch: Batch,
+        /// The timestamp asked for.
+        time: Timestamp,
+        /// Only records from here on count.
+        from: Offset,
+    },
+}
+
+/// How an operation ended.
+pub type RemoteOutcome = Result<RemoteReply, RemoteFault>;
+
+/// The result of a successful operation.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RemoteReply {
+    /// `Put`, `Delete`, `DeleteAll`, `Copy`
+    Done,
+    /// `Get`
+    Content(Bytes),
+    /// `List`, in any order.
+    Names(Vec<String>),
+    /// `FindTime`
+    Found(Option<(Offset, Timestamp)>),
+}
+
+impl RemoteReply {
+    /// The result of a `Get`.
+    #[must_use]
+    pub fn into_content(self) -> Bytes {
+        if let Self::Content(content) = self { content } else { unreachable!("a read was completed with {self:?}") }
+    }
+
+    /// The result of a `List`.
+    #[must_use]
+    pub fn into_names(self) -> Vec<String> {
+        if let Self::Names(names) = self { names } else { unreachable!("a listing was completed with {self:?}") }
+    }
+}
+
+/// Why an operation failed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RemoteFault {
+    /// The object to read or copy does not exist.
+    NotFound,
+    /// The object of an exclusive `Put` exists.
+    Exists,
+    /// Any other cause, as one line without secrets.
+    Failed(String),
+}
+
+impl std::fmt::Display for RemoteFault {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::NotFound => "the object does not exist",
+            Self::Exists => "the object already exists",
+            Self::Failed(why) => why,
+        })
+    }
+}
+
+/// Finds the first record of a batch that is at or after both `from` and `time`. It decompresses the batch.
+///
+/// # Errors
+/// The records cannot be decoded.
+pub fn find_time(batch: &Batch, time: Timestamp, from: Offset) -> RemoteOutcome {
+    let found = scan::find_time(batch, time, from, &mut Work::unlimited()).expect("the budget is unlimited");
+    found.map(RemoteReply::Found).map_err(|why| RemoteFault::Failed(format!("the records cannot be decoded: {why}")))
+}
