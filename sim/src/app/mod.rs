@@ -192,7 +192,7 @@ impl World {
         use current::Fault;
         let mut plan = Plan::general(self.seed).on(self.brokers);
         (plan.trim, plan.operator, plan.reassign, plan.minimum, plan.move_dirs, plan.quorum) = (None, None, None, None, None, None);
-        (plan.groups, plan.idles) = (Vec::new(), false);
+        (plan.groups, plan.idles, plan.tiering) = (Vec::new(), false, None);
         plan.faults.retain(|(_, fault)| self.has_faults && !matches!(fault, Fault::WipeVoter { .. } | Fault::LoseSecondDisk { .. }));
         if !self.has_faults {
             (plan.relay, plan.metadata, plan.compaction, plan.patience, plan.fetchers) = (0, None, None, None, None);

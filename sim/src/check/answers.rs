@@ -50,6 +50,10 @@ impl Answerer for Node<'_> {
         (led.since < self.asked && led.epoch == self.oracle.image().partition(id)?.leader_epoch).then_some(led.epoch)
     }
 
+    fn uploaded(&self, id: PartitionId) -> Offset {
+        self.oracle.uploaded(id)
+    }
+
     fn is_corrupt(&self, folder: &str, offsets: Range<Offset>) -> bool {
         self.oracle.is_corrupt(self.node, folder, offsets)
     }

@@ -49,6 +49,7 @@ features! {
     Elr = "eligible leader replicas",
     Truncation = "truncation",
     LogRestarts = "re-replication from the log start",
+    Tiering = "tiered storage",
 }
 
 /// One bit for each of `NAMES`.
@@ -167,6 +168,10 @@ impl Features {
 
     pub(super) fn on_retention(&mut self, image: &Image, id: PartitionId) {
         self.note(image, id, &[(Feature::Retention, true)]);
+    }
+
+    pub(super) fn on_upload(&mut self, image: &Image, id: PartitionId, segments: usize) {
+        self.note(image, id, &[(Feature::Tiering, segments > 0)]);
     }
 
     pub(super) fn on_metadata(&mut self, before: &Image, image: &Image) {

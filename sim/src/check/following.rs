@@ -19,6 +19,7 @@ impl Oracle {
     /// The run's clock has reached `now`, in ns.
     pub(crate) fn advance(&mut self, now: u64) {
         self.access.advance(now);
+        self.advance_bucket(now);
         self.rules.iter_mut().for_each(|rules| rules.advance(now, &self.newest.1));
     }
 
@@ -48,6 +49,7 @@ impl Oracle {
     /// The load and its faults have ended.
     pub(crate) fn end_load(&mut self) {
         self.features.close();
+        self.bucket().into_iter().for_each(|bucket| bucket.heal());
     }
 
     pub(crate) fn take_features(&mut self) -> Features {

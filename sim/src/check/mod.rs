@@ -4,6 +4,7 @@
 mod access;
 mod answers;
 pub(crate) mod at_rest;
+pub(crate) mod bucket;
 mod catch_up;
 mod claims;
 mod clients;
@@ -67,7 +68,7 @@ const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";
 const IMAGES_COMPARED_UP_TO: usize = 100_000;
 
 /// What was last seen of a replica: while that stays the same, there is nothing to look at.
-type Fingerprint = (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>);
+type Fingerprint = (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>, Option<Offset>);
 
 /// A partition that a node leads.
 #[derive(Debug)]
@@ -164,6 +165,7 @@ pub struct Oracle {
     deleted: BTreeSet<String>,
     reference: Reference,
     rules: Option<Box<rules::Rules>>,
+    tiers: Option<Box<bucket::Tiers>>,
     features: features::Features,
     found: Vec<String>,
 }
@@ -195,6 +197,7 @@ impl Oracle {
             deleted: BTreeSet::new(),
             reference: Reference::default(),
             rules: None,
+            tiers: None,
             features: features::Features::default(),
             found: Vec::new(),
         }
@@ -360,6 +363,7 @@ impl Oracle {
             StoreOp::Append { log, batches, .. } => {
                 if let Some(partition) = view.by_log(*log) {
                     self.see_decisions(node, partition, batches);
+                    self.on_tiered_append(partition, batches);
                     let kind = Kind::of(partition);
                     if kind == Kind::Compacted {
                         let verdict = self.see_catch_up(node, view, partition, batches);
@@ -499,6 +503,7 @@ impl Oracle {
     /// An event of a node is over: what it shows now, of the replicas that it may have changed.
     pub fn look(&mut self, node: u32, life: u64, view: View<'_>) {
         self.enter(node, life, view);
+        self.on_wall(view.wall());
         if !self.seen(node).has_exited {
             self.rules.iter_mut().for_each(|rules| rules.on_view(node, view, &self.newest.1));
         }
@@ -518,15 +523,15 @@ impl Oracle {
             let before = seen.fingerprints.insert(partition.id, fingerprint);
             if before != Some(fingerprint) {
                 seen.logs.insert(partition.log, partition.id);
-                if before.is_none_or(|before| before.0 != fingerprint.0) {
-                    self.reference.on_log_start(node, partition.id, fingerprint.0);
+                if let Some(start) = fingerprint.5.filter(|_| before.is_none_or(|before| before.5 != fingerprint.5)) {
+                    self.reference.on_log_start(node, partition.id, start);
                 }
                 // It may have led, learned what is committed, and stepped down within one event, and even have been elected in that one.
                 let led =
-                    partition.leader().is_some() || before.is_some_and(|(.., leads)| leads.is_some()) || view.was_elected(partition.id);
+                    partition.leader().is_some() || before.is_some_and(|(.., leads, _)| leads.is_some()) || view.was_elected(partition.id);
                 let kept_leading = before.and_then(|it| it.4).zip(fingerprint.4).is_some_and(|(before, now)| before.0 == now.0);
                 let verdict = if kept_leading { self.see_log_start(node, view, partition, fingerprint.0) } else { Ok(()) };
-                let verdict = verdict.and(self.see(node, view, partition, led));
+                let verdict = verdict.and(self.see_local_start(view, partition, fingerprint.0)).and(self.see(node, view, partition, led));
                 self.judge(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
             }
         }
@@ -805,5 +810,5 @@ fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerpri
         let isr = leader.isr().map_or((0, 0), |isr| (isr.partition_epoch(), asks(isr)));
         (leader.epoch, isr.0, isr.1)
     });
-    Some((log.start(), log.end(), log.durable(), partition.high(), leads))
+    Some((log.start(), log.end(), log.durable(), partition.high(), leads, view.log_start(partition)))
 }

@@ -29,6 +29,7 @@ impl Oracle {
             let below = if partition.offset == HIGH_WATERMARK { UNTIL_ANSWERED } else { partition.offset };
             let known = self.seen(node).deletions.entry((topic.name.clone(), partition.partition_index)).or_default();
             *known = below.max(*known);
+            self.on_remote_deletion(&topic.name, partition.partition_index, below);
         }
     }
 
@@ -56,7 +57,7 @@ impl Oracle {
         let (seen, id) = (&self.nodes[&node], partition.id);
         let Some(replica) = seen.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA) else { return Ok(()) };
         let requested = seen.deletions.get(&(partition.topic.to_string(), id.index)).copied().unwrap_or_default();
-        if start <= requested {
+        if start <= requested || start <= self.uploaded(id) {
             return Ok(());
         }
         if &*partition.topic == SHARE_STATE {

@@ -319,6 +319,7 @@ impl Node {
                     recovered.offline.iter().for_each(|(dir, _)| config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO);
                     let mut broker = Broker::new(config, self.spec.seed.wrapping_add(self.lives), recovered.clone());
                     observe(broker.view(), &self.disks, Activity::Recovered(&recovered));
+                    broker.enable_bucket();
                     broker.set_sasl(identities::sasl(&self.spec.config.broker));
                     self.life = Life::Up(Box::new(Up { broker, store: opened.store, reads: SortedMap::new() }));
                     Some(Done::Opened)

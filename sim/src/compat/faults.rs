@@ -106,7 +106,7 @@ macro_rules! released_plan {
         impl From<Plan> for current::Plan {
             fn from(plan: Plan) -> Self {
                 let faults = plan.faults.into_iter().map(|(at, fault)| (at, fault.into())).collect();
-                Self { $($field: plan.$field,)* faults, shares_topics: false }
+                Self { $($field: plan.$field,)* faults, shares_topics: false, tiering: None }
             }
         }
 

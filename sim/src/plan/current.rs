@@ -3,10 +3,11 @@
 pub use super::fault::{Fault, FileKind, Spoilt};
 
 use super::{
-    CompactionKnobs, FetcherKnobs, GroupKnobs, MetadataKnobs, PatienceKnobs, ProducerKnobs, QuorumKnobs, TopicKnobs, Traffic, Trim,
+    CompactionKnobs, FetcherKnobs, GroupKnobs, MetadataKnobs, PatienceKnobs, ProducerKnobs, QuorumKnobs, TieringKnobs, TopicKnobs, Traffic,
+    Trim,
 };
 use super::{LOAD, PARTITIONS, SECOND, controllers_of, metadata, operator, pick, producer, refine, some_nodes, trim};
-use super::{compaction, fault, fetchers, group, quorum, topics, triggered_crash, words};
+use super::{compaction, fault, fetchers, group, quorum, tiering, topics, triggered_crash, words};
 use crate::random::Random as _;
 use klamm_core::collections::SharedSort as _;
 use klamm_core::config::Durability;
@@ -107,6 +108,9 @@ pub struct Plan {
     /// Clients also use the partitions of other workloads, so that their features meet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_topics: bool,
+    /// Tiered storage, if the run has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tiering: Option<TieringKnobs>,
     /// When it is noted where all nodes stand.
     pub look_at: Option<u64>,
     /// How long clients are at work before the run heals and drains, in ns.
@@ -125,7 +129,8 @@ impl Plan {
         // A clock that jumps by an hour lets offsets expire of groups that were empty for a moment.
         let jumps = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::ClockJump(by) if *by > 5_000));
         let idles = rng::stream(seed, "idle").random_ratio(1, 4) && !plan.groups.is_empty() && !jumps;
-        let faults = fault::with_spoilt_files(plan.faults, plan.trim.is_some(), &mut rng::stream(seed, "spoilt files"));
+        let deletes_segments = plan.trim.is_some() || plan.tiering.is_some();
+        let faults = fault::with_spoilt_files(plan.faults, deletes_segments, &mut rng::stream(seed, "spoilt files"));
         let faults = fault::with_missing_space(faults, plan.durability, &mut rng::stream(seed, "missing space"));
         let plan = Self { idles, faults, ..plan }.under(Traffic::Mixed);
         if rng::stream(seed, "disks").random_ratio(1, 4) { plan.with_two_disks() } else { plan }
@@ -192,6 +197,7 @@ impl Plan {
             fetch_sessions: *pick(&mut rng::stream(seed, "fetch sessions"), &[None, None, None, None, None, None, Some(0), Some(3)]),
             compaction: compaction::compaction(&mut rng::stream(seed, "compaction")),
             shares_topics: rng::stream(seed, "shared topics").random_ratio(2, 3),
+            tiering: tiering::tiering(seed),
             look_at: None,
             load: LOAD,
             absent: BTreeSet::new(),

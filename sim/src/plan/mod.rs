@@ -16,6 +16,7 @@ mod plain;
 pub(crate) mod profile;
 mod quorum;
 pub(crate) mod security;
+pub(crate) mod tiering;
 mod topics;
 mod traffic;
 pub(crate) mod transactions;
@@ -39,6 +40,7 @@ pub use group::{ConsumerKnobs, GroupKnobs};
 pub(crate) use names::{CLUSTER, LOG_DIRS, controller_endpoint};
 pub(crate) use plain::SIMPLER;
 pub use quorum::{PatienceKnobs, QuorumKnobs};
+pub use tiering::TieringKnobs;
 pub use topics::TopicKnobs;
 pub use traffic::Traffic;
 

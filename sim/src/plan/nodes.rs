@@ -102,6 +102,7 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("group.streams.initial.rebalance.delay.ms", "300".to_owned()));
     }
     all.extend(plan.security().into_iter().flat_map(|knobs| knobs.properties()));
+    all.extend(plan.tiering.into_iter().flat_map(|knobs| knobs.properties()));
     if plan.has_small_limits() {
         all.extend(limits::PROPERTIES.map(|(key, limit)| (key, limit.to_string())));
     }

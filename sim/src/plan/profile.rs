@@ -4,7 +4,7 @@
 //! that seed alone, and no plan comes about that the atlas does not allow.
 
 use super::current::{Fault, FileKind, Plan};
-use super::{MS, SECOND, triggered_crash};
+use super::{MS, Retention, SECOND, triggered_crash};
 use clap::ValueEnum;
 use klamm_core::config::Durability;
 
@@ -65,6 +65,10 @@ pub(crate) enum Profile {
     Outages,
     /// Disks that stop responding.
     Stalls,
+    /// Tiered topics, a faulty bucket and leader changes.
+    Tiering,
+    /// Tiered topics with a size limit.
+    TieredRetention,
 }
 
 impl Profile {
@@ -74,7 +78,11 @@ impl Profile {
         if self == Self::General {
             return number;
         }
-        let block = if matches!(self, Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages) { OF_COMBINED } else { OF };
+        let block = if matches!(self, Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::TieredRetention) {
+            OF_COMBINED
+        } else {
+            OF
+        };
         let first = number.saturating_mul(block);
         let of_all = (first..first.saturating_add(block)).rev();
         of_all.max_by_key(|seed| self.weight(&Plan::general(*seed).on(nodes))).expect("there are some")
@@ -115,6 +123,10 @@ impl Profile {
             Self::Returns if plan.reassign.is_none() || plan.relay > 0 => return 0,
             Self::Rot if plan.segment_bytes > 4_000 => return 0,
             Self::PageCache if plan.durability != Durability::PageCache || plan.recall == 0 => return 0,
+            Self::Tiering | Self::TieredRetention if plan.tiering.is_none() => return 0,
+            Self::Tiering => tiering(plan),
+            Self::TieredRetention if !matches!(plan.trim.and_then(|trim| trim.retention), Some(Retention::Bytes(_))) => return 1,
+            Self::TieredRetention => 2 * tiering(plan),
             Self::Stalls => faults * doubled_by(&[plan.disks > 1, plan.disks > 1, plan.lag_ms <= 1_000]),
             Self::Directories => {
                 let beside = [plan.reassign.is_some(), plan.move_dirs.is_some(), plan.relay > 0, plan.recall > 0];
@@ -159,6 +171,7 @@ impl Profile {
             Self::Returns => matches!(fault, F::BreakDisk { .. }),
             Self::FullDisks => matches!(fault, F::FillDisk { .. } | F::FillSecondDisk { .. } | F::NoSpaceFor { .. }),
             Self::Consumers | Self::Copies | Self::CatchUps | Self::Timeouts | Self::Deletions | Self::Outages => false,
+            Self::Tiering | Self::TieredRetention => false,
             Self::Rot => matches!(fault, F::Rot { misreads: 0, .. }),
             Self::PageCache => matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. }),
             Self::Spoilt => matches!(fault, F::Spoil { .. }),
@@ -188,6 +201,11 @@ fn starts_without_epochs(plan: &Plan) -> usize {
 /// Each condition that holds doubles the weight.
 fn doubled_by(conditions: &[bool]) -> usize {
     1 << conditions.iter().filter(|holds| **holds).count()
+}
+
+fn tiering(plan: &Plan) -> usize {
+    let has_faults = plan.tiering.is_some_and(|knobs| knobs.faults > 0);
+    doubled_by(&[plan.is_light, plan.is_light, has_faults, plan.transactions().is_some(), plan.relay > 0])
 }
 
 fn moves_during_cleanup(plan: &Plan) -> usize {

@@ -52,6 +52,8 @@ impl Plan {
         within("`session_ms`", self.session_ms, 4..=3_600_000)?;
         within("`lag_ms`", self.lag_ms, 1..=3_600_000)?;
         self.quorum.iter().try_for_each(|quorum| within("`quorum.first`", quorum.first, 1..=NODES_MAX))?;
+        self.tiering.iter().try_for_each(|knobs| within("`tiering.faults`", knobs.faults, 0..=100))?;
+        self.tiering.iter().try_for_each(|knobs| within("`tiering.latency`", knobs.latency, 0..=DAY_NS))?;
         for (at, fault) in &self.faults {
             within("the time of a fault", *at, 0..=DAY_NS)?;
             within("the duration of a fault", fault.lasts().unwrap_or(0), 0..=DAY_NS)?;

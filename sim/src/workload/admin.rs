@@ -69,6 +69,8 @@ impl AdminActor {
                 ErrorCode::REQUEST_TIMED_OUT | ErrorCode::NOT_CONTROLLER | ErrorCode::KAFKA_STORAGE_ERROR => {}
                 // The other brokers are not there yet.
                 ErrorCode::INVALID_REPLICATION_FACTOR if self.at.len() > 1 => {}
+                // No broker has registered its bucket yet.
+                ErrorCode::INVALID_CONFIG if topic.error_message.as_ref().is_some_and(|it| it.starts_with("Tiered Storage")) => {}
                 other => self.book.borrow_mut().violations.push(format!("creating topic {} failed with {other}", topic.name)),
             }
         }

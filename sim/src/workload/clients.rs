@@ -28,7 +28,7 @@ use crate::workload::topic_churn::TopicChurn;
 use crate::workload::trim::Trim;
 use crate::workload::visitor::Visitor;
 use crate::workload::voters::Voters;
-use crate::workload::{Book, PARTITIONS, canary, security, share, streams, transactions};
+use crate::workload::{Book, PARTITIONS, canary, security, share, streams, tiering, transactions};
 use crate::world::actor::BoxedActor;
 use crate::world::actor::{ClientId, node_address};
 use crate::world::chance::{Chance, Matter};
@@ -63,6 +63,7 @@ pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, cha
         let book = &mut *book.borrow_mut();
         (book.gone, book.misdates, book.rots) = (gone(plan), is_misdating(plan), plan.rots());
     }
+    side.borrow_mut().uploaded = book.borrow().uploaded.clone();
     let at = at.to_vec();
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     all.push((ClientId(ADMIN), Box::new(AdminActor::new(at.clone(), new_topics(plan), book.clone()))));
@@ -105,6 +106,8 @@ pub(crate) fn initial(plan: &Plan, at: &[Address], book: &Book, side: &Book, cha
     all.extend(share::clients(plan, book));
     all.extend(streams::clients(plan, book));
     all.extend(security::clients(plan, &at, book));
+    let tiered = new_topics(plan).into_iter().filter(may_be_tiered).map(|topic| topic.name).collect();
+    all.extend(tiering::clients(plan, &at, book, tiered, may_lose_side(plan).then(|| format!("t{}", plan.topics.len() - 1))));
     if plan.has_canaries() {
         all.extend(canary::clients(plan, book, canary::DURING_LOAD));
     }
@@ -173,7 +176,19 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
     }
     all.extend(plan.compaction.map(|compaction| compacted_topic(plan, &knobs, &compaction)));
     all.extend(plan.transactions().into_iter().flat_map(|_| transaction_topics(plan, &knobs)));
+    for topic in all.iter_mut().filter(|_| plan.tiering.is_some_and(|knobs| knobs.enabled_at.is_none())) {
+        if may_be_tiered(topic) {
+            topic.configs.extend(plan.tiering_configs());
+        } else if topic.name == canary::TOPIC {
+            // Its records stay local, so its operations must succeed whatever the bucket does.
+            topic.configs.push(("remote.storage.enable", "true".to_owned()));
+        }
+    }
     all
+}
+
+fn may_be_tiered(topic: &NewTopic) -> bool {
+    topic.name != canary::TOPIC && !topic.configs.iter().any(|(name, value)| *name == "cleanup.policy" && value.contains("compact"))
 }
 
 fn transaction_topics(plan: &Plan, knobs: &TopicKnobs) -> [NewTopic; 3] {
@@ -328,7 +343,8 @@ fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
         all.extend(SessionReader::of_seed(plan.seed, book.clone()).map(|reader| (ClientId(630), client(at, reader))));
         all.push((ClientId(602), client(at, Operator::new(topics, every, book.clone(), plan.seed))));
         let least = if plan.loses_a_copy() { 2 } else { 1 };
-        all.push((ClientId(603), client(at, TopicChurn::new(every, least..=plan.replication, book.clone(), plan.seed))));
+        let churn = TopicChurn::new(every, least..=plan.replication, book.clone(), plan.seed);
+        all.push((ClientId(603), client(at, churn.with_configs(plan.tiering_configs()))));
     }
     all
 }

@@ -31,6 +31,7 @@ pub(crate) mod stream;
 pub(crate) mod streams;
 pub(crate) mod task;
 pub mod throttle;
+pub(crate) mod tiering;
 pub mod times;
 pub mod topic_churn;
 pub(crate) mod transactions;
@@ -103,6 +104,7 @@ pub struct Shared {
     pub(crate) share: share::Ledger,
     pub(crate) streams: streams::Ledger,
     pub(crate) operations: operation::Operations,
+    pub(crate) uploaded: tiering::Uploaded,
     /// Scenarios that have not ended.
     pub(crate) scenarios: u32,
     /// A scenario waits until a node has been restarted.

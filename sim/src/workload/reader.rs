@@ -394,7 +394,10 @@ impl ReaderActor {
                         offset_of(last)
                     ));
                 }
-            } else if position.next < high && !is_sent_on && answer.records.as_ref().is_none_or(klamm_core::wire::Records::is_empty) {
+            } else if (self.book.borrow().uploaded.end(&place(key).0, answer.partition_index).0..high).contains(&position.next)
+                && !is_sent_on
+                && answer.records.as_ref().is_none_or(klamm_core::wire::Records::is_empty)
+            {
                 self.violation(format!(
                     "{}: empty fetch response at offset {}, below its high watermark {high}",
                     partition_name(key),

@@ -57,6 +57,8 @@ pub struct TopicChurn {
     acknowledged: SortedMap<i64, String>,
     /// What was read of it, by offset.
     seen: SortedMap<i64, String>,
+    /// Of the incarnations that are not compacted.
+    configs: Vec<CreatableTopicConfig>,
 }
 
 impl TopicChurn {
@@ -76,7 +78,13 @@ impl TopicChurn {
             values: 0,
             acknowledged: SortedMap::new(),
             seen: SortedMap::new(),
+            configs: Vec::new(),
         }
+    }
+
+    pub(crate) fn with_configs(self, configs: Vec<(&str, String)>) -> Self {
+        let configs = configs.into_iter().map(|(name, value)| CreatableTopicConfig { name: name.to_owned(), value: Some(value) });
+        Self { configs: configs.collect(), ..self }
     }
 
     fn value(&self) -> String {
@@ -125,6 +133,9 @@ impl TopicChurn {
         if let Some(next) = batches.last().map(|last| last.header().next_offset().0).filter(|next| *next < high) {
             return Some(next);
         }
+        if batches.is_empty() && from < high.min(self.book.borrow().uploaded.end(NAME, PartitionIndex(0)).0) {
+            return Some(from);
+        }
         let seen = &self.seen;
         let own = format!("{}:", self.incarnation);
         if let Some((offset, value)) = seen.iter().find(|(_, value)| !value.starts_with(&own)) {
@@ -171,7 +182,7 @@ impl Task for TopicChurn {
         self.next = now.at.after(PAUSE);
         let (version, request) = match self.act {
             Act::Create => {
-                let configs = if self.rng.random_ratio(1, 4) { vec![compacted()] } else { Vec::new() };
+                let configs = if self.rng.random_ratio(1, 4) { vec![compacted()] } else { self.configs.clone() };
                 let replication_factor = if *self.replicas.end() > 1 { self.rng.random_range(self.replicas.clone()) } else { 1 };
                 let topic = CreatableTopic { name: NAME.to_owned(), num_partitions: 1, replication_factor, configs, ..Default::default() };
                 (7, Request::CreateTopics(CreateTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() }))

@@ -2,6 +2,7 @@
 
 use super::facts::{Facts, ns};
 use super::{Exchange, Rule};
+use crate::plan::tiering::LIST_OFFSETS_TIMEOUT;
 use klamm_core::error::ErrorCode;
 use klamm_core::invariant::Verdict;
 use klamm_core::protocol::{Request, Response};
@@ -15,7 +16,10 @@ pub(super) struct ResponseTime;
 
 impl Rule for ResponseTime {
     fn on_waiting(&mut self, facts: Facts<'_>, exchange: &Exchange) -> Verdict {
-        let Some(allowed) = allowed(&exchange.request) else { return Ok(()) };
+        let Some(mut allowed) = allowed(&exchange.request) else { return Ok(()) };
+        if facts.plan.tiering.is_some() && may_read_bucket(&exchange.request) {
+            allowed = LIST_OFFSETS_TIMEOUT;
+        }
         let limit = allowed.mul_f64(1.06) + facts.bounds.slack + QUEUEING;
         // Quotas delay requests on purpose.
         if facts.since(exchange.first_since) <= limit || facts.plan.security().is_some() {
@@ -39,6 +43,11 @@ impl Rule for ResponseTime {
         }
         Ok(())
     }
+}
+
+/// Only a log's end is known without the bucket.
+fn may_read_bucket(request: &Request) -> bool {
+    matches!(request, Request::ListOffsets(list) if list.topics.iter().flat_map(|topic| &topic.partitions).any(|it| it.timestamp.0 != -1))
 }
 
 /// How long the request may wait, if that does not depend on other nodes or clients.

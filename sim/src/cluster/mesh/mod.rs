@@ -27,6 +27,7 @@ use crate::random::Random as _;
 pub use crate::report::outcome::Counts;
 use crate::report::{Recorder, State};
 use crate::world::actor::Actor;
+use crate::world::bucket::Pending;
 use crate::world::chance::{Chance, Matter};
 use crate::world::trace::Trace;
 use clock::Clock;
@@ -34,7 +35,7 @@ use klamm_core::broker::Input;
 use klamm_core::broker::io::Level;
 use klamm_core::client::io::Address;
 use klamm_core::collections::SortedMap;
-use klamm_core::id::{CallId, ConnId};
+use klamm_core::id::{CallId, ConnId, Ticket};
 use klamm_core::time::Now;
 use net::Net;
 use std::collections::BTreeSet;
@@ -54,6 +55,12 @@ enum Event {
         node: u32,
         life: u64,
         number: u64,
+    },
+    Remote {
+        node: u32,
+        life: u64,
+        ticket: Ticket,
+        pending: Pending,
     },
     NodeTick {
         node: u32,
@@ -433,6 +440,7 @@ impl Mesh {
             Event::ToNode { link } => self.arrive(link),
             Event::ToClient { link } => self.come_back(link),
             Event::Disk { node, life, number } => self.disk_done(node, life, number),
+            Event::Remote { node, life, ticket, pending } => self.remote_done(node, life, ticket, pending),
             Event::NodeTick { node, life } => self.node_tick(node, life),
             Event::ClientTick { client, at } => {
                 self.client_tick(client, at);

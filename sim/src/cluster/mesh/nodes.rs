@@ -6,11 +6,12 @@ use crate::cluster::link::{self, BackToClient, LinkId, Outgoing, ToNode};
 use crate::cluster::node::Done;
 use crate::cluster::peers::Peers;
 use crate::report::State;
+use crate::world::bucket::Pending;
 use crate::world::disk::Disk;
 use klamm::observer::Activity;
 use klamm_core::broker::io::{Halt, Unreachable};
 use klamm_core::broker::{Effect, Input, View};
-use klamm_core::id::{CallId, ConnId, CorrelationId, LogId};
+use klamm_core::id::{CallId, ConnId, CorrelationId, LogId, Ticket};
 use klamm_core::probe;
 use klamm_core::protocol::{ApiKey, Response};
 use klamm_core::wire::{Chunk, Records};
@@ -88,6 +89,19 @@ impl Mesh {
         host.node.pace().finish(number);
         probe::drain_recent(drop);
         self.go_on(id, false)
+    }
+
+    pub(super) fn remote_done(&mut self, id: u32, life: u64, ticket: Ticket, pending: Pending) -> Step {
+        let (now, host) = (self.timeline.now(), &self.hosts[&id]);
+        if host.node.lives() == life && host.paused_until > now {
+            self.timeline.at(host.paused_until, Event::Remote { node: id, life, ticket, pending });
+            return Step::Event;
+        }
+        let outcome = self.oracle.bucket().expect("the run has a bucket").finish(pending);
+        if host.node.lives() != life || host.node.broker().is_none() {
+            return Step::Event;
+        }
+        self.input(id, Input::Remote { ticket, outcome })
     }
 
     pub(super) fn node_tick(&mut self, id: u32, life: u64) -> Step {
@@ -312,6 +326,11 @@ impl Mesh {
                     self.counts.swaps += 1;
                 }
                 self.hosts.get_mut(&id).expect("a node of this mesh").node.start_operation(ticket, op);
+            }
+            Effect::Remote { ticket, op } => {
+                self.trace.note(now, id, "remote", &op);
+                let (pending, life) = (self.oracle.bucket().expect("the run has a bucket").start(now, op), self.hosts[&id].node.lives());
+                self.timeline.at(pending.ends, Event::Remote { node: id, life, ticket, pending });
             }
             Effect::Close { conn, why } => {
                 self.trace.note(now, id, "close", &why);

@@ -66,7 +66,7 @@ impl Sessions {
             let Some(result) = &cached.result else { return Err(format!("{name}-{index}: a fetch response omits a new partition")) };
             let read = Read { id, name, wanted: &cached.wanted, result, batches, rest, is_read_committed: request.isolation_level == 1 };
             read.check(logs, asked, by).map_err(|what| format!("{name}-{index}: {what}"))?;
-            let is_skipped = records.is_empty() && read.has_readable_records();
+            let is_skipped = records.is_empty() && read.has_readable_records() && cached.wanted.fetch_offset >= by.uploaded(id);
             cached.skipped = if is_skipped { cached.skipped + usize::from(response.throttle_time_ms == 0) } else { 0 };
             // A partition that returns records moves to the end of the session, so each of the others comes first at most once.
             if cached.skipped > session.peak + EMPTY_READS_MAX {

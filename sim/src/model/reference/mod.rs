@@ -36,6 +36,10 @@ pub(crate) trait Answerer {
     fn name<'a>(&'a self, name: &'a str, id: Uuid) -> &'a str;
     /// The newest epoch of a partition, if it has led in that since before the question. Whoever else may be behind: Kafka has no leases.
     fn leads(&self, id: PartitionId) -> Option<LeaderEpoch>;
+    /// The records below may have to be downloaded first.
+    fn uploaded(&self, _: PartitionId) -> Offset {
+        Offset::ZERO
+    }
     /// Whether corruption was injected into its replica at one of these offsets.
     fn is_corrupt(&self, folder: &str, offsets: Range<Offset>) -> bool;
 }

@@ -9,6 +9,8 @@ use crate::world::disk::{Bites, Disk};
 use klamm::clock::{Clock, Skew};
 use klamm::config::given::Given;
 use klamm::config::{self, Config};
+use klamm::remote::Bucket;
+use klamm::security::Security;
 use klamm::{Node, Sizes, Stopped, Viewer, World};
 use klamm_core::broker::View;
 use klamm_core::client::io::Address;
@@ -61,6 +63,7 @@ pub(super) struct Host {
     config: Config,
     sizes: Sizes,
     seed: u64,
+    bucket: Option<Arc<dyn Bucket>>,
     disks: Mutex<Vec<Disk>>,
     /// Of the last life that came to serve.
     viewer: Mutex<Option<Viewer>>,
@@ -82,6 +85,7 @@ impl Host {
             config: configure(plan, number),
             sizes,
             seed: nodes::seed_of(plan, number),
+            bucket: None,
             disks: Mutex::new(disks),
             viewer: Mutex::default(),
             pace,
@@ -92,6 +96,10 @@ impl Host {
             stop: watch::Sender::new(0),
             tell,
         }
+    }
+
+    pub(super) fn with_bucket(self, bucket: Option<Arc<dyn Bucket>>) -> Self {
+        Self { bucket, ..self }
     }
 
     /// Its disks, in the life that is under way or comes next.
@@ -190,7 +198,7 @@ impl Host {
             }),
         };
         let mut stop = self.stop.subscribe();
-        let mut node = Node::start(&self.config, world).await?;
+        let mut node = Node::start_with_bucket(&self.config, Security::load(&self.config)?, world, self.bucket.clone()).await?;
         *self.viewer.lock().expect("nothing panics holding it") = Some(node.viewer());
         let stopped = tokio::select! {
             biased;

@@ -3,6 +3,7 @@
 //!
 //! Decides when the nodes live and what follows from their ends; what a node does is the node's. One thread for each run.
 
+mod bucket;
 mod faults;
 mod guest;
 mod host;
@@ -211,6 +212,7 @@ impl Runner {
         runner.recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
         let mut oracle = Oracle::new(nodes::first_voters(&runner.plan), runner.plan.durability);
         oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
+        oracle.follow_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
         oracle.follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
         runner.plan.nodes().for_each(|node| oracle.formatted(node, nodes::directory(node)));
         observe::start(oracle, runner.clock.clone(), Swaps::of_plan(&runner.plan, runner.chance.clone()));
@@ -234,7 +236,8 @@ impl Runner {
         let pace = Arc::new(Pace::new(node, Chance::of_seed(self.plan.seed), self.clock.clone(), self.log.clone(), tell.clone()));
         let disks = self.formatted(node, &pace, (0..).zip(nodes::directories(&self.plan, node, 0, 0))).await;
         self.book.borrow_mut().disks.insert(nodes::owner(node).node, nodes::directory(node));
-        let host = Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()));
+        let bucket = observe::oracle(|oracle| oracle.bucket().cloned()).map(|bucket| bucket::Client::of(bucket, &self.clock));
+        let host = Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()).with_bucket(bucket));
         observe::add_node(node, host.clone());
         let machine = host::build(&self.madsim, &host);
         NodeState { host, machine, alive: Some(1), down: 0, formats: 0, second_disks: 0, ledger: Ledger::default() }

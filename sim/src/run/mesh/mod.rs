@@ -162,6 +162,7 @@ impl Runner {
             chance,
         };
         runner.mesh.oracle().follow(&runner.plan, runner.book.borrow().operations.clone());
+        runner.mesh.oracle().follow_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
         runner.mesh.oracle().follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
         if let Some(dialect) = KafkaDialect::of(&runner.plan) {
             runner.mesh.use_kafka_dialect(dialect);

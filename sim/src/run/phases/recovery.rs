@@ -127,6 +127,9 @@ impl<T: Tier> Phases<'_, T> {
         if !self.is_stranded {
             all.extend(self.check_brokers(|_, view, _| hanging_transactions(view)).await);
         }
+        if all.is_empty() && !self.is_stranded {
+            all.extend(self.tier.oracle(|oracle| oracle.unsettled_bucket()));
+        }
         // Listing the files is slow.
         if all.is_empty() {
             all = self.check_brokers(|_, view, disks| [duplicate_logs(view, disks), undeleted_segments(view, disks)].concat()).await;

@@ -1,0 +1,254 @@
+//! Each committed record of a tiered partition is on its replicas or in the bucket, until retention or DeleteRecords removes it. At rest the bucket has
+//! all records, and nothing else.
+
+use super::Oracle;
+use super::replica::Held;
+use crate::plan::current::Plan;
+use crate::workload::tiering::Uploaded;
+use crate::world::bucket::{Bucket, Change, Objects};
+use klamm_core::broker::View;
+use klamm_core::collections::{SortedMap, SortedSet};
+use klamm_core::config::TopicConfig;
+use klamm_core::config::remote::{ORIGIN, Origin, RemoteTopicId};
+use klamm_core::controller::image::Resource;
+use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
+use klamm_core::invariant::Verdict;
+use klamm_core::partition::{Partition, PartitionId};
+use klamm_core::remote::layout::{self, PartitionDir, SegmentName};
+use klamm_core::remote::{Catalog, LoadStep, Manifest, ManifestLoader, RemoteSegment};
+use klamm_core::time::Timestamp;
+use klamm_core::wire::batch::Batch;
+use std::ops::Range;
+
+/// What is known of the bucket.
+#[derive(Debug)]
+pub(super) struct Tiers {
+    bucket: Bucket,
+    uploaded: Uploaded,
+    now: u64,
+    /// The latest time that any node's clock has shown.
+    wall: Timestamp,
+    folders: SortedMap<(RemoteTopicId, PartitionIndex), Folder>,
+    partitions: SortedMap<PartitionId, History>,
+    /// The highest offset of any DeleteRecords request.
+    deletions: SortedMap<(String, PartitionIndex), Offset>,
+}
+
+/// A partition in the bucket.
+#[derive(Debug)]
+struct Folder {
+    manifest: Manifest,
+    verified: SortedSet<SegmentName>,
+    /// The checksum of each batch, by its offset.
+    batches: SortedMap<Offset, u32>,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    config: Option<TopicConfig>,
+    /// The size of each batch that any replica has had. Retention also counts those that are not committed.
+    sizes: SortedMap<(Offset, LeaderEpoch), u32>,
+}
+
+/// The partition and the rest of a key.
+fn parse(key: &str) -> Option<((RemoteTopicId, PartitionIndex), &str, &str)> {
+    let [name, kind, index, topic] = key.rsplitn(4, '/').collect::<Vec<_>>()[..] else { return None };
+    Some(((RemoteTopicId::parse(topic)?, PartitionIndex(index.parse().ok()?)), kind, name))
+}
+
+fn is_needed(manifest: &Manifest, kind: &str, name: &str) -> bool {
+    if kind == "segments" {
+        SegmentName::parse(name).is_some_and(|it| manifest.lists(it))
+    } else {
+        name.parse().is_ok_and(|it| manifest.needs(it))
+    }
+}
+
+/// A partition's newest manifest.
+pub(crate) fn load_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<Manifest>, String> {
+    let (mut loader, mut op) = ManifestLoader::start(dir);
+    loop {
+        match loader.advance(objects.perform(op))? {
+            LoadStep::Next(next, request) => (loader, op) = (next, request),
+            LoadStep::Done(manifest) => return Ok(manifest),
+            _ => unreachable!("a load has no other steps"),
+        }
+    }
+}
+
+fn batches_of(objects: &Objects, dir: PartitionDir, segment: &RemoteSegment) -> Result<Vec<Batch>, String> {
+    let object =
+        objects.get(&dir.segment(segment.name)).ok_or_else(|| format!("the manifest lists a missing segment [{}]", segment.name))?;
+    let batches = Batch::all(&object.slice(..segment.bytes as usize)).map_err(|why| format!("a corrupt batch was uploaded [{why}]"))?;
+    Ok(batches.into_iter().filter(|batch| batch.header().base_offset < segment.end).collect())
+}
+
+impl Oracle {
+    /// Gives the run a bucket, if its plan has one.
+    pub(crate) fn follow_bucket(&mut self, plan: &Plan, uploaded: Uploaded) {
+        let tiers = |knobs| Tiers {
+            bucket: Bucket::new(plan.seed, knobs, Objects::default()),
+            uploaded,
+            now: 0,
+            wall: Timestamp(0),
+            folders: SortedMap::new(),
+            partitions: SortedMap::new(),
+            deletions: SortedMap::new(),
+        };
+        self.tiers = plan.tiering.map(tiers).map(Box::new);
+    }
+
+    pub(crate) fn bucket(&self) -> Option<&Bucket> {
+        self.tiers.as_ref().map(|tiers| &tiers.bucket)
+    }
+
+    /// The highest offset up to which the bucket has ever had the partition.
+    pub(super) fn uploaded(&self, id: PartitionId) -> Offset {
+        let tiers = self.tiers.as_ref().zip(self.newest.1.topic_by_id(id.topic));
+        tiers.map_or(Offset::ZERO, |(tiers, topic)| tiers.uploaded.end(&topic.name, id.index))
+    }
+
+    pub(super) fn on_remote_deletion(&mut self, topic: &str, index: PartitionIndex, below: Offset) {
+        let Some(tiers) = &mut self.tiers else { return };
+        let known = tiers.deletions.entry((topic.to_owned(), index)).or_default();
+        *known = below.max(*known);
+    }
+
+    pub(super) fn on_tiered_append(&mut self, partition: &Partition, batches: &[Batch]) {
+        let Some(tiers) = self.tiers.as_mut().filter(|_| !partition.topic.starts_with("__")) else { return };
+        let history = tiers.partitions.entry(partition.id).or_default();
+        history.config.get_or_insert_with(|| (*partition.config).clone());
+        history.sizes.extend(batches.iter().map(Batch::header).map(|it| ((it.base_offset, it.leader_epoch), it.bytes)));
+    }
+
+    pub(super) fn on_wall(&mut self, wall: Timestamp) {
+        self.tiers.iter_mut().for_each(|tiers| tiers.wall = tiers.wall.max(wall));
+    }
+
+    /// A replica of a topic that was always tiered lacks only what is uploaded.
+    pub(super) fn see_local_start(&self, view: View<'_>, partition: &Partition, start: Offset) -> Verdict {
+        let is_current = self.tiers.is_some() && self.newest.1.topic_by_id(partition.id.topic).is_some();
+        let is_tiered = || view.image().properties(&Resource::topic(&partition.topic)).get(ORIGIN) == Some(&Origin::Created.to_string());
+        let end = self.uploaded(partition.id);
+        if is_current && start > end && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
+            return Err(format!("the local log starts at {start}, but the bucket has only the records below {end}"));
+        }
+        Ok(())
+    }
+
+    /// Checks what has happened in the bucket up to `now`.
+    pub(super) fn advance_bucket(&mut self, now: u64) {
+        let Some(mut tiers) = self.tiers.take() else { return };
+        tiers.now = now;
+        tiers.bucket.clone().at(now, |objects| {
+            for (key, change) in objects.take_changes() {
+                let verdict = self.see_change(&mut tiers, objects, &key, change);
+                self.found.extend(verdict.err().map(|what| format!("bucket: {what}")));
+            }
+        });
+        self.tiers = Some(tiers);
+    }
+
+    fn see_change(&mut self, tiers: &mut Tiers, objects: &mut Objects, key: &str, change: Change) -> Verdict {
+        let Some((folder, kind, name)) = parse(key) else { return Ok(()) };
+        let Some((topic, _)) = self.newest.1.tiered_topics().find(|(_, id)| *id == folder.0) else { return Ok(()) };
+        let (topic, is_needed) = (topic.to_owned(), tiers.folders.get(&folder).is_some_and(|it| is_needed(&it.manifest, kind, name)));
+        let verdict = match change {
+            Change::Created if kind == "manifests" => self.see_manifest(tiers, objects, &topic, folder),
+            Change::Replaced => Err(format!("an object was overwritten [{key}]")),
+            Change::Deleted if is_needed => Err(format!("an object was deleted that the newest manifest needs [{key}]")),
+            Change::Created | Change::Deleted => Ok(()),
+        };
+        verdict.map_err(|what| format!("{topic}-{}: {what}", folder.1))
+    }
+
+    fn see_manifest(&mut self, tiers: &mut Tiers, objects: &mut Objects, topic: &str, key: (RemoteTopicId, PartitionIndex)) -> Verdict {
+        let id = PartitionId { topic: self.newest.1.topic(topic).expect("it is tiered").id, index: key.1 };
+        let (dir, may_lose) = (PartitionDir::new(key.0, key.1), self.may_lose(&self.newest.1, id));
+        let manifest = load_manifest(objects, dir)?.ok_or("all manifests were deleted")?;
+        // What a topic has deleted before its first manifest is checked as a local start.
+        let first = || Folder { manifest: Manifest::empty(manifest.start()), verified: SortedSet::new(), batches: SortedMap::new() };
+        let folder = tiers.folders.entry(key).or_insert_with(first);
+        let before = std::mem::replace(&mut folder.manifest, manifest.clone());
+        let mut next = None;
+        for segment in manifest.segments() {
+            let expected = next.replace(segment.end).unwrap_or(manifest.start().min(segment.base));
+            if segment.base < expected || (segment.base > expected && !may_lose) {
+                return Err(format!("a segment begins at offset {}, but the records before it end at {expected}", segment.base));
+            }
+            for batch in if folder.verified.insert(segment.name) { batches_of(objects, dir, segment)? } else { Vec::new() } {
+                let (base, held) = (batch.header().base_offset, Held::of(&batch));
+                folder.batches.insert(base, held.crc);
+                if !may_lose && !self.truths.get(&id).and_then(|truth| truth.content.get(&base)).is_some_and(|it| it.is(&held)) {
+                    return Err(format!("offset {base} was uploaded as [{held}], which is not committed"));
+                }
+            }
+        }
+        tiers.uploaded.raise(topic, key.1, manifest.end());
+        self.features.on_upload(&self.newest.1, id, manifest.segments().len());
+        if may_lose {
+            return self.see_continuation(folder, id);
+        }
+        if manifest.start() < before.start() || manifest.end() < before.end() || manifest.end() != next.unwrap_or(manifest.start()) {
+            return Err(format!("the manifest went from {}..{} to {}..{}", before.start(), before.end(), manifest.start(), manifest.end()));
+        }
+        let requested = tiers.deletions.get(&(topic.to_owned(), key.1)).copied().unwrap_or_default();
+        if manifest.start() > before.start().max(requested) {
+            self.features.on_retention(&self.newest.1, id);
+            if !self.is_expired(tiers, id, before.start().max(requested)..manifest.start()) {
+                return Err(format!("the start moved to {}, which neither retention nor DeleteRecords allows", manifest.start()));
+            }
+        }
+        Ok(())
+    }
+
+    /// After an unclean election, a leader must not write other records at offsets that the bucket has.
+    fn see_continuation(&self, folder: &Folder, id: PartitionId) -> Verdict {
+        let manifest = &folder.manifest;
+        let leader = self.newest.1.partition(id).filter(|it| it.leader_epoch == manifest.leader_epoch()).and_then(|it| it.leader);
+        let Some(replica) = leader.and_then(|leader| self.nodes.get(&leader.0.cast_unsigned())?.replicas.get(&id)) else { return Ok(()) };
+        let mut own = replica.content.range(manifest.start()..manifest.end()).filter(|(_, held)| held.epoch == manifest.leader_epoch());
+        let differing = own.find(|(base, held)| folder.batches.get(*base) != Some(&held.crc));
+        differing.map_or(Ok(()), |(base, _)| Err(format!("the leader and the bucket have different records at offset {base}")))
+    }
+
+    fn is_expired(&self, tiers: &Tiers, id: PartitionId, offsets: Range<Offset>) -> bool {
+        let (Some(truth), Some(History { config: Some(config), sizes })) = (self.truths.get(&id), tiers.partitions.get(&id)) else {
+            return false;
+        };
+        let remaining: u64 = sizes.range((offsets.end, LeaderEpoch(-1))..).map(|(_, bytes)| u64::from(*bytes)).sum();
+        let mut deleted = truth.content.range(offsets).filter_map(|(_, held)| held.batch.as_ref());
+        config.retention_ms.is_some_and(|keep| deleted.all(|batch| tiers.wall.0 - batch.header().max_timestamp.0 > keep))
+            || config.retention_bytes.is_some_and(|keep| remaining >= keep)
+    }
+
+    /// What the bucket lacks, or has too much, although nothing is written any more.
+    pub(crate) fn unsettled_bucket(&self) -> Option<String> {
+        let (tiers, image) = (self.tiers.as_ref()?, &self.newest.1);
+        let live: SortedMap<RemoteTopicId, &str> = image.tiered_topics().map(|(name, id)| (id, name)).collect();
+        for (remote, topic) in live.iter().filter_map(|(remote, name)| Some((remote, image.topic(name)?))) {
+            for (&index, state) in &topic.partitions {
+                let leader = self.nodes.get(&state.leader?.0.cast_unsigned())?;
+                let end = leader.replicas.get(&PartitionId { topic: topic.id, index }).map_or(Offset::ZERO, |replica| replica.end);
+                if tiers.folders.get(&(*remote, index)).is_none_or(|folder| folder.manifest.end() != end) {
+                    return Some(format!("{}-{index} is not uploaded up to its end [{end}]", topic.name));
+                }
+            }
+        }
+        tiers.bucket.at(tiers.now, |objects| {
+            let mut dirs = SortedSet::new();
+            let mut is_leaked = |key: &&String| match parse(key) {
+                Some((folder, kind, name)) => !live.contains_key(&folder.0) || !is_needed(&tiers.folders[&folder].manifest, kind, name),
+                None => !dirs.insert(key.rsplit_once('/').map(|(dir, _)| dir.to_owned())),
+            };
+            if let Some(key) = objects.keys().find(&mut is_leaked) {
+                return Some(format!("the bucket has an object that nothing needs [{key}]"));
+            }
+            let dir = layout::catalog_dir(live.keys().next()?.owner());
+            let catalog = objects.keys().find(|key| key.starts_with(&dir)).and_then(|key| Catalog::decode(objects.get(key)?).ok());
+            let listed = catalog.iter().flat_map(|it| &it.topics).filter_map(|it| Some((it.remote?, it.partitions as usize)));
+            let expected = live.iter().filter_map(|(remote, name)| Some((*remote, image.topic(name)?.partitions.len())));
+            (listed.collect::<SortedSet<_>>() != expected.collect()).then(|| "the catalog does not list the tiered topics".to_owned())
+        })
+    }
+}

@@ -1,0 +1,78 @@
+//! Tiered storage in a run: the brokers' and topics' settings, and how badly the bucket behaves.
+
+use super::current::Plan;
+use super::{LOAD, MS, Retention, SECOND, pick};
+use crate::random::Random as _;
+use klamm_core::rng;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// `remote.list.offsets.request.timeout.ms`
+pub(crate) const LIST_OFFSETS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The settings of a run with tiered topics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TieringKnobs {
+    /// `remote.log.segment.bytes`
+    pub segment_bytes: u64,
+    /// `remote.log.cache.bytes` and `remote.log.upload.buffer.bytes`
+    pub memory_bytes: u64,
+    /// `remote.log.upload.interval.ms`
+    pub upload_ms: u64,
+    /// `local.retention.ms` or `local.retention.bytes`
+    pub local: Retention,
+    /// When an operator enables tiering, in ns. `None` if the topics are created with it.
+    pub enabled_at: Option<u64>,
+    /// The longest that a request to the bucket usually takes, in ns.
+    pub latency: u64,
+    /// The percentage of requests that are throttled, slow, corrupt, or time out.
+    pub faults: u32,
+    /// From when until when all requests fail, in ns.
+    pub outage: Option<(u64, u64)>,
+}
+
+/// A quarter of the seeds, except those in which some nodes pass for Kafka.
+pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
+    let rng = &mut rng::stream(seed, "tiering");
+    let (is_tiered, outage) = (rng.random_ratio(1, 4) && seed % 4 != 1, rng.random_range(0..LOAD));
+    is_tiered.then(|| TieringKnobs {
+        segment_bytes: *pick(rng, &[4_000, 30_000, 1 << 20]),
+        memory_bytes: *pick(rng, &[8_000, 200_000, 16 << 20]),
+        upload_ms: *pick(rng, &[500, 2_000, 5_000]),
+        local: *pick(rng, &[Retention::Ms(1_000), Retention::Ms(3_000), Retention::Bytes(0), Retention::Bytes(3_000)]),
+        enabled_at: Some(rng.random_range(SECOND..LOAD / 2)).filter(|_| rng.random_ratio(1, 4)),
+        latency: *pick(rng, &[2 * MS, 20 * MS, 100 * MS]),
+        faults: *pick(rng, &[0, 2, 10, 20]),
+        outage: Some((outage, outage + rng.random_range(SECOND..10 * SECOND))).filter(|_| rng.random_bool(0.5)),
+    })
+}
+
+impl TieringKnobs {
+    pub(super) fn properties(self) -> Vec<(&'static str, String)> {
+        vec![
+            ("remote.log.storage.url", "s3://simulated".to_owned()),
+            ("remote.log.segment.bytes", self.segment_bytes.to_string()),
+            ("remote.log.cache.bytes", self.memory_bytes.to_string()),
+            ("remote.log.upload.buffer.bytes", self.memory_bytes.to_string()),
+            ("remote.log.upload.interval.ms", self.upload_ms.to_string()),
+            ("remote.log.orphan.check.interval.ms", "8000".to_owned()),
+            ("remote.log.manager.task.interval.ms", "1000".to_owned()),
+            ("remote.log.manager.task.retry.backoff.ms", "100".to_owned()),
+            ("remote.log.manager.task.retry.backoff.max.ms", "1000".to_owned()),
+            ("remote.list.offsets.request.timeout.ms", LIST_OFFSETS_TIMEOUT.as_millis().to_string()),
+        ]
+    }
+}
+
+impl Plan {
+    /// The configs that tier a topic. No local limit exceeds a total one of [`Trim`](super::Trim).
+    pub(crate) fn tiering_configs(&self) -> Vec<(&'static str, String)> {
+        let local = |knobs: TieringKnobs| match knobs.local {
+            Retention::Ms(ms) => ("local.retention.ms", ms.to_string()),
+            Retention::Bytes(bytes) => ("local.retention.bytes", bytes.to_string()),
+        };
+        self.tiering.into_iter().flat_map(|knobs| [("remote.storage.enable", "true".to_owned()), local(knobs)]).collect()
+    }
+}

@@ -1,0 +1,157 @@
+//! The clients of a run with tiered topics: an operator who enables tiering, and a reader of old records. The reference model checks its responses.
+
+use super::Book;
+use super::connection::Line;
+use super::task::{Task, TaskClient};
+use crate::plan::current::Plan;
+use crate::random::Random as _;
+use crate::world::actor::{BoxedActor, ClientId};
+use klamm_core::client::io::Address;
+use klamm_core::collections::SortedMap;
+use klamm_core::id::{BrokerId, Offset, PartitionIndex};
+use klamm_core::protocol::{Request, Response};
+use klamm_core::rng::{self, Rng};
+use klamm_core::time::{Instant, Now};
+use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_core::wire::api::incremental_alter_configs::{AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest};
+use klamm_core::wire::batch::Batch;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The resource type in requests about configs.
+const TOPIC: i8 = 2;
+
+type Ends = SortedMap<(String, PartitionIndex), Offset>;
+
+/// How far each partition has been uploaded. A fetch below that may have to wait for a download, and so return nothing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Uploaded(Arc<Mutex<Ends>>);
+
+impl Uploaded {
+    fn lock(&self) -> MutexGuard<'_, Ends> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn end(&self, topic: &str, index: PartitionIndex) -> Offset {
+        self.lock().get(&(topic.to_owned(), index)).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn raise(&self, topic: &str, index: PartitionIndex, end: Offset) {
+        self.lock().entry((topic.to_owned(), index)).and_modify(|known| *known = end.max(*known)).or_insert(end);
+    }
+}
+
+/// `topics` are those that may be tiered. Tiering is also disabled now and then on `expendable`.
+pub(super) fn clients(
+    plan: &Plan,
+    at: &[Address],
+    book: &Book,
+    topics: Vec<String>,
+    expendable: Option<String>,
+) -> Vec<(ClientId, BoxedActor)> {
+    let Some(knobs) = plan.tiering else { return Vec::new() };
+    let rng = |name| rng::stream(plan.seed, name);
+    let reader = OldRecords { book: book.clone(), rng: rng("old records"), next: Instant::default(), positions: SortedMap::new() };
+    let operator = knobs.enabled_at.map(|time| -> BoxedActor {
+        let (configs, next) = (plan.tiering_configs(), Instant(time));
+        Box::new(TaskClient::new(
+            at.to_vec(),
+            Enabler { book: book.clone(), rng: rng("tiering operator"), next, topics, expendable, configs },
+        ))
+    });
+    [(ClientId(632), Box::new(TaskClient::new(at.to_vec(), reader)) as BoxedActor)]
+        .into_iter()
+        .chain(operator.map(|it| (ClientId(633), it)))
+        .collect()
+}
+
+struct Enabler {
+    book: Book,
+    rng: Rng,
+    next: Instant,
+    topics: Vec<String>,
+    expendable: Option<String>,
+    configs: Vec<(&'static str, String)>,
+}
+
+impl Task for Enabler {
+    fn next(&self) -> Option<Instant> {
+        Some(self.next).filter(|_| !self.book.borrow().draining)
+    }
+
+    fn ask(&mut self, now: Now, line: &mut Line) {
+        self.next = now.at.after(Duration::from_millis(self.rng.random_range(100..4_000)));
+        let set =
+            |(name, value): (&str, &str)| AlterableConfig { name: name.to_owned(), config_operation: 0, value: Some(value.to_owned()) };
+        let disabled = self.expendable.as_ref().filter(|_| self.rng.random_ratio(1, 3));
+        let resource = |topic: &String| {
+            let configs = if disabled == Some(topic) {
+                [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")].map(set).into()
+            } else {
+                self.configs.iter().map(|(name, value)| set((name, value))).collect()
+            };
+            AlterConfigsResource { resource_type: TOPIC, resource_name: topic.clone(), configs }
+        };
+        line.ask(
+            now,
+            1,
+            IncrementalAlterConfigsRequest { resources: self.topics.iter().map(resource).collect(), ..Default::default() }.into(),
+        );
+    }
+
+    fn hear(&mut self, _: Now, _: &mut Line, _: &Response) {}
+
+    fn lost(&mut self) {}
+}
+
+/// Reads several partitions at once from random uploaded offsets, often with small limits.
+struct OldRecords {
+    book: Book,
+    rng: Rng,
+    next: Instant,
+    positions: Ends,
+}
+
+impl Task for OldRecords {
+    fn next(&self) -> Option<Instant> {
+        Some(self.next).filter(|_| !self.book.borrow().draining)
+    }
+
+    fn ask(&mut self, now: Now, line: &mut Line) {
+        self.next = now.at.after(Duration::from_millis(self.rng.random_range(10..400)));
+        let (uploaded, rng) = (self.book.borrow().uploaded.lock().clone(), &mut self.rng);
+        let limit = |rng: &mut Rng| [1, 700, 5_000, 50_000][rng.random_range(0..4)];
+        let mut topics: Vec<FetchTopic> = Vec::new();
+        for ((topic, partition), end) in uploaded.into_iter().filter(|(_, end)| *end > Offset::ZERO) {
+            let position = self.positions.entry((topic.clone(), partition)).or_default();
+            if *position >= end || rng.random_ratio(1, 6) {
+                *position = Offset(rng.random_range(0..end.0));
+            }
+            let wanted = FetchPartition { partition, fetch_offset: *position, partition_max_bytes: limit(rng), ..Default::default() };
+            match topics.last_mut().filter(|last| last.topic == topic) {
+                Some(last) => last.partitions.push(wanted),
+                None => topics.push(FetchTopic { topic, partitions: vec![wanted], ..Default::default() }),
+            }
+        }
+        let (max_bytes, isolation_level) = (limit(rng), rng.random_ratio(2, 3).into());
+        let request =
+            FetchRequest { replica_id: BrokerId(-1), max_wait_ms: 200, min_bytes: 1, session_epoch: -1, topics, ..Default::default() };
+        line.ask(now, 11, Request::Fetch(FetchRequest { max_bytes, isolation_level, ..request }));
+    }
+
+    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
+        let Response::Fetch(response) = response else { return };
+        let mut has_error = false;
+        for (topic, data) in response.responses.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.topic, it))) {
+            let (batches, _) = Batch::readable(&data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default());
+            let next = batches.last().map(|last| last.header().next_offset());
+            self.positions.extend(next.map(|next| ((topic.clone(), data.partition_index), next)));
+            has_error |= !data.error_code.is_none();
+        }
+        if has_error && self.rng.random_ratio(1, 6) {
+            line.elsewhere(now);
+        }
+    }
+
+    fn lost(&mut self) {}
+}
