@@ -5,9 +5,9 @@
 
 use super::given::{Given, Origin};
 use super::providers::PROVIDERS;
-use super::{listeners, secrets};
-use klamm_core::config::ineffective;
+use super::{bucket, listeners, secrets};
 use klamm_core::config::known::{self, Class};
+use klamm_core::config::{ineffective, remote};
 use klamm_core::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
 
 /// The keys that ask for protection, and what would be missing.
@@ -16,7 +16,6 @@ const PROTECTIONS: &[(&str, &str)] = &[
     ("client.quota.callback.class", "klamm cannot load a quota class, so clients would not be throttled"),
     ("create.topic.policy.class.name", "klamm cannot load a policy class, so it would create topics that the policy forbids"),
     ("principal.builder.class", "klamm cannot load a principal builder, so principals would have other names"),
-    ("remote.log.storage.system.enable", "klamm has no tiered storage, so old segments would stay on this disk"),
     ("transaction.two.phase.commit.enable", "klamm does not support two-phase commit (KIP-939)"),
 ];
 
@@ -61,7 +60,7 @@ const NEAR_MISS: usize = 2;
 /// Whether a `KLAMM_` variable of this key means something.
 #[must_use]
 pub fn is_known(key: &str) -> bool {
-    known::class(key).is_some() || is_provider_setting(key)
+    known::class(key).is_some() || is_provider_setting(key) || key.starts_with(bucket::OPTION_PREFIX)
 }
 
 fn is_provider_setting(key: &str) -> bool {
@@ -71,7 +70,7 @@ fn is_provider_setting(key: &str) -> bool {
 
 /// Whether the value of `key` decides anything.
 pub(super) fn is_needed(key: &str) -> bool {
-    known::class(key) == Some(Class::Used) || asks_for_protection(key)
+    known::class(key) == Some(Class::Used) || asks_for_protection(key) || key.starts_with(bucket::OPTION_PREFIX)
 }
 
 /// Whether the node uses the protocol that a TLS or SASL key belongs to.
@@ -84,9 +83,10 @@ pub(super) fn has_listener_for(given: &Given, key: &str) -> bool {
     }
 }
 
-/// Whether a security key is empty, or has no listener to apply to. Its value is then not validated.
+/// Whether a security key or the bucket's URL is empty, or the key has no listener to apply to. Its value is then not validated.
 pub(super) fn is_inactive(given: &Given, key: &str, value: &str) -> bool {
-    (key == ALLOW_EVERYONE && value.is_empty()) || (known::is_tls_or_sasl(key) && (value.is_empty() || !has_listener_for(given, key)))
+    ([ALLOW_EVERYONE, remote::URL].contains(&key) && value.is_empty())
+        || (known::is_tls_or_sasl(key) && (value.is_empty() || !has_listener_for(given, key)))
 }
 
 pub(super) fn asks_for_protection(key: &str) -> bool {
@@ -115,6 +115,7 @@ pub(super) fn check(given: &Given) -> Findings {
     let (mut unused, mut security) = (Vec::new(), Vec::new());
     for (key, value) in given.iter().filter(|(key, _)| !is_provider_setting(key)) {
         match known::class(key) {
+            None if key.starts_with(bucket::OPTION_PREFIX) && bucket::url(given).is_some() => {}
             None => findings.unknown_key(given, key, value),
             Some(Class::Ignored) => unused.push(key),
             Some(Class::Refused) if known::is_allowed(key, value) => {}
@@ -139,6 +140,7 @@ pub(super) fn check(given: &Given) -> Findings {
         let keys = security.join(", ");
         findings.warnings.push(format!("ignoring security keys, because no listener uses their protocol (TLS or SASL): {keys}"));
     }
+    findings.errors.extend(bucket::conflict(given));
     findings.check_flushes(given);
     findings.check_authorizer(given);
     findings

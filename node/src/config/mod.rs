@@ -3,6 +3,7 @@
 //! `-o` overrides the environment, which overrides the file. An unknown or unused key causes a warning; a key that asks for protection that
 //! klamm cannot provide is an error. Topic and group settings are interpreted by the core.
 
+pub(crate) mod bucket;
 pub(crate) mod client;
 pub(crate) mod encoding;
 pub mod environment;

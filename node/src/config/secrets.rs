@@ -4,7 +4,7 @@ use klamm_core::config::known::{self, Class};
 use klamm_core::config::{Key, broker};
 
 /// Printed in place of a secret, as in Kafka.
-pub(super) const HIDDEN: &str = "[hidden]";
+pub(crate) const HIDDEN: &str = "[hidden]";
 
 /// Parts of the names of keys and JAAS options that hold a secret.
 const SECRET_WORDS: [&str; 8] = ["password", "passphrase", "secret", "jaas.config", "keystore.key", "auth.users", "user.info", "user_"];

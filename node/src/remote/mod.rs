@@ -1,6 +1,17 @@
 //! The bucket of tiered storage. The core decides what to read and write; this module performs it.
 
-use crate::config::Config;
+#[cfg(feature = "http")]
+mod client;
+#[cfg(feature = "http")]
+mod cloud;
+#[cfg(feature = "http")]
+mod errors;
+#[cfg(feature = "http")]
+mod folder;
+#[cfg(feature = "http")]
+mod store;
+
+use crate::config::{Config, bucket};
 use klamm_core::remote::{RemoteOp, RemoteOutcome};
 use std::future::Future;
 use std::pin::Pin;
@@ -12,7 +23,28 @@ pub trait Bucket: Send + Sync + 'static {
     fn perform(&self, op: RemoteOp) -> Pin<Box<dyn Future<Output = RemoteOutcome> + Send>>;
 }
 
-/// The bucket that `remote.log.storage.url` names, if it is set.
-pub(crate) fn open(_config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
-    Ok(None)
+/// The URL and the options of the bucket in a node's configuration, for [`connect`].
+#[cfg(feature = "http")]
+pub(crate) fn settings(config: &Config) -> Option<(String, Vec<(String, String)>)> {
+    Some((bucket::url(&config.given)?.to_owned(), bucket::options(&config.given)))
+}
+
+/// Validates the settings, and sends no request yet. `options` are the `rsm.config.*` properties without that prefix.
+#[cfg(feature = "http")]
+pub(crate) fn connect(url: &str, options: &[(String, String)]) -> Result<Arc<dyn Bucket>, String> {
+    Ok(Arc::new(client::Client::new(url, options)?))
+}
+
+/// The bucket that `remote.log.storage.url` names, if it is set. It is tested in the background.
+#[cfg(feature = "http")]
+pub(crate) fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
+    let Some((url, options)) = settings(config) else { return Ok(None) };
+    let client = client::Client::new(&url, &options)?;
+    client.probe_in_background(url);
+    Ok(Some(Arc::new(client)))
+}
+
+#[cfg(not(feature = "http"))]
+pub(crate) fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
+    bucket::url(&config.given).map_or(Ok(None), |_| Err("`remote.log.storage.url` needs a build with the feature `http`".to_owned()))
 }

@@ -1,0 +1,114 @@
+//! Runs a store's operations on threads of their own and within a time limit, and tests that the store supports create-if-absent.
+
+use super::Bucket;
+use super::folder::MARKER;
+use super::store::Store;
+use bytes::Bytes;
+use klamm_core::remote::{RemoteFault, RemoteOp, RemoteOutcome};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::OnceCell;
+use tracing::instrument::WithSubscriber as _;
+
+/// For one operation, including the retries of its requests.
+const TIME_LIMIT: Duration = Duration::from_mins(2);
+/// A system call cannot be cancelled. With this many operations past their time limit, new ones fail at once.
+const STUCK_MAX: usize = 4;
+const BLOCKING_THREADS_MAX: usize = 64;
+
+/// TLS, signing and checksums run here, so that they never delay the driver.
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    let threads = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 4));
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(threads).max_blocking_threads(BLOCKING_THREADS_MAX).thread_name("bucket");
+    builder.enable_all().build().expect("the system starts a thread")
+});
+
+#[derive(Clone)]
+pub(super) struct Client {
+    store: Arc<Store>,
+    /// Set once the store has rejected an exclusive write to an existing object.
+    verified: Arc<OnceCell<()>>,
+    stuck: Arc<AtomicUsize>,
+}
+
+impl Client {
+    pub(super) fn new(url: &str, options: &[(String, String)]) -> Result<Self, String> {
+        Ok(Self { store: Arc::new(Store::new(url, options)?), verified: Arc::default(), stuck: Arc::default() })
+    }
+
+    /// Logs whether the bucket can be used.
+    pub(super) fn probe_in_background(&self, url: String) {
+        let client = self.clone();
+        RUNTIME.spawn(async move {
+            match client.clone().bounded(TIME_LIMIT, async move { client.verify().await }).await {
+                Ok(()) => tracing::info!("tiered storage uses the bucket {url}"),
+                Err(why) => tracing::error!("cannot use the bucket {url}: {why}; tiered topics keep their records on local disks"),
+            }
+        });
+    }
+
+    async fn bounded<T: Send + 'static>(
+        self,
+        limit: Duration,
+        work: impl Future<Output = Result<T, RemoteFault>> + Send + 'static,
+    ) -> Result<T, RemoteFault> {
+        if self.stuck.load(Ordering::Relaxed) >= STUCK_MAX {
+            return Err(RemoteFault::Failed("the bucket's file system does not respond".to_owned()));
+        }
+        // The library would log each retry, and at the debug level URLs with tokens.
+        let mut task = RUNTIME.spawn(work.with_subscriber(tracing::Dispatch::none()));
+        if let Ok(ended) = tokio::time::timeout(limit, &mut task).await {
+            return ended.unwrap_or_else(|_| Err(panicked()));
+        }
+        if self.store.is_folder() {
+            self.stuck.fetch_add(1, Ordering::Relaxed);
+            RUNTIME.spawn(async move {
+                drop(task.await);
+                self.stuck.fetch_sub(1, Ordering::Relaxed);
+            });
+        } else {
+            task.abort();
+        }
+        Err(RemoteFault::Failed(format!("the operation did not finish within {} s", limit.as_secs())))
+    }
+
+    async fn run(self, op: RemoteOp) -> RemoteOutcome {
+        if matches!(op, RemoteOp::Put { is_exclusive: true, .. }) {
+            self.verify().await?;
+        }
+        self.store.perform(op).await
+    }
+
+    /// A store that ignores the condition would let a deposed leader overwrite a manifest.
+    async fn verify(&self) -> Result<(), RemoteFault> {
+        let probe = || async {
+            // The first write succeeds in a new bucket.
+            for _ in 0..2 {
+                let content = vec![Bytes::from_static(b"This bucket holds the tiered storage of klamm.\n")];
+                match self.store.perform(RemoteOp::Put { key: MARKER.to_owned(), content, is_exclusive: true }).await {
+                    Ok(_) => {}
+                    Err(RemoteFault::Exists) => return Ok(()),
+                    Err(fault) => return Err(fault),
+                }
+            }
+            Err(RemoteFault::Failed("the store ignores create-if-absent (If-None-Match), which tiered storage needs".to_owned()))
+        };
+        self.verified.get_or_try_init(probe).await.copied()
+    }
+}
+
+impl Bucket for Client {
+    fn perform(&self, op: RemoteOp) -> Pin<Box<dyn Future<Output = RemoteOutcome> + Send>> {
+        let task = RUNTIME.spawn(self.clone().bounded(TIME_LIMIT, self.clone().run(op)));
+        Box::pin(async { task.await.unwrap_or_else(|_| Err(panicked())) })
+    }
+}
+
+/// The panic's message may hold a secret.
+fn panicked() -> RemoteFault {
+    RemoteFault::Failed("the store's client panicked".to_owned())
+}

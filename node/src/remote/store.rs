@@ -1,0 +1,121 @@
+//! Translates the core's operations into calls of the `object_store` crate.
+
+use super::cloud;
+use super::errors::{self, Secrets};
+use super::folder::Folder;
+use crate::config::bucket::OPTION_PREFIX;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use klamm_core::config::remote::URL;
+use klamm_core::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply, find_time};
+use object_store::path::Path;
+use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt as _, PutMode};
+use reqwest::Url;
+use std::sync::Arc;
+
+pub(super) struct Store {
+    objects: Box<dyn ObjectStore>,
+    /// For `file://`.
+    folder: Option<Arc<Folder>>,
+    secrets: Secrets,
+}
+
+impl Store {
+    /// No error quotes the URL or the value of an option.
+    pub(super) fn new(url: &str, options: &[(String, String)]) -> Result<Self, String> {
+        let invalid = |why: &str| format!("invalid `{URL}`: {why}");
+        let url = Url::parse(url).ok().filter(|url| ["file", "s3", "gs", "az"].contains(&url.scheme()) && !url.cannot_be_a_base());
+        let url = url.ok_or_else(|| invalid("expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH"))?;
+        if cloud::has_login_or_query(&url) {
+            return Err(invalid("it must not have a login, a query or a fragment; set credentials with `rsm.config.*`"));
+        }
+        let options: Vec<_> = options.iter().filter(|(_, value)| !value.is_empty()).cloned().collect();
+        let secrets = Secrets::new(&options);
+        if url.scheme() != "file" {
+            return Ok(Self { objects: cloud::open(&url, &options, &secrets)?, folder: None, secrets });
+        }
+        if let Some((key, _)) = options.first() {
+            return Err(format!("unknown option `{OPTION_PREFIX}{}`: file:// has no options", key.escape_debug()));
+        }
+        let folder = url.to_file_path().ok().and_then(Folder::new).ok_or_else(|| invalid("expected file:///PATH, with three slashes"))?;
+        Ok(Self { objects: folder.objects(), folder: Some(Arc::new(folder)), secrets })
+    }
+
+    pub(super) fn is_folder(&self) -> bool {
+        self.folder.is_some()
+    }
+
+    pub(super) async fn perform(&self, op: RemoteOp) -> RemoteOutcome {
+        if let RemoteOp::FindTime { batch, time, from } = op {
+            return tokio::task::spawn_blocking(move || find_time(&batch, time, from)).await.expect("the search does not panic");
+        }
+        let may_be_absent = matches!(op, RemoteOp::Get { .. } | RemoteOp::Copy { .. });
+        let may_exist = matches!(op, RemoteOp::Put { is_exclusive: true, .. });
+        self.checked(op).await.map_err(|error| {
+            if may_be_absent && errors::is_missing_object(&error) {
+                RemoteFault::NotFound
+            } else if may_exist && matches!(error, Error::AlreadyExists { .. }) {
+                RemoteFault::Exists
+            } else {
+                RemoteFault::Failed(self.secrets.describe(&error))
+            }
+        })
+    }
+
+    /// A result counts only if the folder was there both before and after the operation.
+    async fn checked(&self, op: RemoteOp) -> Result<RemoteReply, Error> {
+        let Some(folder) = &self.folder else { return self.request(op).await };
+        folder.run(Folder::check).await?;
+        let result = self.request(op).await;
+        folder.run(Folder::check).await?;
+        result
+    }
+
+    async fn request(&self, op: RemoteOp) -> Result<RemoteReply, Error> {
+        match op {
+            RemoteOp::Put { key, content, is_exclusive } => {
+                let mode = if is_exclusive { PutMode::Create } else { PutMode::Overwrite };
+                self.objects.put_opts(&Path::parse(key)?, content.into_iter().collect(), mode.into()).await?;
+            }
+            RemoteOp::Get { key, range } => {
+                let found = self.objects.get_opts(&Path::parse(key)?, GetOptions::new().with_range(range)).await?;
+                return found.bytes().await.map(RemoteReply::Content);
+            }
+            RemoteOp::List { dir } => return self.list(Path::parse(dir)?).await.map(RemoteReply::Names),
+            RemoteOp::Delete { keys } => self.delete(stream::iter(keys).map(|key| Ok(Path::parse(key)?)).boxed()).await?,
+            RemoteOp::DeleteAll { dir } => self.delete_all(Path::parse(dir)?).await?,
+            RemoteOp::Copy { from, to } => self.objects.copy(&Path::parse(from)?, &Path::parse(to)?).await?,
+            RemoteOp::FindTime { .. } | _ => unreachable!("not a request to the store"),
+        }
+        Ok(RemoteReply::Done)
+    }
+
+    async fn list(&self, dir: Path) -> Result<Vec<String>, Error> {
+        if let Some(folder) = &self.folder {
+            return folder.run(move |folder| folder.list(&dir)).await;
+        }
+        let listed = self.objects.list_with_delimiter(Some(&dir)).await?;
+        let paths = listed.objects.into_iter().map(|object| object.location).chain(listed.common_prefixes);
+        // Some tools create an empty object with the name of a folder.
+        Ok(paths.filter(|path| *path != dir).filter_map(|path| path.filename().map(str::to_owned)).collect())
+    }
+
+    /// Deletes page by page, so that an attempt that times out leaves less for the next.
+    async fn delete_all(&self, dir: Path) -> Result<(), Error> {
+        assert!(!dir.as_ref().is_empty(), "only a folder within the bucket is deleted");
+        if let Some(folder) = &self.folder {
+            return folder.run(move |folder| folder.delete_all(&dir)).await;
+        }
+        // `delete` must not take a failed listing for an object that is gone already.
+        let listed = self.objects.list(Some(&dir)).map_err(errors::generic);
+        self.delete(listed.map_ok(|object| object.location).boxed()).await
+    }
+
+    async fn delete(&self, paths: BoxStream<'static, Result<Path, Error>>) -> Result<(), Error> {
+        let mut results = self.objects.delete_stream(paths);
+        while let Some(result) = results.next().await {
+            result.err().filter(|error| !errors::is_missing_object(error)).map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+}
