@@ -9,6 +9,7 @@ use super::output::{Output, outln, printable};
 use crate::clock::Clock;
 use crate::config::{Config, Loaded};
 use crate::preflight::Inspection;
+use crate::remote;
 use crate::security::Security;
 use crate::store::MetaProperties;
 use clap::Args;
@@ -87,6 +88,8 @@ impl Report {
         let inspection = Inspection::of(&config.log_dirs);
         let mut report = Self { ignored: warnings, refused: inspection.refusals(), ..Self::default() };
         report.refused.extend(Security::load_with_metadata(&config, &inspection).err());
+        let bucket = remote::settings(&config);
+        report.refused.extend(bucket.as_ref().and_then(|(url, options)| remote::connect(url, options).err()));
         if report.refused.is_empty() {
             for dir in &config.log_dirs {
                 match check_owner(&config, dir) {
@@ -97,6 +100,14 @@ impl Report {
         }
         if report.refused.is_empty() {
             report.add_served(&config, &inspection);
+            let tiered = inspection.image().tiered_topics().count();
+            match bucket {
+                Some((url, _)) => report.served.push(format!("tiered storage: {tiered} topic(s) in {url}, which was not contacted")),
+                None if tiered > 0 && config.roles.broker => {
+                    report.refused.push(format!("the cluster has {tiered} tiered topic(s), so this broker needs `remote.log.storage.url`"));
+                }
+                None => {}
+            }
             report.ignored.extend(Security::ignored_configs(&config, inspection.image()));
         }
         report.add_ignored(&inspection);

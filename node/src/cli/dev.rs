@@ -21,9 +21,11 @@ use crate::store::{Identity, MetaProperties};
 use chaos::Chaos;
 use clap::Args;
 use klamm_core::client::io::Address;
+use klamm_core::config::remote;
 use klamm_core::controller::security::bootstrap_checkpoint;
 use klamm_core::id::BrokerId;
 use nodes::Nodes;
+use reqwest::Url;
 use secure::Files;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,6 +35,8 @@ use tracing::{info, warn};
 const CONTROLLERS_ABOVE: u16 = 100;
 /// Holds the `--port` with which the cluster has run.
 const PORT_FILE: &str = "port";
+/// The bucket of `--tiered`.
+const BUCKET_FOLDER: &str = "bucket";
 /// How long the nodes may take to serve, after they have opened their logs.
 const SERVING_MAX: Duration = Duration::from_secs(60);
 /// More nodes than this belong on more machines, and would meet the controllers' ports.
@@ -44,6 +48,7 @@ const NODES_MAX: i64 = 50;
 Examples:
   klamm dev                                 three nodes on 127.0.0.1:9092, 9093 and 9094, with data in ./klamm-dev
   klamm dev --secure                        with TLS, SASL and ACLs; writes the files that clients need
+  klamm dev --tiered                        with tiered storage in ./klamm-dev/bucket, for topics with remote.storage.enable=true
   klamm dev --chaos --seed 7                with a repeatable schedule of faults; see also `klamm chaos --help`
   klamm dev --brokers 5 --port 19092 --dir /tmp/cluster
   klamm dev --host host.docker.internal     for an application in a container
@@ -69,6 +74,9 @@ pub(super) struct Dev {
     /// Use SASL_SSL and ACLs, with a new certificate authority and the super user `admin`
     #[arg(long)]
     secure: bool,
+    /// Enable tiered storage, with a bucket in the data directory and uploads every few seconds
+    #[arg(long)]
+    tiered: bool,
     #[command(flatten)]
     faults: chaos::Options,
     /// Set a property on all nodes
@@ -85,6 +93,10 @@ impl Dev {
             return Err(vec![format!("{} was created {with} --secure; {remedy} that option, or use another --dir", self.dir.display())]);
         }
         self.check_layout().map_err(|why| vec![why])?;
+        if self.tiered {
+            let bucket = self.dir.join(BUCKET_FOLDER);
+            std::fs::create_dir_all(&bucket).map_err(|error| vec![format!("cannot create {}: {error}", bucket.display())])?;
+        }
         let files = self.secure.then(|| Files::open(&self.dir)).transpose().map_err(|e| vec![e])?;
         let loaded = (1..=self.brokers).map(|node| self.config(node, files.as_ref())).collect::<Result<Vec<_>, _>>()?;
         // A node's ordinary log lines would bury the timeline.
@@ -110,6 +122,9 @@ impl Dev {
             return Err(format!("the controllers in {dir} know each other by their ports; use `--port {port}`, or another --dir"));
         }
         let is_set = |key: &str| self.options.iter().any(|option| option.split_once('=').is_some_and(|(name, _)| name.trim() == key));
+        if !self.tiered && !is_set(remote::URL) && self.dir.join(BUCKET_FOLDER).exists() {
+            return Err(format!("{dir} was used with --tiered; add that option, or use another --dir"));
+        }
         if self.brokers > 1 && is_set("advertised.listeners") {
             return Err("`-o advertised.listeners` would give all brokers the same address; use --host".to_owned());
         }
@@ -157,6 +172,13 @@ impl Dev {
         if self.faults.chaos {
             // The next fault waits until a stalled broker is in sync again.
             given.option("log.dir.probation.ms=500").expect("it has an equals sign");
+        }
+        if self.tiered {
+            let bucket = config::absolute(&self.dir.join(BUCKET_FOLDER));
+            let url = Url::from_file_path(&bucket).map_err(|()| vec![format!("{bucket} is not an absolute path")])?;
+            given.fallback(remote::URL, url.into());
+            given.fallback("remote.log.upload.interval.ms", "5000".to_owned());
+            given.fallback("remote.log.manager.task.interval.ms", "1000".to_owned());
         }
         files.into_iter().flat_map(Files::node_properties).for_each(|(key, value)| given.fallback(key, value));
         for option in &self.options {

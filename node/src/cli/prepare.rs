@@ -30,9 +30,16 @@ pub(super) struct Prepare {
 impl Prepare {
     pub(super) fn run(&self) -> Result<(), Failure> {
         let config = load(Some(&self.file), &self.options, false, |_| {})?.config;
-        if preflight::check(&config.log_dirs).map_err(|why| vec![why])?.is_kafkas() {
+        let inspection = preflight::check(&config.log_dirs).map_err(|why| vec![why])?;
+        if inspection.is_kafkas() {
             println!("Apache Kafka has used these directories last; nothing was changed");
             return Ok(());
+        }
+        let remedy = "which Apache Kafka cannot read; copy its records to another topic, then delete it or disable its tiering";
+        let tiered: Vec<_> =
+            inspection.image().tiered_topics().map(|(name, _)| format!("topic {name} uses tiered storage, {remedy}")).collect();
+        if !tiered.is_empty() {
+            return Err(tiered);
         }
         super::descriptors::raise();
         // On one thread, the node gets the request to stop before it does anything else.

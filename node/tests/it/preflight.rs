@@ -90,7 +90,7 @@ fn what_cannot_be_served_is_refused_untouched() {
         ("unknown type 99", vec![(SNAPSHOT_AT_2, snapshot(&[supported()])[..100].to_vec()), (SEGMENT, segment(&[UNKNOWN]))]),
         ("ZooKeeper mode", vec![("meta.properties", b"version=0\nbroker.id=3\ncluster.id=c\n".to_vec())]),
         ("a migration from ZooKeeper", vec![started(), (SEGMENT, segment(&[migrating]))]),
-        ("topic t uses tiered storage", vec![started(), (SNAPSHOT_AT_2, snapshot(&[supported(), tiered]))]),
+        ("topic t uses tiered storage of a Kafka plugin", vec![started(), (SNAPSHOT_AT_2, snapshot(&[supported(), tiered]))]),
         ("below 3.7-IV2", vec![started(), (SEGMENT, segment(&[feature("metadata.version", 14)]))]),
         ("older than Kafka 0.11", vec![started(), ("t-0/00000000000000000000.log", old_message)]),
         ("an interrupted compaction", vec![started(), ("t-0/00000000000000000000.log.swap", vec![])]),

@@ -111,7 +111,10 @@ impl Metadata {
         let topics = self.image.configured().filter(|resource| resource.kind == ResourceKind::Topic);
         let is_on = |value: &String| value.trim().eq_ignore_ascii_case("true");
         let tiered = topics.filter(|topic| self.image.properties(topic).get("remote.storage.enable").is_some_and(is_on));
-        let mut found: Vec<String> = tiered.map(|topic| format!("topic {} uses tiered storage", topic.name.escape_debug())).collect();
+        let foreign = tiered.filter(|topic| self.image.remote_id(&topic.name).is_none());
+        let remedy = "whose objects klamm cannot read; copy its records to another topic, or disable its tiering in Kafka";
+        let mut found: Vec<String> =
+            foreign.map(|topic| format!("topic {} uses tiered storage of a Kafka plugin, {remedy}", topic.name.escape_debug())).collect();
         if self.image.preserved().is_migrating_from_zookeeper() {
             found.push("a migration from ZooKeeper is in progress; let Kafka finish it".to_owned());
         }
