@@ -359,6 +359,46 @@ tests:
               summary: a has over 10 GiB to compact.
               description: Check that the log cleaner is enabled and not throttled.
 
+  - name: KlammBucketFailing
+    interval: 1m
+    input_series:
+      - { series: 'klamm_remote_failing_partitions{job="klamm",instance="a"}', values: 1x70 }
+      - { series: 'klamm_remote_errors_total{job="klamm",instance="b"}', values: 0+1x70 }
+      - { series: 'klamm_remote_failing_partitions{job="klamm",instance="c"}', values: 0 1 0x70 }
+      - { series: 'klamm_remote_errors_total{job="klamm",instance="c"}', values: 0 5x70 }
+    alert_rule_test:
+      - { alertname: KlammBucketFailing, eval_time: 9m }
+      - alertname: KlammBucketFailing
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: klamm, instance: a }
+            exp_annotations:
+              summary: Requests of a to the bucket of tiered storage keep failing.
+              description: Its log has the store's error. Local disks fill up until uploads succeed.
+          - exp_labels: { severity: warning, job: klamm, instance: b }
+            exp_annotations:
+              summary: Requests of b to the bucket of tiered storage keep failing.
+              description: Its log has the store's error. Local disks fill up until uploads succeed.
+
+  - name: KlammUploadBacklogGrowing
+    interval: 1m
+    input_series:
+      - { series: 'klamm_remote_backlog_bytes{job="klamm",instance="a"}', values: 2147483648+134217728x70 }
+      - { series: 'klamm_remote_partitions{job="klamm",instance="a"}', values: 10x70 }
+      - { series: 'klamm_remote_backlog_bytes{job="klamm",instance="shrinking"}', values: 9000000000-1000000x70 }
+      - { series: 'klamm_remote_partitions{job="klamm",instance="shrinking"}', values: 10x70 }
+      - { series: 'klamm_remote_backlog_bytes{job="klamm",instance="many"}', values: 2147483648+134217728x70 }
+      - { series: 'klamm_remote_partitions{job="klamm",instance="many"}', values: 1000x70 }
+    alert_rule_test:
+      - { alertname: KlammUploadBacklogGrowing, eval_time: 15m }
+      - alertname: KlammUploadBacklogGrowing
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: klamm, instance: a }
+            exp_annotations:
+              summary: The upload backlog of a is 4GiB and growing.
+              description: Check the store's throughput, remote.log.manager.copy.max.bytes.per.second and open transactions.
+
   - name: KlammFileDescriptorsNearLimit
     interval: 1m
     input_series:

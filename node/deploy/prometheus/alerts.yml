@@ -191,6 +191,25 @@ groups:
           summary: "{{ $labels.instance }} has over 10 GiB to compact."
           description: Check that the log cleaner is enabled and not throttled.
 
+      - alert: KlammBucketFailing
+        expr: klamm_remote_failing_partitions{job="klamm"} > 0 or increase(klamm_remote_errors_total{job="klamm"}[2m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Requests of {{ $labels.instance }} to the bucket of tiered storage keep failing.
+          description: Its log has the store's error. Local disks fill up until uploads succeed.
+
+      - alert: KlammUploadBacklogGrowing
+        # Each partition normally holds back up to one segment of 16 MiB.
+        expr: |
+          klamm_remote_backlog_bytes{job="klamm"} > 2^30 + 2^24 * klamm_remote_partitions{job="klamm"}
+          and delta(klamm_remote_backlog_bytes{job="klamm"}[10m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The upload backlog of {{ $labels.instance }} is {{ $value | humanize1024 }}B and growing.
+          description: Check the store's throughput, remote.log.manager.copy.max.bytes.per.second and open transactions.
+
       - alert: KlammFileDescriptorsNearLimit
         expr: process_open_fds{job="klamm"} / process_max_fds{job="klamm"} > 0.8
         for: 5m

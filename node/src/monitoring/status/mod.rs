@@ -8,6 +8,7 @@ mod metrics;
 mod process;
 mod scrubber;
 mod security;
+mod tiering;
 
 use crate::monitoring::clients;
 use crate::monitoring::http::metrics::Page;
@@ -140,9 +141,10 @@ impl Status {
                 usage,
                 view.scrub_gauges(),
                 view.dir_health(),
+                view.tiering_gauges(),
             )
         };
-        if let Ok((gauges, transactions, counts, lacking, usage, scrub, dirs)) = self.look(all).await {
+        if let Ok((gauges, transactions, counts, lacking, usage, scrub, dirs, remote)) = self.look(all).await {
             limits::add(&mut page, &usage);
             metrics::add_internal_topics(&mut page, &lacking);
             security::add_counts(&mut page, counts);
@@ -150,6 +152,7 @@ impl Status {
             metrics::add_transactions(&mut page, &transactions);
             scrubber::add(&mut page, scrub);
             dir_health::add(&mut page, &dirs);
+            tiering::add(&mut page, remote);
         }
         let answer = page.answer();
         *last = Some((Instant::now(), answer.body.clone()));
