@@ -368,7 +368,10 @@ impl ReaderActor {
             book.in_the_end.entry(key).or_default().extend(records.iter().map(offset_of));
         }
         if answer.error_code == ErrorCode::NONE {
-            let (high, start) = (answer.high_watermark.0, answer.log_start_offset.0);
+            let uploaded = self.book.borrow().uploaded.end(&place(key).0, answer.partition_index).0;
+            // Only a leader that has loaded its manifest knows where a tiered log starts.
+            let is_unknown = uploaded > 0 && answer.log_start_offset == Offset::UNKNOWN;
+            let (high, start) = (answer.high_watermark.0, if is_unknown { position.start } else { answer.log_start_offset.0 });
             // Retention takes effect before it is durable, and a new leader may not have seen a deletion: a log may begin earlier again.
             // A follower may have given up its copy, and fill it anew.
             let is_behind = self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
@@ -394,7 +397,7 @@ impl ReaderActor {
                         offset_of(last)
                     ));
                 }
-            } else if (self.book.borrow().uploaded.end(&place(key).0, answer.partition_index).0..high).contains(&position.next)
+            } else if (uploaded..high).contains(&position.next)
                 && !is_sent_on
                 && answer.records.as_ref().is_none_or(klamm_core::wire::Records::is_empty)
             {

@@ -2,8 +2,8 @@
 
 use crate::broker::context::Context;
 use crate::collections::SortedSet;
-use crate::config::ineffective;
 use crate::config::known::{self, Class};
+use crate::config::{ineffective, remote};
 use crate::controller::image::{Resource, ResourceKind};
 use crate::controller::{Change, Image, is_cordon};
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ impl ConfigWarnings {
     }
 
     fn check_resource(&mut self, cx: &mut Context, image: &Image, resource: &Resource) {
-        for (name, value) in image.properties(resource) {
+        for (name, value) in image.properties(resource).iter().filter(|(name, _)| !remote::is_hidden(name)) {
             let reason = match known::class(name) {
                 _ if resource.kind != ResourceKind::Broker => ineffective::reason(name, value),
                 _ if is_cordon(name, value) && !resource.name.is_empty() => None,

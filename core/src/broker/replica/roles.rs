@@ -32,7 +32,7 @@ impl ReplicaManager {
             return;
         }
         let leader = state.leader.filter(|leader| *leader != me || is_registered(cx, image) || mutant!(FormerLifeLeads));
-        let leader = leader.filter(|leader| *leader != me || !self.awaits_manifest(id, state));
+        let leader = leader.filter(|leader| *leader != me || !self.awaits_manifest(image, id));
         // A follower without a directory assignment does not fetch, so nothing is committed on its account.
         let (leads, followed) = (leader == Some(me), leader.filter(|_| is_assigned_to_dir(state, me)));
         match &partition.role {

@@ -61,6 +61,10 @@ impl<'a> Logs<'a> {
         if sender.version < 10 && sender.replica.is_none() && partition.config.compression == Some(Compression::Zstd) {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
         }
+        // Its log may lack what the bucket has, and a client must not reset its position for that.
+        if self.replicas.awaits_manifest(self.metadata.image(), partition.id) {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
         let mut source = ReadSource::of(partition, sender.rack.is_some())?;
         if sender.replica.is_none() {
             source.start = self.replicas.log_start(partition.id, source.log).unwrap_or(Offset::UNKNOWN);

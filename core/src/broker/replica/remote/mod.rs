@@ -19,7 +19,7 @@ use super::roles::is_registered;
 use crate::broker::context::{Context, Deadline};
 use crate::collections::SortedMap;
 use crate::config::remote::{RemoteConfig, TieredTopic};
-use crate::controller::image::{self, Resource, ResourceKind};
+use crate::controller::image::{Resource, ResourceKind};
 use crate::controller::{Change, Image};
 use crate::id::{LeaderEpoch, Offset, Ticket, Uuid};
 use crate::log::Log;
@@ -133,10 +133,9 @@ impl ReplicaManager {
     }
 
     /// After an unclean election, the bucket may have records at the offsets that this log would assign.
-    pub(super) fn awaits_manifest(&self, id: PartitionId, state: &image::Partition) -> bool {
-        state.is_recovering
-            && self.tiered_topic(id).is_some()
-            && self.remote_log(id).is_none_or(|it| it.verified_in != Some(state.leader_epoch))
+    pub(crate) fn awaits_manifest(&self, image: &Image, id: PartitionId) -> bool {
+        let state = self.tiered_topic(id).and_then(|_| image.partition(id)).filter(|state| state.is_recovering);
+        state.is_some_and(|state| self.remote_log(id).is_none_or(|it| it.verified_in != Some(state.leader_epoch)))
     }
 
     fn remote_log(&self, id: PartitionId) -> Option<&RemoteLog> {
