@@ -3,6 +3,7 @@
 
 use super::Oracle;
 use super::replica::Held;
+use crate::plan::TieringKnobs;
 use crate::plan::current::Plan;
 use crate::workload::tiering::Uploaded;
 use crate::world::bucket::{Bucket, Change, Objects};
@@ -15,7 +16,7 @@ use klamm_core::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_core::invariant::Verdict;
 use klamm_core::partition::{Partition, PartitionId};
 use klamm_core::remote::layout::{self, PartitionDir, SegmentName};
-use klamm_core::remote::{Catalog, LoadStep, Manifest, ManifestLoader, RemoteSegment};
+use klamm_core::remote::{Catalog, GroupOffset, LoadStep, Manifest, ManifestLoader, RemoteSegment};
 use klamm_core::time::Timestamp;
 use klamm_core::wire::batch::Batch;
 use std::ops::Range;
@@ -32,11 +33,25 @@ pub(super) struct Tiers {
     partitions: SortedMap<PartitionId, History>,
     /// The highest offset of any DeleteRecords request.
     deletions: SortedMap<(String, PartitionIndex), Offset>,
+    /// When to copy the bucket for a restore, and the copy.
+    copy: (Option<u64>, Option<Objects>),
+}
+
+#[cfg(madsim)]
+impl Tiers {
+    pub(super) fn take_copy(&mut self) -> Option<Objects> {
+        self.copy.1.take()
+    }
+
+    pub(super) fn partition(&self, folder: (RemoteTopicId, PartitionIndex)) -> Option<PartitionId> {
+        self.folders.get(&folder).map(|folder| folder.id)
+    }
 }
 
 /// A partition in the bucket.
 #[derive(Debug)]
 struct Folder {
+    id: PartitionId,
     manifest: Manifest,
     verified: SortedSet<SegmentName>,
     /// The checksum of each batch, by its offset.
@@ -65,7 +80,7 @@ fn is_needed(manifest: &Manifest, kind: &str, name: &str) -> bool {
 }
 
 /// A partition's newest manifest.
-pub(crate) fn load_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<Manifest>, String> {
+pub(super) fn load_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<Manifest>, String> {
     let (mut loader, mut op) = ManifestLoader::start(dir);
     loop {
         match loader.advance(objects.perform(op))? {
@@ -74,6 +89,13 @@ pub(crate) fn load_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<
             _ => unreachable!("a load has no other steps"),
         }
     }
+}
+
+/// The offsets in the newest file of each partition of `__consumer_offsets`.
+pub(super) fn published_offsets(objects: &Objects) -> Result<Vec<GroupOffset>, String> {
+    let files = objects.keys().filter(|key| key.contains("/groups/"));
+    let newest: SortedMap<_, _> = files.filter_map(|key| Some((key.rsplit_once('/')?.0, objects.get(key)?))).collect();
+    Ok(newest.values().map(|file| GroupOffset::decode_all(file)).collect::<Result<Vec<_>, _>>()?.concat())
 }
 
 fn batches_of(objects: &Objects, dir: PartitionDir, segment: &RemoteSegment) -> Result<Vec<Batch>, String> {
@@ -86,7 +108,7 @@ fn batches_of(objects: &Objects, dir: PartitionDir, segment: &RemoteSegment) -> 
 impl Oracle {
     /// Gives the run a bucket, if its plan has one.
     pub(crate) fn follow_bucket(&mut self, plan: &Plan, uploaded: Uploaded) {
-        let tiers = |knobs| Tiers {
+        let tiers = |knobs: TieringKnobs| Tiers {
             bucket: Bucket::new(plan.seed, knobs, Objects::default()),
             uploaded,
             now: 0,
@@ -94,6 +116,7 @@ impl Oracle {
             folders: SortedMap::new(),
             partitions: SortedMap::new(),
             deletions: SortedMap::new(),
+            copy: (knobs.lost_at, None),
         };
         self.tiers = plan.tiering.map(tiers).map(Box::new);
     }
@@ -145,6 +168,9 @@ impl Oracle {
                 let verdict = self.see_change(&mut tiers, objects, &key, change);
                 self.found.extend(verdict.err().map(|what| format!("bucket: {what}")));
             }
+            if tiers.copy.0.take_if(|at| *at <= now).is_some() {
+                tiers.copy.1 = Some(objects.clone());
+            }
         });
         self.tiers = Some(tiers);
     }
@@ -167,7 +193,7 @@ impl Oracle {
         let (dir, may_lose) = (PartitionDir::new(key.0, key.1), self.may_lose(&self.newest.1, id));
         let manifest = load_manifest(objects, dir)?.ok_or("all manifests were deleted")?;
         // What a topic has deleted before its first manifest is checked as a local start.
-        let first = || Folder { manifest: Manifest::empty(manifest.start()), verified: SortedSet::new(), batches: SortedMap::new() };
+        let first = || Folder { id, manifest: Manifest::empty(manifest.start()), verified: SortedSet::new(), batches: SortedMap::new() };
         let folder = tiers.folders.entry(key).or_insert_with(first);
         let before = std::mem::replace(&mut folder.manifest, manifest.clone());
         let mut next = None;
@@ -187,7 +213,7 @@ impl Oracle {
         tiers.uploaded.raise(topic, key.1, manifest.end());
         self.features.on_upload(&self.newest.1, id, manifest.segments().len());
         if may_lose {
-            return self.see_continuation(folder, id);
+            return self.see_continuation(folder);
         }
         if manifest.start() < before.start() || manifest.end() < before.end() || manifest.end() != next.unwrap_or(manifest.start()) {
             return Err(format!("the manifest went from {}..{} to {}..{}", before.start(), before.end(), manifest.start(), manifest.end()));
@@ -203,8 +229,8 @@ impl Oracle {
     }
 
     /// After an unclean election, a leader must not write other records at offsets that the bucket has.
-    fn see_continuation(&self, folder: &Folder, id: PartitionId) -> Verdict {
-        let manifest = &folder.manifest;
+    fn see_continuation(&self, folder: &Folder) -> Verdict {
+        let (id, manifest) = (folder.id, &folder.manifest);
         let leader = self.newest.1.partition(id).filter(|it| it.leader_epoch == manifest.leader_epoch()).and_then(|it| it.leader);
         let Some(replica) = leader.and_then(|leader| self.nodes.get(&leader.0.cast_unsigned())?.replicas.get(&id)) else { return Ok(()) };
         let mut own = replica.content.range(manifest.start()..manifest.end()).filter(|(_, held)| held.epoch == manifest.leader_epoch());
@@ -243,6 +269,12 @@ impl Oracle {
             };
             if let Some(key) = objects.keys().find(&mut is_leaked) {
                 return Some(format!("the bucket has an object that nothing needs [{key}]"));
+            }
+            let rows = published_offsets(objects).unwrap_or_default();
+            let published = rows.iter().filter_map(|it| Some((it.group.as_str(), *live.get(&it.topic)?, it.partition, it.offset)));
+            let committed = self.reference.committed_offsets().filter(|(_, topic, ..)| image.remote_id(topic).is_some());
+            if let Some(row) = published.collect::<SortedSet<_>>().symmetric_difference(&committed.collect()).next() {
+                return Some(format!("the bucket does not have exactly the committed offsets [{row:?}]"));
             }
             let dir = layout::catalog_dir(live.keys().next()?.owner());
             let catalog = objects.keys().find(|key| key.starts_with(&dir)).and_then(|key| Catalog::decode(objects.get(key)?).ok());

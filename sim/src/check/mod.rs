@@ -25,6 +25,8 @@ mod producers;
 mod quorum;
 mod quotas;
 mod replica;
+#[cfg(madsim)]
+pub(crate) mod restore;
 mod retention;
 mod rules;
 mod settled;

@@ -31,6 +31,8 @@ pub struct TieringKnobs {
     pub faults: u32,
     /// From when until when all requests fail, in ns.
     pub outage: Option<(u64, u64)>,
+    /// On the madsim tier, a new cluster is restored from the bucket as it was at this time, in ns.
+    pub lost_at: Option<u64>,
 }
 
 /// A quarter of the seeds, except those in which some nodes pass for Kafka.
@@ -46,6 +48,7 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
         latency: *pick(rng, &[2 * MS, 20 * MS, 100 * MS]),
         faults: *pick(rng, &[0, 2, 10, 20]),
         outage: Some((outage, outage + rng.random_range(SECOND..10 * SECOND))).filter(|_| rng.random_bool(0.5)),
+        lost_at: Some(rng.random_range(2 * SECOND..LOAD)).filter(|_| rng.random_ratio(2, 3)),
     })
 }
 

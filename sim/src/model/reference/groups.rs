@@ -83,6 +83,11 @@ pub(super) struct Groups {
 }
 
 impl Groups {
+    pub(super) fn offsets(&self) -> impl Iterator<Item = (&str, &str, PartitionIndex, Offset)> {
+        let all = self.groups.iter().flat_map(|(name, group)| group.offsets.0.iter().map(move |it| (name, it)));
+        all.filter_map(|(name, ((topic, index), values))| Some((name.as_str(), topic.as_str(), *index, values.last()?.1?)))
+    }
+
     /// A transaction's record takes effect with its marker, unless a later record with the same key already has.
     pub(super) fn commit(&mut self, now: Moment, home: PartitionId, batch: &Batch) -> Verdict {
         let (header, mut payloads) = (batch.header(), records_of(batch).into_iter().map(|record| record.payload));

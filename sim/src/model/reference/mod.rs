@@ -81,6 +81,11 @@ impl Reference {
         self.logs.set_start(self.now, node, id, start);
     }
 
+    /// The group, the topic, the partition and the offset of each commit that counts now.
+    pub(crate) fn committed_offsets(&self) -> impl Iterator<Item = (&str, &str, PartitionIndex, Offset)> {
+        self.groups.offsets()
+    }
+
     /// A client asks something; `None` where the model has nothing to say of it.
     pub(crate) fn ask(&mut self, request: &Request) -> Option<Question> {
         use ApiKey as A;

@@ -10,6 +10,7 @@ mod host;
 mod notes;
 mod observe;
 mod pace;
+mod restore;
 mod sight;
 mod sockets;
 mod tier;
@@ -303,6 +304,10 @@ impl Runner {
         while self.step(self.plan.load).await {}
         let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
         Phases { plan, book, side, addresses: self.addresses(), is_stranded: false, tier: self }.run().await;
+        if self.violations.is_empty() {
+            let verdict = self.restore().await;
+            self.violations.extend(verdict.err().map(|what| format!("restore: {what}")));
+        }
     }
 
     /// Goes on until something has happened; false when `limit` is reached, or a violation ends the run.

@@ -1,0 +1,170 @@
+//! Ends a run by destroying its cluster. `klamm restore` fills a new node from the bucket as it was at one moment of the load, although the restore is
+//! interrupted, the node crashes and the bucket fails.
+
+use super::host::{self, Host};
+use super::pace::Pace;
+use super::{GONE, Runner, bucket, observe};
+use crate::check::restore::Expected;
+use crate::plan::current::Plan;
+use crate::plan::{SECOND, TieringKnobs, nodes};
+use crate::random::Random as _;
+use crate::world::bucket::Bucket;
+use klamm::client::admin::Admin;
+use klamm::clock::Clock;
+use klamm::remote::restore;
+use klamm_core::collections::SortedSet;
+use klamm_core::error::ErrorCode;
+use klamm_core::id::{BrokerId, Offset};
+use klamm_core::protocol::Response;
+use klamm_core::rng::{self, Rng};
+use klamm_core::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_core::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
+use klamm_core::wire::batch::{Batch, BatchHeader};
+use klamm_core::wire::records::marker::Marker;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+/// No plan has a node with this id.
+const NODE: u32 = 1_001;
+const ATTEMPTS: u32 = 30;
+const PAUSE: Duration = Duration::from_millis(200);
+
+impl Runner {
+    pub(super) async fn restore(&mut self) -> Result<(), String> {
+        let Some(((objects, expected), knobs)) = observe::oracle(|oracle| oracle.take_lost_bucket())?.zip(self.plan.tiering) else {
+            return Ok(());
+        };
+        klamm::observer::install(None);
+        self.states.values().map(|it| it.machine).chain(self.clients.values().map(|it| it.machine)).for_each(|it| self.madsim.kill(it));
+        let (knobs, mut rng) = (TieringKnobs { outage: None, ..knobs }, rng::stream(self.plan.seed, "restore"));
+        let plan = Plan { tiering: Some(knobs), ..Plan::plain(self.plan.seed, 1) };
+        let (bucket, (tell, _news)) = (bucket::Client::of(Bucket::new(plan.seed, knobs, objects), &self.clock), mpsc::unbounded_channel());
+        let pace = Arc::new(Pace::new(NODE, self.chance.clone(), self.clock.clone(), self.log.clone(), tell.clone()));
+        let disks = self.formatted(NODE, &pace, [(0, nodes::directory(NODE))].into_iter()).await;
+        let host = Arc::new(Host::new(&plan, NODE, disks, pace, tell).with_bucket(Some(bucket.clone())));
+        let (machine, crash_after) = (host::build(&self.madsim, &host), Duration::from_nanos(rng.random_range(0..4 * SECOND)));
+        let operator = self.madsim.create_node().name("restore").ip(IpAddr::V4(Ipv4Addr::new(10, 2, 0, 2))).build();
+        let clock = self.clock.clone();
+        let task = operator.spawn(async move {
+            restore_until_done(&*bucket, &clock, rng).await?;
+            for partition in &expected {
+                check(partition).await.map_err(|what| format!("{}-{}: {what}", partition.topic, partition.index))?;
+            }
+            Ok(())
+        });
+        sleep(crash_after).await;
+        self.madsim.kill(machine);
+        host.crash(true);
+        host.next_life();
+        sleep(Duration::from_nanos(GONE)).await;
+        self.madsim.restart(machine);
+        let verdict = task.await.expect("the operator is not killed");
+        self.madsim.kill(machine);
+        sleep(Duration::from_nanos(GONE)).await;
+        host.release();
+        verdict
+    }
+}
+
+fn admin() -> Admin {
+    Admin::new(vec![host::address(NODE)]).within(Duration::from_secs(5))
+}
+
+async fn restore_until_done(bucket: &dyn klamm::remote::Bucket, clock: &Clock, mut rng: Rng) -> Result<(), String> {
+    let mut options = restore::Options::default();
+    options.replication_factor = Some(1);
+    options.configs = ["retention.ms", "retention.bytes"].map(|name| (name.to_owned(), "-1".to_owned())).into();
+    let mut failure = String::new();
+    for attempt in 0..ATTEMPTS {
+        let (mut admin, limit) = (admin(), if attempt < 3 { rng.random_range(0..3 * SECOND) } else { 600 * SECOND });
+        let run = async { restore::Plan::new(bucket, &mut admin, clock, &options).await?.run(bucket, &mut admin, &|_| {}).await };
+        match timeout(Duration::from_nanos(limit), run).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(why)) => failure = why.to_string(),
+            Err(_) => failure = "it does not end".to_owned(),
+        }
+        sleep(PAUSE).await;
+    }
+    Err(format!("it has failed {ATTEMPTS} times [{failure}]"))
+}
+
+/// Repeats a request, because the node may be down.
+async fn ask<T>(admin: &mut Admin, request: klamm_core::protocol::Request, version: i16, result: fn(Response) -> Option<T>) -> Result<T, String> {
+    for _ in 0..300 {
+        if let Some(result) = admin.send(request.clone(), version).await.ok().and_then(result) {
+            return Ok(result);
+        }
+        sleep(PAUSE).await;
+    }
+    Err(format!("{:?} does not succeed", request.api()))
+}
+
+async fn check(expected: &Expected) -> Result<(), String> {
+    let (mut admin, mut next, mut visible) = (admin(), expected.offsets.start, Vec::new());
+    loop {
+        let data = fetch(&mut admin, expected, next).await?;
+        if (data.error_code, data.log_start_offset..data.last_stable_offset) != (ErrorCode::NONE, expected.offsets.clone()) {
+            return Err(format!("a fetch returned {} and the offsets {}..{}", data.error_code, data.log_start_offset, data.high_watermark));
+        }
+        let batches = Batch::all(&data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default()).map_err(|why| why.to_string())?;
+        let Some(last) = batches.last() else { break };
+        next = last.header().next_offset();
+        visible.extend(committed(&batches, &data));
+    }
+    if expected.visible.as_ref().is_some_and(|all| *all != visible) {
+        return Err("read_committed does not return exactly the committed records".to_owned());
+    }
+    for (group, offset) in &expected.groups {
+        let topic = OffsetFetchRequestTopic { name: expected.topic.clone(), partition_indexes: vec![expected.index] };
+        let request = OffsetFetchRequest { group_id: group.clone(), topics: Some(vec![topic]), ..Default::default() };
+        let committed = |response| {
+            let Response::OffsetFetch(response) = response else { return None };
+            let partition = response.topics.first()?.partitions.first().filter(|it| it.error_code.is_none())?;
+            response.error_code.is_none().then_some(partition.committed_offset)
+        };
+        let found = ask(&mut admin, request.into(), 7, committed).await?;
+        if found != *offset {
+            return Err(format!("a group resumes at offset {found} instead of {offset} [{group}]"));
+        }
+    }
+    Ok(())
+}
+
+/// Waits for records, unless `offset` is the end.
+async fn fetch(admin: &mut Admin, expected: &Expected, offset: Offset) -> Result<PartitionData, String> {
+    let partition = FetchPartition { partition: expected.index, fetch_offset: offset, partition_max_bytes: 1 << 20, ..Default::default() };
+    let topics = vec![FetchTopic { topic: expected.topic.clone(), partitions: vec![partition], ..Default::default() }];
+    let is_end = offset >= expected.offsets.end;
+    let request = FetchRequest { replica_id: BrokerId(-1), max_bytes: 1 << 20, session_epoch: -1, topics, ..Default::default() };
+    let request = FetchRequest { isolation_level: 1, min_bytes: 1, max_wait_ms: if is_end { 0 } else { 500 }, ..request };
+    let served = |response| {
+        let Response::Fetch(mut response) = response else { return None };
+        let data = response.responses.pop()?.partitions.pop()?;
+        let is_ready = data.error_code.is_none() && data.log_start_offset != Offset::UNKNOWN;
+        (is_ready || data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE).then_some(data)
+    };
+    for _ in 0..100 {
+        let data = ask(admin, request.clone().into(), 11, served).await?;
+        if is_end || !data.error_code.is_none() || data.records.as_ref().is_some_and(|records| !records.is_empty()) {
+            return Ok(data);
+        }
+    }
+    Err(format!("a fetch from offset {offset} returns nothing"))
+}
+
+/// Filters a response as Kafka's consumer does.
+fn committed(batches: &[Batch], data: &PartitionData) -> Vec<BatchHeader> {
+    let (mut listed, mut aborted) = (data.aborted_transactions.clone().unwrap_or_default(), SortedSet::new());
+    let is_visible = |batch: &&Batch| {
+        let header = batch.header();
+        aborted.extend(listed.extract_if(.., |it| it.first_offset < header.next_offset()).map(|it| it.producer_id));
+        if Marker::of(batch).is_some_and(|marker| !marker.is_commit) {
+            aborted.remove(&header.producer_id);
+        }
+        !(header.is_control() || (header.is_transactional() && aborted.contains(&header.producer_id)))
+    };
+    batches.iter().filter(is_visible).map(|batch| *batch.header()).collect()
+}
