@@ -25,6 +25,7 @@ mod program;
 mod quota;
 mod record_json;
 mod repair;
+mod restore;
 mod scram;
 mod serve;
 mod signals;
@@ -69,6 +70,7 @@ enum Command {
     PrepareForKafka(prepare::Prepare),
     Container(container::Container),
     Repair(repair::Repair),
+    Restore(restore::Restore),
     Dev(dev::Dev),
     Chaos(dev::Trigger),
     Cluster(cluster::Cluster),
@@ -114,6 +116,7 @@ pub fn main() -> ExitCode {
         }
         Command::Container(container) => container.run(),
         Command::Repair(repair) => repair.run(),
+        Command::Restore(restore) => restore.run(),
         Command::Dev(dev) => dev.run(),
         Command::Chaos(trigger) => trigger.run(),
         Command::Cluster(cluster) => cluster.run(),

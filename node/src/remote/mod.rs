@@ -8,6 +8,8 @@ mod cloud;
 mod errors;
 #[cfg(feature = "http")]
 mod folder;
+#[doc(hidden)]
+pub mod restore;
 #[cfg(feature = "http")]
 mod store;
 

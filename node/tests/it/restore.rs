@@ -1,0 +1,271 @@
+//! `klamm restore` between single-node clusters that share a folder as their bucket.
+
+use crate::process::{KLAMM, PLAIN, Process, Site};
+use klamm::client::admin::Admin;
+use klamm::clock::Clock;
+use klamm::remote::Bucket;
+use klamm::remote::restore::{Options, Plan};
+use klamm_core::client::io::Address;
+use klamm_core::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+const FAST: &str = "\
+offsets.topic.num.partitions=2
+transaction.state.log.num.partitions=1
+group.initial.rebalance.delay.ms=0
+remote.log.upload.interval.ms=20
+remote.log.manager.task.retry.backoff.ms=20
+remote.log.segment.bytes=256
+";
+
+struct Cluster {
+    _node: Process,
+    address: String,
+    commands: Site,
+    _site: Site,
+}
+
+impl Cluster {
+    fn start(name: &str, bucket: Option<&Site>, extra: &str) -> Self {
+        let url = bucket.map(|bucket| format!("remote.log.storage.url={}\n", url(bucket))).unwrap_or_default();
+        let properties = format!("{PLAIN}{FAST}{url}{extra}");
+        let (site, commands) = (Site::new(name, &properties), Site::new(&format!("{name}-commands"), &properties));
+        site.format().expect("an empty folder");
+        let mut node = site.serve();
+        Self { address: node.address(), _node: node, commands, _site: site }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut words = line.split(' ');
+        let mut command = Command::new(KLAMM);
+        command.args(words.next()).args(["-b", &self.address]).args(words);
+        command
+    }
+
+    fn run(&self, line: &str) -> Result<String, String> {
+        self.commands.run(&mut self.command(line))
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        self.run(line).expect("the command succeeds")
+    }
+
+    #[track_caller]
+    fn assert_fails(&self, line: &str, expected: &str) {
+        let outcome = self.run(line);
+        assert!(outcome.as_ref().is_err_and(|output| output.contains(expected)), "{outcome:?}");
+    }
+
+    fn produce(&self, options: &str, input: &str) {
+        self.commands.write("input", input);
+        let input = std::fs::File::open(self.commands.path("input")).expect("just written");
+        self.commands.run(self.command(&format!("produce words -p 0{options}")).stdin(input)).expect("the topic exists");
+    }
+
+    fn consume(&self, options: &str) -> String {
+        self.ok(&format!("consume words --from-beginning -e -f %o:%v{options}"))
+    }
+
+    /// Waits until a restore into this cluster would have so many groups, and end `words-0` at `end`.
+    fn await_upload(&self, options: &str, end: i64, groups: usize) -> Value {
+        eventually(|| {
+            let output = self.run(&format!("restore server.properties --dry-run --json -R 1{options}"))?;
+            let plan: Value = serde_json::from_str(output.lines().last().unwrap_or_default()).expect("JSON");
+            if plan["partitions"][0]["end"] == end && plan["groups"] == groups { Ok(plan) } else { Err(output) }
+        })
+    }
+}
+
+fn url(bucket: &Site) -> String {
+    format!("file://{}", bucket.path("").display())
+}
+
+#[track_caller]
+fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    (0..1000)
+        .find_map(|_| attempt().inspect_err(|_| std::thread::sleep(Duration::from_millis(20))).ok())
+        .unwrap_or_else(|| attempt().expect("in time"))
+}
+
+/// All files below a folder.
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path());
+    paths
+        .flat_map(|path| if path.is_dir() { files(&path) } else { [(path.clone(), std::fs::read(path).expect("a file"))].into() })
+        .collect()
+}
+
+fn source_of(plan: &Value) -> &str {
+    plan["source"].as_str().expect("a folder")
+}
+
+/// Has `words-0` hold `a b <commit> aborted <abort> c`, and the group `readers` stop after `a`.
+fn fill(old: &Cluster) {
+    old.ok("topic create words -P 2 -c remote.storage.enable=true -c max.message.bytes=12345 -c leader.replication.throttled.replicas=0:3");
+    old.ok("topic create table -P 3 -c cleanup.policy=compact");
+    old.produce(" --transactional-id t", "a\nb\n");
+    let ((output, mut input), background) = (std::io::pipe().expect("a pipe"), Site::new("restore-producer", ""));
+    let mut producer = background.spawn(old.command("produce words -p 0 --transactional-id t").stdin(output));
+    input.write_all(b"aborted\n").expect("the producer is running");
+    eventually(|| Some(old.consume("")).filter(|it| it.ends_with("aborted\n")).ok_or_else(|| producer.output()));
+    producer.signal(Signal::INT);
+    producer.wait();
+    eventually(|| Some(old.ok("topic trim words:0 --before latest --dry-run")).filter(|it| it.contains('5')).ok_or_else(String::new));
+    old.produce("", "c\n");
+    old.ok("group reset readers words:0 --to 1");
+}
+
+#[test]
+fn a_lost_cluster_is_restored_in_two_attempts_and_then_once_more() {
+    let bucket = Site::new("restore-bucket", "");
+    let old = Cluster::start("restore-old", Some(&bucket), "log.retention.ms=777777777\n");
+    let new = Cluster::start("restore-new", Some(&bucket), "");
+    fill(&old);
+    let plan = new.await_upload("", 6, 1);
+    drop(old);
+    let (source, all) = (bucket.path(source_of(&plan)), files(&bucket.path("")));
+    let original = files(&source);
+
+    assert!(new.ok("restore server.properties --dry-run").contains("would restore 2 topic(s)"));
+    assert!(!new.ok("topic list").contains("words") && files(&bucket.path("")) == all, "a dry run changes nothing");
+
+    let is_listed = |path: &&PathBuf| path.parent().is_some_and(|dir| dir.ends_with("0/segments"));
+    let (segment, content) = original.iter().rfind(|(path, _)| is_listed(path)).unwrap();
+    std::fs::remove_file(segment).unwrap();
+    new.assert_fails("restore server.properties", "does not exist\nklamm: the restore is incomplete");
+    std::fs::write(segment, content).unwrap();
+    let report: Value = serde_json::from_str(&new.ok("restore server.properties --json")).unwrap();
+    assert_eq!(report["partitions"][0], plan["partitions"][0]);
+    assert_eq!((&report["partitions"][1]["end"], &report["empty_topics"]), (&json!(0), &json!(["table"])));
+
+    assert_eq!(new.consume(""), "0:a\n1:b\n3:aborted\n5:c\n");
+    assert_eq!(new.consume(" --read-committed"), "0:a\n1:b\n5:c\n");
+    assert_eq!(new.ok("consume words -g readers -n 1 -f %o:%v"), "1:b\n");
+    let (words, table) = (new.ok("topic describe words"), new.ok("topic describe table"));
+    assert!(words.contains("12345") && words.contains("777777777") && !words.contains("throttled"), "{words}");
+    assert!(table.contains("compact"), "{table}");
+
+    // The new cluster issues the producer id of the aborted transaction again.
+    new.produce(" --transactional-id t", "d\n");
+    assert!(new.ok("restore server.properties").contains("the offsets of 0 group(s)"), "a complete restore is not repeated");
+    assert_eq!(files(&source), original);
+
+    let third = Cluster::start("restore-third", Some(&bucket), "");
+    let listing = third.run("restore server.properties").unwrap_err();
+    assert!(listing.contains("several clusters") && listing.contains(plan["cluster_id"].as_str().unwrap()), "{listing}");
+    let second = listing.lines().skip(1).filter_map(|line| line.split_whitespace().nth(1)).find(|it| *it != source_of(&plan)).unwrap();
+    new.assert_fails(&format!("restore server.properties --from {second}"), "the running cluster itself");
+    third.await_upload(&format!(" --from {second}"), 8, 1);
+    drop(new);
+    std::fs::remove_dir_all(source).unwrap();
+    third.ok(&format!("restore --url {} --topic words", url(&bucket)));
+    assert_eq!(third.consume(" --read-committed"), "0:a\n1:b\n5:c\n6:d\n");
+    assert!(!third.ok("topic list").contains("table"));
+}
+
+#[test]
+fn problems_are_explained_before_anything_is_copied() {
+    let (bucket, other) = (Site::new("restore-errors-bucket", ""), Site::new("restore-errors-other", ""));
+    let (old, new) = (Cluster::start("restore-errors-old", Some(&bucket), ""), Cluster::start("restore-errors-new", Some(&bucket), ""));
+    new.assert_fails("restore", "no bucket is named");
+    new.assert_fails("restore server.properties", "holds no other klamm cluster");
+    old.ok("topic create words -c remote.storage.enable=true");
+    old.ok("topic create plain");
+    old.produce("", "a\n");
+    old.ok("group reset readers words --to 1");
+    let plan = new.await_upload("", 1, 1);
+    drop(old);
+
+    new.assert_fails("restore server.properties --from 0123456789abcdef", source_of(&plan));
+    new.assert_fails("restore server.properties -t nothing", "the catalog has no topic `nothing`");
+    new.assert_fails("restore server.properties -R 2", "lower the replication factor with -R");
+    assert!(new.ok("restore server.properties --dry-run -c retention.ms=1").contains("retention will delete 1 of the restored offsets"));
+    new.ok("topic create words");
+    new.assert_fails("restore server.properties", "topic `words` already exists");
+    assert!(!new.ok("topic list").contains("plain"));
+
+    let line = format!("restore --url {} --timeout 1", url(&bucket));
+    Cluster::start("restore-errors-none", None, "").assert_fails(&line, "the brokers need `remote.log.storage.url`");
+    Cluster::start("restore-errors-elsewhere", Some(&other), "").assert_fails(&line, "names the same bucket");
+
+    new.ok("topic delete words");
+    new.ok("topic create busy");
+    let background = Site::new("restore-errors-consumer", "");
+    let _consumer = background.spawn(&mut new.command("consume busy -g readers"));
+    eventually(|| new.run("group describe readers").and_then(|it| if it.contains("1 member") { Ok(()) } else { Err(it) }));
+    new.assert_fails("restore server.properties", "stop the group's consumers first");
+}
+
+/// A folder in which every fourth operation fails after taking effect, or returns corrupt data.
+struct FaultyBucket {
+    root: PathBuf,
+    operations: AtomicUsize,
+}
+
+impl FaultyBucket {
+    fn apply(&self, op: RemoteOp) -> std::io::Result<RemoteReply> {
+        let write = |key: String, content: Vec<u8>| {
+            let (path, temporary) = (self.root.join(key), self.root.join("temporary"));
+            std::fs::create_dir_all(path.parent().expect("in a folder"))?;
+            std::fs::write(&temporary, content).and_then(|()| std::fs::rename(temporary, path)).map(|()| RemoteReply::Done)
+        };
+        match op {
+            RemoteOp::Get { key, range: None } => Ok(RemoteReply::Content(std::fs::read(self.root.join(key))?.into())),
+            RemoteOp::List { dir } => {
+                let entries = std::fs::read_dir(self.root.join(dir)).into_iter().flatten().flatten();
+                Ok(RemoteReply::Names(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()))
+            }
+            RemoteOp::Copy { from, to } => write(to, std::fs::read(self.root.join(from))?),
+            RemoteOp::Put { key, content, .. } => write(key, content.concat()),
+            op => panic!("a restore does not need {op:?}"),
+        }
+    }
+}
+
+impl Bucket for FaultyBucket {
+    fn perform(&self, op: RemoteOp) -> Pin<Box<dyn Future<Output = RemoteOutcome> + Send>> {
+        let is_faulty = self.operations.fetch_add(1, Ordering::Relaxed) % 4 == 3;
+        Box::pin(std::future::ready(match self.apply(op) {
+            Ok(RemoteReply::Content(content)) if is_faulty => Ok(RemoteReply::Content(content.slice(1..))),
+            _ if is_faulty => Err(RemoteFault::Failed("timed out".to_owned())),
+            outcome => outcome.map_err(|_| RemoteFault::NotFound),
+        }))
+    }
+}
+
+#[tokio::test]
+async fn a_running_source_may_delete_segments_and_the_store_may_fail() {
+    let bucket = Site::new("restore-live-bucket", "");
+    let (old, new) = (Cluster::start("restore-live-old", Some(&bucket), ""), Cluster::start("restore-live-new", Some(&bucket), ""));
+    old.ok("topic create words -c remote.storage.enable=true");
+    old.produce("", "a\n");
+    new.await_upload("", 1, 0);
+    let (host, port) = new.address.split_once(':').unwrap();
+    let mut admin = Admin::new(vec![Address { host: host.to_owned(), port: port.parse().unwrap() }]);
+    let faulty = FaultyBucket { root: bucket.path(""), operations: AtomicUsize::new(0) };
+    let plan = Plan::new(&faulty, &mut admin, &Clock::new(), &Options::default()).await.unwrap();
+
+    old.produce("", "b\n");
+    old.ok("group reset readers words --to 2");
+    old.ok("topic trim words --before 1");
+    new.await_upload("", 2, 1);
+    let segments = bucket.path(&format!("{}/0/segments", plan.topics[0].entry.remote.unwrap()));
+    let first = segments.join(plan.topics[0].manifests[0].segments()[0].name.to_string());
+    eventually(|| if first.exists() { Err(format!("{} exists", first.display())) } else { Ok(()) });
+
+    let restored = tokio::spawn(async move { plan.run(&faulty, &mut admin, &|_| {}).await }).await.unwrap().unwrap();
+    let manifest = &restored.topics[0].manifests[0];
+    assert_eq!((manifest.start().0, manifest.end().0), (1, 2));
+    assert_eq!(new.consume(""), "1:b\n");
+    old.produce("", "c\n");
+    assert_eq!(old.consume(""), "1:b\n2:c\n", "the source is not disturbed");
+}
