@@ -1,0 +1,256 @@
+"""Writes several times more than the disks of three nodes hold, with SeaweedFS as the bucket, and then restores a new cluster from it.
+
+Each node is killed once, and the store is frozen for a while. The writer pauses while a disk is half full, except during those faults.
+No sample of a node's disk usage may exceed the limit, and readers must get exactly the committed records at their offsets.
+"""
+
+import argparse
+import contextlib
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import harness
+import seaweed
+import tiered_clients as clients
+from deploy_common import expect
+from harness import Settings, require, retry
+from seaweed import Seaweed
+from tiered_clients import PARTITIONS, TOPIC, Record, Writer, expect_records
+from tiered_cluster import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED, TieredCluster
+
+MB = 10**6
+PREFIX, GROUP = "cluster", "readers"
+STARTED = time.monotonic()
+
+
+def report(text: str) -> None:
+    print(f"{time.monotonic() - STARTED:5.1f} s  {text}", flush=True)
+
+
+def segment_bytes(disk: int) -> int:
+    return max(disk // 64, 1 << 20)
+
+
+def settings(store: Seaweed, disk: int) -> Settings:
+    return store.settings(PREFIX) | {
+        "log.journal.bytes": disk // 16,
+        "log.segment.delete.delay.ms": 0,
+        "remote.log.segment.bytes": segment_bytes(disk),
+        "remote.log.upload.interval.ms": 1000,
+        "remote.log.manager.task.interval.ms": 500,
+        "remote.log.manager.task.retry.backoff.max.ms": 1000,
+        "offsets.topic.num.partitions": 1,
+        "transaction.state.log.num.partitions": 1,
+        "broker.heartbeat.interval.ms": 500,
+        "broker.session.timeout.ms": 3000,
+    }
+
+
+@contextlib.contextmanager
+def sampling_disks(cluster: TieredCluster) -> Iterator[list[int]]:
+    """Yields a growing list of the usage of the fullest disk."""
+    samples, stop = [0], threading.Event()
+
+    def sample() -> None:
+        while not stop.wait(0.1):
+            samples.append(cluster.disk_usage())
+
+    with ThreadPoolExecutor(1) as pool:
+        sampler = pool.submit(sample)
+        try:
+            yield samples
+        finally:
+            stop.set()
+        sampler.result()
+
+
+def write_through_faults(cluster: TieredCluster, store: Seaweed, writer: Writer, args: argparse.Namespace) -> None:
+    disk, total = args.disk_mb * MB, args.records_mb * MB
+
+    def require_space() -> None:
+        used = cluster.disk_usage()
+        require(used < disk // 2, f"a node uses {used / MB:.0f} MB")
+
+    def write(until: int) -> None:
+        while writer.bytes < until:
+            retry("waiting for disk space", require_space, 90)
+            writer.write()
+
+    share = total // 8
+    for node in cluster.ids:
+        write(writer.bytes + share)
+        cluster.signal(node)
+        # A node that is down deletes nothing, so its disk must not make the writer wait.
+        for _ in range(3):
+            writer.write()
+        cluster.start_brokers(node)
+        cluster.wait_in_sync(TOPIC)
+        report(f"killed and restarted node {node}")
+
+    write(writer.bytes + share)
+    store.process.send_signal(signal.SIGSTOP)
+    before = writer.bytes
+    while writer.bytes < before + disk // 4:
+        writer.write()
+    writer.finish()
+    if args.kill_store:
+        store.kill()
+        store.start()
+    else:
+        store.process.send_signal(signal.SIGCONT)
+    report(f"wrote {(writer.bytes - before) / MB:.0f} MB while the store was down")
+    write(total)
+
+
+def check_reads(cluster: TieredCluster, folder: Path, committed: list[Record]) -> None:
+    starts, local_starts, ends = (cluster.offsets(TOPIC, which) for which in (EARLIEST, EARLIEST_LOCAL, LATEST))
+    expect(not any(starts), f"the log start offsets are {starts}")
+    expect(2 * sum(local_starts) > sum(ends), f"most records are still local: from offsets {local_starts} to {ends}")
+    with ThreadPoolExecutor(1) as pool:
+        java = pool.submit(clients.read_with_java, cluster.bootstrap, folder / "java.log")
+        expect_records("librdkafka", clients.read_with_librdkafka(cluster.bootstrap), committed)
+        expect_records("Java", java.result(), committed)
+    report(f"Java and librdkafka read {len(committed)} committed records; those below offsets {local_starts} came from the bucket")
+
+
+def check_move(cluster: TieredCluster, uploaded: int) -> None:
+    """Removes a follower of partition 0 and adds it again."""
+    replicas = harness.SPREAD[0]
+    node = next(node for node in replicas if node != retry("finding the leader", lambda: cluster.leader(TOPIC, 0)))
+    log = cluster.data(node) / f"{TOPIC}-0"
+    cluster.reassign(TOPIC, 0, [other for other in replicas if other != node])
+    retry("waiting for the replica's deletion", lambda: require(not log.exists(), f"{log} exists"))
+    cluster.reassign(TOPIC, 0, replicas)
+
+    def starts_after_uploads() -> None:
+        segments = {int(path.stem): path.stat().st_size for path in log.glob("*.log")}
+        require(segments == {uploaded: 0}, f"it has the segments {segments}, but the offsets below {uploaded} are uploaded")
+
+    retry("checking the new replica", starts_after_uploads, 10)
+    expect(cluster.offset(TOPIC, 0, EARLIEST_LOCAL) < uploaded, "the leader had no uploaded local records for the new replica to skip")
+    report(f"a new replica starts at offset {uploaded}")
+
+
+def commit_group(cluster: TieredCluster, store: Seaweed, positions: list[int]) -> None:
+    clients.commit(cluster.bootstrap, GROUP, positions)
+
+    def uploaded() -> None:
+        files = [store.request("GET", key) for key in store.objects(PREFIX) if "/groups/" in key]
+        require(any(GROUP.encode() in content for content in files), f"the bucket has {files}")
+
+    retry("waiting for the upload of the group's offsets", uploaded)
+
+
+def restore(cluster: TieredCluster) -> subprocess.CompletedProcess[str]:
+    command = [cluster.klamm, "restore", f"{cluster.path(1)}/server.properties", "-b", cluster.bootstrap]
+    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=clients.READ_TIMEOUT_SECONDS)
+
+
+def check_restore(cluster: TieredCluster, committed: list[Record], ends: list[int], positions: list[int]) -> None:
+    done = restore(cluster)
+    expect(done.returncode == 0, f"klamm restore exited with code {done.returncode}: {done.stdout}")
+    report("restored a new cluster")
+    cluster.wait_in_sync(TOPIC)
+    expect((found := cluster.offsets(TOPIC, LATEST)) == ends, f"the restored partitions end at {found} instead of {ends}")
+
+    writer = Writer(cluster.bootstrap, 0, committed)
+    for _ in range(clients.ABORT_EVERY + 1):
+        writer.write()
+    committed = writer.finish()
+    wait_stable(cluster)
+    remaining = [record for record in committed if record.offset >= positions[record.partition]]
+    with ThreadPoolExecutor(1) as pool:
+        member = pool.submit(clients.read_with_librdkafka, cluster.bootstrap, GROUP)
+        expect_records("after the restore, librdkafka", clients.read_with_librdkafka(cluster.bootstrap), committed)
+        expect_records("after the restore, the group", member.result(), remaining)
+    report(f"read all records at their offsets, and the group resumed at {positions}")
+
+
+def wait_stable(cluster: TieredCluster) -> list[int]:
+    """A commit returns before its markers are written. Returns the end offsets when every partition has them."""
+
+    def attempt() -> list[int]:
+        for partition in PARTITIONS:
+            topics = [{"name": TOPIC, "partitionIndexes": [partition]}]
+            response = cluster.ask(cluster.leader(TOPIC, partition), "DescribeProducers", 0, topics=topics)
+            producers = harness.accepted(response["topics"][0]["partitions"][0])["activeProducers"]
+            require(all(producer["currentTxnStartOffset"] < 0 for producer in producers), f"{TOPIC}-{partition} has an open transaction")
+        return cluster.wait_uploaded(TOPIC)
+
+    return retry("waiting for the transaction markers", attempt)
+
+
+def check_refusals(args: argparse.Namespace, folder: Path, store: Seaweed) -> None:
+    """A node with a bucket that it cannot use says why."""
+    wrong_secret = "not-the-right-secret"
+    cases = {
+        "credentials": ({"rsm.config.secret.access.key": wrong_secret}, "SignatureDoesNotMatch", "check the credentials"),
+        # A node begins with a write, which SeaweedFS takes for an attempt to create the bucket.
+        "bucket": ({"remote.log.storage.url": "s3://missing/prefix"}, "AccessDenied", "create the bucket"),
+    }
+    for name, (mistake, code, advice) in cases.items():
+        with TieredCluster(args.klamm, folder / name, args.port, store.settings(PREFIX) | mistake, count=1) as cluster:
+            cluster.start_brokers()
+            cluster.create(TOPIC, [[1]], TIERED)
+            retry(f"waiting for the error about the {name}", partial(require_line, cluster, "ERROR cannot use the bucket s3://", code))
+            retry("waiting for a failed upload", partial(require_line, cluster, "tiered storage:", "keeping local data"))
+            done = restore(cluster)
+            expect(done.returncode != 0 and advice in done.stdout, f"with the wrong {name}, klamm restore prints: {done.stdout}")
+            output = cluster.log(1) + done.stdout
+            expect(wrong_secret not in output and seaweed.SECRET not in output, f"the errors about the {name} show the secret")
+    report("wrong credentials and a missing bucket are reported")
+
+
+def require_line(cluster: TieredCluster, *parts: str) -> None:
+    require(any(all(part in line for part in parts) for line in cluster.log(1).splitlines()), f"no line of the log has {parts}")
+
+
+def main() -> None:
+    parser = harness.arguments(__doc__)
+    parser.add_argument("klamm", type=harness.binary, help="the binary to test")
+    parser.add_argument("--disk-mb", type=int, default=40, help="the limit of each node's disk usage, at least 40 (default: %(default)s)")
+    parser.add_argument("--records-mb", type=int, default=100, help="how much to write, including aborted records (default: %(default)s)")
+    parser.add_argument("--kill-store", action="store_true", help="end the outage with a kill and a restart, which takes 15 s more")
+    args = parser.parse_args()
+    disk = args.disk_mb * MB
+    if not 40 <= args.disk_mb <= args.records_mb // 2:
+        parser.error("--disk-mb must be at least 40, and at most half of --records-mb")
+
+    with harness.workspace() as folder, Seaweed(folder, args.port) as store:
+        check_refusals(args, folder, store)
+        with TieredCluster(args.klamm, folder / "lost", args.port, settings(store, disk)) as cluster, sampling_disks(cluster) as usage:
+            cluster.start_brokers()
+            size = segment_bytes(disk)
+            cluster.create(TOPIC, harness.SPREAD, TIERED | {"segment.bytes": size, "local.retention.bytes": size})
+            writer = Writer(cluster.bootstrap, disk // 40)
+            write_through_faults(cluster, store, writer, args)
+            committed = writer.finish()
+            written, transactions = writer.bytes, writer.transactions
+            del writer
+            ends = wait_stable(cluster)
+            report(f"wrote and uploaded {written / MB:.0f} MB in {transactions} transactions")
+            check_reads(cluster, folder, committed)
+            check_move(cluster, ends[0])
+            positions = [end * 9 // 10 for end in ends]
+            commit_group(cluster, store, positions)
+            expect(not cluster.exited(), f"nodes exited: {cluster.exited()}")
+        expect(max(usage) <= disk, f"a node used {max(usage) / MB:.0f} MB of disk")
+
+        for node in cluster.ids:
+            shutil.rmtree(cluster.data(node))
+        with TieredCluster(args.klamm, folder / "new", args.port, settings(store, disk)) as cluster:
+            cluster.start_brokers()
+            check_restore(cluster, committed, ends, positions)
+            expect(not cluster.exited(), f"nodes exited: {cluster.exited()}")
+    print(f"{written / MB:.0f} MB through at most {max(usage) / MB:.0f} MB of disk per node; exact reads before and after a restore")
+
+
+if __name__ == "__main__":
+    main()
