@@ -39,6 +39,9 @@ pub(crate) struct Run {
     /// Consume with read_uncommitted, to verify that the test detects aborted reads
     #[arg(long, requires = "txn")]
     read_uncommitted: bool,
+    /// Use tiered topics, with a bucket in the run's directory; records stay local for about a second
+    #[arg(long)]
+    pub(super) tiered: bool,
     /// The client library to use
     #[arg(long, value_enum, default_value_t = Make::Klamm)]
     client: Make,
@@ -128,6 +131,9 @@ impl Run {
         }
         if self.target == Target::Kafka && self.klamm.is_some() {
             return Err("--klamm cannot be used with --target kafka".to_owned());
+        }
+        if self.tiered && self.target != Target::Klamm {
+            return Err("--tiered supports only --target klamm".to_owned());
         }
         if self.txn && self.client != Make::Klamm {
             return Err("--txn supports only klamm's own client: omit --client".to_owned());
@@ -285,6 +291,7 @@ impl Run {
         ];
         let isolation = self.isolation();
         words.extend(self.txn.then(|| ("transactions", format!("version {}, {isolation}", self.transaction_version))));
+        words.extend(self.tiered.then(|| ("storage", "tiered".to_owned())));
         words.extend(self.upgrade_to.as_ref().map(|path| ("upgrade to", path.display().to_string())));
         words
     }

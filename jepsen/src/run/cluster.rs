@@ -47,6 +47,9 @@ enum State {
 impl Cluster {
     /// Formats all nodes.
     pub(super) fn found(shape: Shape) -> Result<Self, String> {
+        if let Some(bucket) = shape.bucket() {
+            std::fs::create_dir(&bucket).map_err(|e| format!("{}: {e}", bucket.display()))?;
+        }
         let mut rng = rng::stream(shape.seed, "identities");
         let id = uuid(&mut rng);
         let voter = |node| format!("{node}@{}:{}", shape.world.controller(node), uuid(&mut rng));
@@ -237,6 +240,9 @@ impl Cluster {
     /// Ends all nodes, and deletes their data.
     pub(super) fn remove(mut self) -> Result<(), String> {
         self.ids().into_iter().for_each(|node| self.kill(node));
+        if let Some(bucket) = self.shape.bucket() {
+            std::fs::remove_dir_all(&bucket).map_err(|e| format!("{}: {e}", bucket.display()))?;
+        }
         self.disks.values().try_for_each(Disk::remove)
     }
 

@@ -9,6 +9,7 @@ mod nemesis;
 mod page;
 mod share;
 mod store;
+mod tiered;
 mod worker;
 mod world;
 
@@ -88,6 +89,7 @@ impl Run {
         if self.shares() {
             share::configure(cluster.bootstrap(), self.isolation()).await?;
         }
+        let tiering = self.tiered.then(|| tiered::Tiering::start(cluster.world(), self.nodes));
 
         let clients = Arc::new(self.clients(cluster.bootstrap())?);
         let book = Arc::new(Book::new(Workload::new(self.workload()), self.shares(), clients.clock.clone(), self.seed()));
@@ -97,12 +99,14 @@ impl Run {
         let readers = workers.len();
         let unread = self.last_phase(workers, &book).await;
         let is_read = unread < readers;
+        let bucket_bytes_read = if let Some(tiering) = tiering { Some(tiering.finish().await) } else { None };
         bar.finish_and_clear();
 
         cluster.mourn();
         let history = book.take_history();
         let report = check::check(&history, &self.judging());
-        let outcome = Outcome { report, unread, is_read, deaths: cluster.deaths().to_vec(), faults: brought, run: self.words() };
+        let deaths = cluster.deaths().to_vec();
+        let outcome = Outcome { report, unread, is_read, bucket_bytes_read, deaths, faults: brought, run: self.words() };
         store.write(&history, &outcome)?;
         println!("{outcome}");
         let verdict = outcome.verdict();
@@ -183,6 +187,7 @@ impl Run {
             stops_soon: self.target == args::Target::Klamm,
             folder: folder.to_owned(),
             properties: self.properties(),
+            is_tiered: self.tiered,
             faketime: self.faketime()?,
             own_disks: self.nemesis.iter().any(|nemesis| nemesis.needs_disks()),
             seed: self.seed(),

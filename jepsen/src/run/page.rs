@@ -59,7 +59,8 @@ fn head(outcome: &Outcome) -> String {
     let ended = outcome.report.ended;
     let mut head = format!("<h1>Consistency test <span class=\"verdict {verdict}\">{verdict}</span></h1><dl>");
     let counts = [("ok", ended.ok), ("failed", ended.fail), ("unknown", ended.info)].map(|(name, count)| (name, count.to_string()));
-    for (name, value) in outcome.run.iter().chain(&counts) {
+    let downloads = outcome.bucket_bytes_read.map(|bytes| ("bytes from the bucket", bytes.to_string()));
+    for (name, value) in outcome.run.iter().chain(&counts).chain(&downloads) {
         let _ = write!(head, "<div><dt>{name}</dt><dd>{}</dd></div>", escaped(value));
     }
     head + "</dl>"
@@ -183,7 +184,8 @@ mod tests {
         recorder.nemesis(9, "stop-kill", "n1 <One>");
         let history = recorder.finish();
         let report = check(&history, &Options::default());
-        let outcome = Outcome { run: Vec::new(), faults: BTreeMap::new(), deaths: Vec::new(), unread: 0, is_read: true, report };
+        let (run, faults, deaths) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let outcome = Outcome { run, faults, deaths, unread: 0, is_read: true, bucket_bytes_read: None, report };
         let page = page(&history, &outcome, "store");
         for part in ["invalid</span>", "<b>unseen</b>", "[0,77]", "during kill n1 &lt;One&gt;", "class=\"band\""] {
             assert!(page.contains(part), "{part} is missing in {page}");

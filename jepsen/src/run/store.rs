@@ -29,6 +29,9 @@ pub(super) struct Outcome {
     pub(super) unread: usize,
     /// Whether any of them did.
     pub(super) is_read: bool,
+    /// In a tiered run, the bytes that the nodes downloaded for clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) bucket_bytes_read: Option<u64>,
     pub(super) report: Report,
 }
 
@@ -76,6 +79,8 @@ impl Outcome {
             Verdict::Valid | Verdict::Undecided if !self.deaths.is_empty() => Verdict::Invalid,
             // Of what was not read nobody knows whether it is there.
             Verdict::Valid | Verdict::Undecided if self.unread > 0 => Verdict::Undecided,
+            // The run has not tested tiered storage.
+            Verdict::Valid if self.bucket_bytes_read == Some(0) => Verdict::Undecided,
             verdict @ (Verdict::Valid | Verdict::Undecided) => verdict,
         }
     }
@@ -89,6 +94,9 @@ impl fmt::Display for Outcome {
         }
         if self.unread > 0 {
             writeln!(f, "{} clients did not reach the end of every key during the final reads", self.unread)?;
+        }
+        if let Some(bytes) = self.bucket_bytes_read {
+            writeln!(f, "{bytes} bytes were read from the bucket")?;
         }
         let faults: Vec<String> = self.faults.iter().map(|(name, count)| format!("{count} {name}")).collect();
         writeln!(f, "faults: {}", if faults.is_empty() { "none".to_owned() } else { faults.join(", ") })?;

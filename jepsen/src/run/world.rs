@@ -14,8 +14,10 @@ use std::process::{Command, Stdio};
 const INSIDE: &str = "JEPSEN_INSIDE";
 const BROKER_PORT: u16 = 9092;
 const CONTROLLER_PORT: u16 = 9093;
+const HTTP_PORT: u16 = 9644;
 /// Of a run without namespaces: how far the controllers' ports are from the brokers'.
 const CONTROLLERS_FROM: u16 = 100;
+const HTTP_FROM: u16 = 50;
 /// Where clients stand on the bridge.
 const CLIENTS: &str = "10.82.0.250";
 
@@ -124,6 +126,14 @@ impl World {
         match self {
             Self::Shared { port } => Address { host: "127.0.0.1".to_owned(), port: port + CONTROLLERS_FROM + small(node) },
             Self::Apart => Address { host: host(node), port: CONTROLLER_PORT },
+        }
+    }
+
+    /// Where the node serves its metrics, in a run that reads them.
+    pub(super) fn http(self, node: u32) -> Address {
+        match self {
+            Self::Shared { port } => Address { host: "127.0.0.1".to_owned(), port: port + HTTP_FROM + small(node) },
+            Self::Apart => Address { host: host(node), port: HTTP_PORT },
         }
     }
 

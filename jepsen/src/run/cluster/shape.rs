@@ -3,6 +3,7 @@
 //! klamm and Apache Kafka take the same file and the same commands (`format`, `serve`).
 
 use crate::run::client::PARTITIONS;
+use crate::run::tiered;
 use crate::run::world::World;
 use klamm_core::id::Uuid;
 use klamm_core::rng::Rng;
@@ -28,6 +29,8 @@ pub(in crate::run) struct Shape {
     pub(in crate::run) folder: PathBuf,
     /// Properties over ours, as `key=value`.
     pub(in crate::run) properties: Vec<String>,
+    /// Whether the nodes share a bucket for tiered storage.
+    pub(in crate::run) is_tiered: bool,
     /// The library that lets nodes see another time, if clocks are to go wrong.
     pub(in crate::run) faketime: Option<PathBuf>,
     /// Whether each node has a disk of its own, which can break.
@@ -46,6 +49,10 @@ impl Shape {
 
     fn clock(&self, node: u32) -> PathBuf {
         self.folder_of(node).join("clock")
+    }
+
+    pub(super) fn bucket(&self) -> Option<PathBuf> {
+        self.is_tiered.then(|| absolute(&self.folder).join("bucket"))
     }
 
     pub(super) fn disk(&self, node: u32) -> PathBuf {
@@ -138,7 +145,8 @@ impl Shape {
             data.display(),
             PARTITIONS,
         );
-        self.properties.iter().fold(ours, |all, property| all + property + "\n")
+        let tiering = self.bucket().map(|bucket| tiered::properties(self.world, node, &bucket)).unwrap_or_default();
+        self.properties.iter().fold(ours + &tiering, |all, property| all + property + "\n")
     }
 }
 
