@@ -273,7 +273,8 @@ impl Oracle {
             let rows = published_offsets(objects).unwrap_or_default();
             let published = rows.iter().filter_map(|it| Some((it.group.as_str(), *live.get(&it.topic)?, it.partition, it.offset)));
             let committed = self.reference.committed_offsets().filter(|(_, topic, ..)| image.remote_id(topic).is_some());
-            if let Some(row) = published.collect::<SortedSet<_>>().symmetric_difference(&committed.collect()).next() {
+            let (published, committed): (SortedSet<_>, SortedSet<_>) = (published.collect(), committed.collect());
+            if let Some(row) = published.difference(&committed).chain(committed.difference(&published)).next() {
                 return Some(format!("the bucket does not have exactly the committed offsets [{row:?}]"));
             }
             let dir = layout::catalog_dir(live.keys().next()?.owner());

@@ -44,7 +44,8 @@ impl Oracle {
                         marker.is_some_and(|marker| marker.is_commit)
                     };
                     let restored = from(Offset::ZERO).map(|batch| *batch.header());
-                    let restored = restored.filter(|it| it.next_offset() > offsets.start && it.base_offset < offsets.end && !offsets.is_empty());
+                    let restored =
+                        restored.filter(|it| it.next_offset() > offsets.start && it.base_offset < offsets.end && !offsets.is_empty());
                     restored.filter(|it| !it.is_control() && (!it.is_transactional() || is_committed(it))).collect()
                 });
                 all.push(Expected { topic: topic.name.clone(), index, offsets, visible, groups });

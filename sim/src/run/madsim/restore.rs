@@ -92,7 +92,12 @@ async fn restore_until_done(bucket: &dyn klamm::remote::Bucket, clock: &Clock, m
 }
 
 /// Repeats a request, because the node may be down.
-async fn ask<T>(admin: &mut Admin, request: klamm_core::protocol::Request, version: i16, result: fn(Response) -> Option<T>) -> Result<T, String> {
+async fn ask<T>(
+    admin: &mut Admin,
+    request: klamm_core::protocol::Request,
+    version: i16,
+    result: fn(Response) -> Option<T>,
+) -> Result<T, String> {
     for _ in 0..300 {
         if let Some(result) = admin.send(request.clone(), version).await.ok().and_then(result) {
             return Ok(result);
