@@ -112,3 +112,86 @@ impl Bucket for Client {
 fn panicked() -> RemoteFault {
     RemoteFault::Failed("the store's client panicked".to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_core::remote::RemoteReply;
+    use std::path::PathBuf;
+
+    /// The folder does not exist yet.
+    fn in_folder(name: &str) -> (Client, PathBuf) {
+        let root = std::env::temp_dir().join(format!("klamm bucket {name} {}", std::process::id()));
+        (Client::new(&format!("file://{}/", root.display()), &[]).expect("the URL is valid"), root)
+    }
+
+    fn put(key: &str, is_exclusive: bool) -> RemoteOp {
+        RemoteOp::Put { key: key.to_owned(), content: vec![Bytes::from("abc"), Bytes::from("def")], is_exclusive }
+    }
+
+    fn get(key: &str) -> RemoteOp {
+        RemoteOp::Get { key: key.to_owned(), range: Some(2..5) }
+    }
+
+    fn list(dir: &str) -> RemoteOp {
+        RemoteOp::List { dir: dir.to_owned() }
+    }
+
+    #[tokio::test]
+    async fn a_folder_keeps_the_contract() {
+        let (client, root) = in_folder("contract");
+        std::fs::create_dir_all(root.join("a/b")).unwrap();
+        std::fs::write(root.join("a/b/unfinished#1"), "").unwrap();
+        let abandoned = std::fs::File::create(root.join("a/b/abandoned#1")).unwrap();
+        abandoned.set_modified(std::time::UNIX_EPOCH).unwrap();
+        let names = |names: &[&str]| Ok(RemoteReply::Names(names.iter().map(|name| (*name).to_owned()).collect()));
+        let copy = |from: &str| RemoteOp::Copy { from: from.to_owned(), to: "c/d".to_owned() };
+        for (op, expected) in [
+            (put("a/b/1", true), Ok(RemoteReply::Done)),
+            (put("a/b/1", true), Err(RemoteFault::Exists)),
+            (put("a/b/1", false), Ok(RemoteReply::Done)),
+            (list("a"), names(&["b"])),
+            (list("a/b"), names(&["1"])),
+            (list("none"), names(&[])),
+            (get("a/b/2"), Err(RemoteFault::NotFound)),
+            (copy("a/b/2"), Err(RemoteFault::NotFound)),
+            (copy("a/b/1"), Ok(RemoteReply::Done)),
+            (get("c/d"), Ok(RemoteReply::Content(Bytes::from("cde")))),
+            (RemoteOp::Delete { keys: vec!["none".to_owned(), "c/d".to_owned()] }, Ok(RemoteReply::Done)),
+        ] {
+            assert_eq!(client.perform(op.clone()).await, expected, "{op:?}");
+        }
+        assert!(root.join("a/b/unfinished#1").exists() && !root.join("a/b/abandoned#1").exists());
+        for _ in 0..2 {
+            assert_eq!(client.perform(RemoteOp::DeleteAll { dir: "a/b".to_owned() }).await, Ok(RemoteReply::Done));
+        }
+        assert_eq!(client.perform(list("")).await, names(&[MARKER]));
+        std::fs::remove_dir_all(root).unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_missing_folder_is_not_an_empty_bucket() {
+        let (client, root) = in_folder("missing");
+        for op in [list("a"), get("a/b"), put("a/b", false), RemoteOp::Delete { keys: vec!["a/b".to_owned()] }] {
+            let outcome = client.perform(op).await;
+            assert!(matches!(&outcome, Err(RemoteFault::Failed(why)) if why.contains("does not exist; create it")), "{outcome:?}");
+        }
+        assert!(!root.exists());
+    }
+
+    #[tokio::test]
+    async fn operations_fail_at_once_until_stuck_ones_end() {
+        let (client, _) = in_folder("stuck");
+        let mount = Arc::new(tokio::sync::Semaphore::new(0));
+        for _ in 0..STUCK_MAX {
+            let mount = Arc::clone(&mount);
+            let outcome = client.clone().bounded(Duration::ZERO, async move { Ok(mount.acquire().await.is_ok()) }).await;
+            assert!(outcome.unwrap_err().to_string().contains("did not finish"));
+        }
+        assert!(client.perform(list("a")).await.unwrap_err().to_string().contains("does not respond"));
+        mount.close();
+        while client.clone().bounded(TIME_LIMIT, async { Ok(()) }).await.is_err() {
+            tokio::task::yield_now().await;
+        }
+    }
+}

@@ -52,7 +52,7 @@ impl Secrets {
         } else if MISSING_BUCKET.iter().any(|code| cause.contains(code)) {
             "; create the bucket, or correct its name"
         } else if WRONG_CREDENTIALS.iter().any(|sign| cause.contains(sign)) {
-            "; check the credentials and their permissions"
+            "; check the credentials, their permissions and the bucket's name"
         } else {
             ""
         };
@@ -69,4 +69,23 @@ pub(super) fn is_missing_object(error: &Error) -> bool {
 /// Wraps an error so that it means neither a missing nor an existing object.
 pub(super) fn generic(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::Generic { store: "bucket", source: Box::new(error) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_bucket_is_not_a_missing_object() {
+        let not_found = |code| Error::NotFound { path: "a".to_owned(), source: format!("<Error><Code>{code}</Code></Error>").into() };
+        let codes = ["NoSuchKey", "BlobNotFound", "NoSuchBucket", "ContainerNotFound"];
+        assert_eq!(codes.map(|code| is_missing_object(&not_found(code))), [true, true, false, false]);
+    }
+
+    #[test]
+    fn a_cause_is_one_line_without_configured_values_logins_or_queries() {
+        let secrets = Secrets::new(&[("token".to_owned(), "hunter2".to_owned())]);
+        let error = generic(std::io::Error::other("hunter2 was sent to\nhttps://me:pw@host/key?sig=1 in vain"));
+        assert_eq!(secrets.describe(&error), r"[hidden] was sent to\nhttps://[hidden]host/key[hidden] in vain");
+    }
 }
