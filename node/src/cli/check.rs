@@ -15,6 +15,7 @@ use crate::store::MetaProperties;
 use clap::Args;
 use klamm_core::config::known::{self, Class};
 use klamm_core::config::limits::{Limit, Limits, MEMORY, Usage};
+use klamm_core::config::remote::is_hidden;
 use klamm_core::config::{ineffective, security, topic};
 use klamm_core::controller::image::{Resource, ResourceKind};
 use klamm_core::controller::is_cordon;
@@ -171,6 +172,7 @@ impl Report {
 
 fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
     match resource.kind {
+        ResourceKind::Topic | ResourceKind::Broker if is_hidden(key) => false,
         // Kafka 3.9 has some keys, and allows some values, that 4.x does not.
         ResourceKind::Topic => {
             topic::key(key).is_none_or(|known| known.key.parse(value).is_err()) || ineffective::reason(key, value).is_some()
