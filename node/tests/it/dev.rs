@@ -58,3 +58,17 @@ fn with_a_host_the_brokers_advertise_it_and_accept_clients_there() {
     run("produce t", "record\n");
     assert_eq!(run("consume t --from-beginning -e", "").trim(), "record");
 }
+
+#[test]
+fn with_tiered_a_topic_can_be_tiered_and_the_option_stays_required() {
+    let port = free_ports(16_000);
+    let (site, client) = (Site::new("dev tiered", ""), Site::new("dev-tiered-client", ""));
+    let options = format!("--port {port} --brokers 1");
+    let mut cluster = site.spawn(&mut dev(&format!("{options} --tiered")));
+    cluster.line_after("klamm is ready");
+    cluster.line_after("tiered storage uses the bucket");
+    assert!(site.path("klamm-dev/bucket/klamm-bucket").exists());
+    klamm(&client, &format!("topic create t -c remote.storage.enable=true -b 127.0.0.1:{port}"), "").unwrap();
+    drop(cluster);
+    assert!(site.run(&mut dev(&options)).unwrap_err().contains("was used with --tiered"));
+}

@@ -4,17 +4,21 @@ mod settings;
 
 use crate::lag::http_ask;
 use crate::node::ask;
-use crate::process::{PLAIN, Process, Site};
+use crate::process::{KLAMM, PLAIN, Process, Site};
 use crate::security::klamm;
 use klamm_core::error::ErrorCode;
 use klamm_core::id::BrokerId;
 use klamm_core::time::Timestamp;
 use klamm_core::wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_core::wire::{Request, Response};
+use rustix::process::Signal;
+use std::io::Write as _;
 use std::ops::Range;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
+const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
@@ -52,11 +56,12 @@ impl Tiered {
         let mut node = site.serve();
         let tiered = Self { address: node.address(), node, site, terminal: Site::new(&format!("{name}-terminal"), "") };
         tiered.run("topic create t -P 1 -c remote.storage.enable=true -c local.retention.bytes=0").expect("it can be tiered");
+        tiered.until("the leader has its manifest", || tiered.offset(EARLIEST) == Some(0));
         tiered
     }
 
     fn crash_and_restart(&mut self) {
-        self.node.signal(rustix::process::Signal::KILL);
+        self.node.signal(Signal::KILL);
         self.node.wait();
         self.node = self.site.serve();
         self.address = self.node.address();
@@ -158,15 +163,20 @@ fn clients_read_one_log_by_offset_and_by_time_also_after_a_crash() {
 fn read_committed_hides_aborted_records_in_the_bucket() {
     let tiered = Tiered::start("tiered-transactions");
     tiered.feed("produce t --transactional-id a", "first\n").unwrap();
-    let (aborted, too_large) = ("aborted\n".repeat(200), "x".repeat(2000));
-    let line = "produce t --transactional-id a --batch-size 100 --max-request-size 1000";
-    assert!(tiered.feed(line, &format!("{aborted}{too_large}\n")).unwrap_err().contains("aborted the transaction"));
+    let (input, mut pipe) = std::io::pipe().unwrap();
+    let arguments = ["produce", "t", "--transactional-id", "a", "--batch-size", "100", "-b", &tiered.address];
+    let mut producer = tiered.terminal.spawn(Command::new(KLAMM).args(arguments).stdin(input));
+    pipe.write_all("aborted\n".repeat(100).as_bytes()).unwrap();
+    tiered.until("the transaction is written", || tiered.offset(LATEST) == Some(102));
+    assert!(tiered.offset(LAST_TIERED) < Some(2), "an open transaction is uploaded");
+    producer.signal(Signal::INT);
+    assert!(!producer.wait().success());
     tiered.feed("produce t --transactional-id a", "last\n").unwrap();
-    tiered.until("all records are only in the bucket", || tiered.offset(EARLIEST_LOCAL) == tiered.offset(-1));
+    tiered.await_only_remote(105);
 
     assert!(tiered.run("consume t --from-beginning -e").unwrap().contains("aborted"));
     assert_eq!(tiered.run("consume t --from-beginning -e --read-committed").unwrap(), "first\nlast\n");
-    assert_eq!(tiered.run("consume t --from 3 -e --read-committed").unwrap(), "last\n");
+    assert_eq!(tiered.run("consume t --from 90 -e --read-committed").unwrap(), "last\n");
 }
 
 #[test]
@@ -206,7 +216,8 @@ fn disabling_needs_consent_to_delete_and_kafka_gets_no_tiered_topic() {
     tiered.await_only_remote(50);
     let offline = |line: &str| klamm(&tiered.site, &format!("{line} server.properties"), "");
     assert!(offline("prepare-for-kafka").unwrap_err().contains("topic t uses tiered storage"));
-    assert!(offline("check").unwrap().contains("tiered storage: 1 topic(s) in file://"));
+    let report = offline("check").unwrap();
+    assert!(report.contains("tiered storage: 1 topic(s) in file://") && !report.contains("klamm.remote"), "{report}");
     assert!(offline("check -o remote.log.storage.url=").unwrap_err().contains("this broker needs `remote.log.storage.url`"));
 
     let disable = "topic configure t --set remote.storage.enable=false";
