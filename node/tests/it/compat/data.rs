@@ -63,6 +63,30 @@ async fn format_version_6_opens_whole() {
     assert_opens_whole("format-6").await;
 }
 
+/// First the node serves its bucket, and then a new cluster is restored from the bucket alone.
+#[test]
+fn format_version_7_opens_whole() {
+    for is_restored in [false, true] {
+        let site = Site::new("format-7", "");
+        let url = format!("file://{}", site.path("bucket").display());
+        site.write("server.properties", format!("{}remote.log.storage.url={url}", recorded("format-7/server.properties")));
+        site.run(Command::new("tar").arg("-xzf").arg(path("format-7/data.tar.gz"))).expect("tar extracts the fixture");
+        if is_restored {
+            std::fs::remove_dir_all(site.path("data")).unwrap();
+            site.format().unwrap();
+        }
+        let mut node = site.serve();
+        let address = node.address();
+        let run = |line: &str| klamm(&site, &format!("{line} -b {address}"), "").unwrap();
+        if is_restored {
+            run("restore server.properties");
+        }
+        assert_eq!(run("consume orders --from-beginning --read-committed -e -f json"), recorded("format-7/records.txt"));
+        let group = run("group describe readers");
+        assert!(group.lines().any(|line| line.split_whitespace().take(3).eq(["orders", "0", "50"])), "{group}");
+    }
+}
+
 #[test]
 fn a_directory_of_kafka_3_9_is_taken_over() {
     assert_serves_kafkas_data("kafka-3.9", "last written by Apache Kafka");
