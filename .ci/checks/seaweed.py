@@ -40,8 +40,6 @@ class Seaweed:
         self.start()
         try:
             retry("creating the bucket", lambda: self.request("PUT", ""))
-            # The first write waits for volumes to be allocated.
-            retry("writing an object", lambda: self.request("PUT", "first", body=bytes(1 << 16)))
         except BaseException:
             self.kill()
             raise
@@ -59,6 +57,11 @@ class Seaweed:
         with (self.folder / "weed.log").open("ab") as log:
             command = [str(WEED), "-logtostderr", "server", *(f"-{option}" for option in options)]
             self.process = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def warm_up(self) -> None:
+        """A new server delays all writes but the first until it has run for 15 s."""
+        for _ in range(2):
+            retry("writing an object", lambda: self.request("PUT", "warm-up", body=b"x"))
 
     def kill(self) -> None:
         self.process.kill()

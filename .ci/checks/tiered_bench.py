@@ -11,6 +11,7 @@ import contextlib
 import http.client
 import json
 import re
+import shutil
 import statistics
 import struct
 import subprocess
@@ -90,6 +91,7 @@ class Benchmarks:
         with TieredCluster(self.args.klamm, self.folder / name, self.args.port, settings, count) as cluster:
             cluster.start_brokers()
             yield cluster
+        shutil.rmtree(self.folder / name)
 
     def produce(self) -> None:
         configs: dict[str, Settings] = {"local": {}, "tiered": TIERED}
@@ -187,8 +189,8 @@ class Benchmarks:
             for topic, loads in (("local", 1), ("tiered", 1), ("tiered", 9)):
                 for _ in range(loads):
                     produce(cluster, topic, self.megabytes)
-                if topic == "tiered":
-                    cluster.wait_uploaded(topic)
+                    if topic == "tiered":
+                        cluster.wait_uploaded(topic)
                 times.append([add(topic) for _ in self.rounds])
         small = f"{self.megabytes} MB tiered", times[1]
         show("adding a replica", "ms", (f"{self.megabytes} MB local", times[0]), small)
@@ -213,6 +215,7 @@ def main() -> None:
     parser.add_argument("--segments", type=int, default=1_000_000, help="the length of the manifest (default: %(default)s)")
     args = parser.parse_args()
     with harness.workspace() as folder, Seaweed(folder, args.port) as store:
+        store.warm_up()
         for part in args.part or parts:
             parts[part](Benchmarks(args, folder, store))
 

@@ -23,7 +23,6 @@ from secure_upgrade_clients import Writer as Transactions
 TOPIC, PARTITIONS = "events", range(len(harness.SPREAD))
 RECORD_BYTES = 50_000
 ABORT_EVERY = 5
-JAVA_READER = JVM.parent / "java/Checksums.java"
 READ_TIMEOUT_SECONDS = 900
 
 
@@ -137,7 +136,7 @@ def read_with_librdkafka(bootstrap: str, group: str | None = None) -> list[Recor
 
 def read_with_java(bootstrap: str, log: Path) -> list[Record]:
     with log.open("ab") as errors:
-        done = subprocess.run([JVM, JAVA_READER, bootstrap, TOPIC], stdout=subprocess.PIPE, stderr=errors, timeout=READ_TIMEOUT_SECONDS)
+        done = subprocess.run([JVM, "Checksums", bootstrap, TOPIC], stdout=subprocess.PIPE, stderr=errors, timeout=READ_TIMEOUT_SECONDS)
     expect(done.returncode == 0, f"the Java reader exited with code {done.returncode}, see {log.name}")
     return [Record(*map(int, line.split())) for line in done.stdout.splitlines()]
 
