@@ -226,7 +226,9 @@ impl FaultyBucket {
             }
             RemoteOp::Copy { from, to } => write(to, std::fs::read(self.root.join(from))?),
             RemoteOp::Put { key, content, .. } => write(key, content.concat()),
-            op => panic!("a restore does not need {op:?}"),
+            RemoteOp::Get { .. } | RemoteOp::Delete { .. } | RemoteOp::DeleteAll { .. } | RemoteOp::FindTime { .. } | _ => {
+                panic!("a restore does not need this operation")
+            }
         }
     }
 }

@@ -37,6 +37,9 @@ pub(super) struct Existing {
 /// The offsets and metadata of one group.
 pub(super) type Positions = SortedMap<TopicPartition, (Offset, String)>;
 
+/// The effective configs of a new topic, or why it was refused.
+type Created = Result<Properties, String>;
+
 enum Problem {
     Transient(String),
     Final(String),
@@ -63,12 +66,11 @@ macro_rules! retry {
 }
 
 macro_rules! response {
-    ($api:ident, $sent:expr) => {
-        match $sent.await? {
-            Response::$api(response) => response,
-            other => return Err(Problem::Final(unexpected_response(&other))),
-        }
-    };
+    ($api:ident, $sent:expr) => {{
+        let response = $sent.await?;
+        let Response::$api(response) = response else { return Err(Problem::Final(unexpected_response(&response))) };
+        response
+    }};
 }
 
 pub(super) struct Cluster<'a> {
@@ -113,13 +115,13 @@ impl Cluster<'_> {
         Ok(topics)
     }
 
-    /// Creates topics, or only checks that they could be created. Returns the effective configs of each, or why it was refused. A topic that exists is
-    /// no error, because the response to an earlier attempt may have been lost.
+    /// Creates topics, or only checks that they could be created. A topic that exists is no error, because the response to an earlier
+    /// attempt may have been lost.
     pub(super) async fn create(
         &mut self,
         mut topics: &[CreatableTopic],
         validate_only: bool,
-    ) -> Result<SortedMap<String, Result<Properties, String>>, String> {
+    ) -> Result<SortedMap<String, Created>, String> {
         let mut results = SortedMap::new();
         while !topics.is_empty() {
             let mut partitions = 0;
@@ -134,11 +136,7 @@ impl Cluster<'_> {
         Ok(results)
     }
 
-    async fn try_create(
-        &mut self,
-        topics: &[CreatableTopic],
-        validate_only: bool,
-    ) -> Result<Vec<(String, Result<Properties, String>)>, Problem> {
+    async fn try_create(&mut self, topics: &[CreatableTopic], validate_only: bool) -> Result<Vec<(String, Created)>, Problem> {
         let request = CreateTopicsRequest { topics: topics.to_vec(), validate_only, timeout_ms: 20_000 };
         let outcome = |topic: CreatableTopicResult| {
             let code = if topic.error_code == ErrorCode::TOPIC_ALREADY_EXISTS { ErrorCode::NONE } else { topic.error_code };
