@@ -73,7 +73,11 @@ impl ReplicaManager {
             self.events.push_back(ReplicaEvent::IsrProposed { id, is_repeat: true });
         } else if state.is_recovering {
             let folder = self.table[&id].folder();
-            cx.warn(format!("{folder}: became leader by an unclean election; any committed records at or above offset {end} are lost"));
+            if self.is_first_restored_epoch(id, state.leader_epoch) {
+                cx.info(format!("{folder}: restored from the bucket up to offset {end}"));
+            } else {
+                cx.warn(format!("{folder}: became leader by an unclean election; any committed records at or above offset {end} are lost"));
+            }
             // KIP-704: the proposal tells the controller that recovery is complete.
             self.propose_isr(id, state.isr.iter().copied().collect());
         }

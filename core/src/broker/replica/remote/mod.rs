@@ -18,7 +18,7 @@ use super::quotas::Quota;
 use super::roles::is_registered;
 use crate::broker::context::{Context, Deadline};
 use crate::collections::SortedMap;
-use crate::config::remote::{RemoteConfig, TieredTopic};
+use crate::config::remote::{Origin, RemoteConfig, TieredTopic};
 use crate::controller::image::{Resource, ResourceKind};
 use crate::controller::{Change, Image};
 use crate::id::{LeaderEpoch, Offset, Ticket, Uuid};
@@ -136,6 +136,10 @@ impl ReplicaManager {
     pub(crate) fn awaits_manifest(&self, image: &Image, id: PartitionId) -> bool {
         let state = self.tiered_topic(id).and_then(|_| image.partition(id)).filter(|state| state.is_recovering);
         state.is_some_and(|state| self.remote_log(id).is_none_or(|it| it.verified_in != Some(state.leader_epoch)))
+    }
+
+    pub(super) fn is_first_restored_epoch(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
+        self.tiered_topic(id).is_some_and(|topic| matches!(topic.origin, Origin::Restored { leader_epoch, .. } if leader_epoch == epoch))
     }
 
     fn remote_log(&self, id: PartitionId) -> Option<&RemoteLog> {
